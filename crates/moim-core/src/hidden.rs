@@ -28,6 +28,8 @@ pub enum Hidden {
     Record = b'c',
     /// The outcome of a request that may be sent again.
     Receipt = b'r',
+    /// The keys and writes of a wide step in one group.
+    Part = b'p',
 }
 
 impl Hidden {

@@ -273,6 +273,26 @@ rules! {
     Settle "wide-settle",
     /// That recovery also writes the keys that are unchanged, although their slot has no lock.
     Redeliver "wide-redeliver",
+    /// A group prepares a part only if its keys are as the executor has read them.
+    Unchanged "wide-unchanged",
+    /// It also refuses the part if one of those keys has expired since.
+    Unexpired "wide-unexpired",
+    /// A step commits only when all its parts are prepared.
+    AllParts "wide-all-parts",
+    /// A step is not aborted because a group does not answer.
+    NoTimeout "wide-no-timeout",
+    /// A group that reports a part as missing never prepares it.
+    Bar "wide-bar",
+    /// A group remembers a finished part until no part of the step is open.
+    Remember "wide-remember",
+    /// An owner's vote for a part makes plain requests for the part's keys wait.
+    VotesGuard "wide-votes-guard",
+    /// A slot does not lock a key that a part locks.
+    LocksWait "wide-locks-wait",
+    /// A listing, a count, a backup or a refill waits for the parts that were prepared when it arrived.
+    ListingsWait "wide-listings-wait",
+    /// A ring change waits for the parts that lock moving keys.
+    MovesWait "wide-moves-wait",
 }
 
 rules! {
@@ -325,6 +345,8 @@ rules! {
 rules! {
     /// A rule that only a rare order of events needs. [`Mutation::Unguarded`](crate::mutations::Mutation) switches it off.
     Safeguard:
+    /// A superseded write gets more time while it waits for a reachable owner.
+    SlowTieBreaker "guard-slow-tie-breaker",
     /// A node that no longer owns a key forwards a put of siblings to an owner.
     SiblingsToOwners "guard-siblings-to-owners",
     /// A node begins new epochs in a partition that it has given away.

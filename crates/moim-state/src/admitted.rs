@@ -73,8 +73,8 @@ pub struct AdmittedRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockState {
     Unseen,
-    /// So many replies were marked.
-    Met(u8),
+    /// So many replies were marked. The flag says whether a reply has reported a prepared part.
+    Met(u8, bool),
     /// The key has been unlocked since the request began, so later locks do not matter.
     Passed,
 }

@@ -11,7 +11,7 @@
 //! | `rows` | the rows of large collections |
 //! | `lost_writes` | the records of the writes that a damaged copy has lost |
 //! | `wanted` | which large collections a program needs, and whether they fit into memory |
-//! | `locks` | the lock tables and commit records of wide steps |
+//! | `locks` | the parts, lock tables and commit records of wide steps |
 //! | `completeness` | whether this node's partitions are filled, compared, complete and stable |
 //! | `epochs` | the epochs under which this node writes siblings and collections |
 //! | `marks` | the keys that running steps have read |

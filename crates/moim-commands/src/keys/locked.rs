@@ -57,6 +57,11 @@ impl KeySet {
                 || !self.hashes.is_disjoint(&other.hashes))
     }
 
+    /// Adds a key. Unlike [`Self::add`], this never makes the set stand for a whole slot.
+    pub fn insert(&mut self, key: &[u8]) {
+        self.hashes.insert(fingerprint(key));
+    }
+
     /// Adds the keys of another set.
     pub fn add(&mut self, other: &Self) {
         self.hashes.extend(&other.hashes);
@@ -162,6 +167,11 @@ impl Keys {
     /// Returns the state of a loaded key, even if it is hidden, locked or expired.
     pub fn stored(&self, key: &[u8]) -> Option<&Held> {
         self.entries.get(key).map(|entry| &entry.held)
+    }
+
+    /// Whether a finished run has written a key, even if its value is the same.
+    pub fn is_edited(&self, key: &[u8]) -> bool {
+        self.entries.get(key).is_some_and(|entry| entry.edited)
     }
 
     /// Like [`Self::stored`], but refuses the run until the caller has supplied the whole value. A value that had

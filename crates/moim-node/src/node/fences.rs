@@ -41,7 +41,11 @@ impl Node {
             FenceMessage::Passing(pass, request) => self.on_passing(from, pass, *request),
             FenceMessage::Unsettled(reply) => self.on_unsettled(from, *reply),
             FenceMessage::Wide(WideMessage::Locked(reply)) => {
-                self.coordinator.quorums_mut().note_locked(&reply);
+                self.coordinator.quorums_mut().note_locked(&reply, false);
+                self.on_message(from, *reply);
+            }
+            FenceMessage::Wide(WideMessage::Prepared(reply)) => {
+                self.coordinator.quorums_mut().note_locked(&reply, true);
                 self.on_message(from, *reply);
             }
             FenceMessage::Wide(message) => self.coordinator.on_wide_message(from, message, turn),

@@ -30,7 +30,11 @@ impl Steps for RunningSteps<'_> {
     fn is_busy(&self, place: Place, turn: &Turn) -> bool {
         (self.fence.has_open_step(place, turn)
             || self.coordinator.slots().has_any_in(place, turn)
-            || turn.store.locks.tables().any(|(locked, ..)| locked == place))
+            || turn.store.locks.tables().any(|(locked, ..)| locked == place)
+            || turn.store.locks.parts.open().any(|part| {
+                part.place.namespace == place.namespace
+                    && part.partitions(turn.partitions_in_force()).any(|it| it == place.partition)
+            }))
             && turn.keeps(EvictionRule::Steps)
     }
 

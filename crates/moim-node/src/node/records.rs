@@ -237,6 +237,7 @@ impl Node {
             self.coordinator.slots().has_any_of(id)
                 || self.fence.has_open_votes_in(id)
                 || self.turn.store.locks.tables().any(|(place, ..)| place.namespace == id)
+                || self.turn.store.locks.parts.open().any(|it| it.place.namespace == id)
                 || self.consensus.has_unapplied_writes(id, &self.turn)
         });
         let queued = queued.copied().collect();
@@ -254,7 +255,8 @@ impl Node {
         let blocked: u64 = self.turn.full_peers().map(|peer| self.replica.owed_to(peer).0).sum();
         let owed = self.replica.owed() - blocked;
         self.check_switches();
-        self.turn.votes_moving = self.fence.votes_before_move(&self.turn);
+        self.turn.votes_moving =
+            self.fence.votes_before_move(&self.turn) + self.turn.parts_before_move();
         self.advance_end_of_eviction();
         self.ring_change.on_tick(owed, self.moved_bytes(), &mut self.turn);
         self.compare_all_records();

@@ -219,7 +219,7 @@ impl Node {
             cache_objects: store.objects(),
             lease_promises: self.leases.promises() as u64,
             open_votes: self.fence.open_votes() as u64,
-            locked_slots: self.turn.store.locks.tables().count() as u64,
+            locked_slots: self.turn.store.locks.count() as u64,
             oldest_lock_seconds: self.coordinator.wide().oldest_lock_ms(&self.turn) / 1_000,
             shed_per_mille: u64::from(self.coordinator.quorums().shed_per_mille()),
             unsynced_bytes: store.unsynced_bytes(),

@@ -18,7 +18,7 @@ pub const META_FENCE_VOTE: &[u8] = b"fence/v";
 /// The key of the record version before which this node has lost its votes.
 pub const META_FENCE_LOST: &[u8] = b"fence/lost";
 
-/// The start of the key of a lock table's copy. The table's data key follows.
+/// The start of the key of the copy of a lock table or of a part's head. The original's data key follows.
 pub const META_FENCE_LOCKS: &[u8] = b"fence/w";
 
 /// The range of the meta keys of all promises and votes.

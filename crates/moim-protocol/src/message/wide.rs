@@ -15,6 +15,8 @@ use crate::request::Request;
 pub enum WideMessage {
     /// A replica's reply to a read or a write of a key that is locked.
     Locked(Box<Message>),
+    /// The same for a step's read of a key that a prepared part locks. Only from feature level 4.
+    Prepared(Box<Message>),
     /// Asks the executor whether it is still working on this step. The node is the one that asks. Any other
     /// receiver passes the message on.
     Probe(RequestKey, NodeId),

@@ -150,6 +150,7 @@ fn wide_steps() -> Vec<WideMessage> {
     let delegation = Delegation { request, receipt, pair_bytes_max: 1 << 20, age_ms: 5, deadline };
     vec![
         WideMessage::Locked(Box::new(Message::WriteReply { op, result: WriteResult::Stored })),
+        WideMessage::Prepared(Box::new(Message::WriteReply { op, result: WriteResult::Stored })),
         WideMessage::Probe(id, node),
         WideMessage::Probed(id, node, true),
         WideMessage::Delegate(op, Box::new(delegation)),

@@ -24,6 +24,7 @@ enums! {
         7 => Unknown(op),
         8 => WantPages(op, names),
         9 => Pages(op, pages),
+        10 => Prepared(reply: MarkedReply),
     }
 }
 

@@ -201,6 +201,13 @@ impl Quorums {
     /// Ends an operation whose deadline has passed. Returns whether it is a quorum operation.
     pub fn on_deadline(&mut self, id: OpId, turn: &mut Turn) -> bool {
         match self.operations.remove(id) {
+            // The deadline has moved since the timer was set.
+            Some(Operation::Write(write))
+                if turn.now.mono_ms < write.admitted.deadline_mono_ms && turn.halted.is_none() =>
+            {
+                turn.timers.set(write.admitted.deadline_mono_ms, Timer::Deadline(id));
+                self.operations.insert(id, Operation::Write(write));
+            }
             Some(Operation::Write(write)) => self.write_deadline(write, turn),
             Some(Operation::Read(read)) => self.read_deadline(id, *read, turn),
             Some(Operation::Listing(listing)) => self.listing_deadline(*listing, turn),

@@ -435,7 +435,7 @@ impl Quorums {
     fn read_done(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Read(mut read)) = self.operations.remove(id) else { return };
         let next = read.next.take();
-        let is_locked = matches!(read.job.admitted.lock, LockState::Met(_));
+        let is_locked = matches!(read.job.admitted.lock, LockState::Met(..));
         if let Origin::Step(_) | Origin::Wide(_) = read.job.origin {
             let complete = read.complete();
             read.job.note_read(complete);

@@ -84,8 +84,9 @@ impl Quorums {
     /// Handles the timer of a superseded write. The write keeps waiting for reachable owners,
     /// because they may have served it to a read. It does not wait for unreachable ones.
     pub fn on_restamp(&mut self, id: OpId, turn: &mut Turn) {
-        let Some(Operation::Write(op)) = self.operations.get(id) else { return };
+        let Some(Operation::Write(op)) = self.operations.get_mut(id) else { return };
         if op.is_open() && op.votes.awaited().any(|owner| turn.can_ask(owner)) {
+            op.wait_for_slow_owner(turn);
             return Self::restamp_later(id, turn);
         }
         self.begin_anew(id, turn);
@@ -190,7 +191,26 @@ const CLOCKS_APART_MS: u64 = 3;
 /// Read leases tolerate clocks with different rates. With them, two durations may differ by one part in so many.
 const LEASE_DRIFT_PART: u64 = 6;
 
+/// A superseded write may wait this many timeouts more for its last owner.
+const EXTRA_TIMEOUTS: u64 = 2;
+
 impl WriteOp {
+    /// Moves the default deadline of a client's request once. Only the last owner can break the tie between two others, and
+    /// its slow disk must not fail the request.
+    fn wait_for_slow_owner(&mut self, turn: &Turn) {
+        let (admitted, timeout_ms) = (&mut self.admitted, turn.options.request_timeout_ms);
+        if admitted.waited_ms(admitted.deadline_mono_ms) == timeout_ms
+            && turn.now.mono_ms < admitted.deadline_mono_ms
+            && self
+                .origin
+                .as_ref()
+                .is_some_and(|it| it.is_of_client() || matches!(it, Origin::Readers(_)))
+            && turn.keeps(Safeguard::SlowTieBreaker)
+        {
+            admitted.deadline_mono_ms += EXTRA_TIMEOUTS * u64::from(timeout_ms);
+        }
+    }
+
     /// Whether a later version that an owner has held for `held_ms` arrived after this write began.
     /// If so, the write counts as stored there before that version.
     fn came_first(&self, held_ms: u32, turn: &Turn) -> bool {

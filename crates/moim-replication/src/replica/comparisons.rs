@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use moim_core::hidden::is_hidden;
 use moim_core::ring::Slot;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::fence::Check;
@@ -34,17 +35,31 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    /// Whether this replica knows a lock on a key, and the step has not read the lock's table.
-    fn misses_lock(&self, target: &Target, turn: &Turn) -> bool {
-        turn.is_locked(target) && {
-            let table = table_key(Slot::of_key(target.key()));
-            !self.check.reads.iter().any(|read| read.key == table)
+    /// The lock tables and parts that the step has read, in order. They matter only if this replica knows a lock.
+    fn read_locks(&self, turn: &Turn) -> Vec<&[u8]> {
+        if turn.store.locks.is_empty() {
+            return Vec::new();
         }
+        let mut keys: Vec<_> =
+            self.targets.iter().map(Target::key).filter(|it| is_hidden(it)).collect();
+        keys.sort_unstable();
+        keys
     }
 
     fn unpin(&self, turn: &mut Turn) {
         self.targets.iter().for_each(|target| turn.store.unpin(&target.data_key));
     }
+}
+
+/// Whether this replica knows a lock on a key, and the step has not read the lock's table or part.
+fn misses_lock(target: &Target, read_locks: &[&[u8]], turn: &Turn) -> bool {
+    if turn.store.locks.is_empty() {
+        return false;
+    }
+    let (namespace, key) = (target.namespace, target.key());
+    let is_unread = |lock: &[u8]| read_locks.binary_search(&lock).is_err();
+    (turn.store.locks.is_in_table(namespace, key) && is_unread(&table_key(Slot::of_key(key))))
+        || turn.parts_locking(namespace, key).any(|((_, part), _)| is_unread(part))
 }
 
 impl Replica {
@@ -89,6 +104,7 @@ impl Replica {
     fn compare(&mut self, it: Comparison, turn: &mut Turn) {
         let ran_wall_ms = it.has_entry.then_some(it.check.ran_wall_ms);
         let (mut differing, mut reveals) = (Vec::new(), NOTHING);
+        let read_locks = it.read_locks(turn);
         for ((read, target), at) in it.check.reads.iter().zip(&it.targets).zip(0..) {
             // A ring change can have dropped a pinned key.
             let Some((held, batch)) = self.header_for_join(&target.data_key, turn) else {
@@ -97,7 +113,7 @@ impl Replica {
             };
             reveals = reveals.max(batch);
             if !turn.confirms((target, held.as_ref()), read, ran_wall_ms)
-                || it.misses_lock(target, turn)
+                || misses_lock(target, &read_locks, turn)
             {
                 differing.push(at);
             }

@@ -125,12 +125,15 @@ impl Replica {
         // A wide step may still move the deadline of a locked key.
         let Some(stored) = stored.filter(|_| !turn.is_locked(target)) else { return };
         let policy = turn.placement.policy(target.namespace);
-        let max_ttl_ms = policy.and_then(|policy: &Namespace| policy.max_ttl_ms);
+        // Locks and parts never expire, so an absent owner could bring them back.
+        let is_hidden = moim_protocol::keyspace::is_hidden(&target.data_key);
+        let max_ttl_ms =
+            if is_hidden { None } else { policy.and_then(|it: &Namespace| it.max_ttl_ms) };
         let rules = Self::moment(target, turn);
         let place = target.place();
         if (turn.has_evictions(place)
             || (is_eviction(&stored.header) && !turn.has_eviction_ended(place)))
-            && !moim_protocol::keyspace::is_hidden(&target.data_key)
+            && !is_hidden
             && turn.keeps(EvictionRule::Forget)
         {
             return Self::forget_evicted(target, &stored.header, rules, turn);

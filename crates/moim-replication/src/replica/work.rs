@@ -265,7 +265,7 @@ impl Replica {
                 let (result, complete) =
                     (ReadResult::Digest(held.map(Header::digest)), turn.seen_until(&target, held));
                 let reply = Message::ReadReply { op: asker.op, result, from_disk, complete };
-                let reply = unsettled(marked(reply, turn.is_locked(&target)), is_unsettled);
+                let reply = unsettled(turn.with_locks(reply, &target, asker.passage), is_unsettled);
                 turn.send_about(target.place(), asker.node, batch, reply);
             }
             Work::Confirm { asker, target, digest } if held.map(Header::digest) == Some(digest) => {
@@ -362,7 +362,7 @@ impl Replica {
                 let complete = turn.seen_until(&target, held);
                 let result = ReadResult::Object(stored.map(|stored| stored.encoded));
                 let reply = Message::ReadReply { op: asker.op, result, from_disk, complete };
-                let reply = unsettled(marked(reply, turn.is_locked(&target)), is_unsettled);
+                let reply = unsettled(turn.with_locks(reply, &target, asker.passage), is_unsettled);
                 turn.send_about(target.place(), asker.node, batch, reply);
             }
             Work::Load { op, .. } => {

@@ -15,6 +15,7 @@ use moim_core::ring::Slot;
 use moim_protocol::keyspace::{self, META_FENCE_LOCKS};
 use moim_storage::{Family, Write};
 
+use super::parts::PartIndex;
 use super::{Lock, Table, table_key};
 
 /// See the module's documentation.
@@ -24,11 +25,13 @@ pub struct LockIndex {
     tables: BTreeMap<(NamespaceId, Slot), (Place, Table)>,
     /// The slots with a lock that has had no executor for a whole timeout, and whose outcome is still unknown.
     pub stuck: BTreeSet<(NamespaceId, Slot)>,
+    pub parts: PartIndex,
 }
 
 impl LockIndex {
     /// Takes the copies of the tables out of the meta keys that a starting node has read.
     pub fn restore(stored: &mut Vec<(Bytes, Bytes)>) -> Self {
+        let parts = PartIndex::restore(stored);
         let copies = stored.extract_if(.., |(key, _)| key.starts_with(META_FENCE_LOCKS));
         let decode = |(key, value): (Bytes, Bytes)| {
             let (place, _, name) = keyspace::place_of(&key[META_FENCE_LOCKS.len()..])?;
@@ -36,12 +39,17 @@ impl LockIndex {
             let table = Table(std::iter::from_fn(|| Lock::take(&mut reader).ok()).collect());
             Some(((place.namespace, Slot::of_key(name)), (place, table)))
         };
-        Self { tables: copies.filter_map(decode).collect(), stuck: BTreeSet::new() }
+        Self { tables: copies.filter_map(decode).collect(), stuck: BTreeSet::new(), parts }
     }
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.tables.is_empty()
+        self.tables.is_empty() && self.parts.is_empty()
+    }
+
+    /// The number of tables and open parts.
+    pub fn count(&self) -> usize {
+        self.tables.len() + self.parts.open().count()
     }
 
     pub fn tables(&self) -> impl Iterator<Item = (Place, Slot, &Table)> {
@@ -56,12 +64,19 @@ impl LockIndex {
             .is_some_and(|(_, it)| it.blocking(false).next().is_some())
     }
 
-    /// Whether a client's key is locked.
+    /// Whether a table locks a key, or a part guards it.
     #[inline]
     pub fn is_locked(&self, namespace: NamespaceId, key: &[u8]) -> bool {
+        self.is_in_table(namespace, key)
+            || (!self.parts.is_empty() && self.parts.guarding(namespace, key).next().is_some())
+    }
+
+    /// Whether a table locks a client's key.
+    #[inline]
+    pub fn is_in_table(&self, namespace: NamespaceId, key: &[u8]) -> bool {
         let locks_key =
             |(_, it): &(Place, Table)| it.blocking(false).any(|it| it.keys.contains(key));
-        !self.is_empty()
+        !self.tables.is_empty()
             && !is_hidden(key)
             && self.tables.get(&(namespace, Slot::of_key(key))).is_some_and(locks_key)
     }
@@ -70,7 +85,7 @@ impl LockIndex {
     pub(crate) fn note(&mut self, data_key: &[u8], header: Option<&Header>) -> Option<Write> {
         let (place, _, name) = keyspace::place_of(data_key)?;
         let (id, table) = ((place.namespace, Slot::of_key(name)), Table::of_header(header));
-        let (family, key) = (Family::Meta, copy_key(place, id.1));
+        let (family, key) = (Family::Meta, copy_key(place, name));
         if table.0.is_empty() {
             return self.tables.remove(&id).map(|_| Write::Delete { family, key });
         }
@@ -81,21 +96,15 @@ impl LockIndex {
         is_changed.then(|| Write::Put { family, key, value: value.into() })
     }
 
-    /// Removes the tables whose data is dropped. Returns the deletions of their copies.
+    /// Removes the tables and parts whose data is dropped. Returns the deletions of their copies.
     pub(crate) fn drop_places(&mut self, is_dropped: impl Fn(Place) -> bool) -> Vec<Write> {
         let dropped = self.tables.extract_if(.., |_, (place, _)| is_dropped(*place));
-        dropped
-            .map(|((_, slot), (place, _))| Write::Delete {
-                family: Family::Meta,
-                key: copy_key(place, slot),
-            })
-            .collect()
+        let tables = dropped.map(|((_, slot), (place, _))| copy_key(place, &table_key(slot)));
+        let keys = tables.chain(self.parts.drop_places(&is_dropped));
+        keys.map(|key| Write::Delete { family: Family::Meta, key }).collect()
     }
 }
 
-fn copy_key(place: Place, slot: Slot) -> Bytes {
-    keyspace::row_key(
-        META_FENCE_LOCKS,
-        &keyspace::data_key(place.partition, place.namespace, &table_key(slot)),
-    )
+pub(super) fn copy_key(place: Place, name: &[u8]) -> Bytes {
+    keyspace::row_key(META_FENCE_LOCKS, &keyspace::data_key(place.partition, place.namespace, name))
 }

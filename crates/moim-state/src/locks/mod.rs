@@ -12,9 +12,11 @@
 //! | `writes` | the writes that a wide step delivers, and its commit record |
 //! | `overwrite` | the rank of a value that a wide step has replaced |
 //! | `index` | the tables that this node's replica holds |
+//! | `parts` | the steps that lock and commit once for each group instead |
 
 mod index;
 pub mod overwrite;
+pub mod parts;
 mod request;
 mod run;
 mod table;
@@ -24,5 +26,4 @@ pub use self::index::LockIndex;
 pub use self::request::{KeyValue, LockReply, LockRequest, Values, Verb, claim_of, turn_of};
 pub use self::run::Host;
 pub use self::table::{Lock, State, Table, hidden_edit, key_with_id, table_key};
-pub(crate) use self::writes::SlotWrites;
-pub use self::writes::{CommitRecord, KeyWrite};
+pub use self::writes::{CommitRecord, KeyWrite, SlotWrites};

@@ -9,13 +9,15 @@ use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::hidden::Hidden;
 use moim_core::ring::Slot;
 use moim_protocol::api::Outcome;
+use moim_protocol::consensus::RequestKey;
 use moim_protocol::fields::{flag, list, option, put_list, put_option, time};
 use moim_protocol::program::{LOCK_READS, LOCK_WRITES, Program};
 
+use super::parts::{PartRequest, part_key};
 use super::{KeyWrite, Lock, SlotWrites, key_with_id, table_key};
 
 /// The first byte of a reply. It is that of a bulk string, so that the reply is not mistaken for another result.
-const REPLY_TAG: u8 = b'$';
+pub(super) const REPLY_TAG: u8 = b'$';
 
 /// A record up to this size is stored in the lock table. That saves a read from disk, two writes and a tombstone.
 const INLINE_RECORD_BYTES_MAX: usize = 512;
@@ -37,8 +39,9 @@ pub enum Verb {
     Wait,
     /// Reads the program's keys in a consistent namespace, and looks for their deletions after `since`.
     Read { since: Option<Hlc> },
-    /// At the home: stores the record of the other slots, writes the home's keys and unlocks them.
-    Commit { writes: SlotWrites, record: Bytes },
+    /// At the home: stores the record of the other slots, writes the home's keys and unlocks them. If the step
+    /// `adopts` the part of another step, that part must be open, and is finished.
+    Commit { writes: SlotWrites, record: Bytes, adopts: Option<RequestKey> },
     /// Writes keys and unlocks them. If `is_forced`, the sender knows that no earlier request has written them.
     Finish { writes: SlotWrites, is_forced: bool },
     /// At the home: returns the record, or makes sure that the step never commits. `has_ended` says that the executor
@@ -48,6 +51,8 @@ pub enum Verb {
     Forget { has_key: bool },
     /// Lets other requests use the step's keys, although its writes may still arrive.
     Suspend,
+    /// Locks the keys of a part that the step adopts. The part has kept other steps away, so this does not wait.
+    Inherit,
 }
 
 impl Verb {
@@ -93,7 +98,11 @@ impl LockRequest {
     pub fn releases(&self) -> bool {
         !matches!(
             self.verb,
-            Verb::Lock { .. } | Verb::Wait | Verb::Read { .. } | Verb::Forget { .. }
+            Verb::Lock { .. }
+                | Verb::Inherit
+                | Verb::Wait
+                | Verb::Read { .. }
+                | Verb::Forget { .. }
         )
     }
 
@@ -111,6 +120,9 @@ impl LockRequest {
             verb => matches!(verb, Verb::Close { .. } | Verb::Forget { has_key: true }),
         };
         keys.extend(uses_record.then(|| self.record_key()));
+        if let Verb::Commit { adopts: Some(id), .. } = self.verb {
+            keys.push(part_key(slot, id));
+        }
         let name = if matches!(self.verb, Verb::Wait | Verb::Read { .. }) {
             LOCK_READS
         } else {
@@ -129,14 +141,18 @@ impl LockRequest {
                 out.put_u8(2);
                 put_option(&mut out, *since, |out, it| out.put_u64(it.as_u64()));
             }
-            Verb::Commit { record, .. } => {
-                out.put_u8(3);
+            Verb::Commit { record, adopts, .. } => {
+                out.put_u8(if adopts.is_some() { 9 } else { 3 });
+                if let Some(id) = adopts {
+                    id.put(&mut out);
+                }
                 out.put_length_prefixed(record);
             }
             Verb::Finish { is_forced, .. } => out.extend([4, u8::from(*is_forced)]),
             Verb::Close { has_ended } => out.extend([5, u8::from(*has_ended)]),
             Verb::Forget { has_key } => out.extend([6, u8::from(*has_key)]),
             Verb::Suspend => out.put_u8(7),
+            Verb::Inherit => out.put_u8(8),
         }
         if let Some(writes) = self.writes() {
             writes.put(&mut out);
@@ -147,23 +163,29 @@ impl LockRequest {
     /// Returns the request that a program carries. A malformed one runs as an unknown command.
     #[inline]
     pub fn of(program: &Program) -> Option<Self> {
-        let command = program.code.commands.first().filter(|_| program.is_lock_request())?;
+        if !program.is_lock_request() || PartRequest::is_in(program) {
+            return None;
+        }
+        let command = program.code.commands.first()?;
         Self::take(&mut Reader::new(command.borrow().bytes(1))).ok()
     }
 
     fn take(reader: &mut Reader) -> Result<Self, DecodeError> {
         let lock = Lock::take(reader)?;
-        let verb = match reader.count("lock request", 7)? {
+        let verb = match reader.count("lock request", 9)? {
             0 => Verb::Lock { is_first: flag(reader)? },
             1 => Verb::Wait,
             2 => Verb::Read { since: option(reader, time)? },
-            3 => {
-                Verb::Commit { record: reader.slice("record")?, writes: SlotWrites::take(reader)? }
-            }
+            kind @ (3 | 9) => Verb::Commit {
+                adopts: if kind == 9 { Some(RequestKey::take(reader)?) } else { None },
+                record: reader.slice("record")?,
+                writes: SlotWrites::take(reader)?,
+            },
             4 => Verb::Finish { is_forced: flag(reader)?, writes: SlotWrites::take(reader)? },
             5 => Verb::Close { has_ended: flag(reader)? },
             6 => Verb::Forget { has_key: flag(reader)? },
-            _ => Verb::Suspend,
+            7 => Verb::Suspend,
+            _ => Verb::Inherit,
         };
         Ok(Self { lock, verb })
     }
@@ -241,12 +263,7 @@ impl LockReply {
 
     /// Returns the reply in an outcome. The error is a failure, or the error reply of a request that was refused.
     pub fn of(outcome: Outcome) -> Result<Self, Box<Outcome>> {
-        let bytes = outcome
-            .reply()
-            .map(|it| it.as_bytes().clone())
-            .filter(|it| it.first() == Some(&REPLY_TAG));
-        let reply = bytes.and_then(|it| Self::take(&mut Reader::new(it.slice(1..))).ok());
-        reply.ok_or_else(|| Box::new(outcome))
+        decode_reply(outcome, Self::take)
     }
 
     fn take(reader: &mut Reader) -> Result<Self, DecodeError> {
@@ -268,4 +285,14 @@ impl LockReply {
             }),
         })
     }
+}
+
+pub(super) fn decode_reply<R>(
+    outcome: Outcome,
+    take: fn(&mut Reader) -> Result<R, DecodeError>,
+) -> Result<R, Box<Outcome>> {
+    let bytes =
+        outcome.reply().map(|it| it.as_bytes().clone()).filter(|it| it.first() == Some(&REPLY_TAG));
+    let reply = bytes.and_then(|it| take(&mut Reader::new(it.slice(1..))).ok());
+    reply.ok_or_else(|| Box::new(outcome))
 }

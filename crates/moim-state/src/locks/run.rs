@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use moim_commands::program::ProgramResult;
 use moim_commands::{Held, KeySet, Keys, NewValue, Reply, Value};
+use moim_core::hidden::Hidden;
 use moim_core::object::Header;
 use moim_core::ring::Slot;
 use moim_protocol::api::Outcome;
 use moim_protocol::options::Options;
 use moim_protocol::rule::WideRule;
 
+use super::parts::{PartHead, PartState, part_key};
 use super::request::needs_key;
 use super::{Lock, LockReply, LockRequest, SlotWrites, State, Table, Verb, hidden_edit, table};
 
@@ -17,6 +19,7 @@ type Headers<'a> = &'a dyn Fn(&[u8]) -> Option<&'a Header>;
 
 /// The step or batch in which a lock request runs.
 pub struct Host<'a> {
+    /// The key of the lock table, or of the part.
     pub table: &'a Bytes,
     /// Whether this is a merging step of a namespace whose steps are usually fenced.
     pub lacks_majority: bool,
@@ -24,6 +27,8 @@ pub struct Host<'a> {
     pub has_earlier_waiters: bool,
     /// The keys that waiting requests need.
     pub claimed: &'a KeySet,
+    /// The keys of the step that parts lock.
+    pub prepared: &'a KeySet,
     pub is_first_owner: bool,
     /// A consistent namespace needs no headers, because nothing can change its locked keys.
     pub headers: Option<Headers<'a>>,
@@ -41,17 +46,20 @@ impl LockRequest {
             .map_or(Outcome::Ran(ProgramResult::WatchedKeyChanged), |it| it.to_outcome())
     }
 
+    #[expect(clippy::too_many_lines, reason = "one match lists the effects of all requests")]
     fn reply(&self, keys: &mut Keys, host: &Host<'_>) -> Result<LockReply, Reply> {
         let (table, id) = (Table::read(keys, host.table), self.lock.id);
         let is = |state| table.find(id, state).is_some();
         let enter =
             |keys: &mut Keys, state| table::store(keys, host.table, &self.lock.in_state(state));
         let keeps = |rule| host.options.keeps(rule);
+        let meets_part = host.prepared.intersects(&self.lock.keys);
         match &self.verb {
             Verb::Wait
-                if table.blocking(host.lacks_majority).any(|it| {
-                    it.age_ms <= self.lock.age_ms && it.keys.intersects(&self.lock.keys)
-                }) =>
+                if meets_part
+                    || table.blocking(host.lacks_majority).any(|it| {
+                        it.age_ms <= self.lock.age_ms && it.keys.intersects(&self.lock.keys)
+                    }) =>
             {
                 return Err(keys.wait_for_lock());
             }
@@ -62,24 +70,35 @@ impl LockRequest {
             Verb::Lock { is_first } if is(State::Closed) || !(*is_first || is(State::Held)) => {
                 return Ok(LockReply::Closed);
             }
+            Verb::Inherit if is(State::Closed) => return Ok(LockReply::Closed),
+            Verb::Inherit => {
+                table::store(keys, host.table, &self.lock);
+                return Ok(LockReply::Granted(host.own, host.is_first_owner));
+            }
+            Verb::Lock { .. } if meets_part && keeps(WideRule::LocksWait) => {
+                return Err(keys.wait_for_lock());
+            }
             Verb::Lock { .. } => return self.lock(&table, keys, host),
             Verb::Commit { .. }
                 if (!is(State::Held) || is(State::Suspended)) && keeps(WideRule::Close) =>
             {
                 return Ok(LockReply::Closed);
             }
-            Verb::Commit { writes, record } => {
-                write(writes, keys, host)?;
+            Verb::Commit { writes, record, adopts } => {
+                if adopts.is_some_and(|id| !finish_part(&part_key(self.lock.home, id), keys)) {
+                    return Ok(LockReply::Closed);
+                }
+                writes.write(keys, host)?;
                 self.store_record(record, keys, host);
             }
             Verb::Finish { writes, is_forced: true } if !is(State::Held) => {
                 // The lock may be on replicas that this step has not read. The newer entry replaces it.
-                write(writes, keys, host)?;
+                writes.write(keys, host)?;
                 enter(keys, State::Closed);
             }
             Verb::Finish { writes, .. } => {
                 if is(State::Held) || !keeps(WideRule::Grant) {
-                    write(writes, keys, host)?;
+                    writes.write(keys, host)?;
                 } else if self.lock.is_merging && keeps(WideRule::Redeliver) {
                     write_missing(writes.clone(), keys, host)?;
                 }
@@ -177,22 +196,33 @@ impl LockRequest {
     }
 }
 
-/// Applies all writes, even after a refusal, so that one run finds all large collections that they need.
-fn write(slot: &SlotWrites, keys: &mut Keys, host: &Host<'_>) -> Result<(), Reply> {
-    let mut result = Ok(());
-    for write in &slot.writes {
-        debug_assert_eq!(
-            Slot::of_key(&write.key),
-            Slot::of_key(host.table),
-            "a slot receives only the writes of its own keys"
-        );
-        let applied = match host.headers {
-            Some(header_of) => write.merge(keys, header_of(&write.key), slot.begun, host),
-            None => write.apply(keys),
-        };
-        result = result.and(applied);
+/// Marks an open part as finished. Returns false if it is not open.
+fn finish_part(key: &Bytes, keys: &mut Keys) -> bool {
+    let Some((head, _)) = PartHead::read(keys, key).filter(|it| it.0.state.is_open()) else {
+        return false;
+    };
+    head.in_state(PartState::Finished).store(keys, key, None);
+    true
+}
+
+impl SlotWrites {
+    /// Applies all writes, even after a refusal, so that one run finds all large collections that they need.
+    pub fn write(&self, keys: &mut Keys, host: &Host<'_>) -> Result<(), Reply> {
+        let mut result = Ok(());
+        for write in &self.writes {
+            debug_assert!(
+                Slot::of_key(&write.key) == Slot::of_key(host.table)
+                    || Hidden::Part.matches(host.table),
+                "a slot receives only the writes of its own keys"
+            );
+            let applied = match host.headers {
+                Some(header_of) => write.merge(keys, header_of(&write.key), self.begun, host),
+                None => write.apply(keys),
+            };
+            result = result.and(applied);
+        }
+        result
     }
-    result
 }
 
 /// Applies the writes that are known to be missing. A lost disk may have had the only copy of them or of their lock.
@@ -200,5 +230,5 @@ fn write_missing(mut slot: SlotWrites, keys: &mut Keys, host: &Host<'_>) -> Resu
     slot.writes.retain(|it| {
         it.is_missing_from(keys, host.headers.and_then(|header_of| header_of(&it.key)))
     });
-    write(&slot, keys, host)
+    slot.write(keys, host)
 }

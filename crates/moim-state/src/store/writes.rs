@@ -1,6 +1,7 @@
 //! Collects a turn's writes in a batch, and tracks each batch until it is durable.
 
 use bytes::Bytes;
+use moim_core::hidden::Hidden;
 use moim_core::object::{Collection, Header, Location, Object};
 use moim_protocol::api::{BatchId, Effect};
 use moim_protocol::keyspace::{self, META_BATCH};
@@ -10,6 +11,7 @@ use moim_storage::{Batch, Family, Write};
 
 use super::{Observation, Store, UnsyncedBatch};
 use crate::cache::CachedObject;
+use crate::locks::parts::PartHead;
 use crate::pages;
 use crate::rows::{Rows, StoredRows};
 
@@ -121,13 +123,14 @@ impl Store {
         result
     }
 
-    /// Keeps the index of locks equal to the stored lock tables.
+    /// Keeps the index of locks equal to the stored lock tables and parts.
     #[inline]
     pub(super) fn note_locks(&mut self, key: &[u8], stored: Option<&StoredObject>) {
-        if key
-            .get(keyspace::PREFIX_BYTES..)
-            .is_some_and(|it| moim_core::hidden::Hidden::Locks.matches(it))
-        {
+        let name = key.get(keyspace::PREFIX_BYTES..).unwrap_or_default();
+        if Hidden::Part.matches(name) {
+            let head = stored.and_then(|it| PartHead::of(&it.whole()));
+            self.batch.extend(self.locks.parts.note(key, head));
+        } else if Hidden::Locks.matches(name) {
             self.batch.extend(self.locks.note(key, stored.map(|it| &it.header)));
             self.leased.note_locks(key, stored.map(|it| &it.header));
         }

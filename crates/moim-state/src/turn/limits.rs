@@ -172,6 +172,7 @@ impl Turn {
     /// Whether a wide step may need this write to release its locks. Its keys cannot be evicted before that.
     fn may_unlock(&self, target: &Target) -> bool {
         self.is_locked(target)
+            || self.store.locks.parts.get(&(target.namespace, target.shared_key())).is_some()
             || (is_hidden(target.key())
                 && self.store.locks.has_locks(target.namespace, Slot::of_key(target.key())))
     }

@@ -1,12 +1,15 @@
 //! The queries and messages of wide steps that several parts use.
 
-use moim_core::NodeId;
 use moim_core::object::{Collection, Location};
+use moim_core::{NamespaceId, NodeId};
+use moim_protocol::message::Message;
 use moim_protocol::message::fence::FenceMessage;
-use moim_protocol::message::wide::WideMessage;
-use moim_protocol::target::Target;
+use moim_protocol::message::wide::{WideMessage, marked};
+use moim_protocol::rule::WideRule;
+use moim_protocol::target::{Passage, Target};
 
 use super::Turn;
+use crate::locks::parts::{PartId, StoredPart};
 
 impl Turn {
     pub fn send_wide(&mut self, to: NodeId, message: WideMessage) {
@@ -17,6 +20,54 @@ impl Turn {
     #[inline]
     pub fn is_locked(&self, target: &Target) -> bool {
         self.store.locks.is_locked(target.namespace, target.key())
+    }
+
+    /// Marks the reply to a read if its key is locked. A step also learns whether a part locks the key.
+    #[inline]
+    pub fn with_locks(&self, reply: Message, target: &Target, passage: Passage) -> Message {
+        let is_locked = self.is_locked(target);
+        if is_locked
+            && passage == Passage::Step
+            && self.parts_locking(target.namespace, target.key()).next().is_some()
+        {
+            return Message::Fence(Box::new(FenceMessage::Wide(WideMessage::Prepared(
+                reply.into(),
+            ))));
+        }
+        marked(reply, is_locked)
+    }
+
+    /// Returns a part if it locks its keys. The copy of a former owner is never updated, so it does not count.
+    pub fn locking_part(&self, id: &PartId) -> Option<&StoredPart> {
+        self.store
+            .locks
+            .parts
+            .get(id)
+            .filter(|it| it.locks_keys() && self.placement.repairs(it.place))
+    }
+
+    /// The parts that lock any keys.
+    pub fn locking_parts(&self) -> impl Iterator<Item = (&PartId, &StoredPart)> {
+        self.store.locks.parts.all().filter(|(id, _)| self.locking_part(id).is_some())
+    }
+
+    /// The parts that lock a key.
+    pub fn parts_locking(
+        &self,
+        namespace: NamespaceId,
+        key: &[u8],
+    ) -> impl Iterator<Item = (&PartId, &StoredPart)> + use<'_> {
+        let parts = self.store.locks.parts.guarding(namespace, key);
+        parts.filter_map(|id| Some((id, self.locking_part(id)?)))
+    }
+
+    /// The number of parts that keep a ring change from ending. The next owners of their keys may not know them.
+    pub fn parts_before_move(&self) -> u64 {
+        let is_moving = |(_, part): &(&PartId, &StoredPart)| {
+            part.partitions(self.partitions_in_force()).any(|it| self.placement.is_moving(it))
+                && self.keeps(WideRule::MovesWait)
+        };
+        self.locking_parts().filter(is_moving).count() as u64
     }
 
     /// Whether neither this node nor any peer that it reaches can reach `node`.

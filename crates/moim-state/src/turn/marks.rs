@@ -141,7 +141,7 @@ impl Turn {
 
 /// Whether a key or one of its fields expires after `after_ms`, and no later than `until_ms`.
 #[inline]
-fn expires_between(header: &Header, after_ms: u64, until_ms: u64) -> bool {
+pub fn expires_between(header: &Header, after_ms: u64, until_ms: u64) -> bool {
     let is_between = |deadline_ms| after_ms < deadline_ms && deadline_ms <= until_ms;
     key_deadline_ms(header).is_some_and(is_between)
         || field_deadline_ms(header).is_some_and(is_between)

@@ -69,6 +69,7 @@ pub use disk_room::Purpose;
 pub use gate::{KeptRecord, NOTHING};
 pub use lease_gate::QuorumReply;
 pub use limits::Victim;
+pub use marks::expires_between;
 use peer_clocks::PeerClocks;
 pub use task::{CreatedSibling, NewSibling, Task};
 pub use timer::Timer;

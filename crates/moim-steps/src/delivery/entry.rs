@@ -21,8 +21,8 @@ use crate::slot::{Task, use_majority};
 
 /// A program on several slots takes a wide step if it has more keys or bytes than this. One step would hold up its whole
 /// group for too long, while a wide step locks only the program's own keys.
-const GROUP_KEYS_MAX: usize = 8_192;
-const GROUP_BYTES_MAX: usize = 8 << 20;
+pub(crate) const GROUP_KEYS_MAX: usize = 8_192;
+pub(crate) const GROUP_BYTES_MAX: usize = 8 << 20;
 
 impl Delivery {
     /// Handles a client's request.

@@ -198,6 +198,9 @@ impl FencedGroup {
         cx: &mut Context<'_>,
     ) {
         self.restart_reads(cx);
+        if self.open_vote().is_some() {
+            self.release_parts(cx.turn);
+        }
         if let Some(old) =
             self.vote.take().filter(|old| old.may_be_acknowledged && !old.is_stored())
         {
@@ -208,6 +211,7 @@ impl FencedGroup {
         }
         if let Some(vote) = &vote {
             cx.turn.recall(self.id.namespace, vote.entry.writes.iter().map(|write| &write.key[..]));
+            self.guard_parts(&vote.entry, cx.turn);
             cx.shared.open.insert(self.id);
         } else {
             cx.shared.open.remove(&self.id);

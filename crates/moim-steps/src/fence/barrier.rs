@@ -2,6 +2,8 @@
 //!
 //! An acknowledged write may be only a vote on this owner. A listing, a count, a backup or a refill must not miss it. Those
 //! read the disk, so they also wait until the stored entry is durable. Later votes do not delay them.
+//!
+//! An acknowledged write may also be only in a prepared part. After the votes, the question therefore waits for the parts.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -13,13 +15,15 @@ use moim_protocol::api::{BatchId, ReplicaError};
 use moim_protocol::exchange::ExchangeQuestion;
 use moim_protocol::message::fence::Entry;
 use moim_protocol::message::{Message, OverviewMessage};
-use moim_protocol::rule::FenceRule;
+use moim_protocol::rule::{FenceRule, WideRule};
 use moim_protocol::scope::GroupId;
 use moim_state::fence_tasks::FenceTask;
+use moim_state::locks::parts::{Outlook, PartId};
 use moim_state::turn::{NOTHING, Turn};
 
 use super::Fence;
 use super::group::FencedGroup;
+use super::parts::parts_in;
 
 /// The most questions that wait. Further ones are dropped, like lost messages.
 const QUESTIONS_MAX: usize = 4_096;
@@ -38,6 +42,8 @@ struct Question {
     message: Message,
     /// The votes that it waits for, each with its serial number.
     votes: Vec<(GroupId, u64)>,
+    /// The parts that it waits for, once the votes have ended.
+    parts: Option<Vec<PartId>>,
     /// The batch that it waits for afterwards.
     batch: BatchId,
 }
@@ -72,7 +78,38 @@ impl Extent {
         let mut partitions =
             entry.writes.iter().filter_map(|it| turn.placement.partition_of(id.namespace, &it.key));
         self.has_namespace(id)
-            && self.1.as_ref().is_none_or(|range| partitions.any(|it| range.contains(&it)))
+            && (self.1.as_ref().is_none_or(|range| partitions.any(|it| range.contains(&it)))
+                || parts_in(entry).next().is_some())
+    }
+
+    /// The prepared parts that lock any of the keys.
+    fn parts(&self, turn: &Turn) -> Vec<PartId> {
+        let parts = turn.locking_parts().filter(|(id, part)| {
+            let mut partitions = part.partitions(turn.partitions_in_force());
+            self.0.is_none_or(|namespace| namespace == id.0)
+                && self.1.as_ref().is_none_or(|range| partitions.any(|it| range.contains(&it)))
+                && turn.keeps(WideRule::ListingsWait)
+        });
+        parts.map(|(id, _)| id.clone()).collect()
+    }
+}
+
+impl Question {
+    /// Stops waiting for the parts that have ended or are overdue. Returns the same as [`Fence::review_votes`].
+    fn review_parts(&mut self, turn: &Turn) -> bool {
+        if !self.votes.is_empty() {
+            return false;
+        }
+        let current = || Extent::of(&self.message).map(|it| it.parts(turn)).unwrap_or_default();
+        let parts = self.parts.get_or_insert_with(current);
+        let outlook = |id: &PartId| turn.locking_part(id).map(|it| it.outlook);
+        let is_incomplete = parts
+            .iter()
+            .any(|id| outlook(id) == Some(Outlook::Stuck) || turn.store.locks.parts.has_missed(id));
+        if parts.extract_if(.., |id| outlook(id) != Some(Outlook::Soon)).count() > 0 {
+            self.batch = turn.store.last_batch();
+        }
+        is_incomplete
     }
 }
 
@@ -119,11 +156,11 @@ impl Fence {
         let unsynced =
             barrier.unsynced.iter().filter(|(_, id, entry)| extent.meets(*id, entry, turn));
         let batch = unsynced.map(|it| it.0).max().unwrap_or(NOTHING);
-        if votes.is_empty() && !turn.holds_back(batch) {
+        if votes.is_empty() && !turn.holds_back(batch) && extent.parts(turn).is_empty() {
             return Some(message);
         }
         if barrier.questions.len() < QUESTIONS_MAX {
-            barrier.questions.push(Question { from, message, votes, batch });
+            barrier.questions.push(Question { from, message, votes, parts: None, batch });
         }
         None
     }
@@ -134,12 +171,14 @@ impl Fence {
         while barrier.unsynced.pop_front_if(|it| !turn.holds_back(it.0)).is_some() {}
         let mut has_ended = false;
         for mut question in std::mem::take(&mut barrier.questions) {
-            let is_refused = self.review_votes(&mut question, turn);
+            let is_refused = self.review_votes(&mut question, turn) | question.review_parts(turn);
             if let Message::Overview(asked) = &question.message
                 && let Some(refusal) = asked.refusal(ReplicaError::NotReady).filter(|_| is_refused)
             {
                 turn.send_plain(question.from, Message::Overview(refusal));
-            } else if question.votes.is_empty() && !turn.holds_back(question.batch) {
+            } else if question.parts.as_ref().is_some_and(Vec::is_empty)
+                && !turn.holds_back(question.batch)
+            {
                 turn.queue_fence(FenceTask::Bulk(question.from, question.message));
             } else {
                 turn.store.hurry(question.batch);

@@ -77,7 +77,13 @@ impl Fence {
             return false;
         }
         let Some(partition) = turn.placement.partition_of(namespace, key) else { return false };
-        let Some(id) = self.open_vote_on(Place { partition, namespace }, key) else { return false };
+        // A vote that ends a part unlocks its keys, and the reply would still report the lock.
+        let on_part = || {
+            let mut parts = turn.parts_locking(namespace, key);
+            parts.find_map(|((_, name), part)| self.open_vote_on(part.place, name))
+        };
+        let vote = self.open_vote_on(Place { partition, namespace }, key);
+        let Some(id) = vote.or_else(on_part) else { return false };
         let read = HeldRead { asker, key: Bytes::copy_from_slice(key), want };
         self.with_group(id, turn, |group, cx| group.holds(read, cx)).unwrap_or(false)
     }

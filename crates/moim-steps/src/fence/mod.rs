@@ -25,6 +25,7 @@
 //! | `storing` | storing chosen entries, and ending votes |
 //! | `held_reads` | reads that wait for a vote on their key |
 //! | `barrier` | listings and refills that wait for votes |
+//! | `parts` | votes that prepare the parts of wide steps |
 //! | `marks` | ending the marks of steps |
 //! | `recovery` | holding keys after a restart or a dropped vote |
 //! | `settling` | having a vote finished whose leader is gone |
@@ -51,6 +52,7 @@ mod marks;
 mod memory;
 mod overlaps;
 mod ownership;
+mod parts;
 mod recall;
 mod recovery;
 mod round;

@@ -104,6 +104,7 @@ impl Fence {
         let Some(mut group) = self.groups.remove(id) else { return };
         let cx = &mut Context { shared: &mut self.shared, turn, neighbours: Neighbours::default() };
         group.restart_reads(cx);
+        group.release_parts(turn);
         group.drop_marks(turn);
         group.delete_hard_state(turn);
         self.shared.open.remove(&id);

@@ -10,6 +10,7 @@ use moim_state::turn::Turn;
 
 use super::acceptor::{Stage, Vote};
 use super::group::FencedGroup;
+use super::parts::parts_in;
 use super::{Context, Fence};
 
 /// Why an owner stores an entry.
@@ -196,11 +197,12 @@ impl FencedGroup {
             return;
         };
         cx.shared.memory.remember(&vote.entry, cx.turn);
-        if vote.may_be_acknowledged {
+        if vote.may_be_acknowledged || parts_in(&vote.entry).next().is_some() {
             cx.shared.barrier.note_stored(self.id, &vote.entry, batch, cx.turn);
         }
         let step = vote.step;
         cx.shared.open.remove(&self.id);
+        self.release_parts(cx.turn);
         self.answer_reads(cx);
         self.release(step, cx.turn);
         if ends_vote {

@@ -138,7 +138,7 @@ impl Checking {
         (self.is_proposed, self.proposed_mono_ms) = (true, turn.now.mono_ms);
         let is_ordinary = |write: &StepWrite| {
             write.stored.header.large().is_none()
-                && !moim_core::hidden::is_hidden(write.target.key())
+                && !moim_core::hidden::Hidden::Locks.matches(write.target.key())
         };
         Check {
             step: self.step.number,

@@ -87,14 +87,16 @@ impl Step {
     /// Whether the edits may use the margins of full disks. Even a write that only removes elements of a collection needs
     /// room. The executor of a wide step has checked the room for its writes.
     pub(super) fn frees_room(&self, edits: &[Edit], turn: &Turn) -> bool {
-        turn.is_any_full() && edits.iter().any(is_collection) && !self.needs_room(edits)
+        turn.is_any_full()
+            && (self.locks.has_parts || edits.iter().any(is_collection))
+            && !self.needs_room(edits)
     }
 
     fn needs_room(&self, edits: &[Edit]) -> bool {
         self.locks.has_commands && edits.iter().any(adds_data)
     }
 
-    fn held(&self, key: &[u8]) -> Option<&Header> {
+    pub(super) fn held(&self, key: &[u8]) -> Option<&Header> {
         self.part(key)?.held.as_ref()
     }
 

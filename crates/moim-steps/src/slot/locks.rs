@@ -14,7 +14,7 @@ use moim_core::ring::Slot;
 use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::{Origin, QueueId, Quorums};
-use moim_state::locks::{self, Host, LockRequest, Table};
+use moim_state::locks::{self, Host, LockRequest, SlotWrites, Table};
 use moim_state::turn::Turn;
 
 use super::step::Step;
@@ -28,6 +28,11 @@ pub(super) struct StepLocks {
     slots: VecMap<Slot, SlotLocks>,
     /// Whether the step has a request that is not a lock request.
     pub(super) has_commands: bool,
+    /// Whether the step has a request about a part, and whether one has unlocked keys.
+    pub(super) has_parts: bool,
+    pub(super) has_released_part: bool,
+    /// The keys that parts lock.
+    pub(super) prepared: KeySet,
     /// The keys that wide steps have overwritten, each with the time at which that write ranks.
     pub(super) overwritten: BTreeMap<Bytes, Hlc>,
     /// The keys for which wide steps have asked for wake-ups.
@@ -73,12 +78,13 @@ impl Step {
         }
     }
 
-    /// Adds the tables in which this node knows a lock, for the slots of the keys from position `first`.
+    /// Adds the tables and parts in which this node knows a lock, for the keys from position `first`.
     pub(super) fn want_known_locks(&mut self, first: usize, turn: &Turn) {
         if self.checking.is_none() || turn.store.locks.is_empty() {
             return;
         }
         for at in first..self.parts.len() {
+            self.want_parts(at, first, turn);
             let slot = Slot::of_key(self.parts[at].target.key());
             if turn.store.locks.has_locks(self.queue.0, slot) {
                 self.want_locks(slot, turn);
@@ -93,16 +99,37 @@ impl Step {
     }
 
     /// Whether this is a merging step of a namespace whose steps are usually fenced.
-    fn lacks_majority(&self) -> bool {
+    pub(super) fn lacks_majority(&self) -> bool {
         self.fencing.is_none() && self.admitted.usually_has_fenced_steps()
     }
 
     /// Tells the commands which keys are locked.
     pub(super) fn show_locks(&mut self, turn: &Turn) {
+        self.show_prepared(turn);
         let slots: Vec<Slot> = self.locks.slots.keys().copied().collect();
         for slot in slots {
             self.show_locks_in(slot, turn);
         }
+    }
+
+    pub(super) fn show_prepared(&mut self, turn: &Turn) {
+        if !self.locks.prepared.is_empty() && turn.keeps(WideRule::StepsWait) {
+            self.keys.set_locked(self.locks.prepared.clone());
+        }
+    }
+
+    /// The executor of the step that has locked a key, if this node knows it.
+    pub(super) fn holder_of(&self, key: &[u8], turn: &Turn) -> Option<NodeId> {
+        if let Some((_, part)) = turn.parts_locking(self.queue.0, key).next() {
+            return Some(part.head.id.origin.0);
+        }
+        let table = Table::read(&self.keys, &locks::table_key(Slot::of_key(key)));
+        table.blocking(false).find(|it| it.keys.contains(key)).map(|it| it.id.origin.0)
+    }
+
+    /// Whether a parked request needs a key.
+    pub(super) fn is_claimed(&self, key: &[u8]) -> bool {
+        self.locks.slots.get(&Slot::of_key(key)).is_some_and(|it| it.claimed.contains(key))
     }
 
     fn show_locks_in(&mut self, slot: Slot, turn: &Turn) {
@@ -129,13 +156,34 @@ impl Step {
         waiter: &mut Waiter,
         turn: &Turn,
     ) -> Run {
-        let slot = self.slot_of(waiter.admitted.target.key());
-        let locks = &self.locks.slots[&slot];
+        let run = self.run_as_host(waiter, turn, |keys, host| request.run(keys, host));
+        if let Run::Done(_) = run {
+            let slot = self.slot_of(waiter.admitted.target.key());
+            self.locks.slots.entry(slot).or_default().has_released |= request.releases();
+            self.show_locks_in(slot, turn);
+            if let Some(writes) = request.writes() {
+                self.note_delivered(writes);
+            }
+        }
+        run
+    }
+
+    /// Runs the request of a wide step on this step's keys.
+    pub(super) fn run_as_host(
+        &mut self,
+        waiter: &mut Waiter,
+        turn: &Turn,
+        run: impl FnOnce(&mut Keys, &Host<'_>) -> Outcome,
+    ) -> Run {
+        let none = SlotLocks::default();
+        let locks =
+            self.locks.slots.get(&self.slot_of(waiter.admitted.target.key())).unwrap_or(&none);
         let host = Host {
             table: &waiter.admitted.target.shared_key(),
             lacks_majority: self.lacks_majority(),
             has_earlier_waiters: locks.has_released && locks.has_parked,
             claimed: &locks.claimed,
+            prepared: &self.locks.prepared,
             is_first_owner: turn.placement.is_first_leader(waiter.admitted.target.place()),
             headers: Some(&|key| self.parts[*self.positions.get(key)?].held.as_ref()),
             eviction_end: turn.limits.ended.get(&self.queue.0).copied(),
@@ -143,25 +191,18 @@ impl Step {
             options: &turn.options,
         };
         let runner = Runner::for_locks(turn.now.wall_ms, Edits::Joined, true);
-        let work = |keys: &mut Keys| request.run(keys, &host);
-        let run =
-            runner.run_with(work, &mut self.keys, (&mut waiter.wanted, turn.own(), &turn.options));
-        if let Run::Done(_) = run {
-            self.locks.slots.entry(slot).or_default().has_released |= request.releases();
-            self.show_locks_in(slot, turn);
-            self.fencing.iter_mut().for_each(|it| it.work_ns += self.keys.spent_ns());
-            if let Some(slot) = request.writes() {
-                // A command of this step may overwrite the key again, and must then rank at the present.
-                let begun =
-                    if self.locks.has_commands { Hlc::from_u64(u64::MAX) } else { slot.begun };
-                let overwrites = slot.writes.iter().filter(|it| it.independent);
-                self.locks
-                    .overwritten
-                    .extend(overwrites.map(|it| (it.key.clone(), it.time(begun))));
-                self.locks.awaited.extend_from_slice(&slot.awaited);
-            }
-        }
-        run
+        let work = |keys: &mut Keys| run(keys, &host);
+        runner.run_with(work, &mut self.keys, (&mut waiter.wanted, turn.own(), &turn.options))
+    }
+
+    /// Records the writes of a wide step that the last run has applied.
+    pub(super) fn note_delivered(&mut self, writes: &SlotWrites) {
+        self.fencing.iter_mut().for_each(|it| it.work_ns += self.keys.spent_ns());
+        // A command of this step may overwrite the key again, and must then rank at the present.
+        let begun = if self.locks.has_commands { Hlc::from_u64(u64::MAX) } else { writes.begun };
+        let overwrites = writes.writes.iter().filter(|it| it.independent);
+        self.locks.overwritten.extend(overwrites.map(|it| (it.key.clone(), it.time(begun))));
+        self.locks.awaited.extend_from_slice(&writes.awaited);
     }
 }
 
@@ -207,7 +248,8 @@ impl Slots {
 
     /// Lets parked requests run again if a step that has ended may have unlocked their keys.
     pub(super) fn unpark_after(&mut self, step: &Step, turn: &Turn) {
-        for (&slot, _) in step.locks.slots.iter().filter(|(_, it)| it.has_released) {
+        let may_be_free = |it: &SlotLocks| it.has_released || step.locks.has_released_part;
+        for (&slot, _) in step.locks.slots.iter().filter(|(_, it)| may_be_free(it)) {
             self.unpark(step.queue, slot, turn);
         }
     }

@@ -24,6 +24,7 @@
 //! | `memory` | loading the large collections that a step needs, within a limit for all steps |
 //! | `loading` | waiting for large collections, while the queue serves other keys |
 //! | `locks` | the requests of wide steps, and the requests that wait for their locks |
+//! | `parts` | preparing and finishing the parts of wide steps |
 //! | `leased` | reading under leases |
 //! | `watch` | checking whether a watched key has changed |
 //! | `expiry` | announcing expired keys, and removing the expired fields of hashes |
@@ -41,6 +42,7 @@ mod loading;
 mod locks;
 mod memory;
 mod moved;
+mod parts;
 mod proposal;
 mod step;
 mod waiter;
@@ -296,6 +298,9 @@ impl Slots {
                 (Some(step), event) => {
                     if part.is_locked {
                         step.want_locks(step.slot_of(step.parts[part.at].target.key()), turn);
+                    }
+                    if part.is_prepared {
+                        step.note_prepared(part.at);
                     }
                     step.take_event(part.at, event, &self.budget, turn);
                 }

@@ -22,6 +22,7 @@ use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Lane, Origin, QueueId, Quorums, StepEvent, StepPart};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::locks::LockRequest;
+use moim_state::locks::parts::PartRequest;
 use moim_state::turn::{Turn, field_deadline_ms};
 use moim_state::wanted::{self, Wanted};
 
@@ -289,7 +290,9 @@ impl Step {
         }
         waiter.wanted.keys().for_each(|key| self.want(key, turn));
         self.loads.may_write |= waiter.may_write();
-        if waiter.is_lock_request() {
+        if waiter.programs().first().is_some_and(PartRequest::is_in) {
+            self.locks.has_parts = true;
+        } else if waiter.is_lock_request() {
             self.want_locks(self.slot_of(waiter.admitted.target.key()), turn);
         } else {
             self.locks.has_commands = true;
@@ -424,7 +427,8 @@ impl Step {
         let key = self.parts[at].target.shared_key();
         let kept_bytes_max = turn.options.kept_bytes_max_of(&key);
         // A wide step may write a key that has expired since its programs ran.
-        let mut wall_ms = if self.reads_locks_of(&key) { 0 } else { turn.now.wall_ms };
+        let mut wall_ms =
+            if self.locks.has_parts || self.reads_locks_of(&key) { 0 } else { turn.now.wall_ms };
         if let Some(StoredObject { header, .. }) = &stored {
             self.expiries.note(at, header, self.keys.events_need_reads());
             // A hash whose fields have all expired is loaded too, so that they can be removed. Commands do not see it.
@@ -452,6 +456,10 @@ impl Step {
         self.keys.run_in(first_key.map_or_else(|| waiter.admitted.target.key(), Bytes::as_ref));
         if let Some(request) = waiter.next_program().and_then(LockRequest::of) {
             let run = self.run_lock_request(&request, waiter, turn);
+            return self.unless_too_large(run, waiter);
+        }
+        if let Some(request) = waiter.next_program().and_then(PartRequest::of) {
+            let run = self.run_part_request(request, waiter, turn);
             return self.unless_too_large(run, waiter);
         }
         let work = match (&waiter.task, waiter.task.programs().get(waiter.results.len())) {

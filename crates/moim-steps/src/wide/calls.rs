@@ -45,6 +45,12 @@ impl Terms {
     }
 }
 
+/// The keys that a wait must name. A step finds the parts of only those keys that it reads. The leader may have adopted
+/// feature level 4 before this node.
+fn named_for_parts<'key>(terms: Terms, key: &'key Bytes, turn: &Turn) -> &'key [Bytes] {
+    if turn.placement.is_consistent(terms.namespace) { &[] } else { std::slice::from_ref(key) }
+}
+
 impl Wide {
     pub(super) fn send_lock_request(
         terms: Terms,
@@ -64,23 +70,25 @@ impl Wide {
         );
     }
 
-    /// Tells `receiver` when no step that began at or before `age_ms` holds any of these keys.
+    /// Tells `receiver` when no step that began at or before `age_ms` holds any of `keys` in the slot of `key`, and no
+    /// part locks `key`.
     pub(super) fn await_unlocked(
         terms: Terms,
-        slot: Slot,
+        key: &Bytes,
         keys: KeySet,
         age_ms: u64,
         receiver: WideReceiver,
         delivery: &mut Delivery,
         turn: &mut Turn,
     ) {
+        let slot = Slot::of_key(key);
         let id = RequestKey { origin: (turn.own(), turn.run), number: 0 };
         let lock = Lock { keys, ..Lock::new(id, slot, age_ms, true) };
         let request = LockRequest { lock, verb: Verb::Wait };
         Self::send_lock_request(
             terms,
             slot,
-            &[],
+            named_for_parts(terms, key, turn),
             &request,
             Origin::Wide(Box::new(receiver)),
             delivery,
@@ -104,18 +112,20 @@ impl Wide {
             WideCall::Elements(_) | WideCall::Pages(..) => {
                 return self.begin_transfer(step, call, turn);
             }
+            WideCall::Part(anchor, verb) => {
+                return step.send_part_request((*anchor, verb), origin(), delivery, turn);
+            }
+            WideCall::Lock(slot, keys) if step.parts.adopted.is_some() => {
+                lock.keys = KeySet::of(keys);
+                lock.add_names(keys);
+                (*slot, &[][..], Verb::Inherit)
+            }
             WideCall::Lock(slot, keys) => {
                 self.forget_in(terms.namespace, *slot);
                 lock.keys = KeySet::of(keys);
                 lock.add_names(keys);
-                // A slot deletes or announces the named keys that have expired, before it locks them.
-                let expires = step.is_consistent
-                    || turn.notifier(terms.namespace).is_some_and(|it| it.classes.need_reads());
-                let named = if expires {
-                    &keys[..keys.len().min(moim_commands::KEYS_MAX - 1)]
-                } else {
-                    &[]
-                };
+                // A slot finds the parts that lock the named keys. It also deletes or announces those that have expired.
+                let named = &keys[..keys.len().min(moim_commands::KEYS_MAX - 1)];
                 (*slot, named, Verb::Lock { is_first: step.slots[slot].grantor.is_none() })
             }
             WideCall::Values(slot, keys) => {
@@ -124,7 +134,7 @@ impl Wide {
             }
             WideCall::Wait { key, .. } => {
                 (lock.keys, lock.age_ms) = (KeySet::of(std::slice::from_ref(key)), u64::MAX);
-                (Slot::of_key(key), &[][..], Verb::Wait)
+                (Slot::of_key(key), named_for_parts(terms, key, turn), Verb::Wait)
             }
             WideCall::Home(verb) => (lock.home, &[][..], verb.clone()),
             WideCall::Finish(slot, _) => (*slot, &[][..], step.finish_of(*slot)),
@@ -147,7 +157,7 @@ impl Wide {
         };
         match admitted {
             Ok(mut admitted) => {
-                if step.mode == Mode::Fenced {
+                if matches!(step.mode, Mode::Parts | Mode::Fenced) {
                     use_majority(&mut admitted, turn);
                 }
                 admitted.counts_misses = step.awaited == 1;
@@ -231,6 +241,9 @@ impl Step {
             (WideCall::Pages(key, names), WideEvent::Pages(rows)) => {
                 self.take_pages(&key, names, rows, turn);
             }
+            (WideCall::Part(anchor, verb), WideEvent::Ended(outcome)) => {
+                self.take_part_reply(anchor, verb, outcome, turn);
+            }
             (WideCall::Home(_), WideEvent::Ended(outcome)) => {
                 self.sent_writes.home_reply = Some(LockReply::of(outcome));
             }
@@ -274,7 +287,8 @@ impl Step {
         let digest = stored.as_ref().map(|it| it.header.digest());
         let is_same =
             self.keys.get(&key).map(|it| it.header.as_ref().map(Header::digest) == digest);
-        if self.mode == Mode::Optimistic && !self.check_read(&key, is_same != Some(true), is_locked)
+        if matches!(self.mode, Mode::Optimistic | Mode::Parts)
+            && !self.check_read(&key, is_same != Some(true), is_locked)
         {
             return;
         }
@@ -318,7 +332,7 @@ impl Step {
         }
     }
 
-    fn load(
+    pub(super) fn load(
         &mut self,
         key: &Bytes,
         mut stored: Option<StoredObject>,

@@ -51,7 +51,7 @@ pub(super) struct SentWrites {
 }
 
 /// Whether a request that has failed is known to have had no effect.
-fn has_had_no_effect(failed: &Outcome) -> bool {
+pub(super) fn has_had_no_effect(failed: &Outcome) -> bool {
     let Outcome::Failed(failure) = failed else { return true };
     !matches!(
         failure,
@@ -72,7 +72,7 @@ fn record_too_large() -> Outcome {
     ))))
 }
 
-fn failures_max(failed: &Outcome) -> u8 {
+pub(super) fn failures_max(failed: &Outcome) -> u8 {
     if matches!(failed, Outcome::Failed(Failure::Overloaded { .. })) {
         OVERLOADS_MAX
     } else {
@@ -109,6 +109,29 @@ impl Step {
                 edits.iter().all(|edit| is_granted(Slot::of_key(&edit.key))),
                 "a step has locks in every slot that it writes"
             );
+        }
+    }
+
+    pub(super) fn commit_at_home(&mut self, mut record: CommitRecord, begun: Hlc) {
+        for &slot in self.slots.keys() {
+            record.0.entry(slot).or_default().begun = begun;
+        }
+        let (writes, encoded) =
+            (record.0.remove(&self.lock.home).unwrap_or_default(), record.encode());
+        self.sent_writes.forget = (!encoded.is_empty()).then(|| Verb::forget(&encoded));
+        self.sent_writes.record = record;
+        self.phase = Phase::Committing;
+        let adopts = self.parts.adopted.as_ref().map(|it| it.0);
+        self.calls.push_back(WideCall::Home(Verb::Commit { writes, record: encoded, adopts }));
+    }
+
+    /// Counts a committed step, if this node has run its programs.
+    pub(super) fn count_commit(&self, turn: &mut Turn) {
+        if self.runs > 0 {
+            turn.stats.wide_steps += 1;
+            turn.stats.wide_requests += self.works.len() as u64;
+            turn.stats.wide_keys += self.keys.len() as u64;
+            turn.stats.wide_rounds += u64::from(self.rounds);
         }
     }
 
@@ -197,7 +220,10 @@ impl Wide {
         turn: &mut Turn,
     ) {
         let edits: Vec<_> = trial.keys.into_edits().collect();
-        step.check_locks(&edits, turn);
+        if step.mode != Mode::Parts {
+            step.check_locks(&edits, turn);
+        }
+        let streams = Step::streams_in(&edits);
         if let Some(failed) = Self::lack_of_room_for(step, &edits, delivery, turn) {
             return self.reject_step(step, failed, delivery, turn);
         }
@@ -220,38 +246,28 @@ impl Wide {
                 );
             }
         };
-        let (bytes, mut record) =
-            (writes.iter().map(KeyWrite::bytes).sum::<u64>(), CommitRecord::default());
-        for write in writes {
-            record.0.entry(Slot::of_key(&write.key)).or_default().writes.push(write);
+        if step.mode == Mode::Parts {
+            if !step.begin_preparing(writes, &streams, trial.awaited, turn) {
+                self.lock_instead(step, delivery, turn);
+                self.cancel(step, delivery, turn);
+            }
+            return;
         }
+        let bytes: u64 = writes.iter().map(KeyWrite::bytes).sum();
+        let record = CommitRecord::new(writes, trial.awaited);
         if bytes > RECORD_BYTES_MAX || record.0.values().any(|it| it.writes.len() > SLOT_WRITES_MAX)
         {
             return self.reject_step(step, record_too_large(), delivery, turn);
         }
-        for (key, node) in trial.awaited {
-            record.0.entry(Slot::of_key(&key)).or_default().awaited.push((key, node));
-        }
         // Each program has had its own fencing number.
         let stamps = if step.is_consistent { STAMP_STEP * trial.programs as u64 } else { 0 };
-        for &slot in step.slots.keys() {
-            record.0.entry(slot).or_default().begun = Hlc::from_u64(step.begun.as_u64() + stamps);
-        }
-        let (writes, encoded) =
-            (record.0.remove(&step.lock.home).unwrap_or_default(), record.encode());
-        step.sent_writes.forget = (!encoded.is_empty()).then(|| Verb::forget(&encoded));
-        step.sent_writes.record = record;
-        step.phase = Phase::Committing;
-        step.calls.push_back(WideCall::Home(Verb::Commit { writes, record: encoded }));
+        step.commit_at_home(record, Hlc::from_u64(step.begun.as_u64() + stamps));
     }
 
     pub(super) fn end_commit(&mut self, step: &mut Step, delivery: &mut Delivery, turn: &mut Turn) {
         match step.sent_writes.home_reply.take().expect("the phase has one call") {
             Ok(LockReply::Done) => {
-                turn.stats.wide_steps += 1;
-                turn.stats.wide_requests += step.works.len() as u64;
-                turn.stats.wide_keys += step.keys.len() as u64;
-                turn.stats.wide_rounds += u64::from(step.rounds);
+                step.count_commit(turn);
                 step.slots.remove(&step.lock.home);
                 step.begin_delivery();
             }
@@ -266,9 +282,27 @@ impl Wide {
             reply => {
                 for work in std::mem::take(&mut step.works) {
                     let key = work.keys[0].clone();
-                    self.on_denied(work, key, denial_of(reply.clone()), delivery, turn);
+                    self.on_denied(work, &key, denial_of(reply.clone()), delivery, turn);
                 }
                 self.cancel(step, delivery, turn);
+            }
+        }
+    }
+
+    /// Gives the requests their outcomes, or a timeout if the step is not known to be done.
+    pub(super) fn answer_works(
+        &mut self,
+        step: &mut Step,
+        is_done: bool,
+        delivery: &mut Delivery,
+        turn: &mut Turn,
+    ) {
+        for mut work in std::mem::take(&mut step.works) {
+            if is_done && let Some(outcome) = work.outcome.take() {
+                self.end_work(work, outcome, WideMessage::Done, delivery, turn);
+            } else {
+                let timeout = work.timeout(turn);
+                self.end_work(work, timeout, |op, _| WideMessage::Unknown(op), delivery, turn);
             }
         }
     }
@@ -281,14 +315,7 @@ impl Wide {
         turn: &mut Turn,
     ) {
         let SentWrites { forget, is_incomplete, .. } = std::mem::take(&mut step.sent_writes);
-        for mut work in std::mem::take(&mut step.works) {
-            if let Some(outcome) = work.outcome.take().filter(|_| !is_incomplete) {
-                self.end_work(work, outcome, WideMessage::Done, delivery, turn);
-            } else {
-                let timeout = work.timeout(turn);
-                self.end_work(work, timeout, |op, _| WideMessage::Unknown(op), delivery, turn);
-            }
-        }
+        self.answer_works(step, !is_incomplete, delivery, turn);
         self.queue.release(step);
         step.phase = Phase::Ending;
         if let Some(forget) = forget

@@ -127,7 +127,9 @@ impl Delegations {
 impl Wide {
     /// Passes a request on if a better executor is known. Otherwise returns it.
     pub(super) fn delegate(&mut self, mut work: Work, turn: &mut Turn) -> Option<Work> {
-        let may_leave = work.mode == Mode::Fenced && work.delegations_left > 0 && !work.is_alone;
+        let may_leave = matches!(work.mode, Mode::Parts | Mode::Fenced)
+            && work.delegations_left > 0
+            && !work.is_alone;
         let executor = self.delegations.executor_of(&work, turn);
         let Some(executor) = executor.filter(|_| may_leave && work.weight() <= DELEGATED_BYTES_MAX)
         else {
@@ -180,11 +182,7 @@ impl Wide {
             work.deadline_mono_ms = work.deadline_mono_ms.min(deadline.mono_ms);
         }
         self.delegations.accepted.insert((from, op), deadline.mono_ms);
-        self.queue_work(
-            Work { receipt: Some(receipt), age_ms, mode: Mode::Fenced, ..work },
-            delivery,
-            turn,
-        );
+        self.queue_work(Work { receipt: Some(receipt), age_ms, ..work }, delivery, turn);
     }
 
     pub(super) fn on_delegation_done(

@@ -1,7 +1,8 @@
 //! Wide steps: programs whose keys are in several slots.
 //!
-//! One node, the *executor*, takes its waiting programs as one step. It locks their keys, reads them, and runs the
-//! programs. It then commits in one slot, the *home*, and delivers the writes to the others. Each of those actions is an
+//! One node, the *executor*, takes its waiting programs as one step. It reads their keys, runs the programs, and commits
+//! in all groups at once (`parts`). Where that is impossible or keeps failing, it locks the keys first. It then commits in
+//! one slot, the *home*, and delivers the writes to the others. Each of those actions is an
 //! ordinary request to a slot ([`moim_state::locks`]). `docs/internals/algorithms.md` explains the protocol, and
 //! [`moim_protocol::rule::WideRule`] lists its rules.
 //!
@@ -16,7 +17,8 @@
 //! | `elements` | getting the elements and pages of large collections |
 //! | `trial` | running the programs on the keys that were read |
 //! | `optimistic` | checking the reads of a step that takes no locks |
-//! | `commit` | committing a step, and delivering its writes |
+//! | `parts` | committing a step in all its groups at once |
+//! | `commit` | committing a step in its home, and delivering its writes |
 //! | `recovery` | finishing or cancelling the steps of executors that are gone |
 //! | `plain` | plain reads and writes that meet a lock |
 
@@ -25,6 +27,7 @@ mod commit;
 mod delegation;
 mod elements;
 mod optimistic;
+mod parts;
 mod plain;
 mod queue;
 mod recovery;
@@ -41,6 +44,7 @@ use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::OpId;
 use moim_protocol::message::wide::WideMessage;
 use moim_replication::quorums::{WideCall, WideEvent, WideReceiver};
+use moim_state::locks::parts::PartId;
 use moim_state::turn::{Timer, Turn};
 
 use self::delegation::Delegations;
@@ -68,6 +72,9 @@ pub struct Wide {
     /// The steps that only have to remove their records, by home. That shares a step with the home's next lock, or a
     /// sync with the other removals of this tick.
     forgetting: BTreeMap<(NamespaceId, Slot), u64>,
+    /// The parts that are deleted at the next tick.
+    ended_parts: Vec<PartId>,
+    contested: parts::Contested,
     delegations: Delegations,
     recovery: Recovery,
     is_tick_set: bool,
@@ -83,7 +90,10 @@ impl Wide {
 
     /// Whether any request across slots waits or runs.
     pub(super) fn is_busy(&self) -> bool {
-        !self.steps.is_empty() || self.queue.len() > 0 || !self.delegations.is_idle()
+        !self.steps.is_empty()
+            || self.queue.len() > 0
+            || !self.delegations.is_idle()
+            || !self.ended_parts.is_empty()
     }
 
     /// Issues the id of a step or a receipt.
@@ -195,6 +205,9 @@ impl Wide {
         self.watch_delegations(delivery, turn);
         self.watch_deadlines(delivery, turn);
         self.watch_locks(delivery, turn);
+        self.forget_parts(delivery, turn);
+        self.watch_parts(delivery, turn);
+        self.contested.expire(turn);
     }
 
     pub(crate) fn on_wide_message(
@@ -236,7 +249,9 @@ impl Wide {
             WideMessage::Pages(op, rows) => {
                 self.note_transfer(op, WideEvent::Pages(rows), delivery);
             }
-            WideMessage::Locked(_) => unreachable!("the node unwraps a marked reply"),
+            WideMessage::Locked(_) | WideMessage::Prepared(_) => {
+                unreachable!("the node unwraps a marked reply")
+            }
         }
     }
 }

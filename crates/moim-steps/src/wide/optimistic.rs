@@ -15,6 +15,7 @@ use moim_replication::quorums::WideCall;
 use moim_state::turn::Turn;
 
 use super::Wide;
+use super::queue::Mode;
 use super::step::{Denial, Phase, Step};
 use crate::delivery::Delivery;
 
@@ -51,7 +52,7 @@ impl Step {
 
     /// Handles the result of a read without locks. Returns whether the step must take the value.
     pub(super) fn check_read(&mut self, key: &Bytes, is_new: bool, is_locked: bool) -> bool {
-        if self.phase == Phase::Verifying {
+        if self.phase == Phase::Verifying || self.mode == Mode::Parts {
             // The holder of the lock may have committed already.
             if is_locked && self.verification.awaited.insert(key.clone()) {
                 self.calls.push_back(WideCall::Wait { key: key.clone(), reads_again: true });
@@ -82,7 +83,7 @@ impl Wide {
         }
         if let Some((key, denial)) = step.denied.pop_first().or(changed) {
             for work in std::mem::take(&mut step.works) {
-                self.on_denied(work, key.clone(), denial.clone(), delivery, turn);
+                self.on_denied(work, &key, denial.clone(), delivery, turn);
             }
         }
         turn.stats.wide_reads += step.works.len() as u64;

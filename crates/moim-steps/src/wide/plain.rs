@@ -7,7 +7,6 @@
 
 use moim_commands::KeySet;
 use moim_core::object::{Object, Version};
-use moim_core::ring::Slot;
 use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::rule::WideRule;
 use moim_protocol::stored::StoredObject;
@@ -114,7 +113,7 @@ impl Wide {
         };
         Self::await_unlocked(
             terms,
-            Slot::of_key(target.key()),
+            &target.shared_key(),
             KeySet::of(&[target.shared_key()]),
             u64::MAX,
             receiver,

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use moim_commands::transfer::copy::StagedCopy;
 use moim_core::NodeId;
 use moim_core::hidden::is_hidden;
-use moim_core::ring::Slot;
 use moim_protocol::api::{self, Action, Failure, Intent, Outcome, Request};
 use moim_protocol::message::OpId;
 use moim_protocol::message::wide::WideMessage;
@@ -22,6 +21,7 @@ use moim_state::turn::patience::PATIENCE_MS_MAX;
 
 use super::Wide;
 use super::calls::Terms;
+use super::parts::{CONFLICTS_MAX, may_prepare};
 use super::step::{Denial, Step};
 use crate::delivery::Delivery;
 
@@ -39,7 +39,9 @@ const FAILURES_MAX: u8 = 2;
 pub(super) enum Mode {
     /// The programs only read. The step takes no locks, and reads its keys twice.
     Optimistic,
-    /// A majority decides each request of the step.
+    /// The step reads without locks, and its groups check the reads when they prepare their parts.
+    Parts,
+    /// The step locks first. A majority decides each request of the step.
     Fenced,
     /// The step's requests may run in merging steps.
     Merging,
@@ -77,6 +79,9 @@ pub(crate) struct Work {
     /// How often it may still be delegated.
     pub(super) delegations_left: u8,
     pub(super) failures: u8,
+    /// How often a group has refused one of its keys, and the most requests with which it commits in parts.
+    pub(super) conflicts: u8,
+    pub(super) step_works_max: usize,
     /// Its outcome, once its step has run it for the last time.
     pub(super) outcome: Option<Outcome>,
 }
@@ -103,6 +108,11 @@ impl Work {
         let only_reads =
             request.action.is_read() && !programs.iter().any(|it| it.code.wants_wake_up);
         let is_alone = programs.iter().any(|it| StagedCopy::of_code(&it.code).is_some());
+        let mode = match () {
+            () if only_reads && matches!(sender, Sender::Client(_)) => Mode::Optimistic,
+            () if !only_reads && !is_alone && may_prepare(&request, admitted, turn) => Mode::Parts,
+            () => locking,
+        };
         let extra_timeouts = if request.timeout_ms.is_none() { EXTRA_TIMEOUTS } else { 0 };
         Self {
             sender,
@@ -119,11 +129,13 @@ impl Work {
             started_mono_ms: admitted.started_mono_ms,
             deadline_mono_ms: admitted.deadline_mono_ms
                 + extra_timeouts * u64::from(turn.options.request_timeout_ms),
-            mode: if only_reads { Mode::Optimistic } else { locking },
+            mode,
             locking,
             is_alone,
             delegations_left: super::delegation::DELEGATIONS_MAX,
             failures: 0,
+            conflicts: 0,
+            step_works_max: usize::MAX,
             outcome: None,
         }
     }
@@ -276,7 +288,7 @@ impl Wide {
     pub(super) fn start_wide_steps(&mut self, turn: &mut Turn) {
         let mut steps = Vec::<Step>::new();
         while self.steps.len() + steps.len() < STEPS_MAX + self.forgetting.len()
-            && let Some(work) = self.queue.new.pop_front()
+            && let Some(mut work) = self.queue.new.pop_front()
         {
             if work.mode == Mode::Optimistic {
                 let mut step = Step::for_work(self.next_id(turn), &work, turn);
@@ -285,6 +297,11 @@ impl Wide {
                 continue;
             }
             let hashes: Vec<u64> = work.keys.iter().map(|key| work.key_hash(key)).collect();
+            if work.mode == Mode::Parts
+                && (work.conflicts >= CONFLICTS_MAX || self.contested.has_any(&hashes))
+            {
+                work.mode = work.locking;
+            }
             let open = steps.iter().rposition(|step| step.has_room_for(&work, &hashes, turn));
             let Queue { running_keys, blocked_keys, .. } = &mut self.queue;
             let is_shared = |hash| open.is_some_and(|at| steps[at].named.contains(hash));
@@ -311,7 +328,7 @@ impl Wide {
     pub(super) fn on_denied(
         &mut self,
         mut work: Work,
-        key: Bytes,
+        key: &Bytes,
         denial: Denial,
         delivery: &mut Delivery,
         turn: &mut Turn,
@@ -319,23 +336,25 @@ impl Wide {
         match denial {
             Denial::Busy(executor, keys) => {
                 turn.stats.wide_conflicts += 1;
-                self.delegations.note_rival(&work, &key, executor, turn);
-                let slot = Slot::of_key(&key);
-                if !work.keys.contains(&key) && !is_hidden(&key) {
-                    work.keys.push(key);
+                self.delegations.note_rival(&work, key, executor, turn);
+                if !work.keys.contains(key) && !is_hidden(key) {
+                    work.keys.push(key.clone());
                 }
                 let Some(work) = self.delegate(work, turn) else { return };
                 let number = self.next_id(turn).number;
                 Self::await_unlocked(
                     work.terms(turn),
-                    slot,
+                    key,
                     keys,
-                    work.age_ms,
+                    if work.mode == Mode::Parts { u64::MAX } else { work.age_ms },
                     WideReceiver::Work(number),
                     delivery,
                     turn,
                 );
                 self.queue.waiting.insert(number, work);
+            }
+            _ if work.mode == Mode::Parts => {
+                self.queue_work(Work { mode: work.locking, ..work }, delivery, turn);
             }
             // A merging step may not see the receipt.
             Denial::NoMajority if work.receipt.is_some() => {

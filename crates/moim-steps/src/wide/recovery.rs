@@ -36,7 +36,7 @@ pub(super) const HOME_MS_MAX: u64 = 60_000;
 const PROBE_MS: u64 = 100;
 
 /// An owner leaves a recovery to the first owner for this many milliseconds.
-const SECOND_MS: u64 = 300;
+pub(super) const SECOND_MS: u64 = 300;
 
 /// The longest interval between two recoveries of a step that holds no keys, in milliseconds.
 const RETRY_MS_MAX: u64 = 5_000;
@@ -44,22 +44,26 @@ const RETRY_MS_MAX: u64 = 5_000;
 /// The most lock tables that one recovery repairs.
 const REPAIRS_MAX: usize = 256;
 
-/// The steps of which this node's replica holds an entry.
+/// The steps of which this node's replica holds an entry in a lock table, or a part.
 #[derive(Debug, Default)]
-pub(super) struct Recovery(SlabMap<RequestKey, Watch>);
+pub(super) struct Recovery {
+    locks: SlabMap<RequestKey, Watch>,
+    pub(super) parts: SlabMap<RequestKey, Watch>,
+}
 
 #[derive(Debug, Default)]
-struct Watch {
-    since_mono_ms: u64,
+pub(super) struct Watch {
+    pub(super) since_mono_ms: u64,
     /// The number of probes since the executor last reported that the step runs.
     probes: u64,
     /// When this node learned that the executor has ended the step.
     ended: Option<Hlc>,
+    pub(super) ended_mono_ms: Option<u64>,
     /// When the executor was first found to be gone.
     abandoned_mono_ms: Option<u64>,
     next_mono_ms: u64,
     /// The number of the last recovery.
-    step: u64,
+    pub(super) step: u64,
 }
 
 /// The entries of one step on this node.
@@ -75,7 +79,8 @@ struct Entries {
 
 impl Recovery {
     pub(super) fn on_probed(&mut self, id: RequestKey, is_running: bool, turn: &Turn) {
-        let Some(watch) = self.0.get_mut(&id).filter(|it| it.ended.is_none()) else { return };
+        let watch = self.locks.get_mut(&id).or_else(|| self.parts.get_mut(&id));
+        let Some(watch) = watch.filter(|it| it.ended.is_none()) else { return };
         if is_running {
             (watch.probes, watch.abandoned_mono_ms) = (0, None);
         } else {
@@ -86,6 +91,34 @@ impl Recovery {
 }
 
 impl Watch {
+    pub(super) fn new(turn: &Turn) -> Self {
+        let now_ms = turn.now.mono_ms;
+        Self { since_mono_ms: now_ms, next_mono_ms: now_ms + PROBE_MS, ..Self::default() }
+    }
+
+    /// Whether the step has had no executor for a whole timeout.
+    pub(super) fn is_overdue(&self, turn: &Turn) -> bool {
+        let timeout_ms = u64::from(turn.options.request_timeout_ms);
+        self.abandoned_mono_ms.is_some_and(|it| it + timeout_ms <= turn.now.mono_ms)
+    }
+
+    /// Calls [`Self::probe`] at intervals that grow. They stay short if other requests wait for the step.
+    pub(super) fn probe_if_due(
+        &mut self,
+        id: RequestKey,
+        is_blocking: bool,
+        turn: &mut Turn,
+    ) -> Option<u64> {
+        if turn.now.mono_ms < self.next_mono_ms {
+            return None;
+        }
+        self.next_mono_ms = turn.now.mono_ms + PROBE_MS;
+        let abandoned_ms = self.probe(id, turn)?;
+        self.next_mono_ms +=
+            (abandoned_ms / 4).min(if is_blocking { SECOND_MS } else { RETRY_MS_MAX });
+        Some(abandoned_ms)
+    }
+
     /// Asks the executor about the step. Returns for how many milliseconds the step has been without one.
     fn probe(&mut self, id: RequestKey, turn: &mut Turn) -> Option<u64> {
         let (executor, now_ms) = (id.origin.0, turn.now.mono_ms);
@@ -94,7 +127,9 @@ impl Watch {
         if is_removed {
             self.ended.get_or_insert_with(|| turn.clock.last());
         }
-        if self.ended.is_none() {
+        if self.ended.is_some() {
+            self.ended_mono_ms.get_or_insert(now_ms);
+        } else {
             self.probes += 1;
             turn.send_wide(
                 turn.next_hop(executor).unwrap_or(executor),
@@ -120,15 +155,19 @@ impl Watch {
     }
 }
 
-fn owners_of(namespace: NamespaceId, slot: Slot, turn: &Turn) -> Owners {
+pub(super) fn owners_of(namespace: NamespaceId, slot: Slot, turn: &Turn) -> Owners {
     let Some(policy) = turn.placement.policy(namespace) else { return Owners::new() };
     let (mut owners, sets) = turn.placement.owners_for(turn.partitions_in_force().of(slot), policy);
     owners.truncate(sets.in_force.into());
     owners
 }
 
+pub(super) fn is_first_linked_owner(namespace: NamespaceId, slot: Slot, turn: &Turn) -> bool {
+    owners_of(namespace, slot, turn).into_iter().find(|&it| turn.is_linked(it)) == Some(turn.own())
+}
+
 /// Whether most owners of a slot are on this side of a split, or can be reached through a peer.
-fn has_majority(namespace: NamespaceId, slot: Slot, turn: &Turn) -> bool {
+pub(super) fn has_majority(namespace: NamespaceId, slot: Slot, turn: &Turn) -> bool {
     let owners = owners_of(namespace, slot, turn);
     let reached = owners.iter().filter(|&&owner| !turn.is_cut_off(owner)).count();
     reached >= majority(u8::try_from(owners.len()).unwrap_or(u8::MAX)).into()
@@ -155,52 +194,43 @@ fn entries_by_step(turn: &Turn) -> SlabMap<RequestKey, Entries> {
 }
 
 impl Wide {
-    /// For how long this node has held its oldest entry of a lock table, in milliseconds.
+    /// For how long this node has held its oldest entry of a lock table or open part, in milliseconds.
     pub fn oldest_lock_ms(&self, turn: &Turn) -> u64 {
-        self.recovery.0.values().map(|it| turn.now.mono_ms - it.since_mono_ms).max().unwrap_or(0)
+        let parts =
+            turn.store.locks.parts.open().filter_map(|it| self.recovery.parts.get(&it.head.id));
+        self.recovery
+            .locks
+            .values()
+            .chain(parts)
+            .map(|it| turn.now.mono_ms - it.since_mono_ms)
+            .max()
+            .unwrap_or(0)
     }
 
     pub(super) fn watch_locks(&mut self, delivery: &mut Delivery, turn: &mut Turn) {
-        let (steps, now_ms) = (entries_by_step(turn), turn.now.mono_ms);
-        let mut known = std::mem::take(&mut self.recovery.0);
+        let steps = entries_by_step(turn);
+        let mut known = std::mem::take(&mut self.recovery.locks);
         let may_recover = turn.admission().is_ok() && turn.keeps(WideRule::Resolve);
         // Repairs must leave room for the requests of the recoveries, which would otherwise be rejected every time.
         let mut repairs_left = turn.options.operations_max / 2;
         turn.store.locks.stuck.clear();
         for (id, entries) in steps {
-            let first = || Watch {
-                since_mono_ms: now_ms,
-                next_mono_ms: now_ms + PROBE_MS,
-                ..Watch::default()
-            };
-            let mut watch = known.remove(&id).unwrap_or_else(first);
-            if may_recover && watch.next_mono_ms <= now_ms {
-                watch.next_mono_ms = now_ms + PROBE_MS;
-                if let Some(abandoned_ms) = watch.probe(id, turn) {
-                    let longest_ms =
-                        if entries.blocking.is_empty() { RETRY_MS_MAX } else { SECOND_MS };
-                    watch.next_mono_ms += (abandoned_ms / 4).min(longest_ms);
-                    self.recover(
-                        &entries,
-                        &mut watch,
-                        abandoned_ms,
-                        &mut repairs_left,
-                        delivery,
-                        turn,
-                    );
-                }
+            let mut watch = known.remove(&id).unwrap_or_else(|| Watch::new(turn));
+            if may_recover
+                && let Some(abandoned_ms) =
+                    watch.probe_if_due(id, !entries.blocking.is_empty(), turn)
+            {
+                self.recover(&entries, &mut watch, abandoned_ms, &mut repairs_left, delivery, turn);
             }
-            let timeout_ms = u64::from(turn.options.request_timeout_ms);
-            let is_overdue = watch.abandoned_mono_ms.is_some_and(|it| it + timeout_ms <= now_ms);
             let is_ending =
                 self.steps.get(&watch.step).is_some_and(|it| it.phase == Phase::Finishing);
-            if is_overdue && !is_ending {
+            if watch.is_overdue(turn) && !is_ending {
                 turn.store
                     .locks
                     .stuck
                     .extend(entries.blocking.iter().map(|&it| (entries.namespace, it)));
             }
-            self.recovery.0.insert(id, watch);
+            self.recovery.locks.insert(id, watch);
         }
     }
 
@@ -232,10 +262,7 @@ impl Wide {
         turn: &mut Turn,
     ) {
         let Entries { namespace, ref lock, .. } = *entries;
-        let is_first = |&slot: &Slot| {
-            owners_of(namespace, slot, turn).into_iter().find(|&it| turn.is_linked(it))
-                == Some(turn.own())
-        };
+        let is_first = |&slot: &Slot| is_first_linked_owner(namespace, slot, turn);
         if abandoned_ms < SECOND_MS && !entries.owned.iter().any(is_first) {
             return;
         }
@@ -298,24 +325,40 @@ impl Wide {
     }
 }
 
+/// The warning about the keys of a lock whose step may have committed.
+pub(super) fn lost_outcome(namespace: &str, slot: Slot, lock: &Lock) -> String {
+    format!(
+        "the outcome of a command across slots was lost, so these keys may lack its writes; check them: \
+         namespace {namespace}, slot {}: {}",
+        slot.get(),
+        lock.names.escape_ascii()
+    )
+}
+
 impl Step {
+    /// Whether a slot may have lost its owners since the step began.
+    pub(super) fn may_have_lost(&self, slot: Slot, turn: &Turn) -> bool {
+        let place = Place {
+            partition: turn.partitions_in_force().of(slot),
+            namespace: self.terms.namespace,
+        };
+        turn.record()
+            .is_some_and(|it| recoveries(it.version) > self.lock.recoveries || it.is_lost(place))
+    }
+
     /// Lists the keys of a step that is cancelled although lost owners may have had its commit record.
     fn warn_if_record_is_lost(&self, turn: &mut Turn) {
-        let namespace = self.terms.namespace;
-        let home = Place { partition: turn.partitions_in_force().of(self.lock.home), namespace };
-        let may_be_lost = turn
-            .record()
-            .is_some_and(|it| recoveries(it.version) > self.lock.recoveries || it.is_lost(home));
-        let Some(policy) = turn.placement.policy(namespace).filter(|_| may_be_lost) else { return };
-        let warnings = turn.store.locks.tables().filter_map(|(_, slot, table)| {
-            let lock = table.find(self.lock.id, State::Held).filter(|_| self.slots.contains_key(&slot))?;
-            Some(Effect::Warning(format!(
-                "the outcome of a command across slots was lost, so these keys may lack its writes; check them: \
-                 namespace {}, slot {}: {}",
-                policy.name, slot.get(), lock.names.escape_ascii()
-            )))
-        });
-        turn.effects.extend(warnings);
+        let Some(policy) = turn.placement.policy(self.terms.namespace) else { return };
+        if !self.may_have_lost(self.lock.home, turn) {
+            return;
+        }
+        for (_, slot, table) in
+            turn.store.locks.tables().filter(|it| self.slots.contains_key(&it.1))
+        {
+            if let Some(lock) = table.find(self.lock.id, State::Held) {
+                turn.effects.push(Effect::Warning(lost_outcome(&policy.name, slot, lock)));
+            }
+        }
     }
 
     /// Continues a recovery with the answer of the home.

@@ -7,6 +7,7 @@ use moim_commands::program::ScriptEngine;
 use moim_commands::{Held, KeySet};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::hidden::is_hidden;
 use moim_core::object::{Context, Header};
 use moim_core::ring::Slot;
 use moim_protocol::api::Outcome;
@@ -21,6 +22,7 @@ use super::calls::Terms;
 use super::commit::SentWrites;
 use super::elements::Elements;
 use super::optimistic::Verification;
+use super::parts::Parts;
 use super::queue::{Mode, Sender, Work};
 use crate::delivery::Delivery;
 
@@ -53,6 +55,16 @@ pub(super) enum Phase {
     Reading,
     /// An optimistic step reads its keys again.
     Verifying,
+    /// The groups check the reads of a step that has written nothing.
+    Confirming,
+    /// The groups prepare their parts.
+    Preparing,
+    /// The groups report the states of their parts.
+    Asking,
+    /// The groups finish or abort their parts.
+    Concluding,
+    /// The step locks the keys of a part that a ring change has divided.
+    Adopting,
     Committing,
     /// A recovery asks the home whether the step has committed.
     Closing,
@@ -141,6 +153,7 @@ pub(super) struct Step {
     pub(super) progress_mono_ms: u64,
     pub(super) verification: Verification,
     pub(super) sent_writes: SentWrites,
+    pub(super) parts: Parts,
 }
 
 impl Step {
@@ -179,6 +192,7 @@ impl Step {
             progress_mono_ms: turn.now.mono_ms,
             verification: Verification::default(),
             sent_writes: SentWrites::default(),
+            parts: Parts::default(),
         }
     }
 
@@ -192,7 +206,7 @@ impl Step {
 
     /// Whether this node is the step's executor, as opposed to recovering it.
     pub(super) fn is_own(&self) -> bool {
-        self.programs > 0
+        self.programs > 0 || self.parts.adopted.is_some()
     }
 
     /// Whether the step has started with one program.
@@ -206,15 +220,28 @@ impl Step {
             self.named.len() + new
                 <= if 2 * new <= hashes.len() { SHARED_STEP_KEYS } else { STEP_KEYS }
         };
-        (self.terms, self.mode) == (work.terms(turn), work.mode)
+        // The requests for a hot key must share one step, even if only some of them lock first.
+        let may_mix = || {
+            matches!(
+                (self.mode, work.mode),
+                (Mode::Parts, Mode::Fenced) | (Mode::Fenced, Mode::Parts)
+            ) && hashes.iter().any(|it| self.named.contains(it))
+        };
+        self.terms == work.terms(turn)
+            && (self.mode == work.mode || may_mix())
             && !work.is_alone
             && !self.works[0].is_alone
+            && (self.mode != Mode::Parts
+                || self.works.len() < work.step_works_max.min(self.works[0].step_works_max))
             && self.programs <= STEP_KEYS
             && has_room_for_keys()
             && self.weight + work.weight() <= STEP_BYTES
     }
 
     pub(super) fn add(&mut self, work: Work, hashes: &[u64]) {
+        if work.mode == Mode::Fenced {
+            self.mode = Mode::Fenced;
+        }
         self.named.extend(hashes);
         self.unlocked.extend(work.keys.iter().chain(&work.receipt).cloned());
         self.lock.age_ms = self.lock.age_ms.min(work.age_ms);
@@ -229,7 +256,10 @@ impl Step {
     }
 
     pub(super) fn may_have_committed(&self) -> bool {
-        matches!(self.phase, Phase::Committing | Phase::Finishing)
+        matches!(
+            self.phase,
+            Phase::Preparing | Phase::Asking | Phase::Committing | Phase::Finishing
+        )
     }
 
     /// Removes the requests whose time is over.
@@ -253,10 +283,17 @@ impl Step {
         self.denied.insert(key.clone(), denial);
     }
 
-    fn begin_locking(&mut self, turn: &Turn) {
+    fn begin_locking(&mut self, turn: &mut Turn) {
         (self.phase, self.rounds) = (Phase::Locking, self.rounds + 1);
         let mut keys = std::mem::take(&mut self.unlocked);
-        if self.mode == Mode::Optimistic {
+        if self.mode == Mode::Parts && self.rounds == 1 && self.only_overwrites(turn) {
+            self.parts.is_blind = true;
+            for key in keys.extract_if(.., |key| !is_hidden(key)) {
+                self.load(&key, None, Hlc::ZERO, Hlc::ZERO, turn);
+            }
+        }
+        self.works.iter_mut().for_each(|work| work.mode = self.mode);
+        if matches!(self.mode, Mode::Optimistic | Mode::Parts) {
             return self.unread.append(&mut keys);
         }
         if !turn.keeps(WideRule::LockThenRead) {
@@ -324,6 +361,10 @@ impl Wide {
                 }
                 Phase::Reading => self.run_wide_step(step, scripts, delivery, turn),
                 Phase::Verifying => self.end_verification(step, delivery, turn),
+                Phase::Confirming => self.end_confirming(step, delivery, turn),
+                Phase::Preparing | Phase::Asking => self.decide(step, delivery, turn),
+                Phase::Concluding => self.end_concluding(step, turn),
+                Phase::Adopting => self.end_adopting(step, delivery, turn),
                 Phase::Committing => self.end_commit(step, delivery, turn),
                 Phase::Closing => step.end_closing(turn),
                 Phase::Finishing => self.end_delivery(step, delivery, turn),
@@ -346,7 +387,7 @@ impl Wide {
                     .find_map(|key| step.denied.get_key_value(key))
                 {
                     Some((key, denial)) => {
-                        self.on_denied(work, key.clone(), denial.clone(), delivery, turn);
+                        self.on_denied(work, key, denial.clone(), delivery, turn);
                     }
                     None => step.works.push(work),
                 }

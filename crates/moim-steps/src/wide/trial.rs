@@ -275,7 +275,7 @@ impl Wide {
             work.outcome = step.run_work(&work, &mut trial, scripts, turn);
             if let Some(key) = trial.denied.take() {
                 is_valid = false;
-                self.on_denied(work, key.clone(), step.denied[&key].clone(), delivery, turn);
+                self.on_denied(work, &key, step.denied[&key].clone(), delivery, turn);
             } else {
                 step.works.push(work);
             }

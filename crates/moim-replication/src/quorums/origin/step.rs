@@ -64,11 +64,21 @@ pub struct StepPart {
     pub(crate) complete: Hlc,
     /// For a finished read, whether a replica knows a lock on the key.
     pub is_locked: bool,
+    /// Whether that lock is a prepared part.
+    pub is_prepared: bool,
 }
 
 impl StepPart {
     pub fn new(queue: QueueId, step: u32, at: usize, runs_again: bool) -> Self {
-        Self { queue, step, at, runs_again, complete: Hlc::ZERO, is_locked: false }
+        Self {
+            queue,
+            step,
+            at,
+            runs_again,
+            complete: Hlc::ZERO,
+            is_locked: false,
+            is_prepared: false,
+        }
     }
 
     #[must_use]

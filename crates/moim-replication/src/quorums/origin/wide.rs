@@ -10,6 +10,7 @@ use moim_protocol::message::Message;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::LockState;
 use moim_state::locks::Verb;
+use moim_state::locks::parts::PartVerb;
 
 use super::{Job, Origin};
 use crate::quorums::write::WriteOp;
@@ -58,6 +59,8 @@ pub enum WideCall {
     Home(Verb),
     /// A slot's writes, and how often their delivery has failed.
     Finish(Slot, u8),
+    /// A request about the part with this anchor.
+    Part(Slot, PartVerb),
 }
 
 /// A quorum read of a step.
@@ -97,9 +100,12 @@ impl Origin {
 impl Job {
     /// Tells a step how complete its read is, and whether the key is locked.
     pub(crate) fn note_read(&mut self, complete: Hlc) {
-        let marks = if let LockState::Met(marks) = self.admitted.lock { marks } else { 0 };
+        let marks = if let LockState::Met(marks, _) = self.admitted.lock { marks } else { 0 };
         match &mut self.origin {
-            Origin::Step(part) => (part.complete, part.is_locked) = (complete, marks > 0),
+            Origin::Step(part) => {
+                (part.complete, part.is_locked) = (complete, marks > 0);
+                part.is_prepared = matches!(self.admitted.lock, LockState::Met(_, true));
+            }
             Origin::Wide(receiver) => {
                 if let WideReceiver::Step(_, WideCall::Read(read)) = &mut **receiver {
                     (read.complete, read.is_locked) = (complete, marks > 0);
@@ -115,7 +121,7 @@ impl WriteOp {
     /// Returns the receiver of the write's outcome, which is not the client yet if the key is locked.
     #[inline]
     pub(crate) fn after_lock(&self, origin: Origin, outcome: &Outcome) -> Origin {
-        let waits = matches!(self.admitted.lock, LockState::Met(_))
+        let waits = matches!(self.admitted.lock, LockState::Met(..))
             && self.intent == Intent::Write
             && matches!(outcome, Outcome::Written { .. })
             && origin.is_plain();
@@ -132,7 +138,7 @@ impl WriteOp {
 
 impl Quorums {
     /// Records that a replica has marked this reply.
-    pub fn note_locked(&mut self, reply: &Message) {
+    pub fn note_locked(&mut self, reply: &Message, is_prepared: bool) {
         let (Message::ReadReply { op, .. } | Message::WriteReply { op, .. }) = reply else {
             return;
         };
@@ -142,8 +148,10 @@ impl Quorums {
             _ => return,
         };
         *lock = match *lock {
-            LockState::Unseen => LockState::Met(1),
-            LockState::Met(replies) => LockState::Met(replies.saturating_add(1)),
+            LockState::Unseen => LockState::Met(1, is_prepared),
+            LockState::Met(replies, was_prepared) => {
+                LockState::Met(replies.saturating_add(1), was_prepared || is_prepared)
+            }
             LockState::Passed => LockState::Passed,
         };
     }

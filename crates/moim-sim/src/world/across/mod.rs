@@ -26,6 +26,7 @@ use bytes::Bytes;
 use moim_commands::program::Code;
 use moim_commands::{OwnedArguments, Reply};
 use moim_core::NamespaceId;
+use moim_core::quorum::Level;
 use moim_protocol::api::Action;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::program::{Program, Watched};
@@ -75,6 +76,8 @@ pub(crate) struct Act<'world> {
     ordered: Ordered,
     /// The timeout of the next requests, if it is not the default.
     timeout_ms: Option<u32>,
+    /// The write level of the next requests. A request with a level of its own locks its keys before it reads them.
+    w: Option<Level>,
     rounds: Vec<Round>,
     open: BTreeMap<u64, Sent>,
     races: Races,
@@ -104,6 +107,7 @@ impl<'world> Act<'world> {
             namespace,
             ordered,
             timeout_ms: None,
+            w: None,
             rounds,
             open,
             races,
@@ -182,7 +186,7 @@ impl<'world> Act<'world> {
         let (namespace, timeout_ms) = (self.namespace, self.timeout_ms);
         self.world.begin_request(
             node,
-            Request { namespace, key: key.into(), action, r: None, w: None, timeout_ms },
+            Request { namespace, key: key.into(), action, r: None, w: self.w, timeout_ms },
         )
     }
 

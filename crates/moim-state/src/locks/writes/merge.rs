@@ -150,6 +150,7 @@ mod tests {
                 lacks_majority: false,
                 has_earlier_waiters: false,
                 claimed: &claimed,
+                prepared: &claimed,
                 is_first_owner: true,
                 headers: None,
                 eviction_end: end_ms.map(Hlc::from_millis),

@@ -85,6 +85,12 @@ impl KeyWrite {
         Self { key, change, independent, changed, author, seen: read.and_then(Seen::of), taken }
     }
 
+    /// Records the object that the write replaces, if the executor has not read the key.
+    pub fn replace(&mut self, held: Option<&Header>, wall_ms: u64) {
+        self.seen = held.and_then(Seen::of);
+        self.changed |= held.is_some_and(|it| it.created_ms(wall_ms).is_some());
+    }
+
     /// Replaces the string that stands for a staged copy in the executor's run.
     #[must_use]
     pub fn with_staged(mut self, copy: Option<StagedCopy>) -> Self {
@@ -221,7 +227,7 @@ impl KeyWrite {
     }
 }
 
-/// Everything that a wide step leaves in one slot.
+/// Everything that a wide step leaves in one slot, or in one group if it commits in parts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotWrites {
     /// When the step began. In a consistent namespace, this is the latest time of the groups that it has read.
@@ -253,6 +259,17 @@ impl SlotWrites {
 pub struct CommitRecord(pub BTreeMap<Slot, SlotWrites>);
 
 impl CommitRecord {
+    pub fn new(writes: Vec<KeyWrite>, awaited: Vec<(Bytes, NodeId)>) -> Self {
+        let mut record = Self::default();
+        for write in writes {
+            record.0.entry(Slot::of_key(&write.key)).or_default().writes.push(write);
+        }
+        for (key, node) in awaited {
+            record.0.entry(Slot::of_key(&key)).or_default().awaited.push((key, node));
+        }
+        record
+    }
+
     /// Encodes the slots that have writes. The result is empty if there are none.
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::new();

@@ -96,6 +96,7 @@ impl Batch {
             lacks_majority: false,
             has_earlier_waiters: self.locks.has_released && has_waiters,
             claimed: &self.locks.claimed,
+            prepared: &KeySet::default(),
             is_first_owner: true,
             headers: None,
             eviction_end: None,

@@ -144,6 +144,7 @@ fn a_plain_write_from_a_slow_clock_replaces_a_committed_write() {
 #[test]
 fn a_merging_step_arrives_whole_although_its_executor_and_a_lock_are_lost() {
     let scenario: Scenario = |it, [a, b, c, d, e]| {
+        it.act.w = None;
         it.define(Namespace { w: Level::Count(1), ..Namespace::new("1") });
         it.expect(a, "mset HOME 5 SECOND 5", "OK")?;
         it.wait(NOTICE_US);

@@ -1,14 +1,16 @@
 //! Fixed sequences of faults. Each must pass, and must give a client a wrong reply when one of its rules is switched off.
 //!
 //! The key `HOME` is owned by A, B and C, in this order. The key `SECOND` is led by D, and E owns it too. C is the
-//! executor, unless a scenario says otherwise.
+//! executor, unless a scenario says otherwise. Its steps lock first, except in `parts`.
 
 mod load;
 mod losses;
+mod parts;
 
 use moim_core::hidden::Hidden;
 use moim_core::object::Draft;
 use moim_core::object::paged::Shape;
+use moim_core::quorum::Level;
 use moim_core::ring::Slot;
 use moim_protocol::api::{Action, Expiry};
 use moim_protocol::membership::Change;
@@ -36,6 +38,9 @@ const MOMENT_US: u64 = 40 * MS;
 
 const BOTH: &str = "incr HOME;incr SECOND";
 
+/// A write level that keeps a step from committing in parts.
+const LOCKS_FIRST: Option<Level> = Some(Level::Quorum);
+
 struct Scene<'world> {
     act: Act<'world>,
     nodes: [usize; 5],
@@ -51,6 +56,16 @@ fn play(scenario: Scenario, is_consistent: bool, without: Option<WideRule>) -> V
 }
 
 fn play_at(
+    level: LevelPlan,
+    scenario: Scenario,
+    is_consistent: bool,
+    without: Option<WideRule>,
+) -> Verdict {
+    play_with(LOCKS_FIRST, level, scenario, is_consistent, without)
+}
+
+fn play_with(
+    w: Option<Level>,
     level: LevelPlan,
     scenario: Scenario,
     is_consistent: bool,
@@ -94,6 +109,7 @@ fn play_at(
     nodes.extend(apart(&second));
     let nodes: [usize; 5] = nodes.try_into().unwrap();
     (scene.nodes, scene.second) = (nodes, second);
+    scene.act.w = w;
     scene.wait(NOTICE_US);
     scene.expect(nodes[2], "del HOME SECOND", "0")?;
     scene.wait(2 * MOMENT_US);
@@ -395,6 +411,7 @@ fn scripts_discover_their_keys_together() {
         ensure(rounds(it) == before + 3)
     };
     check(scenario, &[WideRule::RunAgain]);
+    parts::check(scenario, &[WideRule::RunAgain]);
 }
 
 #[test]
@@ -461,6 +478,7 @@ fn a_delegated_request_runs_once_although_its_executor_crashes() {
         ensure(matches!(it.act.outcome(looks[1]), Some(Outcome::Counts(page)) if count(&page) == 1))
     };
     check(scenario, &[WideRule::Delegate, WideRule::Once]);
+    parts::check(scenario, &[WideRule::Delegate, WideRule::Once]);
 }
 
 #[test]
@@ -473,6 +491,7 @@ fn a_delegated_request_does_not_run_after_its_timeout() {
         it.ends_with(";")
     };
     check(scenario, &[WideRule::Deadline]);
+    parts::check(scenario, &[WideRule::Deadline]);
 }
 
 #[test]
@@ -578,6 +597,7 @@ fn any_node_may_crash_at_any_moment_of_a_step() {
         it.ends_with(";")
     };
     check(scenario, &[]);
+    parts::check(scenario, &[]);
 }
 
 #[test]
@@ -612,6 +632,7 @@ fn a_job_of_a_long_queue_costs_few_bytes_on_a_node_without_a_copy() {
         ensure(costs[0] > 0 && costs[1] < 3 * costs[0])
     };
     check(scenario, &[]);
+    parts::check(scenario, &[]);
 }
 
 #[test]
@@ -641,6 +662,7 @@ fn nearly_full_disks_accept_steps_that_only_remove() {
         it.expect(a, "del HOME SECOND", "2")
     };
     check(scenario, &[]);
+    parts::check(scenario, &[]);
 }
 
 #[test]

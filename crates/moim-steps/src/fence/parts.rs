@@ -1,0 +1,47 @@
+//! Votes that prepare or end the parts of wide steps ([`moim_state::locks::parts`]).
+//!
+//! Such an entry writes only a hidden key, but its client may have a reply already. So the vote guards the part's keys.
+
+use moim_core::hidden::Hidden;
+use moim_core::object::Object;
+use moim_protocol::message::fence::{Entry, EntryWrite};
+use moim_protocol::rule::WideRule;
+use moim_state::locks::parts::{PartHead, PartState};
+use moim_state::turn::Turn;
+
+use super::group::FencedGroup;
+
+/// The writes of parts in an entry.
+pub(super) fn parts_in(entry: &Entry) -> impl Iterator<Item = &EntryWrite> {
+    entry.writes.iter().filter(|write| Hidden::Part.matches(&write.key))
+}
+
+impl FencedGroup {
+    /// Guards the keys of the parts that a new vote prepares, and recalls their leases.
+    pub(super) fn guard_parts(&self, entry: &Entry, turn: &mut Turn) {
+        for write in parts_in(entry) {
+            if let Ok(object) = Object::decode(write.object.clone())
+                && let Some(head) = PartHead::of(&object)
+                && head.state == PartState::Prepared
+                && turn.keeps(WideRule::VotesGuard)
+            {
+                turn.recall(self.id.namespace, head.keys.iter().map(|key| &key[..]));
+                turn.store.locks.parts.note_vote(&(self.id.namespace, write.key.clone()), &head);
+            }
+        }
+    }
+
+    /// Tells the index that this owner has stored the entry of its vote, or is about to drop the vote.
+    pub(super) fn release_parts(&self, turn: &mut Turn) {
+        if turn.store.locks.parts.is_empty() {
+            return;
+        }
+        let Some(vote) = &self.vote else { return };
+        // A divided part leaves its writes to lock tables, which this replica may lack.
+        let has_writes =
+            vote.is_stored() && !vote.entry.writes.iter().any(|it| Hidden::Locks.matches(&it.key));
+        for write in parts_in(&vote.entry) {
+            turn.store.locks.parts.end_vote(&(self.id.namespace, write.key.clone()), has_writes);
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The requests about the parts of wide steps, and the keys that those parts lock ([`moim_state::locks::parts`]).
+//!
+//! A key that is locked at any point of a step stays locked until the step ends. A request about a part never waits for a lock.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use moim_commands::{Keys, NewValue};
+use moim_core::NodeId;
+use moim_protocol::rule::WideRule;
+use moim_state::locks::parts::{
+    Conditions, Expected, PartHead, PartReply, PartRequest, PartState, PartVerb,
+};
+use moim_state::locks::{SlotWrites, hidden_edit};
+use moim_state::turn::{Turn, expires_between};
+
+use super::step::Step;
+use super::waiter::Waiter;
+use crate::runner::Run;
+
+/// The most conflicts that one reply names.
+const CONFLICTS_MAX: usize = 64;
+
+impl Step {
+    /// Locks the key at position `at` if this node holds a part that locks it. The keys before `first` have been checked.
+    ///
+    /// The step reads that part too, which tells the other owners that it knows the lock.
+    pub(super) fn want_parts(&mut self, at: usize, first: usize, turn: &Turn) {
+        for ((_, name), part) in turn.parts_locking(self.queue.0, self.parts[at].target.key()) {
+            self.note_prepared(at);
+            let position = self.parts.len();
+            self.want(name, turn);
+            // A repair has brought the part during this step, so the owners must not confirm the earlier keys.
+            let is_earlier = |key| self.positions.get(key).is_some_and(|&it| it < first);
+            if position < self.parts.len() && first > 0 && part.head.keys.iter().any(is_earlier) {
+                self.parts[position].needs_quorum = true;
+            }
+        }
+    }
+
+    /// Records that a part locks the key at this position. A merging step ignores that.
+    pub(super) fn note_prepared(&mut self, at: usize) {
+        if self.checking.is_some() {
+            self.locks.prepared.insert(self.parts[at].target.key());
+        }
+    }
+
+    pub(super) fn run_part_request(
+        &mut self,
+        PartRequest { head, verb }: PartRequest,
+        waiter: &mut Waiter,
+        turn: &Turn,
+    ) -> Run {
+        let key = waiter.admitted.target.shared_key();
+        let reply = match (verb, PartHead::read(&self.keys, &key)) {
+            _ if self.lacks_majority() => PartReply::NoMajority,
+            (_, Some((stored, _))) if stored.state == PartState::Finished => PartReply::Finished,
+            (_, Some((stored, _))) if stored.state == PartState::Barred => PartReply::Absent,
+            (PartVerb::Finish, Some((stored, writes))) => {
+                return self.finish_part(&stored, writes, waiter, turn);
+            }
+            (PartVerb::Abort, Some(_)) => {
+                self.locks.has_released_part = true;
+                self.edit_part(|keys| keys.apply(hidden_edit(key, NewValue::Deleted)), turn);
+                PartReply::Absent
+            }
+            (PartVerb::Suspend, Some((stored, writes))) if stored.state == PartState::Prepared => {
+                self.locks.has_released_part = true;
+                let suspended = PartHead { state: PartState::Suspended, ..stored };
+                self.edit_part(|keys| suspended.store(keys, &key, Some(writes)), turn);
+                PartReply::Prepared
+            }
+            (_, Some(_)) => PartReply::Prepared,
+            (PartVerb::Prepare(conditions), None) => {
+                self.prepare_part(&key, head, Arc::unwrap_or_clone(conditions), turn)
+            }
+            (PartVerb::Confirm(conditions), None) => {
+                self.locks.awaited.extend_from_slice(&conditions.writes.awaited);
+                self.objection(&head, &conditions, false, turn).unwrap_or(PartReply::Prepared)
+            }
+            (PartVerb::Ask { bars: true }, None) if turn.keeps(WideRule::Bar) => {
+                self.edit_part(
+                    |keys| head.in_state(PartState::Barred).store(keys, &key, None),
+                    turn,
+                );
+                PartReply::Absent
+            }
+            (_, None) => PartReply::Absent,
+        };
+        Run::Done(reply.to_outcome())
+    }
+
+    fn edit_part(&mut self, edit: impl FnOnce(&mut Keys), turn: &Turn) {
+        self.keys.begin(turn.now.wall_ms);
+        edit(&mut self.keys);
+        self.keys.end().expect("an unchecked write cannot be refused");
+    }
+
+    fn prepare_part(
+        &mut self,
+        key: &Bytes,
+        head: PartHead,
+        mut conditions: Conditions,
+        turn: &Turn,
+    ) -> PartReply {
+        // The next owners of a key would not get a part that is anchored in another partition.
+        let is_first_owner = turn.placement.is_first_leader(self.admitted.target.place());
+        if self.admitted.sets.is_moving() || (conditions.needs_first_owner && !is_first_owner) {
+            return PartReply::Unfit;
+        }
+        // The client gets its reply before the writes, so they must be possible.
+        let mut replaced = conditions.writes.writes.iter().filter_map(|it| self.held(&it.key));
+        if !replaced.all(|it| turn.is_plausible(it.written())) {
+            return PartReply::Unfit;
+        }
+        if let Some(objection) = self.objection(&head, &conditions, true, turn) {
+            return objection;
+        }
+        for (write, expected) in conditions.writes.writes.iter_mut().zip(conditions.expected) {
+            if expected == Expected::Unread {
+                write.replace(self.held(&write.key), turn.now.wall_ms);
+            }
+        }
+        head.keys.iter().for_each(|key| self.locks.prepared.insert(key));
+        self.show_prepared(turn);
+        let head = PartHead { state: PartState::Prepared, ..head };
+        self.edit_part(|keys| head.store(keys, key, Some(conditions.writes)), turn);
+        PartReply::Prepared
+    }
+
+    /// The reply if the executor's run is not valid here. `locks` says whether the part would lock its keys.
+    fn objection(
+        &self,
+        head: &PartHead,
+        conditions: &Conditions,
+        locks: bool,
+        turn: &Turn,
+    ) -> Option<PartReply> {
+        let mut conflicts: Vec<(Bytes, Option<NodeId>)> = Vec::new();
+        for (key, &expected) in head.keys.iter().zip(&conditions.expected) {
+            let (Some(part), Some(_)) = (self.part(key), &self.checking) else {
+                return Some(PartReply::Unfit);
+            };
+            let (held, is_read) = (part.held.as_ref(), expected != Expected::Unread);
+            let has_changed =
+                self.keys.is_edited(key) || (is_read && Expected::of(held) != expected);
+            // A read may have reported the expiry already, and the step could bring the key back.
+            let has_expired = is_read
+                && locks
+                && held.is_some_and(|it| expires_between(it, conditions.ran_ms, turn.now.wall_ms));
+            if self.keys.is_locked(key) {
+                let holder = self.holder_of(key, turn).unwrap_or(head.id.origin.0);
+                conflicts.push((key.clone(), Some(holder)));
+            } else if (has_changed && turn.keeps(WideRule::Unchanged))
+                || (has_expired && turn.keeps(WideRule::Unexpired))
+                || (locks && self.is_claimed(key))
+            {
+                conflicts.push((key.clone(), None));
+            }
+            if conflicts.len() == CONFLICTS_MAX {
+                break;
+            }
+        }
+        (!conflicts.is_empty()).then_some(PartReply::Conflicts(conflicts))
+    }
+
+    fn finish_part(
+        &mut self,
+        head: &PartHead,
+        writes: SlotWrites,
+        waiter: &mut Waiter,
+        turn: &Turn,
+    ) -> Run {
+        let known = self.parts.len();
+        for key in &head.keys {
+            self.want(key, turn);
+        }
+        if self.parts.len() > known {
+            return Run::Load(Vec::new());
+        }
+        if !head.keys.iter().all(|key| self.positions.contains_key(key)) {
+            return Run::Done(PartReply::Divided(writes).to_outcome());
+        }
+        let run = self.run_as_host(waiter, turn, |keys, host| {
+            // The runner discards the edits and the outcome of a run that was refused.
+            if writes.write(keys, host).is_ok() && host.options.keeps(WideRule::Remember) {
+                head.in_state(PartState::Finished).store(keys, host.table, None);
+            } else {
+                keys.apply(hidden_edit(host.table.clone(), NewValue::Deleted));
+            }
+            PartReply::Finished.to_outcome()
+        });
+        if let Run::Done(_) = run {
+            self.locks.has_released_part = true;
+            self.note_delivered(&writes);
+        }
+        run
+    }
+}
