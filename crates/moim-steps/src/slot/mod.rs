@@ -18,7 +18,8 @@
 //! |---|---|
 //! | `moved` | passing on a step whose slot has moved to other nodes |
 //! | `waiter` | a request in a queue or a step |
-//! | `step` | reading the keys of one step and running its requests |
+//! | `step` | the state of one step, and reading its keys |
+//! | `running` | running its requests |
 //! | `checking` | reading this node's copies, which the other owners confirm |
 //! | `culprits` | failing only the requests that a bad key concerns |
 //! | `memory` | loading the large collections that a step needs, within a limit for all steps |
@@ -44,6 +45,7 @@ mod memory;
 mod moved;
 mod parts;
 mod proposal;
+mod running;
 mod step;
 mod waiter;
 mod watch;

@@ -1,0 +1,249 @@
+//! Runs the requests of a step on the keys that it has read.
+
+use bytes::Bytes;
+use moim_commands::Refusal;
+use moim_commands::program::{ProgramResult, ScriptEngine};
+use moim_protocol::api::Outcome;
+use moim_protocol::mutations::Mutation;
+use moim_protocol::outcome::outcome_of;
+use moim_protocol::program::Program;
+use moim_replication::quorums::{Origin, Quorums};
+use moim_state::locks::LockRequest;
+use moim_state::locks::parts::PartRequest;
+use moim_state::turn::Turn;
+use moim_state::wanted::{self, Wanted};
+
+use super::memory::Loading;
+use super::step::{Part, Step};
+use super::waiter::{Task, Waiter};
+use super::{Budget, Slots, watch};
+use crate::runner::{self, Edits, Run, Runner, Work};
+
+/// A step runs no further program once its writes or its replies reach this many bytes.
+const STEP_BYTES: u64 = 4 << 20;
+
+impl Step {
+    /// Runs the next program of a request, or its update.
+    fn run_one(
+        &mut self,
+        waiter: &mut Waiter,
+        scripts: &mut dyn ScriptEngine,
+        spent_ns: &mut u64,
+        turn: &Turn,
+    ) -> Run {
+        let first_key = waiter.next_program().and_then(|program| program.keys.first());
+        self.keys.run_in(first_key.map_or_else(|| waiter.admitted.target.key(), Bytes::as_ref));
+        if let Some(request) = waiter.next_program().and_then(LockRequest::of) {
+            let run = self.run_lock_request(&request, waiter, turn);
+            return self.unless_too_large(run, waiter);
+        }
+        if let Some(request) = waiter.next_program().and_then(PartRequest::of) {
+            let run = self.run_part_request(request, waiter, turn);
+            return self.unless_too_large(run, waiter);
+        }
+        let work = match (&waiter.task, waiter.task.programs().get(waiter.results.len())) {
+            (Task::Update(update), _) => Work::Update(update, waiter.admitted.target.key()),
+            (_, Some(program)) if self.is_as_watched(program, turn) => Work::Program(program),
+            _ => return Run::Rejected(Outcome::Ran(ProgramResult::WatchedKeyChanged)),
+        };
+        let pager = &turn.store.pages.pager;
+        if !pager.has_computed(waiter.wanted.awaited_computations) {
+            return Run::Deferred;
+        }
+        let computations = pager.computations();
+        self.keys.limit_pairs(waiter.admitted.pair_bytes_max);
+        let pages = waiter.wanted.allowance(true, pager, &turn.options);
+        let runner = Runner {
+            now_ms: turn.now.wall_ms,
+            rounds: self.rounds,
+            edits: Edits::Joined,
+            pages: waiter.wanted.allow_background(pages),
+        };
+        let run = runner.run(
+            work,
+            &mut self.keys,
+            scripts,
+            (&mut waiter.wanted, turn.own(), &turn.options),
+        );
+        waiter.wanted.note_computations(computations, pager);
+        *spent_ns += self.keys.spent_ns();
+        // The server pings the peers while a script runs.
+        if let Some(fencing) = &mut self.fencing
+            && !waiter.next_program().is_some_and(Program::has_script)
+        {
+            fencing.work_ns += self.keys.spent_ns();
+        }
+        self.unless_too_large(run, waiter)
+    }
+
+    fn unless_too_large(&self, run: Run, waiter: &mut Waiter) -> Run {
+        if !matches!(run, Run::Omitted) || self.has_results || !self.keys.wanted().is_empty() {
+            return run;
+        }
+        // The values of other requests may have taken the memory. Otherwise the next step would not have more.
+        waiter.needs_all_memory = self.memory.has_several;
+        if waiter.needs_all_memory { run } else { Run::Rejected(outcome_of(Refusal::Omitted)) }
+    }
+
+    fn is_as_watched(&self, program: &Program, turn: &Turn) -> bool {
+        turn.has_bug(Mutation::WatchedIgnored)
+            || program.watched.iter().zip(program.watched_keys()).all(|(watched, key)| {
+                let is_unchanged = |part: &Part| {
+                    watch::is_unchanged(
+                        watched,
+                        part.held.as_ref(),
+                        turn.copies.complete_until(part.target.partition),
+                        turn,
+                    )
+                };
+                !self.keys.is_changed(key) && self.part(key).is_some_and(is_unchanged)
+            })
+    }
+
+    /// Whether the next requests may run while this one waits for a quorum read of its undeclared keys.
+    fn may_yield(&self, waiter: &Waiter) -> bool {
+        self.checking.as_ref().is_some_and(|it| !it.uses_own_copies)
+            && self.rounds == 1
+            && !waiter.has_yielded
+            && waiter.results.is_empty()
+            && waiter.wanted.is_empty()
+    }
+
+    fn is_full(&self) -> bool {
+        self.keys.written_bytes().max(self.reply_bytes) >= STEP_BYTES
+    }
+
+    /// Runs a request as far as the step allows. Returns why the step stops here, if it does.
+    fn run_waiter(
+        &mut self,
+        waiter: &mut Waiter,
+        scripts: &mut dyn ScriptEngine,
+        budget: &mut Budget,
+        turn: &mut Turn,
+    ) -> Option<Stop> {
+        while waiter.results.is_empty() || waiter.has_more() {
+            let is_script = waiter.next_program().is_some_and(Program::has_script);
+            if budget.is_spent(is_script) || self.is_full() {
+                let has_time = turn.now.mono_ms < self.until_mono_ms && !self.is_full();
+                return Some(if self.has_results && !has_time { Stop::Full } else { Stop::Pause });
+            }
+            let ran = match self.load_wanted(waiter, budget, turn) {
+                Loading::Done => self.run_one(waiter, scripts, budget.spent_ns(is_script), turn),
+                Loading::Stopped(stop) => return Some(stop),
+                Loading::TooLarge => {
+                    Run::Rejected(outcome_of(wanted::too_large(turn.options.step_bytes_max)))
+                }
+            };
+            match ran {
+                Run::Done(outcome) | Run::Rejected(outcome) => {
+                    self.reply_bytes += runner::reply_bytes(&outcome);
+                    turn.store.observed.note_script_reads(&mut self.keys);
+                    if let Some(program) = waiter.next_program().filter(|_| waiter.admitted.is_use)
+                    {
+                        turn.limits.count_program(self.queue.0, program, &self.keys);
+                    }
+                    waiter.results.push(outcome);
+                    waiter.wanted = Wanted::default();
+                    (self.has_results, self.rounds) = (true, 0);
+                }
+                Run::Load(keys) => {
+                    for key in &keys {
+                        self.want(key, turn);
+                    }
+                    self.rounds += 1;
+                    return Some(Stop::Read);
+                }
+                // A pipeline returns the results that it has, and any other request is parked.
+                Run::Locked => {
+                    self.rounds = 0;
+                    break;
+                }
+                Run::Omitted if waiter.wanted.add_run(&self.keys) => {}
+                Run::Deferred if !self.has_results => {
+                    self.loads.deferred_mono_ms.get_or_insert(turn.now.mono_ms);
+                    return Some(Stop::Pause);
+                }
+                Run::Omitted | Run::Deferred => return Some(Stop::Full),
+            }
+        }
+        None
+    }
+}
+
+/// Why a step stops running requests.
+pub(super) enum Stop {
+    /// It must read more keys first.
+    Read,
+    /// The turn's budget is spent, other steps hold the memory or a page is being read, and the step goes on later.
+    Pause,
+    /// It writes what it has, and leaves the other requests to the next step.
+    Full,
+}
+
+impl Slots {
+    pub(super) fn run_pending(
+        &mut self,
+        step: &mut Step,
+        scripts: &mut dyn ScriptEngine,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) -> Option<Stop> {
+        self.show_parked(step);
+        step.checking.iter_mut().for_each(|checking| checking.note_run(turn));
+        step.show_locks(turn);
+        step.pass_deadlines(turn);
+        // The first requests have found undeclared keys, which one read can fetch together.
+        let mut yielded = 0;
+        while let Some(mut waiter) = step.pending.remove(yielded) {
+            if waiter.results.is_empty()
+                && let Some(timeout) = waiter.timeout(turn)
+            {
+                self.answer_waiter(waiter, Outcome::Failed(timeout), quorums, turn);
+                continue;
+            }
+            if waiter.results.is_empty()
+                && let Some(failed) = step.lack_of_time(&waiter, turn)
+            {
+                step.note_rejection();
+                self.answer_waiter(waiter, failed, quorums, turn);
+                continue;
+            }
+            let stop = step.run_waiter(&mut waiter, scripts, &mut self.budget, turn);
+            if let (Task::Program(program), [outcome]) = (&waiter.task, &waiter.results[..]) {
+                let node = match &waiter.origin {
+                    Origin::Forwarded(node, _) => *node,
+                    Origin::Fenced(ticket) => ticket.id.origin.0,
+                    _ => turn.own(),
+                };
+                self.wake_ups.note((node, step.queue.0), program, outcome, turn);
+            }
+            if waiter.results.is_empty() && stop.is_none() {
+                self.park(step, waiter, quorums, turn);
+            } else if matches!(stop, Some(Stop::Read)) && step.may_yield(&waiter) {
+                (waiter.has_yielded, step.rounds) = (true, 0);
+                step.pending.insert(yielded, waiter);
+                yielded += 1;
+                continue;
+            } else if waiter.results.is_empty() || matches!(stop, Some(Stop::Read)) {
+                step.pending.push_front(waiter);
+            } else if step.keys.has_edits() {
+                step.ran.push(waiter);
+            } else if let Some(fencing) = &mut step.fencing {
+                fencing.before_edits += 1;
+                step.ran.push(waiter);
+            } else {
+                // The request has seen only stored data, so it need not wait for the writes of
+                // later requests.
+                let outcome = waiter.take_outcome();
+                self.answer_waiter(waiter, outcome, quorums, turn);
+            }
+            if let Some(Stop::Full) = stop {
+                step.postponed = std::mem::take(&mut step.pending);
+            }
+            if stop.is_some() {
+                return stop;
+            }
+        }
+        (yielded > 0).then_some(Stop::Read)
+    }
+}
