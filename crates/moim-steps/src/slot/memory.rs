@@ -17,7 +17,8 @@ use moim_state::turn::{Turn, field_deadline_ms};
 use moim_state::wanted::PREFETCHED_BYTES_MAX;
 
 use super::Budget;
-use super::step::{Part, Step, Stop};
+use super::running::Stop;
+use super::step::{Part, Step};
 use super::waiter::Waiter;
 use crate::runner::outcome_of_miss;
 
