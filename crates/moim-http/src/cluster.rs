@@ -233,6 +233,12 @@ fn glance(node: &dyn NodeApi) -> Status {
             .filter(|policy| policy.is_consistent())
             .map(|policy| policy.name.clone())
             .collect(),
+        unlimited_caches: node
+            .namespaces()
+            .all()
+            .filter(|policy| policy.evicts() && policy.max_bytes.is_none())
+            .map(|policy| policy.name.clone())
+            .collect(),
         restores: super::objects::restores(node),
         upgrade: upgrade::describe(node),
         ..Status::default()

@@ -169,6 +169,7 @@ async fn handle(
         | Page::Restore
         | Page::BackupSource
         | Page::SavedUsers
+        | Page::SavedEvents
         | Page::LastBackup => {
             super::objects::answer(site, caller, (route.page, request, path), body).await
         }

@@ -60,6 +60,7 @@ impl Requirement {
             Page::Namespace => Admin(Action::SET_NAMESPACE, &["config|set"]),
             Page::Restore => Admin(Action::RESTORE, &["restore", "config|set"]),
             Page::Functions => Admin(Action::RESTORE, &["function|load", "function|restore"]),
+            Page::SavedEvents => Admin(Action::RESTORE, &["config|set"]),
             Page::LastBackup => Admin(Action::BACKUP, &["bgsave"]),
             Page::Hot => Admin(Action::INSPECT, &["hotkeys|get"]),
             Page::KeyOwners => Admin(Action::INSPECT, &["moim.ring"]),

@@ -17,6 +17,7 @@ pub(super) enum Page {
     Restore,
     BackupSource,
     SavedUsers,
+    SavedEvents,
     LastBackup,
     Namespaces,
     Namespace,
@@ -93,6 +94,7 @@ pub(super) const ROUTES: &[Route] = &[
         Page::Restore,
     ),
     route("/v1/backup/users", &[Method::GET, Method::HEAD, Method::PUT], Page::SavedUsers),
+    route("/v1/backup/events/{namespace}", POST, Page::SavedEvents),
     route("/v1/backup/last", &[Method::GET, Method::HEAD, Method::PUT], Page::LastBackup),
     route("/v1/namespaces", READ, Page::Namespaces),
     route(

@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use moim_api::record::KeyRecord;
 use moim_transfer::backup::{
-    self, CreateOptions, Identities, KeyFilter, KeysOptions, Place, Recipients, RestoreOptions,
-    Restored, Retention, Summary, VerifyOptions,
+    self, Caches, CreateOptions, Identities, KeyFilter, KeysOptions, Place, Recipients,
+    RestoreOptions, Restored, Retention, Summary, VerifyOptions,
 };
 use moim_transfer::{Error, Job};
 
@@ -107,6 +107,12 @@ struct Create {
     /// Leave out users, scripts and functions. The user then needs only the right to read keys.
     #[arg(long)]
     keys_only: bool,
+    /// Also save the keys of named namespaces that have a size limit and evict.
+    #[arg(long)]
+    include_caches: bool,
+    /// Leave out the keys of all namespaces that evict, including 0 to 15.
+    #[arg(long, conflicts_with = "include_caches")]
+    exclude_caches: bool,
     /// Keep the files of a run that was interrupted in the last 12 hours, even if their keys have
     /// changed since. The backup may then lack the writes since that run began.
     #[arg(long)]
@@ -256,7 +262,15 @@ impl Backup {
 impl Create {
     fn run(&self, job: &Job) -> Ended {
         let place = Place::open(&self.to, self.credentials.instance_credentials, job)?;
+        let caches = if self.exclude_caches {
+            Caches::None
+        } else if self.include_caches {
+            Caches::All
+        } else {
+            Caches::Implicit
+        };
         let options = CreateOptions {
+            caches,
             namespace: self.namespace.clone(),
             keys_only: self.keys_only,
             allow_incomplete: self.allow_incomplete,
@@ -293,6 +307,11 @@ impl List {
                 ["id", "keys", "size", "state", "cluster", "namespaces"].map(str::to_owned);
             let rows = [heading.to_vec()].into_iter().chain(listing.backups.iter().map(row));
             print::raw(print::table(&rows.collect::<Vec<_>>()).as_bytes())?;
+            for backup in &listing.backups {
+                if let Some(start) = backup.earlier_start() {
+                    print::note(&format!("backup {} began at {start}", backup.id));
+                }
+            }
             for Summary { id, .. } in
                 listing.backups.iter().filter(|it| !it.without_snapshot.is_empty())
             {

@@ -3,6 +3,7 @@
 //! Each method sends one request, and every request is safe to repeat. The caller retries it while
 //! [`RequestError::is_temporary`], so that it can also show progress and react to an interruption.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
@@ -300,6 +301,18 @@ impl Client {
         let n = policy.next_n.as_ref().unwrap_or(&policy.n).clone();
         let settings = Namespace { n, next_n: None, ..policy.clone() };
         self.put(path(&[b"namespaces", policy.name.as_bytes()], &[]), &settings)
+    }
+
+    /// The values of `notify-keyspace-events` that are not empty, by namespace. Version 0.4.0 reports none.
+    pub fn events(&self) -> Result<BTreeMap<String, String>, RequestError> {
+        self.get(path(&[b"backup", b"source"], &[])).map(|source: Source| source.events)
+    }
+
+    /// Sets a namespace's `notify-keyspace-events`.
+    pub fn restore_events(&self, namespace: &str, classes: &str) -> Result<(), RequestError> {
+        let path =
+            path(&[b"backup", b"events", namespace.as_bytes()], &[("classes", Some(classes))]);
+        self.send(Method::POST, path, Vec::new()).map(drop)
     }
 
     /// All users, with the hashes of their passwords.

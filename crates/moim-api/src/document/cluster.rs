@@ -182,6 +182,8 @@ pub struct Status {
     pub namespaces: usize,
     /// The names of the consistent namespaces.
     pub consistent_namespaces: Vec<String>,
+    /// The names of the evicting namespaces that have no size limit.
+    pub unlimited_caches: Vec<String>,
     /// The namespaces that reject clients because they are being restored, by name.
     pub restores: BTreeMap<String, super::Restore>,
     /// The ring change that is in progress or requested, if any.

@@ -137,6 +137,8 @@ pub struct Source {
     pub namespaces: Vec<Namespace>,
     /// The marks of the namespaces that are being restored, by name.
     pub restores: BTreeMap<String, Restore>,
+    /// The values of `notify-keyspace-events` that are not empty, by namespace.
+    pub events: BTreeMap<String, String>,
 }
 
 /// The consistent groups whose changes a backup asks for.

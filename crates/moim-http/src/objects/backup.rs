@@ -1,5 +1,5 @@
-//! The parts of a backup and a restore that lie in the cluster record: the mark of a restore, the users, and the time of
-//! the last backup.
+//! The parts of a backup and a restore that lie in the cluster record: the mark of a restore, the users, the keyspace
+//! notifications, and the time of the last backup.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,11 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use moim_api::record::{Cursor, RESTORE_HEADER};
+use moim_commands::events::Classes;
 use moim_protocol::NodeApi;
-use moim_protocol::membership::{BACKUP_ID_BYTES_MAX, BackupChange, Change, RestoreMark};
+use moim_protocol::membership::{
+    BACKUP_ID_BYTES_MAX, BackupChange, Change, ClusterRecord, RestoreMark,
+};
 use moim_protocol::namespace::SCRIPTS;
 use moim_runtime::identity::DEFAULT_USER;
 use serde::de::DeserializeOwned;
@@ -85,13 +88,33 @@ pub(super) fn source(site: &Site, request: &Parts) -> HttpResult {
         node.admission()
             .map_err(|failure| site.refuse(&failure, moim_protocol::api::Intent::Read))?;
         let record = node.record().ok_or_else(crate::operation::unexpected)?;
+        let events = node
+            .namespaces()
+            .all()
+            .map(|it| (it.name.clone(), record.events_of(it.id()).to_string()));
         Ok(reply::json(&Source {
             cluster: format!("{:016x}", record.cluster),
             partitions: record.ring.partitions().get(),
             namespaces: node.namespaces().all().map(namespaces::describe).collect(),
             restores: restores(node),
+            events: events.filter(|(_, classes)| !classes.is_empty()).collect(),
         }))
     })
+}
+
+/// Answers a request to set a namespace's `notify-keyspace-events`.
+pub(super) async fn events(site: &Site, scope: &Scope, request: &Parts) -> HttpResult {
+    let query = Query::parse(request.uri.query(), &["classes"])?;
+    match query.text("classes")?.and_then(Classes::parse) {
+        Some(classes) if scope.id != SCRIPTS => {
+            let change = Change::Events(ClusterRecord::events_entry(scope.id), classes);
+            agree_on(site, change, Kind::NamespaceRefused).await?;
+            Ok(reply::empty(StatusCode::NO_CONTENT))
+        }
+        _ => Err(Kind::BadRequest.because(
+            "name a namespace, and pass a value of notify-keyspace-events, as in ?classes=Ex",
+        )),
+    }
 }
 
 /// Answers a request to show, set or remove the mark of a restore.

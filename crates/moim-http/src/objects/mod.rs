@@ -9,7 +9,7 @@
 //! | `replace` | replacing one key with a record |
 //! | `collection` | writing a collection, so that readers never see a part of it |
 //! | `parts` | reading and writing a very large collection as several records |
-//! | `backup` | the mark of a restore, the users with their hashes, and the last backup |
+//! | `backup` | the mark of a restore, the users with their hashes, the keyspace notifications, and the last backup |
 
 mod backup;
 mod collection;
@@ -71,6 +71,8 @@ struct Scope {
     is_restoring: bool,
     cluster: u64,
     partitions: PartitionCount,
+    /// The only partition that can have keys, if the namespace has one slot.
+    home: Option<u16>,
     /// The time after which a batch returns, and leaves its remaining work to the next request.
     work_until: Option<Instant>,
     /// The time at which a batch's client stops waiting, in Unix milliseconds.
@@ -98,6 +100,7 @@ pub(super) async fn answer(
     }
     match page {
         Page::Restore => backup::restore(site, &scope, request, body).await,
+        Page::SavedEvents => backup::events(site, &scope, request).await,
         Page::Deltas => deltas::answer(site, caller, (&scope, request), body).await,
         Page::Fingerprint => read::fingerprint(site, &scope, request).await,
         _ if request.method == Method::POST => {
@@ -146,6 +149,10 @@ impl Scope {
                 client: None,
                 cluster: record.cluster,
                 partitions: record.ring.partitions(),
+                home: policy
+                    .only_slot()
+                    .filter(|_| !is_scripts)
+                    .map(|slot| record.ring.partitions().of(slot).get()),
             })
         })
     }

@@ -32,8 +32,9 @@ const GUESSED_KEY_BYTES: u64 = 4 << 10;
 /// The most keys that one step reads from a partition.
 const STEP_KEYS_MAX: u16 = 2_048;
 
-/// The most partitions that one step reads.
+/// The most partitions that one step reads, and the most if the survey has found no value in them.
 const STEP_PARTITIONS_MAX: usize = 8;
+const STEP_EMPTY_PARTITIONS_MAX: usize = 128;
 
 /// Steps stay small for this long after a client was seen.
 const BUSY_FOR: Duration = Duration::from_secs(5);
@@ -138,9 +139,15 @@ impl<'a> Pages<'a> {
         let keys = wanted_bytes.min(step_bytes) / key_bytes.max(1);
         let limit = u16::try_from(keys).unwrap_or(u16::MAX).min(STEP_KEYS_MAX);
         let (mut replies, mut planned) = (Vec::new(), 0);
-        for summary in self.ahead.iter().take(STEP_PARTITIONS_MAX) {
+        let mut are_empty = true;
+        for summary in self.ahead.iter().take(STEP_EMPTY_PARTITIONS_MAX) {
             planned += summary.values;
-            if !replies.is_empty() && (planned > u64::from(limit) || self.read.0 == 0) {
+            // Hints can hold any number of keys that the survey has not counted.
+            are_empty &= summary.is_empty();
+            let is_full = planned > u64::from(limit)
+                || self.read.0 == 0
+                || replies.len() >= STEP_PARTITIONS_MAX;
+            if is_full && !are_empty && !replies.is_empty() {
                 break;
             }
             let from_hash = if replies.is_empty() { self.cursor.hash } else { 0 };
@@ -194,13 +201,18 @@ pub(super) async fn read_whole(
     Ok(page.entries.into_iter().find(|(name, _)| name == key).map(|(_, found)| found))
 }
 
-/// Summarises a range of partitions that is not empty.
+/// Summarises a range of partitions that is not empty. It omits the partitions that a namespace with one slot never uses.
 pub(super) async fn survey(
     site: &Site,
     scope: &Scope,
     selection: &Selection,
     range: std::ops::Range<u16>,
 ) -> Result<Vec<Summary>, Refusal> {
+    let range = match scope.home {
+        Some(home) if range.contains(&home) => home..home + 1,
+        Some(_) => return Ok(Vec::new()),
+        None => range,
+    };
     let partition = |number| scope.partitions.partition(number).ok_or_else(unexpected);
     let query = Query::Survey { first: partition(range.start)?, last: partition(range.end - 1)? };
     match objects_of(site, ask(site, scope, selection, query).await)? {

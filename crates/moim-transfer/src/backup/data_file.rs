@@ -36,6 +36,9 @@ pub(super) struct DataFile {
     /// Whether the file's records replace or delete those of other files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_patch: bool,
+    /// Whether the file has parts of a very large key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_parts: bool,
 }
 
 /// The size of each data file in a place, by name.
@@ -64,6 +67,7 @@ pub(super) struct Builder {
     pub(super) keys: u64,
     /// The size of the records before compression.
     pub(super) record_bytes: usize,
+    pub(super) has_parts: bool,
 }
 
 impl Builder {
@@ -71,6 +75,7 @@ impl Builder {
         let before = self.block.len();
         record.encode(&mut self.block);
         self.keys += u64::from(record.starts_key());
+        self.has_parts |= record.part.is_some();
         self.record_bytes += self.block.len() - before;
         if self.block.len() >= BLOCK_BYTES {
             self.end_block();

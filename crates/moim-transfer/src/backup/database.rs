@@ -1,5 +1,6 @@
 //! The operations that backups need from a cluster.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use moim_api::client::{Client, GroupDelta, Page, PageRequest};
@@ -21,6 +22,10 @@ pub trait Database {
     fn namespaces(&self) -> Result<Vec<Namespace>>;
     /// Creates a namespace, or changes its policy.
     fn define_namespace(&self, policy: &Namespace) -> Result<()>;
+    /// The values of `notify-keyspace-events` that are not empty, by namespace.
+    fn events(&self) -> Result<BTreeMap<String, String>>;
+    /// Sets a namespace's `notify-keyspace-events`.
+    fn restore_events(&self, namespace: &str, classes: &str) -> Result<()>;
     /// Reads a page of records.
     fn read_page(&self, namespace: &str, request: &PageRequest<'_>) -> Result<Page>;
     /// Reads the part of a very large key that has this token and index.
@@ -82,6 +87,14 @@ impl Database for Cluster {
 
     fn define_namespace(&self, policy: &Namespace) -> Result<()> {
         self.retry(|client| client.define_namespace(policy))
+    }
+
+    fn events(&self) -> Result<BTreeMap<String, String>> {
+        self.retry(Client::events)
+    }
+
+    fn restore_events(&self, namespace: &str, classes: &str) -> Result<()> {
+        self.retry(|client| client.restore_events(namespace, classes))
     }
 
     fn read_page(&self, namespace: &str, request: &PageRequest<'_>) -> Result<Page> {

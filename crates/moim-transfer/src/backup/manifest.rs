@@ -18,8 +18,8 @@ use crate::{Error, Result, text};
 /// The version of the manifest and of the data files.
 const FORMAT: u32 = 1;
 
-/// The version of an encrypted backup, which release 3 cannot read.
-const ENCRYPTED_FORMAT: u32 = 2;
+/// The version of a backup that is encrypted or has keys in parts. Release 3 cannot read those.
+const EXTENDED_FORMAT: u32 = 2;
 
 /// The scope of a backup. Only backups of one scope share files or replace each other.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -53,6 +53,10 @@ pub(super) struct Manifest {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct SavedNamespace {
     pub(super) policy: Namespace,
+    /// The value of `notify-keyspace-events`, unless it is empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) events: Option<String>,
+    /// There is no segment if the keys were left out.
     pub(super) segments: Vec<Segment>,
 }
 
@@ -106,6 +110,8 @@ pub struct Summary {
     pub finished_ms: u64,
     /// The names of the namespaces that have keys.
     pub namespaces: Vec<String>,
+    /// The evicting namespaces whose keys were left out.
+    pub excluded_caches: Vec<String>,
     /// The number of keys.
     pub keys: u64,
     /// The number of data files.
@@ -122,11 +128,21 @@ pub struct Summary {
     pub encrypted_to: Vec<String>,
 }
 
+impl Summary {
+    /// Returns the backup's start in the form of an id, if its own id is more than a minute later. Ids only grow, so one
+    /// run with a fast clock moves all later ids.
+    pub fn earlier_start(&self) -> Option<String> {
+        let started_us = self.started_ms.saturating_mul(1_000);
+        (id::parse(&self.id)?.saturating_sub(started_us) > 60_000_000)
+            .then(|| id::format(started_us))
+    }
+}
+
 impl Manifest {
     /// The manifest of a run, without its namespaces.
     pub(super) fn new(header: &Header, shared: Option<Shared>) -> Self {
         Self {
-            format: if header.recipients.is_empty() { FORMAT } else { ENCRYPTED_FORMAT },
+            format: if header.recipients.is_empty() { FORMAT } else { EXTENDED_FORMAT },
             id: header.id.clone(),
             scope: header.scope.clone(),
             started_ms: header.started_ms,
@@ -173,7 +189,7 @@ impl Manifest {
         let json = sealed::content(file).ok_or("is damaged: its checksum does not match")?;
         let invalid = |error| format!("is not a valid manifest: {error}");
         let Version { format } = serde_json::from_slice(json).map_err(invalid)?;
-        if ![FORMAT, ENCRYPTED_FORMAT].contains(&format) {
+        if ![FORMAT, EXTENDED_FORMAT].contains(&format) {
             return Err(format!("has format {format}, which needs a newer version of Moim"));
         }
         let manifest: Self = serde_json::from_slice(json).map_err(invalid)?;
@@ -181,6 +197,14 @@ impl Manifest {
             return Err("has been renamed: it is the manifest of another backup".to_owned());
         }
         Ok(manifest)
+    }
+
+    /// Notes the time at which the last file was written, and the format that the files need.
+    pub(super) fn finish(&mut self, now_ms: u64) {
+        self.finished_ms = now_ms;
+        if self.files().any(|file| file.has_parts) {
+            self.format = EXTENDED_FORMAT;
+        }
     }
 
     pub(super) fn write(&self, place: &Place) -> Result<()> {
@@ -249,6 +273,7 @@ impl Manifest {
 
     pub(super) fn summary(&self) -> Summary {
         let with_keys = || self.namespaces.iter().filter(|saved| saved.keys() > 0);
+        let excluded = self.namespaces.iter().filter(|saved| saved.segments.is_empty());
         Summary {
             id: self.id.clone(),
             cluster: self.scope.cluster.clone(),
@@ -257,6 +282,7 @@ impl Manifest {
             started_ms: self.started_ms,
             finished_ms: self.finished_ms,
             namespaces: with_keys().map(|saved| saved.policy.name.clone()).collect(),
+            excluded_caches: excluded.map(|saved| saved.policy.name.clone()).collect(),
             keys: with_keys().map(SavedNamespace::keys).sum(),
             files: self.files().count(),
             bytes: self.files().map(|file| file.bytes).sum(),
@@ -347,4 +373,16 @@ pub fn list(place: &Place, only: Option<&str>) -> Result<Listing> {
         }
     }
     Ok(listing)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_real_start_is_shown_if_the_id_is_later() {
+        let start = |id: &str| Summary { id: id.to_owned(), ..Summary::default() }.earlier_start();
+        assert_eq!(start("19700101T000001.000000Z"), None);
+        assert_eq!(start("19710205T000000.000000Z").unwrap(), "19700101T000000.000000Z");
+    }
 }

@@ -33,7 +33,7 @@ mod tests;
 mod verify;
 
 pub use self::contents::{KeyFilter, KeysOptions, keys};
-pub use self::create::{CreateOptions, Created, create};
+pub use self::create::{Caches, CreateOptions, Created, create};
 pub use self::database::Database;
 pub use self::encryption::{Identities, Recipients};
 pub use self::manifest::{Listing, Summary, list};

@@ -111,6 +111,19 @@ pub(super) fn restores(survey: &Survey) -> Vec<Finding> {
     survey.best.status.restores.iter().map(finding).collect()
 }
 
+/// Reports the namespaces that have the risks of a cache without its purpose, as after `CONFIG SET maxmemory-policy` alone.
+pub(super) fn unlimited_caches(survey: &Survey) -> Vec<Finding> {
+    let finding = |name: &String| {
+        let problem = format!(
+            "Namespace {name} is a cache without a size limit, and can lose keys in a fault."
+        );
+        let remedy =
+            format!("Set its max_bytes, or run `moim namespace set {name} when_full=reject`.");
+        Finding::note(Check::Copies, problem, remedy)
+    };
+    survey.best.status.unlimited_caches.iter().map(finding).collect()
+}
+
 /// Reports where the failure of one zone would take the majority of a key's copies in namespace 0.
 pub(super) fn zones(survey: &Survey) -> Vec<Finding> {
     let Some(namespace) = &survey.namespace else { return Vec::new() };

@@ -42,6 +42,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     data::copies,
     data::losses,
     data::restores,
+    data::unlimited_caches,
     data::zones,
     data::transfers,
     data::deletions,

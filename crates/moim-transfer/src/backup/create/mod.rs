@@ -3,15 +3,18 @@
 //! | file | contents |
 //! |---|---|
 //! | `start` | the id, and the files that the run may reuse |
+//! | `caches` | the evicting namespaces whose keys are saved |
 //! | `segments` | copying a namespace, one range of partitions after the other |
 //! | `unchanged` | deciding whether a later backup may reuse a range |
 //! | `snapshot` | bringing the groups of a consistent namespace to one position in their logs |
 
+mod caches;
 mod segments;
 mod snapshot;
 mod start;
 mod unchanged;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -20,6 +23,7 @@ use moim_api::document::Namespace;
 use moim_api::record::SCRIPTS;
 use serde::Serialize;
 
+pub use self::caches::Caches;
 use self::segments::Copier;
 use self::start::Start;
 pub(super) use self::unchanged::Observation;
@@ -27,7 +31,7 @@ use super::data_file::Sizes;
 use super::database::Database;
 use super::encryption::Recipients;
 use super::journal::Journal;
-use super::manifest::{self, Manifest, SavedNamespace, Scope, Shared, Summary};
+use super::manifest::{self, Manifest, SavedNamespace, Scope, Segment, Shared, Summary};
 use super::place::{Folder, Place};
 use super::verify::{Check, verify_files_with};
 use crate::{Error, ErrorKind, Job, Result, text};
@@ -42,6 +46,8 @@ pub struct CreateOptions {
     pub namespace: Option<String>,
     /// Whether to leave out users, scripts and functions.
     pub keys_only: bool,
+    /// The evicting namespaces whose keys are saved.
+    pub caches: Caches,
     /// Whether to go on if too few nodes answer.
     pub allow_incomplete: bool,
     /// Whether to keep the files of an interrupted run even if their keys have changed since.
@@ -65,6 +71,7 @@ impl Default for CreateOptions {
         Self {
             namespace: None,
             keys_only: false,
+            caches: Caches::default(),
             allow_incomplete: false,
             allow_stale: false,
             require_snapshot: false,
@@ -107,22 +114,26 @@ pub fn create(
     // These are read first, so that a user without the rights fails before the keys are copied.
     let is_whole = scope.namespace.is_none() && !scope.keys_only;
     let shared = is_whole.then(|| read_shared(database)).transpose()?;
+    let events = read_events(database, job)?;
     let start = Start::begin(place, scope, options, job)?;
     let mut copier = Copier::new(database, place, options, job, &start);
     let mut manifest = Manifest::new(&start.header, shared);
     let mut finish = || {
         for policy in &policies {
-            // A restore of a cache would bring back entries that the application has invalidated.
-            let segments = if policy.evicts() {
+            let name = &policy.name;
+            let segments = if options.caches.excludes(policy) {
                 job.progress.note(&format!(
-                    "namespace '{}' evicts keys, so only its settings are saved",
-                    policy.name
-                ));
+"namespace '{name}' evicts keys, so only its settings are saved; --include-caches saves its keys"
+));
                 Vec::new()
+            } else if caches::is_limited_cache(policy) {
+                let options = CreateOptions { allow_incomplete: true, ..options.clone() };
+                copy_cache(Copier::new(database, place, &options, job, &start), name, job)?
             } else {
-                copier.copy(&policy.name, policy.is_consistent())?
+                copier.copy(name, policy.is_consistent())?
             };
-            manifest.namespaces.push(SavedNamespace { policy: policy.clone(), segments });
+            let events = events.get(name).cloned();
+            manifest.namespaces.push(SavedNamespace { policy: policy.clone(), events, segments });
         }
         if let Some(shared) = &mut manifest.shared {
             shared.scripts = copier.copy(SCRIPTS, false)?;
@@ -153,6 +164,28 @@ pub fn create(
     let reused_files = manifest.files().filter(|file| copier.is_in_base(file)).count();
     let resumed = !start.header.inherited.is_empty();
     Ok(Created { backup, resumed, reused_files, verified: options.verify })
+}
+
+/// Copies the reachable keys of a cache. A cache may lose keys in a fault, so missing keys leave the backup complete.
+fn copy_cache(mut copier: Copier<'_>, name: &str, job: &Job) -> Result<Vec<Segment>> {
+    let segments = copier.copy(name, false)?;
+    if segments.iter().any(|segment| segment.incomplete) {
+        job.progress.note(&format!(
+            "warning: too few nodes answered, so keys of the cache '{name}' may be missing or old"
+        ));
+    }
+    Ok(segments.into_iter().map(|segment| Segment { incomplete: false, ..segment }).collect())
+}
+
+/// Reads `notify-keyspace-events`. An old server does not report it, which must not prevent the backup.
+fn read_events(database: &dyn Database, job: &Job) -> Result<BTreeMap<String, String>> {
+    match database.events() {
+        Err(error) if error.kind() == ErrorKind::Failed => {
+            job.progress.note(&format!("warning: notify-keyspace-events is not saved: {error}"));
+            Ok(BTreeMap::new())
+        }
+        events => events,
+    }
 }
 
 /// Fails if the backup lacks a snapshot.
@@ -222,7 +255,7 @@ fn commit(
     }
     check_files(place, manifest)??;
     journal.check_active()?;
-    manifest.finished_ms = place.now_ms();
+    manifest.finish(place.now_ms());
     manifest.write(place)?;
     // A prune may have removed the files while this process was suspended before the write.
     if let Err(error) = journal.check_active() {

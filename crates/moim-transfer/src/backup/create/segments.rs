@@ -335,13 +335,14 @@ impl<'a> Copier<'a> {
         if builder.record_bytes == 0 {
             return Ok(());
         }
+        let has_parts = builder.has_parts;
         let mut bytes = builder.finish();
         // The checksum of the plain records would let a reader of the manifest confirm a guess.
         let content = self.options.recipients.is_empty().then(|| sha256(&bytes));
         if let Some(&same) = content.as_ref().and_then(|it| self.base_contents.get(&**it))
             && same.fetch(self.place)?.is_ok()
         {
-            entry.segment.files.push(DataFile { from, is_patch, ..same.clone() });
+            entry.segment.files.push(DataFile { from, is_patch, has_parts, ..same.clone() });
             return self.start.journal.append(entry, known_files);
         }
         // A prune may be about to remove an older file with the same records.
@@ -349,7 +350,15 @@ impl<'a> Copier<'a> {
         let bytes = self.options.recipients.encrypt(bytes)?;
         let name = sha256(&bytes);
         let size = bytes.len() as u64;
-        let file = DataFile { sha256: name.clone(), bytes: size, keys, from, content, is_patch };
+        let file = DataFile {
+            sha256: name.clone(),
+            bytes: size,
+            keys,
+            from,
+            content,
+            is_patch,
+            has_parts,
+        };
         entry.segment.files.push(file);
         self.start.journal.append(entry, known_files)?;
         self.place.put(Folder::Data, &name, bytes.into())

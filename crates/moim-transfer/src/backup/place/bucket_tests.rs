@@ -17,6 +17,9 @@ use crate::{ErrorKind, Job};
 /// The heads of the requests that a server has received.
 type Requests = Arc<Mutex<Vec<String>>>;
 
+/// Stands for S3's response to an upload that has stalled.
+const STALLED: u16 = 0;
+
 /// Opens a bucket whose server takes at most 100 requests. `answer` gets the number and the head of
 /// each, and returns its status. With `None`, the request hangs.
 fn bucket(limits: Limits, answer: fn(usize, &str) -> Option<u16>) -> (Bucket, Requests) {
@@ -38,8 +41,15 @@ fn bucket(limits: Limits, answer: fn(usize, &str) -> Option<u16>) -> (Bucket, Re
                 continue;
             };
             let headers = "ETag: \"1\"\r\nLast-Modified: Mon, 01 Jan 2024 00:00:00 GMT\r\n\
-                           Content-Length: 2\r\nConnection: close";
-            write!(stream, "HTTP/1.1 {status} X\r\n{headers}\r\n\r\nok").ok();
+                           Connection: close";
+            let is_stalled = status == STALLED;
+            let (status, body) = if is_stalled {
+                (400, "<Error><Code>RequestTimeout</Code></Error>")
+            } else {
+                (status, "ok")
+            };
+            let headers = format!("{headers}\r\nContent-Length: {}", body.len());
+            write!(stream, "HTTP/1.1 {status} X\r\n{headers}\r\n\r\n{body}").ok();
         }
     });
     let environment = Environment::of_text(&variables);
@@ -99,4 +109,10 @@ fn uploads_have_a_checksum_if_the_bucket_demands_one() {
         requests.lock().iter().map(|it| has_checksum(it)).collect::<Vec<_>>(),
         [false, true, true]
     );
+}
+
+#[test]
+fn a_stalled_upload_is_retried() {
+    let (bucket, _) = bucket(quick(), |number, _| Some(if number < 4 { STALLED } else { 200 }));
+    bucket.put(Folder::Data, "x", "content".into()).unwrap();
 }

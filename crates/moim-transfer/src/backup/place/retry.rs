@@ -33,11 +33,16 @@ impl Cause {
         // The crate's type for a failed status is private, so only its text shows the status.
         let text = error.to_string();
         let has_status = |status| text.contains(&format!("status code: {status}"));
+        let has_code = |code| text.contains(&format!("<Code>{code}</Code>"));
         match transport.map(HttpError::kind) {
             Some(HttpErrorKind::Connect) => Self::Unreachable,
             Some(_) => Self::Temporary,
             None if has_status("501") => Self::Permanent,
             None if ["5", "408", "429"].into_iter().any(has_status) => Self::Temporary,
+            // S3 rejects a stalled or broken upload with the status 400.
+            None if ["RequestTimeout", "IncompleteBody"].into_iter().any(has_code) => {
+                Self::Temporary
+            }
             None => Self::Permanent,
         }
     }

@@ -7,7 +7,7 @@
 //! 2. Create the missing namespaces, and mark all that get keys. Clients now get `-LOADING`.
 //! 3. Write the files in order. A namespace's mark counts its files that are written, so the same
 //!    command can continue there. Writing a file twice does no harm.
-//! 4. Restore scripts, functions and users, and remove the marks.
+//! 4. Restore `notify-keyspace-events`, scripts, functions and users, and remove the marks.
 //!
 //! | file | contents |
 //! |---|---|
@@ -185,6 +185,7 @@ fn restore_namespaces<'u>(
         for (target, claim) in &mut claims {
             write_namespace(writer, target, claim)?;
         }
+        writer.write_events(sources)?;
         shared.map(|shared| writer.write_code(shared)).transpose()?;
         users.try_for_each(|user| writer.write_user(user))?;
         if claims.iter().any(|(_, claim)| claim.stage == Stage::OpeningWithGaps) {

@@ -140,7 +140,7 @@ impl<'a> Target<'a> {
             return Ok(());
         }
         let remedy = "restore into a new namespace with -n NAME --into OTHER";
-        if existing.evicts() && !self.is_chosen {
+        if existing.evicts() && !self.policy.evicts() && !self.is_chosen {
             return Err(Error::failed(format!(
                 "namespace '{name}' evicts keys, but the one in the backup did not; set when_full=reject, or {remedy}"
             )));

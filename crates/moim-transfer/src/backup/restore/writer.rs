@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::{RestoreOptions, Restored};
 use crate::backup::contents::{Contents, Reader};
 use crate::backup::database::Database;
-use crate::backup::manifest::{Shared, files_of};
+use crate::backup::manifest::{SavedNamespace, Shared, files_of};
 use crate::{Error, ErrorKind, Job, Result, text};
 
 /// The size of the payload of `FUNCTION DUMP` if there is no library.
@@ -106,6 +106,26 @@ impl Writer<'_> {
         let bytes: usize = batch.iter().map(KeyRecord::bytes).sum();
         self.job.advance(batch.len() as u64, bytes as u64)?;
         Ok(written.rejected.is_empty() && shortened == 0)
+    }
+
+    /// Sets `notify-keyspace-events` in the namespaces that have no value yet. Listeners may rely on an existing value.
+    pub(super) fn write_events(&mut self, sources: &[SavedNamespace]) -> Result<()> {
+        for saved in sources {
+            let Some(classes) = &saved.events else { continue };
+            let name = self.options.into.as_ref().unwrap_or(&saved.policy.name);
+            let restored = self.database.events().and_then(|existing| match existing.get(name) {
+                None => self.database.restore_events(name, classes),
+                Some(other) if other == classes => Ok(()),
+                Some(_) => Err(Error::failed("it already has another value")),
+            });
+            match restored {
+Err(error) if error.kind() == ErrorKind::Failed => self.job.progress.note(&format!(
+"warning: namespace '{name}' does not get notify-keyspace-events {classes}: {error}"
+)),
+other => other?,
+}
+        }
+        Ok(())
     }
 
     /// Writes the scripts and the functions.

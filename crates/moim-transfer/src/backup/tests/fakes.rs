@@ -382,6 +382,14 @@ impl Database for MemoryCluster {
         self.with(|it| it.functions = payload.to_vec())
     }
 
+    fn events(&self) -> Result<BTreeMap<String, String>> {
+        Ok(BTreeMap::new())
+    }
+
+    fn restore_events(&self, namespace: &str, classes: &str) -> Result<()> {
+        panic!("the backup has no events, but {namespace} gets {classes}")
+    }
+
     fn report_backup(&self, started_ms: u64) -> Result<()> {
         self.with(|_| self.reported_ms.set(Some(started_ms)))
     }

@@ -1,0 +1,92 @@
+//! The namespaces and settings that a backup has.
+
+use anyhow::{Result, ensure};
+use moim_e2e::{Cluster, Reply, Server, needs};
+use serde_json::{Value, json};
+
+fn run(cluster: &Cluster, namespace: &str, line: &str) -> Result<Reply> {
+    let mut client = cluster.redis(1)?;
+    client.expect(&["SELECT", namespace])?;
+    client.expect(&line.split(' ').collect::<Vec<_>>())
+}
+
+fn back_up(cluster: &Cluster, flags: &[&str]) -> Result<Value> {
+    cluster
+        .moim(&[&["backup", "create", "--to", "saved", "--json"], flags].concat())?
+        .successful()?
+        .json()
+}
+
+#[test]
+#[ignore = "long"]
+fn every_kind_of_namespace_is_saved_while_a_server_is_down() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        for namespace in [
+            "jobs:mode=consistent,slots=one",
+            "unused:mode=consistent,slots=one",
+            "accounts:mode=consistent",
+            "queue:slots=one",
+            "carts:conflict=siblings",
+            "1:n=1,max_bytes=1MiB,when_full=evict",
+        ] {
+            server.flag("--namespace", namespace);
+        }
+    })?;
+    for namespace in ["0", "jobs", "accounts", "queue", "carts"] {
+        run(&cluster, namespace, "SET key value")?;
+    }
+    cluster.kill(&[3])?;
+    cluster.await_connected(&[1, 2], 2)?;
+    let backup = back_up(&cluster, &["--require-snapshot"])?;
+    ensure!(backup["keys"] == 5 && backup["complete"] == true, "{backup}");
+    ensure!(cluster.moim(&["export", "-n", "jobs"])?.successful()?.stdout.lines().count() == 1);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn the_caches_and_notifications_that_clients_configure_are_restored() -> Result<()> {
+    let cluster = Cluster::start_with(1, |server| {
+        server.long_timeouts();
+        server.flag("--namespace", "pages:max_bytes=1MiB,when_full=evict");
+    })?;
+    run(&cluster, "0", "CONFIG SET maxmemory-policy allkeys-lru notify-keyspace-events Ex")?;
+    run(&cluster, "1", "CONFIG SET maxmemory-policy allkeys-lru maxmemory 8mb")?;
+    run(&cluster, "pages", "CONFIG SET notify-keyspace-events K$")?;
+    let namespaces = ["0", "1", "pages"];
+    for namespace in namespaces {
+        run(&cluster, namespace, "SET key value")?;
+    }
+    ensure!(cluster.moim(&["doctor"])?.output().contains("when_full=reject"));
+    ensure!(back_up(&cluster, &["--exclude-caches"])?["keys"] == 0);
+    let usual = back_up(&cluster, &[])?;
+    ensure!(usual["keys"] == 2 && usual["excluded_caches"] == json!(["pages"]), "{usual}");
+    ensure!(back_up(&cluster, &["--include-caches"])?["keys"] == 3);
+
+    let target = Cluster::start_with(1, Server::long_timeouts)?;
+    run(&target, "0", "CONFIG SET maxmemory-policy allkeys-lru")?;
+    let place = cluster.root().join("saved").display().to_string();
+    target.moim(&["backup", "restore", "--from", &place])?.successful()?;
+    for namespace in namespaces {
+        for line in ["GET key", "CONFIG GET notify-keyspace-events maxmemory*"] {
+            let restored = run(&target, namespace, line)?;
+            ensure!(restored == run(&cluster, namespace, line)?, "{namespace}: {restored}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_backup_with_a_key_in_parts_needs_release_4() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    run(&cluster, "0", "SETBIT bits 268435456 1")?;
+    back_up(&cluster, &[])?;
+    let verify = |release| {
+        let program = needs::release(release)?;
+        cluster.shell(1, &format!("{} backup verify --from saved", program.display()))
+    };
+    ensure!(verify(3)?.exited_with(1)?.stderr.contains("needs a newer version"));
+    verify(4)?.successful().map(drop)
+}
