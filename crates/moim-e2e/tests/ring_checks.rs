@@ -304,3 +304,21 @@ fn the_printed_join_command_has_the_password_and_the_secret() -> Result<()> {
     ensure!(stranger.call(&["GET", "key:0"])?.error_code() == Some("NOAUTH"));
     written.verify(&cluster, &[4])
 }
+
+#[test]
+#[ignore = "long"]
+fn an_accepted_change_survives_a_crash_of_its_node() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    let path = format!("/v1/nodes/{}/weight?weight=50", cluster.node_id(2)?);
+    eventually("the change is accepted without a warning about the queue", || {
+        let response = cluster.post(1, &path)?;
+        ensure!(response.status == 202 && !response.text().contains("only queued"));
+        Ok(())
+    })?;
+    cluster.kill(&[1])?;
+    cluster.restart(&[1])?;
+    eventually("the weight has changed", || {
+        ensure!(cluster.members(3)?.iter().any(|member| member["weight"] == 50));
+        Ok(())
+    })
+}

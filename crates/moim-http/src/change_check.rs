@@ -62,6 +62,9 @@ pub(super) async fn check(
     kind: Kind,
 ) -> Result<RingPlan, Refusal> {
     let mut found = assess(site, changes, kind).await?;
+    for change in changes {
+        super::data_check::check(&site.context.handle, change, &mut found).await;
+    }
     if !found.refusals.is_empty() && !force {
         // Clients retry a namespace request that fails for lack of a majority, so it stays a
         // temporary error.

@@ -12,6 +12,7 @@
 //! | `condition`, `lock`, `watch` | conditional writes, locks and watches in consistent namespaces |
 //! | `objects` | whole keys, for backups, imports and exports |
 //! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `recovery`, `repair`, `upgrade`, `users` | the cluster's state |
+//! | `change_check`, `data_check` | the checks before a change of the ring or of a namespace |
 //! | `functions` | saves and restores the function libraries |
 //! | `history`, `overview`, `usage` | the last hour, the state of all servers, and the size of a namespace |
 //! | `neighbours` | requests to the other nodes of this server |
@@ -34,6 +35,7 @@ mod cluster;
 mod collection;
 mod condition;
 mod dashboard;
+mod data_check;
 mod dispatch;
 mod events;
 mod failure;

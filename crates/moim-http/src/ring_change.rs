@@ -33,6 +33,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a request waits for the members to agree on a change.
 const AGREEMENT_WAIT: Duration = Duration::from_secs(5);
 
+/// How long the response to an accepted ring change waits for the members to decide it.
+const DECISION_WAIT: Duration = Duration::from_secs(3);
+
 /// The largest JSON body for a weight.
 const BODY_BYTES_MAX: u64 = 1_024;
 
@@ -100,16 +103,30 @@ pub(super) async fn ask(
     if mode.dry_run {
         return Ok(reply::json(&plan));
     }
-    begin(site, changes).await?;
-    Ok(reply::json_with(
-        StatusCode::ACCEPTED,
-        &RingChange { warnings: plan.warnings, ..describe(site)? },
-    ))
+    begin(site, &changes).await?;
+    let mut accepted = RingChange { warnings: plan.warnings, ..describe(site)? };
+    if !await_decision(site, &changes).await {
+        accepted.warnings.push(
+            "the change is only queued on this node: repeat the request if the node restarts first"
+                .to_owned(),
+        );
+    }
+    Ok(reply::json_with(StatusCode::ACCEPTED, &accepted))
+}
+
+/// Waits until the changes are in the cluster record, where they survive a crash. Returns false if they stay queued.
+async fn await_decision(site: &Site, changes: &[Change]) -> bool {
+    let is_decided = |node: &dyn NodeApi| changes.iter().all(|change| has_begun(node, change));
+    let is_moving = |node: &dyn NodeApi| node.record().is_some_and(|record| record.next.is_some());
+    let deadline = Instant::now() + DECISION_WAIT;
+    await_node(site, |node| is_decided(node) || is_moving(node) || Instant::now() >= deadline)
+        .await;
+    site.context.handle.view(is_decided)
 }
 
 /// Passes the changes to the node, and waits until it has queued or started them.
-async fn begin(site: &Site, changes: Vec<Change>) -> Result<(), Refusal> {
-    for change in &changes {
+async fn begin(site: &Site, changes: &[Change]) -> Result<(), Refusal> {
+    for change in changes {
         site.context.handle.input(Input::ChangeRing(change.clone()));
     }
     let is_taken = |node: &dyn NodeApi| {

@@ -25,6 +25,9 @@ const ENDING_WAIT: Duration = Duration::from_secs(20);
 /// How long members have to answer one request for their reports.
 const REPORT_TIMEOUT_MS: u32 = 2_000;
 
+/// The age that the figures of a namespace can have.
+pub const FIGURES_AGE: Duration = Duration::from_millis(1_500);
+
 /// Why a change has not taken effect.
 #[derive(Debug, thiserror::Error)]
 pub enum NotAgreed {

@@ -1,5 +1,6 @@
 //! Namespaces with a size limit, as `docs/size-limits.md` describes them.
 
+mod changes;
 mod evict;
 mod neighbours;
 mod reject;

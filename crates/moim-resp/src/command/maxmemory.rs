@@ -1,7 +1,6 @@
 //! Redis's settings `maxmemory` and `maxmemory-policy`, which are `max_bytes` and `when_full` of the selected namespace.
 
 use std::slice;
-use std::time::Duration;
 
 use moim_core::NamespaceId;
 use moim_protocol::NodeApi;
@@ -9,7 +8,7 @@ use moim_protocol::limits::NamespaceUsage;
 use moim_protocol::membership::Change;
 use moim_protocol::namespace::{Namespace, WhenFull};
 use moim_protocol::status::changes::Survey;
-use moim_runtime::agreement::{agree, await_end_of_eviction, survey};
+use moim_runtime::agreement::{FIGURES_AGE, agree, await_end_of_eviction, survey};
 use moim_runtime::config::{parse_size, with_settings};
 use toml::Table;
 
@@ -17,9 +16,6 @@ use super::super::redis_server::RedisServer;
 
 pub(super) const LIMIT: &str = "maxmemory";
 pub(super) const POLICY: &str = "maxmemory-policy";
-
-/// The age that the figures of a namespace can have.
-const FIGURES_AGE: Duration = Duration::from_millis(1_500);
 
 const REDIS_UNITS: [(&str, u64); 8] = [
     ("", 1),
@@ -136,12 +132,17 @@ async fn check(server: &RedisServer, policy: &Namespace) -> Result<(), String> {
             || Bound::of(server, id).usage.keys > 0
     };
     let (survey, before) = (assess(server, policy).await?, Bound::of(server, id));
-    if before.evicts || (before.max_bytes.is_some() && !policy.evicts()) || !has_keys(survey) {
+    let is_harmless = match before.max_bytes {
+        Some(_) => before.evicts || !policy.evicts(),
+        None => before.evicts && policy.max_bytes.is_none(),
+    };
+    if is_harmless || !has_keys(survey) {
         return Ok(());
     }
     // The client may have just deleted the keys.
     tokio::time::sleep(FIGURES_AGE).await;
-    if !has_keys(assess(server, policy).await?) {
+    let fits = policy.max_bytes.is_none_or(|limit| Bound::of(server, id).usage.bytes <= limit);
+    if (before.evicts && fits) || !has_keys(assess(server, policy).await?) {
         return Ok(());
     }
     Err(format!(

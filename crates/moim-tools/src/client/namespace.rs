@@ -72,7 +72,7 @@ struct Checks {
     /// Check the change and print its effects, without making it.
     #[arg(long)]
     dry_run: bool,
-    /// Go ahead even if the change cannot finish.
+    /// Go ahead even if the change evicts stored keys, rejects writes at once, or cannot finish.
     #[arg(long)]
     force: bool,
 }

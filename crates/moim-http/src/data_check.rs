@@ -1,0 +1,110 @@
+//! Checks how a change of a namespace affects its stored keys and its writers.
+
+use moim_api::words::{bytes, counted};
+use moim_protocol::limits::NamespaceUsage;
+use moim_protocol::membership::Change;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::status::changes::Assessment;
+use moim_runtime::agreement::FIGURES_AGE;
+use moim_runtime::handle::NodeHandle;
+
+/// Adds the refusals and warnings for a change.
+pub(super) async fn check(handle: &NodeHandle, change: &Change, found: &mut Assessment) {
+    let (id, after) = match change {
+        Change::Define(policy) => (policy.id(), Some(&**policy)),
+        Change::Delete(id) => (*id, None),
+        _ => return,
+    };
+    let Some(before) = handle.view(|node| node.namespaces().get(id).cloned()) else { return };
+    if after.is_some_and(|after| tightens(&before, after)) {
+        // Clients may have just written or deleted the keys.
+        tokio::time::sleep(FIGURES_AGE).await;
+    }
+    let usage = handle.view(|node| node.namespace_usage(id));
+    if usage.keys == 0 {
+        return;
+    }
+    if let Some(after) = after {
+        check_size(&before, after, &usage, found);
+        warn_writers(&before, after, &usage, found);
+    } else {
+        found.warnings.push(format!("{}, which the change deletes", contents(&before, &usage)));
+    }
+}
+
+fn is_lowered(before: Option<u64>, after: Option<u64>) -> bool {
+    after.unwrap_or(u64::MAX) < before.unwrap_or(u64::MAX)
+}
+
+fn tightens(before: &Namespace, after: &Namespace) -> bool {
+    is_lowered(before.max_bytes, after.max_bytes) || (after.evicts() && !before.is_cache())
+}
+
+fn contents(policy: &Namespace, usage: &NamespaceUsage) -> String {
+    format!(
+        "namespace '{}' has about {} ({})",
+        policy.name,
+        counted(usage.keys, "key"),
+        bytes(usage.bytes)
+    )
+}
+
+fn check_size(
+    before: &Namespace,
+    after: &Namespace,
+    usage: &NamespaceUsage,
+    found: &mut Assessment,
+) {
+    if !tightens(before, after) {
+        return;
+    }
+    let contents = contents(before, usage);
+    if let Some(limit) = after.max_bytes.filter(|limit| *limit < usage.bytes) {
+        let keys =
+            u128::from(usage.keys) * u128::from(usage.bytes - limit) / u128::from(usage.bytes);
+        let effect = if after.evicts() {
+            format!("deletes about {}", counted(keys.max(1), "key"))
+        } else {
+            "rejects new data".to_owned()
+        };
+        // The clients of a cache with a limit already expect evictions.
+        let stays_cache = before.evicts() && before.max_bytes.is_some() && after.evicts();
+        let list = if stays_cache { &mut found.warnings } else { &mut found.refusals };
+        list.push(format!("{contents}, so a limit of {} {effect} at once", bytes(limit)));
+    }
+    if after.evicts() && !(before.is_cache() && before.max_bytes.is_some()) {
+        let is_excluded = after.max_bytes.is_some() && after.name.parse::<u8>().is_err();
+        let backups =
+            if is_excluded { ", and backups have its keys only with --include-caches" } else { "" };
+        found
+            .warnings
+            .push(format!("namespace '{}' can lose any key as a cache{backups}", after.name));
+    }
+}
+
+/// Warns of the settings that affect only later writes.
+fn warn_writers(
+    before: &Namespace,
+    after: &Namespace,
+    usage: &NamespaceUsage,
+    found: &mut Assessment,
+) {
+    let effects = [
+        (
+            before.evicts() && !after.evicts() && after.max_bytes.is_some(),
+            "it rejects new data whenever it is full",
+        ),
+        (
+            is_lowered(before.ttl_ms, after.ttl_ms)
+                || is_lowered(before.max_ttl_ms, after.max_ttl_ms),
+            "keys that are written from now on can expire earlier",
+        ),
+        (
+            after.pair_bytes_max() < before.pair_bytes_max(),
+            "values above the new max_pair_bytes cannot be written again",
+        ),
+    ];
+    for (_, effect) in effects.into_iter().filter(|(applies, _)| *applies) {
+        found.warnings.push(format!("{}, and {effect}", contents(before, usage)));
+    }
+}
