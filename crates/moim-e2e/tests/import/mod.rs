@@ -263,3 +263,20 @@ fn a_paused_server_does_not_apply_a_killed_import_over_the_next_one() -> Result<
     ensure!(rows.matches("\"new\"").count() == 1_000, "old values have returned");
     Ok(())
 }
+
+#[test]
+#[ignore = "long"]
+fn an_import_does_not_serve_old_values_as_current() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let source = Redis::start(&cluster, 10, "--appendonly yes")?;
+    source.run("SET key small")?;
+    let base = "moim import --from $(find . -name '*.base.rdb')";
+    ensure!(cluster.shell(1, base)?.exited_with(1)?.stderr.contains("append-only"));
+    cluster.shell(1, &format!("{base} --format rdb"))?.successful()?;
+
+    let mut import = start_import(&cluster, &source.url(), "--follow")?;
+    await_following(&mut import)?;
+    ensure!(cluster.call(1, &["GET", "key"])? == Reply::from("small"));
+    source.run("SETRANGE key 2000000 large")?;
+    wait_until("the old value is gone", || Ok(cluster.call(1, &["GET", "key"])? == Reply::Nil))
+}

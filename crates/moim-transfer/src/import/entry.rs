@@ -51,6 +51,9 @@ impl fmt::Display for Place {
 }
 
 impl Item {
+    /// The reason for a key that the source does not show. The import knows nothing about its value.
+    pub(super) const UNREADABLE: &str = "not readable for the source's user";
+
     /// A key with one value, without the parts that have expired.
     pub(super) fn of(key: Bytes, content: Content, expires_ms: u64, now_ms: u64) -> Self {
         let content = value::without_expired_fields(content, now_ms);

@@ -212,7 +212,22 @@ fn write(target: &dyn Target, batch: Vec<Entry>, is_updating: bool, job: &Job) -
             }
         }
     }
+    if is_updating {
+        delete_omitted(target, &batch, &rejections)?;
+    }
     Ok((batch, rejections, shortened))
+}
+
+/// Deletes the keys whose new values were left out, because their earlier copies are out of date.
+fn delete_omitted(target: &dyn Target, batch: &[Entry], rejections: &Rejections) -> Result<()> {
+    for (index, entry) in batch.iter().enumerate() {
+        let is_omitted = rejections.contains_key(&index)
+            || matches!(entry.item, Item::Unsupported { reason, .. } if reason != Item::UNREADABLE);
+        if is_omitted && let Some(key) = entry.item.key() {
+            target.write(&entry.namespace, &[KeyRecord::deletion(key.clone())])?;
+        }
+    }
+    Ok(())
 }
 
 /// Notes the result for a key that was written by itself. Returns 1 if its deadline was shortened.

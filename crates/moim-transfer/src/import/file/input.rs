@@ -70,6 +70,12 @@ impl Input {
         if let Some((_, what)) = FOREIGN.iter().find(|(magic, _)| head.starts_with(magic)) {
             return Err(Error::failed(format!("{name} {what}")));
         }
+        if options.format.is_none() && rdb::is_aof_base(&head) {
+            return Err(Error::failed(format!(
+                "{name} is the base of an append-only file, so it lacks the later writes; load its directory into Redis \
+                 and import from there, or accept the old data with --format rdb"
+            )));
+        }
         let format = match named_format {
             _ if options.format.is_none() && rdb::version(&head).is_some() => Format::Rdb,
             Some(format) => format,

@@ -280,7 +280,7 @@ impl Source {
                     match redirection(&error, master) {
                         Some(route) => redirected.push((route, key)),
                         None if error.starts_with("NOPERM") && !error.contains("to run the") => {
-                            let reason = "not readable for the source's user";
+                            let reason = Item::UNREADABLE;
                             emit(Item::Unsupported { key, reason, detail: error })?;
                         }
                         None => return Err(connection.rejected(b"DUMP or its deadline", &error)),

@@ -66,6 +66,18 @@ pub(in crate::import) fn stream_database(head: &[u8]) -> u32 {
     snapshot.stream_database
 }
 
+/// Whether these bytes begin the snapshot in the `appendonlydir` of Redis 7 or later.
+pub(super) fn is_aof_base(head: &[u8]) -> bool {
+    let Ok(mut snapshot) = Snapshot::new(head, 0) else { return false };
+    while snapshot.scanner.byte() == Ok(opcode::PROPERTY) {
+        let (Ok(name), Ok(value)) = (snapshot.string(), snapshot.string()) else { break };
+        if name == "aof-base" {
+            return value == "1";
+        }
+    }
+    false
+}
+
 pub(super) struct Snapshot<R> {
     scanner: Scanner<R>,
     version: u16,
