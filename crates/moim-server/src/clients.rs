@@ -286,7 +286,7 @@ fn http_context(
         let parts = [
             handle.shared().stats.metrics(),
             disk.metrics(),
-            vec![compaction.metric()],
+            vec![compaction.metric(), super::log::metric()],
             space.metrics(),
             vec![
                 Metric::gauge(

@@ -1,10 +1,23 @@
 //! Sets up the log and its filter.
 
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use moim_runtime::metrics::Metric;
 use tracing::warn;
 use tracing_subscriber::Layer as _;
 use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+
+use super::log_queue::LogQueue;
+
+/// How long an exiting process waits for its last lines.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The queue of standard error, or `None` if its thread could not start.
+static QUEUE: OnceLock<Option<Arc<LogQueue>>> = OnceLock::new();
 
 /// The environment variable that sets the log level.
 const LOG_VARIABLE: &str = "MOIM_LOG";
@@ -16,8 +29,12 @@ pub fn start_log() {
     let filter = log_filter(&wanted);
     let wrong = filter.as_ref().err().map(ToString::to_string);
     let filter = filter.unwrap_or_else(|_wrong| Targets::new().with_default(LevelFilter::INFO));
+    let writer = match QUEUE.get_or_init(|| LogQueue::start(std::io::stderr()).ok()) {
+        Some(queue) => BoxMakeWriter::new(Arc::clone(queue)),
+        None => BoxMakeWriter::new(std::io::stderr),
+    };
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
+        .with_writer(writer)
         // Otherwise a failed write to stderr is reported on stderr, which panics. The log is often
         // on the disk that is full or broken.
         .log_internal_errors(false)
@@ -29,6 +46,19 @@ pub fn start_log() {
             "{LOG_VARIABLE}={wanted} is not understood ({wrong}); use error, warn, info, debug or trace"
         );
     }
+}
+
+/// Waits for the queued lines before the process exits. Returns false if standard error is blocked.
+pub fn flush_log() -> bool {
+    QUEUE.get().and_then(Option::as_ref).is_none_or(|queue| queue.drain(FLUSH_TIMEOUT))
+}
+
+pub(super) fn metric() -> Metric {
+    Metric::counter(
+        "moim_log_dropped_lines_total",
+        "Log lines that the server dropped because standard error was blocked.",
+        QUEUE.get().and_then(Option::as_ref).map_or(0, |queue| queue.dropped_lines()),
+    )
 }
 
 /// Parses a level, or levels by module: `info,moim_runtime::links=debug`. It tolerates spaces and an

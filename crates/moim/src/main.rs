@@ -167,10 +167,13 @@ fn main() -> ExitCode {
         Command::Completions(arguments) => arguments.run(),
         Command::ManPages(arguments) => arguments.run(),
     };
+    let can_report = moim_server::flush_log();
     match ended {
         Ok(ending) => ending.into(),
         Err(trouble) => {
-            trouble.report();
+            if can_report {
+                trouble.report();
+            }
             trouble.ending.into()
         }
     }

@@ -43,6 +43,7 @@ pub(super) fn start(context: Arc<Context>) -> Result<(), Trouble> {
         }
         info!("the pod is terminating: stopping without leaving the cluster");
         if !context.is_open.load(Ordering::SeqCst) {
+            moim_server::flush_log();
             // Opening the data can take hours, and is safe to interrupt.
             std::process::exit(Ending::Done as i32);
         }
