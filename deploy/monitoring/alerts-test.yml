@@ -432,3 +432,15 @@ tests:
             exp_annotations:
               summary: "The namespace jobs is more than 80 % full."
               runbook_url: docs/runbooks/alerts.md#moimnamespacefillingup
+  - interval: 1m
+    input_series:
+      - {series: 'moim_disk_wait_seconds{job="moim", instance="a"}', values: 0 2 0 30 90}
+    alert_rule_test:
+      - {alertname: MoimDiskHangs, eval_time: 1m, exp_alerts: []}
+      - alertname: MoimDiskHangs
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {job: moim, instance: a, severity: critical}
+            exp_annotations:
+              summary: "The disk of a does not answer."
+              runbook_url: docs/runbooks/alerts.md#moimdiskhangs

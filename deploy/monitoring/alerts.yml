@@ -173,6 +173,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot even delete keys, because its disk has no space left."
           runbook_url: docs/runbooks/alerts.md#moimdiskexhausted
+      - alert: MoimDiskHangs
+        expr: max by (job, instance) (moim_disk_wait_seconds) > 10
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} does not answer."
+          runbook_url: docs/runbooks/alerts.md#moimdiskhangs
       - alert: MoimDiskFailing
         expr: sum by (job, instance) (increase(moim_storage_faults_total{kind!="full"}[30m])) > 0
         labels: {severity: critical}

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -30,6 +31,10 @@ use super::{neighbours, readiness, ring_change, upgrade};
 
 /// The most write retries that `/v1/tasks` lists.
 const TASKS_MAX: usize = 1_000;
+
+/// A read of the engine's statistics is retried after this time. While it is blocked, the server's engine answers other
+/// calls with its last statistics.
+const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers `/v1/status`.
 pub(super) async fn status(site: &Rc<Site>, request: &Parts) -> HttpResult {
@@ -78,6 +83,7 @@ async fn shard(site: &Site) -> Result<document::Shard, Refusal> {
         ready: reason.is_none(),
         reason,
         halted: readiness::halt(site).is_some(),
+        disk_hangs: site.context.handle.shared().disk_hang.borrow().is_some(),
         local,
     })
 }
@@ -115,8 +121,14 @@ fn protocol(version: u16) -> String {
 
 /// Reads the storage engine's statistics. That may block, so it happens on another thread.
 pub(super) async fn engine_stats(site: &Site) -> Result<EngineStats, Refusal> {
-    let engine = Arc::clone(&site.context.engine);
-    tokio::task::spawn_blocking(move || engine.stats()).await.map_err(|error| {
+    let stats = loop {
+        let engine = Arc::clone(&site.context.engine);
+        let reading = tokio::task::spawn_blocking(move || engine.stats());
+        if let Ok(stats) = tokio::time::timeout(STATS_TIMEOUT, reading).await {
+            break stats;
+        }
+    };
+    stats.map_err(|error| {
         Kind::Internal.because(format!("failed to read the storage engine's statistics: {error}"))
     })
 }

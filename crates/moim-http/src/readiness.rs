@@ -53,6 +53,9 @@ pub(super) fn halt(site: &Site) -> Option<Refusal> {
 /// Checks whether this thread's node can serve.
 pub(super) fn check(site: &Site) -> Result<(), Refusal> {
     let handle = &site.context.handle;
+    if let Some(hang) = handle.shared().disk_hang.borrow().clone() {
+        return Err(halt(site).unwrap_or_else(|| Kind::NotReady.because(hang)));
+    }
     let mut refusal = match (handle.readiness(), handle.view(NodeApi::outage)) {
         (Ok(()), None) => return Ok(()),
         // Missing members are the cause if the node cannot catch up.

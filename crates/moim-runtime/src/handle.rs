@@ -78,6 +78,8 @@ pub struct HandleState {
     /// Set when the server begins to stop. It still serves connected clients, but reports that it
     /// is not ready.
     pub leaving: Cell<bool>,
+    /// Describes the call that waits for the disk, while the disk hangs.
+    pub disk_hang: RefCell<Option<String>>,
     /// Tracks the readiness probes.
     pub readiness: ReadinessAsked,
     /// Notified once if the node stops serving while its server keeps running.
@@ -138,6 +140,7 @@ impl NodeHandle {
             scripts,
             libraries_lock: tokio::sync::Mutex::default(),
             leaving,
+            disk_hang: RefCell::default(),
             readiness,
             halted,
             left,

@@ -278,6 +278,7 @@ fn http_context(
     let (handle, links) = (session.handle.clone(), Rc::clone(&session.links));
     let (disk, space) = (Arc::clone(&session.disk), session.space.clone());
     let compaction = Arc::clone(&session.compaction);
+    let disk_watch = Arc::clone(&session.disk_watch);
     let watched = session.space.clone();
     let distrustful = Rc::clone(&session.links);
     let transport = Rc::clone(&session.transport);
@@ -286,7 +287,7 @@ fn http_context(
         let parts = [
             handle.shared().stats.metrics(),
             disk.metrics(),
-            vec![compaction.metric(), super::log::metric()],
+            vec![compaction.metric(), disk_watch.metric(), super::log::metric()],
             space.metrics(),
             vec![
                 Metric::gauge(

@@ -14,6 +14,7 @@ mod copies;
 mod data_loss_log;
 mod descriptors;
 mod directory;
+mod disk_watch;
 mod divergence_log;
 mod engine;
 mod error;
@@ -23,6 +24,7 @@ mod listeners;
 mod log;
 mod log_queue;
 mod node;
+mod ownership;
 mod removal;
 mod reserve;
 mod retired_level;
@@ -51,6 +53,7 @@ use tokio::sync::oneshot;
 use tracing::{error, info, warn};
 
 pub use self::directory::DISK_FORMAT;
+pub use self::disk_watch::limit_shutdown;
 pub use self::error::ServerError;
 use self::home::Home;
 pub use self::listeners::{Addresses, Listeners};
@@ -102,7 +105,9 @@ pub fn start(mut config: Config) -> Result<Server, ServerError> {
     if config.node.memory_bytes < FREED_KEPT_LONG_FROM_BYTES {
         moim_alloc::keep_freed_for(FREED_KEPT_BRIEFLY);
     }
-    Server::open(config)
+    let directory = config.node.data_dir.clone();
+    ownership::warn_of_root(&directory);
+    Server::open(config).map_err(|error| ownership::explain(error, &directory))
 }
 
 /// Serves on this thread until SIGTERM or SIGINT. SIGHUP reloads the TLS files.
@@ -115,6 +120,7 @@ pub fn run(server: Server) -> Result<(), ServerError> {
             warn!("failed to install signal handlers: this server will stop without waiting for requests in progress");
             return std::future::pending().await;
         };
+        disk_watch::limit_shutdown_after_signal();
         tokio::select! {
             _ = terminate.recv() => info!("SIGTERM: stopping"),
             _ = interrupt.recv() => info!("SIGINT: stopping"),

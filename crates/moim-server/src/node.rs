@@ -22,6 +22,7 @@ use tokio::task::LocalSet;
 use tracing::warn;
 
 use super::directory::Directory;
+use super::disk_watch::{self, DiskWatch};
 use super::engine::PassedTime;
 use super::error::ServerError;
 use super::listeners::{Addresses, Ports};
@@ -43,6 +44,7 @@ pub(super) struct ShardServer {
     certificates: Option<Arc<Certificates>>,
     pub(super) addresses: Addresses,
     engine: Arc<dyn Engine>,
+    disk_watch: Arc<DiskWatch>,
     passed: PassedTime,
     // Dropped last: the lock is held until the engine is closed.
     pub(super) directory: Directory,
@@ -62,7 +64,8 @@ impl ShardServer {
         if config.node.engine == EngineKind::Lsm {
             directory.note(engine::has_others(&config, &*engine)?)?;
         }
-        Ok(Self { config, ports, certificates, addresses, engine, passed, directory })
+        let (engine, disk_watch) = disk_watch::start(engine, &config.node, &directory)?;
+        Ok(Self { config, ports, certificates, addresses, engine, disk_watch, passed, directory })
     }
 
     pub(super) fn id(&self) -> NodeId {
@@ -96,16 +99,19 @@ impl ShardServer {
                     "the damaged storage engine could not be closed".to_owned(),
                 ));
             }
-            self.engine = engine::renew(
+            let renewed = engine::renew(
                 &self.config,
                 &mut self.directory,
                 &self.passed,
                 what,
                 Ending::MachineKeptRunning,
             )?;
+            (self.engine, self.disk_watch) =
+                disk_watch::start(renewed, &self.config.node, &self.directory)?;
         };
         runtime.shutdown_timeout(SYSTEM_CALLS);
-        if self.config.node.engine == EngineKind::Lsm {
+        // After a failure, the path may lead to another directory.
+        if self.config.node.engine == EngineKind::Lsm && !self.disk_watch.has_failed() {
             run_marker::end(&self.directory, &*self.engine, self.config.node.durability);
         }
         if !engine::close(self.engine) {
@@ -125,6 +131,7 @@ impl ShardServer {
             notes: (self.config.node.engine == EngineKind::Lsm).then(|| self.directory.notes()),
             config: self.config.clone(),
             engine: Arc::clone(&self.engine),
+            disk_watch: Arc::clone(&self.disk_watch),
             passed: self.passed.clone(),
             shard: shard.clone(),
             stopping: stopping.clone(),

@@ -31,6 +31,7 @@ use tracing::{error, info, warn};
 
 use super::clients::{Clients, ShardInbox};
 use super::directory::Notes;
+use super::disk_watch::DiskWatch;
 use super::engine::{self, PassedTime};
 use super::error::ServerError;
 use super::listeners::Ports;
@@ -60,6 +61,7 @@ pub(super) struct Parts {
     pub(super) ports: Ports,
     pub(super) certificates: Option<Arc<Certificates>>,
     pub(super) engine: Arc<dyn Engine>,
+    pub(super) disk_watch: Arc<DiskWatch>,
     pub(super) passed: PassedTime,
     pub(super) boot: Boot,
     /// When data was set aside that is still there, in Unix seconds.
@@ -78,6 +80,7 @@ pub(super) struct NodeSession {
     pub(super) links: Rc<Links>,
     pub(super) transport: Rc<Transport>,
     pub(super) disk: Arc<DiskStats>,
+    pub(super) disk_watch: Arc<DiskWatch>,
     pub(super) space: SpaceReading,
     pub(super) injected_latency: Arc<InjectedLatency>,
     pub(super) compaction: Arc<CompactionLimiter>,
@@ -100,6 +103,7 @@ pub(super) async fn serve(
         mut ports,
         certificates,
         engine,
+        disk_watch,
         passed,
         boot,
         set_aside,
@@ -125,6 +129,7 @@ pub(super) async fn serve(
         session.handle.shared().left.notify_one();
     }
     (session.set_aside, session.is_former_member) = (set_aside, is_former_member);
+    session.disk_watch = disk_watch;
     session.open_peers(ports.take(Protocol::Peer).expect("every node has a peer port"))?;
     session.meet();
     session.check_move(former_address).await?;
@@ -221,6 +226,7 @@ impl NodeSession {
             links,
             transport,
             disk: stats,
+            disk_watch: Arc::default(),
             space,
             injected_latency,
             compaction,
@@ -343,6 +349,12 @@ impl NodeSession {
                 let (room, watched) = (Arc::clone(&self.room), self.space.clone());
                 let watch = space::watch(node.clone(), Arc::clone(&self.engine), room, watched);
                 drop(spawn_local(watch));
+                let (links, faults) = (Rc::clone(&self.links), Arc::clone(&self.faults));
+                spawn_local(Arc::clone(&self.disk_watch).report(
+                    self.handle.clone(),
+                    links,
+                    faults,
+                ));
             }
         }
         let (handle, engine) = (self.handle.clone(), Arc::clone(&self.engine));

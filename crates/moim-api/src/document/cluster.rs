@@ -234,6 +234,8 @@ pub struct Shard {
     /// Whether it has stopped serving until the server is restarted, for example after a failed
     /// sync.
     pub halted: bool,
+    /// Whether its disk hangs. The node has no links to other servers meanwhile.
+    pub disk_hangs: bool,
     /// Its data and traffic.
     pub local: Local,
 }

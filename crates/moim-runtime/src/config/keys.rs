@@ -346,6 +346,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "How long a ping may go unanswered before requests skip that peer. Requests prefer other owners after a 25th of this time. At least twice ping_interval_ms."
     ),
     key!(
+        node.disk_timeout_ms,
+        "A node halts if its disk does not answer for this long, so that /healthz fails. With 0, it only stays unready."
+    ),
+    key!(
         node.stop_linger_ms,
         "How long a stopping node waits before it disconnects idle Redis clients. Active clients are disconnected after a reply. /readyz fails during this time, so behind a load balancer choose more than the interval between its health checks."
     ),

@@ -53,7 +53,8 @@ impl Faults {
         }
     }
 
-    fn damaged(&self, error: &StorageError, is_final: bool) {
+    /// Records damage. `is_final` means that writes have become impossible.
+    pub fn damaged(&self, error: &StorageError, is_final: bool) {
         let mut damage = self.damage.lock();
         if damage.as_ref().is_none_or(|known| is_final && !known.is_final) {
             *damage = Some(Damage { error: error.clone(), is_final });

@@ -135,6 +135,8 @@ pub struct Links {
     sent_bytes: Cell<u64>,
     received_bytes: Cell<u64>,
     unidentified: Cell<usize>,
+    /// See [`Self::suspend`].
+    is_suspended: Cell<bool>,
     /// The links that an experiment has cut.
     cut: Cell<Cut>,
     /// The members whose links an experiment has cut one by one.
@@ -209,6 +211,7 @@ impl Links {
             sent_bytes: Cell::new(0),
             received_bytes: Cell::new(0),
             unidentified: Cell::new(0),
+            is_suspended: Cell::default(),
             cut: Cell::default(),
             cut_peers: RefCell::default(),
             far_delay: Cell::default(),
@@ -374,9 +377,17 @@ impl Links {
         }
     }
 
+    /// Closes the links to other servers for this reason, until a call without a reason.
+    pub fn suspend(&self, reason: Option<&str>) {
+        self.is_suspended.set(reason.is_some());
+        if let Some(reason) = reason {
+            self.close_all(reason);
+        }
+    }
+
     /// Whether all connections are disabled.
     pub(crate) fn is_closed(&self) -> bool {
-        self.cut.get() == Cut::All || self.is_retired.get()
+        self.cut.get() == Cut::All || self.is_retired.get() || self.is_suspended.get()
     }
 
     fn close_all(&self, why: &str) {

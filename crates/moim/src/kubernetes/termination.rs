@@ -38,6 +38,7 @@ pub(super) fn start(context: Arc<Context>) -> Result<(), Trouble> {
         });
         context.is_terminating.store(true, Ordering::SeqCst);
         leave_while_surplus(&context);
+        moim_server::limit_shutdown();
         if context.is_open.load(Ordering::SeqCst) {
             restart::wait_for_other_members(&context);
         }

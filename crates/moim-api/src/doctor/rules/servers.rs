@@ -116,6 +116,10 @@ pub(super) fn is_halted(answer: &Answer) -> bool {
     answer.status.shards.iter().any(|shard| shard.halted)
 }
 
+fn has_hung_disk(answer: &Answer) -> bool {
+    answer.status.shards.iter().any(|shard| shard.disk_hangs)
+}
+
 pub(super) fn is_refilling(answer: &Answer) -> bool {
     let mut transfers = answer.status.shards.iter().flat_map(|shard| &shard.local.transfers);
     transfers.any(|transfer| transfer.reason == "refill")
@@ -142,6 +146,12 @@ pub(super) fn not_serving(survey: &Survey) -> Vec<Finding> {
                 format!("The server has halted, and will not recover by itself: {reason}."),
                 "Read its log, remove the cause, and restart it. If the disk is broken, replace \
                  it like a lost disk (docs/runbooks/lost-disk.md).",
+            )
+        } else if has_hung_disk(answer) {
+            Finding::critical(
+                Check::Disk,
+                format!("The server is not ready: {reason}."),
+                "Check its volume and the kernel's log, and keep all other servers running.",
             )
         } else if let Some(finding) = data_loss(answer) {
             finding
@@ -238,7 +248,10 @@ fn is_local(ip: IpAddr) -> bool {
 /// is reported first, and its links are not reported again.
 pub(super) fn peer_addresses(survey: &Survey) -> Vec<Finding> {
     let is_member = |(server, answer): &(&Server, &Answer)| {
-        !is_halted(answer) && !server.nodes.is_empty() && answer.status.cluster.is_some()
+        !is_halted(answer)
+            && !has_hung_disk(answer)
+            && !server.nodes.is_empty()
+            && answer.status.cluster.is_some()
     };
     let mut running: Vec<_> = survey.answers().filter(is_member).collect();
     let misses = |(_, answer): (&Server, &Answer), (other, _): (&Server, &Answer)| {

@@ -210,6 +210,8 @@ export const SENTENCES = {
   "Namespace {} is a cache without a size limit, and can lose keys in a fault.":
     "네임스페이스 {0}은(는) 크기 제한이 없는 캐시이며, 장애가 나면 키를 잃을 수 있습니다.",
   "Set its max_bytes, or run {}.": "max_bytes를 설정하거나 {0} 명령을 실행하세요.",
+  "Check its volume and the kernel's log, and keep all other servers running.":
+    "볼륨과 커널 로그를 확인하고, 다른 서버는 모두 켜 두세요.",
   "The server is not ready: {}.": "서버가 준비되지 않았습니다: {0}.",
   "It serves clients meanwhile.": "그동안에도 클라이언트의 요청은 처리합니다.",
   "Resolve the other findings first.": "다른 진단 결과를 먼저 해결하세요.",
