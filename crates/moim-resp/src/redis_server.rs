@@ -237,6 +237,15 @@ impl RedisServer {
         self.each(|connection| connection.wake());
     }
 
+    /// Closes each connection of the plain port when its running commands are answered.
+    pub fn disconnect_plain_clients(&self) {
+        self.each(|connection| {
+            if connection.port == Port::Plain {
+                connection.close(Closing::AfterReplies);
+            }
+        });
+    }
+
     /// Updates the slot table, and tells Sentinel clients about new masters. It must be called regularly.
     pub fn look_at_peers(&self) {
         self.slot_table();

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use moim_http::Requests;
 use moim_protocol::NodeApi;
 use moim_protocol::membership::Hello;
+use moim_protocol::status::Outage;
 use moim_resp::{Port, RedisServer, RedisService, RespSettings};
 use moim_runtime::config::Memory;
 use moim_runtime::handle::NodeHandle;
@@ -125,6 +126,11 @@ impl Clients {
         }
         spawn_local(receive(inbox.clients, redis, memcached));
         spawn_local(watch_peers(Rc::downgrade(&server)));
+        let cut_off_ms = session.config.node.disconnect_when_cut_off_ms;
+        if cut_off_ms > 0 {
+            let interval = Duration::from_millis(cut_off_ms.into());
+            spawn_local(watch_outage(Rc::downgrade(&server), session.handle.clone(), interval));
+        }
         let close_http = Rc::<Notify>::default();
         let closed = Rc::clone(&close_http);
         let counted = Rc::downgrade(&server);
@@ -260,6 +266,22 @@ async fn watch_peers(server: Weak<RedisServer>) {
         server.look_at_peers();
         drop(server);
         tokio::time::sleep(LOOK_AT_PEERS).await;
+    }
+}
+
+/// Disconnects the plain clients whenever the node has been cut off for `interval`. A Sentinel client asks for another
+/// master only after it has lost its connection.
+async fn watch_outage(server: Weak<RedisServer>, handle: NodeHandle, interval: Duration) {
+    let mut lasted = Duration::ZERO;
+    loop {
+        tokio::time::sleep(LOOK_AT_PEERS).await;
+        let Some(server) = server.upgrade() else { return };
+        let is_cut_off = matches!(handle.view(NodeApi::outage), Some(Outage::TooFewMembers { .. }));
+        lasted = if is_cut_off { lasted + LOOK_AT_PEERS } else { Duration::ZERO };
+        if lasted >= interval {
+            server.disconnect_plain_clients();
+            lasted = Duration::ZERO;
+        }
     }
 }
 

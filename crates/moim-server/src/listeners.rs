@@ -118,16 +118,24 @@ impl Addresses {
 
     /// Where others reach the node.
     pub(super) fn announced_peer(&self, node: &NodeConfig) -> String {
-        announced(&node.advertise_peer, self.peer)
+        announced(&node.advertise_peer, mapped(self.peer, node.advertise_peer_port))
     }
 
     /// Fills in the advertised addresses.
     pub(super) fn announce(&self, node: &NodeConfig, info: &mut MemberInfo) {
-        info.redis_address = announced(&node.advertise_client, self.redis);
-        info.cluster_address = announced(&node.advertise_client, self.cluster);
-        info.http_address = announced(&node.advertise_client, self.http);
+        info.redis_address =
+            announced(&node.advertise_client, mapped(self.redis, node.advertise_redis_port));
+        info.cluster_address =
+            announced(&node.advertise_client, mapped(self.cluster, node.advertise_cluster_port));
+        info.http_address =
+            announced(&node.advertise_client, mapped(self.http, node.advertise_http_port));
         info.peer_address = self.announced_peer(node);
     }
+}
+
+/// Replaces the port of an address, unless `port` is 0.
+fn mapped(listen: SocketAddr, port: u16) -> SocketAddr {
+    if port == 0 { listen } else { SocketAddr::new(listen.ip(), port) }
 }
 
 fn announced(host: &str, listen: SocketAddr) -> String {

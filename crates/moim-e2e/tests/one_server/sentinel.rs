@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use moim_e2e::process::Background;
-use moim_e2e::{Cluster, Reply, Server, eventually, needs, wait_until};
+use moim_e2e::{Cluster, Connection, Reply, Server, eventually, needs, wait_until};
 
 use crate::one_server::check;
 
@@ -42,6 +42,49 @@ fn a_paused_or_isolated_master_is_replaced_and_subscribers_are_told() -> Result<
     cluster.cut(first)?;
     wait_until("the isolated server names another", || Ok(master(&cluster, &[1, 2, 3])? != first))?;
     check(&mut cluster.redis(first)?, "SENTINEL MASTERS", "master,s_down")
+}
+
+#[test]
+#[ignore = "long"]
+fn an_isolated_server_disconnects_its_clients_if_it_is_configured_to() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.set("node.disconnect_when_cut_off_ms", 1_000);
+    })?;
+    let (mut isolated, mut other) = (cluster.redis(1)?, cluster.redis(2)?);
+    cluster.cut(1)?;
+    wait_until("the connection is closed", || Ok(isolated.call(&["PING"]).is_err()))?;
+    check(&mut other, "PING", "PONG")
+}
+
+#[test]
+#[ignore = "long"]
+fn a_server_advertises_its_mapped_ports() -> Result<()> {
+    // The ports of a spare server are reserved for this scenario.
+    let cluster = Cluster::with_shards(1, 2)?;
+    let outer = cluster.addresses(2);
+    let ports = [
+        ("redis", outer.redis),
+        ("cluster", outer.cluster),
+        ("http", outer.http),
+        ("peer", outer.peer),
+    ];
+    cluster.configure(1, |server| {
+        server.found.clear();
+        for (name, address) in ports {
+            server.set(&format!("node.advertise_{name}_port"), address.port());
+        }
+    });
+    cluster.restart(&[1])?;
+    let members = cluster.members(1)?;
+    for (name, address) in ports {
+        let address = address.to_string();
+        ensure!(members.iter().any(|member| member["addresses"][name] == address), "{members:?}");
+    }
+    ensure!(master(&cluster, &[1])? == 2);
+    let slots = Connection::open(cluster.addresses(1).cluster)?.call(&["CLUSTER", "SLOTS"])?;
+    ensure!(slots.to_string().contains(&(outer.cluster.port() + 1).to_string()), "{slots}");
+    Ok(())
 }
 
 /// Runs a program of `clients/sentinel`, and kills the server that is both its master and its first Sentinel.

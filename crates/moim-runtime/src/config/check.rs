@@ -205,9 +205,17 @@ fn check_reach(node: &NodeConfig) -> Result<(), ConfigError> {
             key,
             format!(
                 "'{host}' is not a host name or IP address: leave out the port, which is taken from the listen_… \
-                 settings"
+                 settings or from node.advertise_redis_port and its relatives"
             ),
         );
+    }
+    for (key, port) in [
+        ("node.advertise_cluster_port", node.advertise_cluster_port),
+        ("node.advertise_peer_port", node.advertise_peer_port),
+    ] {
+        if port > 0 && u32::from(port).saturating_add(node.shards) > 1 << 16 {
+            return fail(key, "the last shard's port would exceed 65535: choose a lower port");
+        }
     }
     let everywhere = |listen: &SocketAddr| listen.ip().is_unspecified();
     let clients = [node.listen_redis, node.listen_cluster, node.listen_http];

@@ -183,6 +183,22 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "The host name or IP address at which other nodes reach this node. If empty, the address of listen_peer is used."
     ),
     key!(
+        node.advertise_redis_port,
+        "The port that is advertised in place of that of listen_redis, if a port mapping changes it. 0 means the same port."
+    ),
+    key!(
+        node.advertise_cluster_port,
+        "The port that is advertised in place of that of listen_cluster, if a port mapping changes it. 0 means the same port. Further shards advertise the following ports."
+    ),
+    key!(
+        node.advertise_http_port,
+        "The port that is advertised in place of that of listen_http, if a port mapping changes it. 0 means the same port."
+    ),
+    key!(
+        node.advertise_peer_port,
+        "The port that is advertised in place of that of listen_peer, if a port mapping changes it. 0 means the same port. Further shards advertise the following ports."
+    ),
+    key!(
         node.found,
         "The peer addresses (host:port) of all servers that found the cluster, including this one. Use the same list on each. Every server is assumed to have as many shards as this one; otherwise give its port range (host:8379-8382). If empty, this server founds a cluster alone. Keep the setting afterwards: a node that has lost its data needs it to find the others, and would otherwise found a new cluster. If all nodes move to new addresses at once, put the new addresses here."
     ),
@@ -348,6 +364,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
     key!(
         node.disk_timeout_ms,
         "A node halts if its disk does not answer for this long, so that /healthz fails. With 0, it only stays unready."
+    ),
+    key!(
+        node.disconnect_when_cut_off_ms,
+        "A node that reaches too few members to serve closes its plain Redis connections at this interval, so that Sentinel clients ask for another master. 0 turns that off."
     ),
     key!(
         node.stop_linger_ms,

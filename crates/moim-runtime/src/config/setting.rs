@@ -113,7 +113,7 @@ macro_rules! whole_number {
     )*};
 }
 
-whole_number!(u8 u32 u64);
+whole_number!(u8 u16 u32 u64);
 
 impl Setting for SocketAddr {
     fn show(&self) -> Value {

@@ -27,6 +27,8 @@ impl NodeConfig {
             data_dir: self.data_dir.join(format!("shard-{shard}")),
             listen_cluster: beside(self.listen_cluster, shard),
             listen_peer: beside(self.listen_peer, shard),
+            advertise_cluster_port: port_of(self.advertise_cluster_port, shard),
+            advertise_peer_port: port_of(self.advertise_peer_port, shard),
             // The first shards get the remainder, so that the weights add up.
             weight: self.weight / self.shards + u32::from(shard < self.weight % self.shards),
             memory_bytes: bytes(self.memory_bytes),
@@ -102,9 +104,11 @@ fn nodes_at(servers: &[String], shards: u32) -> Result<Vec<String>, String> {
 /// Returns a shard's address, whose port follows that of the first shard. Port 0 gives each shard a
 /// free port.
 fn beside(first: SocketAddr, shard: u32) -> SocketAddr {
-    let port = u32::from(first.port());
-    let port = if port == 0 { 0 } else { u16::try_from(port + shard).unwrap_or(u16::MAX) };
-    SocketAddr::new(first.ip(), port)
+    SocketAddr::new(first.ip(), port_of(first.port(), shard))
+}
+
+fn port_of(first: u16, shard: u32) -> u16 {
+    if first == 0 { 0 } else { u16::try_from(u32::from(first) + shard).unwrap_or(u16::MAX) }
 }
 
 /// Returns the host and the port range of an address. A single port is the first of `shards` consecutive ports.
