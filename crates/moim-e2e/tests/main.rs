@@ -53,6 +53,7 @@ mod read_leases;
 mod recovery;
 mod ring_checks;
 mod scaling;
+mod scrub;
 mod silent_faults;
 mod slow_disk;
 mod slow_loads;

@@ -83,6 +83,7 @@ async fn shard(site: &Site) -> Result<document::Shard, Refusal> {
         ready: reason.is_none(),
         reason,
         halted: readiness::halt(site).is_some(),
+        scrub: site.context.handle.shared().scrub.borrow().clone(),
         disk_hangs: site.context.handle.shared().disk_hang.borrow().is_some(),
         local,
     })

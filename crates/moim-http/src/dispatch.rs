@@ -181,6 +181,7 @@ async fn handle(
         Page::Status | Page::Nodes | Page::Tasks | Page::Repair => {
             view_anywhere(site, caller, route.page, request).await
         }
+        Page::Scrub => super::scrub::start(site, request).await,
         Page::History => history::answer(site, request).await,
         Page::Overview => overview::show(site, request).await,
         Page::ClusterHistory => overview::show_history(site, request).await,

@@ -11,7 +11,7 @@
 //! | `value`, `keys`, `batch`, `preview`, `operation` | keys and values |
 //! | `condition`, `lock`, `watch` | conditional writes, locks and watches in consistent namespaces |
 //! | `objects` | whole keys, for backups, imports and exports |
-//! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `recovery`, `repair`, `upgrade`, `users` | the cluster's state |
+//! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `recovery`, `repair`, `scrub`, `upgrade`, `users` | the cluster's state |
 //! | `change_check`, `data_check` | the checks before a change of the ring or of a namespace |
 //! | `functions` | saves and restores the function libraries |
 //! | `history`, `overview`, `usage` | the last hour, the state of all servers, and the size of a namespace |
@@ -67,6 +67,7 @@ mod rights;
 mod ring;
 mod ring_change;
 mod routes;
+mod scrub;
 mod settings;
 mod site;
 mod upgrade;

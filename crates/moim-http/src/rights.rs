@@ -69,7 +69,7 @@ impl Requirement {
             Page::Weight | Page::CancelChange => Admin(Action::RING, &["cluster|setslot"]),
             Page::Remove => Admin(Action::REMOVE, &["cluster|forget"]),
             Page::Recover => Admin(Action::RECOVER, &["cluster|failover"]),
-            Page::Repair => Admin(Action::REPAIR, &["cluster|replicate"]),
+            Page::Repair | Page::Scrub => Admin(Action::REPAIR, &["cluster|replicate"]),
             Page::FinishUpgrade => Admin(Action::UPGRADE, &["config|set"]),
             Page::Cut | Page::Heal | Page::SlowDisk | Page::Clock => {
                 Admin(Action::EXPERIMENT, &["debug"])

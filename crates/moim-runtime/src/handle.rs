@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use moim_api::document::Scrub;
 use moim_protocol::api::{Failure, Found, NotReady};
 use moim_protocol::consistent::Token;
 use moim_protocol::lease::LocalRead;
@@ -80,6 +81,8 @@ pub struct HandleState {
     pub leaving: Cell<bool>,
     /// Describes the call that waits for the disk, while the disk hangs.
     pub disk_hang: RefCell<Option<String>>,
+    /// The state of the scrub, if the node has a disk. Setting `running` starts one.
+    pub scrub: RefCell<Option<Scrub>>,
     /// Tracks the readiness probes.
     pub readiness: ReadinessAsked,
     /// Notified once if the node stops serving while its server keeps running.
@@ -140,6 +143,7 @@ impl NodeHandle {
             scripts,
             libraries_lock: tokio::sync::Mutex::default(),
             leaving,
+            scrub: RefCell::default(),
             disk_hang: RefCell::default(),
             readiness,
             halted,

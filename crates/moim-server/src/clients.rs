@@ -301,6 +301,7 @@ fn http_context(
     let (disk, space) = (Arc::clone(&session.disk), session.space.clone());
     let compaction = Arc::clone(&session.compaction);
     let disk_watch = Arc::clone(&session.disk_watch);
+    let created_ms = super::scrub::created_ms(&node.data_dir);
     let watched = session.space.clone();
     let distrustful = Rc::clone(&session.links);
     let transport = Rc::clone(&session.transport);
@@ -311,6 +312,7 @@ fn http_context(
             disk.metrics(),
             vec![compaction.metric(), disk_watch.metric(), super::log::metric()],
             space.metrics(),
+            vec![super::scrub::metric(&handle, created_ms)],
             vec![
                 Metric::gauge(
                     "moim_storage_set_aside",

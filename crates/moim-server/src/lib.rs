@@ -31,6 +31,7 @@ mod retired_level;
 mod ring_change_log;
 mod run_marker;
 mod salvage;
+mod scrub;
 mod session;
 mod settings;
 mod space;

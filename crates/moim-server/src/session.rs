@@ -35,6 +35,7 @@ use super::disk_watch::DiskWatch;
 use super::engine::{self, PassedTime};
 use super::error::ServerError;
 use super::listeners::Ports;
+use super::scrub::Scrubber;
 use super::space::{self, SpaceReading};
 use super::stopping::{Stop, Stopping};
 use super::{chores, removal, settings, usage};
@@ -349,6 +350,13 @@ impl NodeSession {
                 let (room, watched) = (Arc::clone(&self.room), self.space.clone());
                 let watch = space::watch(node.clone(), Arc::clone(&self.engine), room, watched);
                 drop(spawn_local(watch));
+                let scrubber = Scrubber::new(
+                    self.handle.clone(),
+                    Arc::clone(&self.engine),
+                    Arc::clone(&self.faults),
+                    node.data_dir.clone(),
+                );
+                spawn_local(scrubber.run(node.clone()));
                 let (links, faults) = (Rc::clone(&self.links), Arc::clone(&self.faults));
                 spawn_local(Arc::clone(&self.disk_watch).report(
                     self.handle.clone(),

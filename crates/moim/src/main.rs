@@ -88,6 +88,10 @@ enum Command {
     /// The repair waits for nodes that are down, and continues if this command is interrupted. If
     /// the same repair is already running, the command follows that one.
     Repair(client::repair::Repair),
+    /// Make one server read all its tables, and repair any damage from the other owners.
+    ///
+    /// The scrub continues if this command is interrupted. If one is running, the command follows it.
+    Scrub(client::scrub::Scrub),
     /// Create, list, verify, restore and prune backups.
     Backup(Box<backup::Backup>),
     /// Copy keys from a running Redis or Valkey, or from an RDB, JSON Lines or CSV file.
@@ -154,6 +158,7 @@ fn main() -> ExitCode {
         Command::Namespace(arguments) => arguments.run(),
         Command::User(arguments) => arguments.run(),
         Command::Repair(arguments) => arguments.run(),
+        Command::Scrub(arguments) => arguments.run(),
         Command::Backup(arguments) => arguments.run(),
         Command::Import(arguments) => arguments.run(),
         Command::Export(arguments) => arguments.run(),

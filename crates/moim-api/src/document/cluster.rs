@@ -236,6 +236,8 @@ pub struct Shard {
     pub halted: bool,
     /// Whether its disk hangs. The node has no links to other servers meanwhile.
     pub disk_hangs: bool,
+    /// Its scrub. A node without a disk has none.
+    pub scrub: Option<super::Scrub>,
     /// Its data and traffic.
     pub local: Local,
 }

@@ -124,3 +124,18 @@ pub struct Tls {
     /// The authorities that the server trusts, in the same form. The list is empty if they exceed 32 KiB.
     pub authorities: Vec<String>,
 }
+
+/// The state of a node's scrub, which reads all tables to find damage.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct Scrub {
+    /// Whether a scrub is requested or running.
+    pub running: bool,
+    /// The bytes of keys and values that the running or last scrub has read.
+    pub read_bytes: u64,
+    /// When the last complete scrub ended, in Unix milliseconds.
+    pub finished_ms: Option<u64>,
+    /// The error at which the running scrub waits.
+    pub error: Option<String>,
+}

@@ -59,6 +59,7 @@ const NEEDS: &[(&str, &str)] = &[
     ("GET /v1/ring", "info"),
     ("GET /v1/ring/key/0/k", "moim.admin|inspect moim.ring"),
     ("POST /v1/backup/events/0", "moim.admin|restore config|set"),
+    ("POST /v1/scrub", "moim.admin|repair cluster|replicate"),
     ("POST /v1/nodes/none/leave", "moim.admin|ring cluster|forget shutdown"),
     ("POST /v1/nodes/none/remove", "moim.admin|remove cluster|forget"),
     ("POST /v1/nodes/none/weight", "moim.admin|ring cluster|setslot"),

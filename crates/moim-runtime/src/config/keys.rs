@@ -370,6 +370,11 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "A node that reaches too few members to serve closes its plain Redis connections at this interval, so that Sentinel clients ask for another master. 0 turns that off."
     ),
     key!(
+        node.scrub_interval_ms,
+        "The time from the end of one scrub to the start of the next. A scrub reads all tables to find damage. With 0, only `moim scrub` starts one."
+    ),
+    key!(node.scrub_bytes_per_second, "How fast a scrub reads keys and values. 0 means no limit."),
+    key!(
         node.stop_linger_ms,
         "How long a stopping node waits before it disconnects idle Redis clients. Active clients are disconnected after a reply. /readyz fails during this time, so behind a load balancer choose more than the interval between its health checks."
     ),

@@ -37,6 +37,7 @@ impl NodeConfig {
             memtable_bytes: bytes(self.memtable_bytes),
             unsynced_bytes_max: bytes(self.unsynced_bytes_max),
             tasks_bytes_max: bytes(self.tasks_bytes_max),
+            scrub_bytes_per_second: bytes(self.scrub_bytes_per_second),
             options: Options {
                 hints_bytes_max: bytes(self.options.hints_bytes_max),
                 background_bytes_per_second_min: bytes(

@@ -31,7 +31,7 @@ pub struct Faults {
 
 impl Faults {
     /// Records a failed read.
-    pub(super) fn read(&self, error: &StorageError) {
+    pub fn read(&self, error: &StorageError) {
         let (counter, is_damage) = match error {
             StorageError::Corruption(_) => (&self.corrupt, true),
             _ => (&self.failed, false),

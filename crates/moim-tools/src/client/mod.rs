@@ -13,6 +13,7 @@ pub mod recovery;
 pub mod repair;
 mod replicas;
 pub mod ring;
+pub mod scrub;
 pub mod status;
 pub mod upgrade;
 pub mod user;

@@ -1,0 +1,77 @@
+//! Damage in tables that no client reads.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use moim_e2e::{Cluster, eventually, wait_until};
+
+fn start() -> Result<Cluster> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.set("node.memtable_bytes", 1 << 20);
+    })?;
+    let mut client = cluster.redis_at(1, "ALL")?;
+    for key in 0..150 {
+        client.expect(&["SET", &key.to_string(), &"v".repeat(10_000)])?;
+    }
+    wait_until("server 3 has a table", || {
+        Ok(cluster.metric(3, "moim_storage_tables_bytes")? > 100_000.0)
+    })?;
+    Ok(cluster)
+}
+
+fn largest_table(cluster: &Cluster) -> Result<PathBuf> {
+    let files = fs::read_dir(cluster.directory(3).join("data/tables"))?.flatten();
+    let largest = files.max_by_key(|file| file.metadata().map_or(0, |it| it.len()));
+    Ok(largest.context("there is no table")?.path())
+}
+
+fn await_repair(cluster: &Cluster) -> Result<()> {
+    eventually("server 3 has salvaged its data and has all keys", || {
+        let local = &cluster.status(3)?["local"];
+        ensure!(local["set_aside_s"][0].is_u64() && local["keys"] == 150, "{local}");
+        Ok(())
+    })?;
+    cluster.await_ready(3)?;
+    cluster.await_equal_replicas(&(0..150).map(|key| key.to_string()).collect::<Vec<_>>())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_scrub_finds_and_repairs_a_flipped_bit() -> Result<()> {
+    let cluster = start()?;
+    let scrub = || cluster.moim_at(3, &["scrub", "--json"])?.successful()?.json();
+    let clean = scrub()?;
+    ensure!(clean["found_damage"] == false && clean["read_bytes"].as_u64() > Some(1_500_000));
+    let path = largest_table(&cluster)?;
+    let bytes = fs::read(&path)?;
+    let middle = bytes.len() / 2;
+    File::options().write(true).open(path)?.write_all_at(&[bytes[middle] ^ 1], middle as u64)?;
+    let result = scrub()?;
+    ensure!(cluster.status(3)?["local"]["set_aside_s"][0].is_u64(), "{result}");
+    moim_e2e::step!("{result}");
+    await_repair(&cluster)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_deleted_table_is_noticed_and_refilled() -> Result<()> {
+    let cluster = start()?;
+    fs::remove_file(largest_table(&cluster)?)?;
+    await_repair(&cluster)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_scrub_starts_when_it_is_due_and_is_remembered_after_a_restart() -> Result<()> {
+    let cluster = Cluster::start_with(1, |server| server.set("node.scrub_interval_ms", 1_000))?;
+    let has_finished = || Ok(cluster.status(1)?["shards"][0]["scrub"]["finished_ms"].is_u64());
+    wait_until("a scrub has finished", has_finished)?;
+    cluster.kill(&[1])?;
+    cluster.configure(1, |server| server.set("node.scrub_interval_ms", 0));
+    cluster.restart(&[1])?;
+    ensure!(has_finished()? && cluster.metric(1, "moim_scrub_age_seconds")? > 0.0);
+    Ok(())
+}

@@ -1,0 +1,164 @@
+//! Reads all tables slowly, so that damage is found while the other owners are still intact.
+//!
+//! A scan bypasses the block cache and checks every block. Damage then takes the path of any failed read: the node
+//! salvages its data and refills the rest. The scrub continues from its saved position after that, and after a restart.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use moim_api::document::Scrub;
+use moim_runtime::config::NodeConfig;
+use moim_runtime::disk::Faults;
+use moim_runtime::handle::NodeHandle;
+use moim_runtime::metrics::{Metric, count};
+use moim_storage::{Engine, Family, PageLimit};
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::directory::{self, IDENTITY_FILE};
+
+const FILE: &str = "scrub.json";
+
+/// The size of one read.
+const STEP: PageLimit = PageLimit { entries_max: 1_024, bytes_max: 256 << 10 };
+
+/// No stored key begins with these bytes, so all keys sort before them.
+const END: &[u8] = &[0xff; 64];
+
+/// The interval at which an idle scrubber checks for a request.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The interval at which the position is saved, and a failed read is retried.
+const SAVE_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The content of [`FILE`].
+#[derive(Default, Serialize, Deserialize)]
+struct Saved {
+    scrub: Scrub,
+    /// The index of the family that is being read, and its next key.
+    position: (usize, Vec<u8>),
+}
+
+pub(super) struct Scrubber {
+    handle: NodeHandle,
+    engine: Arc<dyn Engine>,
+    faults: Arc<Faults>,
+    directory: PathBuf,
+    saved: Saved,
+}
+
+impl Scrubber {
+    /// Loads the saved state. An unreadable file only makes the next scrub begin earlier.
+    pub(super) fn new(
+        handle: NodeHandle,
+        engine: Arc<dyn Engine>,
+        faults: Arc<Faults>,
+        directory: PathBuf,
+    ) -> Self {
+        let file = fs::read(directory.join(FILE)).unwrap_or_default();
+        let saved = serde_json::from_slice(&file).unwrap_or_default();
+        let scrubber = Self { handle, engine, faults, directory, saved };
+        scrubber.publish(None);
+        scrubber
+    }
+
+    /// Runs the scrubs that are due or requested. Ends with the runtime.
+    pub(super) async fn run(mut self, node: NodeConfig) {
+        let created_ms = created_ms(&self.directory);
+        loop {
+            sleep(POLL_INTERVAL).await;
+            self.saved.scrub = self.handle.shared().scrub.borrow().clone().unwrap_or_default();
+            let is_due = node.scrub_interval_ms > 0
+                && age_ms(&self.handle, created_ms) >= node.scrub_interval_ms;
+            if is_due && !self.saved.scrub.running {
+                (self.saved.scrub.running, self.saved.scrub.read_bytes) = (true, 0);
+            }
+            if self.saved.scrub.running {
+                self.scrub(node.scrub_bytes_per_second).await;
+            }
+        }
+    }
+
+    async fn scrub(&mut self, bytes_per_second: u64) {
+        self.save().await;
+        let mut saved_at = Instant::now();
+        while let Some(&family) = Family::ALL.get(self.saved.position.0) {
+            self.publish(None);
+            let (engine, from) = (Arc::clone(&self.engine), self.saved.position.1.clone());
+            let Ok(read) = spawn_blocking(move || engine.scan(family, &from[..]..END, STEP)).await
+            else {
+                return;
+            };
+            let page = match read {
+                Ok(page) => page,
+                Err(error) => {
+                    self.publish(Some(error.to_string()));
+                    self.faults.read(&error);
+                    sleep(SAVE_INTERVAL).await;
+                    continue;
+                }
+            };
+            let bytes: u64 =
+                page.entries.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
+            self.saved.scrub.read_bytes += bytes;
+            self.saved.position = match page.entries.last() {
+                Some((last, _)) if page.more => (self.saved.position.0, [&last[..], &[0]].concat()),
+                _ => (self.saved.position.0 + 1, Vec::new()),
+            };
+            drop(page);
+            if saved_at.elapsed() >= SAVE_INTERVAL {
+                self.save().await;
+                saved_at = Instant::now();
+            }
+            sleep(Duration::from_micros(
+                (bytes * 1_000_000).checked_div(bytes_per_second).unwrap_or(0),
+            ))
+            .await;
+        }
+        self.saved.position = (0, Vec::new());
+        self.saved.scrub.running = false;
+        self.saved.scrub.finished_ms = Some(self.handle.now().wall_ms);
+        self.save().await;
+        self.publish(None);
+        info!(bytes = self.saved.scrub.read_bytes, "the scrub has read all tables");
+    }
+
+    fn publish(&self, error: Option<String>) {
+        self.handle.shared().scrub.replace(Some(Scrub { error, ..self.saved.scrub.clone() }));
+    }
+
+    async fn save(&self) {
+        let text = serde_json::to_string(&self.saved).expect("the state has only numbers and text");
+        let path = self.directory.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || directory::write(&path, FILE, &text)).await {
+            warn!("failed to save the position of the scrub: {error}");
+        }
+    }
+}
+
+/// When the node was created, in Unix milliseconds.
+pub(super) fn created_ms(directory: &Path) -> u64 {
+    let modified = fs::metadata(directory.join(IDENTITY_FILE)).and_then(|file| file.modified());
+    let since_epoch = modified.unwrap_or(UNIX_EPOCH).duration_since(UNIX_EPOCH).unwrap_or_default();
+    since_epoch.as_secs().saturating_mul(1_000)
+}
+
+/// A time far in the future counts as old, so that a wrong clock cannot postpone the next scrub for long.
+fn age_ms(handle: &NodeHandle, created_ms: u64) -> u64 {
+    let scrub = handle.shared().scrub.borrow();
+    scrub
+        .as_ref()
+        .map_or(0, |scrub| handle.now().wall_ms.abs_diff(scrub.finished_ms.unwrap_or(created_ms)))
+}
+
+pub(super) fn metric(handle: &NodeHandle, created_ms: u64) -> Metric {
+    Metric::gauge(
+        "moim_scrub_age_seconds",
+        "Time since the last complete scrub, or since the node was created; 0 without a disk.",
+        count(age_ms(handle, created_ms)) / 1_000.0,
+    )
+}
