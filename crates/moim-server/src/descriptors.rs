@@ -16,6 +16,9 @@ const KEPT_MIN: u64 = 256;
 /// The maximum number of tables that an engine needs. A larger store uses larger tables.
 const TABLES_MAX: u64 = 512;
 
+/// The limit to ask for if the hard limit is "unlimited". macOS rejects that value, and accepts this one.
+const OPEN_MAX: u64 = 10_240;
+
 /// Whether [`provide`] had to lower the limits of connections. Like the limit of open files, this
 /// belongs to the process.
 static CONNECTIONS_REDUCED: AtomicBool = AtomicBool::new(false);
@@ -23,7 +26,8 @@ static CONNECTIONS_REDUCED: AtomicBool = AtomicBool::new(false);
 /// Raises the limit on open files to the system's maximum, and fits the connection limits to it.
 pub(super) fn provide(node: &mut NodeConfig) {
     let limit = getrlimit(Resource::Nofile);
-    let all = Rlimit { current: limit.maximum, ..limit };
+    let highest = limit.maximum.or_else(|| limit.current.map(|current| current.max(OPEN_MAX)));
+    let all = Rlimit { current: highest, ..limit };
     if limit != all
         && let Err(error) = setrlimit(Resource::Nofile, all)
     {
