@@ -55,6 +55,9 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
+      dnsConfig:
+        options:
+          - {name: ndots, value: "5"}
       securityContext:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch

@@ -25,6 +25,9 @@ spec:
           restartPolicy: Never
           automountServiceAccountToken: false
           enableServiceLinks: false
+          dnsConfig:
+            options:
+              - {name: ndots, value: "5"}
           securityContext:
             fsGroup: 65532
             fsGroupChangePolicy: OnRootMismatch

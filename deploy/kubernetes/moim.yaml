@@ -109,6 +109,9 @@ spec:
     spec:
       serviceAccountName: moim
       enableServiceLinks: false
+      dnsConfig:
+        options:
+          - {name: ndots, value: "5"}
       securityContext:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch

@@ -12,6 +12,10 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{/* The fields that all pods share. */}}
 {{- define "moim.pod" -}}
 enableServiceLinks: false
+{{- /* musl does not try the search list for a name with at least ndots dots, such as POD.SERVICE.NAMESPACE.svc. */}}
+dnsConfig:
+  options:
+    - {name: ndots, value: "5"}
 securityContext:
   {{- toYaml .Values.podSecurityContext | nindent 2 }}
 {{- with .Values.image.pullSecrets }}
