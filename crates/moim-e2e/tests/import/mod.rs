@@ -269,6 +269,7 @@ fn a_paused_server_does_not_apply_a_killed_import_over_the_next_one() -> Result<
 fn an_import_does_not_serve_old_values_as_current() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let source = Redis::start(&cluster, 10, "--appendonly yes")?;
+    cluster.moim(&["namespace", "set", "0", "max_pair_bytes=1MiB"])?.successful()?;
     source.run("SET key small")?;
     let base = "moim import --from $(find . -name '*.base.rdb')";
     ensure!(cluster.shell(1, base)?.exited_with(1)?.stderr.contains("append-only"));
