@@ -8,16 +8,19 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use moim_e2e::redis::{command, connect};
-use moim_e2e::{Cluster, Reply, Server, TIMEOUT, eventually, wait_until};
+use moim_e2e::{Cluster, Reply, TIMEOUT, eventually, wait_until};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The default limit for a key and its value together.
-const PAIR_BYTES_MAX: usize = 16 << 20;
+/// The configured limit for a key and its value together.
+const PAIR_BYTES_MAX: usize = 1 << 20;
 const GROWTH_BYTES_MAX: u64 = 64 << 20;
 const PROTOCOL_ERROR: &str = "-ERR Protocol error";
 
 fn start() -> Result<Cluster> {
-    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.set("cluster.max_pair_bytes", PAIR_BYTES_MAX);
+    })?;
     cluster.call(1, &["SET", "witness", "here"])?;
     Ok(cluster)
 }
@@ -43,7 +46,7 @@ fn oversized_and_malformed_requests_get_an_error() -> Result<()> {
     let set = |bytes| command(&[&b"SET"[..], b"large", &vec![b'x'; bytes]]);
     for port in [at.redis, at.cluster] {
         ensure_reply(port, &set(PAIR_BYTES_MAX), "-TOOLARGE ")?;
-        ensure_reply(port, &set(18 << 20), "-TOOLARGE ")?;
+        ensure_reply(port, &set(2 << 20), "-TOOLARGE ")?;
         // The start of a TLS handshake.
         ensure_reply(port, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n", "-ERR ")?;
         for request in ["*x\r\n", "*1\r\n$-5\r\n", "*2\r\n+GET\r\n+k\r\n", "*2147483648\r\n"] {

@@ -127,7 +127,10 @@ fn load_balancers_scrapers_and_shells_get_what_they_expect() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn the_error_for_a_large_value_names_a_remedy_that_works() -> Result<()> {
-    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.set("node.memory_bytes", 512 << 20);
+    })?;
     for bytes in [11_000, PAIR_BYTES_MAX - "page".len()] {
         let value = "x".repeat(bytes);
         cluster.call(1, &["SET", "page", &value])?;

@@ -78,7 +78,7 @@ impl fmt::Display for Spoiled {
             Self::Command(limit) => write!(
                 f,
                 "TOOLARGE the command takes more than {limit} bytes, which is the limit for all its arguments together; \
-                split it into several commands"
+                split it into several commands, or raise node.memory_bytes if a shard has less than 1 GiB"
             ),
         }
     }
