@@ -13,8 +13,11 @@ fn start() -> Result<Cluster> {
         server.set("node.memtable_bytes", 1 << 20);
     })?;
     let mut client = cluster.redis_at(1, "ALL")?;
+    // Tables compress values that repeat.
+    let number = |index: u64| (index.pow(3).wrapping_mul(0x9e37_79b9_7f4a_7c15)).to_string();
+    let value: String = (0..1_000).map(number).collect();
     for key in 0..150 {
-        client.expect(&["SET", &key.to_string(), &"v".repeat(10_000)])?;
+        client.expect(&["SET", &key.to_string(), &value])?;
     }
     wait_until("server 3 has a table", || {
         Ok(cluster.metric(3, "moim_storage_tables_bytes")? > 100_000.0)
