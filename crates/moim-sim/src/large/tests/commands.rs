@@ -89,12 +89,14 @@ fn a_short_stall_moves_no_leader_to_another_data_centre() {
 #[test]
 fn the_keys_that_a_paused_executor_has_locked_are_free_within_a_timeout() {
     let mut cluster = founded(6, 4);
-    let [a, b] =
-        ["a", "b"].map(|it| key_with(&cluster, it, |owners| owners.iter().all(|&it| it >= 4)));
+    let is_elsewhere = |owners: &[usize]| owners.iter().all(|&it| it >= 4);
+    let a = key_with(&cluster, "a", is_elsewhere);
+    let b =
+        key_with(&cluster, "b", |owners| is_elsewhere(owners) && owners != owners_of(&cluster, &a));
     send(&mut cluster, 0, &["msetnx", &a, "1", &b, "1"]);
     let owners = owners_of(&cluster, &b);
     let locks_b =
-        |cluster: &Cluster| owners.iter().all(|&it| cluster.shards[it].node.stats().open_votes > 0);
+        |cluster: &Cluster| owners.iter().any(|&it| cluster.shards[it].node.stats().open_votes > 0);
     while !locks_b(&cluster) {
         assert!(cluster.replies.is_empty(), "the command has ended");
         cluster.run_for(20);
