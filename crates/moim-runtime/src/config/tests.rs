@@ -429,7 +429,15 @@ fn every_number_has_its_unit_in_its_name() {
     let plain = ["partitions", "n", "weight", "shards"];
     for key in KEYS {
         if key.show(&Config::default()).is_integer() && !plain.contains(&key.name) {
-            let units = ["_ms", "_bytes", "_bytes_max", "_bytes_per_second_min", "_max"];
+            let units = [
+                "_ms",
+                "_bytes",
+                "_bytes_max",
+                "_bytes_per_second",
+                "_bytes_per_second_min",
+                "_max",
+                "_port",
+            ];
             let unit = units.iter().any(|unit| key.name.ends_with(unit));
             assert!(unit, "{}", key.path());
         }
