@@ -48,7 +48,9 @@ pub(super) fn claim(count: usize, members: &[Member]) -> Vec<u16> {
     let length = lap_length(count);
     let shares = shares(members, SIZE * length * PARTS, COPIES);
     let mut order: Vec<(u16, &Member)> = (0..).zip(members).collect();
-    order.sort_by_key(|(_, member)| (&member.dc, &member.zone, member.machine));
+    // Machine ids are random. Ordering by node ids gives every cluster of `moim dev` the same teams.
+    let first_node = |machine| members.iter().position(|other| other.machine == machine);
+    order.sort_by_cached_key(|(_, member)| (&member.dc, &member.zone, first_node(member.machine)));
     let mut ends = Vec::with_capacity(order.len());
     for &(member, _) in &order {
         ends.push(ends.last().unwrap_or(&0) + shares[usize::from(member)].unsigned_abs());
@@ -176,6 +178,14 @@ mod tests {
     #[test]
     fn two_zones_stay_balanced_for_two_copies() {
         assert!(hottest_over_mean(&founded(members(6, 2, |_| 100)), 2) <= 1.01);
+    }
+
+    #[test]
+    fn machine_ids_do_not_change_the_teams() {
+        let mut nodes = members(6, 3, |_| 100);
+        let expected = founded(nodes.clone()).owners;
+        nodes[0].machine = MachineId(99);
+        assert_eq!(founded(nodes).owners, expected);
     }
 
     #[test]
