@@ -77,11 +77,6 @@ impl Step {
             reads_before_writes: true,
             collection_bytes_max: turn.options.collection_bytes_max,
             fullness: turn.fullness(namespace),
-            whole_bitmap_bytes_max: if self.is_consistent {
-                Some(u64::MAX)
-            } else {
-                rules.whole_bitmap_bytes_max
-            },
             ..rules
         };
         let lane = if self.has_first_owners {
