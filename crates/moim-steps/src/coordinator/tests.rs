@@ -115,6 +115,7 @@ fn a_put_is_acknowledged_at_w_and_retried_for_the_missing_owner() {
     }
     assert!(matches!(turn.effects[..], [Effect::Reply(RequestId(9), Outcome::Written { .. })]));
     assert!(turn.tasks.is_empty(), "the third may still answer");
+    turn.now.mono_ms += u64::from(turn.options.request_timeout_ms);
     assert!(coordinator.delivery_mut().on_deadline(op, &mut turn));
     assert!(matches!(turn.tasks.pop_front(), Some(Task::RetryWrite(NodeId(3), _))));
     assert_eq!(
