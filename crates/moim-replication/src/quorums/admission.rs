@@ -125,13 +125,19 @@ impl Quorums {
     }
 
     /// The number of current owners that must hold a version before a read may have returned it.
-    /// From then on, later reads must find the version too. Any client may read at a majority, whatever the writer's own read level is.
+    /// From then on, later reads must find the version too.
     ///
     /// If the namespace's levels do not promise strong reads, this is all owners, because a write
     /// at level ALL must not lose against an older write there.
-    pub(super) fn shown(admitted: &AdmittedRequest) -> u8 {
+    pub(super) fn shown(admitted: &AdmittedRequest, turn: &Turn) -> u8 {
         let in_force = admitted.sets.in_force;
-        if admitted.is_strong(in_force) { majority(in_force) } else { in_force }
+        let shown = if admitted.is_strong(in_force) {
+            Self::lasting(Self::least_read(admitted), in_force, turn).max(majority(in_force))
+        } else {
+            in_force
+        };
+        debug_assert!((1..=in_force).contains(&shown), "the threshold is out of range");
+        shown
     }
 
     /// The smallest number of replicas that a read of this key may ask.

@@ -612,7 +612,7 @@ pub(super) fn votes_of(admitted: &AdmittedRequest, turn: &Turn) -> Votes {
         voters,
         needed: needed(voters.count()),
         needed_next: needed(voters.count_next()),
-        shown: if voters == all { Quorums::shown(admitted) } else { voters.shown() },
+        shown: if voters == all { Quorums::shown(admitted, turn) } else { voters.shown() },
     };
     if admitted.centres.is_empty() {
         return Votes::among(&admitted.owners, SmallVec::from_buf([quota(all)]));
@@ -620,7 +620,7 @@ pub(super) fn votes_of(admitted: &AdmittedRequest, turn: &Turn) -> Votes {
     let groups = admitted.sets.voters_for(admitted.w, &admitted.centres);
     let votes = Votes::among(&admitted.owners, groups.into_iter().map(quota).collect());
     if admitted.is_strong(admitted.sets.in_force) {
-        votes.shown_globally_at(all, Quorums::shown(admitted))
+        votes.shown_globally_at(all, Quorums::shown(admitted, turn))
     } else {
         votes
     }

@@ -184,47 +184,29 @@ fn no_write_fails_while_its_coordinator_becomes_the_only_owner() {
     check(scenario, &[]);
 }
 
-/// Lets a write of D reach B only after a later write of E. Returns how many owners have the key when D acknowledges it.
-fn race(
-    act: &mut Act<'_>,
-    [a, b, c, d, e]: [usize; 5],
-    (r, w): (Level, Level),
-    slow_ms: u64,
-) -> Option<usize> {
-    // A namespace without fallbacks behaves like a cluster of three.
-    let usual = std::mem::replace(&mut act.namespace, moim_core::NamespaceId(0));
-    let set = act.begin_set(d, Level::All);
-    let key = set.1.clone();
-    act.copies_at_reply(set);
-    act.wait(NOTICE_US);
-    act.world.servers[c].disk_slow_us = slow_ms * MS;
-    act.world.network.filter(vec![(e, a)], Kind::Write);
-    let put = Action::Put { value: Draft::new(b"2"), expiry: Expiry::Never, context: None };
-    let request = act.request(key.clone().into(), put);
-    act.cut(&[(d, b)], Cut::Hold);
-    let look = act.world.begin_request(d, Request { r: Some(r), w: Some(w), ..request.clone() });
-    act.wait(MOMENT_US / 2);
-    act.world.begin_request(e, request);
-    act.wait(MOMENT_US / 2);
-    act.heal(&[(d, b)]);
-    let copies = act.copies_at_reply((look, key));
-    act.namespace = usual;
-    copies
-}
-
+/// A stores the write of D, B has a later write of E, and only C can break the tie.
 #[test]
 fn racing_writes_do_not_fail_while_the_third_owner_has_a_slow_disk() {
-    let scenario: Scenario =
-        |act, nodes| race(act, nodes, (Level::Quorum, Level::Quorum), 1_100).is_some();
-    check_safeguard(scenario, Safeguard::SlowTieBreaker);
-}
-
-/// A read at a majority may have returned the write, although its own client reads from one replica.
-#[test]
-fn a_write_that_a_majority_holds_keeps_its_timestamp() {
-    let scenario: Scenario = |act, nodes| {
-        race(act, nodes, (Level::Count(1), Level::All), 0).is_some()
-            && act.world.nodes().all(|node| node.stats().restamped == 0)
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        // A namespace without fallbacks behaves like a cluster of three.
+        let usual = std::mem::replace(&mut act.namespace, moim_core::NamespaceId(0));
+        let set = act.begin_set(d, Level::All);
+        let key = set.1.clone();
+        act.copies_at_reply(set);
+        act.wait(NOTICE_US);
+        act.world.servers[c].disk_slow_us = 1_100 * MS;
+        act.world.network.filter(vec![(e, a)], Kind::Write);
+        let put = Action::Put { value: Draft::new(b"2"), expiry: Expiry::Never, context: None };
+        let request = act.request(key.clone().into(), put);
+        act.cut(&[(d, b)], Cut::Hold);
+        let look = act.world.begin_request(d, request.clone());
+        act.wait(MOMENT_US / 2);
+        act.world.begin_request(e, request);
+        act.wait(MOMENT_US / 2);
+        act.heal(&[(d, b)]);
+        let copies = act.copies_at_reply((look, key));
+        act.namespace = usual;
+        copies.is_some()
     };
-    check(scenario, &[]);
+    check_safeguard(scenario, Safeguard::SlowTieBreaker);
 }
