@@ -18,7 +18,7 @@ use moim_tools::{
     autoscale, backup, capacity, certificate, client, dev, doctor, export, import, secret,
 };
 
-/// How long the allocator keeps freed memory for reuse.
+/// How long the allocator keeps freed memory for reuse. An export keeps none, because its large buffers differ in size.
 const FREED_KEPT: Duration = Duration::from_secs(10);
 
 /// Moim: a leaderless, replicated key-value store that speaks the Redis protocol.
@@ -132,14 +132,16 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    moim_alloc::keep_freed_for(FREED_KEPT);
     moim_runtime::commit::set(version::COMMIT);
     let words = client::user::escape_rules(std::env::args_os().collect());
     if let Some(trouble) = words.get(1).and_then(|word| help::advice(word.to_str()?)) {
         trouble.report();
         return trouble.ending.into();
     }
-    let ended = match Arguments::parse_from(words).command {
+    let command = Arguments::parse_from(words).command;
+    let is_export = matches!(command, Command::Export(_));
+    moim_alloc::keep_freed_for(if is_export { Duration::ZERO } else { FREED_KEPT });
+    let ended = match command {
         Command::Server(arguments) => arguments.run(),
         Command::Kubernetes(arguments) => arguments.run(),
         Command::Dev(arguments) => arguments.run(version::caution().as_deref()),
