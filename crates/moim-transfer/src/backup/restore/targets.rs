@@ -124,7 +124,7 @@ impl<'a> Target<'a> {
     }
 
     /// Checks that an existing namespace can take the backup's keys.
-    fn check(&mut self, database: &dyn Database, job: &Job) -> Result<()> {
+    fn check(&mut self, database: &dyn Database, is_one_of_all: bool, job: &Job) -> Result<()> {
         let Some(existing) = self.existing.as_ref().filter(|_| !self.is_marked) else {
             return Ok(());
         };
@@ -152,6 +152,14 @@ impl<'a> Target<'a> {
             )));
         }
         if !is_empty(database, name, job)? {
+            // Clients refill a cache at once, which must not block the other namespaces.
+            if is_one_of_all && existing.evicts() && self.policy.evicts() {
+                job.progress.note(&format!(
+                    "warning: the cache '{name}' is not empty, so its keys are not restored"
+                ));
+                (self.files, self.keys, self.takes_policy) = (Vec::new(), 0, false);
+                return Ok(());
+            }
             return Err(Error::failed(format!(
                 "namespace '{name}' is not empty; delete its keys, or {remedy}"
             )));
@@ -254,7 +262,7 @@ pub(super) fn plan<'a>(
     }
     for target in &mut targets {
         target.check_progress(writer)?;
-        target.check(database, job)?;
+        target.check(database, options.namespace.is_none(), job)?;
     }
     Ok(targets)
 }
