@@ -110,8 +110,8 @@ impl ShardServer {
                 disk_watch::start(renewed, &self.config.node, &self.directory)?;
         };
         runtime.shutdown_timeout(SYSTEM_CALLS);
-        // After a failure, the path may lead to another directory.
-        if self.config.node.engine == EngineKind::Lsm && !self.disk_watch.has_failed() {
+        // After such a loss, the path may lead to another directory.
+        if self.config.node.engine == EngineKind::Lsm && !self.disk_watch.has_lost_files() {
             run_marker::end(&self.directory, &*self.engine, self.config.node.durability);
         }
         if !engine::close(self.engine) {

@@ -20,6 +20,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::directory::{self, IDENTITY_FILE};
+use super::space::SpaceReading;
 
 const FILE: &str = "scrub.json";
 
@@ -47,6 +48,7 @@ pub(super) struct Scrubber {
     handle: NodeHandle,
     engine: Arc<dyn Engine>,
     faults: Arc<Faults>,
+    space: SpaceReading,
     directory: PathBuf,
     saved: Saved,
 }
@@ -57,11 +59,12 @@ impl Scrubber {
         handle: NodeHandle,
         engine: Arc<dyn Engine>,
         faults: Arc<Faults>,
+        space: SpaceReading,
         directory: PathBuf,
     ) -> Self {
         let file = fs::read(directory.join(FILE)).unwrap_or_default();
         let saved = serde_json::from_slice(&file).unwrap_or_default();
-        let scrubber = Self { handle, engine, faults, directory, saved };
+        let scrubber = Self { handle, engine, faults, space, directory, saved };
         scrubber.publish(None);
         scrubber
     }
@@ -97,7 +100,10 @@ impl Scrubber {
                 Ok(page) => page,
                 Err(error) => {
                     self.publish(Some(error.to_string()));
-                    self.faults.read(&error);
+                    // A salvage that finds no room would stop the server.
+                    if !self.space.is_low() {
+                        self.faults.read(&error);
+                    }
                     sleep(SAVE_INTERVAL).await;
                     continue;
                 }

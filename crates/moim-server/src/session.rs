@@ -354,6 +354,7 @@ impl NodeSession {
                     self.handle.clone(),
                     Arc::clone(&self.engine),
                     Arc::clone(&self.faults),
+                    self.space.clone(),
                     node.data_dir.clone(),
                 );
                 spawn_local(scrubber.run(node.clone()));

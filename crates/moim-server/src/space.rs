@@ -72,6 +72,10 @@ impl SpaceReading {
         (space.available_bytes, space.size_bytes)
     }
 
+    pub(super) fn is_low(&self) -> bool {
+        self.0.get().1
+    }
+
     pub(super) fn metrics(&self) -> Vec<Metric> {
         let (space, low) = self.0.get();
         let gauge = |name, help, bytes| Metric::gauge(name, help, count(bytes));

@@ -42,6 +42,9 @@ use super::error::ServerError;
 /// A call hangs after this time, or after `node.request_timeout_ms` if that is longer.
 const HANG_MIN: Duration = Duration::from_secs(5);
 
+/// While test writes succeed, a call may take this many times longer. A busy disk needs long for a large sync.
+const BUSY_FACTOR: u32 = 12;
+
 /// The interval between checks of the files. An idle disk also gets a test write that often.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -56,6 +59,10 @@ pub(super) struct DiskWatch {
     stats: Mutex<(EngineStats, u64)>,
     /// Whether a write has ended since the last probe.
     has_written: AtomicBool,
+    /// The time since the last test write has ended.
+    since_test_write: Mutex<Duration>,
+    /// Whether the data directory's path may lead elsewhere.
+    has_lost_files: AtomicBool,
     /// Describes the call that hangs.
     hang: Mutex<Option<String>>,
     /// The reason why the node must halt.
@@ -104,7 +111,11 @@ impl DiskWatch {
 
     fn tick(&self, hang_after: Duration, halt_after: Duration) {
         self.calls.tick();
-        let hung = self.oldest().filter(|(_, age)| *age >= hang_after);
+        *self.since_test_write.lock() += TICK;
+        let answers =
+            *self.since_test_write.lock() < hang_after && self.calls.age(Call::Read) < hang_after;
+        let limit = if answers { hang_after * BUSY_FACTOR } else { hang_after };
+        let hung = self.oldest().filter(|(_, age)| *age >= limit);
         let hang = hung.map(|(call, age)| {
             format!("the disk hangs: {} has waited for {} s", call.name(), age.as_secs())
         });
@@ -112,17 +123,19 @@ impl DiskWatch {
             && !halt_after.is_zero()
             && self.calls.age(Call::Probe) >= halt_after
         {
-            self.fail(hang.clone());
+            self.failure.get_or_init(|| hang.clone());
         }
         self.set_hang(hang);
     }
 
+    /// Halts the node because its files are gone.
     fn fail(&self, why: String) {
+        self.has_lost_files.store(true, Ordering::Relaxed);
         self.failure.get_or_init(|| why);
     }
 
-    pub(super) fn has_failed(&self) -> bool {
-        self.failure.get().is_some()
+    pub(super) fn has_lost_files(&self) -> bool {
+        self.has_lost_files.load(Ordering::Relaxed)
     }
 
     fn set_hang(&self, hang: Option<String>) {
@@ -150,8 +163,10 @@ impl DiskWatch {
             if let Err(why) = files.check() {
                 return self.fail(why);
             }
-            if !self.has_written.swap(false, Ordering::Relaxed) {
+            let is_slow = self.oldest().is_some_and(|(_, age)| age > TICK);
+            if !self.has_written.swap(false, Ordering::Relaxed) || is_slow {
                 files.test_write();
+                *self.since_test_write.lock() = Duration::ZERO;
             }
             let (stats, version) = *self.stats.lock();
             if std::mem::replace(&mut checked_version, version) != version {
@@ -206,7 +221,7 @@ mod tests {
         let watch = DiskWatch::default();
         let tick = || {
             watch.tick(TICK, TICK);
-            (watch.hang.lock().is_some(), watch.has_failed())
+            (watch.hang.lock().is_some(), watch.failure.get().is_some())
         };
         watch.stats.lock().0.writes_stopped = 1;
         let _write = watch.calls.begin(Call::Write);
@@ -219,5 +234,17 @@ mod tests {
         }
         let _probe = watch.calls.begin(Call::Probe);
         assert_eq!(tick(), (true, true));
+        assert!(!watch.has_lost_files(), "the next start must learn of unsynced writes");
+    }
+
+    #[test]
+    fn a_long_sync_gets_more_time_while_test_writes_succeed() {
+        let watch = DiskWatch::default();
+        let _sync = watch.calls.begin(Call::Sync);
+        for ticks in 1..=2 * BUSY_FACTOR {
+            *watch.since_test_write.lock() = Duration::ZERO;
+            watch.tick(2 * TICK, Duration::ZERO);
+            assert_eq!(watch.hang.lock().is_some(), ticks == 2 * BUSY_FACTOR);
+        }
     }
 }
