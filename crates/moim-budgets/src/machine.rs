@@ -18,7 +18,7 @@ use crate::link::Link;
 
 /// The settings of a server with 1 GiB of memory.
 const ROUTER_SETTINGS: Settings = Settings {
-    pipeline_order: PipelineOrder::Transaction,
+    pipeline_order: PipelineOrder::Update,
     query_bytes_max: 64 << 20,
     output_bytes_max: 64 << 20,
     buffers_bytes_max: 64 << 20,

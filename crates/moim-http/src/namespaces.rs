@@ -8,7 +8,7 @@ use hyper::{Method, StatusCode};
 use moim_protocol::api::Intent;
 use moim_protocol::limits::{NamespaceUsage, Traffic};
 use moim_protocol::membership::Change;
-use moim_protocol::namespace::{Namespace, Slots, WhenFull};
+use moim_protocol::namespace::{Namespace, NamespaceOrder, Slots, WhenFull};
 use moim_runtime::agreement::await_end_of_eviction;
 use moim_runtime::config::{check_name, with_settings};
 use moim_runtime::metrics::used_namespaces;
@@ -206,6 +206,8 @@ pub(super) fn describe(policy: &Namespace) -> document::Namespace {
         conflict: policy.conflict.to_string(),
         slots: policy.slots.to_string(),
         key_by_key: policy.key_by_key,
+        pipeline_order: (policy.pipeline_order != NamespaceOrder::Default)
+            .then(|| policy.pipeline_order.to_string()),
         mode: policy.mode.to_string(),
         sloppy: policy.sloppy,
         read_leases: policy.read_leases,

@@ -19,6 +19,7 @@
 //! | `update` | the conditional write of `MOVE` |
 //! | `outcome` | the result of a request |
 //! | `status` | snapshots of the node's state |
+//! | `pushes` | the places where a pipeline gives blocked clients a turn |
 //! | `program` | read-modify-write commands on one key or several |
 //! | `objects` | the reads of a backup |
 //! | `found` | the result of a read |
@@ -63,6 +64,7 @@ pub mod options;
 pub mod outcome;
 pub mod program;
 pub mod pubsub;
+pub mod pushes;
 pub mod recovery;
 mod request;
 pub mod rule;

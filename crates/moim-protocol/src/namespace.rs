@@ -70,6 +70,27 @@ impl fmt::Display for Slots {
     }
 }
 
+/// Which pipelined commands of a namespace keep their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum NamespaceOrder {
+    /// `node.pipeline_order` decides.
+    Default,
+    /// Those within a slot, and those that locks depend on.
+    Slot,
+    /// All of them.
+    Full,
+}
+
+impl fmt::Display for NamespaceOrder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Default => "default",
+            Self::Slot => "slot",
+            Self::Full => "full",
+        })
+    }
+}
+
 /// How a namespace stays within its size limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum WhenFull {
@@ -105,6 +126,8 @@ pub struct Namespace {
     pub slots: Slots,
     /// Whether `MGET`, `MSET`, `DEL` and `EXISTS` take keys of several slots separately, unless that is the default.
     pub key_by_key: Option<bool>,
+    /// Which pipelined commands keep their order.
+    pub pipeline_order: NamespaceOrder,
     /// The desired number of replicas. There are never more replicas than machines.
     pub n: Copies,
     /// The number of replicas that applies once the current ring change has finished.
@@ -204,6 +227,7 @@ impl Namespace {
             conflict: Conflict::Lww,
             slots: Slots::ByKey,
             key_by_key: None,
+            pipeline_order: NamespaceOrder::Default,
             n: Copies::Anywhere(3),
             next_n: None,
             ending_rounds: 0,
@@ -371,6 +395,10 @@ impl Namespace {
         let Self { name, conflict, n, r, w, sloppy, ttl_ms, max_ttl_ms, max_pair_bytes, .. } = self;
         let name =
             self.key_by_key.map_or_else(|| name.clone(), |it| format!("{name} key_by_key={it}"));
+        let name = match self.pipeline_order {
+            NamespaceOrder::Default => name,
+            order => format!("{name} pipeline_order={order}"),
+        };
         let (ttl_ms, max_ttl_ms) = (ttl_ms.unwrap_or(0), max_ttl_ms.unwrap_or(0));
         let max_pair_bytes = max_pair_bytes.unwrap_or(PAIR_BYTES_DEFAULT_BEFORE);
         let conflict =

@@ -385,6 +385,12 @@ rules! {
     NextOwner "guard-next-owner",
     /// A request in a consistent namespace goes round a leader that has stalled or yields.
     BypassInGroups "guard-bypass-in-groups",
+    /// An update keeps its order with all other commands of its connection.
+    OrderedUpdates "guard-ordered-updates",
+    /// A pipeline lets blocked clients pop before it removes the elements that it has pushed.
+    WaitersFirst "guard-waiters-first",
+    /// A woken client tries its keys in order, whichever key has woken it.
+    KeyPriority "guard-key-priority",
     /// A node distrusts the pulses that waited while it was paused.
     CrediblePulses "guard-credible-pulses",
     /// A write that a read may have returned is not restamped after an eviction.

@@ -130,7 +130,7 @@ impl Default for RespSettings {
             output_bytes_max: 64 << 20,
             buffers_bytes_max: 1 << 30,
             pipeline_max: 1_000,
-            pipeline_order: PipelineOrder::Transaction,
+            pipeline_order: PipelineOrder::Update,
             in_progress_bytes_max: 8 << 20,
             long_timeout_ms: 10_000,
             transaction_bytes_max: 16 << 20,

@@ -65,6 +65,8 @@ pub struct Routing {
     pub(crate) order: RefCell<Order<Queued>>,
     /// The programs that have their lanes but are not sent yet. It is `None` unless [`Connection::gather`] was called.
     pub(crate) gathered: RefCell<Option<Vec<(LaneId, Queued)>>>,
+    /// The most jobs in the next batch of a run.
+    pub(crate) batch_jobs_max: Cell<usize>,
     /// The approximate bytes of the commands and replies that a running task keeps.
     pub(crate) executing_bytes: Cell<usize>,
 }
@@ -80,6 +82,7 @@ impl Routing {
             has_wide_steps: true,
             order: RefCell::default(),
             gathered: RefCell::default(),
+            batch_jobs_max: Cell::new(usize::MAX),
             executing_bytes: Cell::default(),
         }
     }

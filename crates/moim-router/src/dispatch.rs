@@ -15,7 +15,7 @@ use moim_protocol::{Outcome, Request};
 
 use crate::answer::Shape;
 use crate::order::LaneId;
-use crate::{CommandNumber, Connection, PipelineOrder, Role, Route, Task, answer, code_of};
+use crate::{CommandNumber, Connection, Role, Route, Task, answer, code_of};
 
 /// Waiting requests of a lane are batched until the batch has this many keys.
 const BATCH_KEYS: usize = 1_024;
@@ -71,7 +71,7 @@ impl Job {
         Self { request, shape, role: Role::Plain }
     }
 
-    fn is_program(&self) -> bool {
+    pub(crate) fn is_program(&self) -> bool {
         matches!(self.request.action, Action::Run(_))
     }
 
@@ -111,7 +111,7 @@ impl Job {
 
 /// The destination of a job's reply.
 #[derive(Debug)]
-enum Destination {
+pub(crate) enum Destination {
     Command(CommandNumber),
     /// At this position among the replies of a command that has several jobs.
     Part(Rc<Parts>, usize),
@@ -120,8 +120,14 @@ enum Destination {
 /// A job that waits in its lane.
 #[derive(Debug)]
 pub(crate) struct Queued {
-    job: Job,
-    to: Destination,
+    pub(crate) job: Job,
+    pub(crate) to: Destination,
+}
+
+impl Queued {
+    pub(crate) fn shares_command_with(&self, other: &Self) -> bool {
+        matches!((&self.to, &other.to), (Destination::Part(one, _), Destination::Part(other, _)) if Rc::ptr_eq(one, other))
+    }
 }
 
 /// The result of [`Connection::start`].
@@ -135,54 +141,75 @@ pub enum Started {
 }
 
 impl Connection {
-    /// Starts the route of a command if the order allows that. `is_in_run` says whether the next command is a deletion.
+    /// Starts the route of a command if the order allows that. `deletes_next` says whether the next command is a deletion.
     #[inline]
     pub fn start(
         &self,
         number: CommandNumber,
-        route: Route,
-        is_in_run: impl FnOnce() -> bool,
+        mut route: Route,
+        deletes_next: impl FnOnce() -> bool,
     ) -> Started {
-        if !self.may_start(&route, is_in_run) {
+        let jobs = match &mut route {
+            Route::One(job) => std::slice::from_mut(job),
+            Route::Many(jobs, _) => &mut jobs[..],
+            _ => &mut [],
+        };
+        for job in &mut *jobs {
+            self.apply_pipeline_order(job);
+        }
+        let needs_backlog = jobs.first().is_some_and(|job| self.needs_backlog(job));
+        if !needs_backlog && !self.may_start(&route, deletes_next) {
             return Started::NotYet(route);
         }
         match route {
             Route::Done(reply) => self.client.fill(number, reply),
-            Route::One(job) => self.submit(number, job),
-            Route::Many(jobs, together) => self.submit_all(number, jobs, together),
+            Route::One(job) => self.enqueue(job, Destination::Command(number), needs_backlog),
+            Route::Many(jobs, together) => self.submit_all(number, jobs, together, needs_backlog),
             Route::Task(task) => return Started::Task(task),
             Route::Publish(publication) => {
                 let client = Rc::clone(&self.client);
                 self.client.publish(publication, Box::new(move |reply| client.fill(number, reply)));
             }
         }
+        if needs_backlog {
+            self.advance_backlog();
+        }
         Started::Yes
     }
 
-    fn may_start(&self, route: &Route, is_in_run: impl FnOnce() -> bool) -> bool {
+    fn may_start(&self, route: &Route, deletes_next: impl FnOnce() -> bool) -> bool {
         let order = self.order.borrow();
-        let admits = |role| {
-            self.router.settings.pipeline_order != PipelineOrder::Full
-                && order.admits(role, is_in_run)
-        };
-        let lane = |job: &Job| self.lane_of(job.request.namespace, &job.request.key);
-        let is_free = |job: &Job| !order.is_spanned(|| lane(job));
+        let is_free =
+            |job: &Job| !order.is_spanned(|| self.lane_of(job.request.namespace, &job.request.key));
         match route {
             Route::Done(_) => true,
             _ if order.is_idle() => true,
-            Route::One(job) => match job.spanned_lanes() {
-                Some(mut lanes) => {
-                    order.is_only(LaneId(job.request.namespace, None))
-                        || (admits(self.role_across_slots(job))
-                            && !lanes.any(|lane| order.is_busy(lane)))
-                }
-                None => (admits(job.role) && is_free(job)) || order.is_only(lane(job)),
-            },
+            _ if !order.backlog.is_empty() => false,
+            Route::One(job) => self.may_enter_lane(job, deletes_next),
             Route::Many(jobs, _) => {
-                jobs.first().is_none_or(|job| admits(job.role)) && jobs.iter().all(is_free)
+                jobs.first().is_none_or(|job| order.admits(job.role, deletes_next))
+                    && jobs.iter().all(is_free)
             }
             // A subscriber that reacts to a message must see the writes that were sent before it.
             Route::Task(_) | Route::Publish(_) => false,
+        }
+    }
+
+    /// Whether the jobs of other lanes let this job enter its own.
+    pub(crate) fn may_enter_lane(&self, job: &Job, deletes_next: impl FnOnce() -> bool) -> bool {
+        let order = self.order.borrow();
+        let lane = || self.lane_of(job.request.namespace, &job.request.key);
+        match job.spanned_lanes() {
+            _ if !order.has_busy_lane() => true,
+            Some(mut lanes) => {
+                order.is_only(LaneId(job.request.namespace, None))
+                    || (order.admits(self.role_across_slots(job), deletes_next)
+                        && !lanes.any(|lane| order.is_busy(lane)))
+            }
+            None => {
+                (order.admits(job.role, deletes_next) && !order.is_spanned(lane))
+                    || order.is_only(lane())
+            }
         }
     }
 
@@ -194,18 +221,19 @@ impl Connection {
         if is_alone { Role::Ordered } else { job.role }
     }
 
-    /// Starts the job of a command.
-    fn submit(&self, number: CommandNumber, job: Job) {
-        self.enqueue(job, Destination::Command(number));
-    }
-
     /// Starts the jobs of a command, whose replies are combined.
-    fn submit_all(&self, number: CommandNumber, jobs: Vec<Job>, together: Together) {
+    fn submit_all(
+        &self,
+        number: CommandNumber,
+        jobs: Vec<Job>,
+        together: Together,
+        needs_backlog: bool,
+    ) {
         let (missing, replies) =
             (Cell::new(jobs.len()), RefCell::new(vec![Reply::Null; jobs.len()]));
         let parts = Rc::new(Parts { number, together, missing, bytes: Cell::new(0), replies });
         for (at, job) in jobs.into_iter().enumerate() {
-            self.enqueue(job, Destination::Part(Rc::clone(&parts), at));
+            self.enqueue(job, Destination::Part(Rc::clone(&parts), at), needs_backlog);
         }
     }
 
@@ -222,10 +250,25 @@ impl Connection {
         }
     }
 
-    fn enqueue(&self, mut job: Job, to: Destination) {
+    #[inline]
+    fn enqueue(&self, mut job: Job, to: Destination, needs_backlog: bool) {
         if self.client.skips_own_writes() {
             self.request_authorship(&mut job);
         }
+        // The first read goes alone, because the node may answer it at once.
+        let is_read = matches!(
+            (&job.request.action, &to),
+            (Action::Get | Action::Peek, Destination::Command(_))
+        );
+        if needs_backlog && !(is_read && self.order.borrow().is_idle()) {
+            self.order.borrow_mut().backlog.push_back(Queued { job, to });
+        } else {
+            self.enter_lane(Queued { job, to });
+        }
+    }
+
+    /// Sends a job, or queues it behind the earlier jobs of its lane.
+    pub(crate) fn enter_lane(&self, Queued { mut job, to }: Queued) {
         let LaneId(namespace, slot) = self.lane_of(job.request.namespace, &job.request.key);
         if let Some(reply) = self.answer_locally(LaneId(namespace, slot), &job) {
             return match to {
@@ -252,7 +295,7 @@ impl Connection {
         self.send(lane, Queued { job, to });
     }
 
-    /// Holds back programs until [`Self::send_gathered`], so that the pipelined programs of a slot share one step.
+    /// Holds back programs until [`Self::send_gathered`], so that the pipelined programs share one step.
     pub fn gather(&self) {
         self.gathered.borrow_mut().get_or_insert_default();
     }
@@ -267,6 +310,7 @@ impl Connection {
                 self.send(lane, first);
             }
         }
+        self.advance_backlog();
     }
 
     fn send(&self, lane: LaneId, Queued { job, to }: Queued) {
@@ -335,7 +379,14 @@ impl Connection {
     }
 
     /// Answers the last job that ran in a lane, and starts the next ones.
-    fn conclude(&self, lane: LaneId, shape: Shape, role: Role, to: Destination, outcome: Outcome) {
+    pub(crate) fn conclude(
+        &self,
+        lane: LaneId,
+        shape: Shape,
+        role: Role,
+        to: Destination,
+        outcome: Outcome,
+    ) {
         match shape {
             // The job keeps its lane until it has been sent again.
             Shape::Plan(plan) if plan.continues_after(&outcome) => {
@@ -383,7 +434,7 @@ impl Connection {
         reply
     }
 
-    fn deliver(&self, role: Role, to: Destination, reply: Reply) {
+    pub(crate) fn deliver(&self, role: Role, to: Destination, reply: Reply) {
         self.order.borrow_mut().leave(role);
         match to {
             Destination::Command(number) => {
@@ -399,29 +450,20 @@ impl Connection {
         self.client.wake();
     }
 
-    fn advance_lane(&self, lane: LaneId) {
+    pub(crate) fn advance_lane(&self, lane: LaneId) {
         let next = self.order.borrow_mut().end(lane, |waiting| self.take_batch(lane, waiting));
-        let Some((mut batch, programs)) = next else { return };
+        let Some((mut batch, programs)) = next else { return self.advance_backlog() };
         if batch.len() == 1 {
             return self.send(lane, batch.remove(0));
         }
-        let first = &batch[0].job.request;
-        let timeout_ms = batch.iter().filter_map(|queued| queued.job.request.timeout_ms).max();
-        if programs.is_empty() {
-            let read = Request { timeout_ms, ..first.clone() };
-            let connection = self.clone();
-            let reply = move |outcome| connection.conclude_reads(lane, batch, &outcome);
-            return self.submit_with_token(read, Box::new(reply));
+        if !programs.is_empty() {
+            return self.send_batch(lane, batch, programs);
         }
-        let request = Request {
-            action: Action::Pipeline(programs),
-            key: first.key.clone(),
-            timeout_ms,
-            ..*first
-        };
+        let timeout_ms = batch.iter().filter_map(|queued| queued.job.request.timeout_ms).max();
+        let read = Request { timeout_ms, ..batch[0].job.request.clone() };
         let connection = self.clone();
-        let reply = move |outcome| connection.conclude_batch(lane, batch, outcome);
-        self.submit_with_token(request, Box::new(reply));
+        let reply = move |outcome| connection.conclude_reads(lane, batch, &outcome);
+        self.submit_with_token(read, Box::new(reply));
     }
 
     /// Takes the next jobs of a lane that can travel together, and their programs. A job that is taken alone needs none.
@@ -435,9 +477,17 @@ impl Connection {
             return (waiting.drain(..).collect(), Vec::new());
         }
         let (mut programs, mut keys, mut bytes) = (Vec::new(), 0, 0);
+        let mut jobs_max = usize::MAX;
+        if lane.1.is_none() && waiting[0].job.role == Role::Ordered {
+            jobs_max = self.batch_jobs_max.get();
+            self.batch_jobs_max.set(jobs_max.saturating_mul(crate::batch::GROWTH));
+        }
         if waiting.len() > 1 {
             let levels = |queued: &Queued| (queued.job.request.r, queued.job.request.w);
-            for queued in waiting.iter().take_while(|queued| levels(queued) == levels(&waiting[0]))
+            for queued in waiting
+                .iter()
+                .take(jobs_max)
+                .take_while(|queued| levels(queued) == levels(&waiting[0]))
             {
                 let Some(program) = self.program_of(lane, &queued.job) else { break };
                 (keys, bytes) = (keys + program.keys.len(), bytes + program.code.weight());
@@ -508,26 +558,11 @@ impl Connection {
         }
         self.advance_lane(lane);
     }
-
-    fn conclude_batch(&self, lane: LaneId, mut batch: Vec<Queued>, outcome: Outcome) {
-        let outcomes = match outcome {
-            Outcome::Pipeline(outcomes) if (1..=batch.len()).contains(&outcomes.len()) => outcomes,
-            failed => vec![failed; batch.len()],
-        };
-        self.order.borrow_mut().put_back(lane, batch.drain(outcomes.len()..));
-        let mut answered = batch.into_iter().zip(outcomes).peekable();
-        while let Some((Queued { job, to }, outcome)) = answered.next() {
-            if answered.peek().is_none() {
-                return self.conclude(lane, job.shape, job.role, to, outcome);
-            }
-            self.deliver(job.role, to, self.answer(&job.shape, outcome, lane.0));
-        }
-    }
 }
 
 /// The replies to a command that has several jobs.
 #[derive(Debug)]
-struct Parts {
+pub(crate) struct Parts {
     number: CommandNumber,
     together: Together,
     missing: Cell<usize>,

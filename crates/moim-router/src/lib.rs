@@ -17,6 +17,7 @@
 //! | [`table`], `call` | the handler of each command, and its arguments and result |
 //! | [`route`], [`many`] | the path of a command with keys; commands that go key by key |
 //! | `order`, `dispatch` | the order of one connection's commands; sending them in that order |
+//! | `runs`, `batch` | ordered commands of several slots; sending several commands in one request |
 //! | `local_reads` | reads that the node answers at once |
 //! | `program`, [`script`], [`transaction`] | programs, and the commands that make them |
 //! | [`blocking`] | commands that wait for keys |
@@ -31,6 +32,7 @@
 #![expect(clippy::unnecessary_wraps, reason = "all handlers have one signature")]
 
 pub mod answer;
+mod batch;
 pub mod blocking;
 mod call;
 mod client;
@@ -49,6 +51,7 @@ mod oversized;
 mod program;
 pub mod route;
 mod router;
+mod runs;
 pub mod script;
 mod session;
 mod sync;

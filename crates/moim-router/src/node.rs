@@ -15,6 +15,7 @@ use moim_protocol::api::Action;
 use moim_protocol::membership::ClusterRecord;
 use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_protocol::pubsub::ChannelRequest;
+use moim_protocol::rule::Safeguard;
 use moim_protocol::{Outcome, Request};
 
 use crate::{Callback, Host};
@@ -166,6 +167,11 @@ impl LocalNode {
     /// Whether a namespace exists and is in consistent mode.
     pub fn is_consistent(&self, namespace: NamespaceId) -> bool {
         self.namespaces(|all| all.get(namespace).is_some_and(Namespace::is_consistent))
+    }
+
+    /// Whether a rule is in force. Only the simulator switches one off.
+    pub(crate) fn keeps(&self, rule: Safeguard) -> bool {
+        self.borrow_node().options().keeps(rule)
     }
 
     /// The keyspace notifications that are switched on in a namespace.

@@ -7,10 +7,11 @@
 //! **Programs across slots** share one more lane. They wait for earlier commands on the slots that they name, and later
 //! commands on those slots wait for them.
 //!
-//! **In different slots** commands run in parallel, except where a lock depends on their order. No other kind of command
+//! **An ordered command** overtakes nothing, and nothing overtakes it. By default that is every update (see [`crate::runs`]).
+//!
+//! **Other commands in different slots** run in parallel, except where a lock depends on their order. No other kind of command
 //! overtakes one that may take a lock, and a command that may release a lock overtakes nothing of another kind. A script
-//! may do both. By default a transaction overtakes nothing, and nothing overtakes it. The connection stops taking
-//! commands until such a command can start.
+//! may do both. The connection stops taking commands until such a command can start.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, VecDeque};
@@ -72,18 +73,43 @@ pub(crate) struct Order<T> {
     roles: Vec<(Role, u32)>,
     /// The slots that programs across slots have named since their lane was last idle.
     spanned: BTreeSet<LaneId>,
+    /// The requests that have no lane yet, because they or earlier ones are ordered.
+    pub(crate) backlog: VecDeque<T>,
 }
 
 impl<T> Default for Order<T> {
     fn default() -> Self {
-        Self { lanes: Lanes::default(), roles: Vec::new(), spanned: BTreeSet::new() }
+        Self {
+            lanes: Lanes::default(),
+            roles: Vec::new(),
+            spanned: BTreeSet::new(),
+            backlog: VecDeque::new(),
+        }
     }
 }
 
 impl<T> Order<T> {
     /// Whether no request runs or waits.
     pub(crate) fn is_idle(&self) -> bool {
-        self.lanes.is_empty()
+        self.lanes.is_empty() && self.backlog.is_empty()
+    }
+
+    /// Whether a request runs or waits in any lane.
+    pub(crate) fn has_busy_lane(&self) -> bool {
+        !self.lanes.is_empty()
+    }
+
+    /// Whether a new request has to wait for an ordered one, or for the backlog.
+    pub(crate) fn has_ordered(&self) -> bool {
+        !self.backlog.is_empty() || self.roles.iter().any(|(role, _)| *role == Role::Ordered)
+    }
+
+    /// Moves the first requests of the backlog into a lane, as ordered ones. [`Self::end`] then takes them.
+    pub(crate) fn start_run(&mut self, lane: LaneId, length: usize) {
+        assert!(self.lanes.is_empty(), "a run starts only after all earlier requests");
+        let rest = self.backlog.split_off(length);
+        self.lanes.insert(lane, std::mem::replace(&mut self.backlog, rest));
+        (0..length).for_each(|_| self.enter(Role::Ordered));
     }
 
     /// Whether all requests are in this lane, which keeps them in order by itself.
@@ -93,11 +119,11 @@ impl<T> Order<T> {
 
     /// Whether a command with this role may start beside the requests of other lanes.
     ///
-    /// A run of deletions goes in parallel, so that bulk deletes are fast. Only the last one waits for the others, because
-    /// that is where a lock is released. `is_in_run` says whether the next command is a deletion too.
-    pub(crate) fn admits(&self, role: Role, is_in_run: impl FnOnce() -> bool) -> bool {
+    /// Consecutive deletions go in parallel, so that bulk deletes are fast. Only the last one waits for the others, because
+    /// that is where a lock is released. `deletes_next` says whether the next command is a deletion too.
+    pub(crate) fn admits(&self, role: Role, deletes_next: impl FnOnce() -> bool) -> bool {
         !self.roles.iter().any(|&(earlier, _)| role.waits_for(earlier))
-            && (role != Role::Release || is_in_run())
+            && (role != Role::Release || deletes_next())
     }
 
     /// Whether a request runs or waits in this lane.
@@ -195,7 +221,7 @@ mod tests {
     #[test]
     fn across_slots_only_locks_and_transactions_keep_commands_waiting() {
         use Role::{Acquire, Ordered, Plain, Release, Script};
-        for (earlier, later, is_in_run, admitted) in [
+        for (earlier, later, deletes_next, admitted) in [
             (Plain, Plain, false, true),
             (Plain, Acquire, false, true),
             (Acquire, Acquire, false, true),
@@ -214,7 +240,7 @@ mod tests {
         ] {
             let mut order = Order::<()>::default();
             order.enter(earlier);
-            assert_eq!(order.admits(later, || is_in_run), admitted, "{earlier:?}, {later:?}");
+            assert_eq!(order.admits(later, || deletes_next), admitted, "{earlier:?}, {later:?}");
         }
     }
 }

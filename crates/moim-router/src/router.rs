@@ -15,6 +15,8 @@ pub enum PipelineOrder {
     Slot,
     /// Those of [`Self::Slot`], and transactions.
     Transaction,
+    /// All except neighbouring reads and plain writes. Where steps cannot serve several slots, it is [`Self::Transaction`].
+    Update,
     /// All of them.
     Full,
 }

@@ -76,6 +76,12 @@ pub(crate) fn is_wide(action: &Action) -> bool {
     }
 }
 
+/// Whether a level needs no majority of a namespace's copies.
+pub(crate) fn is_weak(policy: &Namespace, level: Level) -> bool {
+    let (copies, has_centres) = (policy.n.total(), !matches!(policy.n, Copies::Anywhere(_)));
+    level.resolve(copies) <= copies / 2 || (has_centres && level.is_local())
+}
+
 /// Whether `MGET`, `MSET`, `DEL` or a relative takes its keys of several slots separately.
 ///
 /// It does if its namespace says so, or if it has too many slots. It also does at levels that need no majority,
@@ -84,9 +90,7 @@ pub(crate) fn goes_key_by_key(call: &Call<'_>) -> bool {
     let session = call.connection.session.borrow();
     let chosen = if call.command.has(Flag::WRITE) { session.write } else { session.read };
     let is_separate = |policy: &Namespace| {
-        let (copies, has_centres) = (policy.n.total(), !matches!(policy.n, Copies::Anywhere(_)));
-        let is_weak =
-            |level: Level| level.resolve(copies) <= copies / 2 || (has_centres && level.is_local());
+        let is_weak = |level| is_weak(policy, level);
         policy.goes_key_by_key()
             || (!policy.is_consistent() && (is_weak(policy.w) || chosen.is_some_and(is_weak)))
     };

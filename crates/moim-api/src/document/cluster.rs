@@ -40,6 +40,9 @@ pub struct Namespace {
     /// Whether `MGET`, `MSET`, `DEL` and `EXISTS` take keys of several slots separately. It is omitted if it has its default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_by_key: Option<bool>,
+    /// `slot` or `full`, if the namespace overrides `node.pipeline_order`. It is omitted otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pipeline_order: Option<String>,
     /// Whether an owner may answer repeated reads alone. It is omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub read_leases: bool,

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::ring::{Copies, MEMBERS_MAX, Member, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::membership::{BackupChange, Change, ClusterRecord};
+use moim_protocol::membership::{BackupChange, Change, ClusterRecord, FeatureLevel};
 use moim_protocol::namespace::{
-    ENDING_ROUNDS, Factors, Namespace, NamespaceEntry, Namespaces, Slots, WhenFull, forget_deleted,
+    ENDING_ROUNDS, Factors, Namespace, NamespaceEntry, NamespaceOrder, Namespaces, Slots, WhenFull,
+    forget_deleted,
 };
 use moim_protocol::status::MovePlan;
 
@@ -180,6 +181,12 @@ fn check_namespace(
         ));
     }
     policy.check_leases()?;
+    if policy.pipeline_order != NamespaceOrder::Default && record.level < FeatureLevel::OWNER_SETS {
+        return Err(
+            "a namespace's pipeline_order needs feature level 4: run `moim upgrade finish`, or set node.pipeline_order"
+                .to_owned(),
+        );
+    }
     let Copies::Within(centres) = &policy.n else { return Ok(()) };
     let members = wanted_members(record);
     let is_empty = |centre: &&String| members.iter().all(|member| member.dc != **centre);

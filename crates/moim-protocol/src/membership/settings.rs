@@ -127,6 +127,7 @@ fn policy_values(policy: &Namespace) -> Vec<(&'static str, String)> {
         ("w", policy.w.to_string()),
         ("sloppy", policy.sloppy.to_string()),
         ("key_by_key", policy.goes_key_by_key().to_string()),
+        ("pipeline_order", policy.pipeline_order.to_string()),
         ("read_leases", policy.read_leases.to_string()),
         ("ttl_ms", policy.ttl_ms.unwrap_or(0).to_string()),
         ("max_ttl_ms", policy.max_ttl_ms.unwrap_or(0).to_string()),

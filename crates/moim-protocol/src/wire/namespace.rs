@@ -14,7 +14,8 @@ use super::layout::{hand_written, structs};
 use super::request::{level, level_code};
 use crate::membership::{Backups, RestoreMark, Settings};
 use crate::namespace::{
-    Conflict, DELETED_MAX, Mode, NAMESPACES_MAX, Namespace, NamespaceEntry, Namespaces, WhenFull,
+    Conflict, DELETED_MAX, Mode, NAMESPACES_MAX, Namespace, NamespaceEntry, NamespaceOrder,
+    Namespaces, WhenFull,
 };
 
 /// The maximum number of entries. It exceeds the limits on defined and deleted namespaces together.
@@ -34,6 +35,8 @@ const BOUNDED: u8 = 0x80;
 
 /// The flags of a policy.
 const SLOPPY: u8 = 0x01;
+const SLOT_ORDER: u8 = 0x08;
+const FULL_ORDER: u8 = 0x10;
 const READ_LEASES: u8 = 0x40;
 
 /// A set of namespaces, or a map with an entry for some of them.
@@ -123,6 +126,8 @@ fn put_policy(out: &mut Vec<u8>, policy: &Namespace) {
     out.put_u8(
         (u8::from(policy.sloppy) * SLOPPY)
             | (u8::from(policy.read_leases) * READ_LEASES)
+            | (u8::from(policy.pipeline_order == NamespaceOrder::Slot) * SLOT_ORDER)
+            | (u8::from(policy.pipeline_order == NamespaceOrder::Full) * FULL_ORDER)
             | key_by_key,
     );
     for limit in [policy.ttl_ms, policy.max_ttl_ms, policy.max_pair_bytes] {
@@ -196,6 +201,11 @@ fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
         mode,
         conflict,
         key_by_key,
+        pipeline_order: match flags & (SLOT_ORDER | FULL_ORDER) {
+            0 => NamespaceOrder::Default,
+            SLOT_ORDER => NamespaceOrder::Slot,
+            _ => NamespaceOrder::Full,
+        },
         n,
         next_n,
         r,

@@ -186,6 +186,25 @@ fn a_lock_protects_the_commands_that_are_pipelined_with_it() {
 }
 
 #[test]
+fn competing_pipelines_across_slots_lose_no_increment() {
+    on_loop(async {
+        let ports = Ports::of_node(RespSettings::default()).await;
+        compete(&ports, 4, async move |mut client, at| {
+            let mut pipeline = ["INCR a", "INCR b", "INCR c", "INCR d"];
+            for _ in 0..at {
+                pipeline.rotate_left(1);
+            }
+            for _ in 0..10 {
+                client.ask(&pipeline).await;
+                client.ask(&["MULTI", pipeline[0], pipeline[1], "EXEC"]).await;
+            }
+        })
+        .await;
+        assert_eq!(ask(&ports, &["GET a", "GET b", "GET c", "GET d"]).await, ["\"60\""; 4]);
+    });
+}
+
+#[test]
 fn full_order_keeps_a_read_behind_a_write_of_another_slot() {
     for (pipeline_order, expected) in
         [(PipelineOrder::Slot, ["b", "a"]), (PipelineOrder::Full, ["a", "b"])]

@@ -81,6 +81,32 @@ fn pipelined_programs_of_one_slot_make_one_request() {
 }
 
 #[test]
+fn plain_commands_take_a_step_only_beside_an_update() {
+    on_loop(async {
+        let staged = StagedNode::start().await;
+        let ports = Ports::of_staged(&staged, RespSettings::default()).await;
+        at_once(&ports, &["HSET data f 1", "GET other", "SET ready 1"]).await;
+        assert_eq!(staged.most_in_progress.get(), 1);
+        staged.programs_run.set(0);
+        at_once(&ports, &["SET a 1", "HGET data f", "SET b 1"]).await;
+        assert_eq!((staged.most_in_progress.get(), staged.programs_run.get()), (3, 0));
+    });
+}
+
+#[test]
+fn an_unavailable_key_does_not_fail_the_other_commands_of_its_run() {
+    on_loop(async {
+        let ports = Ports::of_staged_anew(RespSettings::default()).await;
+        let replies = at_once(&ports, &["INCR !noquorum", "INCR a", "GET a"]).await;
+        assert!(replies[0].starts_with("-NOQUORUM"), "{replies:?}");
+        assert_eq!(replies[1..], [":1", "\"1\""]);
+        // After a timeout, the commands may have run.
+        let replies = at_once(&ports, &["INCR !timeout", "INCR a"]).await;
+        assert!(replies.iter().all(|reply| reply.starts_with("-TIMEOUT")), "{replies:?}");
+    });
+}
+
+#[test]
 fn a_scan_returns_every_key_at_any_page_size() {
     let output_bytes_max = RespSettings::default().output_bytes_max;
     let cases = ["1", "7", "100", "5000"].map(|count| (count, output_bytes_max));

@@ -53,7 +53,7 @@ pub(crate) struct StagedNode {
     filling: Cell<bool>,
     in_progress: Cell<usize>,
     pub(crate) allows_wide_steps: Cell<bool>,
-    /// The keys of the first requests, in the order in which they were answered.
+    /// The keys of the first requests and their programs, in the order in which they were answered.
     pub(crate) answered: RefCell<Vec<Bytes>>,
     pub(crate) programs_run: Cell<usize>,
     /// The tokens that requests have carried.
@@ -143,8 +143,10 @@ impl StagedNode {
         }
         let is_program = matches!(request.action, Action::Run(_) | Action::Pipeline(_));
         self.programs_run.update(|count| count + usize::from(is_program));
-        let (this, key) = (self.this.upgrade().unwrap(), request.key.clone());
-        let reply: Callback = Box::new(move |outcome| reply(this.conclude(key, outcome)));
+        let this = self.this.upgrade().unwrap();
+        let mut keys = vec![request.key.clone()];
+        keys.extend(request.action.programs().iter().skip(1).map(|it| it.keys[0].clone()));
+        let reply: Callback = Box::new(move |outcome| reply(this.conclude(keys, outcome)));
         let handle = self.handle.clone();
         if let Some(failure) = failure_of(&request) {
             self.delay(Box::new(move || reply(Outcome::Failed(failure))));
@@ -167,8 +169,9 @@ impl StagedNode {
         self.delayed.borrow_mut().push(submission);
     }
 
-    fn conclude(&self, key: Bytes, mut outcome: Outcome) -> Outcome {
+    fn conclude(&self, mut keys: Vec<Bytes>, mut outcome: Outcome) -> Outcome {
         match &mut outcome {
+            Outcome::Pipeline(outcomes) => keys.truncate(outcomes.len()),
             Outcome::Counts(page) if page.partitions.len() > PART_MAX => {
                 page.next = Some(page.partitions.split_off(PART_MAX)[0].partition);
             }
@@ -179,13 +182,14 @@ impl StagedNode {
                     NodeId(3) => (owner, ReplicaCopy::Unknown(ReplicaError::Unreachable)),
                     _ => (owner, own.clone()),
                 };
-                inspection.copies = ring.owners_of(ring.partition_of(&key), 3).map(copy).collect();
+                inspection.copies =
+                    ring.owners_of(ring.partition_of(&keys[0]), 3).map(copy).collect();
             }
             _ => {}
         }
         self.in_progress.update(|count| count - 1);
         if self.answered.borrow().len() < 10 {
-            self.answered.borrow_mut().push(key);
+            self.answered.borrow_mut().extend(keys);
         }
         outcome
     }

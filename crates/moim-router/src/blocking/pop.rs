@@ -10,6 +10,7 @@ use std::time::Duration;
 use moim_commands::{Arguments, Flag, OwnedArguments, Reply, syntax_error};
 use moim_protocol::Request;
 use moim_protocol::api::Action;
+use moim_protocol::rule::Safeguard;
 
 use crate::blocking::{Finding, Wait, WaitedKey, probe};
 use crate::failure::is_transient;
@@ -88,7 +89,7 @@ impl Pop {
         let wait = wait?;
         loop {
             let woken = wait.next_turns(self.command.borrow()).await?;
-            if self.sources.len() > 1 {
+            if self.sources.len() > 1 && self.connection.router.node.keeps(Safeguard::KeyPriority) {
                 match self.attempt_on_all().await {
                     // One key that has another type or is unavailable must not block the others.
                     Some(reply) if self.is_about_one_key(&reply) => {}

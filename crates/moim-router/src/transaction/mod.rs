@@ -23,8 +23,7 @@ use crate::answer::mismatch;
 use crate::session::{WATCHED_MAX, Watched};
 use crate::table::Command;
 use crate::{
-    Call, Connection, Decided, Job, PipelineOrder, Plan, Role, Route, Routing, Transaction,
-    failure, route, script,
+    Call, Connection, Decided, Job, Plan, Role, Route, Routing, Transaction, failure, route, script,
 };
 
 pub(crate) fn multi(call: &Call<'_>) -> Decided {
@@ -172,11 +171,7 @@ impl Single {
         watched: &[Watched],
     ) -> Option<Self> {
         let namespace = connection.session.borrow().namespace;
-        let role = match connection.router.settings.pipeline_order {
-            PipelineOrder::Slot => Role::Plain,
-            PipelineOrder::Transaction | PipelineOrder::Full => Role::Ordered,
-        };
-        let (mut single, mut elements) = (Self { role, texts: Vec::new() }, 0);
+        let (mut single, mut elements) = (Self { role: Role::Plain, texts: Vec::new() }, 0);
         let mut lanes: Vec<_> =
             watched.iter().map(|it| connection.scope_of(it.namespace, &it.key)).collect();
         for arguments in commands.iter().map(OwnedArguments::borrow) {

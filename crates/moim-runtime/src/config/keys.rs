@@ -338,7 +338,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.pipeline_order,
-        "Which commands of one connection take effect in order. 'slot': commands within a slot, and commands that take or release a lock; all others run in parallel. 'transaction': those commands, and transactions. 'full': every command waits for the one before it, unless both use the same slot."
+        "Which commands of one connection take effect in order. 'update': all, except that neighbouring reads and plain SETs of different slots run in parallel. 'full': all. 'slot': commands within a slot, and commands that take or release a lock. 'transaction': those of 'slot', and transactions. A namespace can override this setting."
     ),
     key!(
         node.script_steps_max,
@@ -444,6 +444,10 @@ pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
     key!(
         key_by_key,
         "Whether MGET, MSET, DEL, EXISTS and their relatives take keys of several slots separately. That is much cheaper, but not atomic. The default is true only in a namespace that evicts."
+    ),
+    key!(
+        pipeline_order,
+        "Replaces node.pipeline_order in this namespace with 'slot' or 'full'. With 'default', the node's setting applies."
     ),
     key!(
         read_leases,

@@ -246,7 +246,7 @@ impl Default for NodeConfig {
             operations_max: u32::try_from(options.operations_max).unwrap_or(u32::MAX),
             redis_connections_max: 10_000,
             http_connections_max: 1_000,
-            pipeline_order: PipelineOrder::Transaction,
+            pipeline_order: PipelineOrder::Update,
             plain_port_mode: PlainPortMode::Hybrid,
             sentinel_names: vec!["mymaster".to_owned()],
             script_steps_max: moim_script::Limits::STEPS_DEFAULT,

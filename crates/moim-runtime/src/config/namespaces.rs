@@ -3,7 +3,7 @@
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
 pub use moim_protocol::namespace::Mode;
-use moim_protocol::namespace::{Conflict, Namespace, Namespaces, Slots, WhenFull};
+use moim_protocol::namespace::{Conflict, Namespace, NamespaceOrder, Namespaces, Slots, WhenFull};
 use toml::{Table, Value};
 
 use super::check::check_policy;
@@ -22,6 +22,7 @@ pub struct NamespaceConfig {
     pub conflict: Option<Conflict>,
     pub slots: Option<Slots>,
     pub key_by_key: Option<bool>,
+    pub pipeline_order: NamespaceOrder,
     pub n: Option<Copies>,
     pub r: Option<Level>,
     pub w: Option<Level>,
@@ -56,6 +57,7 @@ impl NamespaceConfig {
             conflict: None,
             slots: None,
             key_by_key: None,
+            pipeline_order: NamespaceOrder::Default,
             n: None,
             r: None,
             w: None,
@@ -99,6 +101,7 @@ impl NamespaceConfig {
             conflict: self.conflict.unwrap_or(usual.conflict),
             slots: self.slots.unwrap_or(usual.slots),
             key_by_key: self.key_by_key.filter(|&it| it != (when_full == WhenFull::Evict)),
+            pipeline_order: self.pipeline_order,
             n: self.n.clone().unwrap_or_else(|| cluster.n.clone()),
             r: self.r.unwrap_or(cluster.r),
             w: self.w.unwrap_or(cluster.w),
@@ -138,6 +141,7 @@ impl NamespaceConfig {
             conflict: available.map(|policy| policy.conflict),
             slots: Some(policy.slots),
             key_by_key: policy.key_by_key,
+            pipeline_order: policy.pipeline_order,
             n: Some(policy.n.clone()),
             r: available.map(|policy| policy.r),
             w: available.map(|policy| policy.w),

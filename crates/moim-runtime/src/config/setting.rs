@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, PartitionCount};
-use moim_protocol::namespace::{Conflict, Slots, WhenFull};
+use moim_protocol::namespace::{Conflict, NamespaceOrder, Slots, WhenFull};
 use moim_router::PipelineOrder;
 use moim_tls::Mode;
 use toml::Value;
@@ -212,7 +212,8 @@ macro_rules! words {
 }
 
 words!(EngineKind { "lsm" | "auto" | "rocksdb" => Lsm, "memory" => Memory });
-words!(PipelineOrder { "slot" => Slot, "transaction" => Transaction, "full" => Full });
+words!(PipelineOrder { "slot" => Slot, "transaction" => Transaction, "update" => Update, "full" => Full });
+words!(NamespaceOrder { "default" => Default, "slot" => Slot, "full" => Full });
 words!(PlainPortMode { "hybrid" => Hybrid, "standalone" => Standalone, "node" => Node });
 words!(TlsSetting { "auto" => Auto, "off" => Off, "optional" => Optional, "required" => Required });
 words!(Mode { "off" => Off, "optional" => Optional, "required" => Required });

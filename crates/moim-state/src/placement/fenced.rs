@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
-use moim_core::ring::{Partition, PartitionCount};
+use moim_core::ring::{Partition, PartitionCount, Slot};
 use moim_protocol::api::Request;
 use moim_protocol::namespace::{Conflict, Namespace};
 use moim_protocol::program::Program;
@@ -146,10 +146,13 @@ impl Placement {
             .map_or_else(|| self.is_first_of(place.partition), |it| it[0] == self.own)
     }
 
-    /// Whether a request has a program whose keys are in several slots of its namespace.
+    /// Whether the programs of a request name keys of several slots of its namespace.
     #[inline]
     pub fn spans_slots(&self, request: &Request) -> bool {
-        request.action.programs().iter().any(Program::spans_slots)
+        let programs = request.action.programs();
+        let slot_of = |program: &Program| program.keys.first().map(|key| Slot::of_key(key));
+        let is_elsewhere = |it: &Program| it.code.may_span && slot_of(it) != slot_of(&programs[0]);
+        (programs.iter().skip(1).any(is_elsewhere) || programs.iter().any(Program::spans_slots))
             && self.policy(request.namespace).is_some_and(Namespace::has_wide_steps)
     }
 

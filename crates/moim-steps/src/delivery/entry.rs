@@ -7,6 +7,7 @@ use moim_protocol::api::{
     Action, Failure, Intent, NotReady, Outcome, Queue, ReplicaError, Request, RequestId,
 };
 use moim_protocol::namespace::PAIR_BYTES_MAX;
+use moim_protocol::program::Program;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin, QueueId, Referral, check_limit};
@@ -17,7 +18,7 @@ use moim_state::turn::Turn;
 
 use super::Delivery;
 use super::forward::ForwardOp;
-use crate::slot::{Task, use_majority};
+use crate::slot::{Task, may_borrow, use_majority};
 
 /// A program on several slots takes a wide step if it has more keys or bytes than this. One step would hold up its whole
 /// group for too long, while a wide step locks only the program's own keys.
@@ -43,7 +44,7 @@ impl Delivery {
     pub(crate) fn coordinate(
         &mut self,
         origin: Origin,
-        request: Request,
+        mut request: Request,
         allowed_bytes: u64,
         turn: &mut Turn,
     ) {
@@ -63,10 +64,15 @@ impl Delivery {
         debug_assert!(admitted.sets.in_force > 0, "the request has no owner");
         if origin.is_of_client() && request.action.is_of_key() {
             turn.heat.count(&admitted.target);
+            let mut is_wide = needs_wide_step(&request, &admitted, turn);
+            if is_wide && super::pipelines::shorten(&mut request, &admitted, turn) {
+                is_wide = needs_wide_step(&request, &admitted, turn);
+            }
+            count_later_keys(&request, turn);
             if let Err(failure) = check_limit(&request, turn) {
                 return self.quorums.finish(origin, Outcome::Failed(failure), turn);
             }
-            if needs_wide_step(&request, &admitted, turn) {
+            if is_wide {
                 return self.quorums.refer(Referral::Wide(Job { origin, admitted }, request), turn);
             }
         }
@@ -216,13 +222,25 @@ impl Delivery {
     }
 }
 
+/// Counts the keys of a pipeline's later programs towards the hot keys.
+#[inline]
+fn count_later_keys(request: &Request, turn: &mut Turn) {
+    for pair in request.action.programs().windows(2).filter(|it| it[0].keys[0] != it[1].keys[0]) {
+        if let Some(target) = turn.placement.locate(request.namespace, &pair[1].keys[0]) {
+            turn.heat.count(&target);
+        }
+    }
+}
+
 /// Whether a client's request needs a wide step, or names a hidden key.
 #[inline]
 fn needs_wide_step(request: &Request, admitted: &AdmittedRequest, turn: &Turn) -> bool {
     if request.action.programs().is_empty() {
         return is_hidden(&request.key);
     }
-    turn.placement.spans_slots(request) && !fits_one_group(request, admitted, turn)
+    turn.placement.spans_slots(request)
+        && !fits_one_group(request, admitted, turn)
+        && (!may_borrow(turn) || request.action.programs().iter().any(Program::spans_slots))
 }
 
 /// Whether one fenced step can run a request whose keys are in several slots. A read at a weak level needs no leader.

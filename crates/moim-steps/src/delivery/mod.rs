@@ -7,6 +7,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `entry` | admitting a request, and choosing its route |
+//! | `pipelines` | choosing between one wide step and several ordinary steps for a pipeline |
 //! | `probes` | starting the puts, deletes and expiry checks that cause keyspace notifications |
 //! | `selection`, `forward` | choosing the node that serves a slot, and forwarding requests to it |
 //! | `handover` | returning slots to a node that has restarted |
@@ -20,6 +21,7 @@ mod entry;
 mod forward;
 mod handover;
 mod operations;
+mod pipelines;
 mod probes;
 mod recovery;
 mod selection;

@@ -17,6 +17,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `moved` | passing on a step whose slot has moved to other nodes |
+//! | `borrowing` | serving several slots in one merging step, in a cluster of one node |
 //! | `waiter` | a request in a queue or a step |
 //! | `step` | the state of one step, and reading its keys |
 //! | `running` | running its requests |
@@ -33,6 +34,7 @@
 //! | `proposal` | proposing them to the group instead, if the step is fenced |
 //! | `collection` | making the next state of a hash, set, sorted set or list |
 
+mod borrowing;
 mod checking;
 mod collection;
 mod commit;
@@ -62,6 +64,7 @@ use moim_replication::quorums::{Job, Lane, Origin, QueueId, Quorums, StepEvent, 
 use moim_state::admitted::AdmittedRequest;
 use moim_state::turn::{Timer, Turn};
 
+pub(crate) use borrowing::may_borrow;
 use loading::Aside;
 pub(crate) use proposal::use_majority;
 use step::{Progress, Step};
@@ -89,6 +92,10 @@ struct SlotQueue {
     aside: Vec<Aside>,
     /// The time that the group's last round has taken, up to [`ROUND_MS_MAX`].
     round_ms: u64,
+    /// The other slots that its step serves.
+    borrowed: BTreeSet<Slot>,
+    /// Whether the step of another queue serves this slot.
+    is_lent: bool,
 }
 
 impl SlotQueue {
@@ -229,7 +236,7 @@ impl Slots {
     pub(crate) fn gets_on(&self) -> bool {
         self.queues.iter().all(|(id, queue)| match &queue.step {
             Some(step) => step.is_waiting() || self.paused.contains(id),
-            None => !self.released || !queue.aside.is_empty(),
+            None => !self.released || queue.is_lent || !queue.aside.is_empty(),
         })
     }
 }
@@ -239,11 +246,14 @@ impl Slots {
     pub(super) fn queue_update(
         &mut self,
         job: Job,
-        task: Task,
+        mut task: Task,
         quorums: &mut Quorums,
         turn: &mut Turn,
     ) {
         let Job { origin, admitted } = job;
+        if let Task::Pipeline(programs) = &mut task {
+            programs.truncate(self.wake_ups.runnable(admitted.target.namespace, programs, turn));
+        }
         let id = QueueId::of(&origin, &admitted.target, turn);
         let limit = turn.options.updates_per_slot_max;
         // The leader limits the requests of a group.
@@ -368,7 +378,8 @@ impl Slots {
     ) -> Option<Box<Step>> {
         let number = self.next_step_number();
         loop {
-            let queue = self.queues.get_mut(&id)?;
+            self.return_slots(id, quorums);
+            let queue = self.queues.get_mut(&id).filter(|queue| !queue.is_lent)?;
             let Some(first) = queue.waiting.front() else {
                 if queue.aside.is_empty() {
                     self.queues.remove(&id);
@@ -392,6 +403,8 @@ impl Slots {
             let Some(refusal) = refusal else {
                 let share = self.memory.another();
                 self.last_serial += 1;
+                self.borrow_slots(id, turn);
+                let queue = self.queues.get_mut(&id)?;
                 let step = Step::take(id, (number, self.last_serial), queue, share, turn);
                 if step.pending.is_empty() {
                     continue;

@@ -25,13 +25,16 @@ impl Step {
 }
 
 impl Slots {
-    /// Forwards the requests that have run, if only an owner can write their changes. Returns whether it has done so.
+    /// Forwards the requests that have run, if only an owner can write their changes. Returns whether the step has ended.
     pub(super) fn pass_on_edits(
         &mut self,
         step: &mut Step,
         quorums: &mut Quorums,
         turn: &mut Turn,
     ) -> bool {
+        if step.gives_up_borrowed(turn) {
+            return true;
+        }
         let needs_owner = step.needs_owner(turn);
         if needs_owner {
             step.ran.drain(..).for_each(|waiter| self.pass_on(waiter, quorums, turn));

@@ -1,6 +1,6 @@
 //! One step: the requests that it took from a queue, the keys that it reads, and its progress.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -110,6 +110,8 @@ pub(super) struct Step {
     pub(super) failed: Option<Outcome>,
     /// The positions of the keys that have made the step fail before it could have any effect.
     pub(super) culprits: Vec<usize>,
+    /// The slots that a merging step serves beside that of its queue.
+    pub(super) borrowed: BTreeSet<Slot>,
 }
 
 impl Step {
@@ -122,9 +124,10 @@ impl Step {
         share: Share,
         turn: &Turn,
     ) -> Self {
-        let SlotQueue { waiting, aside, round_ms, .. } = queue;
+        let SlotQueue { waiting, aside, round_ms, borrowed, .. } = queue;
         let first = waiting.front().expect("a step starts with a request");
         let mut step = Self::new(id, number, first.admitted.clone(), share, turn);
+        step.use_borrowed(borrowed.clone(), turn);
         step.memory.is_exclusive = !first.wanted.is_empty() || first.needs_all_memory;
         if let Origin::Fenced(ticket) = &first.origin {
             let id = StepId { ballot: ticket.ballot, number: serial };
@@ -241,6 +244,7 @@ impl Step {
             attempts: 1,
             failed: None,
             culprits: Vec::new(),
+            borrowed: BTreeSet::new(),
         }
     }
 
@@ -256,6 +260,7 @@ impl Step {
         let old = std::mem::replace(self, fresh);
         (self.written, self.attempts) = (old.written, old.attempts);
         self.memory.has_several = old.memory.has_several;
+        self.use_borrowed(old.borrowed, turn);
         if let Some(fencing) = old.fencing {
             self.fence(Fencing::new(fencing.group, fencing.ballot), old.checking, turn);
         }
@@ -265,7 +270,8 @@ impl Step {
         }
     }
 
-    fn add(&mut self, waiter: Waiter, turn: &Turn) {
+    fn add(&mut self, mut waiter: Waiter, turn: &Turn) {
+        self.cut_at_other_slot(&mut waiter);
         if let Task::Update(_) = waiter.task {
             self.want(&waiter.admitted.target.shared_key(), turn);
         }
@@ -301,13 +307,15 @@ impl Step {
     /// Adds a key to the step's reads. A key outside the step's slot or group is skipped, and the program that uses it is
     /// rejected.
     pub(super) fn want(&mut self, key: &Bytes, turn: &Turn) {
-        if self.positions.contains_key(key) || (self.checking.is_none() && !self.keys.allows(key)) {
+        if self.positions.contains_key(key) || (self.checking.is_none() && !self.holds_slot_of(key))
+        {
             return;
         }
         let first = &self.admitted.target;
         let target = match &self.checking {
             _ if first.key() == key => first.clone(),
-            None => Target::new(first.namespace, key, first.partition),
+            None if self.borrowed.is_empty() => Target::new(first.namespace, key, first.partition),
+            None => self.target_of(key, turn),
             Some(checking) => match turn.placement.locate(first.namespace, key) {
                 Some(target) if checking.scope.contains(target.partition) => target,
                 _ => return,
@@ -330,8 +338,10 @@ impl Step {
             return part.target.clone();
         }
         let first = &self.admitted.target;
-        let partition =
-            turn.placement.partition_of(first.namespace, key).filter(|_| self.checking.is_some());
+        let partition = turn
+            .placement
+            .partition_of(first.namespace, key)
+            .filter(|_| self.checking.is_some() || !self.borrowed.is_empty());
         Target::new(first.namespace, key, partition.unwrap_or(first.partition))
     }
 

@@ -320,6 +320,7 @@ mod tests {
             mode: "available".to_owned(),
             slots: "by-key".to_owned(),
             key_by_key: None,
+            pipeline_order: None,
             sloppy: false,
             read_leases: false,
             ttl_ms: None,

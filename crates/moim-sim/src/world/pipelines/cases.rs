@@ -45,7 +45,7 @@ pub(super) enum Change {
     Transaction,
 }
 
-/// The pairs of changes on different slots whose order `docs/pipelines.md` promises.
+/// The pairs of changes on different slots that keep their order in every namespace and at every feature level.
 pub(super) const ORDERED: [(Change, Change); 11] = {
     use Change::{Acquire, Increment, Release, Script, Set, Transaction};
     [
@@ -60,6 +60,19 @@ pub(super) const ORDERED: [(Change, Change); 11] = {
         (Transaction, Set),
         (Increment, Transaction),
         (Transaction, Transaction),
+    ]
+};
+
+/// The further pairs that keep their order where a fenced step can serve several slots.
+pub(super) const ORDERED_IN_RUNS: [(Change, Change); 6] = {
+    use Change::{Acquire, Increment, Release, Set};
+    [
+        (Increment, Set),
+        (Set, Increment),
+        (Increment, Increment),
+        (Release, Set),
+        (Set, Acquire),
+        (Acquire, Acquire),
     ]
 };
 

@@ -6,6 +6,7 @@
 //! - **Across slots**, a pipeline makes two changes whose order is promised. Another client reads the second key until it
 //!   has changed, and then reads the first key. If the first change is acknowledged, that read must show it.
 //! - That client pipelines its reads. Once one of them has shown the change, all later ones must show it too.
+//! - **A blocked pop** takes its first key if that key has received elements no later than its second key.
 
 mod cases;
 
@@ -13,8 +14,10 @@ use std::rc::Rc;
 
 use moim_commands::Reply;
 use moim_core::quorum::Level;
+use moim_protocol::membership::FeatureLevel;
+use moim_router::PipelineOrder;
 
-use self::cases::{Change, ORDERED};
+use self::cases::{Change, ORDERED, ORDERED_IN_RUNS};
 use super::World;
 use super::clients::namespace;
 use super::queues::FAULTS;
@@ -34,18 +37,30 @@ type Verdict<T = ()> = Result<T, (Property, String)>;
 struct Act<'world> {
     world: &'world mut World,
     random: Random,
+    /// Whether every update keeps its order across slots.
+    orders_updates: bool,
 }
 
 impl World {
     /// Plays the act on a cluster that is at rest.
     pub(crate) fn play_pipelines(&mut self, mut random: Random) -> Verdict {
+        let orders_updates = self.plan.is_fenced_throughout()
+            && self.routers.settings.pipeline_order == PipelineOrder::Update
+            && self
+                .members()
+                .iter()
+                .filter_map(|&at| self.servers[at].node.as_ref())
+                .all(|node| node.feature_level() >= FeatureLevel::OWNER_SETS);
         self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(600)).collect();
         self.begin_faults();
-        let mut act = Act { world: self, random };
+        let mut act = Act { world: self, random, orders_updates };
         for round in 0..ROUNDS {
             if let (Some(writer), Some(observer)) = (act.connect(), act.connect()) {
                 act.check_within_slot(round, &writer)?;
                 act.check_across_slots(round, &writer, &observer)?;
+                if round.is_multiple_of(3) {
+                    act.check_priority(round, &writer, &observer)?;
+                }
             }
             act.world.run_until(act.random.delay(30_000, 300_000), |_| false);
         }
@@ -56,6 +71,10 @@ impl World {
 impl Act<'_> {
     fn connect(&mut self) -> Option<Rc<RedisConnection>> {
         let node = *self.random.pick(&self.world.members());
+        self.connect_to(node)
+    }
+
+    fn connect_to(&mut self, node: usize) -> Option<Rc<RedisConnection>> {
         let namespace = namespace(&self.world.key_now(&Key::strict(Use::Register, "")));
         self.world.connect(node, namespace).inspect(|it| it.set_level(Level::Quorum))
     }
@@ -103,14 +122,22 @@ impl Act<'_> {
         writer: &RedisConnection,
         observer: &RedisConnection,
     ) -> Verdict {
-        let (first, second) = *self.random.pick(&ORDERED);
+        let is_in_run = self.orders_updates && self.random.chance(500);
+        let pairs = if is_in_run { &ORDERED_IN_RUNS[..] } else { &ORDERED[..] };
+        let (first, second) = *self.random.pick(pairs);
+        // Only a long run takes a wide step, and it commits in parts only at the default level.
+        let is_long = self.orders_updates && self.random.chance(500);
+        let others = (0..if is_long { 6 } else { 0 }).map(|it| format!("incr other{it}")).collect();
+        if is_long && self.random.chance(700) {
+            writer.reset_write_level();
+        }
         let (first_key, second_key) = (format!("earlier{round}"), format!("later{round}"));
         let preparation = [first.preparation(&first_key), second.preparation(&second_key)].concat();
         if self.call(writer, &preparation)?.len() < preparation.len() {
             return Ok(());
         }
         let earlier = first.commands(&first_key);
-        let lines = [earlier.clone(), second.commands(&second_key)].concat();
+        let lines = [earlier.clone(), second.commands(&second_key), others].concat();
         self.world.send_commands(writer, &lines);
         let mut shows_first = None;
         for _ in 0..READS_MAX {
@@ -127,6 +154,39 @@ impl Act<'_> {
             }
             Some(true) => self.world.count("pipelines checked across slots"),
             None => {}
+        }
+        Ok(())
+    }
+
+    /// An older client takes the first turn for the urgent list, so the observer is woken by the normal one.
+    fn check_priority(
+        &mut self,
+        round: usize,
+        writer: &RedisConnection,
+        observer: &RedisConnection,
+    ) -> Verdict {
+        let Some(older) = self.connect_to(observer.node).filter(|_| self.orders_updates) else {
+            return Ok(());
+        };
+        let failures = self.world.routers.failures;
+        let pop = [format!("blpop urgent{round} normal{round} 2")];
+        self.world.send_commands(&older, &[format!("blpop urgent{round} 2")]);
+        self.world.run_until(1_000, |_| false);
+        self.world.send_commands(observer, &pop);
+        self.world.run_until(self.random.delay(10_000, 100_000), |_| false);
+        let pushes = [format!("rpush urgent{round} u u"), format!("rpush normal{round} n")];
+        let is_pushed = self.call(writer, &pushes)?.len() == pushes.len();
+        let replies = self.successes(observer, &pop)?;
+        // A pop skips a key that is unavailable.
+        if let [Reply::Array(popped)] = &replies[..]
+            && is_pushed
+            && self.world.routers.failures == failures
+        {
+            if popped[1] != Reply::word("u") {
+                let what = format!("a blocked pop took {popped:?} after {pushes:?}");
+                return Err((Property::ConnectionsKeepOrder, what));
+            }
+            self.world.count("priorities of pops checked");
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
@@ -64,6 +65,11 @@ impl RedisConnection {
         (session.read, session.write) = (Some(level), Some(level));
     }
 
+    /// Makes writes use the namespace's level.
+    pub(crate) fn reset_write_level(&self) {
+        self.routing.session.borrow_mut().write = None;
+    }
+
     /// Takes the next reply, in the order of the commands. After the last one, an ended connection keeps returning
     /// [`Received::Closed`].
     pub(crate) fn receive(&self) -> Option<Received> {
@@ -100,11 +106,22 @@ impl RedisConnection {
     /// The connection's task.
     pub(super) async fn serve(self: Rc<Self>) {
         let routed = moim_router::Connection::of(Rc::<Self>::clone(&self));
+        let mut commands = pin!(self.run_commands(&routed));
+        poll_fn(|context| {
+            routed.gather();
+            let poll = commands.as_mut().poll(context);
+            routed.send_gathered();
+            poll
+        })
+        .await;
+    }
+
+    async fn run_commands(&self, routed: &moim_router::Connection) {
         let mut number = 0;
         loop {
             self.until(|| !self.commands.borrow().is_empty() || self.is_closing()).await;
             let Some(command) = self.commands.borrow_mut().pop_front() else { break };
-            let decided = self.decide(&routed, number, command.borrow()).await;
+            let decided = self.decide(routed, number, command.borrow()).await;
             let (mut route, mut task) = (Some(decided.unwrap_or_else(Route::Done)), None);
             self.until(|| {
                 match route.take().map(|route| routed.start(number, route, || self.deletes_next()))

@@ -12,6 +12,7 @@ mod loads;
 mod long_transfers;
 mod named;
 mod paged;
+mod pipelines;
 mod routers;
 mod staged_copies;
 

@@ -19,6 +19,8 @@ use moim_protocol::message::Message;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::program::Program;
 use moim_protocol::pubsub::{ChannelMessage, WaitedKeyHash};
+use moim_protocol::pushes;
+use moim_protocol::rule::Safeguard;
 
 use super::Turn;
 
@@ -65,6 +67,22 @@ impl WakeUps {
             self.age(turn.now.mono_ms);
             self.current.insert((WaitedKeyHash::of(namespace, key), *node));
         }
+    }
+
+    /// How many programs of a pipeline may run before blocked clients must get a turn.
+    pub fn runnable(&self, namespace: NamespaceId, programs: &[Program], turn: &Turn) -> usize {
+        if (self.current.is_empty() && self.previous.is_empty())
+            || !turn.keeps(Safeguard::WaitersFirst)
+        {
+            return programs.len();
+        }
+        let is_awaited = |key: &[u8]| {
+            let hash = WaitedKeyHash::of(namespace, key);
+            let of_key = || (hash, NodeId(0))..=(hash, NodeId(u64::MAX));
+            self.current.range(of_key()).chain(self.previous.range(of_key())).next().is_some()
+        };
+        let removal = pushes::removals(programs.iter(), is_awaited).first().copied();
+        removal.or_else(|| pushes::first_use(programs, is_awaited)).unwrap_or(programs.len())
     }
 
     fn age(&mut self, mono_ms: u64) {

@@ -191,6 +191,9 @@ impl Batch {
         let outcome = match &scope.request.action {
             Action::Run(program) => self.run_program(program, scope, scripts, cx)?,
             Action::Pipeline(programs) => {
+                let runnable =
+                    cx.shared.wake_ups.runnable(scope.request.namespace, programs, cx.turn);
+                let programs = &programs[..runnable];
                 while let Some(program) = runner::next_program(programs, &self.results) {
                     let outcome = self.run_program(program, scope, scripts, cx);
                     if outcome.is_none() && !self.results.is_empty() {

@@ -195,6 +195,7 @@ fn namespace(it: &document::Namespace) -> String {
         format!("--namespace {name}:conflict={conflict},sloppy={sloppy},n={n},r={r},w={w}")
     };
     text.extend(it.key_by_key.map(|it| format!(",key_by_key={it}")));
+    text.extend(it.pipeline_order.iter().map(|it| format!(",pipeline_order={it}")));
     text.extend(it.read_leases.then_some(",read_leases=true"));
     let pair_bytes = Some(it.max_pair_bytes).filter(|bytes| *bytes != document::PAIR_BYTES_DEFAULT);
     for (key, value) in [
@@ -244,6 +245,7 @@ mod tests {
             slots: "by-key".to_owned(),
             sloppy: false,
             key_by_key: None,
+            pipeline_order: None,
             read_leases: false,
             ttl_ms: None,
             max_ttl_ms: None,

@@ -1,0 +1,75 @@
+//! The order of pipelined commands, and their effect on blocked clients.
+
+use moim_commands::Reply;
+use moim_core::NamespaceId;
+use moim_protocol::mutations::Mutation;
+use moim_protocol::rule::Safeguard;
+
+use super::{SECOND_US, founded_with, founded_with_spare, wait};
+use crate::check::Property;
+use crate::profile::Profile;
+use crate::random::Random;
+use crate::world::World;
+use crate::world::routers::Received;
+
+fn without(rule: Safeguard, seed: u64) -> World {
+    founded_with(seed, Profile::Calm, Some(Mutation::Unguarded(rule)))
+}
+
+#[test]
+fn the_act_notices_an_overtaken_update_and_a_pop_of_the_wrong_key() {
+    for (rule, words) in [
+        (Safeguard::OrderedUpdates, "only the second change"),
+        (Safeguard::KeyPriority, "blocked pop"),
+    ] {
+        let play = |seed| without(rule, seed).play_pipelines(Random::new(seed)).err();
+        let (property, what) = (1..20).find_map(play).expect("no run has noticed the mutation");
+        assert!(property == Property::ConnectionsKeepOrder && what.contains(words), "{what}");
+    }
+}
+
+#[test]
+fn pipelines_keep_their_order_in_one_group_and_across_groups() {
+    for nodes in [3, 6] {
+        let mut world = founded_with_spare(1, nodes);
+        world.play_pipelines(Random::new(1)).unwrap();
+        assert!(world.tally["pipelines checked across slots"] > 5, "{:?}", world.tally);
+        assert!(world.tally["priorities of pops checked"] > 1, "{:?}", world.tally);
+    }
+}
+
+/// Whether a client that waits at one node gets an element from a pipeline at another. `@` stands for a new key.
+fn is_served(world: &mut World, nodes: [usize; 2], pop: &str, pipeline: &str) -> bool {
+    let key = format!("key{}", world.now_us);
+    let [waiter, pusher] = nodes.map(|node| world.connect(node, NamespaceId(0)).unwrap());
+    world.send_commands(&waiter, &[pop.replace('@', &key)]);
+    wait(world, SECOND_US / 5);
+    let lines: Vec<_> = pipeline.split(';').map(|line| line.replace('@', &key)).collect();
+    let replies = world.call(&pusher, &lines);
+    assert!(replies.len() == lines.len() && !replies.iter().any(Reply::is_error), "{replies:?}");
+    wait(world, SECOND_US / 20);
+    matches!(waiter.receive(), Some(Received::Reply(Reply::Array(_))))
+}
+
+#[test]
+fn a_push_serves_a_blocked_client_before_its_pipeline_removes_the_element() {
+    for nodes in [3, 6] {
+        let mut world = founded_with_spare(1, nodes);
+        let cases = [
+            ("blpop @ 0", "rpush @ x; del @"),
+            ("blpop @ 0", "rpush @ x; lpop @"),
+            ("blpop @ 0", "rpush @ x y; rename @ {@}new"),
+            ("blpop @ 0", "rpush {@}old x; rename {@}old @; unlink @"),
+            ("blpop @ 0", "multi; rpush @ x; exec; del @"),
+            ("blpop @ 0", "incr a; incr b; incr c; incr d; rpush @ x; del @; incr e; incr f"),
+            ("bzpopmin @ 0", "zadd @ 1 x; zpopmax @"),
+            ("xread block 0 streams @ 0", "xadd @ * f v; del @"),
+        ];
+        for (at, (pop, pipeline)) in cases.into_iter().enumerate() {
+            assert!(is_served(&mut world, [at % 3, at / 3], pop, pipeline), "{nodes}: {pipeline}");
+        }
+        assert!(!is_served(&mut world, [0, 1], "blpop @ 0", "multi; rpush @ x; del @; exec"));
+    }
+    let mut world = without(Safeguard::WaitersFirst, 1);
+    assert!(!is_served(&mut world, [0, 1], "blpop @ 0", "rpush @ x; del @"));
+}

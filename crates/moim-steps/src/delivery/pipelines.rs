@@ -1,0 +1,50 @@
+//! Shortens a pipeline across groups if ordinary steps serve it better than one wide step. The router sends the rest again.
+
+use moim_core::merkle::Place;
+use moim_core::ring::Slot;
+use moim_protocol::api::{Action, Request};
+use moim_protocol::program::Program;
+use moim_protocol::pushes;
+use moim_protocol::rule::Safeguard;
+use moim_state::admitted::AdmittedRequest;
+use moim_state::turn::Turn;
+
+use crate::slot::may_borrow;
+
+/// This many ordinary steps in a row take about as long as one wide step, and lock nothing.
+const STEPS_MAX: usize = 3;
+
+/// This many neighbouring programs of one group are worth a step of their own.
+const NEIGHBOURS_MIN: usize = 64;
+
+/// Shortens a request that needs a wide step. Returns whether it has changed.
+pub(super) fn shorten(request: &mut Request, admitted: &AdmittedRequest, turn: &Turn) -> bool {
+    let namespace = request.namespace;
+    let Action::Pipeline(programs) = &mut request.action else { return false };
+    let has_groups = admitted.has_fenced_steps();
+    let group_of = |slot| {
+        turn.placement.group_of(Place { partition: turn.partitions_in_force().of(slot), namespace })
+    };
+    let share_step = |one: &Program, other: &Program| {
+        if one.spans_slots() || other.spans_slots() {
+            return one.spans_slots() == other.spans_slots();
+        }
+        let [one, other] = [one, other].map(|it| Slot::of_key(&it.keys[0]));
+        one == other || may_borrow(turn) || (has_groups && group_of(one) == group_of(other))
+    };
+    let mut steps = programs.chunk_by(share_step);
+    let first = steps.next().unwrap_or_default().len();
+    let is_short = steps.nth(STEPS_MAX - 1).is_none();
+    let length = if (is_short || first >= NEIGHBOURS_MIN) && first < programs.len() {
+        first
+    } else {
+        // The executor of a wide step does not know which keys have blocked clients.
+        let removals = pushes::removals(programs.iter(), |_| turn.keeps(Safeguard::WaitersFirst));
+        if !(1..STEPS_MAX).contains(&removals.len()) {
+            return false;
+        }
+        removals[0]
+    };
+    programs.truncate(length);
+    true
+}
