@@ -162,6 +162,10 @@ pub(crate) fn incr_shared(_: &Inputs<'_>) -> Vec<Command> {
     one!("incr shared", ":…")
 }
 
+pub(crate) fn incr_own_and_shared(inputs: &Inputs<'_>) -> Vec<Command> {
+    incr(inputs).into_iter().chain(incr_shared(inputs)).collect()
+}
+
 pub(crate) fn get_shared(inputs: &Inputs<'_>) -> Vec<Command> {
     let sum = bulk(&(2 * inputs.requests).to_string());
     one!("get shared", "{sum}")
@@ -173,6 +177,17 @@ pub(crate) fn multi(inputs: &Inputs<'_>) -> Vec<Command> {
     let pass = inputs.pass;
     let multi = one!("multi", "+OK").into_iter();
     multi.chain(queued).chain(one!("exec", "*2 :{pass} :{pass}")).collect()
+}
+
+/// Writes a hash, gives it a deadline, and then writes and reads two other keys.
+pub(crate) fn mixed(inputs: &Inputs<'_>) -> Vec<Command> {
+    let (keys, pass) = (inputs.keys, inputs.pass);
+    vec![
+        command(&format!("hset {} field {pass}", keys[0]), ":…"),
+        command(&format!("expire {} 3600", keys[0]), ":1"),
+        command(&format!("set {} {pass}", keys[1]), "+OK"),
+        command(&format!("get {}", keys[2]), "$-1"),
+    ]
 }
 
 pub(crate) fn multi_in_one_slot(inputs: &Inputs<'_>) -> Vec<Command> {

@@ -2,7 +2,7 @@
 
 use moim_core::quorum::Level;
 use moim_protocol::membership::FeatureLevel;
-use moim_protocol::namespace::Namespace;
+use moim_protocol::namespace::{Namespace, NamespaceOrder};
 
 use crate::cluster::Layout;
 use crate::commands::Script;
@@ -122,6 +122,18 @@ impl Load {
 
     pub(crate) const fn consistent(self) -> Self {
         Self { policy: Namespace::consistent, ..self }
+    }
+
+    pub(crate) const fn unordered(self) -> Self {
+        Self {
+            policy: |policy| Namespace { pipeline_order: NamespaceOrder::Slot, ..policy },
+            ..self
+        }
+    }
+
+    /// The cluster runs the protocol of version 0.4.0.
+    pub(crate) const fn at_base_level(self) -> Self {
+        Self { level: FeatureLevel::BASE, ..self }
     }
 
     pub(crate) const fn leased(self) -> Self {

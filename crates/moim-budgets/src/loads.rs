@@ -29,6 +29,14 @@ const SET: Load = Load::new("set", set).checked_by(get);
 const MSET: Load = Load::new("mset", mset).checked_by(mget).keys(1_000).idle().requests(1);
 const INCR: Load = Load::new("incr", incr);
 const MULTI: Load = Load::new("multi", multi).keys(2).idle();
+const INCR_PIPELINE: Load = INCR.pipelined().alone().requests(192);
+const MIXED_PIPELINE: Load =
+    Load::new("mixed-pipeline", mixed).keys(3).pipelined().alone().requests(96);
+const HOT_PIPELINES: Load = Load {
+    request: incr_own_and_shared,
+    clients: 3,
+    ..INCR_PIPELINE.cluster(6, 1).checked_by(get_shared)
+};
 const BRPOP: Load = Load::new("brpop", brpop_once).keys(2).idle();
 
 const fn named(name: &'static str, load: Load) -> Load {
@@ -147,6 +155,32 @@ pub(crate) const LOADS: &[Load] = &[
         .keys(2)
         .requests(48)
         .aims(&[(Syncs, 0.0), (LoggedBytes, 0.0)]),
+    // Ordered pipelines. They should cost no more than unordered ones on three nodes, and than feature level 3 on six.
+    named("incr-pipeline", INCR_PIPELINE).aims(&[
+        (RoundTrips, 1.67),
+        (PeerBytes, 594.0),
+        (LoggedBytes, 1_331.0),
+    ]),
+    named("incr-pipeline-unordered", INCR_PIPELINE.unordered()),
+    named("incr-pipeline-six-nodes", INCR_PIPELINE.cluster(6, 1)).aims(&[
+        (RoundTrips, 4.0),
+        (Messages, 10.5),
+        (Syncs, 1.61),
+        (LoggedBytes, 1_634.0),
+    ]),
+    named("incr-pipeline-six-level-3", INCR_PIPELINE.cluster(6, 1).at_base_level()),
+    named("incr-pipeline-one-node", INCR_PIPELINE.cluster(1, 1)),
+    MIXED_PIPELINE,
+    named("mixed-pipeline-unordered", MIXED_PIPELINE.unordered()),
+    named("mixed-pipeline-six-nodes", MIXED_PIPELINE.cluster(6, 1)),
+    named("mixed-pipeline-six-level-3", MIXED_PIPELINE.cluster(6, 1).at_base_level()),
+    named("hot-pipelines-six-nodes", HOT_PIPELINES),
+    named("hot-pipelines-six-level-3", HOT_PIPELINES.at_base_level()),
+    Load::new("multi-pipeline", multi_in_one_slot)
+        .pipelined()
+        .alone()
+        .requests(96)
+        .aims(&[(RoundTrips, 2.0)]),
     // Consistent namespaces.
     named("consistent-get", GET.consistent()),
     named("consistent-set", SET.consistent()),
