@@ -42,9 +42,12 @@ struct Options {
     /// The check to run
     #[arg(value_enum, default_value_t = Mode::Both)]
     mode: Mode,
-    /// Start a three-node cluster from this binary and test it
+    /// Start a cluster from this binary and test it
     #[arg(long, value_name = "BINARY", group = "subject")]
     moim: Option<PathBuf>,
+    /// The nodes of that cluster. With more than three, commands and pipelines cross groups
+    #[arg(long, value_name = "1-6", default_value_t = 3, value_parser = value_parser!(u16).range(1..=6))]
+    nodes: u16,
     /// Test an empty running cluster through these plain Redis ports. The test runs FLUSHALL
     #[arg(long, value_name = "IP:PORT,…", value_delimiter = ',', group = "subject")]
     moim_addresses: Vec<SocketAddr>,

@@ -21,7 +21,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Runs the test and returns the number of distinct findings.
 pub(crate) fn run(options: &Options) -> Result<usize> {
     let mut features = Features::without(&options.without);
-    let mut servers = Servers::new(options.moim.as_deref())?;
+    let mut servers = Servers::new(options.moim.as_deref(), options.nodes)?;
     let reference = start_reference(options, &mut features, &mut servers)?;
     let nodes = start_subject(options, &features, &mut servers)?;
     let mut run = Run { options, features, nodes, reference, totals: Totals::default() };

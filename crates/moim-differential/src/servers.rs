@@ -10,19 +10,18 @@ use moim_e2e::{Cluster, TIMEOUT, eventually};
 
 use crate::resp::Connection;
 
-const NODES: u16 = 3;
-
 /// Moim's nodes are the founders of the cluster. Each Redis takes the place of a spare server.
 pub(crate) struct Servers {
     cluster: Cluster,
+    nodes: u16,
     /// The highest server number in use.
     last: u16,
 }
 
 impl Servers {
-    pub(crate) fn new(moim: Option<&Path>) -> Result<Self> {
+    pub(crate) fn new(moim: Option<&Path>, nodes: u16) -> Result<Self> {
         let moim = program(moim.unwrap_or_else(|| Path::new("moim")))?;
-        Ok(Self { cluster: Cluster::with_program(&moim, NODES, 1)?, last: NODES })
+        Ok(Self { cluster: Cluster::with_program(&moim, nodes, 1)?, nodes, last: nodes })
     }
 
     pub(crate) fn start_redis(&mut self, binary: &Path, more: &[String]) -> Result<SocketAddr> {
@@ -52,8 +51,9 @@ impl Servers {
             server.settings.remove("node.experiments");
             server.flags.extend_from_slice(more);
         });
-        (1..=NODES).try_for_each(|node| self.cluster.launch(node))?;
-        let addresses = (1..=NODES).map(|node| self.await_ready(node)).collect::<Result<_>>()?;
+        (1..=self.nodes).try_for_each(|node| self.cluster.launch(node))?;
+        let addresses =
+            (1..=self.nodes).map(|node| self.await_ready(node)).collect::<Result<_>>()?;
         if let Some(database) = one_slot_database {
             let first = self.cluster.server(1);
             let mut command = self.cluster.command(first.program);
@@ -69,7 +69,7 @@ impl Servers {
     pub(crate) fn check_running(&self) -> Result<()> {
         for server in 1..=self.last {
             if let Some(status) = self.cluster.exit_status(server) {
-                let name = if server <= NODES { "Moim" } else { "Redis" };
+                let name = if server <= self.nodes { "Moim" } else { "Redis" };
                 let address = self.cluster.addresses(server).redis;
                 let log = tail(&self.cluster.log(server));
                 bail!("{name} at {address} exited ({status}). Its log ends with:\n{log}");

@@ -214,6 +214,14 @@ mod tests {
     }
 
     #[test]
+    fn the_second_write_of_a_pipeline_may_not_appear_first() {
+        let pipeline = vec![run(0, 9, Call::Incr(1), Reply::integer(1)), set(0, 9, 7)];
+        let reads = |found| vec![get(1, 2, Some(7)), run(3, 4, Call::Get(1), value(found))];
+        assert!(is_valid([pipeline.clone(), reads(Some(1))]));
+        assert!(!is_valid([pipeline, reads(None)]));
+    }
+
+    #[test]
     fn a_stale_read_fails() {
         assert!(!is_valid([vec![set(0, 1, 1)], vec![get(2, 3, None)]]));
     }

@@ -16,25 +16,19 @@ pub(super) struct Client<'a> {
 }
 
 impl Client<'_> {
-    /// Sends a request. Fails with a description if the reply has the wrong structure.
-    pub(super) fn send(&mut self, request: &Request) -> Result<(), String> {
-        let Request { form, watched, calls } = request;
+    /// Sends requests in one write. Only the first may watch keys. Fails with a description if a reply has the wrong structure.
+    pub(super) fn send(&mut self, pipeline: &[Request]) -> Result<(), String> {
+        let watched = &pipeline[0].watched;
         if !watched.is_empty() {
             let keys = watched.iter().map(|key| self.key(*key));
             let watch = [words("WATCH"), keys.collect()].concat();
-            self.record(&[watch], |reply| {
+            self.record(&[vec![watch]], |_, reply| {
                 (*reply == Reply::status("OK")).then(|| Action::Watch(watched.clone()))
             })?;
         }
-        let commands = calls.iter().map(|call| call.arguments(self.prefix));
-        let commands: Vec<_> = match form {
-            Form::Command => commands.collect(),
-            Form::Transaction => {
-                [words("MULTI")].into_iter().chain(commands).chain([words("EXEC")]).collect()
-            }
-            Form::Script => vec![self.script(calls)],
-        };
-        self.record(&commands, |reply| {
+        let operations: Vec<_> = pipeline.iter().map(|request| self.commands(request)).collect();
+        self.record(&operations, |at, reply| {
+            let Request { form, watched, calls } = &pipeline[at];
             if !watched.is_empty() && *reply == Reply::Line(b'*', "-1".into()) {
                 return Some(Action::Aborted(watched.clone()));
             }
@@ -50,20 +44,34 @@ impl Client<'_> {
         })
     }
 
-    /// Sends a pipeline as one operation. `interpret` receives the reply to the last command.
+    fn commands(&self, Request { form, calls, .. }: &Request) -> Vec<Vec<Bytes>> {
+        let commands = calls.iter().map(|call| call.arguments(self.prefix));
+        match form {
+            Form::Command => commands.collect(),
+            Form::Transaction => {
+                [words("MULTI")].into_iter().chain(commands).chain([words("EXEC")]).collect()
+            }
+            Form::Script => vec![self.script(calls)],
+        }
+    }
+
+    /// Sends the commands of several operations. `interpret` receives the position and the last reply of each operation.
     fn record(
         &mut self,
-        commands: &[Vec<Bytes>],
-        interpret: impl FnOnce(&Reply) -> Option<Action>,
+        operations: &[Vec<Vec<Bytes>>],
+        interpret: impl Fn(usize, &Reply) -> Option<Action>,
     ) -> Result<(), String> {
         let start = self.clock.fetch_add(1, Ordering::SeqCst);
-        let reply = self.connection.pipeline(commands).pop().expect("a request has a command");
+        let mut replies = self.connection.pipeline(&operations.concat()).into_iter();
         let end = self.clock.fetch_add(1, Ordering::SeqCst);
-        let action = interpret(&reply).ok_or_else(|| {
-            let commands: Vec<_> = commands.iter().map(|command| resp::show(command)).collect();
-            format!("  {} -> {reply}", commands.join("; "))
-        })?;
-        self.operations.push(Operation { start, end, action });
+        for (at, commands) in operations.iter().enumerate() {
+            let reply = replies.nth(commands.len() - 1).expect("each command has a reply");
+            let action = interpret(at, &reply).ok_or_else(|| {
+                let commands: Vec<_> = commands.iter().map(|command| resp::show(command)).collect();
+                format!("  {} -> {reply}", commands.join("; "))
+            })?;
+            self.operations.push(Operation { start, end, action });
+        }
         Ok(())
     }
 

@@ -37,8 +37,9 @@ pub(super) enum Form {
 }
 
 impl Operation {
+    /// The operations of one pipeline share their times, but do not overlap.
     pub(super) fn overlaps(&self, other: &Self) -> bool {
-        self.start < other.end && other.start < self.end
+        self.start != other.start && self.start < other.end && other.start < self.end
     }
 
     /// Returns the part of the operation that concerns one key.

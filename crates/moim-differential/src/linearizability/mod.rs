@@ -26,6 +26,9 @@ use crate::resp::Connection;
 
 const REQUESTS_PER_CLIENT: usize = 25;
 
+/// The longest pipeline of a round is one of these. The checker's search grows quickly with that length.
+const PIPELINE_LENGTHS: [usize; 3] = [1, 2, 4];
+
 pub(crate) struct Round {
     pub(crate) operations: usize,
     pub(crate) violation: Option<Violation>,
@@ -49,13 +52,14 @@ pub(crate) fn run_round(nodes: &[SocketAddr], seed: u64, features: &Features) ->
     };
     let clock = AtomicU64::new(0);
     let mut workload = Workload::new(rng.fork(), scope, features);
+    let length_max = rng.choice(PIPELINE_LENGTHS).unwrap_or(1);
     let mut clients = Vec::new();
     for node in nodes.iter().cycle().take(rng.usize(3..=6)) {
         let mut connection = Connection::open(*node)?;
         connection.require(&format!("SELECT {database}"))?;
-        let requests: Vec<_> = (0..REQUESTS_PER_CLIENT).map(|_| workload.request()).collect();
+        let pipelines = workload.pipelines(REQUESTS_PER_CLIENT, length_max);
         let client = Client { connection, prefix: &prefix, clock: &clock, operations: Vec::new() };
-        clients.push((client, requests));
+        clients.push((client, pipelines));
     }
     let result = run_clients(&mut clients, workload.final_reads());
     let keys: Vec<_> = KEYS.map(|key| format!("{prefix}{key}")).collect();
@@ -84,19 +88,26 @@ pub(crate) fn run_round(nodes: &[SocketAddr], seed: u64, features: &Features) ->
 }
 
 /// Runs all clients at once, and then reads the final values.
-fn run_clients(clients: &mut [(Client<'_>, Vec<Request>)], reads: Vec<Call>) -> Result<(), String> {
+fn run_clients(
+    clients: &mut [(Client<'_>, Vec<Vec<Request>>)],
+    reads: Vec<Call>,
+) -> Result<(), String> {
     let barrier = &Barrier::new(clients.len());
     std::thread::scope(|scope| {
         let mut threads = Vec::new();
-        for (client, requests) in &mut *clients {
+        for (client, pipelines) in &mut *clients {
             threads.push(scope.spawn(move || {
                 barrier.wait();
-                requests.iter().try_for_each(|request| client.send(request))
+                pipelines.iter().try_for_each(|pipeline| client.send(pipeline))
             }));
         }
         threads.into_iter().try_for_each(|thread| thread.join().expect("a client does not panic"))
     })?;
     reads.into_iter().try_for_each(|call| {
-        clients[0].0.send(&Request { form: Form::Command, watched: Vec::new(), calls: vec![call] })
+        clients[0].0.send(&[Request {
+            form: Form::Command,
+            watched: Vec::new(),
+            calls: vec![call],
+        }])
     })
 }

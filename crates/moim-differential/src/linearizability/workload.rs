@@ -12,7 +12,7 @@ use crate::generate::{self, Features};
 pub(super) enum Scope {
     /// Each key is linearizable by itself. Clients also send plain reads and writes.
     Key,
-    /// The slot is linearizable as a whole. Clients send only commands that use the slot's queue.
+    /// The slot is linearizable as a whole. Only clients with pipelines send plain reads and writes.
     Slot,
 }
 
@@ -21,6 +21,14 @@ pub(super) struct Request {
     /// The keys that the client watches before a transaction.
     pub(super) watched: Vec<Key>,
     pub(super) calls: Vec<Call>,
+}
+
+impl Request {
+    /// Whether this is a read or a plain `SET`. Two of these in a row have no order across slots.
+    fn is_plain(&self) -> bool {
+        self.form == Form::Command
+            && (matches!(self.calls[0], Call::Set(..)) || self.calls[0].written_keys().is_empty())
+    }
 }
 
 pub(super) struct Workload<'a> {
@@ -45,7 +53,27 @@ impl<'a> Workload<'a> {
         KEYS.filter_map(read).chain([Call::MGet(KEYS.collect())]).collect()
     }
 
-    pub(super) fn request(&mut self) -> Request {
+    /// Divides `count` requests into pipelines of at most `length_max`.
+    pub(super) fn pipelines(&mut self, count: usize, length_max: usize) -> Vec<Vec<Request>> {
+        let mut pipelines = Vec::<Vec<Request>>::new();
+        let mut was_plain = false;
+        for _ in 0..count {
+            let request = self.request(length_max > 1);
+            let is_ordered = self.scope == Scope::Key || !(was_plain && request.is_plain());
+            was_plain = request.is_plain();
+            match pipelines.last_mut() {
+                Some(last)
+                    if last.len() < length_max && is_ordered && request.watched.is_empty() =>
+                {
+                    last.push(request)
+                }
+                _ => pipelines.push(vec![request]),
+            }
+        }
+        pipelines
+    }
+
+    fn request(&mut self, is_pipelined: bool) -> Request {
         let (form, watches) = match self.rng.usize(0..10) {
             0 if self.features.has(generate::SCRIPTS) => (Form::Script, false),
             choice @ 1..4 if self.features.has(generate::TRANSACTIONS) => {
@@ -58,7 +86,7 @@ impl<'a> Workload<'a> {
             watched.truncate(1);
         }
         let count = if form == Form::Command { 1 } else { self.rng.usize(1..4) };
-        let may_be_plain = form != Form::Command || self.scope == Scope::Key;
+        let may_be_plain = is_pipelined || form != Form::Command || self.scope == Scope::Key;
         Request { form, watched, calls: (0..count).map(|_| self.call(may_be_plain)).collect() }
     }
 

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use moim_e2e::redis::command;
 use moim_e2e::{Connection, Reply};
 use parking_lot::Mutex;
 
@@ -91,6 +92,8 @@ pub(crate) struct Client<'a> {
     pub(crate) key: String,
     /// Whether further keys lack the braces of its hash tag.
     pub(crate) spans_slots: bool,
+    /// Whether the namespace is available and has the default levels.
+    pub(crate) has_fenced_steps: bool,
     /// Whether the cluster orders plain writes and expiry with steps.
     pub(crate) orders_plain_writes: &'a AtomicBool,
     /// The number of ids that the client has made.
@@ -120,6 +123,26 @@ impl Client<'_> {
         subject: &str,
         commands: &[&[&str]],
     ) -> Reply {
+        self.record(kind, subject, commands, 1)
+    }
+
+    /// Sends commands in one write, and records them as one operation with the first error or the last reply.
+    pub(crate) fn pipeline(
+        &mut self,
+        kind: &'static str,
+        subject: &str,
+        commands: &[&[&str]],
+    ) -> Reply {
+        self.record(kind, subject, commands, commands.len())
+    }
+
+    fn record(
+        &mut self,
+        kind: &'static str,
+        subject: &str,
+        commands: &[&[&str]],
+        per_write: usize,
+    ) -> Reply {
         let expand = |word: &&str| match word.strip_prefix('@') {
             Some(rest) if self.spans_slots && !rest.is_empty() => {
                 self.key.replace(['{', '}'], "") + rest
@@ -133,7 +156,7 @@ impl Client<'_> {
         let reply = match self.connection.take().map_or_else(|| Connection::open(self.address), Ok)
         {
             Ok(connection) => self
-                .exchange(connection, &commands)
+                .exchange(connection, &commands, per_write)
                 .unwrap_or_else(|error| Reply::Error(format!("BROKEN {error}"))),
             Err(error) => Reply::Error(format!("REFUSED {error}")),
         };
@@ -161,10 +184,15 @@ impl Client<'_> {
         &mut self,
         mut connection: Connection,
         commands: &[Vec<String>],
+        per_write: usize,
     ) -> io::Result<Reply> {
         let mut reply = Reply::Nil;
-        for words in commands {
-            reply = connection.call(words)?;
+        for at in 0..commands.len() {
+            if at.is_multiple_of(per_write) {
+                let next = commands[at..].iter().take(per_write);
+                connection.send(&next.flat_map(|words| command(words)).collect::<Vec<_>>())?;
+            }
+            reply = connection.receive()?;
             if let Some(error) = items(&reply).iter().chain([&reply]).find_map(Reply::error) {
                 let cause =
                     error.trim_start_matches("EXECABORT Transaction discarded because of: ");

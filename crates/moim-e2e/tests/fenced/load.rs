@@ -81,6 +81,7 @@ impl Load<'_> {
             address: cluster.addresses(server).redis,
             connection: None,
             key: format!("{}{}", tags[workload % tags.len()], WORKLOADS[workload].name),
+            has_fenced_steps: self.testbed.has_fenced_steps,
             spans_slots: self.testbed.spans_slots,
             orders_plain_writes: &self.testbed.orders_plain_writes,
             ids: 0,

@@ -71,6 +71,7 @@ impl Setup {
             owners,
             tags,
             spans_slots: false,
+            has_fenced_steps: policy.is_none_or(|it| it == "mode=available"),
             orders_plain_writes: self.orders_plain_writes.into(),
             timeout: self.timeout,
         })
@@ -86,6 +87,8 @@ pub(crate) struct Testbed {
     pub(crate) tags: Vec<String>,
     /// Whether only the first key of each workload has its hash tag.
     pub(crate) spans_slots: bool,
+    /// Whether the namespace is available and has the default levels.
+    pub(crate) has_fenced_steps: bool,
     /// Whether the cluster orders plain writes and expiry with steps. That needs feature level 4.
     pub(crate) orders_plain_writes: AtomicBool,
     /// The servers' request timeout.

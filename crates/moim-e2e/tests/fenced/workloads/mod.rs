@@ -8,6 +8,7 @@ mod bank;
 mod counter;
 mod jobs;
 mod lock;
+mod order;
 mod queue;
 mod race;
 mod set;
@@ -18,9 +19,10 @@ use std::fmt::Display;
 
 use crate::fenced::history::{Client, Operation};
 
-pub(crate) const WORKLOADS: [Workload; 7] = [
+pub(crate) const WORKLOADS: [Workload; 8] = [
     bank::WORKLOAD,
     queue::WORKLOAD,
+    order::WORKLOAD,
     stream::WORKLOAD,
     lock::WORKLOAD,
     counter::WORKLOAD,
