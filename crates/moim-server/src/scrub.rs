@@ -1,7 +1,8 @@
 //! Reads all tables slowly, so that damage is found while the other owners are still intact.
 //!
-//! A scan bypasses the block cache and checks every block. Damage then takes the path of any failed read: the node
-//! salvages its data and refills the rest. The scrub continues from its saved position after that, and after a restart.
+//! A scan bypasses the block cache and checks every block. A wrong checksum is damage, and so is an IO error that
+//! recurs. The node then salvages its data and refills the rest. The scrub continues from its saved position after
+//! that, and after a restart.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use moim_runtime::config::NodeConfig;
 use moim_runtime::disk::Faults;
 use moim_runtime::handle::NodeHandle;
 use moim_runtime::metrics::{Metric, count};
-use moim_storage::{Engine, Family, PageLimit};
+use moim_storage::{Engine, Family, PageLimit, StorageError};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -33,8 +34,14 @@ const END: &[u8] = &[0xff; 64];
 /// The interval at which an idle scrubber checks for a request.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The interval at which the position is saved, and a failed read is retried.
+/// The interval at which the position is saved.
 const SAVE_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The interval at which a failed read is retried.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// An IO error counts as damage when the same read has failed this often.
+const ATTEMPTS: u32 = 3;
 
 /// The content of [`FILE`].
 #[derive(Default, Serialize, Deserialize)]
@@ -87,10 +94,11 @@ impl Scrubber {
     }
 
     async fn scrub(&mut self, bytes_per_second: u64) {
+        self.publish(None);
         self.save().await;
         let mut saved_at = Instant::now();
+        let mut failures = 0;
         while let Some(&family) = Family::ALL.get(self.saved.position.0) {
-            self.publish(None);
             let (engine, from) = (Arc::clone(&self.engine), self.saved.position.1.clone());
             let Ok(read) = spawn_blocking(move || engine.scan(family, &from[..]..END, STEP)).await
             else {
@@ -99,15 +107,13 @@ impl Scrubber {
             let page = match read {
                 Ok(page) => page,
                 Err(error) => {
-                    self.publish(Some(error.to_string()));
-                    // A salvage that finds no room would stop the server.
-                    if !self.space.is_low() {
-                        self.faults.read(&error);
-                    }
-                    sleep(SAVE_INTERVAL).await;
+                    failures += 1;
+                    self.report(error, failures).await;
                     continue;
                 }
             };
+            failures = 0;
+            self.publish(None);
             let bytes: u64 =
                 page.entries.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
             self.saved.scrub.read_bytes += bytes;
@@ -131,6 +137,23 @@ impl Scrubber {
         self.save().await;
         self.publish(None);
         info!(bytes = self.saved.scrub.read_bytes, "the scrub has read all tables");
+    }
+
+    /// Reports a read that has failed this often, and waits until it should be retried.
+    async fn report(&self, error: StorageError, failures: u32) {
+        let error = match error {
+            StorageError::Io(what) if failures >= ATTEMPTS => StorageError::Corruption(what),
+            error => error,
+        };
+        // A salvage that finds no room would stop the server.
+        while self.space.is_low() {
+            self.publish(Some(format!("{error}; the repair waits for free disk space")));
+            sleep(POLL_INTERVAL).await;
+        }
+        self.publish(Some(error.to_string()));
+        self.faults.read(&error);
+        // The salvage waits for the other members. Frequent reads of a bad sector would slow the disk meanwhile.
+        sleep(if failures < ATTEMPTS { RETRY_INTERVAL } else { SAVE_INTERVAL }).await;
     }
 
     fn publish(&self, error: Option<String>) {
