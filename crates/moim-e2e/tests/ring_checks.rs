@@ -322,3 +322,30 @@ fn an_accepted_change_survives_a_crash_of_its_node() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+#[ignore = "long"]
+fn a_change_that_is_accepted_during_another_survives_a_crash_of_its_node() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    // The first change cannot end without this server.
+    cluster.kill(&[3])?;
+    for weight in [50, 70] {
+        let path = format!("/v1/nodes/{}/weight?weight={weight}", cluster.node_id(2)?);
+        wait_until("the change is accepted", || Ok(cluster.post(1, &path)?.status == 202))?;
+    }
+    cluster.kill(&[1])?;
+    cluster.restart(&[1, 3])?;
+    wait_until("the weight has changed", || {
+        Ok(cluster.members(2)?.iter().any(|member| member["weight"] == 70))
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn a_change_that_the_members_cannot_store_is_not_accepted() -> Result<()> {
+    let cluster = Cluster::start_with(2, Server::long_timeouts)?;
+    cluster.slow_disk(2, "commit=10s")?;
+    let response = cluster.post(1, &format!("/v1/nodes/{}/leave", cluster.node_id(2)?))?;
+    ensure!(response.status == 504, "{} {}", response.status, response.text());
+    Ok(())
+}

@@ -33,8 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a request waits for the members to agree on a change.
 const AGREEMENT_WAIT: Duration = Duration::from_secs(5);
 
-/// How long the response to an accepted ring change waits for the members to decide it.
-const DECISION_WAIT: Duration = Duration::from_secs(3);
+/// The same for a ring change, whose vote starts later.
+const DECISION_WAIT: Duration = Duration::from_secs(15);
 
 /// The largest JSON body for a weight.
 const BODY_BYTES_MAX: u64 = 1_024;
@@ -105,23 +105,20 @@ pub(super) async fn ask(
     }
     begin(site, &changes).await?;
     let mut accepted = RingChange { warnings: plan.warnings, ..describe(site)? };
-    if !await_decision(site, &changes).await {
+    // A queued change is only in this node's memory. A decided one is on the disks of a majority.
+    let is_decided = |node: &dyn NodeApi| changes.iter().all(|change| has_begun(node, change));
+    let patience = if mode.force { AGREEMENT_WAIT } else { DECISION_WAIT };
+    if !await_node_for(site, patience, is_decided).await {
+        // Operators use `force` to queue a change while there is no majority.
+        if !mode.force {
+            return Err(not_agreed_within(site, patience, "/v1/ring/change"));
+        }
         accepted.warnings.push(
             "the change is only queued on this node: repeat the request if the node restarts first"
                 .to_owned(),
         );
     }
     Ok(reply::json_with(StatusCode::ACCEPTED, &accepted))
-}
-
-/// Waits until the changes are in the cluster record, where they survive a crash. Returns false if they stay queued.
-async fn await_decision(site: &Site, changes: &[Change]) -> bool {
-    let is_decided = |node: &dyn NodeApi| changes.iter().all(|change| has_begun(node, change));
-    let is_moving = |node: &dyn NodeApi| node.record().is_some_and(|record| record.next.is_some());
-    let deadline = Instant::now() + DECISION_WAIT;
-    await_node(site, |node| is_decided(node) || is_moving(node) || Instant::now() >= deadline)
-        .await;
-    site.context.handle.view(is_decided)
 }
 
 /// Passes the changes to the node, and waits until it has queued or started them.
@@ -141,7 +138,15 @@ async fn begin(site: &Site, changes: &[Change]) -> Result<(), Refusal> {
 
 /// Waits for a condition on the node. Returns false if it does not hold within [`AGREEMENT_WAIT`].
 pub(super) async fn await_node(site: &Site, holds: impl Fn(&dyn NodeApi) -> bool) -> bool {
-    let deadline = Instant::now() + AGREEMENT_WAIT;
+    await_node_for(site, AGREEMENT_WAIT, holds).await
+}
+
+async fn await_node_for(
+    site: &Site,
+    patience: Duration,
+    holds: impl Fn(&dyn NodeApi) -> bool,
+) -> bool {
+    let deadline = Instant::now() + patience;
     while !site.context.handle.view(&holds) {
         if Instant::now() >= deadline {
             return false;
@@ -170,11 +175,15 @@ pub(super) async fn agree_on(site: &Site, change: Change, kind: Kind) -> Result<
 /// Returns the problem for a change that was not decided in time. `path` is where the client can
 /// see the outcome.
 pub(super) fn not_agreed(site: &Site, path: &str) -> Refusal {
+    not_agreed_within(site, AGREEMENT_WAIT, path)
+}
+
+fn not_agreed_within(site: &Site, waited: Duration, path: &str) -> Refusal {
     let waiting = site.context.handle.view(NodeApi::ring_change_waiting);
     let reason = if waiting.obstacles.is_empty() { String::new() } else { format!(" ({waiting})") };
     Kind::Timeout.because(format!(
         "the members have not agreed within {} s{reason}. The change may still take effect: check with GET {path}",
-        AGREEMENT_WAIT.as_secs()
+        waited.as_secs()
     ))
 }
 
