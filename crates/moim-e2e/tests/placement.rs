@@ -173,3 +173,38 @@ fn servers_with_two_shards_keep_replicas_on_distinct_machines() -> Result<()> {
     }
     Ok(())
 }
+
+/// The cluster port that a server names for each slot.
+fn slot_ports(cluster: &Cluster, server: u16) -> Result<Vec<i64>> {
+    let mut client = moim_e2e::resp::Connection::open(cluster.addresses(server).cluster)?;
+    let mut ports = Vec::new();
+    for range in client.require("CLUSTER SLOTS")?.as_items().context("no ranges")? {
+        let range = range.as_items().context("no range")?;
+        let last = range[1].as_integer().context("no last slot")?;
+        let port = range[2].as_items().and_then(|it| it[1].as_integer()).context("no port")?;
+        ports.resize(usize::try_from(last)? + 1, port);
+    }
+    Ok(ports)
+}
+
+#[test]
+#[ignore = "long"]
+fn the_slots_of_a_dead_server_spread_over_their_other_owners() -> Result<()> {
+    let cluster = Cluster::start_with(6, |server| {
+        server.set("node.zone", format!("zone-{}", server.number % 3));
+    })?;
+    let dead = i64::from(cluster.addresses(6).cluster.port());
+    cluster.kill(&[6])?;
+    eventually("the survivors agree on an even table", || {
+        let ports = slot_ports(&cluster, 1)?;
+        ensure!(!ports.contains(&dead) && ports == slot_ports(&cluster, 2)?);
+        let slots = [1, 2, 3, 4, 5].map(|server| {
+            let port = i64::from(cluster.addresses(server).cluster.port());
+            ports.iter().filter(|&&it| it == port).count()
+        });
+        moim_e2e::step!("the survivors lead {slots:?} slots");
+        // Each of the two other owners takes half. A partition has 64 slots.
+        ensure!(slots.iter().all(|&count| count <= 16_384 / 4 + 2 * 64), "{slots:?}");
+        Ok(())
+    })
+}

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use moim_core::NodeId;
 use moim_core::quorum::COPIES_MAX;
 use moim_core::ring::{Copies, Partition, PartitionCount, Slot};
-use moim_protocol::membership::{ClusterRecord, MemberInfo};
+use moim_protocol::membership::{ClusterRecord, FeatureLevel, MemberInfo};
 use moim_protocol::namespace::Namespace;
 
 use super::node::ServerNode;
@@ -101,10 +101,17 @@ impl SlotTable {
         let members: Vec<_> = record.members.iter().filter(is_listed).cloned().collect();
         let listed: BTreeSet<NodeId> = members.iter().map(|info| info.member.node).collect();
         let copies = local.namespaces(|all| Some(all.by_name("0")?.n.clone()));
-        let leader = |partition| {
+        let mut successions = Successions::default();
+        let mut leader = |partition| {
             let mut owners: Vec<NodeId> = ring.owners_of(partition, COPIES_MAX).collect();
             if let Some(copies) = &copies {
                 record.order_successors(partition, copies, &mut owners);
+                // Older versions have another order, and redirections between the two would loop.
+                if record.level >= FeatureLevel::OWNER_SETS {
+                    let holders: Vec<NodeId> = record.ring.holders_of(partition, copies).collect();
+                    let count = owners.iter().take_while(|it| holders.contains(it)).count();
+                    successions.spread(&mut owners[..count]);
+                }
             }
             owners.into_iter().find(|owner| listed.contains(owner))
         };
@@ -181,6 +188,21 @@ impl SlotTable {
 
     fn index(&self, slot: Slot) -> usize {
         usize::from(self.partitions.of(slot).get())
+    }
+}
+
+/// For each pair of nodes, the number of partitions that the second takes over if the first is down.
+#[derive(Default)]
+struct Successions(BTreeMap<(NodeId, NodeId), u32>);
+
+impl Successions {
+    /// Gives the second place to the owner that takes over the fewest partitions of the first owner so far.
+    fn spread(&mut self, owners: &mut [NodeId]) {
+        let [first, others @ ..] = owners else { return };
+        others.sort_by_key(|&other| self.0.get(&(*first, other)).copied());
+        if let Some(&second) = others.first() {
+            *self.0.entry((*first, second)).or_default() += 1;
+        }
     }
 }
 
