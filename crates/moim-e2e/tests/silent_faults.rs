@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use moim_e2e::process::Signal;
-use moim_e2e::{Cluster, Reply, Server, eventually, needs, step, wait_until};
+use moim_e2e::{Cluster, Reply, Server, Workload, Writer, eventually, needs, step, wait_until};
 
 const MARKER: &str = "hang";
 
@@ -53,6 +53,58 @@ fn a_server_counts_as_down_while_its_disk_hangs() -> Result<()> {
     cluster.await_ready(3)?;
     cluster.await_all_up(&[1, 2, 3])?;
     cluster.await_equal_replicas(&["key", "count"])
+}
+
+/// Restarts one server after the other, but only while all are ready. Returns the number of restarts.
+fn restart_in_turn(cluster: &Cluster) -> Result<u16> {
+    for next in 1..=3 {
+        for server in 1..=3 {
+            if cluster.get(server, "/readyz")?.status != 200 {
+                return Ok(next - 1);
+            }
+        }
+        cluster.stop(next)?;
+        cluster.restart(&[next])?;
+    }
+    Ok(3)
+}
+
+#[test]
+#[ignore = "long, timed"]
+fn a_hung_disk_fails_no_other_client_and_stops_a_rolling_restart() -> Result<()> {
+    let cluster = Cluster::new(3)?;
+    preload(&cluster, 3)?;
+    cluster.configure_all(|server| server.set("node.request_timeout_ms", 5_000));
+    cluster.start_founders()?;
+    let workload = Workload { clients: 2, read_back: true, ..Workload::default() };
+    let writer = Writer::start(&cluster, &[1, 2], workload);
+    // Each server leads the updates of one of these databases.
+    let mut client = cluster.redis(1)?;
+    let mut count = 0;
+    let mut update = || {
+        count += 1;
+        for database in ["0", "1", "2"] {
+            client.expect(&["SELECT", database])?;
+            ensure!(client.expect(&["INCR", "count"])? == Reply::Integer(count));
+        }
+        Ok(())
+    };
+    update()?;
+    let marker = cluster.write_file(MARKER, "")?;
+    update()?;
+    await_failure(&cluster, 3, "/readyz", "the disk hangs")?;
+    ensure!(restart_in_turn(&cluster)? == 0);
+    update()?;
+    writer.await_writes(20)?;
+    let written = writer.finish()?;
+    written.ensure_no_errors()?;
+    drop(client);
+
+    fs::remove_file(marker)?;
+    cluster.await_ready(3)?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    ensure!(restart_in_turn(&cluster)? == 3);
+    written.verify(&cluster, &[3])
 }
 
 #[test]
