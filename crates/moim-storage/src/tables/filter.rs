@@ -11,6 +11,9 @@ const LINE_BYTES: usize = 64;
 /// Bits for each key. This gives about 1% false positives.
 const KEY_BITS: usize = 10;
 
+/// A filter has at least one bit for this many bytes of its table.
+const TABLE_BYTES_PER_BIT: u64 = 4 << 10;
+
 /// The number of bits set for a key. Each is selected by nine bits of the hash.
 const PROBES: u32 = 6;
 
@@ -39,8 +42,10 @@ impl KeyHash {
 pub(super) struct Filter(Vec<u8>);
 
 impl Filter {
-    pub(super) fn of(keys: &[KeyHash]) -> Self {
-        let lines = (keys.len() * KEY_BITS).div_ceil(8 * LINE_BYTES).max(1);
+    /// Builds the filter of a table of `table_bytes`. A false positive reads a whole value, so large values get more bits.
+    pub(super) fn of(keys: &[KeyHash], table_bytes: u64) -> Self {
+        let bits = usize::try_from(table_bytes / TABLE_BYTES_PER_BIT).unwrap_or(0);
+        let lines = bits.max(keys.len() * KEY_BITS).div_ceil(8 * LINE_BYTES).max(1);
         let mut filter = Self(vec![0; lines * LINE_BYTES]);
         for key in keys {
             let line = filter.line(*key);
@@ -90,7 +95,7 @@ mod tests {
     fn the_filter_passes_all_present_keys_and_few_others() {
         for count in [1, 50, 20_000_u32] {
             let hash = |number: u32| KeyHash::of(&number.to_be_bytes());
-            let filter = Filter::of(&(0..count).map(hash).collect::<Vec<_>>());
+            let filter = Filter::of(&(0..count).map(hash).collect::<Vec<_>>(), 0);
             assert!((0..count).all(|number| filter.may_hold(hash(number))));
             let strangers = (count..count + 20_000).filter(|number| filter.may_hold(hash(*number)));
             let in_vain = strangers.count();

@@ -258,6 +258,9 @@ fn checksum(number: u64, about: &[u8]) -> u32 {
     hasher.finalize()
 }
 
+/// A value of this many bytes gets a block of its own, so that reads of its neighbours do not load it.
+const OWN_BLOCK_BYTES: usize = 64 << 10;
+
 /// A table that is being written.
 pub(super) struct TableWriter<F: Files> {
     number: u64,
@@ -266,6 +269,7 @@ pub(super) struct TableWriter<F: Files> {
     block: BlockBuilder,
     index: BlockIndex,
     keys: Vec<KeyHash>,
+    value_bytes: u64,
     deletions: u64,
     first: Option<Bytes>,
     last: Vec<u8>,
@@ -286,6 +290,7 @@ impl<F: Files> TableWriter<F> {
             block: BlockBuilder::default(),
             index: BlockIndex::default(),
             keys: Vec::new(),
+            value_bytes: 0,
             deletions: 0,
             first: None,
             last: Vec::new(),
@@ -314,6 +319,11 @@ impl<F: Files> TableWriter<F> {
         assert!(self.first.is_none() || key > &self.last[..], "a table is in the order of keys");
         if self.first.is_none() {
             self.first = Some(Bytes::copy_from_slice(key));
+        }
+        let value_bytes = value.map_or(0, <[u8]>::len);
+        self.value_bytes += value_bytes as u64;
+        if value_bytes >= OWN_BLOCK_BYTES {
+            self.end_block()?;
         }
         if self.block.is_empty() {
             self.index.push(&self.before, key, self.written_bytes + self.out.len() as u64);
@@ -347,7 +357,7 @@ impl<F: Files> TableWriter<F> {
     pub(super) fn finish(mut self) -> Result<Table<F>, StorageError> {
         self.end_block()?;
         self.index.end(self.written_bytes + self.out.len() as u64);
-        let filter = Filter::of(&self.keys);
+        let filter = Filter::of(&self.keys, self.value_bytes);
         let first = self.first.take().expect("a table has entries");
         let entries = self.keys.len() as u64;
         let mut about = Vec::with_capacity(self.index.bytes() * 2 + filter.bytes().len());
