@@ -41,6 +41,10 @@ pub(super) const SECOND_MS: u64 = 300;
 /// The longest interval between two recoveries of a step that holds no keys, in milliseconds.
 const RETRY_MS_MAX: u64 = 5_000;
 
+/// The scan of the lock tables skips a tick for each this many entries. It would otherwise starve a large transaction.
+const ENTRIES_PER_TICK: usize = 2_048;
+const SKIPPED_TICKS_MAX: usize = 5;
+
 /// The most lock tables that one recovery repairs.
 const REPAIRS_MAX: usize = 256;
 
@@ -49,6 +53,8 @@ const REPAIRS_MAX: usize = 256;
 pub(super) struct Recovery {
     locks: SlabMap<RequestKey, Watch>,
     pub(super) parts: SlabMap<RequestKey, Watch>,
+    /// The ticks until the lock tables are scanned again.
+    skipped_ticks: usize,
 }
 
 #[derive(Debug, Default)]
@@ -208,7 +214,13 @@ impl Wide {
     }
 
     pub(super) fn watch_locks(&mut self, delivery: &mut Delivery, turn: &mut Turn) {
+        if self.recovery.skipped_ticks > 0 {
+            self.recovery.skipped_ticks -= 1;
+            return;
+        }
         let steps = entries_by_step(turn);
+        let entries: usize = steps.values().map(|it| it.owned.len()).sum();
+        self.recovery.skipped_ticks = SKIPPED_TICKS_MAX.min(entries / ENTRIES_PER_TICK);
         let mut known = std::mem::take(&mut self.recovery.locks);
         let may_recover = turn.admission().is_ok() && turn.keeps(WideRule::Resolve);
         // Repairs must leave room for the requests of the recoveries, which would otherwise be rejected every time.
