@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,6 +16,7 @@ use tokio::task::JoinSet;
 
 use super::access::Caller;
 use super::document::{Batch, BatchResults, Operation, OperationResult, Verb};
+use super::memory::Share;
 use super::operation::{self, NamespacedKey, Wanted, Written};
 use super::problem::{Kind, Refusal};
 use super::query::{Query, level};
@@ -45,19 +47,21 @@ pub(super) async fn answer(
     let timeout_ms = query.timeout_ms()?;
     let room = site.gather()?;
     check_type(request)?;
-    let batch = parse(&take(site, body).await?)?;
+    let share = site.memory.share();
+    let batch = parse(&take(site, body, &share).await?)?;
     let run = Rc::new(Run {
         site: Rc::clone(site),
         caller: caller.clone(),
         namespace: batch.namespace.unwrap_or_else(|| "0".to_owned()),
         timeout_ms,
         room: Cell::new(VALUES_BYTES_MAX),
+        share: Arc::clone(&share),
     });
     let results = run_all(&run, batch.operations).await?;
-    Ok(reply::json_in(room, StatusCode::OK, &BatchResults { results }))
+    Ok(share.keep_for(reply::json_in(room, StatusCode::OK, &BatchResults { results })).await)
 }
 
-async fn take(site: &Site, body: &mut Incoming) -> Result<Bytes, Refusal> {
+async fn take(site: &Site, body: &mut Incoming, share: &Share) -> Result<Bytes, Refusal> {
     let patience = site.context.settings.body_patience;
     let too_large = |_| {
         limit(
@@ -67,7 +71,7 @@ async fn take(site: &Site, body: &mut Incoming) -> Result<Bytes, Refusal> {
             BODY_BYTES_MAX,
         )
     };
-    let body = body::read(body, BODY_BYTES_MAX, patience).await;
+    let body = body::read_counted(body, BODY_BYTES_MAX, patience, Some(share)).await;
     body.map_err(|refused| refused.or_too_large(too_large))
 }
 
@@ -107,6 +111,7 @@ struct Run {
     timeout_ms: Option<u32>,
     /// The bytes of values that may still be returned.
     room: Cell<usize>,
+    share: Arc<Share>,
 }
 
 async fn run_all(
@@ -142,7 +147,7 @@ async fn one(run: &Run, operation: Operation) -> OperationResult {
 }
 
 async fn attempt(run: &Run, operation: Operation) -> Result<OperationResult, Refusal> {
-    let Run { site, caller, namespace, timeout_ms, room } = run;
+    let Run { site, caller, namespace, timeout_ms, room, share } = run;
     let name = operation.namespace.as_deref().unwrap_or(namespace);
     let key = either("key", operation.key.as_deref(), operation.key_base64.as_deref())?;
     let key = key.ok_or_else(|| missing("key or key_base64"))?;
@@ -153,7 +158,7 @@ async fn attempt(run: &Run, operation: Operation) -> Result<OperationResult, Ref
     match operation.op {
         Verb::Get => {
             none(&operation, &["context", "w", "value", "ttl"])?;
-            let found = operation::read(site, &place, wanted).await?;
+            let found = operation::read_counted(site, &place, wanted, share).await?;
             caller.check_collection(site, found.collection.as_ref())?;
             found_result(site, &place, &found, room)
         }

@@ -14,8 +14,9 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 use hyper::http::request::Parts;
 use hyper::{Version, header};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
+use super::memory::Share;
 use super::problem::{Kind, Refusal};
 
 /// The most bytes of a rejected body that are read and discarded. It exceeds the largest value, so
@@ -60,12 +61,21 @@ pub(super) async fn read(
     limit_bytes: u64,
     patience: Duration,
 ) -> Result<Bytes, BodyRefused> {
+    read_counted(body, limit_bytes, patience, None).await
+}
+
+/// Like [`read`], but adds the bytes to `share` as they arrive. A wait for memory does not count towards `patience`.
+pub(super) async fn read_counted(
+    body: &mut Incoming,
+    limit_bytes: u64,
+    patience: Duration,
+    share: Option<&Share>,
+) -> Result<Bytes, BodyRefused> {
     let declared = body.size_hint().lower();
     if declared > limit_bytes {
         return Err(BodyRefused::TooLarge(declared));
     }
-    let whole = timeout(patience, collect(body, limit_bytes)).await;
-    let whole = whole.unwrap_or_else(|_| Err(slow(patience)));
+    let whole = collect(body, limit_bytes, patience, share).await;
     if matches!(whole, Err(BodyRefused::TooLarge(_))) {
         // Discard the rest even if the client waited for `100 Continue`, because it is sending by now.
         read_rest(body).await;
@@ -73,16 +83,29 @@ pub(super) async fn read(
     whole
 }
 
-async fn collect(body: &mut Incoming, limit_bytes: u64) -> Result<Bytes, BodyRefused> {
+async fn collect(
+    body: &mut Incoming,
+    limit_bytes: u64,
+    patience: Duration,
+    share: Option<&Share>,
+) -> Result<Bytes, BodyRefused> {
     // The buffer grows with the received bytes, never with the declared length.
     let mut whole = BytesMut::new();
-    while let Some(frame) = body.frame().await {
+    let mut deadline = Instant::now() + patience;
+    while let Some(frame) =
+        timeout_at(deadline, body.frame()).await.map_err(|_late| slow(patience))?
+    {
         let frame = frame.map_err(|error| {
             BodyRefused::Other(
                 Kind::BadRequest.because(format!("failed to read the body: {error}")),
             )
         })?;
         let Ok(data) = frame.into_data() else { continue };
+        if let Some(share) = share {
+            let began = Instant::now();
+            share.grow(data.len() as u64).await.map_err(BodyRefused::Other)?;
+            deadline += began.elapsed();
+        }
         whole.extend_from_slice(&data);
         if whole.len() as u64 > limit_bytes {
             return Err(BodyRefused::TooLarge(whole.len() as u64));

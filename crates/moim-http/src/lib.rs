@@ -19,7 +19,7 @@
 //! | `health`, `readiness`, `dashboard` | health checks, `/metrics` and the dashboard |
 //! | `openapi` | the description of this API |
 //! | `problem`, `failure` | error responses (RFC 9457) |
-//! | `query`, `body`, `reply`, `events`, `patience`, `presence`, `site`, [`Settings`] | parts that all handlers use |
+//! | `query`, `body`, `memory`, `reply`, `events`, `patience`, `presence`, `site`, [`Settings`] | parts that all handlers use |
 //!
 //! The JSON types are in `moim-api`. All handlers run on the node's thread.
 //!
@@ -47,6 +47,7 @@ mod hot;
 mod keys;
 mod listen;
 mod lock;
+mod memory;
 mod namespaces;
 mod neighbours;
 mod objects;

@@ -20,6 +20,7 @@ use moim_runtime::context_text;
 use super::document::Sibling;
 use super::duration;
 use super::failure::too_large;
+use super::memory::Share;
 use super::problem::{Kind, Refusal, respond};
 use super::reply::{self, HttpReply, HttpResult};
 use super::site::Site;
@@ -174,6 +175,24 @@ pub(super) async fn read(
         Outcome::Failed(failure) => Err(site.refuse(&failure, Intent::Read)),
         _ => Err(unexpected()),
     }
+}
+
+/// Like [`read`], but adds the value to `share`. If there is no room, it drops the value, waits, and reads again.
+pub(super) async fn read_counted(
+    site: &Site,
+    place: &NamespacedKey,
+    wanted: Wanted,
+    share: &Share,
+) -> Result<Found, Refusal> {
+    let found = read(site, place, wanted).await?;
+    let strings: u64 = found.versions.iter().filter_map(|it| Some(it.value()?.len() as u64)).sum();
+    let bytes = strings + found.collection.as_ref().map_or(0, |it| it.size().bytes);
+    if share.try_grow(bytes) {
+        return Ok(found);
+    }
+    drop(found);
+    share.grow(bytes).await?;
+    read(site, place, wanted).await
 }
 
 /// Puts or deletes a key.

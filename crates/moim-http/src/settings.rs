@@ -33,6 +33,8 @@ pub struct Settings {
     /// The most listings and batches that run or wait to be sent. Reports, such as metrics and the
     /// ring, have a separate limit of the same size. Further requests are rejected as overload.
     pub gatherings_max: usize,
+    /// The memory for the values in all requests and responses, in bytes. One request at a time may exceed it.
+    pub values_bytes_max: u64,
     /// Bytes of a request's first line and headers, at least 8,192. A longer one is answered 414 or 431.
     pub head_bytes_max: usize,
     /// How long a request's first line and headers may take, counted from the moment a connection is idle.
@@ -63,6 +65,7 @@ impl Default for Settings {
             connections_reduced: false,
             connections_reserved: 8,
             gatherings_max: 32,
+            values_bytes_max: 1 << 30,
             head_bytes_max: 128 << 10,
             head_patience: Duration::from_secs(30),
             body_patience: Duration::from_secs(30),

@@ -19,6 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::failure;
 use super::history::Recorder;
+use super::memory::Budget;
 use super::objects::Transfers;
 use super::overview::{Results, Streams};
 use super::problem::{Kind, Refusal};
@@ -84,6 +85,7 @@ pub(crate) struct Site {
     pub(super) context: Rc<Context>,
     pub(super) identity: Identity,
     pub(super) traffic: Traffic,
+    pub(super) memory: Arc<Budget>,
     pub(super) transfers: Transfers,
     pub(super) rates: RefCell<RecentTotals>,
     pub(super) history: RefCell<Recorder>,
@@ -121,6 +123,7 @@ impl Site {
         Self {
             identity: Identity::new(password.clone(), *has_peer_secret)
                 .recovering(context.settings.recovers_access),
+            memory: Budget::new(context.settings.values_bytes_max, context.settings.body_patience),
             context,
             traffic: Traffic { connections, ..Traffic::default() },
             transfers: Transfers::default(),

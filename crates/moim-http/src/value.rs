@@ -13,6 +13,7 @@ use moim_protocol::api::{Action, Found};
 use super::access::Caller;
 use super::condition::{Condition, entity_tag};
 use super::document::{Siblings, Verb};
+use super::memory::Share;
 use super::operation::{self, NamespacedKey, Wanted, Written, deadline};
 use super::percent::{self, Plus};
 use super::problem::{Kind, Refusal, respond};
@@ -78,7 +79,8 @@ async fn get(site: &Site, caller: &Caller, request: &Parts, place: &NamespacedKe
         timeout_ms: query.timeout_ms()?,
         after: query.token("after")?,
     };
-    let found = operation::read(site, place, wanted).await?;
+    let share = site.memory.share();
+    let found = operation::read_counted(site, place, wanted, &share).await?;
     caller.check_collection(site, found.collection.as_ref())?;
     let mut reply = match found.versions.as_slice() {
         [] => respond(&absent(place, &found)),
@@ -100,7 +102,7 @@ async fn get(site: &Site, caller: &Caller, request: &Parts, place: &NamespacedKe
     if let Some(context) = &found.context {
         reply::set(&mut reply, CONTEXT, place.context_text(context));
     }
-    Ok(reply)
+    Ok(share.keep_for(reply).await)
 }
 
 fn absent(place: &NamespacedKey, found: &Found) -> Refusal {
@@ -170,7 +172,8 @@ async fn put(
     let context = seen(request, place)?;
     let condition = Condition::of(&request.headers, place)?;
     plain(&request.headers)?;
-    let value = take(site, place, body).await?;
+    let share = site.memory.share();
+    let value = take(site, place, body, &share).await?;
     // The lifetime starts when the value is complete, not when a slow client began to send it.
     let expiry = operation::expiry(site, query.text("ttl")?)?;
     let value = value.into();
@@ -241,12 +244,17 @@ fn plain(headers: &HeaderMap) -> Result<(), Refusal> {
     }
 }
 
-async fn take(site: &Site, place: &NamespacedKey, body: &mut Incoming) -> Result<Bytes, Refusal> {
+async fn take(
+    site: &Site,
+    place: &NamespacedKey,
+    body: &mut Incoming,
+    share: &Share,
+) -> Result<Bytes, Refusal> {
     let room = place.value_room(site)?;
     let patience = site.context.settings.body_patience;
     let too_large = |value_bytes: u64| {
         place.too_large(site, value_bytes.saturating_add(place.key.len() as u64))
     };
-    let body = body::read(body, room, patience).await;
+    let body = body::read_counted(body, room, patience, Some(share)).await;
     body.map_err(|refused| refused.or_too_large(too_large))
 }
