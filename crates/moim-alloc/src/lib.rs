@@ -34,6 +34,15 @@ pub fn keep_freed_for(delay: Duration) {
     }
 }
 
+/// Returns freed memory to the operating system now. Otherwise that happens only during later allocations.
+pub fn return_freed() {
+    // SAFETY: any thread may make this call at any time.
+    #[expect(unsafe_code, reason = "a foreign function")]
+    unsafe {
+        libmimalloc_sys::mi_collect(true);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -34,6 +34,12 @@ const PASS_EVERY: Duration = Duration::from_millis(500);
 /// The interval at which the memory of the tables is compared with its budget.
 const BALANCE_EVERY: Duration = Duration::from_secs(2);
 
+/// The interval at which the size of the process is compared with its budget.
+const RETURN_EVERY: Duration = Duration::from_millis(250);
+
+/// After freed memory was returned, the next check waits this many times as long as that took.
+const RETURN_PAUSE_FACTOR: u32 = 20;
+
 /// Lets the engine reclaim expired values. Ends with the runtime.
 pub(super) async fn pass_time(handle: NodeHandle, passed: PassedTime) {
     loop {
@@ -98,6 +104,19 @@ pub(super) async fn balance_memory(handle: NodeHandle, engine: Arc<dyn Engine>, 
         let excess_bytes = stats.cache_bytes.saturating_sub(budget_bytes);
         if std::mem::replace(&mut reported_bytes, excess_bytes).max(excess_bytes) > 0 {
             handle.input(Input::EngineExcess(excess_bytes));
+        }
+    }
+}
+
+/// Returns freed memory to the system while the process is larger than `budget_bytes`. Ends with the runtime.
+pub(super) async fn return_memory(budget_bytes: u64) {
+    loop {
+        sleep(RETURN_EVERY).await;
+        if moim_runtime::metrics::memory_bytes() > budget_bytes {
+            let began = std::time::Instant::now();
+            moim_alloc::return_freed();
+            // The time grows with the heap, and clients wait meanwhile.
+            sleep(began.elapsed() * RETURN_PAUSE_FACTOR).await;
         }
     }
 }

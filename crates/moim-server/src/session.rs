@@ -370,6 +370,11 @@ impl NodeSession {
         spawn_local(usage::watch(handle, Arc::clone(&engine), self.space.clone()));
         let tables_bytes = Memory::of(&self.config.node).tables_bytes();
         spawn_local(chores::balance_memory(self.handle.clone(), Arc::clone(&engine), tables_bytes));
+        // The memory engine keeps its data outside the budget.
+        if self.config.node.engine == EngineKind::Lsm {
+            let budget_bytes = self.config.node.memory_bytes * self.shard.count() as u64;
+            spawn_local(chores::return_memory(budget_bytes));
+        }
         let compaction = Arc::clone(&self.compaction);
         spawn_local(chores::judge_compactions(self.handle.clone(), engine, compaction));
         spawn_local(chores::announce(self.config.cluster.name.clone(), self.handle.clone()));

@@ -364,7 +364,8 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
     }
 
     fn shared_bytes(&self) -> u64 {
-        self.inner.memtables.read().layers().map(|table| table.shared_bytes() as u64).sum()
+        let memtables = self.inner.memtables.read();
+        memtables.layers().map(|table| (table.bytes() - table.alone_bytes()) as u64).sum()
     }
 }
 
