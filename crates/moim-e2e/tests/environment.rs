@@ -61,7 +61,7 @@ fn the_default_memory_is_half_of_a_container_limit() -> Result<()> {
     const LIMIT_BYTES: u64 = 512 << 20;
     needs::root()?;
     let cluster = Cluster::new(1)?;
-    let group = create_cgroup(&cluster, LIMIT_BYTES)?;
+    let group = create_cgroup(&cluster, 1, LIMIT_BYTES)?;
     let script = format!(
         "echo $$ >{}/cgroup.procs; exec env -u MOIM_ADDR moim server --print-config",
         group.display()
@@ -73,11 +73,11 @@ fn the_default_memory_is_half_of_a_container_limit() -> Result<()> {
 }
 
 /// Creates a control group with a memory limit, in version 1 or 2 of the hierarchy.
-fn create_cgroup(cluster: &Cluster, limit_bytes: u64) -> Result<PathBuf> {
+pub(crate) fn create_cgroup(cluster: &Cluster, server: u16, limit_bytes: u64) -> Result<PathBuf> {
     for (tree, limit) in
         [("/sys/fs/cgroup/memory", "memory.limit_in_bytes"), ("/sys/fs/cgroup", "memory.max")]
     {
-        let group = Path::new(tree).join(format!("moim-e2e-{}", cluster.base_port()));
+        let group = Path::new(tree).join(format!("moim-e2e-{}-{server}", cluster.base_port()));
         if fs::create_dir(&group).is_ok() {
             cluster.defer(&format!("rmdir {}", group.display()))?;
             let limit = group.join(limit);

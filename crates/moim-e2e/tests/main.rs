@@ -40,6 +40,7 @@ mod limits;
 mod long_transfers;
 mod lost_disk;
 mod memcached;
+mod memory;
 mod merges;
 mod network_faults;
 mod notifications;

@@ -28,6 +28,7 @@
 //! | `exchange` | the messages of anti-entropy |
 //! | `membership` | the cluster record and the hello |
 //! | `namespace` | the policies of namespaces |
+//! | `read_window` | the number of keys that one request reads at once |
 //! | `options` | the node's limits and timeouts |
 //! | `mutations` | deliberate bugs that test the simulator |
 //! | `rule` | the rules of the protocols, which mutations switch off |
@@ -65,6 +66,7 @@ pub mod outcome;
 pub mod program;
 pub mod pubsub;
 pub mod pushes;
+pub mod read_window;
 pub mod recovery;
 mod request;
 pub mod rule;

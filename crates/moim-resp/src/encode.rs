@@ -41,6 +41,12 @@ pub(crate) fn send(reply: &Reply, protocol: Protocol, out: &mut Out) {
         Reply::Encoded(reply) if reply.as_bytes().len() >= SHARED_BYTES_MIN => {
             out.share(reply.as_bytes().clone());
         }
+        Reply::Array(items) => {
+            Reply::put_array_header(out.own(), items.len());
+            for item in items {
+                send(item, protocol, out);
+            }
+        }
         _ => reply.encode(protocol, out.own()),
     }
 }

@@ -5,13 +5,18 @@ use moim_commands::behaviour::Together;
 use moim_commands::program::reply_too_large;
 use moim_commands::{Arguments, Flag, OwnedArguments};
 use moim_core::ring::Slot;
+use moim_protocol::Outcome;
 use moim_protocol::api::Action;
+use moim_protocol::read_window::ReadWindow;
 
 use crate::node::WINDOW;
 use crate::{Call, Connection, Job, Route, Task};
 
 /// The window for programs that return values. Each reply is a copy, even if all of them name the same key.
 pub(crate) const COPYING_WINDOW: usize = 64;
+
+/// The values of one window may take this part of the memory for clients' buffers.
+const ROOM_PART: usize = 2;
 
 /// The arguments of a command that is being executed, counted with the buffers of its connection.
 pub(crate) struct Executing {
@@ -74,6 +79,23 @@ pub fn job_for_each(
     Route::Task(in_windows(connection, jobs, together))
 }
 
+/// Whether these jobs may read too many bytes to run at once.
+pub fn may_read_much(connection: &Connection, jobs: &[Job]) -> bool {
+    let router = &connection.router;
+    jobs.len() > 1
+        && is_read(&jobs[0])
+        && jobs.len() * router.largest_value_bytes.get() > router.settings.buffers_bytes_max
+}
+
+fn is_read(job: &Job) -> bool {
+    matches!(job.request.action, Action::Get | Action::Peek)
+}
+
+fn found_bytes(outcome: &Outcome) -> usize {
+    let Outcome::Found(found) = outcome else { return 0 };
+    found.versions.iter().filter_map(|it| Some(it.value()?.len())).sum()
+}
+
 /// Runs many jobs, a window at a time, and stops when the reply gets too large to be sent.
 pub fn in_windows(
     connection: &Connection,
@@ -86,11 +108,23 @@ pub fn in_windows(
     let window_jobs = if copies_values { COPYING_WINDOW } else { WINDOW };
     Box::pin(async move {
         let (router, mut replies, mut bytes) = (&connection.router, Vec::new(), 0);
-        while jobs.len() > 0 {
+        let room_bytes = router.settings.buffers_bytes_max / ROOM_PART;
+        let mut sizes = ReadWindow::default();
+        let mut permit = None;
+        while let Some(next) = jobs.peek() {
+            let mut count = window_jobs;
+            if copies_values || is_read(next) {
+                count = count.min(sizes.keys(room_bytes as u64, router.largest_value_bytes.get()));
+            }
+            if bytes > room_bytes / 2 && permit.is_none() {
+                permit = Some(router.large_reply.lock().await);
+            }
             let (requests, window): (Vec<_>, Vec<_>) =
-                jobs.by_ref().take(window_jobs).map(Job::split).unzip();
+                jobs.by_ref().take(count).map(Job::split).unzip();
             for (outcome, job) in connection.ask_all(requests).await.into_iter().zip(window) {
+                let found_bytes = found_bytes(&outcome);
                 let reply = job.reply(&connection, outcome).await;
+                sizes.note(found_bytes.max(reply.weight()));
                 bytes += if together == Together::List { reply.weight() } else { 0 };
                 replies.push(reply);
             }

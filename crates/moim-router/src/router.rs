@@ -49,7 +49,11 @@ pub struct Router {
     pub waits: Waits,
     /// The scripts that this node has seen.
     pub scripts: RefCell<Scripts>,
+    /// The size of the largest recent value, if the host knows it.
+    pub largest_value_bytes: Cell<usize>,
     pub(crate) settings: Settings,
+    /// Held by the one command that may collect a large reply key by key.
+    pub(crate) large_reply: FairLock,
     /// Held while a program runs on a connection, and during the pause that may follow.
     pub(crate) local_work: FairLock,
     /// The time that such programs have run since the last pause, in nanoseconds.
@@ -64,7 +68,9 @@ impl Router {
             node,
             waits: Waits::default(),
             scripts: RefCell::default(),
+            largest_value_bytes: Cell::default(),
             settings,
+            large_reply: FairLock::default(),
             local_work: FairLock::default(),
             local_work_ns: Cell::default(),
             random: Cell::new(seed),

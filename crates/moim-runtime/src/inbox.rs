@@ -22,6 +22,8 @@ use tokio::time::Instant;
 pub struct Inbox {
     local: RefCell<Vec<Input>>,
     woken: Cell<bool>,
+    /// Whether the last pass has left work for the next one.
+    is_pass_requested: Cell<bool>,
     mailbox: Arc<Mailbox>,
     /// The number of client connections that had input since the last pass.
     heard: Cell<usize>,
@@ -86,6 +88,11 @@ impl Inbox {
         }
     }
 
+    /// Asks for another pass after the current one.
+    pub(crate) fn request_pass(&self) {
+        self.is_pass_requested.set(true);
+    }
+
     /// Returns how long this pass's oldest input may have waited. Connections are not read during a
     /// pass. Unless the loop has been idle, an input may be as old as the first input of the
     /// previous pass.
@@ -122,14 +129,14 @@ impl Inbox {
         self.ended.set(Some(Instant::now()));
         self.began_before.set(self.began.take());
         self.woken.set(false);
-        if !self.is_empty() {
+        if self.is_pass_requested.take() || !self.is_empty() {
             self.wake();
         }
     }
 
-    /// Whether input from any thread arrived during the last pass.
+    /// Whether the last pass has left work, or input from any thread arrived during it.
     pub(crate) fn has_more(&self) -> bool {
-        !self.is_empty() || !self.mailbox.letters.lock().inputs.is_empty()
+        self.woken.get() || !self.mailbox.letters.lock().inputs.is_empty()
     }
 
     /// Waits for input, and begins a pass.

@@ -10,6 +10,7 @@
 //! | `slot` | the queue and the steps of each slot |
 //! | `fence` | deciding the steps of available namespaces by a majority |
 //! | `consensus` | the groups of consistent namespaces |
+//! | `read_limits` | limiting the values that a step reads |
 //! | `runner` | running a request's programs on the keys of a step |
 
 #![allow(missing_docs, unnameable_types, reason = "only the node's own crates use this one")]
@@ -18,6 +19,7 @@ pub mod consensus;
 pub mod coordinator;
 mod delivery;
 pub mod fence;
+mod read_limits;
 mod runner;
 mod slot;
 mod wide;

@@ -219,6 +219,9 @@ pub enum StorageError {
     Locked(String),
 }
 
+/// See [`Engine::get_many_cached`].
+pub const COPIED_BYTES_MAX: usize = 2 << 20;
+
 /// One page of a scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
@@ -315,7 +318,8 @@ pub trait Engine: Send + Sync {
     fn get_cached(&self, family: Family, key: &[u8]) -> Result<Cached, StorageError>;
 
     /// Like [`Self::get_cached`] for many keys, with the results in the same order. The engine may overlap the lookups'
-    /// cache misses. It uses `copy` for values that it cannot share.
+    /// cache misses. It uses `copy` for values that it cannot share. Once it has copied [`COPIED_BYTES_MAX`], it may return
+    /// [`Cached::NeedsDisk`] for the remaining keys.
     fn get_many_cached(
         &self,
         family: Family,
@@ -382,7 +386,7 @@ pub trait Engine: Send + Sync {
         0
     }
 
-    /// The part of [`Self::memory_bytes`] that consists of values which the caller may also hold.
+    /// An estimate of the part of [`Self::memory_bytes`] that consists of values which the caller also holds.
     fn shared_bytes(&self) -> u64 {
         0
     }

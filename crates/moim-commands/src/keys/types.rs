@@ -102,7 +102,8 @@ impl Held {
         }
     }
 
-    pub(super) fn is_live(&self, now_ms: u64) -> bool {
+    /// Whether the key has a value at this time, in Unix milliseconds.
+    pub fn is_live(&self, now_ms: u64) -> bool {
         match self {
             Self::Missing => false,
             _ if self.unfinished().is_some() => false,

@@ -7,6 +7,7 @@
 mod answers;
 mod databases;
 mod encoding;
+mod output;
 mod result;
 mod script_names;
 mod step_limit;
@@ -18,6 +19,7 @@ use bytes::Bytes;
 pub use self::answers::{Answers, Channel, SubscriberCounts};
 pub use self::databases::DatabaseQuestion;
 pub(crate) use self::databases::Selected;
+use self::output::Output;
 pub use self::result::ProgramResult;
 pub use self::script_names::{no_script, sha1_hex};
 pub use self::step_limit::StepLimit;
@@ -160,15 +162,16 @@ impl Code {
         keys.trace.begin(self.caller);
         keys.guard = Guard::new(self.permissions.clone());
         keys.check_room_for_program(self);
-        let (mut out, mut has_failed_script) = (Vec::new(), false);
+        let (mut out, mut has_failed_script) = (Output::default(), false);
         if self.is_transaction {
-            Reply::put_array_header(&mut out, self.commands.len());
+            Reply::put_array_header(&mut out.encoded, self.commands.len());
         }
         for (command, index) in self.commands.iter().zip(0..) {
             let reply = run_command(command.borrow(), keys, scripts, self.seed.wrapping_add(index));
             has_failed_script |= reply.is_error() && ScriptCall::is_script(command.borrow());
             // A reply shares the values that it shows, so it is weighed before they are copied.
-            if out.len() + reply.weight() > self.reply_bytes_max {
+            let weight = reply.weight();
+            if out.bytes() + weight > self.reply_bytes_max {
                 keys.refuse(Refusal::Other(reply_too_large(self.reply_bytes_max)));
             }
             if keys.wants_stubs() {
@@ -177,7 +180,7 @@ impl Code {
             if keys.is_refused() {
                 break;
             }
-            reply.encode(self.protocol, &mut out);
+            out.push(reply, weight, self.protocol);
         }
         if has_failed_script
             || (keys.has_few_unread()
@@ -187,7 +190,8 @@ impl Code {
         }
         keys.trace.omit_declared(&self.commands);
         let (published, denied) = (keys.outbox.take(), keys.guard.take_denial().map(Box::new));
-        ProgramResult::Done { reply: out.into(), published, denied }
+        let reply = if keys.is_refused() { out.encoded } else { out.finish(self.protocol) };
+        ProgramResult::Done { reply: reply.into(), published, denied }
     }
 }
 

@@ -3,9 +3,13 @@
 //! Such commands may use half of the memory for clients' buffers. Beyond that, connections stop reading until memory is free.
 //! If all of them stopped, none would complete its command, so one connection at a time may go on. That connection is closed
 //! if its client stops sending while others wait.
+//!
+//! On a small node, a transaction within its own limit may not fit into the buffers. One such transaction at a time is exempt.
 
 use std::rc::{Rc, Weak};
 use std::time::Duration;
+
+use moim_router::Transaction;
 
 use super::Worker;
 use crate::redis_server::SHARE_BYTES;
@@ -62,9 +66,8 @@ impl Worker {
     /// Counts the memory that this connection holds for commands. Returns whether its queued transaction has grown beyond the
     /// memory of all connections. Waiting does not help then, because a queue is only freed by further commands.
     pub(super) fn count_command_bytes(&mut self) -> bool {
-        let held = self.input.capacity()
-            + self.parser.memory_bytes()
-            + self.connection.routing.kept_bytes();
+        self.update_exemption();
+        let held = self.input.capacity() + self.parser.memory_bytes() + self.counted_kept_bytes();
         let held = held.saturating_sub(2 * SHARE_BYTES);
         let before = std::mem::replace(&mut self.intake.counted, held);
         let server = &self.connection.server;
@@ -73,13 +76,43 @@ impl Worker {
         // A command that moves from the input buffer to the queue leaves the total as it was, so the queue is compared itself.
         let queued = self.connection.routing.session.borrow().kept_bytes();
         let has_grown = queued > std::mem::replace(&mut self.intake.queued, queued);
-        has_grown && queued > SHARE_BYTES && total > server.settings.buffers_bytes_max
+        has_grown
+            && !self.is_exempt()
+            && queued > SHARE_BYTES
+            && total > server.settings.buffers_bytes_max
+    }
+
+    fn is_exempt(&self) -> bool {
+        self.connection.server.throttle.large_transaction.get() == Some(self.connection.id)
+    }
+
+    fn update_exemption(&self) {
+        let server = &self.connection.server;
+        let holder = &server.throttle.large_transaction;
+        if holder.get().is_none() || self.is_exempt() {
+            let session = self.connection.routing.session.borrow();
+            let bytes = session.transaction.as_ref().map_or(0, Transaction::bytes);
+            holder
+                .set((bytes > server.settings.buffers_bytes_max / 2).then_some(self.connection.id));
+        }
+    }
+
+    /// The bytes of the queued commands and watched keys that count towards the buffers of all clients.
+    pub(super) fn counted_kept_bytes(&self) -> usize {
+        let routing = &self.connection.routing;
+        match &routing.session.borrow().transaction {
+            Some(transaction) if self.is_exempt() => routing.kept_bytes() - transaction.bytes(),
+            _ => routing.kept_bytes(),
+        }
     }
 
     /// Called when the connection ends.
     pub(super) fn leave_intake(&mut self) {
         let throttle = &self.connection.server.throttle;
         throttle.command_bytes.set(throttle.command_bytes.get() - self.intake.counted);
+        if self.is_exempt() {
+            throttle.large_transaction.set(None);
+        }
         if self.intake.is_receiver {
             throttle.receiver.replace(Weak::new());
         }

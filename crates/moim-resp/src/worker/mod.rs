@@ -507,8 +507,7 @@ impl Worker {
     /// Records the size of this connection's buffers. Returns whether the buffers of all
     /// connections still fit.
     fn charge(&self) -> bool {
-        let held =
-            self.connection.flow.borrow().held_bytes() + self.connection.routing.kept_bytes();
+        let held = self.connection.flow.borrow().held_bytes() + self.counted_kept_bytes();
         let buffers = self.input.capacity()
             + self.parser.memory_bytes()
             + self.output.memory_bytes()

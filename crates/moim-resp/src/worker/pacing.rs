@@ -21,6 +21,9 @@ use crate::redis_server::SHARE_BYTES;
 /// Reads that a connection may have in progress however large the node's values are.
 const READS_MIN: usize = 32;
 
+/// A connection's first guess of a reply is at most this many bytes. It is scaled up if the node has larger values.
+const GUESSED_BYTES_MAX: usize = 1 << 20;
+
 /// A command that runs as a task submits its requests in batches, so it costs at most its full cost divided by this.
 const TASK_DIVISOR: usize = 4;
 
@@ -116,7 +119,9 @@ impl Worker {
         if in_progress >= READS_MIN && in_progress * largest > server.settings.output_bytes_max {
             return None;
         }
-        let reply_bytes = likely.max(guess.min(largest));
+        let guess = guess.saturating_mul((largest / GUESSED_BYTES_MAX).max(1));
+        let reply_bytes = likely.max(guess.min(largest).saturating_mul(keys));
+        server.router.largest_value_bytes.set(throttle.largest_value());
         let cost = throttle.cost(bytes, keys, reply_bytes);
         let is_small_and_alone = in_progress == 0 && throttle.may_skip_queue(cost);
         let is_pipelined = in_progress > 0 || !is_last || self.pacing.had_more_input;
@@ -150,7 +155,10 @@ impl Worker {
     ) -> Route {
         let route = match route {
             Route::Done(_) => return route,
-            Route::Many(jobs, together) if self.parser.command_bytes() > BATCH_BYTES => {
+            Route::Many(jobs, together)
+                if self.parser.command_bytes() > BATCH_BYTES
+                    || many::may_read_much(&self.routed, &jobs) =>
+            {
                 Route::Task(many::in_windows(&self.routed, jobs.into_iter(), together))
             }
             route => route,

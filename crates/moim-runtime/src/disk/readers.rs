@@ -12,6 +12,7 @@ use moim_storage::Engine;
 use parking_lot::{Mutex, MutexGuard};
 use tracing::error;
 
+use super::reads::PASS_BYTES;
 use super::{Faults, InjectedLatency, Read};
 use crate::inbox::Mailbox;
 
@@ -31,6 +32,8 @@ struct PendingReads {
     reads: VecDeque<Read>,
     /// The sleeping readers, in the order in which they went to sleep.
     idle: Vec<Thread>,
+    /// The bytes of the values that were read during this pass of the loop. No read starts beyond [`PASS_BYTES`].
+    loaded_bytes: usize,
     closing: bool,
 }
 
@@ -70,6 +73,15 @@ impl Readers {
         }
     }
 
+    /// Wakes the readers that have stopped at the limit of a pass.
+    pub(super) fn end_pass(&self) {
+        let mut queue = self.queue.lock();
+        if std::mem::take(&mut queue.loaded_bytes) >= PASS_BYTES {
+            let staying = queue.idle.len().saturating_sub(queue.reads.len());
+            queue.idle.drain(staying..).for_each(|reader| reader.unpark());
+        }
+    }
+
     #[cfg(test)]
     pub(super) fn are_idle(&self) -> bool {
         self.queue.lock().idle.len() == READERS
@@ -98,7 +110,9 @@ fn next(queue: &Mutex<PendingReads>) -> Option<Read> {
         if queue.closing {
             return None;
         }
-        if let Some(read) = queue.reads.pop_front() {
+        if queue.loaded_bytes < PASS_BYTES
+            && let Some(read) = queue.reads.pop_front()
+        {
             return Some(read);
         }
         let own = std::thread::current();
@@ -118,7 +132,12 @@ fn run(
     let _guard = PanicGuard(mailbox);
     while let Some(read) = next(queue) {
         observer.injected_latency.before_read();
-        mailbox.push(read.run(engine, &observer.faults));
+        let input = read.run(engine, &observer.faults);
+        // The count comes first, because the input causes the pass that resets it.
+        if let Input::Loaded(_, Ok(Some(value))) = &input {
+            queue.lock().loaded_bytes += value.len();
+        }
+        mailbox.push(input);
     }
 }
 

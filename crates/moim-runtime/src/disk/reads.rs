@@ -4,6 +4,9 @@
 //! Looking up a key that is on disk makes Linux start reading it. If the loop is busy, that read has usually finished
 //! by its next pass. So the key is looked up once more before a reader is woken, which makes a read from disk a sixth
 //! cheaper.
+//!
+//! One pass loads about [`PASS_BYTES`] itself, and gets as much from the readers. The node can therefore drop or send those
+//! values before more arrive, and serves other clients in between.
 
 use bytes::Bytes;
 use moim_protocol::Input;
@@ -22,6 +25,9 @@ const LIST_BYTES_MAX: usize = 4 << 20;
 /// The number of keys that the engine looks up together. Their waits overlap, and the lookup data
 /// of the last key stays in the CPU cache while the other keys' blocks are read.
 const LOADS_TOGETHER: usize = 32;
+
+/// See the module's documentation.
+pub(super) const PASS_BYTES: usize = moim_storage::COPIED_BYTES_MAX;
 
 /// One read.
 #[derive(Debug)]
@@ -50,12 +56,14 @@ pub(super) struct Reads {
     on_disk: Vec<Load>,
     /// The same of the pass before.
     again: Vec<Load>,
+    /// The bytes that this pass has loaded.
+    loaded_bytes: usize,
 }
 
 impl Reads {
     pub(super) fn new(readers: Readers) -> Self {
         let (barrier, held, loads, on_disk, again) = Default::default();
-        Self { readers, barrier, held, loads, on_disk, again }
+        Self { readers, barrier, held, loads, on_disk, again, loaded_bytes: 0 }
     }
 
     /// Records a batch that was submitted to the disk.
@@ -83,8 +91,9 @@ impl Reads {
             begin(read, &mut self.loads, &self.readers);
         }
         let for_reader = |load| self.readers.push(Read::Load(load));
-        look_for(&mut self.again, engine, faults, inbox, for_reader);
-        look_for(&mut self.loads, engine, faults, inbox, |load| self.on_disk.push(load));
+        let bytes = &mut self.loaded_bytes;
+        look_for(&mut self.again, bytes, engine, faults, inbox, for_reader);
+        look_for(&mut self.loads, bytes, engine, faults, inbox, |load| self.on_disk.push(load));
     }
 
     /// A pass of the loop is over. To tell the node which reads wait for the disk sets off the next.
@@ -92,6 +101,11 @@ impl Reads {
         for load in self.on_disk.drain(..) {
             inbox.push(Input::Reading(load.id));
             self.again.push(load);
+        }
+        self.readers.end_pass();
+        self.loaded_bytes = 0;
+        if !self.loads.is_empty() || !self.again.is_empty() {
+            inbox.request_pass();
         }
     }
 
@@ -109,27 +123,39 @@ fn begin(read: Read, loads: &mut Vec<Load>, readers: &Readers) {
     }
 }
 
-/// Answers those of `loads` that memory can, and hands the others on.
+/// Answers those of `loads` that memory can, and hands the others on. Those beyond [`PASS_BYTES`] stay in `loads`.
 fn look_for(
     loads: &mut Vec<Load>,
+    loaded_bytes: &mut usize,
     engine: &dyn Engine,
     faults: &Faults,
     inbox: &Inbox,
     mut needs_disk: impl FnMut(Load),
 ) {
+    let mut done = 0;
     let by_family = loads.chunk_by(|one, next| one.family == next.family);
     for loads in by_family.flat_map(|loads| loads.chunks(LOADS_TOGETHER)) {
+        if *loaded_bytes >= PASS_BYTES {
+            break;
+        }
         let keys: Vec<_> = loads.iter().map(|load| &load.key[..]).collect();
         let found = engine.get_many_cached(loads[0].family, &keys, buffer_pool::copy);
         for (load, found) in loads.iter().zip(found) {
+            if *loaded_bytes >= PASS_BYTES {
+                break;
+            }
+            done += 1;
             match found {
-                Ok(Cached::Known(value)) => inbox.push(Input::Loaded(load.id, Ok(value))),
+                Ok(Cached::Known(value)) => {
+                    *loaded_bytes += value.as_ref().map_or(0, Bytes::len);
+                    inbox.push(Input::Loaded(load.id, Ok(value)));
+                }
                 Ok(Cached::NeedsDisk) => needs_disk(load.clone()),
                 Err(error) => inbox.push(Input::Loaded(load.id, Err(told(&error, faults)))),
             }
         }
     }
-    loads.clear();
+    loads.drain(..done);
 }
 
 /// Records a failed read, and returns the error message.

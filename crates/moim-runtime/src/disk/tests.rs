@@ -457,3 +457,19 @@ fn an_engine_in_memory_answers_at_once() {
         "{inputs:?}"
     );
 }
+
+#[test]
+fn large_values_are_loaded_over_several_passes() {
+    for is_cached in [true, false] {
+        let engine = SlowEngine::new(0);
+        engine.is_cached.store(is_cached, Ordering::SeqCst);
+        engine.apply(&[put("key", &"v".repeat(reads::PASS_BYTES))], Durability::Synced).unwrap();
+        let mut fixture = Fixture::new(&engine);
+        for number in 0..100 {
+            fixture.disk.load(ReadId(number), Family::Data, "key".into());
+        }
+        let first = fixture.until(|inputs| !inputs.is_empty()).len();
+        assert!(first < 30, "{first} values arrived at once");
+        fixture.until(|inputs| first + inputs.len() == 100);
+    }
+}

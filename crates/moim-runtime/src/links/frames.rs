@@ -16,6 +16,9 @@ use crate::buffer_pool;
 /// The buffer size for one read.
 const READ_BYTES: usize = 128 << 10;
 
+/// Once this many bytes of a frame have arrived, it gets a buffer of its exact size. Its message then keeps that buffer.
+const LARGE_BYTES: usize = 1 << 20;
+
 /// The size of an allocation that short-lived frames share.
 const PASSING_BYTES: usize = 16 << 10;
 
@@ -135,6 +138,10 @@ impl FrameBuffer {
             inputs.push(Input::Peer(peer, write.message(key, Bytes::new())));
         } else if report::is_report(said) {
             self.reports.push(report::decode(said).map_err(BadFrame::Malformed)?);
+        } else if self.taken == 0 && end > LARGE_BYTES && end == self.bytes.capacity() {
+            let said = Bytes::from(std::mem::take(&mut self.bytes)).slice(FRAME_FRONT_BYTES..);
+            inputs.push(Input::Peer(peer, wire::decode_said(said).map_err(BadFrame::Malformed)?));
+            return Ok(true);
         } else {
             let message = message(said, &mut self.passing).map_err(BadFrame::Malformed)?;
             inputs.push(Input::Peer(peer, message));
@@ -143,7 +150,7 @@ impl FrameBuffer {
         Ok(true)
     }
 
-    /// Moves an incomplete frame to the front. The buffer at most doubles, so it grows with the
+    /// Moves an incomplete frame to the front. Up to [`LARGE_BYTES`] the buffer at most doubles, so it grows with the
     /// received bytes and not with the declared length.
     fn make_room(&mut self) {
         self.bytes.drain(..self.taken);
@@ -151,7 +158,12 @@ impl FrameBuffer {
         if self.bytes.is_empty() {
             self.bytes.shrink_to(READ_BYTES);
         }
-        if self.bytes.capacity() - self.bytes.len() < READ_BYTES / 2 {
+        if self.bytes.len() >= LARGE_BYTES
+            && let Some(length) = self.bytes.first_chunk()
+        {
+            let end = LENGTH_BYTES + self.frame_bytes_max.min(u32::from_be_bytes(*length) as usize);
+            self.bytes.reserve_exact(end.saturating_sub(self.bytes.len()).max(1));
+        } else if self.bytes.capacity() - self.bytes.len() < READ_BYTES / 2 {
             self.bytes.reserve_exact(READ_BYTES.max(self.bytes.len()));
         }
     }
@@ -194,7 +206,8 @@ fn said(waiting: &[u8], frame_bytes_max: usize) -> Result<Option<&[u8]>, BadFram
 #[cfg(test)]
 mod tests {
     use moim_core::NamespaceId;
-    use moim_protocol::message::OpId;
+    use moim_core::clock::Hlc;
+    use moim_protocol::message::{OpId, ReadResult};
 
     use super::*;
 
@@ -222,13 +235,17 @@ mod tests {
 
     #[test]
     fn frames_come_out_whole_however_they_arrive() {
-        let messages = [message(3), Message::Ping, message(300_000), message(70_000)];
+        let result = ReadResult::Object(Some(vec![3; 3 << 20].into()));
+        let reply =
+            Message::ReadReply { op: OpId(1), result, from_disk: false, complete: Hlc::ZERO };
+        let messages =
+            [message(3), reply, Message::Ping, message(3 << 20), message(300_000), message(70_000)];
         let mut stream = Vec::new();
         for message in &messages {
             wire::encode(message, &mut stream);
         }
         for piece in [1_000, 65_536, 200_000, stream.len()] {
-            let mut buffer = FrameBuffer::new(1 << 20);
+            let mut buffer = FrameBuffer::new(4 << 20);
             let mut inputs = Vec::new();
             for mut chunk in stream.chunks(piece) {
                 while !chunk.is_empty() {

@@ -88,6 +88,9 @@ impl DroppedTrees {
     }
 }
 
+/// After a restart, the store assumes that its disk has objects of this many bytes.
+const UNSEEN_OBJECT_BYTES: usize = 1 << 20;
+
 /// The number of cache chunks that are purged in one turn.
 const PURGED_PER_TURN: usize = 16;
 
@@ -108,6 +111,10 @@ pub struct Store {
     batch_bytes: u64,
     /// The size of the largest object that was written or loaded since this was last taken.
     largest_object_bytes: Cell<usize>,
+    /// The same size, but it is never taken. It shrinks slightly with each smaller object.
+    pub recent_object_bytes: usize,
+    /// The further steps that the next eviction may take. One large object can displace thousands of small ones.
+    eviction_credit: usize,
     next_batch: BatchId,
     unsynced: VecDeque<UnsyncedBatch>,
     unsynced_bytes: u64,
@@ -161,6 +168,8 @@ impl Store {
             batch: Batch::new(),
             batch_bytes: 0,
             largest_object_bytes: Cell::new(0),
+            recent_object_bytes: if stored.0 == 0 { 0 } else { UNSEEN_OBJECT_BYTES },
+            eviction_credit: 0,
             next_batch: BatchId(stored.0 + 1),
             unsynced: VecDeque::new(),
             unsynced_bytes: 0,
@@ -483,7 +492,7 @@ impl Store {
             return;
         }
         let durable = self.oldest_unsynced();
-        for _ in 0..EVICTION_STEPS_MAX {
+        for _ in 0..EVICTION_STEPS_MAX + std::mem::take(&mut self.eviction_credit) {
             let is_pinned = |key: &[u8]| self.pinned.contains_key(key);
             if self.bytes() <= self.bytes_max || !self.cache.step(durable, is_pinned) {
                 return;

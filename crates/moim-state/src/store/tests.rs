@@ -1,4 +1,5 @@
 use moim_core::NamespaceId;
+use moim_core::object::{Content, Object};
 use moim_core::ring::{PartitionCount, Slot};
 use moim_protocol::target::Target;
 
@@ -114,4 +115,21 @@ fn headers_outlive_large_values() {
     assert_eq!(known(&mut store, 1_000, &mut stats), (100, 0));
     assert_eq!(known(&mut store, 4_900, &mut stats), (100, 50));
     assert_eq!(stats.cache_hits, 250);
+}
+
+#[test]
+fn large_objects_displace_many_small_ones() {
+    let options = Options { cache_bytes: BYTES_MAX, ..Options::DEFAULT };
+    let mut store = Store::new(1, &options, BatchId(0));
+    for number in 0..40_000 {
+        store.note_loaded(&target(number).data_key, None, true);
+    }
+    let Object::Lww(mut version) = cost::stored(0, false).whole() else { unreachable!() };
+    version.content = Content::Value(vec![7; 200_000].into());
+    let large = StoredObject::new(Object::Lww(version));
+    for number in 40_000..40_100 {
+        store.note_loaded(&target(number).data_key, Some(large.clone()), true);
+        assert!(store.bytes() < 2 * BYTES_MAX, "{}", store.bytes());
+    }
+    assert!(store.bytes() <= BYTES_MAX + 2 * BEYOND_BYTES_MAX, "{}", store.bytes());
 }

@@ -15,6 +15,12 @@ use crate::locks::parts::PartHead;
 use crate::pages;
 use crate::rows::{Rows, StoredRows};
 
+/// The size of a large object is remembered for about this many smaller ones.
+const RECENT_OBJECTS: usize = 1 << 15;
+
+/// An object gets the steps of one more eviction for each this many bytes.
+const BYTES_PER_EVICTION: usize = 4 << 10;
+
 impl Store {
     /// Writes an object to the cache and to this turn's batch, and returns the batch. The key must
     /// have been looked up in this turn.
@@ -138,7 +144,11 @@ impl Store {
 
     pub(super) fn note_size(&mut self, stored: &StoredObject) {
         let largest = self.largest_object_bytes.get_mut();
-        *largest = stored.encoded.len().max(*largest);
+        let bytes = stored.encoded.len();
+        *largest = bytes.max(*largest);
+        self.recent_object_bytes =
+            bytes.max(self.recent_object_bytes - self.recent_object_bytes / RECENT_OBJECTS);
+        self.eviction_credit += bytes / BYTES_PER_EVICTION * super::EVICTION_STEPS_MAX;
     }
 
     /// The size of the largest object that was written or loaded since the last call, in bytes.

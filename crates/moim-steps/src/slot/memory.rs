@@ -12,6 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use moim_commands::Want;
 use moim_core::object::{Collection, Header};
+use moim_protocol::api::Outcome;
+use moim_protocol::read_window::ReadWindow;
 use moim_protocol::stored::StoredObject;
 use moim_state::turn::{Turn, field_deadline_ms};
 use moim_state::wanted::PREFETCHED_BYTES_MAX;
@@ -19,7 +21,8 @@ use moim_state::wanted::PREFETCHED_BYTES_MAX;
 use super::Budget;
 use super::running::Stop;
 use super::step::{Part, Step};
-use super::waiter::Waiter;
+use super::waiter::{Task, Waiter};
+use crate::read_limits;
 use crate::runner::outcome_of_miss;
 
 /// A part of the memory that all steps have reserved. Dropping it frees that part.
@@ -49,6 +52,7 @@ pub(super) struct Memory {
     pub(super) share: Share,
     /// The memory of its other values.
     pub(super) kept_bytes: u64,
+    pub(super) window: ReadWindow,
     /// Whether it runs a single request, and keeps only the collections that this request has asked for.
     pub(super) is_exclusive: bool,
     /// Whether it has taken several requests.
@@ -59,7 +63,14 @@ pub(super) struct Memory {
 
 impl Memory {
     pub(super) fn new(share: Share) -> Self {
-        Self { share, kept_bytes: 0, is_exclusive: false, has_several: false, rereads: Vec::new() }
+        Self {
+            share,
+            kept_bytes: 0,
+            window: ReadWindow::default(),
+            is_exclusive: false,
+            has_several: false,
+            rereads: Vec::new(),
+        }
     }
 
     /// Reserves memory if it fits. The first reservation of the node always does.
@@ -92,6 +103,16 @@ impl Part {
 }
 
 impl Step {
+    /// Returns the error for the step's only request, if further reads cannot help it.
+    pub(super) fn early_rejection(&self, turn: &Turn) -> Option<Outcome> {
+        let waiter = self.pending.front()?;
+        if self.memory.has_several || !matches!(waiter.task, Task::Program(_)) {
+            return None;
+        }
+        let held = |key: &Bytes| self.keys.stored(key);
+        read_limits::early_rejection(waiter.programs(), self.memory.kept_bytes, held, turn)
+    }
+
     /// Indexes a large collection that was read for its elements, and turns any other into its stub. A collection that is
     /// indexed already is kept if it fits, because that saves a second run of the program.
     pub(super) fn keep_or_drop_elements(

@@ -32,6 +32,7 @@ use super::proposal::Fencing;
 use super::running::Stop;
 use super::waiter::{Task, Waiter};
 use super::{Budget, SlotQueue, Slots};
+use crate::read_limits;
 
 /// A step takes no further request once it has this many keys or requests. It also reads at most so many keys at once.
 const STEP_KEYS: usize = 1_024;
@@ -419,6 +420,7 @@ impl Step {
         budget: &Budget,
         turn: &mut Turn,
     ) {
+        self.memory.window.note(stored.as_ref().map_or(0, |it| it.encoded.len()));
         if self.parts[at].is_reserved {
             self.expiries.forget(at);
         }
@@ -531,10 +533,15 @@ impl Slots {
     }
 
     fn read_parts(&mut self, step: &mut Step, quorums: &mut Quorums, turn: &mut Turn) {
+        if let Some(rejection) = step.early_rejection(turn) {
+            step.failed = Some(rejection);
+            return;
+        }
+        let keys_max = STEP_KEYS.min(read_limits::keys_at_once(&step.memory.window, turn));
         step.want_known_locks(step.asked, turn);
-        let end = step.parts.len().min(step.asked + STEP_KEYS);
+        let end = step.parts.len().min(step.asked + keys_max);
         let unread = std::mem::replace(&mut step.asked, end)..end;
-        let rereads = step.memory.rereads.len().min(STEP_KEYS - unread.len());
+        let rereads = step.memory.rereads.len().min(keys_max - unread.len());
         let rereads: Vec<usize> = step.memory.rereads.drain(..rereads).collect();
         let mut is_first = true;
         for at in unread.chain(rereads) {

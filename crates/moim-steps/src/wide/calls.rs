@@ -347,6 +347,7 @@ impl Step {
         }
         let wall_ms = if self.is_consistent { 0 } else { turn.now.wall_ms };
         self.kept_bytes -= self.keys.get(key).map_or(0, |it| it.bytes);
+        self.window.note(stored.as_ref().map_or(0, |it| it.encoded.len()));
         let before = self.kept_bytes;
         let held = turn.store.held(
             stored.as_ref(),

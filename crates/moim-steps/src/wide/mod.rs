@@ -16,6 +16,7 @@
 //! | `calls` | the requests of a step, and their answers |
 //! | `elements` | getting the elements and pages of large collections |
 //! | `trial` | running the programs on the keys that were read |
+//! | `memory` | limiting the values that steps read |
 //! | `optimistic` | checking the reads of a step that takes no locks |
 //! | `parts` | committing a step in all its groups at once |
 //! | `commit` | committing a step in its home, and delivering its writes |
@@ -26,6 +27,7 @@ mod calls;
 mod commit;
 mod delegation;
 mod elements;
+mod memory;
 mod optimistic;
 mod parts;
 mod plain;

@@ -12,6 +12,7 @@ use moim_core::object::{Context, Header};
 use moim_core::ring::Slot;
 use moim_protocol::api::Outcome;
 use moim_protocol::consensus::RequestKey;
+use moim_protocol::read_window::ReadWindow;
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::WideCall;
 use moim_state::locks::Lock;
@@ -131,6 +132,7 @@ pub(super) struct Step {
     pub(super) keys: BTreeMap<Bytes, Key>,
     pub(super) denied: BTreeMap<Bytes, Denial>,
     pub(super) kept_bytes: u64,
+    pub(super) window: ReadWindow,
     /// The earliest time at which a client has watched a key of a consistent namespace.
     pub(super) watched_since: Option<Hlc>,
     /// Whether first owners have granted all locks.
@@ -177,6 +179,7 @@ impl Step {
             keys: BTreeMap::new(),
             denied: BTreeMap::new(),
             kept_bytes: 0,
+            window: ReadWindow::default(),
             watched_since: None,
             has_first_owners: true,
             calls: VecDeque::new(),
@@ -339,6 +342,7 @@ impl Wide {
             if step.works.is_empty() && matches!(step.phase, Phase::Locking | Phase::Reading) {
                 step.drop_unsent_calls();
             }
+            let calls_max = calls_max.min(self.limit_reads(step, delivery, turn));
             while step.awaited < calls_max
                 && let Some(call) = step.calls.pop_front()
             {

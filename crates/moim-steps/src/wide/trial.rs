@@ -19,8 +19,8 @@ use moim_protocol::program::Program;
 use moim_protocol::rule::WideRule;
 use moim_protocol::wire::submission::{decode_outcome, encode_outcome};
 use moim_state::locks::hidden_edit;
+use moim_state::turn::Turn;
 use moim_state::turn::wake_ups::has_elements;
-use moim_state::turn::{Timer, Turn};
 use moim_state::wanted::{self, Wanted};
 
 use super::Wide;
@@ -282,9 +282,7 @@ impl Wide {
     pub(super) fn await_pages(&mut self, step: &mut Step, turn: &mut Turn) {
         step.want_missed_pages();
         if step.calls.is_empty() && step.phase == Phase::Reading {
-            self.paused.0.push(step.number);
-            self.paused.1 = turn.now.mono_ms;
-            turn.timers.set(turn.now.mono_ms + 1, Timer::Updates);
+            self.pause(step, turn);
         }
     }
 }

@@ -15,7 +15,7 @@ use super::store::Store;
 use super::table::{self, Buffers, Table};
 use super::version::TableRef;
 use crate::files::Files;
-use crate::{Cached, CopyValue, Family, StorageError};
+use crate::{COPIED_BYTES_MAX, Cached, CopyValue, Family, StorageError};
 
 /// A block with this many entries is worth caching.
 const MANY_ENTRIES: usize = 8;
@@ -97,7 +97,17 @@ impl<F: Files> Store<F> {
             }
         }
         self.buffers.lend(|buffers| {
-            let find = |(query, range)| self.find_among(holders(&range), query, buffers);
+            let mut copied_bytes = 0;
+            let find = |(query, range)| {
+                if copied_bytes >= COPIED_BYTES_MAX {
+                    return Ok(Cached::NeedsDisk);
+                }
+                let found = self.find_among(holders(&range), query, buffers);
+                if let Ok(Cached::Known(Some(value))) = &found {
+                    copied_bytes += value.len();
+                }
+                found
+            };
             queries.into_iter().map(find).collect()
         })
     }

@@ -150,7 +150,8 @@ impl Batch {
         if let Some(StoredObject { header: Header::Lww(_), encoded }) = &mut stored {
             self.loaded_bytes += encoded.len() as u64;
             if self.loaded_bytes > turn.options.kept_bytes_max_of(key) {
-                encoded.clear();
+                // `clear` would keep the allocation.
+                *encoded = Bytes::new();
             }
         }
         (slot.stored, slot.current) = (stored.as_ref().map(|it| it.header.clone()), stored);
