@@ -312,6 +312,7 @@ impl List {
                     print::note(&format!("backup {} began at {start}", backup.id));
                 }
             }
+            listing.backups.iter().for_each(warn_of_partial_caches);
             for Summary { id, .. } in
                 listing.backups.iter().filter(|it| !it.without_snapshot.is_empty())
             {
@@ -495,6 +496,16 @@ fn describe(backup: &Summary) -> String {
     format!("{}: {keys}, {} in {files}", backup.id, print::bytes(backup.bytes))
 }
 
+fn warn_of_partial_caches(backup: &Summary) {
+    for name in &backup.partial_caches {
+        print::note(&format!(
+            "warning: too few nodes answered, so backup {} may lack keys of the cache '{}'",
+            backup.id,
+            print::visible(name.as_bytes())
+        ));
+    }
+}
+
 fn warn_of_gaps(backup: &Summary) {
     for name in &backup.without_snapshot {
         print::note(&format!(
@@ -503,6 +514,7 @@ fn warn_of_gaps(backup: &Summary) {
             print::visible(name.as_bytes())
         ));
     }
+    warn_of_partial_caches(backup);
     if !backup.complete {
         print::note("warning: too few nodes answered, so the backup may lack acknowledged writes");
     } else if backup.complete_for_w > 1 {

@@ -56,6 +56,9 @@ pub(super) struct SavedNamespace {
     /// The value of `notify-keyspace-events`, unless it is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) events: Option<String>,
+    /// Whether this is a cache of which too few owners answered. The backup still counts as complete.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_partial: bool,
     /// There is no segment if the keys were left out.
     pub(super) segments: Vec<Segment>,
 }
@@ -112,6 +115,8 @@ pub struct Summary {
     pub namespaces: Vec<String>,
     /// The evicting namespaces whose keys were left out.
     pub excluded_caches: Vec<String>,
+    /// The evicting namespaces that may lack keys, because too few nodes answered.
+    pub partial_caches: Vec<String>,
     /// The number of keys.
     pub keys: u64,
     /// The number of data files.
@@ -129,6 +134,20 @@ pub struct Summary {
 }
 
 impl Summary {
+    /// The caches whose keys are missing, wholly or in part.
+    pub(super) fn missing_caches(&self) -> impl Iterator<Item = &String> {
+        self.excluded_caches.iter().chain(&self.partial_caches)
+    }
+
+    /// Whether the backup has keys of this namespace, and all of them.
+    pub(super) fn has_whole(&self, name: &str) -> bool {
+        let is_in = |names: &[String]| names.iter().any(|it| it == name);
+        self.complete
+            && is_in(&self.namespaces)
+            && !is_in(&self.partial_caches)
+            && !is_in(&self.without_snapshot)
+    }
+
     /// Returns the backup's start in the form of an id, if its own id is more than a minute later. Ids only grow, so one
     /// run with a fast clock moves all later ids.
     pub fn earlier_start(&self) -> Option<String> {
@@ -274,6 +293,7 @@ impl Manifest {
     pub(super) fn summary(&self) -> Summary {
         let with_keys = || self.namespaces.iter().filter(|saved| saved.keys() > 0);
         let excluded = self.namespaces.iter().filter(|saved| saved.segments.is_empty());
+        let partial = self.namespaces.iter().filter(|saved| saved.is_partial);
         Summary {
             id: self.id.clone(),
             cluster: self.scope.cluster.clone(),
@@ -283,6 +303,7 @@ impl Manifest {
             finished_ms: self.finished_ms,
             namespaces: with_keys().map(|saved| saved.policy.name.clone()).collect(),
             excluded_caches: excluded.map(|saved| saved.policy.name.clone()).collect(),
+            partial_caches: partial.map(|saved| saved.policy.name.clone()).collect(),
             keys: with_keys().map(SavedNamespace::keys).sum(),
             files: self.files().count(),
             bytes: self.files().map(|file| file.bytes).sum(),

@@ -138,16 +138,16 @@ impl Planner<'_> {
     }
 
     /// Returns the backups that must stay under any retention. One is the newest undamaged backup. For each
-    /// namespace of which it has no snapshot, the newest undamaged snapshot stays too.
+    /// cache or snapshot that it lacks, the newest undamaged backup with that namespace stays too.
     fn find_last_copies(&mut self, newest_first: &[&Summary]) -> Result<Option<Vec<String>>> {
         let Some(mut ids) = self.find_undamaged(newest_first)? else { return Ok(None) };
         let newest = newest_first.iter().find(|backup| ids.contains(&backup.id));
-        for name in newest.into_iter().flat_map(|backup| &backup.without_snapshot) {
-            let mut snapshots = newest_first.to_vec();
-            snapshots.retain(|it| {
-                it.complete && it.namespaces.contains(name) && !it.without_snapshot.contains(name)
-            });
-            let Some(more) = self.find_undamaged(&snapshots)? else { return Ok(None) };
+        let lacking =
+            newest.into_iter().flat_map(|it| it.missing_caches().chain(&it.without_snapshot));
+        for name in lacking {
+            let mut whole = newest_first.to_vec();
+            whole.retain(|it| it.has_whole(name));
+            let Some(more) = self.find_undamaged(&whole)? else { return Ok(None) };
             ids.extend(more);
         }
         Ok(Some(ids))
@@ -234,13 +234,31 @@ impl Retention {
             kept.extend(newest_first.iter().copied().take(self.last.max(1)));
             kept.extend(complete().next());
             kept.extend(complete().find(|backup| backup.keys > 0));
-            let (mut days, mut weeks) = (BTreeSet::new(), BTreeSet::new());
-            kept.extend(complete().filter(|it| days.insert(day(it))).take(self.daily));
+            kept.extend(newest_of_periods(&newest_first, day, self.daily));
             // The first day of Unix time was a Thursday.
-            kept.extend(complete().filter(|it| weeks.insert((day(it) + 3) / 7)).take(self.weekly));
+            kept.extend(newest_of_periods(&newest_first, |it| (day(it) + 3) / 7, self.weekly));
         }
         kept.into_iter().map(|backup| backup.id.clone()).collect()
     }
+}
+
+/// Returns the newest complete backup of each of the last `count` periods. If it lacks a cache, the period's newest backup
+/// with that cache is returned too.
+fn newest_of_periods<'a>(
+    newest_first: &[&'a Summary],
+    period: impl Fn(&Summary) -> u64,
+    count: usize,
+) -> Vec<&'a Summary> {
+    let complete = || newest_first.iter().copied().filter(|backup| backup.complete);
+    let mut periods = BTreeSet::new();
+    let mut kept = Vec::new();
+    for newest in complete().filter(|it| periods.insert(period(it))).take(count) {
+        kept.push(newest);
+        for name in newest.missing_caches() {
+            kept.extend(complete().find(|it| period(it) == period(newest) && it.has_whole(name)));
+        }
+    }
+    kept
 }
 
 #[cfg(test)]
@@ -274,6 +292,21 @@ mod tests {
         assert_eq!(kept(&backups, 3, 0, 0), "15/23 20/00 20/23");
         assert_eq!(kept(&backups, 1, 3, 0), "14/23 15/23 20/23");
         assert_eq!(kept(&backups, 2, 0, 9), "07/23 14/23 20/00 20/23");
+    }
+
+    #[test]
+    fn each_period_keeps_its_newest_backup_with_a_whole_cache() {
+        let pages = || vec!["pages".to_owned()];
+        let whole = |day, hour| Summary { namespaces: pages(), ..backup(day, hour) };
+        let backups = [
+            whole(1, 0),
+            whole(2, 0),
+            Summary { partial_caches: pages(), ..whole(2, 9) },
+            whole(3, 0),
+            Summary { excluded_caches: pages(), ..backup(3, 9) },
+        ];
+        assert_eq!(kept(&backups, 1, 2, 0), "02/00 02/09 03/00 03/09");
+        assert_eq!(kept(&backups, 1, 0, 1), "03/00 03/09");
     }
 
     #[test]

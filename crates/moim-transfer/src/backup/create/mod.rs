@@ -121,19 +121,20 @@ pub fn create(
     let mut finish = || {
         for policy in &policies {
             let name = &policy.name;
-            let segments = if options.caches.excludes(policy) {
+            let (segments, is_partial) = if options.caches.excludes(policy) {
                 job.progress.note(&format!(
 "namespace '{name}' evicts keys, so only its settings are saved; --include-caches saves its keys"
 ));
-                Vec::new()
+                (Vec::new(), false)
             } else if caches::is_limited_cache(policy) {
                 let options = CreateOptions { allow_incomplete: true, ..options.clone() };
-                copy_cache(Copier::new(database, place, &options, job, &start), name, job)?
+                copy_cache(Copier::new(database, place, &options, job, &start), name)?
             } else {
-                copier.copy(name, policy.is_consistent())?
+                (copier.copy(name, policy.is_consistent())?, false)
             };
             let events = events.get(name).cloned();
-            manifest.namespaces.push(SavedNamespace { policy: policy.clone(), events, segments });
+            let policy = policy.clone();
+            manifest.namespaces.push(SavedNamespace { policy, events, is_partial, segments });
         }
         if let Some(shared) = &mut manifest.shared {
             shared.scripts = copier.copy(SCRIPTS, false)?;
@@ -166,15 +167,12 @@ pub fn create(
     Ok(Created { backup, resumed, reused_files, verified: options.verify })
 }
 
-/// Copies the reachable keys of a cache. A cache may lose keys in a fault, so missing keys leave the backup complete.
-fn copy_cache(mut copier: Copier<'_>, name: &str, job: &Job) -> Result<Vec<Segment>> {
+/// Copies the reachable keys of a cache, and returns whether some may be missing. A cache may lose keys in a fault, so its
+/// segments never make the backup incomplete.
+fn copy_cache(mut copier: Copier<'_>, name: &str) -> Result<(Vec<Segment>, bool)> {
     let segments = copier.copy(name, false)?;
-    if segments.iter().any(|segment| segment.incomplete) {
-        job.progress.note(&format!(
-            "warning: too few nodes answered, so keys of the cache '{name}' may be missing or old"
-        ));
-    }
-    Ok(segments.into_iter().map(|segment| Segment { incomplete: false, ..segment }).collect())
+    let is_partial = segments.iter().any(|segment| segment.incomplete);
+    Ok((segments.into_iter().map(|it| Segment { incomplete: false, ..it }).collect(), is_partial))
 }
 
 /// Reads `notify-keyspace-events`. An old server does not report it, which must not prevent the backup.

@@ -122,7 +122,7 @@ pub fn restore(
     let reader = manifest.unlock(place, &options.identities)?;
     let users = choose_users(&manifest, options.users)?;
     let sources = manifest.namespaces_named(only)?;
-    if !manifest.summary().complete {
+    if !manifest.summary().complete || sources.iter().any(|saved| saved.is_partial) {
         job.progress.note("warning: this backup is incomplete, so keys may be missing or old");
     }
     if sources.iter().any(|saved| saved.keys() > 0 && saved.lacks_snapshot()) {

@@ -1,5 +1,6 @@
 //! Tests of whole commands, on a cluster and a place in memory.
 
+mod caches;
 mod choosing;
 mod creating;
 #[cfg(feature = "full")]
