@@ -26,6 +26,7 @@ fn every_kind_of_namespace_is_saved_while_a_server_is_down() -> Result<()> {
             "jobs:mode=consistent,slots=one",
             "unused:mode=consistent,slots=one",
             "accounts:mode=consistent",
+            "empty:mode=consistent",
             "queue:slots=one",
             "carts:conflict=siblings",
             "1:n=1,max_bytes=1MiB,when_full=evict",
@@ -40,6 +41,9 @@ fn every_kind_of_namespace_is_saved_while_a_server_is_down() -> Result<()> {
     cluster.await_connected(&[1, 2], 2)?;
     let backup = back_up(&cluster, &["--require-snapshot"])?;
     ensure!(backup["keys"] == 5 && backup["complete"] == true, "{backup}");
+    // A backup skips a range that has a fingerprint and no values.
+    let empty = cluster.json(1, "/v1/fingerprints/empty")?;
+    ensure!(empty["values"] == 0 && empty["fingerprint"].is_string(), "{empty}");
     ensure!(cluster.moim(&["export", "-n", "jobs"])?.successful()?.stdout.lines().count() == 1);
     Ok(())
 }

@@ -30,6 +30,7 @@ use hyper::http::request::Parts;
 use moim_api::record;
 use moim_commands::acl::Action;
 use moim_core::NamespaceId;
+use moim_core::quorum::Level;
 use moim_core::ring::PartitionCount;
 use moim_protocol::api::Intent;
 use moim_protocol::namespace::{Conflict, SCRIPTS};
@@ -115,10 +116,11 @@ impl Scope {
         self.work_until.is_some_and(|until| Instant::now() >= until)
     }
 
-    /// Whether a summary may lack an acknowledged write. In a consistent namespace, the leader can be the only owner that
-    /// has applied the last write, so every owner must have answered.
-    fn may_be_stale(&self, summary: &Summary) -> bool {
-        self.is_consistent && summary.coverage.silent > 0
+    /// Whether a summary of a consistent namespace may lack an acknowledged write. An owner's summary includes the entry
+    /// that it has only accepted, so a majority knows every such write. A coverage for another level `w` proves no majority.
+    fn may_be_stale(&self, summary: &Summary, w: Option<Level>) -> bool {
+        let coverage = summary.coverage;
+        self.is_consistent && (coverage.is_incomplete || (w.is_some() && coverage.silent > 0))
     }
 
     /// Finds the namespace, and checks that the user may use it.

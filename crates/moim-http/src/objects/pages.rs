@@ -121,7 +121,7 @@ impl<'a> Pages<'a> {
     async fn survey_next(&mut self) -> Result<(), Refusal> {
         let end = self.end.min(self.surveyed + SURVEY_PARTITIONS);
         for summary in survey(self.site, self.scope, &self.selection, self.surveyed..end).await? {
-            if summary.is_empty() && !self.scope.may_be_stale(&summary) {
+            if summary.is_empty() && !self.scope.may_be_stale(&summary, self.selection.w) {
                 self.coverage = self.coverage.and(summary.coverage);
             } else {
                 self.ahead.push_back(summary);

@@ -163,7 +163,7 @@ pub(super) async fn fingerprint(site: &Site, scope: &Scope, request: &Parts) -> 
             values += summary.values;
             silent = summary.coverage.silent.max(silent);
             is_known &= summary.fingerprint.is_some() && !summary.coverage.is_incomplete;
-            is_known &= !scope.may_be_stale(&summary);
+            is_known &= !scope.may_be_stale(&summary, selection.w);
             hash.update(summary.fingerprint.unwrap_or(0).to_be_bytes());
             hash.update(summary.values.to_be_bytes());
         }
