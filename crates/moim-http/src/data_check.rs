@@ -21,6 +21,9 @@ pub(super) async fn check(handle: &NodeHandle, change: &Change, found: &mut Asse
         tokio::time::sleep(FIGURES_AGE).await;
     }
     let usage = handle.view(|node| node.namespace_usage(id));
+    if usage.is_partial {
+        check_unknown_size(&before, after, found);
+    }
     if usage.keys == 0 {
         return;
     }
@@ -49,6 +52,30 @@ fn contents(policy: &Namespace, usage: &NamespaceUsage) -> String {
     )
 }
 
+/// The clients of a cache with a limit already expect evictions.
+fn stays_cache(before: &Namespace, after: &Namespace) -> bool {
+    before.evicts() && before.max_bytes.is_some() && after.evicts()
+}
+
+/// Assumes that the partitions without a report hold more than any limit.
+fn check_unknown_size(before: &Namespace, after: Option<&Namespace>, found: &mut Assessment) {
+    let cause = format!(
+        "the size of namespace '{}' is unknown while its owners are down or refilling (see `moim status`)",
+        before.name
+    );
+    let Some(after) = after else {
+        return found.warnings.push(format!("{cause}, and the change deletes all its keys"));
+    };
+    if let Some(limit) = after.max_bytes
+        && tightens(before, after)
+    {
+        let effect = if after.evicts() { "delete keys" } else { "reject new data" };
+        let list =
+            if stays_cache(before, after) { &mut found.warnings } else { &mut found.refusals };
+        list.push(format!("{cause}, so a limit of {} may {effect}", bytes(limit)));
+    }
+}
+
 fn check_size(
     before: &Namespace,
     after: &Namespace,
@@ -67,9 +94,8 @@ fn check_size(
         } else {
             "rejects new data".to_owned()
         };
-        // The clients of a cache with a limit already expect evictions.
-        let stays_cache = before.evicts() && before.max_bytes.is_some() && after.evicts();
-        let list = if stays_cache { &mut found.warnings } else { &mut found.refusals };
+        let list =
+            if stays_cache(before, after) { &mut found.warnings } else { &mut found.refusals };
         list.push(format!("{contents}, so a limit of {} {effect} at once", bytes(limit)));
     }
     if after.evicts() && !(before.is_cache() && before.max_bytes.is_some()) {

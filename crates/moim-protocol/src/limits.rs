@@ -50,6 +50,8 @@ pub struct NamespaceUsage {
     pub keys: u64,
     /// The bytes of that copy, as `max_bytes` counts them.
     pub bytes: u64,
+    /// Whether the owners have reported fewer partitions than the namespace has. `keys` and `bytes` can then be far too low.
+    pub is_partial: bool,
     /// The sum of the counters of all reachable nodes.
     pub cluster: Traffic,
     /// This node's counters.

@@ -1,7 +1,7 @@
 //! Changes of a namespace that delete keys or reject writes.
 
-use anyhow::{Result, ensure};
-use moim_e2e::{Cluster, Reply, wait_until};
+use anyhow::{Context as _, Result, ensure};
+use moim_e2e::{Cluster, Reply, eventually, wait_until};
 
 use crate::limits::{BOUNDED, MIB, await_size, configure, connect, figure, fill, run};
 
@@ -29,4 +29,25 @@ fn a_limit_below_the_stored_data_needs_force() -> Result<()> {
     ensure!(run(&mut client, "DBSIZE")? == Reply::Integer(400));
     set("max_bytes=1MiB --force")?.successful()?;
     await_size(&cluster, MIB)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_limit_needs_force_while_no_owner_reports_the_size() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| configure(server, "n=1,slots=one"))?;
+    fill(&mut connect(&cluster, 1)?, 0..1)?;
+    let stored = format!("moim_namespace_stored_bytes{{namespace=\"{BOUNDED}\"}}");
+    let owner = eventually("a server stores the key", || {
+        let has_key = |server: &u16| cluster.metric(*server, &stored).is_ok_and(|it| it > 0.0);
+        (1..=3).find(has_key).context("all servers are empty")
+    })?;
+    let others = [owner % 3 + 1, (owner + 1) % 3 + 1];
+    cluster.kill(&[owner])?;
+    cluster.await_connected(&others, 2)?;
+    let set = format!("moim namespace set {BOUNDED} max_bytes=1MiB when_full=evict");
+    let output = cluster.shell(others[0], &set)?.exited_with(1)?.output();
+    ensure!(output.contains("may delete keys"), "{output}");
+    let reply = connect(&cluster, others[0])?.call(&["CONFIG", "SET", "maxmemory", "1mb"])?;
+    ensure!(reply.to_string().contains("is unknown"), "{reply}");
+    cluster.shell(others[0], &format!("{set} --force"))?.successful().map(drop)
 }

@@ -110,6 +110,7 @@ impl Metering {
         NamespaceUsage {
             keys: scaled(sum(|it| it.keys), partitions, reported),
             bytes: scaled(sum(|it| it.bytes), partitions, reported),
+            is_partial: reported < partitions,
             cluster: peers.clone().map(|it| it.traffic).fold(own, Traffic::plus),
             own,
             stored_bytes: turn.store.sizes.of(id).stored_bytes,

@@ -136,12 +136,18 @@ async fn check(server: &RedisServer, policy: &Namespace) -> Result<(), String> {
         Some(_) => before.evicts || !policy.evicts(),
         None => before.evicts && policy.max_bytes.is_none(),
     };
-    if is_harmless || !has_keys(survey) {
+    if is_harmless || !(before.usage.is_partial || has_keys(survey)) {
         return Ok(());
     }
     // The client may have just deleted the keys.
     tokio::time::sleep(FIGURES_AGE).await;
-    let fits = policy.max_bytes.is_none_or(|limit| Bound::of(server, id).usage.bytes <= limit);
+    let usage = Bound::of(server, id).usage;
+    if usage.is_partial {
+        return Err(format!(
+            "the size of namespace '{name}' is unknown while its owners are down or refilling: check `moim status`, and try again"
+        ));
+    }
+    let fits = policy.max_bytes.is_none_or(|limit| usage.bytes <= limit);
     if (before.evicts && fits) || !has_keys(assess(server, policy).await?) {
         return Ok(());
     }
