@@ -99,7 +99,7 @@ fn check_size(
         list.push(format!("{contents}, so a limit of {} {effect} at once", bytes(limit)));
     }
     if after.evicts() && !(before.is_cache() && before.max_bytes.is_some()) {
-        let is_excluded = after.max_bytes.is_some() && after.name.parse::<u8>().is_err();
+        let is_excluded = super::namespaces::describe(after).is_operators_cache();
         let backups =
             if is_excluded { ", and backups have its keys only with --include-caches" } else { "" };
         found

@@ -5,10 +5,11 @@ use std::slice;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
+use moim_protocol::NodeApi;
 use moim_protocol::api::Intent;
 use moim_protocol::limits::{NamespaceUsage, Traffic};
-use moim_protocol::membership::Change;
-use moim_protocol::namespace::{Namespace, NamespaceOrder, Slots, WhenFull};
+use moim_protocol::membership::{Change, FeatureLevel};
+use moim_protocol::namespace::{ClientEviction, Namespace, NamespaceOrder, Slots, WhenFull};
 use moim_runtime::agreement::await_end_of_eviction;
 use moim_runtime::config::{check_name, with_settings};
 use moim_runtime::metrics::used_namespaces;
@@ -81,15 +82,23 @@ pub(super) async fn one(
 /// Creates or changes a namespace. Settings that the request omits keep their values.
 async fn put(site: &Site, name: &str, mode: Mode, body: &mut Incoming) -> HttpResult {
     check_name(name).map_err(|what| Kind::BadRequest.because(what))?;
-    let settings = settings(site, name, body).await?;
+    let mut settings = settings(site, name, body).await?;
+    let client_eviction = settings.remove("client_eviction").map(parse_eviction).transpose()?;
     let (known, policy, usual) = site.context.handle.view(|node| {
         let version = node.record().map_or(0, |record| record.version) + 1;
         let known = node.namespaces().by_name(name).map(Namespace::wanted);
         let usual = node.namespaces().made(name, version);
         (known.clone(), known.unwrap_or_else(|| usual.clone()), usual)
     });
-    let wanted =
+    let mut wanted =
         with_settings(&policy, &usual, &settings).map_err(|what| Kind::BadRequest.because(what))?;
+    // A restore sends the client's request back. An operator's `when_full = reject` overrules it.
+    let is_open = !settings.contains_key("when_full") && can_await_limit(&wanted);
+    if (wanted.evicts() || is_open)
+        && site.context.handle.view(NodeApi::feature_level) >= FeatureLevel::CLIENT_EVICTION
+    {
+        wanted.client_eviction = client_eviction.or(wanted.client_eviction);
+    }
     let define = Change::Define(Box::new(wanted.clone()));
     let plan = if known.as_ref() == Some(&wanted) {
         let warnings = vec![format!(
@@ -122,6 +131,20 @@ async fn put(site: &Site, name: &str, mode: Mode, body: &mut Incoming) -> HttpRe
     let defined = site.context.handle.view(|node| node.namespaces().get(id).map(describe));
     let namespace = defined.unwrap_or_else(|| describe(&wanted));
     Ok(reply::json_with(status, &document::ChangedNamespace { namespace, warnings: plan.warnings }))
+}
+
+fn parse_eviction(value: toml::Value) -> Result<ClientEviction, Refusal> {
+    let document = value.try_into::<document::ClientEviction>().ok();
+    document.and_then(|it| ClientEviction::new(&it.policy, it.made_cache)).ok_or_else(|| {
+        Kind::BadRequest
+            .because("client_eviction must be as GET returns it; to make a cache, set when_full")
+    })
+}
+
+/// Whether the namespace has no limit, and could evict with one.
+fn can_await_limit(policy: &Namespace) -> bool {
+    let cache = Namespace { when_full: WhenFull::Evict, sloppy: false, ..policy.clone() };
+    policy.max_bytes.is_none() && cache.check_eviction().is_ok()
 }
 
 /// Switches a namespace to one slot. It is checked first that the other settings of the request can
@@ -216,5 +239,9 @@ pub(super) fn describe(policy: &Namespace) -> document::Namespace {
         max_pair_bytes: policy.pair_bytes_max(),
         max_bytes: policy.max_bytes,
         when_full: policy.is_bounded().then(|| when_full.to_string()),
+        client_eviction: policy.client_eviction.map(|it| document::ClientEviction {
+            policy: it.policy().to_owned(),
+            made_cache: it.made_cache,
+        }),
     }
 }

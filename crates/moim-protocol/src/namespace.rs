@@ -110,6 +110,31 @@ impl fmt::Display for WhenFull {
     }
 }
 
+/// The eviction that a Redis client has asked for with `CONFIG SET`. It needs feature level 4.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct ClientEviction {
+    /// An index into [`Self::POLICIES`].
+    pub(crate) policy: u8,
+    /// Whether the client has made the namespace a cache. Otherwise it has only named the policy of an operator's cache.
+    pub made_cache: bool,
+}
+
+impl ClientEviction {
+    /// The values of `maxmemory-policy` that evict. They all behave alike.
+    pub const POLICIES: [&'static str; 3] = ["allkeys-lru", "allkeys-lfu", "allkeys-random"];
+
+    /// Returns `None` unless `policy` is one of [`Self::POLICIES`].
+    pub fn new(policy: &str, made_cache: bool) -> Option<Self> {
+        let (policy, _) = (0..).zip(Self::POLICIES).find(|(_, name)| *name == policy)?;
+        Some(Self { policy, made_cache })
+    }
+
+    /// The value of `maxmemory-policy`.
+    pub fn policy(self) -> &'static str {
+        Self::POLICIES[usize::from(self.policy)]
+    }
+}
+
 /// The number of rounds of comparisons that end eviction (`eviction/ending`).
 pub const ENDING_ROUNDS: u8 = 2;
 
@@ -154,6 +179,8 @@ pub struct Namespace {
     pub max_bytes: Option<u64>,
     /// How the namespace stays within that limit. Only a strict, available `lww` namespace may evict.
     pub when_full: WhenFull,
+    /// A client's request for eviction. A namespace that does not evict yet starts to do so when it gets a limit.
+    pub client_eviction: Option<ClientEviction>,
     /// After a switch from `evict` to `reject`, the rounds of comparisons that the running ring change still needs. Earlier
     /// evictions can spread until this is 0.
     pub ending_rounds: u8,
@@ -239,6 +266,7 @@ impl Namespace {
             max_pair_bytes: None,
             max_bytes: None,
             when_full: WhenFull::Reject,
+            client_eviction: None,
             made: 0,
         }
     }

@@ -107,7 +107,7 @@ struct Create {
     /// Leave out users, scripts and functions. The user then needs only the right to read keys.
     #[arg(long)]
     keys_only: bool,
-    /// Also save the keys of named namespaces that have a size limit and evict.
+    /// Also save the keys of the named caches that an operator has set up.
     #[arg(long)]
     include_caches: bool,
     /// Leave out the keys of all namespaces that evict, including 0 to 15.

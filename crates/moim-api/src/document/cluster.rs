@@ -58,12 +58,32 @@ pub struct Namespace {
     /// How the namespace stays within that limit: `reject` or `evict`. It is omitted for `reject` without a limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub when_full: Option<String>,
+    /// The eviction that a Redis client has asked for with `CONFIG SET`. It starts when the namespace has a limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_eviction: Option<ClientEviction>,
+}
+
+/// A Redis client's request for eviction.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ClientEviction {
+    /// The value of `maxmemory-policy`, such as `allkeys-lfu`.
+    pub policy: String,
+    /// Whether the client has made the namespace a cache. Backups then have its keys.
+    pub made_cache: bool,
 }
 
 impl Namespace {
     /// Whether the namespace evicts keys when it is full.
     pub fn evicts(&self) -> bool {
         self.when_full.as_deref() == Some("evict")
+    }
+
+    /// Whether an operator has made this a cache with a limit. By default, a backup leaves out the keys of such a cache.
+    /// Version 0.4.0 does not record a client's choice, so a numbered database never counts.
+    pub fn is_operators_cache(&self) -> bool {
+        let is_clients = self.client_eviction.as_ref().is_some_and(|it| it.made_cache);
+        self.evicts() && self.max_bytes.is_some() && !is_clients && self.name.parse::<u8>().is_err()
     }
 
     /// Whether the namespace is in consistent mode.

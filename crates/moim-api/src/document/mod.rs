@@ -25,8 +25,8 @@ mod user;
 mod value;
 
 pub use self::cluster::{
-    Addresses, Copies, Local, Namespace, NamespaceFigures, Namespaces, Node, Nodes, Shard, Status,
-    Transfer,
+    Addresses, ClientEviction, Copies, Local, Namespace, NamespaceFigures, Namespaces, Node, Nodes,
+    Shard, Status, Transfer,
 };
 pub use self::collection::{Collection, ScoredMember, StreamEntry};
 pub use self::consistent::{Groups, KeyChange, Lock, WatchEvent};

@@ -62,8 +62,9 @@ fn the_caches_and_notifications_that_clients_configure_are_restored() -> Result<
     for namespace in namespaces {
         run(&cluster, namespace, "SET key value")?;
     }
-    ensure!(cluster.moim(&["doctor"])?.output().contains("when_full=reject"));
-    ensure!(back_up(&cluster, &["--exclude-caches"])?["keys"] == 0);
+    // A policy without a limit makes no cache.
+    ensure!(cluster.json(1, "/v1/namespaces/0")?["sloppy"] == true);
+    ensure!(back_up(&cluster, &["--exclude-caches"])?["namespaces"] == json!(["0"]));
     let usual = back_up(&cluster, &[])?;
     ensure!(usual["keys"] == 2 && usual["excluded_caches"] == json!(["pages"]), "{usual}");
     ensure!(back_up(&cluster, &["--include-caches"])?["keys"] == 3);
@@ -78,6 +79,39 @@ fn the_caches_and_notifications_that_clients_configure_are_restored() -> Result<
             ensure!(restored == run(&cluster, namespace, line)?, "{namespace}: {restored}");
         }
     }
+    run(&cluster, "1", "CONFIG SET maxmemory 0")?;
+    ensure!(cluster.moim(&["doctor"])?.output().contains("when_full=reject"));
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn only_an_operator_takes_a_named_cache_out_of_the_backups() -> Result<()> {
+    let cluster = Cluster::start_with(1, |server| {
+        server.long_timeouts();
+        for namespace in
+            ["a", "b:when_full=evict", "c:max_bytes=8MiB", "d:max_bytes=2MiB,when_full=evict"]
+        {
+            server.flag("--namespace", namespace);
+        }
+    })?;
+    for namespace in ["a", "b", "c", "d"] {
+        run(&cluster, namespace, "CONFIG SET maxmemory-policy allkeys-lfu")?;
+        run(&cluster, namespace, "CONFIG SET maxmemory 8mb")?;
+        run(&cluster, namespace, "SET key value")?;
+    }
+    cluster.stop(1)?;
+    cluster.restart(&[1])?;
+    ensure!(back_up(&cluster, &[])?["excluded_caches"] == json!(["d"]));
+
+    let target = Cluster::start_with(1, Server::long_timeouts)?;
+    let place = cluster.root().join("saved").display().to_string();
+    target.moim(&["backup", "restore", "--from", &place])?.successful()?;
+    ensure!(target.json(1, "/v1/namespaces/a")?["when_full"] == "evict");
+    ensure!(run(&target, "a", "CONFIG GET maxmemory-policy")?.to_string().contains("allkeys-lfu"));
+    ensure!(back_up(&target, &[])?["keys"] == 3);
+    target.moim(&["namespace", "set", "a", "when_full=evict"])?.successful()?;
+    ensure!(back_up(&target, &[])?["keys"] == 2);
     Ok(())
 }
 

@@ -33,6 +33,9 @@ impl FeatureLevel {
     /// The level from which the partitions that have the same owners share one fenced group, which makes steps cheaper.
     pub const OWNER_SETS: Self = Self(4);
 
+    /// The level from which a namespace remembers the eviction that a Redis client has asked for.
+    pub const CLIENT_EVICTION: Self = Self(4);
+
     /// The highest level that this version supports.
     pub const LATEST: Self = Self::OWNER_SETS;
 

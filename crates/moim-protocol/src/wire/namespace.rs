@@ -14,8 +14,8 @@ use super::layout::{hand_written, structs};
 use super::request::{level, level_code};
 use crate::membership::{Backups, RestoreMark, Settings};
 use crate::namespace::{
-    Conflict, DELETED_MAX, Mode, NAMESPACES_MAX, Namespace, NamespaceEntry, NamespaceOrder,
-    Namespaces, WhenFull,
+    ClientEviction, Conflict, DELETED_MAX, Mode, NAMESPACES_MAX, Namespace, NamespaceEntry,
+    NamespaceOrder, Namespaces, WhenFull,
 };
 
 /// The maximum number of entries. It exceeds the limits on defined and deleted namespaces together.
@@ -32,6 +32,8 @@ const DELETED: u8 = 0;
 const DEFINED: u8 = 1;
 /// A flag in the byte of the conflict policy. If it is set, the policy ends with `max_bytes` and `when_full`.
 const BOUNDED: u8 = 0x80;
+/// Another flag in that byte. If it is set, the next two bytes are a [`ClientEviction`].
+const CLIENT_EVICTION: u8 = 0x20;
 
 /// The flags of a policy.
 const SLOPPY: u8 = 0x01;
@@ -113,7 +115,11 @@ fn put_policy(out: &mut Vec<u8>, policy: &Namespace) {
         Conflict::Lww => 0,
         Conflict::Siblings => 1,
     };
+    let kind = if policy.client_eviction.is_some() { kind | CLIENT_EVICTION } else { kind };
     out.put_u8(if policy.is_bounded() { kind | BOUNDED } else { kind });
+    if let Some(eviction) = policy.client_eviction {
+        out.extend([eviction.policy, eviction.made_cache.into()]);
+    }
     put_copies(out, &policy.n);
     out.put_u8(u8::from(policy.next_n.is_some()));
     if let Some(next) = &policy.next_n {
@@ -173,12 +179,13 @@ pub(super) fn agreed(
 fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
     let (name, made) = (reader.text("namespace name")?, reader.u64("record version")?);
     let kind = reader.u8("conflict policy")?;
-    let (mode, conflict) = match kind & !BOUNDED {
+    let (mode, conflict) = match kind & !(BOUNDED | CLIENT_EVICTION) {
         0 => (Mode::Available, Conflict::Lww),
         1 => (Mode::Available, Conflict::Siblings),
         2 => (Mode::Consistent, Conflict::Lww),
         _ => return Err(DecodeError::Invalid("conflict policy")),
     };
+    let client_eviction = (kind & CLIENT_EVICTION != 0).then(|| eviction(reader)).transpose()?;
     let n = copies(reader)?;
     let has_next = reader.u8("next copies")? != 0;
     let next_n = has_next.then(|| copies(reader)).transpose()?;
@@ -217,11 +224,20 @@ fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
         max_pair_bytes,
         max_bytes,
         when_full,
+        client_eviction,
         ending_rounds,
         made,
         ..usual
     };
     policy.check_eviction().map(|()| policy).or(Err(DecodeError::Invalid("when full")))
+}
+
+fn eviction(reader: &mut Reader) -> Result<ClientEviction, DecodeError> {
+    let policy = reader.u8("eviction policy")?;
+    if usize::from(policy) >= ClientEviction::POLICIES.len() {
+        return Err(DecodeError::Invalid("eviction policy"));
+    }
+    Ok(ClientEviction { policy, made_cache: reader.u8("made cache")? != 0 })
 }
 
 fn copies(reader: &mut Reader) -> Result<Copies, DecodeError> {

@@ -229,7 +229,7 @@ fn shown(name: &str, value: &str, call: &Call<'_>) -> Reply {
     let (server, namespace) = (call.server(), call.connection.namespace());
     match name {
         EVENTS => Reply::text(server.node.events_of(namespace).to_string()),
-        maxmemory::LIMIT => Reply::text(Bound::of(server, namespace).maxmemory(server).to_string()),
+        maxmemory::LIMIT => Reply::text(Bound::of(server, namespace).maxmemory().to_string()),
         maxmemory::POLICY => Reply::text(Bound::of(server, namespace).policy()),
         _ => Reply::text(value),
     }

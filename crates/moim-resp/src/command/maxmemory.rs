@@ -5,8 +5,8 @@ use std::slice;
 use moim_core::NamespaceId;
 use moim_protocol::NodeApi;
 use moim_protocol::limits::NamespaceUsage;
-use moim_protocol::membership::Change;
-use moim_protocol::namespace::{Namespace, WhenFull};
+use moim_protocol::membership::{Change, FeatureLevel};
+use moim_protocol::namespace::{ClientEviction, Namespace, WhenFull};
 use moim_protocol::status::changes::Survey;
 use moim_runtime::agreement::{FIGURES_AGE, agree, await_end_of_eviction, survey};
 use moim_runtime::config::{parse_size, with_settings};
@@ -32,7 +32,9 @@ const REDIS_UNITS: [(&str, u64); 8] = [
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Bound {
     pub(crate) max_bytes: Option<u64>,
+    /// Whether it evicts, or will do so when it gets a limit.
     pub(crate) evicts: bool,
+    client_eviction: ClientEviction,
     pub(crate) usage: NamespaceUsage,
 }
 
@@ -41,27 +43,27 @@ impl Bound {
         server.node.handle().view(|node| {
             let of = |policy: &Namespace| Self {
                 max_bytes: policy.max_bytes,
-                evicts: policy.is_cache(),
+                evicts: policy.is_cache() || policy.client_eviction.is_some(),
+                client_eviction: policy.client_eviction.unwrap_or_default(),
                 usage: node.namespace_usage(id),
             };
             node.namespaces().get(id).map(of).unwrap_or_default()
         })
     }
 
-    /// The value of `maxmemory`. Without a limit, it is the node's memory budget.
-    pub(super) fn maxmemory(&self, server: &RedisServer) -> u64 {
-        self.max_bytes.or_else(|| Some(server.memory.get()?.budget.total_bytes)).unwrap_or(0)
+    pub(super) fn maxmemory(&self) -> u64 {
+        self.max_bytes.unwrap_or(0)
     }
 
     pub(super) fn policy(&self) -> &'static str {
-        if self.evicts { "allkeys-lru" } else { "noeviction" }
+        if self.evicts { self.client_eviction.policy() } else { "noeviction" }
     }
 }
 
 fn when_full(policy: &str) -> Result<WhenFull, &'static str> {
     match policy {
         "noeviction" => Ok(WhenFull::Reject),
-        "allkeys-lru" | "allkeys-lfu" | "allkeys-random" => Ok(WhenFull::Evict),
+        _ if ClientEviction::POLICIES.contains(&policy) => Ok(WhenFull::Evict),
         _ if policy.starts_with("volatile-") => Err(
             "eviction cannot spare the keys without a TTL. Each database has its own policy: use allkeys-lru for the \
              cache, and keep the other keys in another database",
@@ -82,10 +84,10 @@ pub(super) fn changed_policy(
         return Ok(None);
     };
     let mut wanted = known.clone();
-    for &(name, ref text) in changes {
+    let change_of = |setting| changes.iter().find(|(name, _)| *name == setting);
+    // The policy comes first, because a limit would put the former policy into force.
+    for &(name, ref text) in change_of(POLICY).into_iter().chain(change_of(LIMIT)) {
         let (key, value) = match name {
-            // Tools write back the value that they have read.
-            LIMIT if *text == Bound::of(server, id).maxmemory(server).to_string() => continue,
             LIMIT => (
                 "max_bytes",
                 parse_size(text, &REDIS_UNITS)
@@ -99,17 +101,37 @@ pub(super) fn changed_policy(
             Table::from_iter([(key.to_owned(), value.map_err(|why| (name, why.to_owned()))?)]);
         wanted = with_settings(&wanted, &known, &settings).map_err(|why| (name, why))?;
     }
-    let is_ending = changes.iter().any(|(name, _)| *name == POLICY)
+    if wanted.evicts()
+        && server.node.handle().view(NodeApi::feature_level) >= FeatureLevel::CLIENT_EVICTION
+    {
+        wanted = with_client_eviction(&known, wanted, change_of(POLICY).map(|it| it.1.as_str()));
+    }
+    let is_ending = change_of(POLICY).is_some()
         && server.node.namespaces(|all| all.get(id).is_some_and(Namespace::is_ending_eviction));
     Ok((wanted != known || is_ending).then_some(wanted))
+}
+
+/// Records that a client has asked for the evicting policy `wanted`. As in Redis, eviction without a limit has no effect.
+fn with_client_eviction(known: &Namespace, wanted: Namespace, name: Option<&str>) -> Namespace {
+    let former = known.client_eviction.unwrap_or_default();
+    let gets_limit = known.max_bytes.is_none() && wanted.max_bytes.is_some();
+    let made_cache = former.made_cache || !known.evicts() || gets_limit;
+    let client_eviction = ClientEviction::new(name.unwrap_or_else(|| former.policy()), made_cache)
+        .filter(|it| *it != ClientEviction::default());
+    if wanted.max_bytes.is_none() && !known.evicts() {
+        return Namespace { client_eviction, max_bytes: None, ..known.clone() };
+    }
+    Namespace { client_eviction, ..wanted }
 }
 
 /// Changes the policy for the cluster, and waits until all connected members have it.
 pub(super) async fn define(server: &RedisServer, policy: Namespace) -> Result<(), String> {
     check(server, &policy).await?;
-    let (id, bound) = (policy.id(), (policy.max_bytes, policy.when_full));
+    let (id, bound) = (policy.id(), (policy.max_bytes, policy.when_full, policy.client_eviction));
     let is_decided = |node: &dyn NodeApi| {
-        node.namespaces().get(id).is_some_and(|it| (it.max_bytes, it.when_full) == bound)
+        node.namespaces()
+            .get(id)
+            .is_some_and(|it| (it.max_bytes, it.when_full, it.client_eviction) == bound)
     };
     agree(server.node.handle(), &Change::Define(Box::new(policy)), is_decided)
         .await
@@ -132,8 +154,10 @@ async fn check(server: &RedisServer, policy: &Namespace) -> Result<(), String> {
             || Bound::of(server, id).usage.keys > 0
     };
     let (survey, before) = (assess(server, policy).await?, Bound::of(server, id));
+    let when_full =
+        if policy.client_eviction.is_some() { WhenFull::Evict } else { policy.when_full };
     let is_harmless = match before.max_bytes {
-        Some(_) => before.evicts || !policy.evicts(),
+        Some(_) => before.evicts || when_full == WhenFull::Reject,
         None => before.evicts && policy.max_bytes.is_none(),
     };
     if is_harmless || !(before.usage.is_partial || has_keys(survey)) {
@@ -153,9 +177,8 @@ async fn check(server: &RedisServer, policy: &Namespace) -> Result<(), String> {
     }
     Err(format!(
         "namespace '{name}' holds keys, and only an empty one gets its first limit or starts to evict with CONFIG SET. Run \
-         `moim namespace set {name} max_bytes={} when_full={}`",
-        policy.max_bytes.unwrap_or(0),
-        policy.when_full
+         `moim namespace set {name} max_bytes={} when_full={when_full}`",
+        policy.max_bytes.unwrap_or(0)
     ))
 }
 

@@ -69,7 +69,8 @@ pub(super) fn info(server: &RedisServer, asker: Asker, lines: &mut Lines) {
     let (scripts, bytes) = server.router.scripts.borrow().held();
     lines.put("used_memory_scripts_eval", bytes);
     lines.put("number_of_cached_scripts", scripts);
-    lines.bytes("maxmemory", bound.max_bytes.unwrap_or(memory.budget_bytes));
+    lines.bytes("maxmemory", bound.maxmemory());
+    lines.put("moim_budget_bytes", memory.budget_bytes);
     lines.put("mem_clients_normal", used.clients);
     lines.put("mem_cluster_links", used.peers);
     lines.put("maxmemory_policy", bound.policy());

@@ -172,14 +172,17 @@ pub fn with_settings(
         key.set(&mut given, value)?;
     }
     given.check_mode()?;
-    if given.when_full == Some(WhenFull::Evict) {
+    let client_eviction = if given.when_full.is_some() { None } else { policy.client_eviction };
+    let gets_limit = given.max_bytes.is_some_and(|limit| limit.0 > 0);
+    if given.when_full == Some(WhenFull::Evict) || (client_eviction.is_some() && gets_limit) {
+        config.when_full = Some(WhenFull::Evict);
         config.sloppy = given.sloppy;
     }
     // An omitted setting keeps its value, and 0 means the default.
     let is_usual = config.max_pair_bytes == Some(0);
     let max_pair_bytes = usual.max_pair_bytes.filter(|_| is_usual).unwrap_or(0);
     let changed = config.policy(&ClusterConfig { max_pair_bytes, ..ClusterConfig::default() });
-    let changed = Namespace { made: policy.made, ..changed };
+    let changed = Namespace { made: policy.made, client_eviction, ..changed };
     check_policy(&changed).map(|()| changed)
 }
 

@@ -29,13 +29,13 @@ fn the_parts_add_up_to_the_used_memory_within_the_budget() {
         cluster.put(0, &format!("k{number}"), &"v".repeat(5_000));
     }
     let info = info(&cluster);
-    assert_eq!(info["maxmemory"], 64 << 20);
+    assert_eq!((info["maxmemory"], info["moim_budget_bytes"]), (0, 64 << 20));
     let setting = ask(&cluster, "CONFIG GET maxmemory");
-    assert!(setting.contains("\r\n67108864\r\n"), "{setting}");
+    assert!(setting.contains("\r\n0\r\n"), "{setting}");
     let parts = info.iter().filter(|(name, _)| name.starts_with("moim_memory_"));
     assert_eq!(parts.map(|(_, bytes)| bytes).sum::<u64>(), info["used_memory"]);
     assert!(info["moim_memory_objects"] > 50 * 5_000, "{info:?}");
-    assert!(info["used_memory"] < info["maxmemory"], "{info:?}");
+    assert!(info["used_memory"] < info["moim_budget_bytes"], "{info:?}");
     let metrics = cluster.call(0, "GET", "/metrics", b"").text();
     let objects =
         metrics.lines().find(|line| line.starts_with("moim_memory_bytes{part=\"objects\"}"));

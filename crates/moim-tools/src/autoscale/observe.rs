@@ -328,6 +328,7 @@ mod tests {
             max_pair_bytes: 0,
             max_bytes: None,
             when_full: None,
+            client_eviction: None,
         };
         let within = |dc: &str, n| Copies::Within([(dc.to_owned(), n)].into());
         let all = Namespaces {

@@ -111,7 +111,7 @@ pub(super) fn restores(survey: &Survey) -> Vec<Finding> {
     survey.best.status.restores.iter().map(finding).collect()
 }
 
-/// Reports the namespaces that have the risks of a cache without its purpose, as after `CONFIG SET maxmemory-policy` alone.
+/// Reports the namespaces that have the risks of a cache without its purpose, as after `CONFIG SET maxmemory 0`.
 pub(super) fn unlimited_caches(survey: &Survey) -> Vec<Finding> {
     let finding = |name: &String| {
         let problem = format!(

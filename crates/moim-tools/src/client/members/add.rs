@@ -252,6 +252,7 @@ mod tests {
             max_pair_bytes: 1,
             max_bytes: None,
             when_full: None,
+            client_eviction: None,
         };
         let locks = document::Namespace {
             mode: "consistent".to_owned(),

@@ -5,8 +5,7 @@ use moim_api::document::Namespace;
 /// The evicting namespaces whose keys a backup has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Caches {
-    /// The namespaces 0 to 15, and those without a size limit. Redis clients make such caches with `CONFIG SET`, so the
-    /// operator may not know that they evict.
+    /// Those that a client's `CONFIG SET` may have made evict without the operator's knowledge.
     #[default]
     Implicit,
     /// All of them.
@@ -18,7 +17,7 @@ pub enum Caches {
 impl Caches {
     pub(super) fn excludes(self, policy: &Namespace) -> bool {
         match self {
-            Self::Implicit => is_limited_cache(policy) && policy.name.parse::<u8>().is_err(),
+            Self::Implicit => policy.is_operators_cache(),
             Self::All => false,
             Self::None => policy.evicts(),
         }

@@ -56,11 +56,10 @@ impl<'a> Target<'a> {
     fn merged_policy(&self, existing: &Namespace) -> Namespace {
         let slots = if existing.slots == "one" { &existing.slots } else { &self.policy.slots };
         let levels = if existing.mode == self.policy.mode { &self.policy } else { existing };
-        let bound = if levels.when_full.is_some() && levels.conflict == existing.conflict {
-            levels
-        } else {
-            existing
-        };
+        let has_bound = levels.when_full.is_some()
+            || (levels.client_eviction.is_some() && existing.when_full.is_none());
+        let bound =
+            if has_bound && levels.conflict == existing.conflict { levels } else { existing };
         Namespace {
             mode: existing.mode.clone(),
             r: levels.r.clone(),
@@ -68,6 +67,7 @@ impl<'a> Target<'a> {
             sloppy: levels.sloppy && !bound.evicts(),
             max_bytes: bound.max_bytes,
             when_full: bound.when_full.clone(),
+            client_eviction: bound.client_eviction.clone(),
             read_leases: existing.read_leases,
             n: existing.n.clone(),
             next_n: existing.next_n.clone(),
