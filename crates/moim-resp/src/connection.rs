@@ -60,6 +60,8 @@ pub(crate) struct Connection {
     pub(crate) tracker: RefCell<Option<Box<Tracker>>>,
     /// Whether its user's rules have changed since a blocked command was last checked.
     pub(crate) has_new_rules: Cell<bool>,
+    /// Whether a Sentinel has sent the client to this server.
+    pub(crate) is_referred: Cell<bool>,
     closing: Cell<Closing>,
     waker: RefCell<Option<Waker>>,
     /// Whether the task was woken since its last poll. A turn answers many commands, and one
@@ -118,6 +120,7 @@ impl Connection {
             mailbox: Mailbox::default(),
             tracker: RefCell::default(),
             has_new_rules: Cell::default(),
+            is_referred: Cell::default(),
             closing: Cell::new(Closing::Open),
             waker: RefCell::default(),
             awake: Cell::new(false),

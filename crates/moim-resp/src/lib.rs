@@ -17,6 +17,7 @@
 //! | `redis_server` | state that all connections share |
 //! | `connection`, `worker` | one connection's shared state, and its task |
 //! | `router_client` | the services that the router needs from a connection |
+//! | `referrals` | recognising the connections of Sentinel clients |
 //! | `flow`, `retry_codes` | the order of replies; the codes that make clients retry |
 //! | `window`, `throttle`, `reply_sizes` | limits on the work in progress, for one connection and for all |
 //! | `client_ids` | the ids of connections, which are unique in the cluster |
@@ -47,6 +48,7 @@ mod pubsub;
 mod rate;
 mod redirect;
 mod redis_server;
+mod referrals;
 mod reply_sizes;
 mod retry_codes;
 mod router_client;

@@ -60,8 +60,7 @@ impl RedisServer {
         timeout: Duration,
     ) -> PeerReplies {
         let calls = &self.peer_calls;
-        // The random offset keeps a reply to an earlier run of this node from matching.
-        let id = self.run_id.wrapping_add(calls.count.replace(calls.count.get() + 1));
+        let id = self.next_call_id();
         let (sender, mut receiver) = mpsc::channel(peers.len().max(1));
         calls.callers.borrow_mut().insert(id, sender);
         let _registration = Registration(calls, id);
@@ -85,6 +84,19 @@ impl RedisServer {
             }
         }
         result
+    }
+
+    /// Sends a peer a short command, and ignores its reply.
+    pub(crate) fn notify_peer(&self, peer: NodeId, command: &OwnedArguments) {
+        let mut body = Vec::new();
+        command.encode(&mut body);
+        self.relay(peer, CALL, self.next_call_id(), &body);
+    }
+
+    /// The random offset keeps a reply to an earlier run of this node from matching.
+    fn next_call_id(&self) -> u64 {
+        let count = &self.peer_calls.count;
+        self.run_id.wrapping_add(count.replace(count.get() + 1))
     }
 
     /// Handles a peer's call or reply. If it is malformed, the caller times out.

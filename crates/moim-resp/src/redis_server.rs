@@ -237,10 +237,10 @@ impl RedisServer {
         self.each(|connection| connection.wake());
     }
 
-    /// Closes each connection of the plain port when its running commands are answered.
-    pub fn disconnect_plain_clients(&self) {
+    /// Closes the connections of Sentinel clients, or `all` of the plain port, when their running commands are answered.
+    pub fn disconnect_plain_clients(&self, all: bool) {
         self.each(|connection| {
-            if connection.port == Port::Plain {
+            if connection.port == Port::Plain && (all || connection.is_referred.get()) {
                 connection.close(Closing::AfterReplies);
             }
         });
@@ -250,6 +250,7 @@ impl RedisServer {
     pub fn look_at_peers(&self) {
         self.slot_table();
         self.announce_new_masters();
+        self.mark_referred_clients();
     }
 
     /// The slot table as it is now; `None` before there is a ring.

@@ -37,10 +37,19 @@ impl Service for RedisService {
 }
 
 impl Port {
+    /// The kind of server that `HELLO` and `INFO` report.
+    pub(crate) fn mode(self) -> &'static str {
+        match self {
+            Self::Plain | Self::Memcached => "standalone",
+            Self::Cluster => "cluster",
+            Self::Sentinel => "sentinel",
+        }
+    }
+
     /// The bytes of an error for a client of this port.
     pub(super) fn error_line(self, error: &str) -> Vec<u8> {
         match self {
-            Self::Plain | Self::Cluster => format!("-{error}\r\n").into(),
+            Self::Plain | Self::Cluster | Self::Sentinel => format!("-{error}\r\n").into(),
             Self::Memcached => memcached::error_line(error.as_bytes()),
         }
     }

@@ -21,6 +21,8 @@ pub enum Port {
     Cluster,
     /// Speaks the Memcached protocol.
     Memcached,
+    /// Behaves as a Redis Sentinel, and serves no data.
+    Sentinel,
 }
 
 /// Limits and policies of the Redis ports. Lengths are in bytes, times in milliseconds.
@@ -90,6 +92,8 @@ pub struct RespSettings {
     pub plain_port_mode: PlainPortMode,
     /// The names that `SENTINEL MASTERS` lists. Default `mymaster`.
     pub sentinel_names: Vec<String>,
+    /// The advertised Sentinel port, or 0 if there is none.
+    pub sentinel_port: u16,
 }
 
 impl RespSettings {
@@ -146,6 +150,7 @@ impl Default for RespSettings {
             memcached_user: String::new(),
             plain_port_mode: PlainPortMode::Hybrid,
             sentinel_names: vec!["mymaster".to_owned()],
+            sentinel_port: 0,
             appendfsync: "always",
         }
     }
@@ -166,6 +171,12 @@ impl From<&Config> for RespSettings {
             memcached_user: node.memcached_user.clone(),
             plain_port_mode: node.plain_port_mode,
             sentinel_names: node.sentinel_names.clone(),
+            sentinel_port: node.listen_sentinel.0.map_or(0, |listen| {
+                match node.advertise_sentinel_port {
+                    0 => listen.port(),
+                    mapped => mapped,
+                }
+            }),
             protected: !node.allow_insecure,
             clients_max: node.redis_connections_max as usize,
             buffers_bytes_max: size(memory.clients_bytes),

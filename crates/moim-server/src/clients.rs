@@ -1,4 +1,4 @@
-//! The listeners for clients: two Redis ports and the Memcached port with a shared connection limit,
+//! The listeners for clients: the Redis ports and the Memcached port with a shared connection limit,
 //! and HTTP.
 //!
 //! The first node of a server owns the Redis and Memcached ports and distributes their connections
@@ -45,6 +45,16 @@ const REJOIN_POLLS: u32 = 200;
 
 /// How often to check whether a node has come back.
 const LOOK_AT_PEERS: Duration = Duration::from_millis(250);
+
+/// How long a node is cut off before it disconnects its Sentinel clients.
+const CUT_OFF_TIME: Duration = Duration::from_secs(3);
+
+/// The ports whose connections the first node distributes.
+const SHARED_PORTS: [(Protocol, Port); 3] = [
+    (Protocol::Redis, Port::Plain),
+    (Protocol::Memcached, Port::Memcached),
+    (Protocol::Sentinel, Port::Sentinel),
+];
 
 /// Open listeners.
 pub(super) struct Clients {
@@ -100,23 +110,21 @@ impl Clients {
             let admission = Rc::new(Admission { protocol, transport, limit, service });
             move |socket| admission.admit(socket)
         };
-        let redis = admit(Protocol::Redis, Port::Plain);
-        let memcached = admit(Protocol::Memcached, Port::Memcached);
+        let shared = SHARED_PORTS.map(|(protocol, port)| (protocol, admit(protocol, port)));
         let shard = session.shard.clone();
-        let services: [(Protocol, Acceptor); 3] = [
-            (Protocol::Cluster, Box::new(admit(Protocol::Cluster, Port::Cluster))),
-            (Protocol::Redis, Box::new(dealt_out(shard.clone(), Protocol::Redis, redis.clone()))),
-            (
-                Protocol::Memcached,
-                Box::new(dealt_out(shard.clone(), Protocol::Memcached, memcached.clone())),
-            ),
-        ];
+        let mut services: Vec<(Protocol, Acceptor)> =
+            vec![(Protocol::Cluster, Box::new(admit(Protocol::Cluster, Port::Cluster)))];
+        for (protocol, serve) in shared.clone() {
+            services.push((protocol, Box::new(dealt_out(shard.clone(), protocol, serve))));
+        }
         let mut listeners = Vec::new();
         for (protocol, serve) in services {
             let Some(socket) = ports.take(protocol) else { continue };
             // The line that says that the node serves has only the addresses of the cluster record.
-            if let (Protocol::Memcached, Ok(address)) = (protocol, socket.local_addr()) {
-                tracing::info!(%address, "listening for Memcached clients");
+            if let (Protocol::Memcached | Protocol::Sentinel, Ok(address)) =
+                (protocol, socket.local_addr())
+            {
+                tracing::info!(%address, "listening for {protocol:?} clients");
             }
             let started =
                 Listener::start(protocol, socket, rejoined(session.handle.clone()), serve);
@@ -124,13 +132,10 @@ impl Clients {
                 started.map_err(|error| ServerError::System { what: "use an open port", error })?,
             );
         }
-        spawn_local(receive(inbox.clients, redis, memcached));
+        spawn_local(receive(inbox.clients, shared));
         spawn_local(watch_peers(Rc::downgrade(&server)));
         let cut_off_ms = session.config.node.disconnect_when_cut_off_ms;
-        if cut_off_ms > 0 {
-            let interval = Duration::from_millis(cut_off_ms.into());
-            spawn_local(watch_outage(Rc::downgrade(&server), session.handle.clone(), interval));
-        }
+        spawn_local(watch_outage(Rc::downgrade(&server), session.handle.clone(), cut_off_ms));
         let close_http = Rc::<Notify>::default();
         let closed = Rc::clone(&close_http);
         let counted = Rc::downgrade(&server);
@@ -250,13 +255,12 @@ fn dealt_out(shard: Shard, protocol: Protocol, serve: impl Fn(TcpStream)) -> imp
 /// Serves the work that the first node hands over, and never returns.
 async fn receive(
     mut clients: mpsc::Receiver<(Protocol, std::net::TcpStream)>,
-    redis: impl Fn(TcpStream),
-    memcached: impl Fn(TcpStream),
+    services: [(Protocol, impl Fn(TcpStream)); SHARED_PORTS.len()],
 ) {
     while let Some((protocol, client)) = clients.recv().await {
-        let serve: &dyn Fn(TcpStream) =
-            if protocol == Protocol::Memcached { &memcached } else { &redis };
-        TcpStream::from_std(client).into_iter().for_each(serve);
+        if let Some((_, serve)) = services.iter().find(|(known, _)| *known == protocol) {
+            TcpStream::from_std(client).into_iter().for_each(serve);
+        }
     }
 }
 
@@ -269,9 +273,11 @@ async fn watch_peers(server: Weak<RedisServer>) {
     }
 }
 
-/// Disconnects the plain clients whenever the node has been cut off for `interval`. A Sentinel client asks for another
-/// master only after it has lost its connection.
-async fn watch_outage(server: Weak<RedisServer>, handle: NodeHandle, interval: Duration) {
+/// Disconnects the Sentinel clients while the node is cut off, because they ask for another master only after they have
+/// lost their connections. Unless `cut_off_ms` is 0, it disconnects all plain clients at that interval.
+async fn watch_outage(server: Weak<RedisServer>, handle: NodeHandle, cut_off_ms: u32) {
+    let closes_all = cut_off_ms > 0;
+    let interval = if closes_all { Duration::from_millis(cut_off_ms.into()) } else { CUT_OFF_TIME };
     let mut lasted = Duration::ZERO;
     loop {
         tokio::time::sleep(LOOK_AT_PEERS).await;
@@ -279,7 +285,7 @@ async fn watch_outage(server: Weak<RedisServer>, handle: NodeHandle, interval: D
         let is_cut_off = matches!(handle.view(NodeApi::outage), Some(Outage::TooFewMembers { .. }));
         lasted = if is_cut_off { lasted + LOOK_AT_PEERS } else { Duration::ZERO };
         if lasted >= interval {
-            server.disconnect_plain_clients();
+            server.disconnect_plain_clients(closes_all);
             lasted = Duration::ZERO;
         }
     }

@@ -38,6 +38,8 @@ pub struct Addresses {
     pub peer: SocketAddr,
     /// Memcached clients, if that port is on; of all nodes of the server.
     pub memcached: Option<SocketAddr>,
+    /// The Sentinel port, if it is on. All nodes of the server share it.
+    pub sentinel: Option<SocketAddr>,
 }
 
 impl Listeners {
@@ -50,6 +52,7 @@ impl Listeners {
             http: node.listen_http,
             peer: node.listen_peer,
             memcached: None,
+            sentinel: None,
         };
         for shard in 0..node.shards {
             let (node, mut own) = (node.of_shard(shard), Ports::default());
@@ -113,6 +116,7 @@ impl Addresses {
             Protocol::Cluster => self.cluster = address,
             Protocol::Peer => self.peer = address,
             Protocol::Memcached => self.memcached = Some(address),
+            Protocol::Sentinel => self.sentinel = Some(address),
         }
     }
 

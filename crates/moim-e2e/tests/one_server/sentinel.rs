@@ -59,6 +59,61 @@ fn an_isolated_server_disconnects_its_clients_if_it_is_configured_to() -> Result
 
 #[test]
 #[ignore = "long"]
+fn an_isolated_server_disconnects_only_its_sentinel_clients_by_default() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let mut plain = (1..=3).map(|it| cluster.redis(it)).collect::<Result<Vec<_>>>()?;
+    // All clients have one IP address here, so only their times tell them apart.
+    for client in &mut plain {
+        wait_until("the connection is two seconds old", || {
+            let info = client.expect(&["CLIENT", "INFO"])?.to_string();
+            Ok(!info.contains(" age=0 ") && !info.contains(" age=1 "))
+        })?;
+    }
+    let first = master(&cluster, &[1])?;
+    let mut referred = cluster.redis(first)?;
+    master(&cluster, &[1, 2, 3])?;
+    cluster.cut(first)?;
+    wait_until("the connection is closed", || Ok(referred.call(&["PING"]).is_err()))?;
+    plain.iter_mut().try_for_each(|client| check(client, "PING", "PONG"))
+}
+
+/// The commands are those of StackExchange.Redis.
+#[test]
+#[ignore = "long"]
+fn the_sentinel_port_says_sentinel_and_lists_only_other_sentinel_ports() -> Result<()> {
+    // The ports of spare servers are reserved for this scenario. Server 3 has no Sentinel port.
+    let cluster = Cluster::new(3)?;
+    let [first, second, mapped] = [4, 5, 6].map(|spare| cluster.addresses(spare).redis);
+    cluster.configure(1, |server| server.set("node.listen_sentinel", first));
+    cluster.configure(2, |server| {
+        server.set("node.listen_sentinel", second);
+        server.set("node.advertise_sentinel_port", mapped.port());
+    });
+    cluster.start_founders()?;
+    for (own, other) in [(first, mapped), (second, first)] {
+        let mut client = Connection::open(own)?;
+        for (line, expected) in [
+            ("HELLO 2", "sentinel"),
+            ("INFO server", "redis_mode:sentinel"),
+            ("ROLE", "sentinel"),
+            ("SENTINEL GET-MASTER-ADDR-BY-NAME shop", "127.0.0.1"),
+            ("GET key", "unknown command 'get' on the Sentinel port"),
+        ] {
+            check(&mut client, line, expected)?;
+        }
+        eventually("the other Sentinel port is listed", || {
+            let listed = client.expect(&["SENTINEL", "SENTINELS", "shop"])?.to_string();
+            let has_port = listed.contains(&format!("\"{}\"", other.port()));
+            ensure!(has_port && listed.matches("runid").count() == 1, "{listed}");
+            Ok(())
+        })?;
+        check(&mut client, "SUBSCRIBE +switch-master", "subscribe")?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn a_server_advertises_its_mapped_ports() -> Result<()> {
     // The ports of a spare server are reserved for this scenario.
     let cluster = Cluster::with_shards(1, 2)?;

@@ -132,13 +132,12 @@ impl<'a> HelloOptions<'a> {
 }
 
 fn greeting(call: &Call<'_>) -> Reply {
-    let mode = if call.on_cluster_port() { "cluster" } else { "standalone" };
     Reply::map([
         ("server", Reply::word("redis")),
         ("version", Reply::word(REDIS_VERSION)),
         ("proto", Reply::Integer(call.connection.protocol().number())),
         ("id", Reply::count(call.connection.id)),
-        ("mode", Reply::word(mode)),
+        ("mode", Reply::word(call.connection.port.mode())),
         ("role", Reply::word("master")),
         ("modules", Reply::Array(Vec::new())),
     ])

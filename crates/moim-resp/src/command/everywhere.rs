@@ -13,7 +13,7 @@ use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::encode::Reply;
 use super::super::peer_calls::PeerReplies;
 use super::super::redis_server::RedisServer;
-use super::{Call, Route, client, command_log, config, info, scripting, table};
+use super::{Call, Route, client, command_log, config, info, scripting, sentinel, table};
 
 /// Runs this node's part of a command that a client has sent to a peer.
 pub(crate) fn run_for_peer(server: &RedisServer, arguments: Arguments<'_>) -> Reply {
@@ -25,6 +25,8 @@ pub(crate) fn run_for_peer(server: &RedisServer, arguments: Arguments<'_>) -> Re
         "config|resetstat" => Ok(config::resetstat_here(server)),
         "script|flush" => Ok(scripting::flush_here(server)),
         "info" => Ok(info::summed_fields(server)),
+        "sentinel|master" => Ok(sentinel::expect_client(server, arguments)),
+        "sentinel|myid" => Ok(Reply::Integer(server.settings.sentinel_port.into())),
         "monitor" => Ok(server.command_feed.read(arguments.integer(1).ok())),
         _ if matches!(command.parent(), Some("slowlog" | "commandlog")) => {
             command_log::run_for_peer(server, arguments)

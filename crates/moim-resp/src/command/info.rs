@@ -15,6 +15,7 @@ use moim_router::keyspace::counts::{Counts, Population, databases};
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::super::settings::Port;
+use super::super::topology::host_and_port;
 use super::everywhere::Broadcast;
 use super::maxmemory::Bound;
 use super::memory::{human, mebibytes};
@@ -197,20 +198,21 @@ async fn keyspace(walk: &Walk) -> (String, usize) {
 fn server(server: &RedisServer, Asker { port, .. }: Asker, lines: &mut Lines) {
     let uptime = server.started.elapsed().as_secs();
     let own = server.node.own();
-    let (mode, address) = match port {
-        Port::Plain | Port::Memcached => ("standalone", &own.redis_address),
-        Port::Cluster => ("cluster", &own.cluster_address),
+    let tcp_port = match port {
+        Port::Plain | Port::Memcached => host_and_port(&own.redis_address).1,
+        Port::Cluster => host_and_port(&own.cluster_address).1,
+        Port::Sentinel => server.settings.sentinel_port.into(),
     };
     lines.put("redis_version", super::conversation::REDIS_VERSION);
     lines.put("redis_git_sha1", "00000000");
     lines.put("redis_git_dirty", 0);
-    lines.put("redis_mode", mode);
+    lines.put("redis_mode", port.mode());
     lines.put("os", std::env::consts::OS);
     lines.put("arch_bits", usize::BITS);
     lines.put("multiplexing_api", "tokio");
     lines.put("process_id", std::process::id());
     lines.put("run_id", format_args!("{:040x}", server.run_id));
-    lines.put("tcp_port", address.rsplit_once(':').map_or("0", |(_, port)| port));
+    lines.put("tcp_port", tcp_port);
     lines.put("server_time_usec", moim_runtime::clock::wall_micros());
     lines.put("uptime_in_seconds", uptime);
     lines.put("uptime_in_days", uptime / 86_400);

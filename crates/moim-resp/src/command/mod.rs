@@ -129,6 +129,11 @@ pub(crate) fn find(connection: &Connection, arguments: Arguments<'_>) -> Found {
     {
         return Found { command, index, verdict: Verdict::Deny(denial) };
     }
+    if connection.port == Port::Sentinel
+        && let Err(reply) = sentinel::check_command(command)
+    {
+        return refuse(index, reply);
+    }
     if let Err(reply) = connection.routing.check_levels(command) {
         return refuse(index, reply);
     }

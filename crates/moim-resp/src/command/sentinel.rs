@@ -6,16 +6,21 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use moim_protocol::membership::MemberInfo;
 use moim_protocol::pubsub::{Audience, Publication};
 use moim_protocol::status::{MemberState, Outage};
 use moim_router::failure;
 
+use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
+use super::super::referrals::Referrals;
+use super::super::settings::Port;
 use super::super::topology::host_and_port;
-use super::{Call, Decided, Route};
+use super::{Call, Command, Decided, Route};
 
 /// The channel on which a Sentinel announces a new master.
 const SWITCH_CHANNEL: &str = "+switch-master";
@@ -26,13 +31,36 @@ const NAMES_MAX: usize = 64;
 /// The longest name of a master, in bytes.
 const NAME_BYTES_MAX: usize = 256;
 
-/// The state that a node needs to announce switches.
+/// How long `SENTINEL SENTINELS` waits for the number of a peer's Sentinel port.
+const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The commands that the Sentinel port serves.
+const COMMANDS: [&str; 14] = [
+    "auth",
+    "client",
+    "command",
+    "hello",
+    "info",
+    "ping",
+    "psubscribe",
+    "punsubscribe",
+    "quit",
+    "reset",
+    "role",
+    "sentinel",
+    "subscribe",
+    "unsubscribe",
+];
+
+/// The state that a node needs to move Sentinel clients to another master.
 #[derive(Debug, Default)]
 pub(crate) struct Sentinel {
     /// The names that clients have asked about, the latest last.
     asked_names: RefCell<VecDeque<String>>,
     /// The candidates at the last check.
     announced: RefCell<Candidates>,
+    /// The clients that Sentinels have just sent to this server.
+    referrals: RefCell<Referrals>,
 }
 
 /// The servers that may be named as a master, by the addresses of their plain ports.
@@ -106,10 +134,45 @@ fn master_name(call: &Call<'_>) -> Result<String, Reply> {
     Ok(name)
 }
 
+/// Rejects a command that the Sentinel port does not serve.
+pub(super) fn check_command(command: &Command) -> Result<(), Reply> {
+    let name = command.parent().unwrap_or(command.name);
+    if COMMANDS.contains(&name) {
+        return Ok(());
+    }
+    Err(Reply::error(format!(
+        "ERR unknown command '{name}' on the Sentinel port; send it to the master that SENTINEL GET-MASTER-ADDR-BY-NAME returns"
+    )))
+}
+
+/// Returns the client's master, and tells that server's nodes to expect the client.
+fn refer<'a>(call: &Call<'_>, candidates: &'a Candidates) -> Option<&'a str> {
+    let server = call.server();
+    let client = call.connection.peer.ip();
+    let address = candidates.master_for(client)?;
+    let notice = OwnedArguments::of(&["sentinel", "master", &client.to_string()]);
+    for info in members(server).iter().filter(|info| info.redis_address == address) {
+        if info.member.node == server.node.own().member.node {
+            server.sentinel.referrals.borrow_mut().add(client, Instant::now());
+        } else if server.node.is_up(info.member.node) {
+            server.notify_peer(info.member.node, &notice);
+        }
+    }
+    Some(address)
+}
+
+/// Handles a peer's notice that it has sent a client to this server.
+pub(super) fn expect_client(server: &RedisServer, notice: Arguments<'_>) -> Reply {
+    if let Ok(client) = String::from_utf8_lossy(notice.get(2)).parse() {
+        server.sentinel.referrals.borrow_mut().add(client, Instant::now());
+    }
+    Reply::OK
+}
+
 pub(super) fn master_address(call: &Call<'_>) -> Decided {
     master_name(call)?;
     let candidates = Candidates::of(call.server());
-    let address = candidates.master_for(call.connection.peer.ip()).map(host_and_port);
+    let address = refer(call, &candidates).map(host_and_port);
     Ok(Route::Done(address.map_or(Reply::NullArray, |(host, port)| {
         Reply::Array(vec![Reply::text(host), Reply::text(port.to_string())])
     })))
@@ -127,7 +190,7 @@ pub(super) fn masters(call: &Call<'_>) -> Decided {
 
 fn describe_master(call: &Call<'_>, name: &str) -> Option<Reply> {
     let candidates = Candidates::of(call.server());
-    let address = candidates.master_for(call.connection.peer.ip())?;
+    let address = refer(call, &candidates)?;
     let others = other_sentinels(call.server()).len().to_string();
     // A client that reads the flags asks the next Sentinel instead of using a guess.
     let flags = if candidates.is_guess { "master,s_down" } else { "master" };
@@ -139,26 +202,43 @@ fn describe_master(call: &Call<'_>, name: &str) -> Option<Reply> {
         ("num-other-sentinels", &others),
         ("quorum", "1"),
     ];
-    Some(describe(name, address, &details))
+    Some(describe(name, address, &id_of(address), &details))
 }
 
 pub(super) fn sentinels(call: &Call<'_>) -> Decided {
     master_name(call)?;
-    let sentinel = |(address, info): (String, MemberInfo)| {
-        let is_up = call.server().node.is_up(info.member.node);
-        let flags = if is_up { "sentinel" } else { "s_down,sentinel,disconnected" };
-        describe(&id_of(&address), &address, &[("flags", flags)])
-    };
-    Ok(Route::Done(Reply::Array(
-        other_sentinels(call.server()).into_iter().map(sentinel).collect(),
-    )))
+    let server = Rc::clone(call.server());
+    let others = other_sentinels(&server);
+    if call.connection.port != Port::Sentinel {
+        let sentinels =
+            others.iter().map(|(address, info)| describe_sentinel(&server, address, info));
+        return Ok(Route::Done(Reply::Array(sentinels.collect())));
+    }
+    // StackExchange.Redis connects to every listed Sentinel, and fails if one of them is a plain port.
+    Ok(Route::Task(Box::pin(async move {
+        let peers = others.values().map(|it| it.member.node).filter(|it| server.node.is_up(*it));
+        let question = |_| OwnedArguments::of(&["sentinel", "myid"]);
+        let ports = server.call_peers(peers.collect(), question, PEER_TIMEOUT).await.replies;
+        let sentinels = others.values().filter_map(|info| {
+            let port = ports.get(&info.member.node)?.integer().filter(|port| *port > 0)?;
+            let (host, _) = info.redis_address.rsplit_once(':')?;
+            Some(describe_sentinel(&server, &format!("{host}:{port}"), info))
+        });
+        Reply::Array(sentinels.collect())
+    })))
+}
+
+fn describe_sentinel(server: &RedisServer, address: &str, info: &MemberInfo) -> Reply {
+    let is_up = server.node.is_up(info.member.node);
+    let flags = if is_up { "sentinel" } else { "s_down,sentinel,disconnected" };
+    let id = id_of(&info.redis_address);
+    describe(&id, address, &id, &[("flags", flags)])
 }
 
 /// Describes a server. A Sentinel sends every value as a string.
-fn describe(name: &str, address: &str, details: &[(&'static str, &str)]) -> Reply {
+fn describe(name: &str, address: &str, id: &str, details: &[(&'static str, &str)]) -> Reply {
     let (host, port) = host_and_port(address);
-    let common =
-        [("name", name), ("ip", host), ("port", &port.to_string()), ("runid", &id_of(address))];
+    let common = [("name", name), ("ip", host), ("port", &port.to_string()), ("runid", id)];
     let fields = common.iter().chain(details);
     Reply::Map(fields.map(|(field, value)| (Reply::word(field), Reply::text(*value))).collect())
 }
@@ -181,6 +261,20 @@ pub(super) fn ckquorum(call: &Call<'_>) -> Decided {
 }
 
 impl RedisServer {
+    /// Marks the connections that follow the latest referrals.
+    pub(crate) fn mark_referred_clients(&self) {
+        let mut referrals = self.sentinel.referrals.borrow_mut();
+        if referrals.is_empty() {
+            return;
+        }
+        self.each(|connection| {
+            if referrals.covers(connection.peer.ip(), connection.created) {
+                connection.is_referred.set(true);
+            }
+        });
+        referrals.expire(Instant::now());
+    }
+
     /// Tells each subscriber of [`SWITCH_CHANNEL`] on this node if its master has changed since the last call.
     pub(crate) fn announce_new_masters(&self) {
         let new = Candidates::of(self);

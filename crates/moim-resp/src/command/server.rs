@@ -1,6 +1,7 @@
 //! Small commands about the node, including those that have no effect in Moim but that clients expect to succeed.
 
 use super::super::encode::Reply;
+use super::super::settings::Port;
 use super::super::stats::{CommandStats, LATENCY_BOUNDS_MICROS};
 use super::{Call, Decided, Route, introspect, syntax_error, table};
 
@@ -22,7 +23,14 @@ pub(super) fn time(_call: &Call<'_>) -> Decided {
     Ok(Route::Done(Reply::Array(parts.into_iter().map(Reply::text).collect())))
 }
 
-pub(super) fn role(_call: &Call<'_>) -> Decided {
+pub(super) fn role(call: &Call<'_>) -> Decided {
+    if call.connection.port == Port::Sentinel {
+        let names = call.server().settings.sentinel_names.iter().map(|it| Reply::text(it.as_str()));
+        return Ok(Route::Done(Reply::Array(vec![
+            Reply::word("sentinel"),
+            Reply::Array(names.collect()),
+        ])));
+    }
     let parts = [Reply::word("master"), Reply::Integer(0), Reply::Array(Vec::new())];
     Ok(Route::Done(Reply::Array(parts.into())))
 }

@@ -224,7 +224,7 @@ impl Worker {
                 continue;
             }
             let syntax = match connection.port {
-                Port::Plain | Port::Cluster => Syntax::Resp(connection.protocol()),
+                Port::Plain | Port::Cluster | Port::Sentinel => Syntax::Resp(connection.protocol()),
                 Port::Memcached => self.memcached_syntax(pending.frame, &reply),
             };
             if self.output.bytes() >= soft || self.backlog.has_replies() {
@@ -347,7 +347,7 @@ impl Worker {
             let limits = self.limits();
             let input = &self.input[self.begin..];
             let progress = match self.connection.port {
-                Port::Plain | Port::Cluster => self.parser.advance(input, &limits),
+                Port::Plain | Port::Cluster | Port::Sentinel => self.parser.advance(input, &limits),
                 Port::Memcached => self.parse_memcached(&limits),
             };
             match progress {
@@ -409,7 +409,9 @@ impl Worker {
     fn start(&mut self, number: CommandNumber, route: Route) -> bool {
         let connection = &self.connection;
         let is_next_a_deletion = || match connection.port {
-            Port::Plain | Port::Cluster => begins_with_deletion(&self.input[self.begin..]),
+            Port::Plain | Port::Cluster | Port::Sentinel => {
+                begins_with_deletion(&self.input[self.begin..])
+            }
             Port::Memcached => memcached::begins_with_deletion(&self.input[self.begin..]),
         };
         match self.routed.start(number, route, is_next_a_deletion) {

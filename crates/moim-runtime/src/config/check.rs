@@ -256,11 +256,12 @@ fn check_security(node: &NodeConfig) -> Result<(), ConfigError> {
         ("node.listen_peer", node.listen_peer),
     ];
     let memcached = node.listen_memcached.0.map(|address| ("node.listen_memcached", address));
+    let sentinel = node.listen_sentinel.0.map(|address| ("node.listen_sentinel", address));
     let is_open = |(key, address): &(&str, SocketAddr)| {
         let has_own_secret = *key == "node.listen_peer" && !node.peer_secret.is_empty();
         !address.ip().is_loopback() && !has_own_secret
     };
-    match listeners.into_iter().chain(memcached).find(is_open) {
+    match listeners.into_iter().chain(memcached).chain(sentinel).find(is_open) {
         Some((key, address)) if node.password.is_empty() && !node.allow_insecure => fail(
             key,
             format!(

@@ -155,6 +155,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(node.listen_cluster, "The address for Redis Cluster clients."),
     key!(
+        node.listen_sentinel,
+        "The address for clients that need a Sentinel which serves no data, such as 127.0.0.1:26379. If it is empty, that port is off."
+    ),
+    key!(
         node.listen_memcached,
         "The address for Memcached clients, such as 127.0.0.1:11211. If it is empty, that port is off."
     ),
@@ -197,6 +201,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
     key!(
         node.advertise_peer_port,
         "The port that is advertised in place of that of listen_peer, if a port mapping changes it. 0 means the same port. Further shards advertise the following ports."
+    ),
+    key!(
+        node.advertise_sentinel_port,
+        "The port that is advertised in place of that of listen_sentinel, if a port mapping changes it. 0 means the same port."
     ),
     key!(
         node.found,
@@ -367,7 +375,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.disconnect_when_cut_off_ms,
-        "A node that reaches too few members to serve closes its plain Redis connections at this interval, so that Sentinel clients ask for another master. 0 turns that off."
+        "A node that reaches too few members to serve closes all its plain Redis connections at this interval. With 0, it closes only those that a Sentinel has sent to it."
     ),
     key!(
         node.scrub_interval_ms,

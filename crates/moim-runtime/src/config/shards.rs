@@ -154,8 +154,11 @@ pub(super) fn check(node: &NodeConfig) -> Result<(), ConfigError> {
                 && distance.is_some_and(|distance| (1..node.shards).contains(&distance))
         };
         let all = [node.listen_redis, node.listen_cluster, node.listen_http, node.listen_peer];
-        if let Some(other) =
-            all.into_iter().chain(node.listen_memcached.0).find(|&other| taken(other))
+        if let Some(other) = all
+            .into_iter()
+            .chain(node.listen_memcached.0)
+            .chain(node.listen_sentinel.0)
+            .find(|&other| taken(other))
         {
             return fail(
                 key,

@@ -17,12 +17,14 @@ pub enum Protocol {
     Peer,
     /// The Memcached protocols.
     Memcached,
+    /// The Redis protocol, for clients that need a Sentinel which serves no data.
+    Sentinel,
 }
 
 impl Protocol {
     /// All protocols, in the order in which their ports are opened.
-    pub const ALL: [Self; 5] =
-        [Self::Redis, Self::Http, Self::Cluster, Self::Peer, Self::Memcached];
+    pub const ALL: [Self; 6] =
+        [Self::Redis, Self::Http, Self::Cluster, Self::Peer, Self::Memcached, Self::Sentinel];
 
     /// The name of its port in the log.
     pub(crate) fn name(self) -> &'static str {
@@ -32,6 +34,7 @@ impl Protocol {
             Self::Cluster => "cluster",
             Self::Peer => "peer",
             Self::Memcached => "memcached",
+            Self::Sentinel => "sentinel",
         }
     }
 
@@ -43,11 +46,12 @@ impl Protocol {
             Self::Cluster => ("node.listen_cluster", node.listen_cluster),
             Self::Peer => ("node.listen_peer", node.listen_peer),
             Self::Memcached => ("node.listen_memcached", node.listen_memcached.0?),
+            Self::Sentinel => ("node.listen_sentinel", node.listen_sentinel.0?),
         })
     }
 
     /// Whether all nodes of a server share one port, which the first node owns.
     pub fn is_shared(self) -> bool {
-        matches!(self, Self::Redis | Self::Http | Self::Memcached)
+        matches!(self, Self::Redis | Self::Http | Self::Memcached | Self::Sentinel)
     }
 }
