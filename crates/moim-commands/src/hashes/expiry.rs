@@ -225,6 +225,8 @@ struct Options {
     deadline: Option<NewDeadline>,
     /// Whether all fields must exist (`FXX`) or none may (`FNX`).
     must_exist: Option<bool>,
+    /// Whether the key must exist (`XX`) or must not (`NX`), as in Valkey.
+    key_must_exist: Option<bool>,
 }
 
 impl Options {
@@ -236,6 +238,7 @@ impl Options {
         };
         let (mut list, mut deadline, mut must_exist, mut at) =
             (FieldList::default(), None, None, 2);
+        let mut key_must_exist = None;
         while at < arguments.len() {
             let unit = Unit::of_option(arguments.get(at));
             if deadline.is_some() && (unit.is_some() || arguments.is(at, keyword)) {
@@ -252,6 +255,13 @@ impl Options {
                 (deadline, at) = (Some(its_deadline), at + 1);
             } else if arguments.is(at, "FIELDS") {
                 at = list.parse(arguments, at, width, BAD_COUNT)?;
+            } else if sets_values && (arguments.is(at, "XX") || arguments.is(at, "NX")) {
+                if key_must_exist.replace(arguments.is(at, "XX")).is_some() {
+                    return Err(Reply::error(
+                        "ERR Only one of XX or NX arguments can be specified",
+                    ));
+                }
+                at += 1;
             } else if !sets_values || !(arguments.is(at, "FXX") || arguments.is(at, "FNX")) {
                 return Err(unknown_argument(arguments.get(at)));
             } else if must_exist.replace(arguments.is(at, "FXX")).is_some() {
@@ -260,7 +270,7 @@ impl Options {
                 at += 1;
             }
         }
-        Ok(Self { fields: list.positions()?, deadline, must_exist })
+        Ok(Self { fields: list.positions()?, deadline, must_exist, key_must_exist })
     }
 }
 
@@ -281,14 +291,17 @@ fn hgetex(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     changes.save(keys, arguments.get(1)).map(|()| Reply::Array(values))
 }
 
-/// `HSETEX key [FNX | FXX] [EX | PX | EXAT | PXAT time | KEEPTTL] FIELDS count field value…`
+/// `HSETEX key [NX | XX] [FNX | FXX] [EX | PX | EXAT | PXAT time | KEEPTTL] FIELDS count field value…`
 fn hsetex(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
-    let Options { fields, deadline, must_exist } = Options::parse(arguments, true, keys.now_ms())?;
+    let Options { fields, deadline, must_exist, key_must_exist } =
+        Options::parse(arguments, true, keys.now_ms())?;
     let (key, names) = (arguments.get(1), fields.step_by(2));
     let hash = keys.hash(key)?;
     let mut changes = Changes::new(keys, hash, names.len())?;
     let exists = |at| changes.hash.get(arguments.get(at)).is_some();
-    if must_exist.is_some_and(|wanted| names.clone().any(|at| exists(at) != wanted)) {
+    if must_exist.is_some_and(|wanted| names.clone().any(|at| exists(at) != wanted))
+        || key_must_exist == Some(changes.hash.is_empty())
+    {
         return Ok(Reply::Integer(0));
     }
     // Redis creates the key before it removes fields whose deadline has passed.

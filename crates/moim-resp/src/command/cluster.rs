@@ -26,7 +26,7 @@ const PROBING_LIBRARIES: [&str; 2] = ["rueidis", "valkey"];
 pub(super) fn check_enabled(call: &Call<'_>) -> Result<(), Reply> {
     if call.server().settings.hides_cluster(call.connection.port)
         && (call.command.parent() == Some("cluster")
-            || matches!(call.command.name, "readonly" | "readwrite" | "asking"))
+            || matches!(call.command.name, "readonly" | "readwrite" | "asking" | "clusterscan"))
     {
         // Clients compare this text, so it cannot name the setting.
         return Err(Reply::error("ERR This instance has cluster support disabled"));
@@ -214,6 +214,15 @@ fn walk_of(call: &Call<'_>, slot: Slot) -> Result<Walk, Reply> {
     let mut walk = Walk::new(&call.connection.routed())?;
     walk.partitions.retain(|led| *led == partition);
     Ok(walk)
+}
+
+pub(super) fn scan(call: &Call<'_>) -> Decided {
+    let Call { command, arguments, connection } = *call;
+    moim_router::keyspace::cluster_scan(&moim_router::Call {
+        command,
+        arguments,
+        connection: &connection.routed(),
+    })
 }
 
 pub(super) fn countkeysinslot(call: &Call<'_>) -> Decided {

@@ -245,6 +245,7 @@ fn clients(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     lines.put("total_blocking_keys", server.router.waits.keys());
     let tracking = server.counted().tracking.with_gauges(&server.tracking);
     lines.put("tracking_clients", tracking.clients);
+    lines.put("tracking_total_keys", tracking.distinct_keys);
     lines.put("tracking_total_items", tracking.keys);
     lines.put("tracking_total_prefixes", tracking.prefixes);
     lines.put("pubsub_clients", server.node.subscriptions(Subscriptions::subscribers));

@@ -209,6 +209,7 @@ const OWN: &[moim_commands::table::Command<Function>] = commands! {
     "cluster|help" 2 [LOADING STALE] (0 0 0) Cluster "5.0.0" introspect::help, "Lists the subcommands.";
     "readonly" 1 [LOADING STALE FAST] (0 0 0) Connection "3.0.0" server::ok, "Does nothing: every node serves reads.";
     "readwrite" 1 [LOADING STALE FAST] (0 0 0) Connection "3.0.0" server::ok, "Does nothing: every node serves writes.";
+    "clusterscan" -2 [READONLY NOSCRIPT ON_KEYSPACE] (0 0 0) {VARIES} Cluster "9.1.0" cluster::scan, "Lists the keys of the whole cluster or of one slot, a page at a time.";
     "asking" 1 [FAST] (0 0 0) Connection "3.0.0" server::ok, "Does nothing: no node redirects with -ASK.";
 
     // Sentinel.
@@ -217,6 +218,8 @@ const OWN: &[moim_commands::table::Command<Function>] = commands! {
     "sentinel|get-primary-addr-by-name" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "8.0.0" sentinel::master_address, "Valkey's name for GET-MASTER-ADDR-BY-NAME.";
     "sentinel|master" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "2.8.4" sentinel::master, "Describes a healthy server for this client.";
     "sentinel|masters" 2 [NOSCRIPT LOADING STALE] (0 0 0) Connection "2.8.4" sentinel::masters, "Describes that server under each name in node.sentinel_names.";
+    "sentinel|primary" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "8.0.0" sentinel::master, "Valkey's name for SENTINEL MASTER.";
+    "sentinel|primaries" 2 [NOSCRIPT LOADING STALE] (0 0 0) Connection "8.0.0" sentinel::masters, "Valkey's name for SENTINEL MASTERS.";
     "sentinel|replicas" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "5.0.0" server::nothing, "Returns an empty list: every server is a master.";
     "sentinel|slaves" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "2.8.0" server::nothing, "The old name of SENTINEL REPLICAS.";
     "sentinel|sentinels" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "2.8.4" sentinel::sentinels, "Lists the other servers of this data centre.";

@@ -9,6 +9,7 @@ use super::Tracking;
 pub(crate) struct TrackingStats {
     pub(crate) clients: u64,
     pub(crate) keys: u64,
+    pub(crate) distinct_keys: u64,
     pub(crate) prefixes: u64,
     pub(super) notices: u64,
     pub(super) evictions: u64,
@@ -25,7 +26,8 @@ impl TrackingStats {
     pub(crate) fn with_gauges(self, tracking: &Tracking) -> Self {
         let (keys, prefixes) = tracking.table.borrow().counts();
         let clients = tracking.clients.borrow().len() as u64;
-        Self { clients, keys: keys as u64, prefixes: prefixes as u64, ..self }
+        let distinct_keys = tracking.table.borrow().distinct_keys();
+        Self { clients, distinct_keys, keys: keys as u64, prefixes: prefixes as u64, ..self }
     }
 
     pub(crate) fn metrics(&self) -> [Metric; 6] {

@@ -13,6 +13,7 @@ pub(super) struct Table {
     reads: BTreeMap<(Bytes, u64), u64>,
     by_client: BTreeSet<(u64, Bytes)>,
     bytes: usize,
+    distinct_keys: u64,
     /// Eviction goes round the table, and continues here.
     last_evicted: (Bytes, u64),
     /// The prefixes with their clients, by length.
@@ -29,8 +30,17 @@ impl Table {
         (self.reads.len(), self.prefixes.values().map(BTreeSet::len).sum())
     }
 
+    pub(super) fn distinct_keys(&self) -> u64 {
+        self.distinct_keys
+    }
+
+    fn is_tracked(&self, key: &Bytes) -> bool {
+        self.reads.range((key.clone(), 0)..).next().is_some_and(|((found, _), _)| found == key)
+    }
+
     pub(super) fn insert(&mut self, key: &[u8], client: u64, position: u64) {
         let key = Bytes::copy_from_slice(key);
+        self.distinct_keys += u64::from(!self.is_tracked(&key));
         let read_at = self.reads.entry((key.clone(), client)).or_insert_with(|| {
             self.bytes += ENTRY_BYTES + key.len();
             self.by_client.insert((client, key));
@@ -43,6 +53,7 @@ impl Table {
         if self.reads.remove(&(key.clone(), client)).is_some() {
             self.by_client.remove(&(client, key.clone()));
             self.bytes -= ENTRY_BYTES + key.len();
+            self.distinct_keys -= u64::from(!self.is_tracked(key));
         }
     }
 

@@ -303,17 +303,36 @@ struct ScanOptions {
     count: usize,
     /// The name of the only type to return.
     type_name: Option<Bytes>,
+    /// The only slot that `CLUSTERSCAN` lists.
+    slot: Option<Slot>,
 }
 
 pub(crate) fn scan(call: &Call<'_>) -> Decided {
     let cursor = cursor(call.get(1)).ok_or_else(|| Reply::error("ERR invalid cursor"))?;
-    let mut options = scan_options(call)?;
-    let walk = Walk::narrow(call.connection)?;
-    Ok(Route::Task(Box::pin(async move {
+    Ok(scan_page(cursor, scan_options(call)?, Walk::narrow(call.connection)?))
+}
+
+/// Valkey's `CLUSTERSCAN`, which covers all partitions on either port. Any node can continue it, so it never redirects.
+pub fn cluster_scan(call: &Call<'_>) -> Decided {
+    let cursor = cursor(call.get(1)).ok_or_else(|| Reply::error("ERR Invalid cursor"))?;
+    let options = scan_options(call)?;
+    let template = call.connection.request(b"", Action::Get);
+    let mut walk = Walk::everywhere(&call.connection.router, template)?.without_unused_groups();
+    let only = walk.node().record(|record| Some(record?.ring.partitions().of(options.slot?)));
+    walk.partitions.retain(|partition| only.is_none_or(|only| only == *partition));
+    Ok(scan_page(cursor, options, walk))
+}
+
+fn scan_page(cursor: u64, mut options: ScanOptions, walk: Walk) -> Route {
+    Route::Task(Box::pin(async move {
         let (next, mut keys) = match walk.scan(cursor, options.count).await {
             Err(error) => return error,
             Ok(found) => found,
         };
+        if let Some(slot) = options.slot {
+            let only_slot = walk.node().only_slot(walk.template.namespace);
+            keys.retain(|key| only_slot.unwrap_or_else(|| Slot::of_key(key)) == slot);
+        }
         if let Some(sieve) = &mut options.sieve {
             keys = sieve.pick(keys).await;
         }
@@ -327,7 +346,7 @@ pub(crate) fn scan(call: &Call<'_>) -> Decided {
         }
         let keys = keys.into_iter().map(Reply::Bulk).collect();
         Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(keys)])
-    })))
+    }))
 }
 
 /// Parses a cursor with the rules of `strtoul`, as Redis up to 7.2 does. An empty cursor is 0. Signs and leading zeros are
@@ -346,7 +365,8 @@ fn cursor(text: &[u8]) -> Option<u64> {
 }
 
 fn scan_options(call: &Call<'_>) -> Result<ScanOptions, Reply> {
-    let mut options = ScanOptions { sieve: None, count: SCAN_COUNT_DEFAULT, type_name: None };
+    let mut options =
+        ScanOptions { sieve: None, count: SCAN_COUNT_DEFAULT, type_name: None, slot: None };
     let mut pattern = None;
     for at in (2..call.len()).step_by(2) {
         if at + 1 == call.len() {
@@ -357,6 +377,10 @@ fn scan_options(call: &Call<'_>) -> Result<ScanOptions, Reply> {
                 usize::try_from(count).ok().filter(|count| *count > 0).ok_or_else(syntax_error)?;
         } else if call.is(at, "MATCH") {
             pattern = Some(at + 1);
+        } else if call.is(at, "SLOT") && call.command.name == "clusterscan" {
+            let slot = u16::try_from(call.integer(at + 1)?).ok().and_then(Slot::new);
+            options.slot =
+                Some(slot.ok_or_else(|| Reply::error("ERR Invalid or out of range slot"))?);
         } else if call.is(at, "TYPE") {
             options.type_name = Some(call.arguments.bytes(at + 1));
         } else {
