@@ -156,6 +156,16 @@ fn binary_clients_share_items_and_tokens_with_text_clients() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn sasl_accepts_any_credentials_until_the_cluster_has_a_user() -> Result<()> {
+    let cluster = start(1, |_| {})?;
+    let login = || request(SASL_AUTHENTICATE, &[], "PLAIN", "\0shop\0anything");
+    Client::of(&cluster, 1)?.expect(login(), 0)?;
+    cluster.call(1, &["ACL", "SETUSER", "app", "on", ">secret"])?;
+    Client::of(&cluster, 1)?.expect(login(), 0x20).map(drop)
+}
+
+#[test]
+#[ignore = "long"]
 fn binary_clients_log_in_with_sasl_and_obey_their_users_rules() -> Result<()> {
     let cluster = start(1, |server| server.password = Some("sesame".to_owned()))?;
     cluster.call(1, &["ACL", "SETUSER", "app", "on", ">secret", "~app:*", "%W~log:*", "+@all"])?;

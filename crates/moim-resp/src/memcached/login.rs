@@ -9,7 +9,7 @@ use std::time::Duration;
 use moim_commands::Arguments;
 use moim_core::NamespaceId;
 use moim_router::failure;
-use moim_runtime::identity::{LoginError, User};
+use moim_runtime::identity::{DEFAULT_USER, LoginError, User};
 
 use super::request::{Data, Verb};
 use crate::command::Route;
@@ -29,6 +29,14 @@ pub(crate) fn assumed_user(server: &RedisServer) -> Result<Option<Rc<User>>, Str
             "SERVER_ERROR the user '{name}' of node.memcached_user does not exist or is off; see `moim user list`"
         )),
     }
+}
+
+/// The user as which a SASL client logs in. A cluster without a password and without users ignores the name, so that an
+/// application with credentials works as it does with a memcached without SASL.
+pub(super) fn sasl_user<'a>(server: &RedisServer, name: &'a [u8]) -> &'a [u8] {
+    let lacks_users =
+        server.node.record(|record| record.is_some_and(|it| it.users.all().next().is_none()));
+    if lacks_users && server.settings.password.is_none() { DEFAULT_USER.as_bytes() } else { name }
 }
 
 /// Handles a command of a client that has not logged in.

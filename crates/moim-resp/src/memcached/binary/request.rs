@@ -178,6 +178,7 @@ impl Packet<'_> {
         };
         let failure = Status::AuthenticationError.error();
         let Some((name, password)) = credentials else { return Err(failure) };
+        let name = login::sasl_user(&connection.server, name);
         Ok(login::attempt(connection, name, password, frame.success(b"Authenticated"), failure))
     }
 }
