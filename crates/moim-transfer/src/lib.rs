@@ -5,6 +5,7 @@
 
 pub mod backup;
 mod cluster;
+mod durable;
 mod error;
 pub mod export;
 pub mod import;

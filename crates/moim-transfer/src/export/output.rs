@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::{Consent, Format, Position, Report, header, rdb};
+use crate::durable::sync;
 use crate::text::counted;
 use crate::{Error, Job, Result};
 
@@ -175,12 +176,12 @@ impl Output {
     fn save(&mut self) -> io::Result<()> {
         self.saved_at = Instant::now();
         let Target::File(path, file) = &self.target else { return Ok(()) };
-        file.sync_data()?;
+        sync(file)?;
         let temporary = with_suffix(path, ".partial.tmp");
         let mut checkpoint = open_like(&temporary, path)?;
         checkpoint.set_len(0)?;
         checkpoint.write_all(&serde_json::to_vec(&self.written)?)?;
-        checkpoint.sync_data()?;
+        sync(&checkpoint)?;
         fs::rename(temporary, checkpoint_path(path))
     }
 
@@ -271,10 +272,10 @@ fn open_like(path: &Path, model: &Path) -> io::Result<File> {
 
 /// Gives a complete file its final name, and removes the checkpoint.
 fn publish(file: &File, from: &Path, to: &Path) -> io::Result<()> {
-    file.sync_all()?;
+    sync(file)?;
     fs::rename(from, to)?;
     fs::remove_file(checkpoint_path(to))?;
-    File::open(directory_of(to))?.sync_all()
+    sync(&File::open(directory_of(to))?)
 }
 
 fn directory_of(path: &Path) -> &Path {

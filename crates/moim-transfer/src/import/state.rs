@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Import;
+use crate::durable::sync;
 use crate::{Error, Result};
 
 /// The directory of one import. It is locked while the import runs.
@@ -55,7 +56,7 @@ impl State {
     pub(super) fn write(&self, name: &str, bytes: &[u8]) -> Result<()> {
         let new = self.directory.join("new");
         File::create(&new)
-            .and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_data()))
+            .and_then(|mut file| file.write_all(bytes).and_then(|()| sync(&file)))
             .and_then(|()| fs::rename(&new, self.directory.join(name)))
             .map_err(failed(&self.directory))
     }

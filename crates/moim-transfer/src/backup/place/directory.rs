@@ -9,6 +9,7 @@ use std::time::UNIX_EPOCH;
 use moim_api::record::Bytes;
 
 use super::{FileInfo, Folder, Store};
+use crate::durable::sync;
 use crate::{Error, Result};
 
 /// The end of the name of a file that is being written.
@@ -68,9 +69,9 @@ impl Store for Directory {
             let mut file =
                 File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
             file.write_all(&content)?;
-            file.sync_all()?;
+            sync(&file)?;
             fs::rename(&partial, folder.join(name))?;
-            File::open(&folder)?.sync_all()
+            sync(&File::open(&folder)?)
         };
         write().inspect_err(|_| drop(fs::remove_file(&partial))).map_err(failed)
     }
@@ -80,7 +81,7 @@ impl Store for Directory {
         let was_removed = if_found(fs::remove_file(path.join(name))).map_err(failed)?.is_some();
         // A manifest must not reappear after a power failure, when its data files are gone.
         if was_removed && folder == Folder::Backups {
-            File::open(path).and_then(|folder| folder.sync_all()).map_err(failed)?;
+            File::open(path).and_then(|folder| sync(&folder)).map_err(failed)?;
         }
         Ok(())
     }
@@ -106,7 +107,7 @@ fn create_durably(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     parent.map(create_durably).transpose()?;
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-    File::open(parent.unwrap_or_else(|| Path::new(".")))?.sync_all()
+    sync(&File::open(parent.unwrap_or_else(|| Path::new(".")))?)
 }
 
 fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {

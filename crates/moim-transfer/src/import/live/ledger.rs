@@ -9,6 +9,7 @@ use std::io::{self, BufReader, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 use crate::Result;
+use crate::durable::sync;
 use crate::import::entry::{Entry, Item, id};
 use crate::import::large::LargeValue;
 use crate::import::sorter::{Sorter, read_item, write_item};
@@ -47,7 +48,7 @@ impl Ledger {
 
     pub(in crate::import) fn before_writing(&mut self, batch: &[Entry]) -> Result<()> {
         self.append(batch, ADDED)
-            .and_then(|()| self.file.sync_data())
+            .and_then(|()| sync(&self.file))
             .map_err(state::failed(&self.directory))
     }
 
@@ -106,7 +107,7 @@ impl Ledger {
             visit(id)
         })?;
         self.file = new.into_inner().map_err(|error| failed(error.into_error()))?;
-        self.file.sync_data().and_then(|()| fs::rename(&new_path, &path)).map_err(&failed)?;
+        sync(&self.file).and_then(|()| fs::rename(&new_path, &path)).map_err(&failed)?;
         self.bytes = self.file.metadata().map_err(&failed)?.len();
         self.compacted_bytes = self.bytes;
         Ok(())
