@@ -82,18 +82,18 @@ fn the_doctor_reports_servers_that_hang_are_cut_off_or_are_dead() -> Result<()> 
         &cluster,
         &[],
         1,
-        &["critical not-ready 1", "warning address 1", "warning copies"],
+        &["warning address 1", "critical not-ready 1", "warning copies"],
     )?;
     cluster.heal()?;
     cluster.await_all_up(&[1, 2, 3])?;
 
     cluster.kill(&[2, 3])?;
     let lost = [
+        "warning node-down 2",
+        "warning node-down 3",
         "critical majority",
         "critical not-ready 1",
         "critical copies",
-        "warning node-down 2",
-        "warning node-down 3",
     ];
     await_findings(&cluster, &[], 1, &lost)?;
     cluster.restart(&[2, 3])?;

@@ -55,6 +55,9 @@ pub struct Finding {
     pub problem: String,
     /// The steps that solve the problem, in English.
     pub remedy: String,
+    /// Whether the problem follows from the findings at the start of the list, and ends with them.
+    #[serde(default)]
+    pub consequence: bool,
 }
 
 impl Finding {
@@ -71,7 +74,13 @@ impl Finding {
     /// Creates a note about the cluster.
     pub fn note(check: Check, problem: impl Into<String>, remedy: impl Into<String>) -> Self {
         let (problem, remedy) = (problem.into(), remedy.into());
-        Self { severity: Severity::Note, check, server: None, problem, remedy }
+        Self { severity: Severity::Note, check, server: None, problem, remedy, consequence: false }
+    }
+
+    /// Marks a problem that a missing server or link can cause.
+    #[must_use]
+    pub(crate) fn into_consequence(self) -> Self {
+        Self { consequence: true, ..self }
     }
 
     /// Names the server that the finding is about.

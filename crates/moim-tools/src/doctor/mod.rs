@@ -92,8 +92,8 @@ impl Doctor {
             let healthy = is_healthy(findings);
             print::json(&Report { healthy, servers, servers_answered, findings })?;
         } else {
-            for finding in findings {
-                print::line(&finding::describe(finding))?;
+            for group in findings.chunk_by(|_, next| next.consequence) {
+                print::line(&(finding::describe(&group[0]) + &finding::fold(&group[1..])))?;
             }
             print::line(&summary(findings, servers, servers_answered))?;
         }

@@ -30,7 +30,7 @@ pub(super) fn majority(survey: &Survey) -> Vec<Finding> {
         ),
         "Bring back the servers that are down. Only if they are gone for good, run `moim cluster \
          recover`, which can lose acknowledged writes (docs/runbooks/majority-lost.md).",
-    )]
+    ).into_consequence()]
 }
 
 /// Whether a member's process runs. A server that is only cut off or has another password does not

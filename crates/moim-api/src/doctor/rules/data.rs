@@ -28,8 +28,12 @@ pub(super) fn copies(survey: &Survey) -> Vec<Finding> {
         )];
     }
     let has_refills = survey.answers().any(|(_, answer)| super::servers::is_refilling(answer));
-    let of_group =
-        |counts| [missing_copies(counts, has_refills), too_few_machines(counts, status.machines)];
+    let of_group = |counts| {
+        [
+            missing_copies(counts, has_refills).map(Finding::into_consequence),
+            too_few_machines(counts, status.machines),
+        ]
+    };
     status.redundancy.iter().flat_map(of_group).flatten().collect()
 }
 
@@ -213,7 +217,7 @@ pub(super) fn deletions(survey: &Survey) -> Vec<Finding> {
             print_ms(lag_ms)
         );
         let remedy = "Bring that node back, or remove it if it is gone for good.";
-        Finding::warning(Check::Deletions, problem, remedy)
+        Finding::warning(Check::Deletions, problem, remedy).into_consequence()
     };
     overdue.max().map(finding).into_iter().collect()
 }

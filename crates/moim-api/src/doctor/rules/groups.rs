@@ -11,7 +11,7 @@ const LAG_ENTRIES_MAX: u64 = 1_000;
 /// Reports servers whose groups have diverged or have no majority, and servers that cannot vote or are behind.
 pub(super) fn owners(survey: &Survey) -> Vec<Finding> {
     let of_servers = survey.answers().flat_map(|(server, answer)| {
-        [diverged(answer), without_majority(answer), behind(answer)]
+        [diverged(answer), without_majority(answer).map(Finding::into_consequence), behind(answer)]
             .into_iter()
             .flatten()
             .map(|it| it.at(&server.address))
@@ -108,7 +108,7 @@ pub(super) fn tolerance(survey: &Survey) -> Vec<Finding> {
                 counted(u64::from(*bare), "partition")
             ),
             "Bring back the servers that are down. Do not stop another server until then.",
-        ))
+        ).into_consequence())
     };
     status.redundancy.iter().filter_map(finding).collect()
 }

@@ -3,6 +3,7 @@
 //! | file | checks |
 //! |---|---|
 //! | `servers` | servers that are down, halted or not ready, passwords, and advertised addresses |
+//! | `links` | splits and broken links |
 //! | `access` | short passwords and secrets, and a missing administrator |
 //! | `certificates` | TLS certificates that expire, cannot be reloaded, or are rejected by other servers |
 //! | `machines` | disks, clocks and the limit of open files |
@@ -15,13 +16,14 @@ mod certificates;
 mod cluster;
 mod data;
 mod groups;
+mod links;
 mod machines;
 mod servers;
 #[cfg(test)]
 mod tests;
 
 use super::survey::Survey;
-use crate::document::Finding;
+use crate::document::{Check, Finding, Severity};
 
 pub use self::servers::no_node_answers;
 
@@ -32,7 +34,6 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     servers::silent,
     servers::not_serving,
     servers::client_addresses,
-    servers::peer_addresses,
     access::access,
     certificates::certificates,
     certificates::mutual_trust,
@@ -53,11 +54,44 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     cluster::versions,
 ];
 
-/// Applies all rules. The most urgent findings come first.
+/// Applies all rules. Missing servers and links come first, then their consequences, and then the other findings. Each of
+/// these parts begins with its most urgent finding.
 pub fn check(survey: &Survey) -> Vec<Finding> {
-    let mut findings: Vec<_> = RULES.iter().flat_map(|rule| rule(survey)).collect();
-    findings.sort_by_key(|finding| (finding.severity, finding.check));
-    findings
+    let all = RULES.iter().flat_map(|rule| rule(survey));
+    let (mut causes, mut others): (Vec<_>, Vec<_>) =
+        all.partition(|it| is_missing_server(it, survey));
+    let do_all_run = causes.is_empty();
+    causes.extend(links::broken(survey));
+    let has_refills = survey.answers().any(|(_, answer)| servers::is_refilling(answer));
+    for finding in &mut others {
+        finding.consequence &= !causes.is_empty();
+        if finding.consequence && do_all_run && !has_refills {
+            "Repair the network, and keep all servers running until then."
+                .clone_into(&mut finding.remedy);
+        }
+    }
+    if !causes.is_empty() {
+        // A wrong password or certificate can be the reason for a broken link.
+        let is_rejection = |it: &mut Finding| {
+            it.severity == Severity::Critical
+                && matches!(it.check, Check::Password | Check::Certificate)
+        };
+        causes.extend(others.extract_if(.., is_rejection));
+    }
+    causes.sort_by_key(|finding| (finding.severity, finding.check));
+    others.sort_by_key(|finding| (!finding.consequence, finding.severity, finding.check));
+    [causes, others].concat()
+}
+
+/// Whether a finding says why a server has no link to any other.
+fn is_missing_server(finding: &Finding, survey: &Survey) -> bool {
+    let mut own =
+        survey.answers().filter(|(server, _)| finding.server.as_ref() == Some(&server.address));
+    match finding.check {
+        Check::NodeDown | Check::Halted => true,
+        Check::Disk => own.any(|(_, answer)| servers::has_hung_disk(answer)),
+        _ => false,
+    }
 }
 
 /// Joins the first few items with commas, and counts the rest.

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 
 use crate::document;
 
-use super::list;
 use crate::doctor::survey::{Answer, Server, Silence, Survey};
 use crate::document::{Check, Finding};
 
@@ -104,7 +103,7 @@ fn down(id: &str, reason: &str, survey: &Survey) -> Finding {
     Finding::warning(Check::NodeDown, problem, remedy)
 }
 
-fn address_remedy(port: &str) -> String {
+pub(super) fn address_remedy(port: &str) -> String {
     let advertised = if port == "peer" { "peer" } else { "client" };
     format!(
         "Check node.listen_{port} and node.advertise_{advertised} on that server, and any \
@@ -116,7 +115,7 @@ pub(super) fn is_halted(answer: &Answer) -> bool {
     answer.status.shards.iter().any(|shard| shard.halted)
 }
 
-fn has_hung_disk(answer: &Answer) -> bool {
+pub(super) fn has_hung_disk(answer: &Answer) -> bool {
     answer.status.shards.iter().any(|shard| shard.disk_hangs)
 }
 
@@ -168,11 +167,12 @@ pub(super) fn not_serving(survey: &Survey) -> Vec<Finding> {
                 "Keep all other servers running until it has caught up. It serves clients meanwhile.",
             )
         } else {
-            Finding::critical(
+            let finding = Finding::critical(
                 Check::NotReady,
                 format!("The server is not ready: {reason}."),
                 "Resolve the other findings first. If none explains it, read the server's log.",
-            )
+            );
+            Finding { consequence: reason.contains("reaches only"), ..finding }
         };
         finding.at(&server.address)
     };
@@ -240,46 +240,4 @@ fn ip_of(address: &str) -> Option<IpAddr> {
 /// Whether an address means a different machine on each machine.
 fn is_local(ip: IpAddr) -> bool {
     ip.is_loopback() || ip.is_unspecified()
-}
-
-/// Reports running servers that are not connected to each other.
-///
-/// Both ends report a broken link. The server with the most broken links is the likely cause, so it
-/// is reported first, and its links are not reported again.
-pub(super) fn peer_addresses(survey: &Survey) -> Vec<Finding> {
-    let is_member = |(server, answer): &(&Server, &Answer)| {
-        !is_halted(answer)
-            && !has_hung_disk(answer)
-            && !server.nodes.is_empty()
-            && answer.status.cluster.is_some()
-    };
-    let mut running: Vec<_> = survey.answers().filter(is_member).collect();
-    let misses = |(_, answer): (&Server, &Answer), (other, _): (&Server, &Answer)| {
-        let is_other = |seen: &&document::Node| other.nodes.iter().any(|it| it.node == seen.node);
-        answer.nodes.iter().filter(is_other).any(|seen| seen.state == "unreachable")
-    };
-    let mut findings = Vec::new();
-    loop {
-        let unlinked = |one| -> Vec<&str> {
-            let others = running.iter().filter(|&&other| misses(one, other) || misses(other, one));
-            others.map(|(server, _)| server.address.as_str()).collect()
-        };
-        let worst =
-            running.iter().map(|&one| unlinked(one)).enumerate().max_by_key(|(_, it)| it.len());
-        let Some((at, others)) = worst.filter(|(_, others)| !others.is_empty()) else {
-            return findings;
-        };
-        let (server, _) = running.remove(at);
-        let problem = format!(
-            "The server runs, but has no peer connection to {}. Its advertised peer address is {}. \
-             The network may be split.",
-            list(others),
-            server.nodes[0].addresses.peer
-        );
-        let remedy = format!(
-            "{} All servers need the same secret. The server's log says why a peer was rejected.",
-            address_remedy("peer")
-        );
-        findings.push(Finding::warning(Check::Address, problem, remedy).at(&server.address));
-    }
 }

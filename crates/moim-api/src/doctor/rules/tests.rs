@@ -251,7 +251,7 @@ fn half_of_the_members_are_no_majority() {
     kill(&mut survey, 2);
     kill(&mut survey, 3);
     let down = (Warning, Check::NodeDown, "connection refused");
-    assert_findings(&survey, &[(Critical, Check::Majority, "Only 2 of 4 members run"), down, down]);
+    assert_findings(&survey, &[down, down, (Critical, Check::Majority, "Only 2 of 4 members run")]);
     assert!(check(&survey).iter().all(|finding| !finding.remedy.contains("node remove")));
 }
 
@@ -274,14 +274,33 @@ fn a_server_that_is_cut_off_is_blamed_once_and_needs_no_recovery() {
     let status = &mut answer(&mut survey, 1).status;
     (status.ready, status.reason) = (false, Some("it reaches only 1 of 3".to_owned()));
     let expected = [
+        (Warning, Check::Address, "[10.0.0.1:7379], [10.0.0.0:7379, 10.0.0.2:7379]"),
         (Critical, Check::NotReady, "it reaches only 1 of 3"),
-        (
-            Warning,
-            Check::Address,
-            "10.0.0.1:7379\n  The server runs, but has no peer connection to 10.0.0.0:7379, 10.0.0.2",
-        ),
     ];
     assert_findings(&survey, &expected);
+}
+
+#[test]
+fn the_consequences_of_a_split_follow_it_and_blame_no_server() {
+    let mut survey = healthy(4);
+    survey.best.status.consistent_namespaces = vec!["0".to_owned()];
+    survey.best.status.redundancy = vec![counts([0, 0, 192, 64])];
+    local(&mut survey, 2).groups.without_majority = 192;
+    local(&mut survey, 0).groups.diverged = 1;
+    assert!(check(&survey).iter().all(|finding| !finding.consequence));
+    disconnect(&mut survey, 2);
+    let findings = check(&survey);
+    assert!(findings[0].problem.starts_with("The network is split."));
+    let folded: Vec<_> = findings.iter().map(|finding| finding.consequence).collect();
+    assert_eq!(folded, [false, true, true, true, false]);
+    assert!(findings.iter().all(|finding| !finding.remedy.contains("are down")));
+}
+
+#[test]
+fn one_broken_link_is_no_split() {
+    let mut survey = healthy(3);
+    answer(&mut survey, 0).nodes[1].state = "unreachable".to_owned();
+    assert_findings(&survey, &[(Warning, Check::Address, "runs, but has no peer connection to")]);
 }
 
 #[test]

@@ -112,6 +112,7 @@ interface Finding {
   server: string | null;
   problem: string;
   remedy: string;
+  consequence: boolean;
 }
 
 interface ClusterHistory {

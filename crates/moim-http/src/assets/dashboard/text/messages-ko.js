@@ -232,7 +232,11 @@ export const SENTENCES = {
   "This machine cannot connect to the advertised {} address {}: {}.":
     "이 장비에서 공개된 {0} 주소({1})에 연결할 수 없습니다: {2}.",
   "Other machines cannot use the advertised {} address {}.": "공개된 {0} 주소({1})는 다른 장비에서 쓸 수 없습니다.",
-  "The network may be split.": "네트워크가 분단되었을 수 있습니다.",
+  "The network is split.": "네트워크가 분단되었습니다.",
+  "These sides run, but have no peer connection to each other: {}.":
+    "다음 분단 영역은 동작하지만 서로 피어 연결이 없습니다: {0}.",
+  "Repair the network, and keep all servers running until then.":
+    "네트워크를 복구하세요. 그때까지 어떤 서버도 멈추지 마세요.",
   "The server runs, but has no peer connection to {}.": "서버는 동작하지만 다음 서버와 피어 연결이 없습니다: {0}.",
   "Its advertised peer address is {}.": "이 서버가 공개한 피어 주소는 {0}입니다.",
   "All servers need the same secret.": "모든 서버의 시크릿이 같아야 합니다.",

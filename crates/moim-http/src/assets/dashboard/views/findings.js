@@ -28,9 +28,10 @@ export function findingsPanel({ findings }) {
 }
 
 /** @param {Finding} finding */
-function item({ severity, check, server, problem, remedy }) {
+function item({ severity, check, server, problem, remedy, consequence }) {
   const words = text().findings;
   const subject = h("div", {}, h("b", {}, lookUp(words.checks, check) ?? check), server && h("small", {}, server));
   const lines = [h("p", {}, message(problem)), h("p.remedy", {}, message(remedy))];
-  return h("li", {}, badge(TONES[severity], words.severities[severity]), subject, h("div.detail", {}, lines));
+  const name = consequence ? "li.consequence" : "li";
+  return h(name, {}, badge(TONES[severity], words.severities[severity]), subject, h("div.detail", {}, lines));
 }
