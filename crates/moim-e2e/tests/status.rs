@@ -299,3 +299,17 @@ fn the_status_counts_a_collection_as_one_key_and_includes_the_commit_log() -> Re
         Ok(())
     })
 }
+
+#[test]
+#[ignore = "long"]
+fn the_status_counts_missing_founders_and_shows_addresses() -> Result<()> {
+    let cluster = Cluster::new(3)?;
+    cluster.launch(1)?;
+    cluster.launch(2)?;
+    eventually("two of three founders have met", || {
+        let text = cluster.moim(&["status"])?.successful()?.stdout;
+        let address = cluster.addresses(2).http.to_string();
+        ensure!(text.contains("2 of 3 up") && text.contains(&address), "{text}");
+        Ok(())
+    })
+}

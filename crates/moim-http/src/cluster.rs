@@ -225,6 +225,10 @@ fn glance(node: &dyn NodeApi) -> Status {
     let ids = members.iter().map(|info| info.member.node);
     let (up, away): (Vec<_>, Vec<_>) = ids.partition(|&member| node.is_up(member));
     let machines: BTreeSet<_> = members.iter().map(|info| info.member.machine).collect();
+    let founders = match node.admission() {
+        Err(Failure::NotReady(NotReady::Founding { expected, .. })) => expected as usize,
+        _ => 0,
+    };
     Status {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         commit: Some(moim_runtime::commit::get().to_owned()),
@@ -232,7 +236,7 @@ fn glance(node: &dyn NodeApi) -> Status {
         cluster: record.map(|record| format!("{:016x}", record.cluster)),
         ring_version: ring.map(moim_core::ring::Ring::version),
         partitions: ring.map(|ring| ring.partitions().get()),
-        nodes: members.len(),
+        nodes: members.len().max(founders),
         nodes_up: up.len(),
         nodes_down: away.iter().filter(|&&it| node.member_state(it) == MemberState::Down).count(),
         machines: machines.len(),

@@ -119,6 +119,22 @@ mod tests {
     }
 
     #[test]
+    fn an_isolated_node_names_the_cause_first() {
+        let missing =
+            vec![(NodeId(1), ReplicaError::Alone), (NodeId(2), ReplicaError::Unreachable)];
+        let failure = Failure::Unavailable {
+            intent: Intent::Write,
+            level: Level::Quorum,
+            needed: 2,
+            got: 0,
+            missing,
+        };
+        let detail = of(&failure, Intent::Write).detail;
+        assert!(detail.starts_with("this node reaches no other owner"), "{detail}");
+        assert!(detail.ends_with("safe to apply twice"), "{detail}");
+    }
+
+    #[test]
     fn an_unacknowledged_write_says_that_it_may_have_been_applied() {
         let failure = Failure::Unavailable {
             intent: Intent::Write,

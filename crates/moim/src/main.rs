@@ -13,7 +13,7 @@ mod version;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::{FromArgMatches as _, Parser, Subcommand};
 use moim_tools::{
     autoscale, backup, capacity, certificate, client, dev, doctor, export, import, secret,
 };
@@ -138,7 +138,9 @@ fn main() -> ExitCode {
         trouble.report();
         return trouble.ending.into();
     }
-    let command = Arguments::parse_from(words).command;
+    let matches = help::command().get_matches_from(words);
+    let command =
+        Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
     let is_export = matches!(command, Command::Export(_));
     moim_alloc::keep_freed_for(if is_export { Duration::ZERO } else { FREED_KEPT });
     let ended = match command {

@@ -183,7 +183,7 @@ pub struct Status {
     pub ring_version: Option<u64>,
     /// The number of partitions.
     pub partitions: Option<u16>,
-    /// The number of members.
+    /// The number of members, including the founders that have not arrived yet.
     pub nodes: usize,
     /// Members that are connected to this node and answer, including itself unless it has halted.
     pub nodes_up: usize,

@@ -51,6 +51,9 @@ pub fn describe(failure: &Failure, context: Context<'_>) -> String {
                 verb(*intent)
             )
         }
+        Failure::Unavailable { level, needed, got: 0, missing, .. } if is_isolated(missing) => {
+            isolated(*level, *needed, missing, context)
+        }
         Failure::Unavailable { intent, level, needed, got, missing } => {
             unavailable(*intent, *level, *needed, *got, missing, context)
         }
@@ -136,6 +139,31 @@ fn verb(intent: Intent) -> &'static str {
         Intent::Read => "read",
         Intent::Write => "write",
     }
+}
+
+/// Whether a write has failed because its node reaches none of the other owners.
+fn is_isolated(missing: &[(NodeId, ReplicaError)]) -> bool {
+    missing.iter().any(|(_, why)| *why == ReplicaError::Alone)
+        && missing
+            .iter()
+            .all(|(_, why)| matches!(why, ReplicaError::Alone | ReplicaError::Unreachable))
+}
+
+fn isolated(
+    level: Level,
+    needed: u8,
+    missing: &[(NodeId, ReplicaError)],
+    context: Context<'_>,
+) -> String {
+    let others = missing.iter().filter(|(_, why)| *why == ReplicaError::Unreachable);
+    let others: Vec<_> =
+        others.map(|(node, why)| format!("{} {why}", context.node(*node))).collect();
+    // A link may have failed after the write was sent.
+    format!(
+        "this node reaches no other owner of the key, and a write at {level} needs {needed} replicas: {}; retry on \
+         another node if the write is safe to apply twice",
+        others.join(", ")
+    )
 }
 
 fn unavailable(

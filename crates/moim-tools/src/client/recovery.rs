@@ -37,7 +37,7 @@ enum Verb {
     /// lost for good.
     ///
     /// Run it against any survivor while all survivors are running. Every member that cannot be
-    /// reached is fenced and can never serve again with its data directory. Data that only those
+    /// reached is excluded and can never serve again with its data directory. Data that only those
     /// members had is lost. If they can be started again, do that instead.
     ///
     /// It also ends the wait of servers that have lost the same partitions to damaged disks.
@@ -46,7 +46,7 @@ enum Verb {
 
 #[derive(Debug, Args)]
 struct Recover {
-    /// Only show the survivors, the members that would be fenced, and the data at risk.
+    /// Only show the survivors, the members that would be excluded, and the data at risk.
     #[arg(long, conflicts_with = "accept_data_loss")]
     dry_run: bool,
     /// Recover, although acknowledged writes may be lost. This cannot be undone.
@@ -186,9 +186,9 @@ fn report(recovery: &Recovery) -> String {
         let disk = if it.lost_disk { " (has lost its disk, and gets its vote back)" } else { "" };
         format!("{role} {} at {}{disk}\n", it.node, it.peer)
     };
-    let fenced = if recovery.recovered { "fenced:  " } else { "to fence:" };
+    let label = if recovery.recovered { "excluded:" } else { "exclude: " };
     let mut lines: Vec<_> = recovery.survivors.iter().map(|it| member("survivor:", it)).collect();
-    lines.extend(recovery.lost.iter().map(|it| member(fenced, it)));
+    lines.extend(recovery.lost.iter().map(|it| member(label, it)));
     // Most namespaces have the same owners, and so the same risk.
     let mut alike: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for risk in &recovery.namespaces {
@@ -257,7 +257,7 @@ mod tests {
         let expected = "\
 survivor: a at a:7946
 survivor: b at b:7946 (has lost its disk, and gets its vote back)
-to fence: c at c:7946
+exclude:  c at c:7946
 namespace one:
   7 of 256 partitions have no surviving copy: their keys are missing
 consistent namespace locks:

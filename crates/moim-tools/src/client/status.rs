@@ -216,7 +216,11 @@ fn summary(status: &document::Status, members: &[Member]) -> String {
         ("hints", format!("{} kept for nodes that are away{partial}", total(|it| it.hints))),
         ("deletes", deletes_in_words(members)),
     ]);
-    rows.extend(status.upgrade.iter().map(|upgrade| ("level", super::upgrade::summary(upgrade))));
+    rows.extend(
+        status.upgrade.iter().map(|upgrade| {
+            ("level", format!("{} (feature level)", super::upgrade::summary(upgrade)))
+        }),
+    );
     let uptime = print_ms(status.uptime_ms);
     rows.push(("asked", format!("node {}, version {}, up {uptime}", status.node, status.build())));
     let rows: Vec<_> = rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect();
@@ -365,7 +369,7 @@ fn agreement(node: &document::Node) -> String {
 fn rows(members: &[Member]) -> Vec<Vec<String>> {
     let heading = [
         "node", "state", "for", "dc", "zone", "share", "keys", "reads/s", "writes/s", "p99",
-        "disk", "room", "memory", "retries", "hints", "agreed",
+        "disk", "room", "memory", "retries", "hints", "address", "agreed",
     ];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
     for Member { node, local, .. } in members {
@@ -389,6 +393,7 @@ fn rows(members: &[Member]) -> Vec<Vec<String>> {
             figure(&|local| print::bytes(local.memory_bytes)),
             node.tasks.to_string(),
             figure(&|local| local.hints.to_string()),
+            print::visible(node.addresses.http.as_bytes()),
             agreement(node),
         ]);
     }
