@@ -49,6 +49,7 @@ mod oversized;
 mod paused_server;
 mod placement;
 mod plain_writes;
+mod presets;
 mod pubsub;
 mod read_leases;
 mod recovery;

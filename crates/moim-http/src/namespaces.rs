@@ -37,6 +37,11 @@ pub(super) fn all(site: &Site, request: &Parts) -> HttpResult {
     let all = site.context.handle.view(|node| document::Namespaces {
         namespaces: node.namespaces().all().map(describe).collect(),
         configured: Some(node.configured_namespaces().defined().map(describe).collect()),
+        in_split: node
+            .namespaces()
+            .all()
+            .map(|policy| (policy.name.clone(), document::InSplit::of(&describe(policy))))
+            .collect(),
         figures: used_namespaces(node)
             .iter()
             .map(|(policy, usage)| (policy.name.clone(), figures(usage)))

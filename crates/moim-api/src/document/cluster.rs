@@ -126,7 +126,7 @@ impl std::fmt::Display for Copies {
 }
 
 /// All namespaces.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Namespaces {
     /// The namespaces in the order of their ids, numbered ones first.
@@ -138,6 +138,9 @@ pub struct Namespaces {
     /// The figures of the namespaces that have a limit or are in use, by name.
     #[serde(default)]
     pub figures: BTreeMap<String, NamespaceFigures>,
+    /// The behaviour of each namespace in a network split, by name.
+    #[serde(default)]
+    pub in_split: BTreeMap<String, super::InSplit>,
 }
 
 /// The size of one copy of a namespace, and the sums of the counters of all reachable nodes since their starts.

@@ -20,6 +20,7 @@ mod ring;
 mod ring_change;
 #[cfg(test)]
 mod schemas;
+mod split;
 mod upgrade;
 mod user;
 mod value;
@@ -47,6 +48,7 @@ pub use self::ring::{KeyOwners, NextRing, Preview, Replica, ReplicaVersion, Ring
 pub use self::ring_change::{
     Cancellation, ChangedNamespace, Credentials, MovingNode, RingChange, RingPlan, Weight,
 };
+pub use self::split::InSplit;
 pub use self::upgrade::{Blocker, Upgrade};
 pub use self::user::{User, UserRules, Users};
 pub use self::value::{

@@ -332,13 +332,13 @@ mod tests {
         };
         let within = |dc: &str, n| Copies::Within([(dc.to_owned(), n)].into());
         let all = Namespaces {
-            figures: [].into(),
             namespaces: vec![
                 namespace(Copies::Anywhere(3), None),
                 namespace(within("seoul", 2), Some(within("seoul", 4))),
                 namespace(within("oregon", 1), None),
             ],
             configured: None,
+            ..Namespaces::default()
         };
         assert_eq!(copies(&all), 4);
         let centres = [("seoul".to_owned(), 4), ("oregon".to_owned(), 1)];

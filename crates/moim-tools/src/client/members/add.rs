@@ -263,8 +263,7 @@ mod tests {
             namespace(&locks),
             "--namespace carts:mode=consistent,slots=one,n=3,max_pair_bytes=1"
         );
-        let mut namespaces =
-            document::Namespaces { namespaces: vec![carts], configured: None, figures: [].into() };
+        let mut namespaces = document::Namespaces { namespaces: vec![carts], ..Default::default() };
         let mut nodes = three();
         let here = command(&nodes, &namespaces, Some(200));
         assert!(here.contains("--join 127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003 "), "{here}");

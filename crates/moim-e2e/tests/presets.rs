@@ -1,0 +1,65 @@
+//! `moim namespace create --for`, as `docs/choosing-a-namespace.md` describes it.
+
+use anyhow::{Result, ensure};
+use moim_e2e::{Cluster, Reply, Server, eventually};
+
+fn run(cluster: &Cluster, server: u16, namespace: &str, line: &str) -> Result<Reply> {
+    let mut client = cluster.redis(server)?;
+    client.expect(&["SELECT", namespace])?;
+    client.expect(&line.split(' ').collect::<Vec<_>>())
+}
+
+/// Creates a namespace with the name of its preset, and returns the command's output.
+fn create(cluster: &Cluster, preset: &str) -> Result<String> {
+    let limit = if preset == "cache" { "max_bytes=1MiB" } else { "" };
+    let line = format!("moim namespace create {preset} --for {preset} {limit}");
+    Ok(cluster.shell(1, &line)?.successful()?.output())
+}
+
+#[test]
+#[ignore = "long"]
+fn each_preset_serves_and_explains_its_guarantees() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    for (preset, words) in [
+        ("sessions", "both sides keep writing"),
+        ("cache", "not atomic across slots"),
+        ("queue", "No job or lock is given out twice"),
+        ("locks", "No job or lock is given out twice"),
+        ("carts", "until a client merges them"),
+    ] {
+        let output = create(&cluster, preset)?;
+        ensure!(output.contains(words), "{output}");
+        run(&cluster, 1, preset, "SET key value")?;
+    }
+    ensure!(cluster.json(1, "/v1/namespaces/cache")?["max_bytes"] == 1 << 20);
+    let list = cluster.moim(&["namespace", "list"])?.successful()?.stderr;
+    ensure!(list.contains("cache: In a split, a side without a majority"), "{list}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn only_one_data_centre_gives_out_a_job_or_a_lock() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.set("node.dc", if server.number < 3 { "seoul" } else { "oregon" });
+        server.set("cluster.n", "seoul:2,oregon:1");
+        server.set("cluster.r", "LOCAL_QUORUM");
+        server.set("cluster.w", "LOCAL_QUORUM");
+    })?;
+    ensure!(create(&cluster, "sessions")?.contains("each data centre keeps writing"));
+    create(&cluster, "queue")?;
+    create(&cluster, "locks")?;
+    run(&cluster, 3, "queue", "RPUSH jobs first")?;
+    cluster.cut(3)?;
+    cluster.await_connected(&[1, 2], 2)?;
+    for (namespace, line) in [("queue", "LPOP jobs"), ("locks", "SET report mine NX")] {
+        ensure!(run(&cluster, 3, namespace, line).is_err(), "{line}");
+        let reply = run(&cluster, 1, namespace, line)?;
+        ensure!(reply.is_ok() || reply == Reply::from("first"), "{reply}");
+    }
+    for server in [1, 3] {
+        eventually("a session is saved", || run(&cluster, server, "sessions", "SET alice 1"))?;
+    }
+    Ok(())
+}
