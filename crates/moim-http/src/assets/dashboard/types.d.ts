@@ -190,7 +190,8 @@ interface Namespace {
   w: string;
   conflict: string;
   mode: string;
-  sloppy: boolean;
+  key_by_key?: boolean;
+  read_leases?: boolean;
   ttl_ms: number | null;
   max_bytes?: number;
   when_full?: string;
@@ -200,12 +201,8 @@ type NamespaceFigures = Record<"keys" | "bytes" | "requests" | "hits" | "misses"
 
 interface Namespaces {
   namespaces: Namespace[];
-  figures?: Record<string, NamespaceFigures>;
-}
-
-interface Usage {
-  keys: number;
-  bytes: number | null;
+  figures: Record<string, NamespaceFigures>;
+  in_split: Record<string, string>;
 }
 
 interface HotItem {

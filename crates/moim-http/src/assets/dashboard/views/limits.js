@@ -1,49 +1,44 @@
-// The size of each namespace beside its limit, and its hits, evictions and rejections.
+// The columns with a namespace's limit, and its hits, evictions and rejections.
 
 import { h } from "../core/dom.js";
 import { compact, NONE, percent, size } from "../core/format.js";
-import { table } from "../parts/table.js";
-import { inlineText } from "../parts/user-text.js";
-import { meter, note } from "../parts/widgets.js";
+import { meter } from "../parts/widgets.js";
 import { lookUp, text } from "../text/index.js";
 
-/** @typedef {Namespace & NamespaceFigures} Row */
+/** @typedef {{ first: Namespace, figures: NamespaceFigures }} Row */
 
 /** A namespace that rejects writes is highlighted from this fraction of its limit. */
 const NEARLY_FULL = 0.8;
 
-/** @param {Namespaces} all */
-export function limitsTable({ namespaces, figures = {} }) {
+/**
+ * @param {string} title
+ * @param {keyof NamespaceFigures} name
+ * @param {(value: number) => string} [format]
+ * @returns {import("../parts/table.js").Column<Row>}
+ */
+export function figureColumn(title, name, format = compact) {
+  return { title, isNumber: true, sortKey: (row) => row.figures[name], cell: (row) => format(row.figures[name]) };
+}
+
+export function trafficColumns() {
   const words = text().limits;
-  const rows = namespaces.filter((it) => Object.hasOwn(figures, it.name)).map((it) => ({ ...it, ...figures[it.name] }));
-  const counter = (/** @type {"requests" | "evictions" | "rejections"} */ name) => ({
-    title: words[name],
-    isNumber: true,
-    sortKey: (/** @type {Row} */ row) => row[name],
-    cell: (/** @type {Row} */ row) => compact(row[name]),
-  });
-  /** @type {import("../parts/table.js").Column<Row>[]} */
-  const columns = [
-    { title: text().namespaces.name, sortKey: (row) => row.name, cell: (row) => inlineText(row.name) },
-    { title: words.used, isNumber: true, sortKey: (row) => row.bytes, cell: (row) => size(row.bytes) },
-    { title: words.limit, cell: limit },
-    { title: words.whenFull, cell: (row) => lookUp(words.policies, row.when_full ?? "") ?? NONE },
-    counter("requests"),
+  return [
+    figureColumn(words.requests, "requests"),
     { title: words.hitRatio, isNumber: true, cell: hitRatio },
-    counter("evictions"),
-    counter("rejections"),
+    figureColumn(words.evictions, "evictions"),
+    figureColumn(words.rejections, "rejections"),
   ];
-  return [table({ id: "limits", label: words.title, limit: 20 }, columns, rows), note(words.note)];
 }
 
 /** @param {Row} row */
-function limit({ bytes, max_bytes, when_full }) {
-  if (!max_bytes) return NONE;
+export function limit({ first: { max_bytes, when_full }, figures: { bytes } }) {
+  const policy = lookUp(text().limits.policies, when_full ?? "") ?? NONE;
+  if (!max_bytes) return policy;
   const isNearlyFull = when_full === "reject" && bytes >= NEARLY_FULL * max_bytes;
-  return h("span.gauge", {}, meter(bytes / max_bytes, isNearlyFull ? "warn" : "c2"), size(max_bytes));
+  return [meter(bytes / max_bytes, isNearlyFull ? "warn" : "c2"), h("small", {}, `${size(max_bytes)} · ${policy}`)];
 }
 
 /** @param {Row} row */
-function hitRatio({ hits, misses }) {
+function hitRatio({ figures: { hits, misses } }) {
   return hits + misses > 0 ? percent(hits / (hits + misses)) : NONE;
 }

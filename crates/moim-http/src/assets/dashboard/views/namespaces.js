@@ -1,7 +1,7 @@
 // The namespaces with their settings and sizes, and the most requested keys and partitions.
 
 import { poll } from "../core/api.js";
-import { fromBase64, toBytes, toPercent } from "../core/bytes.js";
+import { fromBase64, toBytes } from "../core/bytes.js";
 import { h } from "../core/dom.js";
 import { compact, duration, NONE, number, percent, size } from "../core/format.js";
 import { keyLink } from "../core/route.js";
@@ -11,12 +11,11 @@ import { table } from "../parts/table.js";
 import { inlineText } from "../parts/user-text.js";
 import { badge, loaded, meter, note, panel } from "../parts/widgets.js";
 import { lookUp, text } from "../text/index.js";
-import { limitsTable } from "./limits.js";
+import { figureColumn, limit, trafficColumns } from "./limits.js";
 
-/** @typedef {{ first: Namespace, last: Namespace, usage: Usage | undefined, isLoading: boolean }} Row One or more namespaces. */
+/** @typedef {{ first: Namespace, last: Namespace, figures: NamespaceFigures, inSplit: string }} Row One or more namespaces. */
 
-/** Counting the keys of a namespace involves every node, so the view counts about one namespace in this time. */
-const COUNT_MS = 500;
+const UNUSED = { keys: 0, bytes: 0, requests: 0, hits: 0, misses: 0, evictions: 0, rejections: 0 };
 
 /** @returns {import("../core/api.js").Resource<Namespaces>} */
 export function pollNamespaces() {
@@ -28,44 +27,35 @@ export function namespacesView(overview) {
   const words = text().namespaces;
   /** @type {import("../core/api.js").Resource<Hot>} */
   const hot = poll("/v1/hot", overview.interval_ms);
-  const list = loaded(pollNamespaces(), ({ namespaces }) => [
-    table({ id: "namespaces", label: words.title, limit: 20 }, columns(overview), rows(namespaces, overview)),
+  const list = loaded(pollNamespaces(), (all) => [
+    table({ id: "namespaces", label: words.title, limit: 20 }, columns(overview), rows(all)),
     note(words.note),
   ]);
   const period = () => h("span.aside", {}, text().hot.note);
   return [
     panel("list", words.title, null, list),
-    panel("limits", text().limits.title, null, loaded(pollNamespaces(), limitsTable)),
     panel("hot", text().hot.keys, period(), loaded(hot, hotKeys)),
     panel("partitions", text().hot.partitions, period(), loaded(hot, hotPartitions)),
   ];
 }
 
 /**
- * Consecutive numbered namespaces share a row if they are empty and have the same settings.
- * @param {Namespace[]} namespaces
- * @param {Overview} overview
+ * Consecutive numbered namespaces share a row if they are unused and have the same settings.
+ * @param {Namespaces} list
  */
-function rows(namespaces, overview) {
-  const maxAgeMs = (Math.max(namespaces.length, 10) * COUNT_MS * overview.interval_ms) / 2000;
+function rows(list) {
   const settings = (/** @type {Namespace} */ namespace) => JSON.stringify({ ...namespace, name: "" });
-  const count = (/** @type {Namespace} */ { name }) => poll(`/v1/usage/${toPercent(toBytes(name))}`, maxAgeMs);
-  // Requests start in the order of these calls. The numbered namespaces after 0 are usually empty, so they come last.
-  for (const namespace of namespaces) if (!Number(namespace.name)) count(namespace);
   /** @type {Row[]} */
   const all = [];
-  for (const namespace of namespaces) {
-    /** @type {import("../core/api.js").Resource<Usage>} */
-    const { data: usage, problem } = count(namespace);
-    const isLoading = !usage && !problem;
+  for (const namespace of list.namespaces) {
+    const { name } = namespace;
+    const figures = Object.hasOwn(list.figures, name) ? list.figures[name] : UNUSED;
     const row = all.at(-1);
-    const isNext = row && row.last.name !== "0" && namespace.name === String(Number(row.last.name) + 1);
-    if (isNext && !usage?.keys && !row.usage?.keys && settings(namespace) === settings(row.last)) {
+    const isNext = row && row.last.name !== "0" && name === String(Number(row.last.name) + 1);
+    if (isNext && figures === UNUSED && row.figures === UNUSED && settings(namespace) === settings(row.last)) {
       row.last = namespace;
-      row.usage = usage && row.usage;
-      row.isLoading ||= isLoading;
     } else {
-      all.push({ first: namespace, last: namespace, usage, isLoading });
+      all.push({ first: namespace, last: namespace, figures, inSplit: list.in_split[name] });
     }
   }
   return all;
@@ -84,34 +74,35 @@ function columns(overview) {
   const copies = (/** @type {Row} */ { first }) => {
     const counts = overview.status.redundancy.find((group) => group.namespaces.includes(first.name));
     const described = counts && describeCopies(counts);
-    return described ? [badge(described.tone, described.value), h("span.address", {}, described.detail)] : NONE;
+    return described ? [badge(described.tone, described.value), h("small", {}, described.detail)] : NONE;
   };
   return [
     { title: words.name, sortKey: (row) => row.first.name, cell: name },
-    {
-      title: text().nodes.keys,
-      isNumber: true,
-      sortKey: (row) => row.usage?.keys ?? -1,
-      cell: (row) => (row.isLoading ? text().loading : number(row.usage?.keys)),
-    },
-    {
-      title: words.size,
-      isNumber: true,
-      sortKey: (row) => row.usage?.bytes ?? -1,
-      cell: (row) => (row.isLoading ? "" : size(row.usage?.bytes)),
-    },
-    { title: "N", cell: ({ first }) => [first.n, first.next_n].flatMap(copiesInWords).join(" → ") },
-    { title: words.mode, cell: ({ first }) => lookUp(words.modes, first.mode) ?? first.mode },
-    { title: "R", cell: ({ first }) => ifAvailable(first, first.r) },
-    { title: "W", cell: ({ first }) => ifAvailable(first, first.w) },
-    {
-      title: words.conflict,
-      cell: ({ first }) => ifAvailable(first, lookUp(words.conflicts, first.conflict) ?? first.conflict),
-    },
-    { title: words.sloppy, cell: ({ first }) => ifAvailable(first, first.sloppy ? words.yes : words.no) },
-    { title: words.ttl, cell: ({ first }) => (first.ttl_ms === null ? NONE : duration(first.ttl_ms)) },
+    { title: words.inSplit, cell: guarantees },
+    figureColumn(text().nodes.keys, "keys", number),
+    figureColumn(words.size, "bytes", size),
+    { title: text().limits.limit, cell: limit },
     { title: text().tiles.copies, cell: copies },
+    {
+      title: "N · R / W",
+      cell: ({ first }) => [
+        [first.n, first.next_n].flatMap(copiesInWords).join(" → "),
+        h("small", {}, ifAvailable(first, `${first.r} / ${first.w}`)),
+      ],
+    },
+    { title: words.ttl, cell: ({ first }) => (first.ttl_ms === null ? NONE : duration(first.ttl_ms)) },
+    ...trafficColumns(),
   ];
+}
+
+/** @param {Row} row */
+function guarantees({ first, inSplit }) {
+  const words = text().namespaces;
+  const details = [];
+  if (first.mode === "available") details.push(lookUp(words.conflicts, first.conflict) ?? first.conflict);
+  if (first.key_by_key ?? first.when_full === "evict") details.push(words.keyByKey);
+  if (first.read_leases) details.push(words.readLeases);
+  return [lookUp(words.splits, inSplit) ?? inSplit, details.map((detail) => h("small", {}, detail))];
 }
 
 /**

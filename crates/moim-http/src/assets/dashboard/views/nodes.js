@@ -84,22 +84,22 @@ function nodeColumns(overview) {
   return [
     { title: words.node, sortKey: ({ seen }) => seen.node, cell: identity },
     { title: words.state, sortKey: (it) => stateRank(stateOf(it, overview)), cell: (it) => state(it, overview) },
-    { title: words.zone, sortKey: place, cell: (it) => inlineText(place(it)) },
-    { title: words.share, isNumber: true, sortKey: ({ seen }) => seen.share, cell: ({ seen }) => percent(seen.share) },
-    figureColumn(words.keys, (local) => local.keys ?? local.keys_estimate),
-    figureColumn(words.requests, (local) => local.reads_per_second + local.writes_per_second),
     figureColumn(
       "p99",
       (local) => local.p99_ms,
       (ms) => (ms === 0 ? "< 1 ms" : `${number(ms)} ms`),
     ),
-    figureColumn(text().charts.cpu, (local) => local.cpu_cores, percent),
-    figureColumn(text().charts.memory, (local) => local.memory_bytes || null, size),
     {
       title: words.disk,
       sortKey: ({ report }) => -usedShare(report?.local),
       cell: (it) => disk(it, overview),
     },
+    { title: words.zone, sortKey: place, cell: (it) => inlineText(place(it)) },
+    { title: words.share, isNumber: true, sortKey: ({ seen }) => seen.share, cell: ({ seen }) => percent(seen.share) },
+    figureColumn(words.keys, (local) => local.keys ?? local.keys_estimate),
+    figureColumn(words.requests, (local) => local.reads_per_second + local.writes_per_second),
+    figureColumn(text().charts.cpu, (local) => local.cpu_cores, percent),
+    figureColumn(text().charts.memory, (local) => local.memory_bytes || null, size),
     figureColumn(text().tiles.hints, (local) => local.hints),
     figureColumn(text().tiles.retries, (local) => local.tasks),
     { title: words.repair, cell: ({ report }) => repair(report?.local) },
@@ -114,10 +114,8 @@ function nodeColumns(overview) {
 /** @param {Member} member */
 function identity(member) {
   const { node, self, addresses } = member.seen;
-  const address = self
-    ? `${addresses.http} · ${text().nodes.self}`
-    : h("a", { href: dashboardOf(member) }, addresses.http);
-  return [nodeName(node), h("small", {}, address)];
+  const address = self ? addresses.http : h("a", { href: dashboardOf(member) }, addresses.http);
+  return [nodeName(node), h("small", {}, address), self && h("small", {}, text().nodes.self)];
 }
 
 /**
@@ -125,7 +123,7 @@ function identity(member) {
  * @param {Overview} overview
  */
 function state(member, overview) {
-  const since = h("span.address", {}, duration(Math.round(member.seen.state_for_ms / 1000) * 1000));
+  const since = h("small", {}, duration(Math.round(member.seen.state_for_ms / 1000) * 1000));
   return h(
     "span",
     { title: member.report?.reason && translate(member.report.reason) },
