@@ -9,6 +9,7 @@
 //! | `keys` | [`Keys`]: the values that commands see, with an undo log and a record of what changed |
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
 //! | [`acl`] | the commands, keys, channels and namespaces that a user may use |
+//! | [`database_number`] | the number that selects a named namespace |
 //! | [`memcached`] | the operations of the Memcached protocol |
 //! | [`transfer`] | the operations that write a large collection for an import or a restore |
 //! | [`publish`] | messages that scripts publish |
@@ -28,6 +29,7 @@ mod bitop;
 mod bits;
 mod compare;
 mod content;
+pub mod database_number;
 pub mod decimal;
 mod double;
 mod encoded_reply;

@@ -63,3 +63,25 @@ fn only_one_data_centre_gives_out_a_job_or_a_lock() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "long"]
+fn a_number_selects_a_named_namespace_within_the_users_rights() -> Result<()> {
+    // Clients' configurations depend on this number, so it must never change.
+    const SESSIONS: &str = "118022145";
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let output = create(&cluster, "sessions")?;
+    ensure!(output.contains(SESSIONS), "{output}");
+    run(&cluster, 1, SESSIONS, "SET key value")?;
+    ensure!(run(&cluster, 1, "sessions", "GET key")? == Reply::from("value"));
+    let script = format!("redis.call('SELECT', {SESSIONS}) return redis.call('GET', 'key')");
+    ensure!(cluster.call(1, &["EVAL", &script, "0"])? == Reply::from("value"));
+    cluster.moim(&["namespace", "create", SESSIONS])?.exited_with(1)?;
+    for (user, rule, may_select) in [("app", "db=sessions", true), ("other", "db=0", false)] {
+        cluster.call(1, &["ACL", "SETUSER", user, "on", ">secret", "~*", "+@all", rule])?;
+        let mut client = cluster.redis(1)?;
+        client.expect(&["AUTH", user, "secret"])?;
+        ensure!(client.call(&["SELECT", SESSIONS])?.is_ok() == may_select, "{rule}");
+    }
+    Ok(())
+}

@@ -5,6 +5,7 @@ use std::slice;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
+use moim_commands::database_number;
 use moim_protocol::NodeApi;
 use moim_protocol::api::Intent;
 use moim_protocol::limits::{NamespaceUsage, Traffic};
@@ -41,6 +42,11 @@ pub(super) fn all(site: &Site, request: &Parts) -> HttpResult {
             .namespaces()
             .all()
             .map(|policy| (policy.name.clone(), document::InSplit::of(&describe(policy))))
+            .collect(),
+        databases: node
+            .namespaces()
+            .all()
+            .filter_map(|it| Some((it.name.clone(), database_number::of(&it.name)?)))
             .collect(),
         figures: used_namespaces(node)
             .iter()
@@ -95,6 +101,9 @@ async fn put(site: &Site, name: &str, mode: Mode, body: &mut Incoming) -> HttpRe
         let usual = node.namespaces().made(name, version);
         (known.clone(), known.unwrap_or_else(|| usual.clone()), usual)
     });
+    if known.is_none() {
+        check_number(site, name)?;
+    }
     let mut wanted =
         with_settings(&policy, &usual, &settings).map_err(|what| Kind::BadRequest.because(what))?;
     // A restore sends the client's request back. An operator's `when_full = reject` overrules it.
@@ -136,6 +145,18 @@ async fn put(site: &Site, name: &str, mode: Mode, body: &mut Incoming) -> HttpRe
     let defined = site.context.handle.view(|node| node.namespaces().get(id).map(describe));
     let namespace = defined.unwrap_or_else(|| describe(&wanted));
     Ok(reply::json_with(status, &document::ChangedNamespace { namespace, warnings: plan.warnings }))
+}
+
+/// Rejects a new name that would make the database number of another namespace ambiguous.
+fn check_number(site: &Site, name: &str) -> Result<(), Refusal> {
+    let number = database_number::of(name).map_or_else(|| name.to_owned(), |it| it.to_string());
+    site.context.handle.view(|node| match node.namespaces().by_database(&number) {
+        Some(other) => Err(Kind::NamespaceRefused.because(format!(
+            "namespace '{}' already has the database number {number}: choose another name",
+            other.name
+        ))),
+        None => Ok(()),
+    })
 }
 
 fn parse_eviction(value: toml::Value) -> Result<ClientEviction, Refusal> {

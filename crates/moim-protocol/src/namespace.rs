@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use moim_commands::{Collections, Rules, TtlPolicy};
+use moim_commands::{Collections, Rules, TtlPolicy, database_number};
 use moim_core::NamespaceId;
 use moim_core::maps::VecMap;
 use moim_core::quorum::Level;
@@ -648,6 +648,17 @@ impl Namespaces {
     /// The namespace with this name.
     pub fn by_name(&self, name: &str) -> Option<&Namespace> {
         self.by_id.get(self.by_name.get(name)?)
+    }
+
+    /// The namespace that a Redis client selects with this name or [number](database_number). An ambiguous number
+    /// selects nothing.
+    pub fn by_database(&self, text: &str) -> Option<&Namespace> {
+        let named = self.by_name(text);
+        let Some(number) = database_number::parse(text.as_bytes()) else { return named };
+        let mut found =
+            self.all().filter(|it| database_number::of(&it.name) == Some(number)).chain(named);
+        let first = found.next()?;
+        found.next().is_none().then_some(first)
     }
 
     /// All namespaces, in the order of their ids.

@@ -270,7 +270,10 @@ pub(crate) fn without_own_database(
     let own = connection.session.borrow().namespace;
     let is_own = |name: &[u8]| {
         let name = String::from_utf8_lossy(name);
-        connection.router.node.namespaces(|all| all.by_name(&name).is_some_and(|it| it.id() == own))
+        connection
+            .router
+            .node
+            .namespaces(|all| all.by_database(&name).is_some_and(|it| it.id() == own))
     };
     let (mut words, mut at) = (vec![arguments.get(0), arguments.get(1), arguments.get(2)], 3);
     while at < arguments.len() {

@@ -135,7 +135,7 @@ impl Routing {
     pub fn namespace_named(&self, argument: &[u8]) -> Result<NamespaceId, Reply> {
         let name = String::from_utf8_lossy(argument);
         let known = |namespaces: &moim_protocol::namespace::Namespaces| {
-            namespaces.by_name(&name).map(moim_protocol::namespace::Namespace::id)
+            namespaces.by_database(&name).map(moim_protocol::namespace::Namespace::id)
         };
         self.router.node.namespaces(known).ok_or_else(|| match number::integer(argument) {
             Some(index) if i32::try_from(index).is_err() => Reply::error(format!(

@@ -141,6 +141,9 @@ pub struct Namespaces {
     /// The behaviour of each namespace in a network split, by name.
     #[serde(default)]
     pub in_split: BTreeMap<String, super::InSplit>,
+    /// The number with which `SELECT` reaches each namespace whose name is no number, by name.
+    #[serde(default)]
+    pub databases: BTreeMap<String, u32>,
 }
 
 /// The size of one copy of a namespace, and the sums of the counters of all reachable nodes since their starts.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{ALL, Permissions, Rights};
+use crate::database_number;
 use crate::strings::Options;
 use crate::table::{Command, Group};
 use crate::{Arguments, Flag, MoreKeys, glob, sort};
@@ -133,6 +134,17 @@ impl Permissions {
         require(self.namespaces.as_ref().is_none_or(is_listed), Reason::Namespace, name)
     }
 
+    /// Checks an argument that has the name or the number of a namespace.
+    fn check_database(&self, argument: &[u8]) -> Result<(), Denial> {
+        let mut names = self.namespaces.iter().flatten();
+        if let Some(number) = database_number::parse(argument)
+            && names.any(|name| database_number::of(name) == Some(number))
+        {
+            return Ok(());
+        }
+        self.check_namespace(argument)
+    }
+
     fn check_namespaces<F>(
         &self,
         command: &Command<F>,
@@ -144,14 +156,14 @@ impl Permissions {
         }
         match command.name {
             "flushall" => return Err(Denial::new(Reason::Namespace, ALL)),
-            "select" => self.check_namespace(arguments.get(1))?,
-            "move" => self.check_namespace(arguments.get(2))?,
+            "select" => self.check_database(arguments.get(1))?,
+            "move" => self.check_database(arguments.get(2))?,
             "copy" => {
                 let mut at = 3;
                 while at + 1 < arguments.len() {
                     if arguments.is(at, "DB") {
                         at += 1;
-                        self.check_namespace(arguments.get(at))?;
+                        self.check_database(arguments.get(at))?;
                     }
                     at += 1;
                 }

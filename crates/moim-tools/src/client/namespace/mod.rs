@@ -170,7 +170,9 @@ impl Change {
             print::json(&made)?;
         } else {
             warn(&made.warnings);
-            show(&[made.namespace])?;
+            // The change is made, also if the user may not list the namespaces.
+            let all: Namespaces = node.get("/v1/namespaces").unwrap_or_default();
+            show(&[made.namespace], &all.databases)?;
         }
         Ok(Ending::Done)
     }
@@ -204,6 +206,6 @@ fn list(connection: &Connection, usage: bool) -> Ended {
     if usage {
         return print::raw(usage_table(&found).as_bytes()).map(|_reader| Ending::Done);
     }
-    show(&found.namespaces)?;
+    show(&found.namespaces, &found.databases)?;
     Ok(Ending::Done)
 }

@@ -1,5 +1,7 @@
 //! Prints namespaces.
 
+use std::collections::BTreeMap;
+
 use moim_api::document::{self, InSplit, Namespaces};
 use moim_api::duration::print_ms;
 use moim_api::words;
@@ -9,9 +11,22 @@ use crate::print;
 
 /// Prints the settings, and explains their guarantees. Scripts expect fixed columns and one row for each namespace, so
 /// outside a terminal the explanation goes to standard error.
-pub(super) fn show(namespaces: &[document::Namespace]) -> Result<(), Trouble> {
+pub(super) fn show(
+    namespaces: &[document::Namespace],
+    databases: &BTreeMap<String, u32>,
+) -> Result<(), Trouble> {
     let merged = merge_numbered(namespaces);
-    let explanation = explain(&merged).join("\n");
+    let mut lines = explain(&merged);
+    let numbers: Vec<_> = namespaces
+        .iter()
+        .filter_map(|it| {
+            Some(format!("{} for {}", databases.get(&it.name)?, print::visible(it.name.as_bytes())))
+        })
+        .collect();
+    if !numbers.is_empty() {
+        lines.push(format!("If a client needs a database number, use {}.", numbers.join(", ")));
+    }
+    let explanation = lines.join("\n");
     if !print::is_terminal() {
         print::raw(print::table(&rows(namespaces)).as_bytes())?;
         print::note(&explanation);
