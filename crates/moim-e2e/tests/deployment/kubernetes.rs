@@ -350,3 +350,14 @@ fn the_manifests_match_the_chart_which_rejects_contradictions() -> Result<()> {
     }
     Ok(())
 }
+
+/// With a lower `ndots`, musl does not try the search list for the servers' names.
+#[test]
+#[ignore = "long"]
+fn every_pod_keeps_ndots_at_5() -> Result<()> {
+    for name in ["moim", "backup", "autoscale"] {
+        let manifest = read(&format!("deploy/kubernetes/{name}.yaml"))?;
+        ensure!(manifest.contains(r#"{name: ndots, value: "5"}"#), "{name}");
+    }
+    Ok(())
+}
