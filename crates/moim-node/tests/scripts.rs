@@ -500,6 +500,7 @@ impl World {
                 let kinds = words[3..].iter().map(ToString::to_string).collect();
                 self.delayed.insert((node(1), node(2)), (kinds, Vec::new()));
             }
+            "deliver-only" => self.deliver_only(node(1), node(2), words[3]),
             "deliver" => {
                 let (_, delayed) = self.delayed.remove(&(node(1), node(2))).unwrap_or_default();
                 let arriving = delayed.into_iter().map(|message| (node(1), node(2), message));
@@ -518,6 +519,15 @@ impl World {
             _ => return false,
         }
         true
+    }
+
+    /// Delivers the delayed messages of one kind. The link keeps delaying later messages.
+    fn deliver_only(&mut self, from: u64, to: u64, kind: &str) {
+        let (_, delayed) = self.delayed.get_mut(&(from, to)).expect("the link delays messages");
+        let arriving: Vec<_> = delayed.extract_if(.., |it| trace::is_kind(it, kind)).collect();
+        for message in arriving {
+            self.input(to, Input::Peer(NodeId(from), message));
+        }
     }
 
     /// Silently drops all further messages between two nodes.

@@ -12,7 +12,7 @@
 //! | `recovery` | forced recovery, and the hand-over by a removed node |
 //! | `consensus` | the messages and log entries of consistent groups |
 //! | `lease` | read leases |
-//! | `digests` | the messages of batched reads |
+//! | `digests` | the messages of batched reads and snapshot reads |
 //! | `pubsub` | channels and subscriptions |
 //! | `tracking` | changed keys, for client-side caching |
 //! | `request` | a client's request |

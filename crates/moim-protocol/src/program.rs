@@ -9,6 +9,9 @@ use moim_core::object::Context;
 
 use crate::found::Found;
 
+/// From this number on, the keys of a program that only reads share one allocation.
+const SHARING_KEYS_MIN: usize = 8;
+
 /// Commands that take effect together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
@@ -63,7 +66,13 @@ impl Program {
             known.sort_unstable();
             named.retain(|key| known.binary_search(key).is_err());
         }
-        keys.extend(named.into_iter().map(Bytes::copy_from_slice));
+        // The keys of a write are kept for longer, so each gets its own allocation.
+        if named.len() >= SHARING_KEYS_MIN && code.access() == Access::Read {
+            let mut all = Bytes::from(named.concat());
+            keys.extend(named.into_iter().map(|key| all.split_to(key.len())));
+        } else {
+            keys.extend(named.into_iter().map(Bytes::copy_from_slice));
+        }
         Self::new(keys, code, watched)
     }
 

@@ -167,6 +167,18 @@ rules! {
     ReadMarks "fence-read-marks",
     /// Such a read does not join a batch of plain reads.
     BatchMarks "fence-batch-marks",
+    /// A snapshot read needs a peer whose copies equal those of its own node.
+    SnapshotEqual "fence-snapshot-equal",
+    /// That peer answers only if it could answer a plain read of every key at once.
+    SnapshotPeerFree "fence-snapshot-peer-free",
+    /// The same holds for the read's own node, before the request and after the reply.
+    SnapshotOwnFree "fence-snapshot-own-free",
+    /// The copies of that node are unchanged when the reply arrives.
+    SnapshotUnchanged "fence-snapshot-unchanged",
+    /// That node has dropped no vote and changed no lock table in between.
+    SnapshotUndisturbed "fence-snapshot-undisturbed",
+    /// None of the keys has expired in between.
+    SnapshotUnexpired "fence-snapshot-unexpired",
     /// A read of a marked key waits if the key has expired.
     ExpiredWaits "fence-expired-waits",
     /// An owner that has restarted holds its keys until a later step has run.

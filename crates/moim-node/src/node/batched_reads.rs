@@ -1,14 +1,15 @@
-//! The replicas' side of batched reads (`quorums/batched_reads`). A batch gets only the copies that a replica would
-//! return at once and unmarked. Every other read goes to the replica on its own.
+//! The replicas' side of batched reads (`quorums/batched_reads`) and snapshot reads (`delivery/snapshot_reads`). Both get only
+//! the copies that a replica would return at once and unmarked. If the reader holds a lease, it also gets their promises.
 
 use moim_core::NodeId;
-use moim_core::clock::Hlc;
 use moim_core::object::Header;
 use moim_protocol::api::BatchId;
-use moim_protocol::digests::{DigestReply, DigestRequest};
+use moim_protocol::digests::{DigestReply, DigestRequest, SnapshotDigest, SnapshotKeys};
 use moim_protocol::keyspace;
 use moim_protocol::message::{Message, OpId, ReadPart};
+use moim_protocol::rule::FenceRule;
 use moim_protocol::target::{Passage, Target};
+use moim_replication::leases::Leases;
 use moim_replication::quorums::CachedCopy;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::marks::Hold;
@@ -23,10 +24,13 @@ impl Node {
         let own_copy = |read: &AdmittedRequest, turn: &mut Turn| {
             let (stored, batch) = turn.store.cached(&read.target.data_key)?;
             let header = stored.as_ref().map(|stored| &stored.header);
-            if header.is_some_and(|header| header.large().is_some()) {
+            if header.is_some_and(|header| header.large().is_some())
+                || !is_free(&read.target, header, batch, &self.fence, &mut self.leases, turn)
+            {
                 return None;
             }
-            let complete = serve(&read.target, header, batch, read.is_use, &self.fence, turn)?;
+            count_read(&read.target, read.is_use, turn);
+            let complete = turn.seen_until(&read.target, header);
             Some(CachedCopy { stored, complete })
         };
         self.coordinator.quorums_mut().send_read_batches(own_copy, &mut self.turn)
@@ -37,6 +41,7 @@ impl Node {
         if requests.len() > 1 {
             self.turn.store.prefetch_keys(requests.iter().map(|request| &request.data_key));
         }
+        let lease = self.lease_of_reader(from);
         let (mut replies, mut others) = (Vec::with_capacity(requests.len()), Vec::new());
         for DigestRequest { op, data_key, is_use, budget_ms } in requests {
             let Some((place, ..)) = keyspace::place_of(&data_key) else { continue };
@@ -45,18 +50,24 @@ impl Node {
             // Only valid keys are cached, so the lookup also checks the peer's partition and hash.
             if has_same_record
                 && let Some((header, batch)) = turn.store.used_header(&target.data_key)
-                && let Some(complete) =
-                    serve(&target, header.as_ref(), batch, is_use, &self.fence, turn)
+                && is_free(&target, header.as_ref(), batch, &self.fence, &mut self.leases, turn)
             {
+                count_read(&target, is_use, turn);
+                if let Some(lease) = lease {
+                    self.leases.promise_served(lease, &target, header.as_ref(), turn);
+                }
                 replies.push(DigestReply {
                     op,
                     digest: header.as_ref().map(Header::digest),
-                    complete,
+                    complete: turn.seen_until(&target, header.as_ref()),
                 });
             } else {
                 let (key, want) = (target.shared_key(), ReadPart::Digest);
                 others.push(Message::Read { op, namespace, key, want, is_use, budget_ms });
             }
+        }
+        if let Some(lease) = lease {
+            self.leases.send_promises(lease, &mut self.turn);
         }
         // This reply must leave first, because it makes the coordinator expect the others.
         self.turn.send_plain(from, Message::Digests(id, replies));
@@ -64,36 +75,97 @@ impl Node {
             self.on_peer(from, read);
         }
     }
+
+    pub(super) fn send_snapshot(&mut self, id: OpId) {
+        let is_free = is_free_for_snapshot(&self.fence, &mut self.leases);
+        self.coordinator.delivery_mut().send_snapshot(id, is_free, &mut self.turn);
+    }
+
+    pub(super) fn on_snapshot(&mut self, from: NodeId, id: OpId, digest: Option<SnapshotDigest>) {
+        let is_free = is_free_for_snapshot(&self.fence, &mut self.leases);
+        self.coordinator.delivery_mut().on_snapshot(from, id, digest, is_free, &mut self.turn);
+    }
+
+    pub(super) fn on_read_snapshot(&mut self, from: NodeId, id: OpId, keys: &SnapshotKeys) {
+        let mut digest = None;
+        if self.turn.peers.record_of(from) == self.own_record() {
+            let lease = self.lease_of_reader(from);
+            digest = self.digest_of(keys, lease);
+            if let Some(lease) = lease {
+                self.leases.send_promises(lease, &mut self.turn);
+            }
+        }
+        self.turn.send_plain(from, Message::Snapshot(id, digest));
+    }
+
+    /// Returns the digest of these keys if all are cached and free.
+    fn digest_of(
+        &mut self,
+        keys: &SnapshotKeys,
+        lease: Option<(NodeId, u64)>,
+    ) -> Option<SnapshotDigest> {
+        let (targets, turn) = (keys.targets()?, &mut self.turn);
+        turn.store.prefetch_keys(targets.iter().map(|target| &target.data_key));
+        let mut digest = SnapshotDigest::default();
+        for target in &targets {
+            let (header, batch) = turn.store.used_header(&target.data_key)?;
+            let copy = header.as_ref();
+            if !is_free(target, copy, batch, &self.fence, &mut self.leases, turn)
+                && turn.keeps(FenceRule::SnapshotPeerFree)
+            {
+                return None;
+            }
+            count_read(target, true, turn);
+            if let Some(lease) = lease {
+                self.leases.promise_served(lease, target, copy, turn);
+            }
+            digest.push(copy);
+        }
+        Some(digest)
+    }
+
+    /// The lease under which a peer gets promises with its reads. At feature level 3 a holder always asks for them.
+    fn lease_of_reader(&self, peer: NodeId) -> Option<(NodeId, u64)> {
+        let lease = self.leases.running_lease(peer, &self.turn)?;
+        (self.may_lease() && self.turn.has_owner_sets()).then_some(lease)
+    }
 }
 
-/// Counts a read of a cached copy, and returns how far the copy is complete. Returns `None` if the replica would reject,
-/// delay, mark or change its reply.
-fn serve(
+/// Whether the replica would return a cached copy at once. It would not reject, delay, mark or change its reply.
+fn is_free(
     target: &Target,
     copy: Option<&Header>,
     batch: BatchId,
-    is_use: bool,
     fence: &Fence,
+    leases: &mut Leases,
     turn: &mut Turn,
-) -> Option<Hlc> {
-    let is_served = turn.halted.is_none()
+) -> bool {
+    turn.halted.is_none()
         && turn.placement.owns(target)
-        && turn.copies.serves(target.partition, target.namespace);
-    let may_wait =
-        turn.holds_back(batch) || fence.reserves(target) || turn.has_leases(target.namespace);
-    if !is_served
-        || may_wait
-        || turn.is_locked(target)
-        || turn.read_hold(target, copy, Passage::Plain) != Hold::None
-        || turn.implied(&target.data_key, copy).is_some()
-    {
-        return None;
+        && turn.copies.serves(target.partition, target.namespace)
+        && !turn.holds_back(batch)
+        && !fence.reserves(target)
+        && !turn.is_locked(target)
+        && turn.read_hold(target, copy, Passage::Plain) == Hold::None
+        && turn.implied(&target.data_key, copy).is_none()
+        && (!turn.has_leases(target.namespace) || leases.may_reveal(target, batch, turn))
+}
+
+/// [`is_free`] for the node that coordinates a snapshot read.
+fn is_free_for_snapshot(
+    fence: &Fence,
+    leases: &mut Leases,
+) -> impl FnMut(&Target, Option<&Header>, BatchId, &mut Turn) -> bool {
+    move |target, copy, batch, turn| {
+        is_free(target, copy, batch, fence, leases, turn) || !turn.keeps(FenceRule::SnapshotOwnFree)
     }
+}
+
+fn count_read(target: &Target, is_use: bool, turn: &mut Turn) {
     turn.stats.replica_requests += 1;
     turn.stats.cache_hits += 1;
     turn.stats.batched_reads += 1;
     if is_use {
         turn.store.note_read(&target.data_key, turn.uptime_ms());
     }
-    Some(turn.seen_until(target, copy))
 }

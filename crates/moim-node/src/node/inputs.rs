@@ -165,6 +165,7 @@ impl Node {
             Task::Fence(task) => self.on_fence_task(task),
             Task::QuorumReply(reply) => self.leases.send_reply(*reply, turn),
             Task::ReadForSteps => self.read_for_steps(),
+            Task::ReadSnapshot(id) => self.send_snapshot(id),
             Task::AskForPromises(targets, r) => self.ask_for_promises(&targets, r),
             Task::Adopt(record) => self.adopt_record(*record),
             Task::TakeEarly => {
@@ -227,6 +228,8 @@ impl Node {
             Message::Digests(id, replies) => {
                 self.coordinator.quorums_mut().on_digests(from, id, replies, turn);
             }
+            Message::ReadSnapshot(id, keys) => self.on_read_snapshot(from, id, &keys),
+            Message::Snapshot(id, digest) => self.on_snapshot(from, id, digest),
             Message::Forward { op, request, budget_ms, pair_bytes_max } => {
                 let delivery = self.coordinator.delivery_mut();
                 delivery.on_forward(from, op, *request, budget_ms, pair_bytes_max, turn);

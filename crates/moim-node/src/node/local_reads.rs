@@ -37,6 +37,9 @@ impl Node {
     }
 
     fn read_one(&mut self, read: LocalRead, r: Level, key: &[u8], now: Now) -> Option<Found> {
+        if self.expects_promise(read.namespace, r, key, now) {
+            return None;
+        }
         let target = self.local_target(read.namespace, key)?;
         let copy = self.local_copy(&target, r, now, true)?;
         if !copy.is_leased && self.coordinator.quorums_mut().needs_sample(now.mono_ms, &self.turn) {
@@ -58,6 +61,9 @@ impl Node {
         let (mut copies, mut has_all) = (Vec::with_capacity(keys.size_hint().0), true);
         // The loop continues after a miss, so that it asks for all missing promises.
         for key in keys {
+            if has_all && self.expects_promise(read.namespace, r, key, now) {
+                return None;
+            }
             let target = self.local_target(read.namespace, key)?;
             match self.local_copy(&target, r, now, true) {
                 Some(copy) => copies.push((target, copy)),
@@ -123,6 +129,14 @@ impl Node {
             !record.backups.restores.contains_key(&read.namespace) && self.turn.admission().is_ok()
         };
         (may_be_local && !policy.is_consistent() && is_open()).then_some(r)
+    }
+
+    /// Whether a read needs one promise, lacks it, and will get it with the peer's reply.
+    #[inline]
+    fn expects_promise(&mut self, namespace: NamespaceId, r: Level, key: &[u8], now: Now) -> bool {
+        let policy = self.turn.placement.policy(namespace);
+        policy.is_some_and(|it| it.read_leases && !r.is_local() && r.resolve(it.n.total()) == 2)
+            && self.leases.expects_promise(namespace, key, now, &self.turn)
     }
 
     /// Locates a key that this node owns, and that a client may read.

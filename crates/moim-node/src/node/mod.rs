@@ -16,7 +16,7 @@
 //! | `limits` | dispatching the work of metering and eviction |
 //! | `leases` | dispatching the messages of read leases |
 //! | `local_reads` | answering reads from the cache, without a message |
-//! | `batched_reads` | taking the copies for a batch of reads from the cache |
+//! | `batched_reads` | taking the copies for a batch of reads or a snapshot read from the cache |
 //! | `meeting` | admitting peers, founding a cluster, and persisting the record |
 //! | `settings` | comparing cluster settings with peers, and adopting them when joining |
 //! | `records` | reacting to a new cluster record |

@@ -1,7 +1,7 @@
 //! Programs in test scripts.
 //!
 //! `add NODE KEY…` increments each key in one transaction. `exec NODE COMMAND…` runs any commands, with commas between
-//! the words of a command.
+//! the words of a command. `pipeline NODE COMMAND…` sends them as separate programs of one request.
 
 use bytes::Bytes;
 use moim_commands::program::{Code, ScriptCall, ScriptEngine};
@@ -38,6 +38,11 @@ pub(crate) fn single(words: &[&str]) -> Action {
     Action::Run(Box::new(Program::of(Code::single(OwnedArguments::of(words)), [])))
 }
 
+pub(crate) fn pipeline(commands: &[&str]) -> Action {
+    let words = |command: &str| OwnedArguments::gather(command.split(',').map(str::as_bytes));
+    Action::Pipeline(commands.iter().map(|it| Program::of(Code::single(words(it)), [])).collect())
+}
+
 /// The replies to the commands, separated by spaces.
 pub(crate) fn show(reply: &Bytes) -> String {
     if let Some(replies) = split_array(reply) {
@@ -45,6 +50,7 @@ pub(crate) fn show(reply: &Bytes) -> String {
     }
     match String::from_utf8_lossy(reply).lines().collect::<Vec<_>>()[..] {
         ["$-1"] => "nil".to_owned(),
+        [_length, value] if value.len() > 1_000 => format!("{}*{}", &value[..1], value.len()),
         [_length, value] => value.to_owned(),
         ref lines => lines.concat()[1..].to_owned(),
     }

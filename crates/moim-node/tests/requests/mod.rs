@@ -206,6 +206,8 @@ impl World {
                 condition: Condition::IfMissing,
             }),
             "incr" | "getdel" => single(&[words[0], key]),
+            "mget" => single(&[&["mget"], &words[2..]].concat()),
+            "pipeline" => programs::pipeline(&words[2..]),
             "remove" => single(&["del", key]),
             "append" => single(&["append", key, words[3]]),
             "expire" => {
@@ -232,7 +234,7 @@ impl World {
             other => panic!("no command '{other}'"),
         };
         let namespace = self.namespace(node, option("ns").unwrap_or("0"));
-        let key = if let Action::Run(it) = &action { it.keys[0].clone() } else { bytes(key) };
+        let key = action.programs().first().map_or_else(|| bytes(key), |it| it.keys[0].clone());
         let request = Request {
             namespace,
             key,

@@ -565,10 +565,21 @@ pub fn reclaim(encoded: &[u8], wall_ms: u64, grace_ms: u64) -> Reclaim {
     }
 }
 
-fn put_prefix(bytes: &mut BytesMut, partition: Partition, namespace: NamespaceId, hash: u32) {
-    let prefix =
+/// Returns the bytes that precede the user's key in a persisted key.
+#[inline]
+pub(crate) fn prefix(
+    partition: Partition,
+    namespace: NamespaceId,
+    hash: u32,
+) -> [u8; PREFIX_BYTES] {
+    let fields =
         u128::from(partition.get()) << 64 | u128::from(namespace.0) << 32 | u128::from(hash);
-    bytes.extend_from_slice(&prefix.to_be_bytes()[size_of::<u128>() - PREFIX_BYTES..]);
+    let [_, _, _, _, _, _, prefix @ ..] = fields.to_be_bytes();
+    prefix
+}
+
+fn put_prefix(bytes: &mut BytesMut, partition: Partition, namespace: NamespaceId, hash: u32) {
+    bytes.extend_from_slice(&prefix(partition, namespace, hash));
     debug_assert_eq!(bytes.len(), PREFIX_BYTES, "the buffer was not empty");
 }
 

@@ -251,6 +251,10 @@ pub enum Message {
     ReadDigests(OpId, Vec<crate::digests::DigestRequest>),
     /// The digests that were available at once, in the order of the batch. Each other read gets a [`Message::ReadReply`].
     Digests(OpId, Vec<crate::digests::DigestReply>),
+    /// Asks for one digest of the copies of all these keys. Needs feature level 4.
+    ReadSnapshot(OpId, crate::digests::SnapshotKeys),
+    /// That digest, unless the read of any key would have to wait.
+    Snapshot(OpId, Option<crate::digests::SnapshotDigest>),
     /// A message about the read lease with this id.
     Lease(u64, Box<crate::lease::LeaseMessage>),
     /// The latest gossip entries of some members. Entries are joined, so order and duplicates do

@@ -1,11 +1,11 @@
-//! Encodes and decodes the messages of batched reads.
+//! Encodes and decodes the messages of batched reads and snapshot reads.
 
 use bytes::BufMut;
 use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
 
 use super::kind;
-use crate::digests::{DigestReply, DigestRequest, READS_MAX};
+use crate::digests::{DigestReply, DigestRequest, READS_MAX, SnapshotDigest, SnapshotKeys};
 use crate::fields::{flag, option, put_option};
 use crate::message::{Message, OpId};
 
@@ -68,12 +68,46 @@ fn batch<T>(
     Ok(message(id, all))
 }
 
+pub(super) fn put_snapshot_request(out: &mut Vec<u8>, id: OpId, keys: &SnapshotKeys) {
+    put_start(out, kind::READ_SNAPSHOT, id, keys.bytes());
+    out.put_slice(&keys.0);
+}
+
+pub(super) fn snapshot_request(reader: &mut Reader) -> Result<Message, DecodeError> {
+    let id = OpId(reader.u64("operation")?);
+    let bytes = reader.count("length of the keys", SnapshotKeys::BYTES_MAX)?;
+    Ok(Message::ReadSnapshot(id, SnapshotKeys(reader.take("keys", bytes)?)))
+}
+
+pub(super) fn put_snapshot(out: &mut Vec<u8>, id: OpId, digest: Option<SnapshotDigest>) {
+    out.put_u8(kind::SNAPSHOT);
+    out.put_u64(id.0);
+    put_option(out, digest.map(|it| it.0), BufMut::put_u128);
+}
+
+pub(super) fn snapshot(reader: &mut Reader) -> Result<Message, DecodeError> {
+    let id = OpId(reader.u64("operation")?);
+    Ok(Message::Snapshot(id, option(reader, |it| it.u128("digest").map(SnapshotDigest))?))
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
 
     use super::super::{decode_said, put_message};
     use super::*;
+
+    #[test]
+    fn a_list_of_keys_is_rejected_if_it_is_truncated_or_too_long() {
+        let list = |key: &[u8]| {
+            let keys = std::iter::once(key);
+            SnapshotKeys::new(moim_core::NamespaceId(1), keys, |_| crate::keyspace::partition(2))
+        };
+        let keys = list(b"key").unwrap();
+        assert_eq!(keys.targets().unwrap()[0].key(), b"key");
+        assert!((1..keys.bytes()).all(|end| SnapshotKeys(keys.0.slice(..end)).targets().is_none()));
+        assert_eq!(list(&vec![0; SnapshotKeys::BYTES_MAX]), None);
+    }
 
     #[test]
     fn messages_round_trip_unless_they_are_truncated_or_too_long() {

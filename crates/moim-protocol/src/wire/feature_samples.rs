@@ -1,4 +1,4 @@
-//! Sample messages of pub/sub, client-side caching, size limits, leases, catch-ups and wide steps.
+//! Sample messages of pub/sub, client-side caching, size limits, leases, snapshot reads, catch-ups and wide steps.
 //! Each of them becomes invalid if it is cut short.
 
 use moim_core::clock::Hlc;
@@ -10,6 +10,7 @@ use moim_core::{NamespaceId, NodeId};
 use super::samples::program;
 use crate::api::{Action, Failure, Now, Outcome, Request};
 use crate::consensus::RequestKey;
+use crate::digests::{SnapshotDigest, SnapshotKeys};
 use crate::keyspace;
 use crate::lease::{Ask, Grant, LeaseMessage};
 use crate::limits::{EvictedPage, EvictionTime, LimitMessage, Traffic, UsageReport};
@@ -27,6 +28,8 @@ pub(super) fn messages() -> Vec<Message> {
     all.extend(tracking().into_iter().map(|it| Message::Tracking(Box::new(it))));
     all.extend(limits().into_iter().map(|it| Message::Limits(Box::new(it))));
     all.extend(leases().into_iter().map(|it| Message::Lease(9, Box::new(it))));
+    all.push(Message::ReadSnapshot(OpId(9), SnapshotKeys("keys".into())));
+    all.extend([None, Some(SnapshotDigest(5))].map(|it| Message::Snapshot(OpId(9), it)));
     all.extend(catch_ups().into_iter().map(|it| Message::CatchUp(Box::new(it))));
     all.extend(wide_steps().into_iter().map(|it| Message::Fence(Box::new(FenceMessage::Wide(it)))));
     all

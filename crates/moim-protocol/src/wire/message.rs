@@ -56,6 +56,8 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         Message::Limits(message) => put_with_kind(out, kind::LIMITS, message),
         Message::Tracking(message) => put_with_kind(out, kind::TRACKING, message),
         Message::ReadDigests(id, reads) => super::digests::put_requests(out, *id, reads),
+        Message::ReadSnapshot(id, keys) => super::digests::put_snapshot_request(out, *id, keys),
+        Message::Snapshot(id, digest) => super::digests::put_snapshot(out, *id, *digest),
         Message::Digests(id, replies) => super::digests::put_replies(out, *id, replies),
         Message::Lease(id, message) => {
             put_with_kind(out, kind::LEASE, id);

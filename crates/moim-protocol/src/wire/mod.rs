@@ -168,6 +168,8 @@ mod kind {
     pub(super) const LEASE: u8 = 0xdc;
     pub(super) const READ_DIGESTS: u8 = 0xdd;
     pub(super) const DIGESTS: u8 = 0xde;
+    pub(super) const READ_SNAPSHOT: u8 = 0xda;
+    pub(super) const SNAPSHOT: u8 = 0xdb;
 }
 
 /// Appends a whole frame, or nothing if it would be longer than peers accept. The limits on a
@@ -314,6 +316,8 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::LIMITS => Ok(Message::Limits(Field::take(&mut reader, "limit message")?)),
         kind::READ_DIGESTS => digests::requests(&mut reader),
         kind::DIGESTS => digests::replies(&mut reader),
+        kind::READ_SNAPSHOT => digests::snapshot_request(&mut reader),
+        kind::SNAPSHOT => digests::snapshot(&mut reader),
         kind::LEASE => {
             Ok(Message::Lease(reader.u64("lease")?, Field::take(&mut reader, "lease message")?))
         }

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 use foldhash::fast::FixedState;
 use moim_core::NodeId;
+use moim_core::object::Header;
 use moim_protocol::lease::{Ask, GRANT_MS, Grant, LEASE_MS, LeaseMessage};
 use moim_protocol::rule::LeaseRule;
 use moim_protocol::target::Target;
@@ -126,6 +127,41 @@ impl Leases {
         lease.wanted.extend(targets.map(|target| (target, turn.now.mono_ms + LEASE_MS)));
         let added = lease.wanted[known..].iter().map(|(target, _)| target);
         added.filter(|target| !turn.store.knows(&target.data_key)).cloned().collect()
+    }
+
+    /// The id of a holder's lease, if that is running and can take promises.
+    pub fn running_lease(&self, holder: NodeId, turn: &Turn) -> Option<(NodeId, u64)> {
+        let mut leases = self.granted.range((holder, 0)..=(holder, u64::MAX));
+        leases
+            .rfind(|(_, it)| !it.is_revoked && turn.now.mono_ms < it.until_mono_ms)
+            .map(|it| *it.0)
+    }
+
+    /// Promises a copy that the replica returns to the holder's read at once. The caller must call [`Self::send_promises`]
+    /// before any key changes, because a holder applies the recalls of a message before its promises.
+    pub fn promise_served(
+        &mut self,
+        id: (NodeId, u64),
+        target: &Target,
+        copy: Option<&Header>,
+        turn: &Turn,
+    ) {
+        if target.data_key.len() <= KEY_BYTES_MAX
+            && may_promise(id.0, target, turn)
+            && let Some(lease) = self.granted.get_mut(&id)
+        {
+            let key = key_hash(target);
+            if lease.promised.insert(key, ()).is_none() {
+                lease.next.promised.push((key, copy_hash(target, copy)));
+            }
+        }
+    }
+
+    /// Sends the promises of [`Self::promise_served`].
+    pub fn send_promises(&mut self, id: (NodeId, u64), turn: &mut Turn) {
+        if let Some(lease) = self.granted.get_mut(&id).filter(|it| !it.next.promised.is_empty()) {
+            lease.send_next(id, turn);
+        }
     }
 
     pub(super) fn on_release(&mut self, id: (NodeId, u64)) {

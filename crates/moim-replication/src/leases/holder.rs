@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
-use moim_core::NodeId;
 use moim_core::object::Header;
+use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::Now;
 use moim_protocol::lease::{Ask, Grant, LEASE_MS, LeaseMessage};
 use moim_protocol::rule::LeaseRule;
@@ -14,8 +14,8 @@ use moim_state::owners::Owners;
 use moim_state::turn::Turn;
 
 use super::{
-    ByKeyHash, KEY_BYTES_MAX, Leases, UNUSED_MS_MAX, WANTED_MAX, copy_hash, key_hash, promises_max,
-    send,
+    ByKeyHash, KEY_BYTES_MAX, Leases, UNUSED_MS_MAX, WANTED_MAX, copy_hash, hash_in, key_hash,
+    promises_max, send,
 };
 
 /// The interval between renewals, in milliseconds.
@@ -25,6 +25,11 @@ const _: () = assert!(RENEWAL_MS < LEASE_MS, "a holder renews a lease before it 
 
 /// A holder renews a lease for this many milliseconds after the last read.
 const ACTIVE_MS: u64 = 1_000;
+
+/// The position of a key's hash among the expected promises.
+fn expected_at(key: u64) -> usize {
+    key.to_be_bytes()[0].into()
+}
 
 /// A lease that this node holds or has asked for.
 #[derive(Debug)]
@@ -83,6 +88,29 @@ impl Leases {
         self.held.values().map(|lease| lease.promises.len()).sum()
     }
 
+    /// Whether a key has no promise, and a batched read or a snapshot read of it will bring one. The caller then need not
+    /// ask. If the key misses again before that promise has arrived, its read may have taken another path.
+    pub fn expects_promise(
+        &mut self,
+        namespace: NamespaceId,
+        key: &[u8],
+        now: Now,
+        turn: &Turn,
+    ) -> bool {
+        let hash = hash_in(namespace, moim_core::fingerprint(key));
+        if self.held.values().any(|lease| lease.promises.contains_key(&hash))
+            || self.expected.get(expected_at(hash)) == Some(&hash)
+        {
+            return false;
+        }
+        let lease = batch_grantor(namespace, key, turn).and_then(|it| self.held.get_mut(&it));
+        let Some(lease) = lease.filter(|it| it.is_valid(now, turn)) else { return false };
+        lease.used_mono_ms = now.mono_ms;
+        self.expected.resize(expected_at(u64::MAX) + 1, 0);
+        self.expected[expected_at(hash)] = hash;
+        true
+    }
+
     /// Whether `needed` of the `owners` have promised this copy, under leases that are valid at `now`.
     pub fn confirms(
         &mut self,
@@ -113,7 +141,7 @@ impl Leases {
     }
 
     /// Asks `needed` of the `owners` to promise a key. Only owners in this data centre are asked, because their writes will
-    /// wait for this node. The ids after this node's come first, so that all nodes grant about equally many promises.
+    /// wait for this node.
     pub fn ask_for(
         &mut self,
         target: &Target,
@@ -131,7 +159,7 @@ impl Leases {
         if grantors.len() < needed || target.data_key.len() > KEY_BYTES_MAX {
             return;
         }
-        grantors.sort_unstable_by_key(|owner| owner.0.wrapping_sub(turn.own().0));
+        grantors.sort_unstable_by_key(|&owner| turn.grantor_rank(owner));
         for &grantor in &grantors[..needed] {
             let lease = self.held.entry(grantor).or_insert_with(|| Lease::new(turn));
             lease.used_mono_ms = now.mono_ms;
@@ -153,6 +181,12 @@ impl Leases {
         lease.must_acknowledge |= !grant.recalled.is_empty();
         for key in &grant.recalled {
             lease.promises.remove(key);
+        }
+        for &(key, _) in &grant.promised {
+            if let Some(expected) = self.expected.get_mut(expected_at(key)).filter(|it| **it == key)
+            {
+                *expected = 0;
+            }
         }
         lease.promises.extend(grant.promised);
         if let Some(asked) = grant.renewal {
@@ -201,4 +235,15 @@ impl Leases {
         let active = self.held.values().filter(|lease| lease.is_active(turn));
         active.map(|lease| lease.next_renewal_mono_ms).min()
     }
+}
+
+/// The owner that a batched read of a key usually asks, if it promises the keys that it serves.
+fn batch_grantor(namespace: NamespaceId, key: &[u8], turn: &Turn) -> Option<NodeId> {
+    let placement = &turn.placement;
+    let (owners, sets) =
+        placement.owners_for(placement.partition_of(namespace, key)?, placement.policy(namespace)?);
+    if !sets.are_few() || !turn.has_owner_sets() {
+        return None;
+    }
+    owners.iter().copied().filter(|&it| it != turn.own()).min_by_key(|&it| turn.grantor_rank(it))
 }

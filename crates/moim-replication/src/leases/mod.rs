@@ -68,6 +68,8 @@ pub struct Leases {
     /// By holder and id. A late message can start a second lease, which must not replace the first.
     granted: BTreeMap<(NodeId, u64), Granted>,
     recalls: Recalls,
+    /// The hashes of the latest keys whose promises were expected with a read, and have not arrived.
+    expected: Vec<u64>,
     /// The cluster records that wait until the granted leases have ended, by version.
     records: BTreeMap<u64, ClusterRecord>,
     /// The time of the earliest timer that is set.

@@ -16,7 +16,9 @@ use moim_protocol::stored::StoredObject;
 use moim_state::admitted::{AdmittedRequest, LockState};
 use moim_state::turn::{Timer, Turn};
 
+use super::hedge::Pace;
 use super::holders::{DigestedObject, HolderReply, ReadOp};
+use super::read::NEAR;
 use super::{Job, Operation, Origin, Quorums};
 
 /// A longer persisted key is read on its own. In bytes.
@@ -99,7 +101,8 @@ impl Job {
             && admitted.owners.contains(&turn.own())
             && !matches!(self.origin, Origin::Readers(_))
             && self.origin.grantor().is_none()
-            && !turn.has_leases(admitted.target.namespace)
+            // The peer promises the keys of a batch, and a step would probably write them next.
+            && (self.origin.is_asked() || !turn.has_leases(admitted.target.namespace))
     }
 
     #[inline]
@@ -134,7 +137,7 @@ impl Quorums {
     /// `own_copy` returns the reply of this node's replica, unless that has to wait.
     pub fn send_read_batches(
         &mut self,
-        own_copy: impl Fn(&AdmittedRequest, &mut Turn) -> Option<CachedCopy>,
+        mut own_copy: impl FnMut(&AdmittedRequest, &mut Turn) -> Option<CachedCopy>,
         turn: &mut Turn,
     ) -> bool {
         self.batched.is_open = false;
@@ -187,10 +190,38 @@ impl Quorums {
         {
             return Some(last.peer);
         }
-        match self.read_order(admitted.read_owners(), false, turn)[..] {
+        self.read_peer(admitted, turn)
+    }
+
+    /// Returns the best owner beside this node, if this node is the best of all. With leases, that is the usual grantor.
+    fn read_peer(&self, admitted: &AdmittedRequest, turn: &Turn) -> Option<NodeId> {
+        let mut order = self.read_order(admitted.read_owners(), false, turn);
+        if turn.has_leases(admitted.target.namespace) {
+            order.sort_by_key(|&(distance, node)| (distance.max(NEAR), turn.grantor_rank(node)));
+        }
+        match order[..] {
             [(_, own), (_, peer), ..] if own == turn.own() && turn.can_ask(peer) => Some(peer),
             _ => None,
         }
+    }
+
+    /// Returns the best owner beside this node, if it is in this data centre and usually answers within `read_retry_ms`.
+    pub fn fast_read_peer(&self, admitted: &AdmittedRequest, turn: &Turn) -> Option<NodeId> {
+        let peer = self.read_peer(admitted, turn)?;
+        let pace = self.hedging.pace(peer, turn.now.mono_ms, &turn.options);
+        (turn.is_near(peer) && pace != Pace::Slow).then_some(peer)
+    }
+
+    /// How many milliseconds a read waits for this peer before it may ask another.
+    pub fn hedge_delay_ms(&mut self, peer: NodeId, turn: &Turn) -> u64 {
+        let now_ms = turn.now.mono_ms;
+        self.hedging.review(now_ms, |peer| turn.is_near(peer));
+        self.hedging.delay_ms(peer, || turn.is_near(peer), now_ms, &turn.options).into()
+    }
+
+    /// Records how long a read has waited for a peer.
+    pub fn observe_read(&mut self, peer: NodeId, asked_mono_ms: u64, turn: &Turn) {
+        self.hedging.observe(peer, turn.now.mono_ms, turn.now.mono_ms - asked_mono_ms);
     }
 
     /// Returns the position of an unsent batch for this peer that is not full.
@@ -237,7 +268,7 @@ impl Quorums {
             return replies.into_iter().for_each(|reply| self.on_digest(from, reply, turn));
         };
         if !replies.is_empty() {
-            self.hedging.observe(from, turn.now.mono_ms, turn.now.mono_ms - batch.asked_mono_ms);
+            self.observe_read(from, batch.asked_mono_ms, turn);
         }
         let mut replies = replies.into_iter().peekable();
         for read in batch.reads {

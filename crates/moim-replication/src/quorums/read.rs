@@ -41,6 +41,9 @@ const REPEAT_MS: u64 = 200;
 /// The place of a slow replica in [`Quorums::read_order`].
 const SLOW: u8 = 6;
 
+/// The greatest distance of a healthy replica in this data centre.
+pub(super) const NEAR: u8 = 3;
+
 /// When a step next repeats a message that it first sent at `first_mono_ms`.
 pub(super) fn repeat_mono_ms(first_mono_ms: u64, turn: &Turn) -> u64 {
     turn.now.mono_ms + REPEAT_MS + turn.now.mono_ms.saturating_sub(first_mono_ms) / 4
@@ -169,7 +172,7 @@ impl Quorums {
             PeerState::Up if peer.info.member.dc != here.dc => 5,
             PeerState::Up if lags(peer, pace) => 4,
             PeerState::Up if turn.addressed.has(peer.info.member.node) => 2,
-            PeerState::Up => 3,
+            PeerState::Up => NEAR,
             PeerState::Silent => 7,
             PeerState::Skipped => 8,
             PeerState::Unreachable => 9,

@@ -82,9 +82,14 @@ fn bytes(message: &Message) -> usize {
         Message::ReadDigests(_, reads) => {
             reads.iter().map(|it| size_of_val(it) + it.data_key.len()).sum()
         }
+        Message::ReadSnapshot(_, keys) => keys.bytes(),
         Message::Digests(_, replies) => size_of_val(&replies[..]),
         Message::ReadReply { result: ReadResult::Object(Some(object)), .. } => object.len(),
-        Message::Ping | Message::Pong | Message::WriteReply { .. } | Message::ReadReply { .. } => 0,
+        Message::Ping
+        | Message::Pong
+        | Message::Snapshot(..)
+        | Message::WriteReply { .. }
+        | Message::ReadReply { .. } => 0,
         Message::Channels(message) if let Some(publications) = message.publications() => {
             publications.iter().map(Publication::weight).sum()
         }

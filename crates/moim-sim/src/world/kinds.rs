@@ -127,7 +127,10 @@ impl Kind {
                     _ => return false,
                 },
             },
-            Message::Read { .. } | Message::ReadDigests(..) | Message::Write { .. } => Self::Plain,
+            Message::Read { .. }
+            | Message::ReadDigests(..)
+            | Message::ReadSnapshot(..)
+            | Message::Write { .. } => Self::Plain,
             Message::Exchange { .. } => Self::Exchange,
             Message::Limits(_) => Self::Limits,
             #[cfg(test)]

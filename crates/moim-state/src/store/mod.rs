@@ -139,6 +139,9 @@ pub struct Store {
     pub observed: Observed,
     pub locks: crate::locks::LockIndex,
     pub leased: leased::Leased,
+    /// Increases whenever keys may stop being held although their copies stay the same: a lock table changes, or a vote is
+    /// dropped.
+    pub ended_holds: u64,
 }
 
 /// A batch that is not durable yet.
@@ -189,6 +192,7 @@ impl Store {
             observed: Observed::default(),
             locks: crate::locks::LockIndex::default(),
             leased: leased::Leased::default(),
+            ended_holds: 0,
         }
     }
 

@@ -138,6 +138,7 @@ impl Store {
             self.batch.extend(self.locks.parts.note(key, head));
         } else if Hidden::Locks.matches(name) {
             self.batch.extend(self.locks.note(key, stored.map(|it| &it.header)));
+            self.ended_holds += 1;
             self.leased.note_locks(key, stored.map(|it| &it.header));
         }
     }

@@ -27,6 +27,13 @@ impl Turn {
         self.placement.policy(namespace).is_some_and(|policy| policy.read_leases) && self.adopted
     }
 
+    /// Orders the owners that this node asks for promises. The ids after its own come first, so that all nodes grant about
+    /// equally many.
+    #[inline]
+    pub fn grantor_rank(&self, owner: NodeId) -> u64 {
+        owner.0.wrapping_sub(self.own().0)
+    }
+
     /// Like [`Self::send`], for a vote or the reply to a read. The message also waits for the recalls in its partition.
     #[inline]
     pub fn send_about(&mut self, place: Place, to: NodeId, reveals: BatchId, message: Message) {

@@ -41,6 +41,8 @@ pub enum Task {
     QuorumReply(Box<super::QuorumReply>),
     /// Asks the node to answer the reads of steps under leases.
     ReadForSteps,
+    /// Asks the node to take its own copies for a snapshot read, and to send the request.
+    ReadSnapshot(OpId),
     /// Asks `leases` to get promises for reads of these keys at this level.
     AskForPromises(Vec<Target>, moim_core::quorum::Level),
     /// Tells all parts to adopt a newer cluster record, which is now durable.

@@ -101,7 +101,10 @@ impl Delivery {
             self.quorums.begin_reads_before(&job.admitted.target, turn);
         }
         if Self::needs_fence(&job, &request.action, turn) {
-            return self.begin_attempts(job, request, turn);
+            return match self.snapshot_peer(&job, &request, turn) {
+                Some(peer) => self.begin_snapshot(job, request, peer, turn),
+                None => self.begin_attempts(job, request, turn),
+            };
         }
         self.serve_or_forward(job, request, turn);
     }

@@ -12,6 +12,7 @@
 //! | `selection`, `forward` | choosing the node that serves a slot, and forwarding requests to it |
 //! | `handover` | returning slots to a node that has restarted |
 //! | `attempts` | taking a request to the leader that fences its step |
+//! | `snapshot_reads` | answering `MGET` from this node's copies and one digest of a peer, without a step |
 //! | `submission` | taking a request in a consistent namespace to the leader of its group |
 //! | `recovery` | the requests with which an owner recovers from a restart or a dropped vote |
 //! | `operations` | the table of requests that wait for another node |
@@ -25,6 +26,7 @@ mod pipelines;
 mod probes;
 mod recovery;
 mod selection;
+mod snapshot_reads;
 mod submission;
 
 use moim_core::NodeId;
@@ -129,6 +131,7 @@ impl Delivery {
             Some(Operation::Forward(op)) => self.forward_deadline(*op, turn),
             Some(Operation::Submission(op)) => self.submission_deadline(*op, turn),
             Some(Operation::Attempt(op)) => self.attempts_deadline(*op, turn),
+            Some(Operation::Snapshot(op)) => self.on_late_snapshot(id, op, turn),
             None => return self.quorums.on_deadline(id, turn),
         }
         true
@@ -141,6 +144,7 @@ impl Delivery {
             Some(Operation::Forward(_)) => self.forward_lost(id, turn),
             Some(Operation::Submission(_)) => self.submission_lost(id, turn),
             Some(Operation::Attempt(_)) => self.on_attempt_answer(id, Answer::Unknown, turn),
+            Some(Operation::Snapshot(_)) => self.give_up_snapshot(id, turn),
             None => return self.quorums.refused(id, node, why, turn),
         }
         true
@@ -153,6 +157,7 @@ impl Delivery {
                 Some(Operation::Forward(op)) => op.node == node,
                 Some(Operation::Submission(op)) => op.waits_for(node),
                 Some(Operation::Attempt(op)) => op.waits_for(node),
+                Some(Operation::Snapshot(op)) => op.peer == node,
                 None => self.quorums.waits_for(id, node),
             };
             if waits {

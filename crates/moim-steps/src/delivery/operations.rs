@@ -6,6 +6,7 @@ use moim_protocol::message::OpId;
 
 use super::attempts::AttemptOp;
 use super::forward::ForwardOp;
+use super::snapshot_reads::SnapshotOp;
 use super::submission::SubmissionOp;
 
 /// A request that waits for another node.
@@ -14,6 +15,7 @@ pub(super) enum Operation {
     Forward(Box<ForwardOp>),
     Submission(Box<SubmissionOp>),
     Attempt(Box<AttemptOp>),
+    Snapshot(Box<SnapshotOp>),
 }
 
 #[expect(

@@ -200,6 +200,7 @@ impl FencedGroup {
         self.restart_reads(cx);
         if self.open_vote().is_some() {
             self.release_parts(cx.turn);
+            cx.turn.store.ended_holds += 1;
         }
         if let Some(old) =
             self.vote.take().filter(|old| old.may_be_acknowledged && !old.is_stored())

@@ -134,8 +134,10 @@ impl Act<'_> {
         self.stats(node).leased_reads > before
     }
 
-    /// Lets a node ask for a promise, but loses the quorum read that would repair its copy.
+    /// Lets a node ask for a promise, but loses the quorum read that would repair its copy. The first read only expects the
+    /// promise with its reply.
     fn ask_for_promise(&mut self, node: usize) {
+        self.begin(node, 0, Call::Get);
         self.begin(node, 0, Call::Get);
         self.world.servers[node].inbox.retain(|input| !matches!(input, Input::Request(..)));
         self.wait(MOMENT_US);
@@ -443,6 +445,26 @@ fn a_fallback_does_not_replace_a_grantor_that_waits_for_its_holder() {
     assert!(
         (0..4).any(|writer| first_wrong(writer, one_copy, Some(LeaseRule::Fallbacks)).is_some())
     );
+}
+
+#[test]
+fn a_read_that_misses_its_lease_is_batched_and_brings_the_promise() {
+    check(&[], |act, [holder, grantor, other]| {
+        for _ in 0..3 {
+            act.start(other, Call::Set);
+            act.begin(holder, 0, Call::Get);
+            let has_asked = |world: &World| {
+                world.servers[grantor].inbox.iter().any(|input| match input {
+                    Input::Peer(_, Message::Lease(_, it)) if let LeaseMessage::Ask(ask) = &**it => {
+                        !ask.keys.is_empty()
+                    }
+                    _ => false,
+                })
+            };
+            assert!(!act.world.run_until(MOMENT_US, has_asked), "the holder has asked for the key");
+        }
+        assert!(act.stats(grantor).lease_recalls >= 3);
+    });
 }
 
 #[test]
