@@ -129,6 +129,31 @@ pub(crate) fn set_and_get(inputs: &Inputs<'_>) -> Vec<Command> {
     set(inputs).into_iter().chain(one!("get {key}", "{value}")).collect()
 }
 
+/// A value of 2 KB.
+fn session(key: &str) -> String {
+    format!("{key:.<2048}")
+}
+
+pub(crate) fn set_session(inputs: &Inputs<'_>) -> Vec<Command> {
+    let (key, value) = (inputs.key(), session(inputs.key()));
+    one!("set {key} {value} ex 1800", "+OK")
+}
+
+pub(crate) fn get_session(inputs: &Inputs<'_>) -> Vec<Command> {
+    let (key, value) = (inputs.key(), bulk(&session(inputs.key())));
+    one!("get {key}", "{value}")
+}
+
+pub(crate) fn expire_session(inputs: &Inputs<'_>) -> Vec<Command> {
+    let key = inputs.key();
+    one!("expire {key} 1800", ":1")
+}
+
+pub(crate) fn getex_session(inputs: &Inputs<'_>) -> Vec<Command> {
+    let (key, value) = (inputs.key(), bulk(&session(inputs.key())));
+    one!("getex {key} ex 1800", "{value}")
+}
+
 pub(crate) fn mset(inputs: &Inputs<'_>) -> Vec<Command> {
     let pairs = joined(inputs.keys, |key| format!("{key} {}", value(key, inputs.pass)));
     one!("mset {pairs}", "+OK")

@@ -43,6 +43,14 @@ const fn named(name: &'static str, load: Load) -> Load {
     Load { name, ..load }
 }
 
+/// The refresh of a session should log no more than its `SET`.
+const fn refresh(name: &'static str, request: Script) -> Load {
+    Load::new(name, request)
+        .after(set_session)
+        .checked_by(get_session)
+        .aims(&[(LoggedBytes, 2_183.0 * REPLICAS)])
+}
+
 const fn zadd(name: &'static str, members: u64) -> Load {
     Load::new(name, zadd_large).collection(fill_large_set, members)
 }
@@ -86,6 +94,10 @@ pub(crate) const LOADS: &[Load] = &[
         (LoggedBytes, 507.0),
     ]),
     Load::new("set-get-leased", set_and_get).leased(),
+    // Sessions of 2 KB.
+    Load::new("session-set", set_session).checked_by(get_session),
+    refresh("session-expire", expire_session),
+    refresh("session-getex", getex_session),
     // Steps in one slot.
     INCR.aims(&[
         (PeerBytes, 700.0),

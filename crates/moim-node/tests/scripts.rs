@@ -230,6 +230,7 @@ impl World {
             moim_protocol::keyspace::META_FENCES,
             everything,
         );
+        let object = |key: &[u8]| machine.disk.engine().get(Family::Data, key);
         let boot = Boot {
             info: info(id, (id - 1) / self.shards + 1, machine.address),
             run: id * 0x10 + machine.starts,
@@ -244,7 +245,8 @@ impl World {
             stored_votes: stored(moim_protocol::keyspace::META_VOTES),
             stored_bookmarks: stored(moim_protocol::keyspace::META_BOOKMARKS),
             pages: Arc::<Disk>::clone(&machine.disk),
-            stored_fences: fences.expect("memory does not fail").entries,
+            stored_fences: moim_protocol::stored_vote::fill_in(fences.unwrap().entries, object)
+                .unwrap(),
             stored_leftovers: stored(moim_protocol::keyspace::META_LEFTOVERS),
             stored_former_record: stored(moim_protocol::keyspace::META_FORMER_RECORD),
             founding_members,

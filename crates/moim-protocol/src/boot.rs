@@ -44,7 +44,7 @@ pub struct Boot {
     pub stored_bookmarks: Option<Bytes>,
     /// The value of [`crate::keyspace::META_FORMER_RECORD`] on disk.
     pub stored_former_record: Option<Bytes>,
-    /// The entries in [`crate::keyspace::META_FENCES`] on disk.
+    /// The entries in [`crate::keyspace::META_FENCES`] on disk, after [`crate::stored_vote::fill_in`].
     pub stored_fences: Vec<(Bytes, Bytes)>,
     /// Reads the rows of [`moim_storage::Family::Data`] in which collections are paged. It must see every durable batch.
     pub pages: Arc<dyn PageSource>,

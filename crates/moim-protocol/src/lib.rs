@@ -6,6 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `boot` | the persisted state from which a node starts |
+//! | `stored_vote` | the record of a vote on a fenced step |
 //! | `wire` | the encoding of peer messages and of the cluster record |
 //! | `api` | the node's interface: inputs, effects and [`NodeApi`] |
 //! | `message` | the messages between nodes |
@@ -73,6 +74,7 @@ pub mod rule;
 pub mod scope;
 pub mod status;
 pub mod stored;
+pub mod stored_vote;
 pub mod target;
 mod time;
 pub mod tracking;

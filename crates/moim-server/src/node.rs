@@ -159,6 +159,7 @@ fn boot(
     // A former member without a record has lost its data. A new cluster would answer "not found" for all keys.
     let may_found = config.node.engine == EngineKind::Memory || !directory.was_member()?;
     let everything = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
+    let fences = engine.scan(Family::Meta, keyspace::META_FENCES, everything)?;
     Ok(Boot {
         info: info(&config.node, addresses, directory),
         run: random()?,
@@ -174,7 +175,9 @@ fn boot(
         stored_bookmarks: engine.get(Family::Meta, keyspace::META_BOOKMARKS)?,
         // The session replaces this when it has started the disk.
         pages: Arc::new(moim_core::object::paged::VolumeRows::default()),
-        stored_fences: engine.scan(Family::Meta, keyspace::META_FENCES, everything)?.entries,
+        stored_fences: moim_protocol::stored_vote::fill_in(fences.entries, |key| {
+            engine.get(Family::Data, key)
+        })?,
         stored_leftovers: engine.get(Family::Meta, keyspace::META_LEFTOVERS)?,
         stored_former_record: engine.get(Family::Meta, keyspace::META_FORMER_RECORD)?,
         founding_members: if may_found { config.node.founding_members() } else { 0 },

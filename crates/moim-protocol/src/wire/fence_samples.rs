@@ -92,6 +92,7 @@ fn group_messages() -> Vec<GroupMessage> {
         key: key.into(),
         object: "object".into(),
         frees_room: true,
+        same_value_as: None,
         read: (key == "b").then_some((Hlc::from_millis(4), NodeId(2))),
     };
     let (begun, writes) = (Hlc::from_millis(5), vec![write("a"), write("b")]);

@@ -134,9 +134,11 @@ impl Disk {
 
     /// The promises and votes of fenced steps.
     pub(crate) fn fences(&self) -> Vec<(Bytes, Bytes)> {
-        self.all(Family::Meta)
-            .filter(|(key, _)| keyspace::META_FENCES.contains(&&key[..]))
-            .collect()
+        let rows =
+            self.all(Family::Meta).filter(|(key, _)| keyspace::META_FENCES.contains(&&key[..]));
+        let object = |key: &[u8]| Ok::<_, std::convert::Infallible>(self.get(Family::Data, key));
+        let Ok(rows) = moim_protocol::stored_vote::fill_in(rows.collect(), object);
+        rows
     }
 
     /// A page of a family.

@@ -20,6 +20,7 @@ mod observed;
 mod paged;
 mod sizes;
 mod snapshots;
+mod votes;
 mod writes;
 
 #[cfg(test)]
@@ -136,6 +137,7 @@ pub struct Store {
     pub log_bytes: u64,
     logged: logged::Logged,
     snapshots: snapshots::Snapshots,
+    borrowers: Vec<votes::Borrower>,
     pub observed: Observed,
     pub locks: crate::locks::LockIndex,
     pub leased: leased::Leased,
@@ -189,6 +191,7 @@ impl Store {
             log_bytes: 0,
             logged: logged::Logged::default(),
             snapshots: snapshots::Snapshots::default(),
+            borrowers: Vec::new(),
             observed: Observed::default(),
             locks: crate::locks::LockIndex::default(),
             leased: leased::Leased::default(),

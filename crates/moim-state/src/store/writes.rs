@@ -159,6 +159,9 @@ impl Store {
 
     /// Adds a write to this turn's batch, and returns the batch.
     pub fn write(&mut self, write: Write) -> BatchId {
+        if !self.borrowers.is_empty() {
+            self.end_loans_before(&write);
+        }
         self.batch_bytes += write.bytes() as u64;
         self.meta_batches.0 |= matches!(&write, Write::Put { family: Family::Meta, key, .. } if keyspace::is_always_synced(key));
         self.batch.push(write);

@@ -639,6 +639,7 @@ impl Turn {
     /// Commits the current batch, so that later writes go into a new one.
     #[inline]
     pub fn end_batch(&mut self) {
+        self.store.end_expiring_loans(self.now.wall_ms);
         self.store.commit(self.now.mono_ms, &mut self.effects, &mut self.stats);
     }
 

@@ -10,7 +10,8 @@ use moim_protocol::consensus::Ballot;
 use moim_protocol::keyspace::{self, META_FENCE_LOST, META_FENCE_PROMISE, META_FENCE_VOTE};
 use moim_protocol::message::fence::{Entry, GroupRef, RoundId};
 use moim_protocol::scope::{GroupId, Scope};
-use moim_protocol::wire::{consensus, fence};
+use moim_protocol::stored_vote::{self, Values};
+use moim_protocol::wire::consensus;
 use moim_state::turn::{NOTHING, Turn};
 use moim_storage::{Family, Write};
 
@@ -24,7 +25,7 @@ const ROUND_BYTES: usize = 48;
 
 enum Stored {
     Promise(Ballot, Option<Ballot>),
-    Vote(RoundId, Option<Arc<Entry>>),
+    Vote(RoundId, Option<Arc<Entry>>, Values),
 }
 
 impl Fence {
@@ -67,19 +68,18 @@ fn decode(key: &Bytes, value: Bytes) -> Result<(GroupRef, Stored), DecodeError> 
     if name.remaining() > 0 {
         group.id.scope = name.u64("scope")?;
     }
+    if key.starts_with(META_FENCE_VOTE) {
+        let (round, entry, values) = stored_vote::decode(value)?;
+        return Ok((group, Stored::Vote(round, entry, values)));
+    }
     let mut reader = Reader::new(value);
-    let stored = if key.starts_with(META_FENCE_VOTE) {
-        Stored::Vote(fence::round(&mut reader)?, fence::entry(&mut reader)?)
-    } else {
-        let (promised, mut served) = (consensus::ballot(&mut reader)?, None);
-        if reader.remaining() > 0 {
-            served = Some(consensus::ballot(&mut reader)?);
-            group.scope = Some(Scope::take(&mut reader)?);
-        }
-        Stored::Promise(promised, served)
-    };
+    let (promised, mut served) = (consensus::ballot(&mut reader)?, None);
+    if reader.remaining() > 0 {
+        served = Some(consensus::ballot(&mut reader)?);
+        group.scope = Some(Scope::take(&mut reader)?);
+    }
     reader.finish()?;
-    Ok((group, stored))
+    Ok((group, Stored::Promise(promised, served)))
 }
 
 impl FencedGroup {
@@ -93,7 +93,17 @@ impl FencedGroup {
                     self.hold_after_restart(cx);
                 }
             }
-            Stored::Vote(round, entry) => {
+            // The vote still counts as a promise. A takeover waits for the other owners, as after a lost disk.
+            Stored::Vote(round, _, Values::Lost) => {
+                cx.turn.stats.undecodable += 1;
+                cx.shared.ownership.lose_votes_before(cx.turn.placement.version() + 1, cx.turn);
+                self.promised = self.promised.max(round.ballot);
+                self.store_promise(cx.turn);
+                cx.turn
+                    .store
+                    .write(Write::Delete { family: Family::Meta, key: self.key(META_FENCE_VOTE) });
+            }
+            Stored::Vote(round, entry, values) => {
                 let has_marks = self.scope_batch.is_some();
                 let vote = entry.map(|entry| Vote {
                     may_be_acknowledged: has_marks,
@@ -104,6 +114,10 @@ impl FencedGroup {
                     self.mark_vote(cx.turn);
                 } else {
                     self.served = round.ballot;
+                }
+                // The store does not know the loans of an earlier run.
+                if values == Values::Borrowed {
+                    self.store_vote(cx.turn);
                 }
             }
         }
@@ -116,7 +130,8 @@ impl FencedGroup {
             consensus::put_ballot(&mut value, self.served);
             self.scope.put(&mut value);
         }
-        self.store(META_FENCE_PROMISE, value, turn);
+        let (key, value) = (self.key(META_FENCE_PROMISE), value.into());
+        self.batch = turn.store.write(Write::Put { family: Family::Meta, key, value });
         self.scope_batch = turn.has_owner_sets().then_some(self.batch);
     }
 
@@ -125,16 +140,10 @@ impl FencedGroup {
         if self.scope_batch.is_none() && turn.has_owner_sets() {
             self.store_promise(turn);
         }
-        let entry = self.vote.as_ref().map(|vote| &*vote.entry);
-        let mut value = Vec::with_capacity(ROUND_BYTES + entry.map_or(0, Entry::bytes_at_most));
-        fence::put_round(&mut value, self.voted);
-        fence::put_entry(&mut value, entry);
-        self.store(META_FENCE_VOTE, value, turn);
-    }
-
-    fn store(&mut self, kind: &[u8], value: Vec<u8>, turn: &mut Turn) {
-        let (key, value) = (self.key(kind), value.into());
-        self.batch = turn.store.write(Write::Put { family: Family::Meta, key, value });
+        let vote = (self.voted, self.vote.as_ref().map(|vote| &vote.entry));
+        let locate = |key: &[u8]| Some(turn.placement.locate(self.id.namespace, key)?.data_key);
+        self.batch =
+            turn.store.write_vote(self.key(META_FENCE_VOTE), vote, turn.now.wall_ms, locate);
     }
 
     fn key(&self, kind: &[u8]) -> Bytes {

@@ -117,8 +117,14 @@ impl Lead {
         for (id, _) in &replies {
             self.pending.entry(*id).and_modify(|pending| pending.is_proposed = true);
         }
-        let has_entry = !batch.writes.is_empty() || !replies.is_empty();
-        batch.entry = has_entry.then(|| Arc::new(Entry::new(begun, &batch.writes, &replies)));
+        if !batch.writes.is_empty() || !replies.is_empty() {
+            let mut entry = Entry::new(begun, &batch.writes, &replies);
+            if turn.has_owner_sets() {
+                let bytes_min = turn.options.cached_value_large_bytes;
+                turn.store.note_same_values(&mut entry, &batch.writes, bytes_min);
+            }
+            batch.entry = Some(Arc::new(entry));
+        }
         batch
     }
 

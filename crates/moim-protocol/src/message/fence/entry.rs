@@ -33,6 +33,8 @@ pub struct EntryWrite {
     pub frees_room: bool,
     /// The version that the step has read, if the write ranks at its own time. Only from feature level 4.
     pub read: Option<ReadRank>,
+    /// The digest of an earlier version of the key that has the same large value. Only from feature level 4.
+    pub same_value_as: Option<u128>,
 }
 
 /// The time and the node by which a version ranks. Both are zero for a missing key.
@@ -62,6 +64,7 @@ impl Entry {
             object: write.stored.encoded.clone(),
             frees_room: write.frees_room,
             read: write.read,
+            same_value_as: None,
         };
         let mut writes: Vec<_> = writes.iter().map(encode).collect();
         writes.sort_unstable_by(|one, other| one.key.cmp(&other.key));
@@ -110,7 +113,7 @@ impl Entry {
     /// An upper bound of the encoded size.
     #[must_use]
     pub fn bytes_at_most(&self) -> usize {
-        let writes = self.writes.iter().map(|write| write.key.len() + write.object.len() + 28);
+        let writes = self.writes.iter().map(|write| write.key.len() + write.object.len() + 44);
         writes.sum::<usize>() + self.replies.len() + 20
     }
 
@@ -120,10 +123,17 @@ impl Entry {
         for write in &self.writes {
             out.put_length_prefixed(&write.key);
             out.put_length_prefixed(&write.object);
-            out.put_u8(u8::from(write.frees_room) | u8::from(write.read.is_some()) << 1);
+            out.put_u8(
+                u8::from(write.frees_room)
+                    | u8::from(write.read.is_some()) << 1
+                    | u8::from(write.same_value_as.is_some()) << 2,
+            );
             if let Some((written, node)) = write.read {
                 out.put_u64(written.as_u64());
                 out.put_u64(node.0);
+            }
+            if let Some(digest) = write.same_value_as {
+                out.put_u128(digest);
             }
         }
         out.put_length_prefixed(&self.replies);
@@ -134,12 +144,13 @@ impl Entry {
         let writes = list(reader, |reader| {
             let (key, object) = (reader.slice("key")?, reader.slice("object")?);
             let flags = reader.u8("flags of a write")?;
-            let read = match flags >> 1 {
+            let read = match flags & !0b101 {
                 0 => None,
-                1 => Some((Hlc::from_u64(reader.u64("time")?), NodeId(reader.u64("node")?))),
+                2 => Some((Hlc::from_u64(reader.u64("time")?), NodeId(reader.u64("node")?))),
                 _ => return Err(DecodeError::Invalid("flags of a write")),
             };
-            Ok(EntryWrite { key, object, frees_room: flags & 1 == 1, read })
+            let same_value_as = if flags & 4 == 0 { None } else { Some(reader.u128("digest")?) };
+            Ok(EntryWrite { key, object, frees_room: flags & 1 == 1, read, same_value_as })
         })?;
         if !writes.is_sorted_by(|one, other| one.key < other.key) {
             return Err(DecodeError::Invalid("order of the keys of an entry"));
