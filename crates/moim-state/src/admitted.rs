@@ -218,6 +218,8 @@ pub struct OwnWrite {
     /// the disk has fallen behind since, because the next update of the key builds on this node's
     /// copy.
     pub is_admitted: bool,
+    /// Whether the other owners will probably complete the write, so that this copy may wait to share a sync.
+    pub may_wait: bool,
 }
 
 /// The outcome of an operation for which too few replicas answered.

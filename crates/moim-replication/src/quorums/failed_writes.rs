@@ -19,6 +19,8 @@ pub(super) enum OwnCopy {
     AtOnce,
     /// No other node has answered yet. This message waits, if this node is an owner or a fallback.
     Last(Option<Message>),
+    /// The replica got the write at this time on the monotonic clock, after another node had answered.
+    Released(u64),
 }
 
 impl OwnCopy {
@@ -57,7 +59,7 @@ impl WriteOp {
             if let Some(message) = waiting.take() {
                 turn.send(turn.own(), self.reveals(turn), message);
             }
-            self.own_copy = OwnCopy::AtOnce;
+            self.own_copy = OwnCopy::Released(turn.now.mono_ms);
         }
     }
 

@@ -171,7 +171,7 @@ impl Quorums {
             let fallback = |owner| Some((Self::write_fallback(op, owner, turn)?, owner));
             // This node's replica is not late if it has not been asked yet.
             let is_asked =
-                |&owner: &NodeId| owner != turn.own() || matches!(op.own_copy, OwnCopy::AtOnce);
+                |&owner: &NodeId| owner != turn.own() || !matches!(op.own_copy, OwnCopy::Last(_));
             let found = op.votes.vacant(short).filter(is_asked).find_map(fallback);
             let Some((node, owner)) = found else { break };
             if op.needs_owners_first(turn) {

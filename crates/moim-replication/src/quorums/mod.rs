@@ -17,6 +17,7 @@
 //! | `atomic_write` | sending all writes of a step to each replica in one message |
 //! | `restamp` | resending a write that was superseded or whose owners changed |
 //! | `failed_writes` | keeping a write that has failed from taking effect much later |
+//! | `spare_copies` | letting this node's copy of a write share a later sync |
 //! | `votes` | counting the votes on a write |
 //! | `fallback` | asking fallbacks in place of unreachable owners |
 //! | `owners_first` | keeping a write away from fallbacks while most owners may be healthy |
@@ -64,6 +65,7 @@ mod relay;
 mod restamp;
 mod sharing;
 mod sibling_write;
+mod spare_copies;
 mod staleness;
 mod unsettled;
 mod votes;
@@ -115,6 +117,7 @@ pub struct Quorums {
     hedging: Hedging,
     sharing: Sharing,
     batched: batched_reads::BatchedReads,
+    spare_copies: spare_copies::SpareCopies,
     staleness: Staleness,
     shedding: Shedding,
     lww_counter: u64,
@@ -133,6 +136,7 @@ impl Quorums {
             hedging: Hedging::default(),
             sharing: Sharing::default(),
             batched: batched_reads::BatchedReads::default(),
+            spare_copies: spare_copies::SpareCopies::default(),
             staleness: Staleness::new(seed),
             shedding: Shedding::default(),
             lww_counter: 0,
@@ -174,6 +178,7 @@ impl Quorums {
             target: op.admitted.target.clone(),
             stored: op.stored.clone(),
             is_admitted: op.intent == Intent::Write,
+            may_wait: self.spare_copies.may_wait(op),
         })
     }
 

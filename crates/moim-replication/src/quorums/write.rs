@@ -533,6 +533,7 @@ impl Quorums {
         };
         if verdict == Verdict::Reached && answer.is_some() {
             turn.stats.sloppy_writes += u64::from(op.votes.is_sloppy());
+            self.spare_copies.note_acknowledged(op, turn);
         }
         // Remove the operation first, because delivering the answer may start other operations.
         let ended = if complete { self.operations.remove(id) } else { None };

@@ -205,8 +205,12 @@ impl Replica {
             }
             Err(why) => return Self::refuse_write(asker, why, turn),
         }
-        let OwnWrite { target, stored: incoming, .. } = own;
+        let OwnWrite { target, stored: incoming, may_wait, .. } = own;
+        let start = turn.store.batch_len();
         self.work(Work::Join { asker, target, incoming, fallback_for: None }, turn);
+        if may_wait && turn.store.batch_len() > start {
+            turn.delay_writes_from(start);
+        }
     }
 
     /// Handles an object that a peer sent during anti-entropy.
