@@ -103,18 +103,22 @@ impl Store {
             return;
         };
         let written_bytes = new.map_or(0, |it| key.len() + it.encoded.len()) as u64;
-        let old = old.map(|(header, bytes)| Footprint::new(key, header, bytes)).unwrap_or_default();
-        let new = new.map(|it| Footprint::of(key, it)).unwrap_or_default();
+        let mut difference = Footprint::default();
+        difference.add_change(key, old, new);
         if let Some(recount) =
             self.recount.as_mut().filter(|it| it.positions.contains(&keyspace::position_of(place)))
         {
             if *key < recount.cursor {
-                recount.sums.entry(place).or_default().add_all(&new.clone().minus(&old));
+                recount.sums.entry(place).or_default().add_all(&difference);
             } else {
-                recount.recent.insert(Bytes::copy_from_slice(key), (self.next_batch, new.clone()));
+                let new = new.map(|it| Footprint::of(key, it)).unwrap_or_default();
+                recount.recent.insert(Bytes::copy_from_slice(key), (self.next_batch, new));
             }
         }
-        self.sizes.add(place, &new.minus(&old).after(self.trees.passed_ms()), written_bytes);
+        if !difference.is_empty() {
+            difference = difference.after(self.trees.passed_ms());
+        }
+        self.sizes.add(place, &difference, written_bytes);
     }
 
     /// Counts the removal of a whole tree.

@@ -20,10 +20,16 @@ fn at_least_zero(count: i64) -> u64 {
 pub struct Footprint(SmallVec<[(Option<Slice>, Size); 2]>);
 
 impl Footprint {
-    /// The footprint of an object with this persisted key, whose record has `record_bytes`.
-    pub(super) fn new(data_key: &[u8], object: &Header, record_bytes: usize) -> Self {
+    /// Visits the sizes of an object with this persisted key, whose record has `record_bytes`.
+    #[inline]
+    fn visit(
+        data_key: &[u8],
+        object: &Header,
+        record_bytes: usize,
+        mut add: impl FnMut(Option<Slice>, Size),
+    ) {
         if keyspace::is_hidden(data_key) {
-            return Self::default();
+            return;
         }
         let key_bytes =
             data_key.len().saturating_sub(keyspace::PREFIX_BYTES) as u64 + KEY_OVERHEAD_BYTES;
@@ -32,7 +38,6 @@ impl Footprint {
             bytes: key_bytes.wrapping_add(value_bytes).cast_signed(),
             lasting_bytes: lasting_bytes.cast_signed(),
         };
-        let mut footprint = Self::default();
         let (slice, size) = match object {
             Header::Lww(version) => {
                 let value_bytes = record_bytes.saturating_sub(version.header_bytes()) as u64;
@@ -52,19 +57,37 @@ impl Footprint {
                 for (version, value) in
                     siblings.versions().iter().filter_map(|it| Some((it, it.value()?)))
                 {
-                    footprint.add(Some(Slice::of(version)), size(value.len() as u64, 0));
+                    add(Some(Slice::of(version)), size(value.len() as u64, 0));
                 }
-                return footprint;
+                return;
             }
         };
         // A consistent group deletes its expired keys itself.
         let slice = if keyspace::is_logged(object) { Some(Slice::NEVER) } else { slice };
-        footprint.add(slice, if slice.is_some() { size } else { size.expired() });
-        footprint
+        add(slice, if slice.is_some() { size } else { size.expired() });
+    }
+
+    /// Adds the difference that the replacement of an object makes. `old` has the header and the length of the record.
+    pub(super) fn add_change(
+        &mut self,
+        data_key: &[u8],
+        old: Option<(&Header, usize)>,
+        new: Option<&StoredObject>,
+    ) {
+        if let Some(new) = new {
+            Self::visit(data_key, &new.header, new.encoded.len(), |slice, size| {
+                _ = self.add(slice, size)
+            });
+        }
+        if let Some((old, bytes)) = old {
+            Self::visit(data_key, old, bytes, |slice, size| _ = self.add(slice, size.negative()));
+        }
     }
 
     pub fn of(data_key: &[u8], stored: &StoredObject) -> Self {
-        Self::new(data_key, &stored.header, stored.encoded.len())
+        let mut footprint = Self::default();
+        footprint.add_change(data_key, None, Some(stored));
+        footprint
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = (Option<Slice>, Size)> {
