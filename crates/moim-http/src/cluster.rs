@@ -92,9 +92,11 @@ async fn shard(site: &Site) -> Result<document::Shard, Refusal> {
 /// Describes the process. Counting thousands of open files takes milliseconds, so it happens on
 /// another thread.
 async fn server(site: &Site) -> Result<document::Server, Refusal> {
-    let files_open = tokio::task::spawn_blocking(metrics::open_files).await.map_err(|error| {
-        Kind::Internal.because(format!("failed to count the open files: {error}"))
-    })?;
+    let measure = || (metrics::open_files(), metrics::cpu_limit_cores());
+    let (files_open, cpu_limit_cores) =
+        tokio::task::spawn_blocking(measure).await.map_err(|error| {
+            Kind::Internal.because(format!("failed to count the open files: {error}"))
+        })?;
     let (handle, settings) = (&site.context.handle, &site.context.settings);
     Ok(document::Server {
         peer_protocol: protocol(PROTOCOL),
@@ -104,6 +106,7 @@ async fn server(site: &Site) -> Result<document::Server, Refusal> {
         files_open,
         files_max: settings.files_max,
         connections_reduced: settings.connections_reduced,
+        cpu_limit_cores,
         tls: site.context.transport.status(),
         outsiders: site.context.links.outsiders(),
         access: document::Access {
@@ -170,6 +173,7 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         }),
         timestamps_ahead_ms: site.context.handle.view(NodeApi::timestamps_ahead_ms),
         memory_bytes: metrics::memory_bytes(),
+        busy_percent: Some(stats.busy_per_mille / 10),
         cpu_cores: site.history.borrow().cpu_cores(),
         connections: site.context.connections(),
         groups: site.context.handle.view(groups),

@@ -65,7 +65,7 @@ pub(crate) fn machine_cores() -> Option<u64> {
 }
 
 /// Returns how many cores this process may use: those that it may run on, or its CPU quota if that is lower.
-pub(crate) fn cpu_limit_cores() -> Option<f64> {
+pub fn cpu_limit_cores() -> Option<f64> {
     let allowed = crate::platform::allowed_cores().map(f64::from);
     cpu_quota_cores(Path::new("/")).into_iter().chain(allowed).reduce(f64::min)
 }

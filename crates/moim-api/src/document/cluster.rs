@@ -336,6 +336,8 @@ pub struct Local {
     pub timestamps_ahead_ms: u64,
     /// Resident memory of the process.
     pub memory_bytes: u64,
+    /// The recent share of time in which its thread ran or waited for a CPU, in percent. Versions before 0.5.0 omit it.
+    pub busy_percent: Option<u64>,
     /// The recent CPU use of the process, in cores. Of the nodes of one server, only the first reports it.
     pub cpu_cores: Option<f64>,
     /// Its Redis and Memcached connections. Versions before 0.4.0 omit it.

@@ -27,6 +27,7 @@ pub enum Check {
     Clock,
     Disk,
     Files,
+    Cores,
     NodeDown,
     Address,
     Majority,

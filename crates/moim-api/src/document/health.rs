@@ -49,7 +49,7 @@ pub struct Loss {
 }
 
 /// Facts about the server's process, and the limits that they are judged by.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Server {
@@ -68,6 +68,8 @@ pub struct Server {
     /// Whether the server accepts fewer client connections than configured, because that limit is
     /// too low.
     pub connections_reduced: bool,
+    /// The cores that the process may use, if that is known. Versions before 0.5.0 omit it.
+    pub cpu_limit_cores: Option<f64>,
     /// The server's use of TLS, if it is on.
     pub tls: Option<Tls>,
     /// The weak points of its passwords and users.

@@ -217,6 +217,7 @@ impl Node {
         let mut stats = NodeStats {
             cache_bytes: store.bytes(),
             cache_objects: store.objects(),
+            busy_per_mille: self.turn.heat.usage.busy_per_mille.into(),
             lease_promises: self.leases.promises() as u64,
             open_votes: self.fence.open_votes() as u64,
             locked_slots: self.turn.store.locks.count() as u64,

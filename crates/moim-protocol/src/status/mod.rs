@@ -260,6 +260,8 @@ pub struct NodeStats {
     pub cache_bytes: u64,
     /// The current number of cached objects.
     pub cache_objects: u64,
+    /// The recent share of time in which the node's thread ran or waited for a CPU, in thousandths.
+    pub busy_per_mille: u64,
     /// Batches sent to the disk.
     pub commits: u64,
     /// Bytes of writes that are currently waiting for a sync.

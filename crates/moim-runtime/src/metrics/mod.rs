@@ -22,6 +22,7 @@ mod staleness;
 mod storage;
 mod text;
 
+pub use crate::allowance::cpu_limit_cores;
 pub use background::{of_comparisons, of_rate_limiter, of_transfers};
 pub use groups::of_groups;
 pub use histogram::{Buckets, Histogram};

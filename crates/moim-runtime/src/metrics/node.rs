@@ -35,6 +35,7 @@ node_metrics! {
     writes => counter("moim_writes_total", "Writes that this node coordinated, including deletes and updates.");
     replica_requests => counter("moim_replica_requests_total", "Reads and writes that this node served as a replica, for any coordinator.");
     operations => gauge("moim_operations", "Requests in progress.");
+    busy_per_mille => thousandths("moim_thread_busy_ratio", "The recent share of time in which the node's thread ran or waited for a CPU.");
     unavailable => counter("moim_unavailable_total", "Requests that failed because too few replicas answered.");
     timeouts => counter("moim_timeouts_total", "Requests that timed out.");
     overloaded => counter("moim_overloaded_total", "Requests rejected because of overload.");

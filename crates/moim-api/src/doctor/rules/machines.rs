@@ -1,4 +1,4 @@
-//! Rules about the machines that the servers run on: disks, clocks and the limit of open files.
+//! Rules about the machines that the servers run on: disks, clocks, cores and the limit of open files.
 
 use crate::document::{self, Local};
 use crate::duration::print_ms;
@@ -18,6 +18,15 @@ const DISK_AMPLE_BYTES: u64 = 1 << 30;
 
 /// A server gets a warning when it has this percentage of its limit of files open.
 const FILES_USED_PERCENT_MAX: u64 = 80;
+
+/// A node's thread is saturated if it is busy for this percentage of the time.
+const BUSY_PERCENT_MIN: u64 = 90;
+
+/// A busy thread mostly waits for other processes if its own process uses fewer cores than this.
+const RUNNING_CORES_MIN: f64 = 0.8;
+
+/// Another shard needs about this many cores.
+const UNUSED_CORES_MIN: f64 = 0.8;
 
 const DISK_REMEDY: &str = "Free space on that file system, enlarge it, delete keys, or add servers \
      (docs/runbooks/disks-full.md).";
@@ -186,4 +195,24 @@ pub(super) fn open_files(survey: &Survey) -> Vec<Finding> {
         findings.push(Finding::warning(Check::Files, problem, REMEDY).at(&server.address));
     }
     findings
+}
+
+/// Reports servers that leave cores unused although one of their nodes is saturated.
+pub(super) fn cores(survey: &Survey) -> Vec<Finding> {
+    const REMEDY: &str = "If the other servers are less busy, run `moim hot` and spread the clients over all servers. \
+         Otherwise replace each server with one that has more shards (docs/operations/shards.md).";
+    let check = |answer: &Answer| {
+        let status = &answer.status;
+        let (used, limit) = (status.local.cpu_cores?, status.server.as_ref()?.cpu_limit_cores?);
+        let busy = locals(answer).iter().filter_map(|local| local.busy_percent).max()?;
+        let problem = format!(
+            "A node runs on one core, and is busy {busy} % of the time. The server uses only {used:.1} of its {limit} cores."
+        );
+        (busy >= BUSY_PERCENT_MIN && used >= RUNNING_CORES_MIN && limit - used >= UNUSED_CORES_MIN)
+            .then(|| Finding::note(Check::Cores, problem, REMEDY))
+    };
+    survey
+        .answers()
+        .filter_map(|(server, answer)| Some(check(answer)?.at(&server.address)))
+        .collect()
 }

@@ -6,7 +6,7 @@
 //! | `links` | splits and broken links |
 //! | `access` | short passwords and secrets, and a missing administrator |
 //! | `certificates` | TLS certificates that expire, cannot be reloaded, or are rejected by other servers |
-//! | `machines` | disks, clocks and the limit of open files |
+//! | `machines` | disks, clocks, cores and the limit of open files |
 //! | `data` | copies, restores, zones, transfers and deletions |
 //! | `groups` | the majorities of consistent namespaces |
 //! | `cluster` | the majority, ring changes and versions |
@@ -40,6 +40,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     machines::disks,
     machines::clocks,
     machines::open_files,
+    machines::cores,
     data::copies,
     data::losses,
     data::restores,

@@ -477,6 +477,23 @@ fn a_low_limit_of_open_files_is_reported() {
 }
 
 #[test]
+fn a_saturated_node_is_reported_only_beside_unused_cores() {
+    let with = |busy, used, limit| {
+        let mut survey = healthy(3);
+        process(&mut survey, 0).cpu_limit_cores = limit;
+        local(&mut survey, 0).busy_percent = Some(busy);
+        survey.servers[0].answer.as_mut().unwrap().status.local.cpu_cores = Some(used);
+        survey
+    };
+    assert_findings(&with(97, 1.2, Some(8.0)), &[(Note, Check::Cores, "only 1.2 of its 8 cores")]);
+    for (busy, used, limit) in
+        [(60, 1.2, Some(8.0)), (97, 0.3, Some(8.0)), (97, 1.6, Some(2.0)), (97, 1.2, None)]
+    {
+        assert_findings(&with(busy, used, limit), &[]);
+    }
+}
+
+#[test]
 fn zones_are_checked_in_each_data_centre() {
     let in_zones = |places: &[(&str, &str)]| {
         let mut survey = healthy(places.len());

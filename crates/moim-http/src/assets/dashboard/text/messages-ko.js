@@ -178,6 +178,12 @@ export const SENTENCES = {
     "서버가 파일과 연결을 {0}개 열고 있으며 한도는 {1}개입니다.",
   "The server may open only {} files, so it accepts fewer connections than its settings allow.":
     "서버가 파일을 {0}개만 열 수 있어 설정보다 적은 수의 연결만 받습니다.",
+  "A node runs on one core, and is busy {} % of the time.": "노드는 코어 하나에서 실행되며 사용률이 {0} %입니다.",
+  "The server uses only {} of its {} cores.": "서버는 코어 {1}개 중 {0}개만 사용합니다.",
+  "If the other servers are less busy, run {} and spread the clients over all servers.":
+    "다른 서버가 더 한가하다면 {0} 명령을 실행하고 클라이언트를 모든 서버에 분산하세요.",
+  "Otherwise replace each server with one that has more shards ({}).":
+    "그렇지 않다면 각 서버를 샤드가 더 많은 서버로 교체하세요({0}).",
 
   // Servers and their addresses
   "A server answers at the address of node {}, but has no peer connection to this node.":
