@@ -8,8 +8,12 @@
 //! It is linked as `malloc` and `free`, and Rust reaches it through [`std::alloc::System`]. The
 //! usual adapter would pass an alignment with every allocation. Allocations above a kilobyte, such
 //! as values, would then be cut from a larger block and aligned manually.
+//!
+//! In the static program, `memory_functions` also replaces `memcpy` and its relatives.
 
 mod counting;
+#[cfg(all(target_arch = "x86_64", target_os = "linux", any(target_env = "musl", test)))]
+mod memory_functions;
 
 use std::time::Duration;
 
