@@ -134,6 +134,23 @@ fn leased_reads_are_monitored_and_see_every_kind_of_change() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn mget_needs_no_step_and_sees_every_kind_of_change() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let client = &mut cluster.redis(1)?;
+    for (change, reply) in [
+        (&["MSET", "a", "1", "b", "2"][..], r#"["1", "2"]"#),
+        (&["INCR", "a"], r#"["2", "2"]"#),
+        (&["DEL", "b"], r#"["2", (nil)]"#),
+        (&["HSET", "b", "f", "v"], r#"["2", (nil)]"#),
+        (&["SET", "b", ""], r#"["2", ""]"#),
+    ] {
+        cluster.call(2, change)?;
+        await_counted(&cluster, "moim_batched_reads_total", || check(client, "MGET a b", reply))?;
+    }
+    Ok(())
+}
+
 /// The servers wait half a minute before they give up on a silent peer, so a `SET` that needed the peer would take that long.
 #[test]
 #[ignore = "long"]

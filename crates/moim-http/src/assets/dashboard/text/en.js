@@ -47,6 +47,7 @@ export const en = {
       clock: "Clocks",
       disk: "Disk",
       files: "Open files",
+      cores: "CPU cores",
       "node-down": "A node is down",
       address: "Network",
       majority: "No majority",

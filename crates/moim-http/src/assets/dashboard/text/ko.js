@@ -42,6 +42,7 @@ export const ko = {
       clock: "시계",
       disk: "디스크",
       files: "열린 파일",
+      cores: "CPU 코어",
       "node-down": "노드 다운",
       address: "네트워크",
       majority: "과반수 없음",
