@@ -21,6 +21,10 @@ pub struct Fingerprint {
     pub partitions: u16,
     /// The summary reflects every write that at least this many nodes acknowledged.
     pub complete_for_w: u8,
+    /// In a consistent namespace, the ranges of partitions that may have keys, in ascending order. Each has its first
+    /// partition and the partition after it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub occupied: Option<Vec<[u16; 2]>>,
 }
 
 /// The result of writing a batch of records.

@@ -30,6 +30,9 @@ const PAGE_BYTES_MAX: u32 = 8 << 20;
 /// A page ends after this time even if it is not full, so that its client can show progress.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 
+/// A range of occupied partitions includes gaps up to this size, because each range costs a backup one request.
+const GAP_PARTITIONS_MAX: u16 = 4;
+
 /// The most bytes of a key that an error shows.
 const SHOWN_KEY_BYTES: usize = 100;
 
@@ -157,10 +160,14 @@ pub(super) async fn fingerprint(site: &Site, scope: &Scope, request: &Parts) -> 
     let mut hash = Sha256::new();
     hash.update(format!("{} {} {} {end}", scope.cluster, scope.id.0, from.partition));
     let (mut values, mut is_known, mut silent) = (0, true, 0_u8);
+    let mut occupied = Vec::new();
     for first in (from.partition..end).step_by(SURVEY_PARTITIONS.into()) {
         let range = first..end.min(first + SURVEY_PARTITIONS);
         for summary in survey(site, scope, &selection, range).await? {
             values += summary.values;
+            if !summary.is_empty() || scope.may_be_stale(&summary, selection.w) {
+                add_to_ranges(&mut occupied, summary.partition.get());
+            }
             silent = summary.coverage.silent.max(silent);
             is_known &= summary.fingerprint.is_some() && !summary.coverage.is_incomplete;
             is_known &= !scope.may_be_stale(&summary, selection.w);
@@ -172,7 +179,15 @@ pub(super) async fn fingerprint(site: &Site, scope: &Scope, request: &Parts) -> 
     let number = first_half.fold(0, |number: u128, byte| number << 8 | u128::from(byte));
     let fingerprint = is_known.then(|| format!("{number:032x}"));
     let (partitions, complete_for_w) = (scope.partitions.get(), silent.saturating_add(1));
-    Ok(reply::json(&Fingerprint { fingerprint, values, partitions, complete_for_w }))
+    let occupied = scope.is_consistent.then_some(occupied);
+    Ok(reply::json(&Fingerprint { fingerprint, values, partitions, complete_for_w, occupied }))
+}
+
+fn add_to_ranges(ranges: &mut Vec<[u16; 2]>, partition: u16) {
+    match ranges.last_mut() {
+        Some([_, end]) if partition <= *end + GAP_PARTITIONS_MAX => *end = partition + 1,
+        _ => ranges.push([partition, partition + 1]),
+    }
 }
 
 /// The cursor and the end partition in a query.

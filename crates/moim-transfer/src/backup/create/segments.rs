@@ -4,6 +4,7 @@
 //! run, the previous backup, or the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use moim_api::client::PageRequest;
 use moim_api::document::Fingerprint;
@@ -185,10 +186,12 @@ impl<'a> Copier<'a> {
         if let Some(empty) = empty_segment(&before, from, to) {
             return Ok(Entry::finished(namespace, empty));
         }
+        // No page reports the coverage of the groups that are skipped.
+        let complete_for_w = if before.occupied.is_some() { before.complete_for_w } else { 0 };
         Ok(Entry {
             next: Some(Cursor::start_of(from).to_string()),
             observation: Some(Observation::new(before, began_ms)),
-            ..Entry::finished(namespace, Segment { from, to, ..Segment::default() })
+            ..Entry::finished(namespace, Segment { from, to, complete_for_w, ..Segment::default() })
         })
     }
 
@@ -211,8 +214,9 @@ impl<'a> Copier<'a> {
             attempts_left -= 1;
             let mut entry = self.observe(namespace, from, to)?;
             let Some(start) = entry.next.clone() else { return Ok(entry.segment) };
+            let groups: Vec<_> = ranges_to_read(&entry).into_iter().flatten().collect();
             let mut snapshot =
-                Snapshot::begin(self.database, namespace, from..to, self.options, self.job)?;
+                Snapshot::begin(self.database, namespace, &groups, self.options, self.job)?;
             // The journal must not show the segment as finished before its last patch.
             let upload = |entry: &mut Entry, builder, from, is_patch| {
                 let next = entry.next.replace(start.clone());
@@ -270,9 +274,14 @@ impl<'a> Copier<'a> {
             let from: Option<Cursor> = from.parse().ok();
             let from = from.ok_or_else(|| Error::failed("the journal has an invalid cursor"))?;
             self.job.progress.set_position(from.partition.into(), self.partitions.into());
+            let mut ranges = ranges_to_read(entry).into_iter().filter(|it| it.end > from.partition);
+            let Some(range) = ranges.next() else {
+                entry.next = None;
+                break;
+            };
             let request = PageRequest {
-                from,
-                to_partition: Some(entry.segment.to),
+                from: from.max(Cursor::start_of(range.start)),
+                to_partition: Some(range.end),
                 allow_incomplete: self.options.allow_incomplete,
                 accepts_parts: true,
                 ..PageRequest::default()
@@ -288,7 +297,8 @@ impl<'a> Copier<'a> {
                     observation.add(record);
                 }
             }
-            entry.next = page.next.map(|cursor| cursor.to_string());
+            let next = page.next.or_else(|| ranges.next().map(|it| Cursor::start_of(it.start)));
+            entry.next = next.map(|cursor| cursor.to_string());
             let bytes: usize = page.records.iter().map(KeyRecord::bytes).sum();
             self.job.advance(page.records.len() as u64, bytes as u64)?;
             after_page(entry, &page.records)?;
@@ -363,6 +373,14 @@ impl<'a> Copier<'a> {
         self.start.journal.append(entry, known_files)?;
         self.place.put(Folder::Data, &name, bytes.into())
     }
+}
+
+/// The partitions of a segment without the consistent groups that were empty when its reading began. That state is their
+/// snapshot, so they need no leader. A page must not read them, because it could have a part of a later transaction.
+fn ranges_to_read(entry: &Entry) -> Vec<Range<u16>> {
+    let whole = [[entry.segment.from, entry.segment.to]];
+    let occupied = entry.observation.as_ref().and_then(Observation::occupied);
+    occupied.unwrap_or(&whole).iter().map(|&[first, end]| first..end).collect()
 }
 
 /// Returns a segment without files if all owners agree that the range is empty, and no node has a

@@ -9,7 +9,6 @@
 //! which makes the node keep that version. It reads the other parts after the last delta, when the log no longer matters.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::time::Instant;
 
 use moim_api::client::{GroupDelta, PageRequest};
@@ -64,11 +63,11 @@ pub(super) struct Snapshot<'a> {
 }
 
 impl<'a> Snapshot<'a> {
-    /// Notes the position of each group in a range of partitions.
+    /// Notes the position of the group of each of these partitions.
     pub(super) fn begin(
         database: &'a dyn Database,
         namespace: &'a str,
-        partitions: Range<u16>,
+        partitions: &[u16],
         options: &'a CreateOptions,
         job: &'a Job,
     ) -> Result<Self> {
@@ -89,7 +88,7 @@ impl<'a> Snapshot<'a> {
             paged: Vec::new(),
             patched: BTreeMap::new(),
         };
-        snapshot.round(&partitions.collect::<Vec<_>>(), &mut |_| Ok(()))?;
+        snapshot.round(partitions, &mut |_| Ok(()))?;
         Ok(snapshot)
     }
 

@@ -20,6 +20,10 @@ impl Observation {
         Self { before, began_ms, values_read: 0, has_new_value: false }
     }
 
+    pub(super) fn occupied(&self) -> Option<&[[u16; 2]]> {
+        self.before.occupied.as_deref()
+    }
+
     pub(super) fn add(&mut self, record: &KeyRecord) {
         let mut read = self.read();
         read.add(record.versions.iter().map(|it| it.written_ms));

@@ -282,7 +282,12 @@ impl Database for MemoryCluster {
         self.gate.pass()?;
         let range = partitions.unwrap_or(0..PARTITIONS);
         let records = self.records(namespace, Cursor::start_of(range.start), range.end);
+        let is_consistent =
+            self.contents.lock().policies.get(namespace).is_some_and(Namespace::is_consistent);
+        let has_keys = |at: &u16| records.iter().any(|it| position(&it.key).partition == *at);
+        let occupied = range.filter(has_keys).map(|at| [at, at + 1]).collect();
         Ok(Fingerprint {
+            occupied: (is_consistent && !self.lacks_quorum.get()).then_some(occupied),
             fingerprint: (!self.lacks_quorum.get())
                 .then(|| sha256(&KeyRecord::encode_all(&records))),
             values: records.len() as u64 + self.expired_values.get(),

@@ -47,6 +47,26 @@ fn a_backup_has_all_of_a_transaction_or_none_of_it() {
 }
 
 #[test]
+fn a_group_that_was_empty_gets_no_part_of_a_later_transaction() {
+    at_every_operation(|world, operations| {
+        let world = world.clone().with_groups();
+        world.source.set("carts", 7, "behind the empty group");
+        let before = world.source.snapshot();
+        let source = Arc::clone(&world.source);
+        world.gate.after(operations, move || {
+            (0..5).for_each(|key| source.set("carts", 6 + key * 8, "new"))
+        });
+        assert!(world.create().unwrap().backup.without_snapshot.is_empty());
+        let has_acted = world.gate.reset();
+        let contents = world.contents_of_backup();
+        assert!(contents == before || contents == world.source.snapshot(), "{contents:?}");
+        world.create().unwrap();
+        world.assert_backup_equals_source();
+        has_acted
+    });
+}
+
+#[test]
 fn a_copy_that_is_no_snapshot_is_kept_and_fails_the_command_only_on_request() {
     for state in [None, Some(DeltaState::TooLarge), Some(DeltaState::Gone)] {
         let world = with_one_large_group(&World::new());
