@@ -71,6 +71,10 @@ fn guarantees(namespace: &document::Namespace) -> Vec<String> {
             "MGET, MSET, DEL and EXISTS are not atomic across slots (key_by_key).".to_owned(),
         );
     }
+    if let Some(order) = &namespace.pipeline_order {
+        let scope = if order == "slot" { "only within a slot" } else { "across all keys" };
+        sentences.push(format!("A pipeline keeps its order {scope} (pipeline_order)."));
+    }
     sentences
 }
 
