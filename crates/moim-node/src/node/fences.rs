@@ -169,8 +169,7 @@ impl Node {
     fn follow_links(&mut self) {
         self.channels.reroute(&mut self.turn);
         self.fence.watch_groups(&mut self.turn);
-        self.coordinator.delivery_mut().reroute_attempts(&mut self.turn);
-        self.coordinator.delivery_mut().reroute_submissions(&mut self.turn);
+        self.coordinator.delivery_mut().reroute(&mut self.turn);
     }
 
     pub(super) fn on_fence_task(&mut self, task: FenceTask) {

@@ -3,8 +3,6 @@
 //! The request goes to the first owner that this node reaches, directly or through one peer. All nodes therefore choose
 //! the same leader while one link is down. If no owner has a majority, the request may run in a *merging* step instead
 //! (`forward`). That needs a weak level, or a sloppy namespace and another machine on this side of the split.
-//!
-//! An owner that has stalled is asked last (`turn/late`).
 
 use moim_commands::program::{Need, ProgramResult};
 use moim_core::NodeId;
@@ -19,6 +17,7 @@ use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::owners::{Owners, majority};
 use moim_state::turn::{Timer, Turn};
 
+use super::leaders::{self, GRACE_TIMEOUTS_MAX};
 use super::{Delivery, Operation};
 
 /// The interval at which a leader is asked whether it still has an attempt, in milliseconds.
@@ -27,12 +26,6 @@ const POLL_MS: u64 = 200;
 /// A request pauses for this many milliseconds when it has had [`QUICK_RETRIES`], or when all owners have declined it.
 const PAUSE_MS: u64 = 20;
 const QUICK_RETRIES: u32 = 4;
-
-/// A write waits this many timeouts beyond its deadline while a reachable leader is working on it.
-const GRACE_TIMEOUTS_MAX: u64 = 3;
-
-/// A request is not sent again for a stalled leader if its commands have more bytes than this. It may be the cause.
-pub(super) const SMALL_BYTES: usize = 64 << 10;
 
 /// The number of peers that are considered as relays to an owner.
 const RELAYS_MAX: usize = 3;
@@ -97,7 +90,7 @@ impl AttemptOp {
     fn until_mono_ms(&self, turn: &Turn) -> u64 {
         let timeouts = match self.sent {
             _ if !self.request.has_grace() => 0,
-            Some(sent) if sent.is_open(turn) => GRACE_TIMEOUTS_MAX,
+            Some(sent) if sent.is_open(turn) => GRACE_TIMEOUTS_MAX.into(),
             _ => 1,
         };
         self.job.admitted.deadline_mono_ms + timeouts * u64::from(turn.options.request_timeout_ms)
@@ -131,22 +124,13 @@ impl AttemptOp {
         peers.take(RELAYS_MAX).find(reaches).filter(|_| turn.keeps(FenceRule::Relay))
     }
 
-    fn is_small(&self) -> bool {
-        self.request.action.programs().iter().map(|it| it.code.weight()).sum::<usize>()
-            <= SMALL_BYTES
-    }
-
     /// Whether the current attempt should be given up, because its route is closed or its leader is bypassed.
-    fn needs_other_route(&self, turn: &Turn) -> bool {
-        let owners = &self.job.admitted.owners;
-        let is_bypassed = |it: Sent| turn.is_bypassed_in(self.request.namespace, owners, it.owner);
+    pub(super) fn needs_other_route(&self, turn: &Turn) -> bool {
+        let next = || Some(self.next_route(turn)?.owner);
         self.sent.is_some_and(|sent| {
             !sent.is_open(turn)
-                || (is_bypassed(sent)
-                    && sent.owner != turn.own()
-                    && self.is_small()
-                    && turn.now.mono_ms < self.job.admitted.deadline_mono_ms
-                    && self.next_route(turn).is_some_and(|next| !is_bypassed(next)))
+                || (leaders::should_leave(sent.owner, next, &self.job.admitted, turn)
+                    && leaders::is_brief(&self.request.action))
         })
     }
 
@@ -246,11 +230,10 @@ impl AttemptOp {
 impl Delivery {
     /// Starts a request whose step is fenced.
     pub(super) fn begin_attempts(&mut self, job: Job, request: Request, turn: &mut Turn) {
-        self.last_submission += 1;
         let op = AttemptOp {
             job,
             request,
-            id: RequestKey { origin: (turn.own(), turn.run), number: self.last_submission },
+            id: self.next_request_key(turn),
             sent: None,
             doubted: None,
             declined: Owners::new(),
@@ -303,24 +286,18 @@ impl Delivery {
     pub fn on_slow_attempt(&self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Attempt(op)) = self.operations.get(id) else { return };
         let Some(sent) = op.sent else { return };
-        let wait_ms = turn.probe_after_ms();
         let now_ms = turn.now.mono_ms;
-        if !op.is_small() || now_ms >= sent.mono_ms + POLL_MS {
+        if !leaders::is_brief(&op.request.action) || now_ms >= sent.mono_ms + POLL_MS {
             return;
         }
-        let AdmittedRequest { owners, sets, .. } = &op.job.admitted;
-        if sent.via != sent.owner {
+        if sent.via == sent.owner {
+            leaders::probe_if_quiet(sent.owner, &op.job.admitted, turn);
+        } else if turn.peers.is_large() {
             // The relay may have lost the leader since. In a large cluster its pulse takes a while to say so.
-            if turn.peers.is_large() {
-                sent.call(id, CallBody::Poll(op.job.admitted.target.place(), op.id), turn);
-            }
-        } else if turn.peers.is_silent_since(sent.owner, now_ms.saturating_sub(wait_ms / 2))
-            && let Some(witness) =
-                turn.witness_against(sent.owner, op.request.namespace, owners, *sets)
-        {
-            turn.probe(sent.owner, Some(witness));
+            sent.call(id, CallBody::Poll(op.job.admitted.target.place(), op.id), turn);
         }
-        turn.timers.set(now_ms + wait_ms.max((now_ms - sent.mono_ms) / 2), Timer::SlowAttempt(id));
+        turn.timers
+            .set(now_ms + leaders::next_probe_ms(sent.mono_ms, turn), Timer::SlowAttempt(id));
     }
 
     fn wait_for_attempt(&mut self, op: Box<AttemptOp>, wait_ms: u64, turn: &mut Turn) -> OpId {
@@ -449,15 +426,6 @@ impl Delivery {
             }
             Some(_) => self.on_attempt_answer(id, Answer::Unknown, turn),
             None => self.take_attempt(id).into_iter().for_each(|op| self.send_attempt(op, turn)),
-        }
-    }
-
-    /// Retries the requests whose leader is bypassed, or can no longer be reached on their route.
-    pub fn reroute_attempts(&mut self, turn: &mut Turn) {
-        let is_lost =
-            |op: &Operation| matches!(op, Operation::Attempt(op) if op.needs_other_route(turn));
-        for id in self.operations.ids_where(is_lost) {
-            self.on_attempt_answer(id, Answer::Unknown, turn);
         }
     }
 

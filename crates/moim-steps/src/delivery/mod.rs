@@ -11,6 +11,7 @@
 //! | `probes` | starting the puts, deletes and expiry checks that cause keyspace notifications |
 //! | `selection`, `forward` | choosing the node that serves a slot, and forwarding requests to it |
 //! | `handover` | returning slots to a node that has restarted |
+//! | `leaders` | the rules for all requests that go to a leader |
 //! | `attempts` | taking a request to the leader that fences its step |
 //! | `snapshot_reads` | answering `MGET` from this node's copies and one digest of a peer, without a step |
 //! | `submission` | taking a request in a consistent namespace to the leader of its group |
@@ -21,6 +22,7 @@ mod attempts;
 mod entry;
 mod forward;
 mod handover;
+mod leaders;
 mod operations;
 mod pipelines;
 mod probes;
@@ -140,12 +142,17 @@ impl Delivery {
     /// Records that `node` failed its part of an operation. Returns whether the operation belongs to this part or to the
     /// quorums.
     pub fn refused(&mut self, id: OpId, node: NodeId, why: ReplicaError, turn: &mut Turn) -> bool {
+        self.on_lost(id, turn) || self.quorums.refused(id, node, why, turn)
+    }
+
+    /// Continues a request that will get no answer from its node. Returns whether there is such a request.
+    fn on_lost(&mut self, id: OpId, turn: &mut Turn) -> bool {
         match self.operations.get(id) {
             Some(Operation::Forward(_)) => self.forward_lost(id, turn),
             Some(Operation::Submission(_)) => self.submission_lost(id, turn),
             Some(Operation::Attempt(_)) => self.on_attempt_answer(id, Answer::Unknown, turn),
             Some(Operation::Snapshot(_)) => self.give_up_snapshot(id, turn),
-            None => return self.quorums.refused(id, node, why, turn),
+            None => return false,
         }
         true
     }

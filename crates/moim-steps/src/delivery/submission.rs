@@ -3,8 +3,6 @@
 //! The request goes to the first reachable owner. If that owner refuses, disconnects or stays silent, the same request
 //! goes to the next one, until the deadline. The leader recognises a request that has already run. The client is told
 //! that a write was not done only if every attempt was refused.
-//!
-//! An owner that has stalled or yields is asked last (`turn/late`).
 
 use std::sync::Arc;
 
@@ -15,7 +13,7 @@ use moim_core::quorum::Level;
 use moim_protocol::api::{
     Action, Effect, Failure, Found, Intent, NotReady, Outcome, ReplicaError, Request, RequestId,
 };
-use moim_protocol::consensus::{Answer, ConsensusMessage, Reply, RequestKey, Route, Submission};
+use moim_protocol::consensus::{Answer, ConsensusMessage, Reply, Route, Submission};
 use moim_protocol::consistent::Token;
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::objects::Objects;
@@ -26,7 +24,7 @@ use moim_state::admitted::unavailable;
 use moim_state::owners::{OwnerSets, Owners, majority};
 use moim_state::turn::{Task, Timer, Turn};
 
-use super::attempts::SMALL_BYTES;
+use super::leaders::{self, GRACE_TIMEOUTS_MAX};
 use super::{Delivery, Operation};
 
 /// How often a request checks that its owner is still reachable, in milliseconds.
@@ -37,9 +35,6 @@ const RESEND_MS: u64 = 400;
 
 /// The pause after all owners have refused a request, in milliseconds.
 const PAUSE_MS: u64 = 25;
-
-/// How often a write that may have run gets another timeout to learn its outcome.
-const EXTENSIONS_MAX: u8 = 3;
 
 /// A request's stamp is this many milliseconds behind the clock, so that a leader with a slightly slower clock accepts it.
 const STAMP_LAG_MS: u64 = 250;
@@ -95,12 +90,12 @@ impl SubmissionOp {
         self.is_in_doubt |= writes && turn.keeps(Rule::Doubt);
     }
 
-    /// Gives a write that may have run more time, if its group is only slow. A timeout would lose the job that a pop has
-    /// removed. A timeout that the client has set is exact. Returns whether the request goes on.
+    /// Gives a write that may have run more time, if its group is only slow. A timeout that the client has set is exact.
+    /// Returns whether the request goes on.
     fn extend(&mut self, turn: &Turn) -> bool {
         let (owners, reachable) = self.reach(turn);
         let goes_on = self.is_in_doubt
-            && self.extensions < EXTENSIONS_MAX
+            && self.extensions < GRACE_TIMEOUTS_MAX
             && self.submission.request.as_ref().is_some_and(|it| it.timeout_ms.is_none())
             && reachable >= majority(owners)
             && turn.admission().is_ok();
@@ -126,58 +121,35 @@ impl SubmissionOp {
         let owners = self.job.admitted.owners.iter().copied();
         let owners = owners.filter(|it| turn.can_ask(*it) && !self.asked.contains(it));
         if !matches!(self.submission.route, Route::Local(_)) {
-            return owners.min_by_key(|&it| self.is_bypassed(it, turn));
+            return owners.min_by_key(|&it| {
+                leaders::is_bypassed(it, &self.job.admitted, turn)
+                    && turn.keeps(Safeguard::BypassInGroups)
+            });
         }
         let centre = |node| Some(&turn.record()?.member(node)?.member.dc);
         owners.min_by_key(|&it| (it != turn.own(), centre(it) != centre(turn.own())))
     }
 
-    fn is_bypassed(&self, owner: NodeId, turn: &Turn) -> bool {
-        turn.is_bypassed_in(self.submission.place.namespace, &self.job.admitted.owners, owner)
-            && turn.keeps(Safeguard::BypassInGroups)
-    }
-
-    /// The peer that has the current attempt, if the request may leave it when it stalls. A large request may be the cause
-    /// of the stall, and a watch is expected to wait.
+    /// The peer that has the current attempt, if the request may leave it when it stalls.
     fn replaceable_leader(&self, turn: &Turn) -> Option<NodeId> {
         let State::Sent(owner, _) = self.state else { return None };
-        let is_brief = |action: &Action| {
-            let bytes = match action {
-                Action::Put { value, .. } => value.value().len(),
-                _ => action.programs().iter().map(|it| it.code.weight()).sum(),
-            };
-            bytes <= SMALL_BYTES && action.watch().is_none()
-        };
         let may_leave = owner != turn.own()
             && self.submission.route == Route::Direct
-            && self.submission.request.as_ref().is_none_or(|it| is_brief(&it.action));
+            && self.submission.request.as_ref().is_none_or(|it| leaders::is_brief(&it.action));
         may_leave.then_some(owner)
     }
 
     /// Whether the current attempt should be given up, because its leader is bypassed and the next owner is not.
-    fn needs_other_leader(&self, turn: &Turn) -> bool {
-        self.replaceable_leader(turn).is_some_and(|it| self.is_bypassed(it, turn))
-            && self.next_owner(turn).is_some_and(|it| !self.is_bypassed(it, turn))
-            && turn.now.mono_ms < self.job.admitted.deadline_mono_ms
-    }
-
-    /// Probes the leader if it has gone quiet.
-    fn probe_leader(&self, turn: &mut Turn) {
-        let (admitted, namespace) = (&self.job.admitted, self.submission.place.namespace);
-        let quiet_since_ms = turn.now.mono_ms.saturating_sub(turn.probe_after_ms() / 2);
-        if let Some(leader) = self.replaceable_leader(turn)
-            && turn.peers.is_silent_since(leader, quiet_since_ms)
-            && let Some(witness) =
-                turn.witness_against(leader, namespace, &admitted.owners, admitted.sets)
-        {
-            turn.probe(leader, Some(witness));
-        }
+    pub(super) fn needs_other_route(&self, turn: &Turn) -> bool {
+        let leaves =
+            |it| leaders::should_leave(it, || self.next_owner(turn), &self.job.admitted, turn);
+        self.replaceable_leader(turn).is_some_and(leaves) && turn.keeps(Safeguard::BypassInGroups)
     }
 
     /// When the request next checks on its owner. The first checks come early, so that they find a stalled leader.
     fn check_mono_ms(&self, turn: &Turn) -> u64 {
         let now_ms = turn.now.mono_ms;
-        let early_ms = |_| turn.probe_after_ms().max((now_ms - self.sent_mono_ms) / 2);
+        let early_ms = |_| leaders::next_probe_ms(self.sent_mono_ms, turn);
         now_ms + self.replaceable_leader(turn).map_or(CHECK_MS, early_ms).min(CHECK_MS)
     }
 }
@@ -211,10 +183,9 @@ impl Delivery {
             action if action.is_of_key() => (Purpose::Reply, Some(action)),
             listing => (Purpose::Listing(listing), None),
         };
-        self.last_submission += 1;
         let submission = Submission {
             place: job.admitted.target.place(),
-            id: RequestKey { origin: (turn.own(), turn.run), number: self.last_submission },
+            id: self.next_request_key(turn),
             stamp: Hlc::from_millis(turn.now.wall_ms.saturating_sub(STAMP_LAG_MS)).next(),
             request: action.map(|action| Arc::new(Request { action, ..request })),
             pair_bytes_max: job.admitted.pair_bytes_max,
@@ -291,7 +262,9 @@ impl Delivery {
             State::Paused => {}
             State::Sent(owner, _) if !turn.can_ask(owner) => return self.submission_lost(id, turn),
             State::Sent(_, resend_ms) if now_ms < resend_ms => {
-                op.probe_leader(turn);
+                if let Some(leader) = op.replaceable_leader(turn) {
+                    leaders::probe_if_quiet(leader, &op.job.admitted, turn);
+                }
                 let check_ms = op.check_mono_ms(turn).min(resend_ms);
                 return turn.timers.set(check_ms, Timer::Submission(id));
             }
@@ -306,15 +279,6 @@ impl Delivery {
         }
         if let Some(op) = self.take_submission(id) {
             self.attempt(op, turn);
-        }
-    }
-
-    /// Sends the requests whose leader is bypassed to the next owner.
-    pub fn reroute_submissions(&mut self, turn: &mut Turn) {
-        let is_held_up =
-            |op: &Operation| matches!(op, Operation::Submission(op) if op.needs_other_leader(turn));
-        for id in self.operations.ids_where(is_held_up) {
-            self.submission_lost(id, turn);
         }
     }
 
