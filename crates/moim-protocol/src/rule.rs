@@ -359,6 +359,8 @@ rules! {
     Safeguard:
     /// A superseded write gets more time while it waits for a reachable owner.
     SlowTieBreaker "guard-slow-tie-breaker",
+    /// A fenced step reads at its write level if that is above a majority.
+    HighReads "guard-high-reads",
     /// A node that no longer owns a key forwards a put of siblings to an owner.
     SiblingsToOwners "guard-siblings-to-owners",
     /// A node begins new epochs in a partition that it has given away.

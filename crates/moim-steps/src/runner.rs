@@ -1,18 +1,21 @@
-//! Runs programs and updates, for the steps of available namespaces and the batches of consistent ones.
+//! Runs programs and updates, for ordinary steps, wide steps and the batches of consistent namespaces.
 //!
-//! The caller loads the keys, checks the watched keys, and commits the edits. The runner decides whether a run counts,
-//! must be repeated with more keys, or is rejected.
+//! The caller loads the keys and commits the edits. The runner applies the namespace's rules, checks `WATCH`, and limits the
+//! pages of a run. It then decides whether the run counts, must be repeated with more keys, or is rejected.
 
 use bytes::Bytes;
-use moim_commands::program::{ScriptEngine, StepLimit, Unfinished};
-use moim_commands::{Edit, Keys, NewValue, Refusal, Reply};
-use moim_core::NodeId;
+use moim_commands::program::{ProgramResult, ScriptEngine, StepLimit, Unfinished};
+use moim_commands::{Edit, Keys, NewValue, Refusal, Reply, Rules};
 use moim_core::object::paged::{Allowance, Miss};
+use moim_core::object::stream::IdLane;
+use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Intent, Outcome, ReplicaError};
+use moim_protocol::mutations::Mutation;
 use moim_protocol::options::Options;
 use moim_protocol::outcome::outcome_of;
-use moim_protocol::program::Program;
+use moim_protocol::program::{Program, Watched};
 use moim_protocol::update::Update;
+use moim_state::turn::Turn;
 use moim_state::wanted::Wanted;
 
 /// How often one program may run again because it used keys that it did not declare.
@@ -59,27 +62,52 @@ pub(crate) struct Runner {
     /// How often this work has already ended with [`Run::Load`].
     pub(crate) rounds: u32,
     pub(crate) edits: Edits,
-    pub(crate) pages: Allowance,
+    /// Whether the run ends with [`Run::Deferred`] instead of waiting for a page.
+    pub(crate) may_defer: bool,
+    /// Whether another thread may compute the run's large removals.
+    pub(crate) may_use_background: bool,
+}
+
+/// Returns empty keys with the rules of a namespace, for a step in the slot of `key`. `adapt` may change those rules.
+pub(crate) fn new_keys(
+    (namespace, key): (NamespaceId, &[u8]),
+    is_first_owner: bool,
+    adapt: impl FnOnce(Rules) -> Rules,
+    turn: &Turn,
+) -> Keys {
+    let policy = turn.placement.policy(namespace);
+    let rules = Rules {
+        collection_bytes_max: turn.options.collection_bytes_max,
+        renames_pages: true,
+        fullness: turn.fullness(namespace),
+        ..policy.map_or_else(Rules::default, |it| it.rules(it.slot_of(key)))
+    };
+    let lane = if is_first_owner { IdLane::FIRST_OWNER } else { IdLane::of_substitute(turn.own()) };
+    let mut keys = Keys::new(adapt(rules)).with_id_lane(lane);
+    keys.set_notifier(turn.notifier(namespace));
+    keys
 }
 
 impl Runner {
-    /// The conditions for a lock request. It has no limits, because a committed step must get its writes stored.
-    pub(crate) fn for_locks(now_ms: u64, edits: Edits, may_defer: bool) -> Self {
-        let pages =
-            if may_defer { Allowance::deferring(u64::MAX) } else { Allowance::blocking(u64::MAX) };
-        Self { now_ms, rounds: 0, edits, pages }
+    /// The conditions for the first run of some work.
+    pub(crate) fn new(now_ms: u64, edits: Edits) -> Self {
+        Self { now_ms, rounds: 0, edits, may_defer: true, may_use_background: false }
     }
 
+    /// Runs a client's work. `is_unchanged` says whether a key was stored as its client has watched it.
     pub(crate) fn run(
         self,
         work: Work<'_>,
-        keys: &mut Keys,
+        (keys, wanted): (&mut Keys, &mut Wanted),
+        is_unchanged: &dyn Fn(&Watched, &Bytes, &Turn) -> bool,
         scripts: &mut dyn ScriptEngine,
-        context: (&mut Wanted, NodeId, &Options),
+        turn: &mut Turn,
     ) -> Run {
-        if matches!(work, Work::Program(it) if it.watched_keys().any(|key| keys.is_locked(key))) {
+        if let Work::Program(program) = work
+            && let Some(stopped) = check_watched(program, keys, is_unchanged, turn)
+        {
             keys.begin(self.now_ms);
-            return Run::Locked;
+            return stopped;
         }
         let run = |keys: &mut Keys| match work {
             Work::Update(update, key) => update.apply(keys, key),
@@ -91,17 +119,39 @@ impl Runner {
                 Outcome::Ran(program.code.run(keys, scripts))
             }
         };
-        self.run_with(run, keys, context)
+        let pager = &turn.store.pages.pager;
+        let computations = pager.computations();
+        let mut pages = wanted.allowance(self.may_defer, pager, &turn.options);
+        if self.may_use_background {
+            pages = wanted.allow_background(pages);
+        }
+        let run = self.run_within(pages, run, (keys, wanted), turn);
+        wanted.note_computations(computations, pager);
+        if let Run::Done(_) | Run::Rejected(_) = run {
+            turn.store.observed.note_script_reads(keys);
+        }
+        run
     }
 
-    pub(crate) fn run_with(
+    /// Runs the request of a wide step. It has no limits, because a committed step must get its writes stored.
+    pub(crate) fn run_unlimited(
         self,
         run: impl FnOnce(&mut Keys) -> Outcome,
-        keys: &mut Keys,
-        (wanted, own, options): (&mut Wanted, NodeId, &Options),
+        keys: (&mut Keys, &mut Wanted),
+        turn: &Turn,
+    ) -> Run {
+        let allow = if self.may_defer { Allowance::deferring } else { Allowance::blocking };
+        self.run_within(allow(u64::MAX), run, keys, turn)
+    }
+
+    fn run_within(
+        self,
+        mut pages: Allowance,
+        run: impl FnOnce(&mut Keys) -> Outcome,
+        (keys, wanted): (&mut Keys, &mut Wanted),
+        turn: &Turn,
     ) -> Run {
         keys.begin(self.now_ms);
-        let mut pages = self.pages;
         let outcome = pages.attempt(|| keys.attempt(run).ok()).ok().flatten();
         wanted.page_bytes = pages.loaded_bytes;
         let unread = match keys.end() {
@@ -114,7 +164,7 @@ impl Runner {
                 return match keys.miss() {
                     None => Run::Omitted,
                     Some(Miss::Later) => Run::Deferred,
-                    Some(miss) => Run::Rejected(outcome_of_miss(miss, own, options)),
+                    Some(miss) => Run::Rejected(outcome_of_miss(miss, turn.own(), &turn.options)),
                 };
             }
             Err(Unfinished::Refused(refusal)) => return Run::Rejected(outcome_of(refusal)),
@@ -127,6 +177,24 @@ impl Runner {
             Run::Rejected(too_many_rounds())
         }
     }
+}
+
+/// Returns the end of a program that must not run, because a watched key has changed or is locked.
+fn check_watched(
+    program: &Program,
+    keys: &Keys,
+    is_unchanged: &dyn Fn(&Watched, &Bytes, &Turn) -> bool,
+    turn: &Turn,
+) -> Option<Run> {
+    let has_changed = |(watched, key): (&Watched, &Bytes)| {
+        keys.is_changed(key) || !is_unchanged(watched, key, turn)
+    };
+    if program.watched.iter().zip(program.watched_keys()).any(has_changed)
+        && !turn.has_bug(Mutation::WatchedIgnored)
+    {
+        return Some(Run::Rejected(Outcome::Ran(ProgramResult::WatchedKeyChanged)));
+    }
+    program.watched_keys().any(|key| keys.is_locked(key)).then_some(Run::Locked)
 }
 
 /// The outcome of a request that has changed nothing, because it could not get its pages.

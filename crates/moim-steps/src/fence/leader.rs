@@ -111,8 +111,12 @@ impl Lead {
             (batch.reveals, batch.has_remote_marks) = (step.reveals, step.has_remote_marks);
             batch.check = step.check.map(Arc::new);
             begun = begun.min(step.begun);
-            batch.writes.append(&mut step.writes);
-            replies.append(&mut step.replies);
+            if batch.steps.len() == 1 {
+                (batch.writes, replies) = (step.writes, step.replies);
+            } else {
+                batch.writes.append(&mut step.writes);
+                replies.append(&mut step.replies);
+            }
         }
         for (id, _) in &replies {
             self.pending.entry(*id).and_modify(|pending| pending.is_proposed = true);

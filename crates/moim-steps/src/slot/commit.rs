@@ -151,11 +151,6 @@ impl Step {
         None
     }
 
-    /// The time up to which the step has seen every write of a key.
-    fn complete(&self, key: &[u8]) -> Hlc {
-        self.part(key).map_or(Hlc::ZERO, |part| part.complete)
-    }
-
     /// The failure for a revision of a version that is stamped too far ahead. The revision would
     /// need a later stamp, and this node's clock must not follow that far.
     fn ahead_of_clock(&mut self, edits: &[Edit], turn: &Turn) -> Option<Outcome> {
@@ -239,7 +234,8 @@ impl Slots {
             if step.admitted.conflict == Conflict::Lww {
                 let dot = quorums.next_lww_dot(turn);
                 step.written = runs_again.then(|| SingleWrite::new(edit.key.clone(), dot));
-                let stored = Self::lww_object(step, &job.admitted.target, edit, quorums, turn);
+                let key = (&job.admitted.target, step.part(&edit.key));
+                let stored = Self::lww_object(step, key, edit, quorums, turn);
                 quorums.begin_write(job, stored, None, turn);
                 continue;
             }
@@ -256,16 +252,16 @@ impl Slots {
         }
     }
 
-    /// Stamps the object that stores an edit in an `lww` namespace.
+    /// Stamps the object that stores an edit in an `lww` namespace. `part` is the step's read of the key.
     pub(super) fn lww_object(
         step: &Step,
-        target: &Target,
+        (target, part): (&Target, Option<&Part>),
         edit: Edit,
         quorums: &mut Quorums,
         turn: &mut Turn,
     ) -> StoredObject {
         let author = edit.author;
-        let stored = Self::stamp_edit(step, target, edit, quorums, turn);
+        let stored = Self::stamp_edit(step, (target, part), edit, quorums, turn);
         if let Some(author) = author {
             turn.store.observed.note_author(author, &target.data_key, stored.header.digest());
         }
@@ -274,12 +270,11 @@ impl Slots {
 
     fn stamp_edit(
         step: &Step,
-        target: &Target,
+        (target, part): (&Target, Option<&Part>),
         edit: Edit,
         quorums: &mut Quorums,
         turn: &mut Turn,
     ) -> StoredObject {
-        let part = step.part(&edit.key);
         let held = part.and_then(|part| part.held.as_ref());
         observe(held, turn);
         if let Some(counter) = part.and_then(|part| collection::incremented(part, &edit, turn)) {
@@ -305,7 +300,7 @@ impl Slots {
                 .clone()
                 .unwrap_or_else(|| collection::revised(part, contents, edit.independent, turn));
         }
-        let complete = step.complete(&edit.key);
+        let complete = part.map_or(Hlc::ZERO, |part| part.complete);
         turn.clock.observe(complete);
         let base = base_of(target.place(), &edit.key, held, complete, turn);
         let base = Self::wide_base(step, &edit, base, quorums, turn)

@@ -190,9 +190,9 @@ impl Step {
             own: turn.own(),
             options: &turn.options,
         };
-        let runner = Runner::for_locks(turn.now.wall_ms, Edits::Joined, true);
+        let runner = Runner::new(turn.now.wall_ms, Edits::Joined);
         let work = |keys: &mut Keys| run(keys, &host);
-        runner.run_with(work, &mut self.keys, (&mut waiter.wanted, turn.own(), &turn.options))
+        runner.run_unlimited(work, (&mut self.keys, &mut waiter.wanted), turn)
     }
 
     /// Records the writes of a wide step that the last run has applied.

@@ -22,6 +22,7 @@
 //! | `step` | the state of one step, and reading its keys |
 //! | `running` | running its requests |
 //! | `checking` | reading this node's copies, which the other owners confirm |
+//! | `high_levels` | reading at a write level above a majority |
 //! | `culprits` | failing only the requests that a bad key concerns |
 //! | `memory` | loading the large collections that a step needs, within a limit for all steps |
 //! | `loading` | waiting for large collections, while the queue serves other keys |
@@ -40,6 +41,7 @@ mod collection;
 mod commit;
 mod culprits;
 mod expiry;
+mod high_levels;
 mod leased;
 mod loading;
 mod locks;

@@ -181,12 +181,14 @@ impl Slots {
         }
         let frees_room = step.frees_room(&edits, turn);
         let write = |edit: Edit| {
-            let target = step.target_of(&edit.key, turn);
+            let part = step.part(&edit.key);
+            let target =
+                part.map_or_else(|| step.target_of(&edit.key, turn), |it| it.target.clone());
             let read = (edit.independent && step.checking.is_some()).then(|| {
-                let base = step.part(&edit.key).and_then(|part| part.held.as_ref()?.base());
+                let base = part.and_then(|part| part.held.as_ref()?.base());
                 base.map_or((Hlc::ZERO, NodeId(0)), |it| (it.written, it.dot.actor.node))
             });
-            let stored = Self::lww_object(step, &target, edit, quorums, turn);
+            let stored = Self::lww_object(step, (&target, part), edit, quorums, turn);
             StepWrite { target, stored, frees_room, read }
         };
         let writes: Vec<StepWrite> = edits.into_iter().map(write).collect();

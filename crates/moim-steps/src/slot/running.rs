@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use moim_commands::Refusal;
-use moim_commands::program::{ProgramResult, ScriptEngine};
-use moim_protocol::api::Outcome;
-use moim_protocol::mutations::Mutation;
+use moim_commands::program::ScriptEngine;
+use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::outcome::outcome_of;
-use moim_protocol::program::Program;
+use moim_protocol::program::{Program, Watched};
 use moim_replication::quorums::{Origin, Quorums};
 use moim_state::locks::LockRequest;
 use moim_state::locks::parts::PartRequest;
@@ -14,7 +13,7 @@ use moim_state::turn::Turn;
 use moim_state::wanted::{self, Wanted};
 
 use super::memory::Loading;
-use super::step::{Part, Step};
+use super::step::Step;
 use super::waiter::{Task, Waiter};
 use super::{Budget, Slots, watch};
 use crate::runner::{self, Edits, Run, Runner, Work};
@@ -29,7 +28,7 @@ impl Step {
         waiter: &mut Waiter,
         scripts: &mut dyn ScriptEngine,
         spent_ns: &mut u64,
-        turn: &Turn,
+        turn: &mut Turn,
     ) -> Run {
         let first_key = waiter.next_program().and_then(|program| program.keys.first());
         self.keys.run_in(first_key.map_or_else(|| waiter.admitted.target.key(), Bytes::as_ref));
@@ -41,31 +40,31 @@ impl Step {
             let run = self.run_part_request(request, waiter, turn);
             return self.unless_too_large(run, waiter);
         }
-        let work = match (&waiter.task, waiter.task.programs().get(waiter.results.len())) {
-            (Task::Update(update), _) => Work::Update(update, waiter.admitted.target.key()),
-            (_, Some(program)) if self.is_as_watched(program, turn) => Work::Program(program),
-            _ => return Run::Rejected(Outcome::Ran(ProgramResult::WatchedKeyChanged)),
+        let work = match &waiter.task {
+            Task::Update(update) => Work::Update(update, waiter.admitted.target.key()),
+            task => match task.programs().get(waiter.results.len()) {
+                Some(program) => Work::Program(program),
+                None => return Run::Rejected(Outcome::Failed(Failure::BadContext)),
+            },
         };
-        let pager = &turn.store.pages.pager;
-        if !pager.has_computed(waiter.wanted.awaited_computations) {
+        if !turn.store.pages.pager.has_computed(waiter.wanted.awaited_computations) {
             return Run::Deferred;
         }
-        let computations = pager.computations();
         self.keys.limit_pairs(waiter.admitted.pair_bytes_max);
-        let pages = waiter.wanted.allowance(true, pager, &turn.options);
-        let runner = Runner {
-            now_ms: turn.now.wall_ms,
-            rounds: self.rounds,
-            edits: Edits::Joined,
-            pages: waiter.wanted.allow_background(pages),
+        let is_unchanged = |watched: &Watched, key: &Bytes, turn: &Turn| {
+            let Some(part) = self.positions.get(key).map(|&at| &self.parts[at]) else {
+                return false;
+            };
+            let complete = turn.copies.complete_until(part.target.partition);
+            watch::is_unchanged(watched, part.held.as_ref(), complete, turn)
         };
-        let run = runner.run(
-            work,
-            &mut self.keys,
-            scripts,
-            (&mut waiter.wanted, turn.own(), &turn.options),
-        );
-        waiter.wanted.note_computations(computations, pager);
+        let runner = Runner {
+            rounds: self.rounds,
+            may_use_background: true,
+            ..Runner::new(turn.now.wall_ms, Edits::Joined)
+        };
+        let run =
+            runner.run(work, (&mut self.keys, &mut waiter.wanted), &is_unchanged, scripts, turn);
         *spent_ns += self.keys.spent_ns();
         // The server pings the peers while a script runs.
         if let Some(fencing) = &mut self.fencing
@@ -83,21 +82,6 @@ impl Step {
         // The values of other requests may have taken the memory. Otherwise the next step would not have more.
         waiter.needs_all_memory = self.memory.has_several;
         if waiter.needs_all_memory { run } else { Run::Rejected(outcome_of(Refusal::Omitted)) }
-    }
-
-    fn is_as_watched(&self, program: &Program, turn: &Turn) -> bool {
-        turn.has_bug(Mutation::WatchedIgnored)
-            || program.watched.iter().zip(program.watched_keys()).all(|(watched, key)| {
-                let is_unchanged = |part: &Part| {
-                    watch::is_unchanged(
-                        watched,
-                        part.held.as_ref(),
-                        turn.copies.complete_until(part.target.partition),
-                        turn,
-                    )
-                };
-                !self.keys.is_changed(key) && self.part(key).is_some_and(is_unchanged)
-            })
     }
 
     /// Whether the next requests may run while this one waits for a quorum read of its undeclared keys.
@@ -137,10 +121,12 @@ impl Step {
             match ran {
                 Run::Done(outcome) | Run::Rejected(outcome) => {
                     self.reply_bytes += runner::reply_bytes(&outcome);
-                    turn.store.observed.note_script_reads(&mut self.keys);
                     if let Some(program) = waiter.next_program().filter(|_| waiter.admitted.is_use)
                     {
                         turn.limits.count_program(self.queue.0, program, &self.keys);
+                    }
+                    if waiter.results.is_empty() {
+                        waiter.results.reserve_exact(waiter.programs().len().max(1));
                     }
                     waiter.results.push(outcome);
                     waiter.wanted = Wanted::default();

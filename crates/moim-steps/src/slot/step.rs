@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use moim_commands::Keys;
 use moim_commands::program::{Access, ScriptEngine};
-use moim_commands::{Keys, Rules};
 use moim_core::clock::Hlc;
 use moim_core::object::Header;
-use moim_core::object::stream::IdLane;
 use moim_core::ring::Slot;
 use moim_protocol::api::Outcome;
 use moim_protocol::message::fence::StepId;
@@ -25,6 +24,7 @@ use moim_state::turn::{Turn, field_deadline_ms};
 use super::checking::Checking;
 use super::commit::SingleWrite;
 use super::expiry::Expiries;
+use super::high_levels::HighRead;
 use super::loading::{Aside, StepLoads};
 use super::locks::StepLocks;
 use super::memory::{Memory, Share};
@@ -32,7 +32,7 @@ use super::proposal::Fencing;
 use super::running::Stop;
 use super::waiter::{Task, Waiter};
 use super::{Budget, SlotQueue, Slots};
-use crate::read_limits;
+use crate::{read_limits, runner};
 
 /// A step takes no further request once it has this many keys or requests. It also reads at most so many keys at once.
 const STEP_KEYS: usize = 1_024;
@@ -51,6 +51,7 @@ pub(super) struct Part {
     pub(super) is_reserved: bool,
     /// Whether the step must read the key from a majority, even if it reads other keys from this node.
     pub(super) needs_quorum: bool,
+    pub(super) high_read: HighRead,
     /// The next state of a paged collection. It is made before the step's first write, because that can fail.
     pub(super) revised: Option<StoredObject>,
 }
@@ -153,6 +154,7 @@ impl Step {
         let expected = waiting.len().min(requests_max);
         step.pending.reserve_exact(expected);
         step.ran.reserve_exact(expected);
+        step.parts.reserve(expected);
         while step.pending.len() < requests_max
             && step.parts.len() < keys_max
             && skipped.len() < if is_of_group { STEP_KEYS } else { 1 }
@@ -200,24 +202,9 @@ impl Step {
         share: Share,
         turn: &Turn,
     ) -> Self {
-        let policy = turn.placement.policy(admitted.target.namespace);
-        let rules =
-            policy.map_or_else(Rules::default, |it| it.rules(it.slot_of(admitted.target.key())));
-        let rules = Rules {
-            collection_bytes_max: turn.options.collection_bytes_max,
-            renames_pages: true,
-            fullness: turn.fullness(queue.0),
-            ..rules
-        };
-        let id_lane = if turn.placement.is_first_leader(admitted.target.place())
-            || turn.has_bug(Mutation::IdsShareLane)
-        {
-            IdLane::FIRST_OWNER
-        } else {
-            IdLane::of_substitute(turn.own())
-        };
-        let mut keys = Keys::new(rules).with_id_lane(id_lane);
-        keys.set_notifier(turn.notifier(queue.0));
+        let is_first = turn.placement.is_first_leader(admitted.target.place())
+            || turn.has_bug(Mutation::IdsShareLane);
+        let keys = runner::new_keys((queue.0, admitted.target.key()), is_first, |it| it, turn);
         Self {
             queue,
             number,
@@ -329,6 +316,7 @@ impl Step {
             complete: Hlc::ZERO,
             is_reserved: false,
             needs_quorum: false,
+            high_read: HighRead::Untried,
             revised: None,
         });
     }
@@ -392,6 +380,7 @@ impl Step {
             StepEvent::Own(copy) => self.take_own_copy(at, copy, budget, turn),
             StepEvent::Read(stored, complete) => {
                 self.parts[at].complete = complete;
+                self.parts[at].high_read = HighRead::Ended;
                 self.load(at, stored, budget, turn);
             }
             StepEvent::Loaded | StepEvent::Ended(Outcome::Written { .. }) => {}
@@ -399,6 +388,10 @@ impl Step {
                 if let Some(fencing) = &mut self.fencing {
                     fencing.holders = holders;
                 }
+            }
+            StepEvent::Ended(failed) if self.may_read_again(at, &failed) => {
+                self.parts[at].high_read = HighRead::Ended;
+                self.memory.rereads.push(at);
             }
             StepEvent::Ended(failed) => {
                 self.failed.get_or_insert(failed);
@@ -545,21 +538,28 @@ impl Slots {
         let rereads: Vec<usize> = step.memory.rereads.drain(..rereads).collect();
         let mut is_first = true;
         for at in unread.chain(rereads) {
-            if self.read_own_copy(step, at, turn) {
+            let is_high = step.needs_high_read(at, turn);
+            if !is_high && self.read_own_copy(step, at, turn) {
                 continue;
             }
             let origin = Origin::Step(step.part_at(at, false));
             step.awaited += 1;
             step.parts[at].needs_quorum = true;
-            let admitted = AdmittedRequest {
+            let mut admitted = AdmittedRequest {
                 target: step.target_at(at),
                 counts_misses: std::mem::take(&mut is_first),
                 wants_elements: step.parts[at].is_reserved,
                 pass: step.checking.as_mut().map(|checking| checking.pass()),
                 ..step.admitted.clone()
             };
+            if is_high {
+                step.begin_high_read(at, &mut admitted, turn);
+            }
             self.begin_step_read(Job { origin, admitted }, quorums, turn);
-            Self::load_ahead(step, at, quorums, turn);
+            // A failed load could not be told from a failed read.
+            if !is_high {
+                Self::load_ahead(step, at, quorums, turn);
+            }
         }
     }
 }

@@ -11,11 +11,10 @@ use moim_commands::program::{ProgramResult, ScriptEngine};
 use moim_commands::{Held, Keys, NewValue, Refusal, Rules, Value};
 use moim_core::NodeId;
 use moim_core::object::Context;
-use moim_core::object::stream::IdLane;
 use moim_protocol::api::Outcome;
 use moim_protocol::consistent::fencing_number;
 use moim_protocol::outcome::outcome_of;
-use moim_protocol::program::Program;
+use moim_protocol::program::{Program, Watched};
 use moim_protocol::rule::WideRule;
 use moim_protocol::wire::submission::{decode_outcome, encode_outcome};
 use moim_state::locks::hidden_edit;
@@ -69,27 +68,18 @@ impl Trial {
 
 impl Step {
     fn new_trial(&mut self, limit: usize, turn: &Turn) -> Trial {
-        let namespace = self.terms.namespace;
-        let rules =
-            turn.placement.policy(namespace).map(|it| it.rules(self.lock.home)).unwrap_or_default();
-        let rules = Rules {
-            slot: None,
-            reads_before_writes: true,
-            collection_bytes_max: turn.options.collection_bytes_max,
-            fullness: turn.fullness(namespace),
-            ..rules
-        };
-        let lane = if self.has_first_owners {
-            IdLane::FIRST_OWNER
-        } else {
-            IdLane::of_substitute(turn.own())
-        };
-        let mut keys = Keys::new(rules).with_id_lane(lane);
+        let across_slots =
+            |rules| Rules { slot: None, reads_before_writes: true, renames_pages: false, ..rules };
+        let mut keys = runner::new_keys(
+            (self.terms.namespace, &[]),
+            self.has_first_owners,
+            across_slots,
+            turn,
+        );
         // In the last round the runner rejects a program that meets unread keys, so its writes must be undone.
         if self.rounds <= runner::ROUNDS_MAX {
             keys = keys.for_trial();
         }
-        keys.set_notifier(turn.notifier(namespace));
         for (key, read) in &self.keys {
             keys.load(key.clone(), read.held.clone());
         }
@@ -158,29 +148,21 @@ impl Step {
         scripts: &mut dyn ScriptEngine,
         turn: &mut Turn,
     ) -> Option<Outcome> {
-        if !self.is_as_watched(program, &trial.keys, turn) {
-            return Some(Outcome::Ran(ProgramResult::WatchedKeyChanged));
-        }
         if self.is_consistent {
             trial.keys.set_fencing_number(fencing_number(self.begun) + trial.programs as u64);
         }
-        let mut wanted = Wanted::default();
-        let pages = wanted.allowance(true, &turn.store.pages.pager, &turn.options);
-        let runner =
-            Runner { now_ms: trial.now_ms, rounds: self.rounds - 1, edits: Edits::Joined, pages };
+        let runner = Runner { rounds: self.rounds - 1, ..Runner::new(trial.now_ms, Edits::Joined) };
         let run = runner.run(
             runner::Work::Program(program),
-            &mut trial.keys,
+            (&mut trial.keys, &mut Wanted::default()),
+            &|watched, key, turn| self.is_unchanged(watched, key, turn),
             scripts,
-            (&mut wanted, turn.own(), &turn.options),
+            turn,
         );
         trial.spent_ns += trial.keys.spent_ns();
         trial.stubs.extend(trial.keys.wanted().keys().cloned());
         match run {
-            Run::Done(outcome) | Run::Rejected(outcome) => {
-                turn.store.observed.note_script_reads(&mut trial.keys);
-                return Some(outcome);
-            }
+            Run::Done(outcome) | Run::Rejected(outcome) => return Some(outcome),
             Run::Load(_) if self.rounds > 1 && !turn.keeps(WideRule::RunAgain) => {
                 return Some(Outcome::Ran(ProgramResult::of("$-1\r\n")));
             }
@@ -199,17 +181,13 @@ impl Step {
         None
     }
 
-    fn is_as_watched(&self, program: &Program, keys: &Keys, turn: &Turn) -> bool {
-        program.watched.iter().zip(program.watched_keys()).all(|(watched, key)| {
-            let Some(read) = self.keys.get(key).filter(|_| !keys.is_changed(key)) else {
-                return false;
-            };
-            if self.is_consistent {
-                matches!(watched.context, Some(Context::Lww(seen)) if read.last_change <= seen)
-            } else {
-                is_unchanged(watched, read.header.as_ref(), read.complete, turn)
-            }
-        })
+    fn is_unchanged(&self, watched: &Watched, key: &[u8], turn: &Turn) -> bool {
+        let Some(read) = self.keys.get(key) else { return false };
+        if self.is_consistent {
+            matches!(watched.context, Some(Context::Lww(seen)) if read.last_change <= seen)
+        } else {
+            is_unchanged(watched, read.header.as_ref(), read.complete, turn)
+        }
     }
 }
 

@@ -103,12 +103,9 @@ impl Batch {
             own: turn.own(),
             options: &turn.options,
         };
-        let runner = Runner::for_locks(self.now_ms(), Edits::Replacing, may_defer);
-        let run = runner.run_with(
-            |keys| request.run(keys, &host),
-            keys,
-            (&mut self.wanted, turn.own(), &turn.options),
-        );
+        let runner = Runner { may_defer, ..Runner::new(self.now_ms(), Edits::Replacing) };
+        let run =
+            runner.run_unlimited(|keys| request.run(keys, &host), (keys, &mut self.wanted), turn);
         if let Run::Done(_) = run {
             self.locks.has_released |= request.releases();
             if let Some(slot) = request.writes() {

@@ -8,10 +8,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_commands::events::{Class, events_of_set};
-use moim_commands::program::{ProgramResult, ScriptEngine};
+use moim_commands::program::ScriptEngine;
 use moim_commands::{Edit, Keys, NewValue, Refusal, Rules, Value};
 use moim_core::object::paged::Allowance;
-use moim_core::object::stream::IdLane;
 use moim_core::object::{Context as VersionContext, Draft, Header, Object};
 use moim_core::ring::Slot;
 use moim_protocol::api::{Action, Expiry, Failure, NotReady, Outcome, Request};
@@ -19,7 +18,7 @@ use moim_protocol::consensus::{Answer, Reply};
 use moim_protocol::consistent::{Operation, Precondition, Watch, fencing_number};
 use moim_protocol::namespace::{Namespace, PAIR_BYTES_MAX};
 use moim_protocol::outcome::outcome_of;
-use moim_protocol::program::Program;
+use moim_protocol::program::{Program, Watched};
 use moim_protocol::rule::Rule;
 use moim_protocol::wire::submission::{decode_outcome, encode_outcome};
 use moim_state::locks::{LockReply, LockRequest, Verb};
@@ -351,9 +350,6 @@ impl Batch {
                     .to_outcome(),
             );
         }
-        if !self.is_as_watched(program, scope.log, cx.turn) {
-            return Some(Outcome::Ran(ProgramResult::WatchedKeyChanged));
-        }
         let outcome =
             self.run_command(Work::Program(program), &program.keys, scope, scripts, cx)?;
         if let (Action::Run(_), false) = (&scope.request.action, self.is_local) {
@@ -381,35 +377,21 @@ impl Batch {
         is_ready
     }
 
-    /// Whether no watched key has been written since the client read it.
-    fn is_as_watched(&self, program: &Program, log: &Log, turn: &Turn) -> bool {
-        program.watched.iter().zip(program.watched_keys()).all(|(watched, key)| {
-            let Some(VersionContext::Lww(since)) = watched.context else { return false };
-            if let Some(header) = self.keys.get(key).and_then(|slot| slot.header()) {
-                return header.written() <= since;
-            }
-            // The key may have come and gone, and a deletion leaves no trace outside the log.
-            let logged = log.later_than(since).flat_map(|entry| &entry.changes);
-            let is_written =
-                logged.chain(&self.changes).any(|it| it.stamp > since && it.key == *key);
-            !turn.keeps(Rule::WatchSeesDeletions) || (since >= log.start() && !is_written)
-        })
+    /// Whether a watched key has not been written since the client read it.
+    fn is_unchanged(&self, watched: &Watched, key: &Bytes, log: &Log, turn: &Turn) -> bool {
+        let Some(VersionContext::Lww(since)) = watched.context else { return false };
+        if let Some(header) = self.keys.get(key).and_then(|slot| slot.header()) {
+            return header.written() <= since;
+        }
+        // The key may have come and gone, and a deletion leaves no trace outside the log.
+        let logged = log.later_than(since).flat_map(|entry| &entry.changes);
+        let is_written = logged.chain(&self.changes).any(|it| it.stamp > since && it.key == *key);
+        !turn.keeps(Rule::WatchSeesDeletions) || (since >= log.start() && !is_written)
     }
 
     pub(super) fn new_keys(&self, key: &[u8], pair_bytes_max: u64, turn: &Turn) -> Keys {
-        let policy = turn.placement.policy(self.place.namespace);
-        let rules = policy.map_or_else(Rules::default, |it| it.rules(it.slot_of(key)));
-        let collection_bytes_max = turn.options.collection_bytes_max;
-        let rules = Rules {
-            collection_bytes_max,
-            renames_pages: true,
-            fullness: turn.fullness(self.place.namespace),
-            pair_bytes_max: pair_bytes_max.min(PAIR_BYTES_MAX),
-            ..rules
-        };
-        let mut keys = Keys::new(rules).with_id_lane(IdLane::FIRST_OWNER);
-        keys.set_notifier(turn.notifier(self.place.namespace));
-        keys
+        let limited = |rules| Rules { pair_bytes_max: pair_bytes_max.min(PAIR_BYTES_MAX), ..rules };
+        runner::new_keys((self.place.namespace, key), true, limited, turn)
     }
 
     /// Runs one command on the keys that it names, and on those that it turns out to use. Returns `None` if it has to
@@ -436,7 +418,7 @@ impl Batch {
                     keys.load(key.clone(), self.held(key, &mut kept_bytes, cx.turn));
                 }
             }
-            match self.run_once(work, &mut keys, &scope.request.key, round, scripts, cx) {
+            match self.run_once(work, &mut keys, scope, round, scripts, cx) {
                 Run::Locked => {
                     self.locks.note_met(work, &keys);
                     return None;
@@ -457,7 +439,6 @@ impl Batch {
                 }
                 Run::Done(outcome) => {
                     cx.shared.spend(keys.spent_ns());
-                    cx.turn.store.observed.note_script_reads(&mut keys);
                     if let Work::Program(program) = work {
                         cx.turn.limits.count_program(self.place.namespace, program, &keys);
                     }
@@ -484,16 +465,17 @@ impl Batch {
         }
     }
 
-    /// Runs a command once. `key` is the request's key, and `round` counts the command's earlier runs.
+    /// Runs a command once. `round` counts the command's earlier runs.
     fn run_once(
         &mut self,
         work: Work<'_>,
         keys: &mut Keys,
-        key: &Bytes,
+        scope: &Scope<'_>,
         round: u32,
         scripts: &mut dyn ScriptEngine,
         cx: &mut Context<'_>,
     ) -> Run {
+        let key = &scope.request.key;
         let may_defer = self.wanted.deferrals < DEFERRALS_MAX;
         if let Work::Program(program) = work
             && let Some(request) = LockRequest::of(program)
@@ -503,17 +485,17 @@ impl Batch {
         let turn = &*cx.turn;
         keys.set_locked(self.locked_near(key, turn));
         keys.set_fencing_number(fencing_number(self.next_stamp(turn)));
-        let pager = &turn.store.pages.pager;
-        let pages = self.wanted.allowance(may_defer, pager, &turn.options);
         let runner = Runner {
-            now_ms: self.now_ms(),
             rounds: self.rounds.max(round),
-            edits: Edits::Replacing,
-            pages: if self.is_local { pages } else { self.wanted.allow_background(pages) },
+            may_defer,
+            may_use_background: !self.is_local,
+            ..Runner::new(self.now_ms(), Edits::Replacing)
         };
-        let computations = pager.computations();
-        let run = runner.run(work, keys, scripts, (&mut self.wanted, turn.own(), &turn.options));
-        self.wanted.note_computations(computations, pager);
+        let mut wanted = std::mem::take(&mut self.wanted);
+        let is_unchanged =
+            |it: &Watched, key: &Bytes, turn: &Turn| self.is_unchanged(it, key, scope.log, turn);
+        let run = runner.run(work, (keys, &mut wanted), &is_unchanged, scripts, cx.turn);
+        self.wanted = wanted;
         run
     }
 
