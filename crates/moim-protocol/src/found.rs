@@ -21,6 +21,8 @@ pub struct Found {
     /// Whether a replica that the result depended on had to read its disk, or was so slow that
     /// another replica was asked instead.
     pub from_disk: bool,
+    /// When the read began, in Unix milliseconds, if it has found a hash whose fields can expire. Otherwise 0.
+    pub begun_ms: u64,
 }
 
 impl Found {

@@ -102,7 +102,7 @@ pub fn found(object: &Object, wall_ms: u64) -> Found {
             None => (vec![without_bytes(collection.summary())], Some(collection.clone())),
         },
     };
-    Found { context: None, versions, collection, from_disk: false }
+    Found { context: None, versions, collection, ..Found::default() }
 }
 
 /// The live keys in a range of hashes.

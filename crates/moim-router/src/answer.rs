@@ -112,7 +112,8 @@ pub(crate) fn read(
     let arguments = command.borrow();
     let Some(row) = moim_commands::table::find(arguments) else { return Some(Ok(mismatch())) };
     let (mut keys, name) = (Keys::default(), row.looked_up(arguments));
-    let mut wall_ms = router.node.now().wall_ms;
+    // A step may have extended a field since the read began.
+    let mut wall_ms = if found.begun_ms > 0 { found.begun_ms } else { router.node.now().wall_ms };
     for at in row.key_places(arguments) {
         let held = found.held_for(name);
         // The key was live when the read began, and a step may have extended it since.

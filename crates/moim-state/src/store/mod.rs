@@ -324,7 +324,7 @@ impl Store {
             indexed
         });
         let (context, versions) = (Some(object.header.context()), object.live(wall_ms));
-        Found { context, versions, collection, from_disk: false }
+        Found { context, versions, collection, ..Found::default() }
     }
 
     /// The state that commands see of an object. A string or a small collection counts towards `kept_bytes`, and is omitted

@@ -178,7 +178,10 @@ impl Quorums {
                 }
             }
             origin => {
-                let found = Found { from_disk, ..turn.store.found(object, wall_ms) };
+                let has_deadlines = object
+                    .is_some_and(|it| moim_state::turn::field_deadline_ms(&it.header).is_some());
+                let begun_ms = if has_deadlines { wall_ms } else { 0 };
+                let found = Found { from_disk, begun_ms, ..turn.store.found(object, wall_ms) };
                 self.finish(origin, Outcome::Found(found), turn);
             }
         }

@@ -85,6 +85,12 @@ impl Routers {
         self.by_node.values().all(|it| !it.host.has_requests()).then_some(self.answered_us)
     }
 
+    /// Whether a node has answered a request, and its router has not run since.
+    #[cfg(test)]
+    pub(crate) fn has_outcomes(&self, node: usize) -> bool {
+        self.by_node.get(&node).is_some_and(|it| !it.outcomes.is_empty())
+    }
+
     /// Ends the router of a machine that has crashed.
     pub(super) fn crash(&mut self, node: usize) {
         self.by_node.remove(&node);

@@ -65,3 +65,20 @@ fn the_check_of_pipelines_notices_a_transaction_that_is_overtaken() {
     assert!(tally["pipelines checked within a slot"] > 5, "{tally:?}");
     assert!(tally["pipelines checked across slots"] > 5, "{tally:?}");
 }
+
+#[test]
+fn a_slow_read_does_not_expire_a_field_that_a_step_has_extended() {
+    let mut world = founded(1);
+    let [reader, writer] = [0, 1].map(|node| world.connect(node, NamespaceId(0)).unwrap());
+    world.call(&writer, &["hset h f v other w", "hpexpire h 5000 fields 1 f"]);
+    wait(&mut world, SECOND_US);
+    world.send_commands(&reader, &["hget h f"]);
+    // The node has answered, and pauses before its router runs the command.
+    assert!(world.run_until(SECOND_US, |world| world.routers.has_outcomes(0)));
+    world.servers[0].paused = true;
+    world.call(&writer, &["hpersist h fields 1 f"]);
+    wait(&mut world, 8 * SECOND_US);
+    world.servers[0].paused = false;
+    wait(&mut world, SECOND_US);
+    assert_eq!(reader.receive(), Some(Received::Reply(Reply::word("v"))));
+}
