@@ -176,7 +176,7 @@ impl StalenessOp {
         let early = |version: &Version<()>| version.written.millis() < self.began_wall_ms;
         let missed = self
             .held()
-            .flat_map(Header::version_headers)
+            .flat_map(ranked_versions)
             .filter(early)
             .filter(|version| !self.answer.as_ref().is_some_and(|answer| covers(answer, version)))
             .filter(|version| {
@@ -197,6 +197,14 @@ impl StalenessOp {
             None if silent || hidden => Freshness::Unknown,
             None => Freshness::Fresh,
         }
+    }
+}
+
+/// The versions of an object, each with the base by which it ranks.
+fn ranked_versions(object: &Header) -> Vec<Version<()>> {
+    match object {
+        Header::Collection(held) => vec![held.summary()],
+        _ => object.version_headers().collect(),
     }
 }
 
@@ -345,6 +353,23 @@ mod tests {
         assert_eq!(check(Some(10), &[holds(990), OwnerReply::Same], 2), Freshness::Fresh);
         let both = [holds(700), holds(990)];
         assert_eq!(check(Some(10), &both, 2), Freshness::Stale { lag_ms: 300 });
+    }
+
+    #[test]
+    fn a_missed_collection_counts_too() {
+        use moim_core::object::{Author, Collection, Contents, Kind, Stamp};
+        let author = Author {
+            time: Hlc::from_millis(990),
+            wall_ms: 990,
+            complete: Hlc::ZERO,
+            floor: Stamp { written: Hlc::ZERO, dot: Dot::LAST },
+            independent: false,
+            kept: None,
+            fresh: Actor { node: NodeId(1), epoch: Epoch { run: 1, serial: 0 } },
+        };
+        let set = Collection::revise_with_history(None, &Contents::new(Kind::Set), &author, None);
+        let other = OwnerReply::Holds(Some(Header::Collection(set)));
+        assert_eq!(check(None, &[other], 1), Freshness::Stale { lag_ms: 10 });
     }
 
     #[test]
