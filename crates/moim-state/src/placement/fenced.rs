@@ -6,10 +6,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::ring::{Partition, PartitionCount, Slot};
+use moim_core::{MachineId, NodeId};
 use moim_protocol::api::Request;
 use moim_protocol::namespace::{Conflict, Namespace};
 use moim_protocol::program::Program;
@@ -41,6 +41,7 @@ impl FencedGroups {
         count: PartitionCount,
         list_of: &[u16],
         lists: &[(Owners, OwnerSets)],
+        machines: &VecMap<NodeId, MachineId>,
     ) -> Self {
         let mut known = BTreeMap::new();
         let mut index_of = |(owners, sets): &(Owners, OwnerSets)| {
@@ -70,7 +71,7 @@ impl FencedGroups {
             Group { scope, leaders: owners.clone(), in_force }
         };
         let mut groups: Vec<Group> = members.iter().map(group).collect();
-        balance(&mut groups);
+        balance(&mut groups, machines);
         Self { by_partition, groups }
     }
 
@@ -81,16 +82,26 @@ impl FencedGroups {
 }
 
 /// Orders the current owners of each group, so that all nodes have about the same number of partitions in each position.
-fn balance(groups: &mut [Group]) {
+/// Teams share no nodes, so the loads of the machines decide between their members.
+fn balance(groups: &mut [Group], machines: &VecMap<NodeId, MachineId>) {
     let mut largest_first: Vec<&mut Group> = groups.iter_mut().collect();
     largest_first.sort_by_key(|group| Reverse(group.scope.partitions().len()));
     for position in 0..largest_first.iter().map(|group| group.in_force.into()).max().unwrap_or(0) {
         let mut loads = VecMap::<NodeId, usize>::new();
+        let mut machine_loads = VecMap::<Option<MachineId>, usize>::new();
+        let machine_of = |node| machines.get(&node).copied();
         for Group { scope, leaders, in_force } in largest_first.iter_mut().map(|it| &mut **it) {
-            let load_of = |&at: &usize| loads.get(&leaders[at]).copied().unwrap_or(0);
+            let load_of = |&at: &usize| {
+                (
+                    loads.get(&leaders[at]).copied(),
+                    machine_loads.get(&machine_of(leaders[at])).copied(),
+                )
+            };
             if let Some(least_loaded) = (position..usize::from(*in_force)).min_by_key(load_of) {
                 leaders[position..=least_loaded].rotate_right(1);
                 *loads.entry(leaders[position]).or_default() += scope.partitions().len();
+                *machine_loads.entry(machine_of(leaders[position])).or_default() +=
+                    scope.partitions().len();
             }
         }
     }
@@ -175,13 +186,20 @@ mod tests {
             |it: &&[u64]| (it.iter().copied().map(NodeId).collect(), OwnerSets::at_rest(it.len()));
         let list_of: Vec<u16> =
             (0..u16::try_from(lists.len()).unwrap()).cycle().take(256).collect();
-        FencedGroups::new(count, &list_of, &lists.iter().map(list).collect::<Vec<_>>())
+        let machines = (1..40).map(|it| (NodeId(it), MachineId(it % 10))).collect();
+        FencedGroups::new(count, &list_of, &lists.iter().map(list).collect::<Vec<_>>(), &machines)
     }
 
     #[test]
     fn the_order_of_the_owners_does_not_divide_a_group() {
         let all = groups(&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]]).groups;
         assert_eq!(all.iter().map(|it| it.scope.partitions().len()).collect::<Vec<_>>(), [256]);
+    }
+
+    #[test]
+    fn the_teams_of_shards_have_their_leaders_on_different_machines() {
+        let all = groups(&[&[1, 2, 3], &[11, 12, 13], &[21, 22, 23]]).groups;
+        assert_eq!(all.iter().map(|it| it.leaders[0].0).collect::<Vec<_>>(), [1, 12, 23]);
     }
 
     #[test]

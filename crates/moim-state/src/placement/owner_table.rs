@@ -44,8 +44,10 @@ impl OwnerTable {
         let word = |some: &[u16]| some.iter().rfold(0, |word, list| word << 1 | bit(list));
         let own = by_partition.chunks(WORD_BITS).map(word).collect();
         let (in_force, next) = (factors.in_force.clone(), factors.next.clone());
+        let machines =
+            record.members.iter().map(|it| (it.member.node, it.member.machine)).collect();
         let fenced = (record.level >= FeatureLevel::OWNER_SETS)
-            .then(|| FencedGroups::new(record.ring.partitions(), &by_partition, &lists));
+            .then(|| FencedGroups::new(record.ring.partitions(), &by_partition, &lists, &machines));
         Self { in_force, next, by_partition, lists, own, fenced }
     }
 
