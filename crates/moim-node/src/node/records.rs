@@ -160,9 +160,7 @@ impl Node {
             if !depends_on_owners(&message) || (is_call && self.turn.disk_stall().is_some()) {
                 return Some(message);
             }
-            if self.early.len() < EARLY_MAX {
-                self.early.push((from, message));
-            }
+            self.keep_early(from, message);
             return None;
         }
         let is_mutated = self.turn.has_bug(Mutation::OldRingsAnswered);
@@ -175,6 +173,19 @@ impl Node {
         let refusal = message.refusal(ReplicaError::NotReady)?;
         self.turn.send_plain(from, Message::Overview(refusal));
         None
+    }
+
+    /// Keeps a request until this node has its record. Each call of a list counts towards the limit.
+    fn keep_early(&mut self, from: NodeId, mut message: Message) {
+        if let Message::Fence(fence) = &mut message
+            && let FenceMessage::Calls(calls) = &mut **fence
+        {
+            for call in std::mem::take(calls) {
+                self.keep_early(from, Message::Fence(Box::new(FenceMessage::Call(call))));
+            }
+        } else if self.early.len() < EARLY_MAX {
+            self.early.push((from, message));
+        }
     }
 
     /// Whether the partitions in a message still have the owners that they had in this older
