@@ -56,6 +56,7 @@ mod recovery;
 mod ring_checks;
 mod scaling;
 mod scrub;
+mod shards;
 mod silent_faults;
 mod slow_disk;
 mod slow_loads;

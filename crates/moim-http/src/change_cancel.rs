@@ -41,6 +41,8 @@ pub(super) async fn cancel(site: &Site, request: &Parts) -> HttpResult {
     if running.is_empty() && queued.is_empty() {
         return Err(Kind::RingRefused.because(if state.stage == "rests" {
             "no change of the ring is running or queued, so there is nothing to cancel"
+        } else if site.context.handle.view(|node| node.record().is_some_and(|it| it.gone.is_empty())) {
+            "a server is adding shards, and that cannot be cancelled: let it finish"
         } else {
             "only a removal is running, and a removal cannot be cancelled: let it finish, then add the server again with \
              `moim node add`"
@@ -114,6 +116,7 @@ fn running(node: &dyn NodeApi) -> Vec<String> {
     let changes = members.filter_map(|info| {
         let id = info.member.node;
         match (record.ring.member(id), next.member(id)) {
+            _ if record.adds_shards_beside(id) => None,
             (None, _) => Some(Change::Join(Box::new(info.clone()))),
             (_, None) => Some(Change::Leave(id)),
             (Some(was), Some(is)) => {

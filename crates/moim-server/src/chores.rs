@@ -7,6 +7,7 @@ use moim_protocol::{Input, NodeApi};
 use moim_runtime::disk::{CompactionLimiter, JUDGE_EVERY};
 use moim_runtime::handle::NodeHandle;
 use moim_runtime::log_limit::LogLimit;
+use moim_runtime::shards::Shard;
 use moim_storage::Engine;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
@@ -122,10 +123,11 @@ pub(super) async fn return_memory(budget_bytes: u64) {
 }
 
 /// Says once that the node serves.
-pub(super) async fn announce(name: String, handle: NodeHandle) {
+pub(super) async fn announce(name: String, handle: NodeHandle, shard: Shard) {
     while handle.view(|node| node.readiness().is_err()) {
         sleep(LOOK).await;
     }
+    shard.set_joining(false);
     let info = handle.view(|node| node.info().clone());
     let members = handle.view(|node| node.record().map_or(0, |record| record.members.len()));
     info!(

@@ -9,8 +9,10 @@
 //! data/            shard-1/ …
 //! ```
 //!
+//! A server that began with one shard keeps that node in the directory itself, so that adding shards moves no file.
+//!
 //! Invariants: all nodes of a server have the same machine id, so no two of them hold replicas of
-//! one key. The number of nodes never changes, because the data of an omitted node would be lost.
+//! one key. The number of nodes never falls, because the data of an omitted node would be lost.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -25,109 +27,165 @@ use super::directory::{
 };
 use super::error::ServerError;
 
-const SERVER_FILE: &str = "server.toml";
+pub(super) const SERVER_FILE: &str = "server.toml";
 
 /// Version of the server's file.
 const SERVER_FORMAT: i64 = 1;
+
+/// Its version once shards have been added.
+const GROWN_SERVER_FORMAT: i64 = 2;
 
 /// The open data directories of a server; locked until dropped.
 #[derive(Debug)]
 pub(super) struct Home {
     /// One for each node.
     pub(super) directories: Vec<Directory>,
-    /// The lock of the parent directory, if there are several shards.
+    /// The number of shards with which the server was created.
+    pub(super) first_shards: u32,
+    /// The lock of the parent directory, unless that is the first node's.
     pub(super) lock: Option<Lock>,
 }
 
+/// The contents of the server's file.
+#[derive(Clone, Copy, Debug)]
+struct Layout {
+    shards: u32,
+    first_shards: u32,
+    /// A single shard has the machine id only in its identity.
+    machine: Option<MachineId>,
+}
+
 impl Home {
-    /// Opens or creates the configured directory. Rejects one that was created for another number
-    /// of shards.
+    /// Opens or creates the configured directory, and adds the shards that it lacks.
     pub(super) fn open(node: &NodeConfig) -> Result<Self, ServerError> {
         let path = &node.data_dir;
-        let made = || match shards_of(path)? {
-            Some((made, _)) if made != node.shards => {
-                Err(bad(path, other_shards(made, node.shards)))
+        let read = || match Layout::read(path)? {
+            Some(it) if it.shards > node.shards => {
+                Err(other_shards(node, it.shards, "the number cannot be lowered"))
             }
-            made => Ok(made),
+            layout => Ok(layout),
         };
         // Check before creating anything, and again under the lock.
-        made()?;
-        if node.shards == 1 {
+        let first_shards = read()?.map_or(node.shards, |it| it.first_shards);
+        let mut home = Self { directories: Vec::new(), first_shards, lock: None };
+        if first_shards == 1 {
             let id_prefix = u32::from_str_radix(&node.id_prefix, 16).ok();
-            let directory = Directory::open_on(path, None, id_prefix)?;
-            return Ok(Self { directories: vec![directory], lock: None });
+            let machine = read()?.and_then(|it| it.machine);
+            home.directories.push(Directory::open_on(path, machine, id_prefix)?);
+        } else {
+            make(path)?;
+            home.lock = Some(lock(&path.join(LOCK_FILE))?);
+            if read()?.is_none() {
+                write_layout(node, first_shards, MachineId(draw(path)?))?;
+            }
         }
-        make(path)?;
-        let lock = lock(&path.join(LOCK_FILE))?;
-        let machine = match made()? {
-            Some((_, machine)) => machine,
-            None => found(path, node.shards)?,
-        };
-        let open = |shard| Directory::open_on(&node.of_shard(shard).data_dir, machine, None);
-        let directories = (0..node.shards).map(open).collect::<Result<_, _>>()?;
-        Ok(Self { directories, lock: Some(lock) })
+        let layout =
+            read()?.ok_or_else(|| bad(path, "was emptied during the start: start again"))?;
+        home.open_shards(node, layout.shards, layout.machine)?;
+        if layout.shards < node.shards {
+            let first = &home.directories[0];
+            if !first.notes().is_raised()? {
+                let why = "only a member of a cluster at feature level 4 can add shards (`moim upgrade finish`)";
+                return Err(other_shards(node, layout.shards, why));
+            }
+            let machine = first.identity.machine;
+            write_layout(node, first_shards, machine)?;
+            home.open_shards(node, node.shards, Some(machine))?;
+        }
+        Ok(home)
+    }
+
+    /// Opens further directories until there are `count`.
+    fn open_shards(
+        &mut self,
+        node: &NodeConfig,
+        count: u32,
+        machine: Option<MachineId>,
+    ) -> Result<(), ServerError> {
+        for shard in (0..count).skip(self.directories.len()) {
+            self.directories.push(Directory::open_on(
+                &node.of_shard(shard).data_dir,
+                machine,
+                None,
+            )?);
+        }
+        Ok(())
     }
 }
 
-fn other_shards(made: u32, wanted: u32) -> String {
+fn other_shards(node: &NodeConfig, made: u32, why: &str) -> ServerError {
     let shards = if made == 1 { "1 shard".to_owned() } else { format!("{made} shards") };
-    format!(
-        "was created with {shards}, not with {wanted}, and the number cannot change: set node.shards = {made} \
-         (--shards {made}), or start with an empty directory (--data)"
-    )
-}
-
-/// Returns the shard count and machine id of an existing directory. A single shard has the machine
-/// id in its identity instead.
-fn shards_of(path: &Path) -> Result<Option<(u32, Option<MachineId>)>, ServerError> {
-    let file = path.join(SERVER_FILE);
-    match std::fs::read_to_string(&file) {
-        Ok(text) => parse(&text).map(Some).map_err(|what| bad(&file, what)),
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(fault(&file, &error)),
-        Err(_missing) if path.join("shard-0").exists() => {
-            Err(bad(&file, "is missing, but the directory has shards: restore the file"))
-        }
-        Err(_missing) => {
-            let alone =
-                [IDENTITY_FILE, ENGINE_DIRECTORY].iter().any(|name| path.join(name).exists());
-            Ok(alone.then_some((1, None)))
-        }
-    }
-}
-
-fn parse(text: &str) -> Result<(u32, Option<MachineId>), String> {
-    let table: Table = text.parse().map_err(|error: toml::de::Error| error.to_string())?;
-    let number = |name: &str| table.get(name).and_then(toml::Value::as_integer);
-    if number("format") != Some(SERVER_FORMAT) {
-        return Err(format!(
-            "has format {:?}, but this version of Moim reads format {SERVER_FORMAT}: start the version that wrote it",
-            number("format")
-        ));
-    }
-    let shards = number("shards").and_then(|shards| u32::try_from(shards).ok());
-    let machine = table.get("machine").and_then(toml::Value::as_str);
-    let machine = machine.and_then(|text| u64::from_str_radix(text, 16).ok()).map(MachineId);
-    match (shards, machine) {
-        (Some(shards), Some(machine)) => Ok((shards, Some(machine))),
-        _ => Err(
-            "has no shards, or no machine of 16 hexadecimal digits: restore the file from a backup"
-                .to_owned(),
-        ),
-    }
-}
-
-/// Records the shard count and the machine id, before the first shard is created.
-fn found(path: &Path, shards: u32) -> Result<Option<MachineId>, ServerError> {
-    let machine = MachineId(draw(path)?);
-    let text = format!(
-        "# How many nodes this server has, each in a directory beside this file, and the machine that they share, drawn at\n\
-         # random once. It belongs to the data: never copy it to another server, never edit it.\n\
-         format = {SERVER_FORMAT}\n\
-         shards = {shards}\n\
-         machine = \"{machine}\"\n"
+    let what = format!(
+        "has {shards}, not {}, and {why}: set node.shards = {made} (--shards {made}), or start with an empty \
+         directory (--data)",
+        node.shards
     );
-    write(path, SERVER_FILE, &text)?;
-    Ok(Some(machine))
+    bad(&node.data_dir, what)
+}
+
+impl Layout {
+    /// Returns the layout of an existing directory.
+    fn read(path: &Path) -> Result<Option<Self>, ServerError> {
+        let file = path.join(SERVER_FILE);
+        let has_any = |names: [&str; 2]| names.iter().any(|name| path.join(name).exists());
+        match std::fs::read_to_string(&file) {
+            Ok(text) => Self::parse(&text).map(Some).map_err(|what| bad(&file, what)),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(fault(&file, &error)),
+            Err(_missing) if has_any(["shard-0", "shard-1"]) => {
+                Err(bad(&file, "is missing, but the directory has shards: restore the file"))
+            }
+            Err(_missing) => {
+                let single = Self { shards: 1, first_shards: 1, machine: None };
+                Ok(has_any([IDENTITY_FILE, ENGINE_DIRECTORY]).then_some(single))
+            }
+        }
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let table: Table = text.parse().map_err(|error: toml::de::Error| error.to_string())?;
+        let number = |name: &str| table.get(name).and_then(toml::Value::as_integer);
+        let count = |name: &str| number(name).and_then(|it| u32::try_from(it).ok());
+        let first_shards = match number("format") {
+            Some(SERVER_FORMAT) => count("shards"),
+            Some(GROWN_SERVER_FORMAT) => count("first_shards"),
+            other => {
+                return Err(format!(
+                    "has format {other:?}, but this version of Moim reads formats up to {GROWN_SERVER_FORMAT}: start the \
+                     version that wrote it"
+                ));
+            }
+        };
+        let machine = table.get("machine").and_then(toml::Value::as_str);
+        let machine = machine.and_then(|text| u64::from_str_radix(text, 16).ok()).map(MachineId);
+        match (count("shards"), first_shards, machine) {
+            (Some(shards), Some(first_shards), Some(_)) if (1..=shards).contains(&first_shards) => {
+                Ok(Self { shards, first_shards, machine })
+            }
+            _ => Err("has no shards, or no machine of 16 hexadecimal digits: restore the file from a backup".to_owned()),
+        }
+    }
+}
+
+/// Records the shard count and the machine id, before the new shards are created.
+fn write_layout(
+    node: &NodeConfig,
+    first_shards: u32,
+    machine: MachineId,
+) -> Result<(), ServerError> {
+    let format = if first_shards == node.shards {
+        SERVER_FORMAT.to_string()
+    } else {
+        format!("{GROWN_SERVER_FORMAT}\nfirst_shards = {first_shards}")
+    };
+    let text = format!(
+        "# How many nodes this server has, and the machine that they share, drawn at random once.\n\
+         # It belongs to the data: never copy it to another server, never edit it.\n\
+         format = {format}\n\
+         shards = {}\n\
+         machine = \"{machine}\"\n",
+        node.shards
+    );
+    write(&node.data_dir, SERVER_FILE, &text)
 }
 
 #[cfg(test)]
@@ -179,14 +237,38 @@ mod tests {
         let (_parent, path) = empty();
         drop(open(&path, 1).unwrap());
         let words = refused(&path, 2);
-        assert!(words.contains("was created with 1 shard, not with 2"), "{words}");
+        assert!(words.contains("has 1 shard, not 2, and only a member"), "{words}");
         assert!(words.contains("set node.shards = 1 (--shards 1)"), "{words}");
         assert!(!path.join(SERVER_FILE).exists());
         let (_parent, path) = empty();
         drop(open(&path, 2).unwrap());
-        assert!(refused(&path, 1).contains("was created with 2 shards, not with 1"));
+        assert!(refused(&path, 1).contains("has 2 shards, not 1"));
         assert!(refused(&path, 4).contains("--shards 2"));
         drop(open(&path, 2).unwrap());
+    }
+
+    #[test]
+    fn added_shards_leave_the_others_in_place() {
+        for first_shards in [1, 2] {
+            let (_parent, path) = empty();
+            let nodes = |home: Home| -> Vec<_> {
+                assert_eq!(home.first_shards, first_shards);
+                home.directories.iter().map(|it| (it.path().to_owned(), it.identity)).collect()
+            };
+            let home = open(&path, first_shards).unwrap();
+            home.directories[0]
+                .notes()
+                .has_level(moim_protocol::membership::FeatureLevel::LATEST)
+                .unwrap();
+            let before = nodes(home);
+            let after = nodes(open(&path, 4).unwrap());
+            assert!(after.len() == 4 && after.starts_with(&before));
+            assert!(after.iter().all(|it| it.1.machine == before[0].1.machine));
+            assert_eq!(nodes(open(&path, 4).unwrap()), after);
+            assert!(refused(&path, first_shards).contains("cannot be lowered"));
+            std::fs::remove_file(path.join(SERVER_FILE)).unwrap();
+            assert!(refused(&path, 1).contains("is missing, but the directory has shards"));
+        }
     }
 
     #[test]

@@ -218,7 +218,8 @@ impl Server {
         let home = Home::open(&config.node)?;
         let mut nodes = Vec::new();
         let parts = config.into_shards().zip(home.directories).zip(listeners.into_nodes());
-        for ((config, directory), (ports, addresses)) in parts {
+        for ((mut config, directory), (ports, addresses)) in parts {
+            directory.path().clone_into(&mut config.node.data_dir);
             nodes.push(ShardServer::open(
                 config,
                 directory,
@@ -226,6 +227,10 @@ impl Server {
                 addresses,
                 certificates.clone(),
             )?);
+        }
+        let (first, added) = nodes.split_at_mut(home.first_shards as usize);
+        for node in added {
+            node.is_added = first.iter().any(ShardServer::has_record);
         }
         Ok(Self { nodes, certificates, _home: home.lock })
     }

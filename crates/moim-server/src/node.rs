@@ -46,6 +46,8 @@ pub(super) struct ShardServer {
     engine: Arc<dyn Engine>,
     disk_watch: Arc<DiskWatch>,
     passed: PassedTime,
+    /// Whether the node was added to a server that belongs to a cluster. It must not found another.
+    pub(super) is_added: bool,
     // Dropped last: the lock is held until the engine is closed.
     pub(super) directory: Directory,
 }
@@ -65,7 +67,23 @@ impl ShardServer {
             directory.note(engine::has_others(&config, &*engine)?)?;
         }
         let (engine, disk_watch) = disk_watch::start(engine, &config.node, &directory)?;
-        Ok(Self { config, ports, certificates, addresses, engine, disk_watch, passed, directory })
+        Ok(Self {
+            config,
+            ports,
+            certificates,
+            addresses,
+            engine,
+            disk_watch,
+            passed,
+            is_added: false,
+            directory,
+        })
+    }
+
+    /// Whether the node may belong to a cluster.
+    pub(super) fn has_record(&self) -> bool {
+        !matches!(self.engine.get(Family::Meta, keyspace::META_RECORD), Ok(None))
+            || self.directory.notes().is_former_member()
     }
 
     pub(super) fn id(&self) -> NodeId {
@@ -123,8 +141,13 @@ impl ShardServer {
 
     /// Collects the dependencies of a session.
     fn parts(&self, shard: &Shard, stopping: &Stopping) -> Result<session::Parts, ServerError> {
+        let mut boot = boot(&self.config, &self.addresses, &self.directory, &*self.engine)?;
+        if self.is_added {
+            boot.founding_members = 0;
+            shard.set_joining(true);
+        }
         Ok(session::Parts {
-            boot: boot(&self.config, &self.addresses, &self.directory, &*self.engine)?,
+            boot,
             ports: self.ports.duplicate()?,
             certificates: self.certificates.clone(),
             set_aside: self.directory.set_aside(),

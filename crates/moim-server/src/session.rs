@@ -113,6 +113,7 @@ pub(super) async fn serve(
         stopping,
     } = parts;
     let former_address = boot.former_peer_address();
+    let may_found = boot.founding_members > 0;
     let was_member = notes.as_ref().is_some_and(Notes::is_former_member);
     let is_former_member = was_member && boot.stored_record.is_none();
     // The checks of a starting node wait for peers only briefly, so this must come before them.
@@ -132,7 +133,7 @@ pub(super) async fn serve(
     (session.set_aside, session.is_former_member) = (set_aside, is_former_member);
     session.disk_watch = disk_watch;
     session.open_peers(ports.take(Protocol::Peer).expect("every node has a peer port"))?;
-    session.meet();
+    session.meet(may_found);
     session.check_move(former_address).await?;
     let (inbox, shard) =
         ShardInbox::new(session.handle.view(NodeApi::hello), session.handle.mailbox());
@@ -244,7 +245,9 @@ impl NodeSession {
     /// The data directory of the whole server.
     fn server_directory(&self) -> PathBuf {
         let own = &self.config.node.data_dir;
-        let above = own.parent().filter(|_| self.shard.count() > 1);
+        let above = own
+            .parent()
+            .filter(|_| self.shard.count() > 1 && !own.join(super::home::SERVER_FILE).exists());
         above.unwrap_or(own).to_owned()
     }
 
@@ -269,7 +272,7 @@ impl NodeSession {
     }
 
     /// Starts dialing the founders, the members to join through, and the members in the record.
-    fn meet(&self) {
+    fn meet(&self, may_found: bool) {
         const CHECKED: &str = "checked when the configuration was read";
         let found = self.config.node.founders().expect(CHECKED);
         let hosts = self.config.node.hosts().expect(CHECKED);
@@ -283,6 +286,9 @@ impl NodeSession {
             return info!(
                 "this node has lost its data, and asks the other members for the cluster record"
             );
+        }
+        if !may_found && hosts.is_empty() {
+            return info!("this shard is new, and joins the cluster of its server");
         }
         if !found.is_empty() && !found.contains(&own) {
             // An operator who mistakes this setting for a seed node gets a separate cluster on each
@@ -377,7 +383,11 @@ impl NodeSession {
         }
         let compaction = Arc::clone(&self.compaction);
         spawn_local(chores::judge_compactions(self.handle.clone(), engine, compaction));
-        spawn_local(chores::announce(self.config.cluster.name.clone(), self.handle.clone()));
+        spawn_local(chores::announce(
+            self.config.cluster.name.clone(),
+            self.handle.clone(),
+            self.shard.clone(),
+        ));
     }
 
     /// Parts from clients, then from peers.

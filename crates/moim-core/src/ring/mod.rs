@@ -23,6 +23,7 @@ mod claim;
 mod copies;
 mod rebalance;
 mod redeal;
+mod shards;
 mod slot;
 mod teams;
 
@@ -146,6 +147,12 @@ impl Ring {
         assert!(version > self.version, "versions grow");
         members.sort_by_key(|member| member.node);
         check_members(&members)?;
+        if layout == Layout::Teams
+            && let Some(owners) = shards::divided(self, &members)
+        {
+            return Self::from_parts(version, self.partitions, members, owners)?
+                .divided(layout, Some(self));
+        }
         let owners = self.next_owners(Layout::Spread, &members, copies);
         let mut ring = Self::from_parts(version, self.partitions, members, owners)?;
         if layout == Layout::Teams && teams::are_possible(&ring.members, copies) {
@@ -196,6 +203,9 @@ impl Ring {
             let members = self.members.iter().filter(|member| member.dc == *centre).cloned();
             let before = before.and_then(|before| before.within(centre));
             if let Some(before) = before {
+                if layout == Layout::Teams && members.clone().eq(before.members.iter().cloned()) {
+                    return Ok(Self { version: self.version, ..before.clone() });
+                }
                 return before.with_members_in(
                     layout,
                     self.version,

@@ -228,7 +228,7 @@ fn capped_groups(
 
 /// Divides `total` in proportion to `weights`. Each share is capped at `most`, as long as others
 /// can take the rest.
-fn deal(weights: &[u64], total: u64, most: u64) -> Vec<u64> {
+pub(super) fn deal(weights: &[u64], total: u64, most: u64) -> Vec<u64> {
     let mut shares = vec![0; weights.len()];
     let mut left = total;
     let mut open: Vec<usize> = (0..weights.len()).collect();

@@ -200,6 +200,43 @@ mod tests {
     }
 
     #[test]
+    fn added_shards_form_teams_and_take_data_only_from_their_own_machines() {
+        let machines_of = |ring: &Ring| -> Vec<MachineId> {
+            let owners = ring.partitions.all().flat_map(|it| ring.owners_of(it, 3));
+            owners.map(|it| ring.member(it).unwrap().machine).collect()
+        };
+        for servers in [3, 6] {
+            let first = founded(members(servers, 3, |_| 100));
+            let mut ring = first.clone();
+            for (shards, server) in
+                [2, 4].iter().flat_map(|&it| first.members.iter().map(move |server| (it, server)))
+            {
+                let mut nodes = ring.members.clone();
+                nodes.retain(|it| it.machine != server.machine);
+                let node = |shard| crate::NodeId(server.node.0 + 1_000 * u64::from(shard));
+                nodes.extend((0..shards).map(|it| Member {
+                    node: node(it),
+                    weight: 100 / shards,
+                    ..server.clone()
+                }));
+                ring = changed(&ring, nodes);
+                assert_eq!(machines_of(&ring), machines_of(&first));
+            }
+            assert_eq!(main_sets(&ring), 4 * servers / 3);
+            assert!(hottest_over_mean(&ring, 3) <= 1.02);
+        }
+    }
+
+    #[test]
+    fn a_leave_in_one_data_centre_moves_nothing_in_another() {
+        let mut nodes = members(12, 1, |_| 100);
+        nodes[6..].iter_mut().for_each(|it| it.dc = "far".to_owned());
+        let before = founded(nodes.clone());
+        let after = changed(&before, nodes.split_off(1));
+        assert_eq!(after.within("far").unwrap().owners, before.within("far").unwrap().owners);
+    }
+
+    #[test]
     fn joins_form_teams_and_move_only_the_shares_of_the_new_nodes() {
         for (zones, step) in [(3, 1), (3, 3), (1, 3)] {
             let mut ring = founded(members(3, zones, |_| 100));

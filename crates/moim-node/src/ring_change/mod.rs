@@ -460,7 +460,7 @@ impl RingChange {
     }
 }
 
-/// Returns the joining nodes that have been down for too long.
+/// Returns the joining nodes that have been down for too long. A new shard stays, because the change waits for its server anyway.
 fn dead_joiners(record: &ClusterRecord, turn: &Turn) -> Vec<NodeId> {
     let views = std::cell::LazyCell::new(|| turn.gossip.views(turn.now.mono_ms));
     let is_lost = |node: NodeId| {
@@ -472,7 +472,10 @@ fn dead_joiners(record: &ClusterRecord, turn: &Turn) -> Vec<NodeId> {
         })
     };
     let next = record.next.iter().flat_map(Ring::members).map(|member| member.node);
-    next.filter(|&node| !record.is_in_force(node) && is_lost(node)).collect()
+    next.filter(|&node| {
+        !record.is_in_force(node) && is_lost(node) && !record.adds_shards_beside(node)
+    })
+    .collect()
 }
 
 /// Whether a change concerns members. Such changes are collected and decided together.

@@ -67,13 +67,20 @@ pub(super) fn is_wanted(record: &ClusterRecord, configured: &Namespaces, change:
 
 /// Returns the members that remain if the running change is cancelled. A removal cannot be taken
 /// back: other members have stopped waiting for the removed member, so they may have forgotten
-/// deletions that it has not seen.
+/// deletions that it has not seen. A server that adds shards keeps them too.
 fn members_after_cancel(record: &ClusterRecord) -> Vec<Member> {
-    let members = record.ring.members().iter();
-    members.filter(|member| !record.gone.contains(&member.node)).cloned().collect()
+    let mut members = wanted_members(record);
+    members.retain(|it| record.adds_shards_beside(it.node));
+    for old in record.ring.members().iter().filter(|it| !record.gone.contains(&it.node)) {
+        if members.iter().all(|it| it.node != old.node) {
+            members.push(old.clone());
+        }
+    }
+    members.sort_by_key(|member| member.node);
+    members
 }
 
-/// Whether a running change includes anything other than removals.
+/// Whether a running change includes anything other than removals and new shards.
 pub(super) fn is_cancellable(record: &ClusterRecord) -> bool {
     let Some(next) = &record.next else { return false };
     next.members() != members_after_cancel(record) || record.namespaces.values().any(is_changing)
@@ -212,6 +219,7 @@ pub(super) fn begun(
                 members.push(info.member.clone());
                 next.members.retain(|known| known.member.node != info.member.node);
                 next.members.push((**info).clone());
+                next.share_weight(&info.member, &mut members);
             }
             Change::Leave(node) => members.retain(|member| member.node != *node),
             Change::Remove(node) => {

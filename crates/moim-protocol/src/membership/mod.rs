@@ -9,6 +9,7 @@
 //! | `lineage` | how a forced recovery shows in the record |
 //! | `loss` | partitions whose only copies are on removed nodes |
 //! | `settings` | the settings that all members must share |
+//! | `servers` | the shards of one server, and their weights |
 //! | `succession` | spreading the slots of a failed node over two successors |
 //! | `users` | the users that may log in |
 //! | `libraries` | the function libraries |
@@ -22,6 +23,7 @@ mod level;
 mod libraries;
 mod lineage;
 mod loss;
+mod servers;
 mod settings;
 mod succession;
 mod users;

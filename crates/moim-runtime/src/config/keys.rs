@@ -131,7 +131,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.shards,
-        "The number of nodes in this server, at most one for each core. Each node has its own thread, storage engine and share of the data. The nodes share the server's memory, weight, Redis port and HTTP port, and never hold two replicas of one key. They use consecutive ports starting at listen_cluster and listen_peer. The number is fixed when data_dir is created."
+        "The number of nodes in this server, at most one for each core. Each node has its own thread, storage engine and share of the data. The nodes share the server's memory, weight, Redis port and HTTP port, and never hold two replicas of one key. They use consecutive ports starting at listen_cluster and listen_peer. A server that starts with a higher number adds shards. The number cannot be lowered."
     ),
     key!(
         node.engine,

@@ -45,6 +45,8 @@ pub struct Shards {
     handles: Vec<Mutex<Option<ShardHandle>>>,
     /// The nodes that run but no longer serve. They have no links.
     retired: Vec<AtomicBool>,
+    /// The nodes that get no clients yet, because they have been added and are not ready.
+    joining: Vec<AtomicBool>,
     /// The nodes that have left the cluster and have no more data to hand over.
     settled: Vec<AtomicBool>,
     /// Whether a node that has left keeps data that the cluster may lack.
@@ -90,11 +92,12 @@ impl Shards {
         let handles = nodes.iter().map(|_| Mutex::default()).collect();
         let pairs = (0..count * count.saturating_sub(1) / 2).map(|_| Mutex::default()).collect();
         let flags = || nodes.iter().map(|_| AtomicBool::default()).collect();
-        let (retired, settled) = (flags(), flags());
+        let (retired, joining, settled) = (flags(), flags(), flags());
         Arc::new(Self {
             nodes,
             handles,
             retired,
+            joining,
             settled,
             keeps_data: AtomicBool::default(),
             pairs,
@@ -159,11 +162,19 @@ impl Shard {
         self.shards.is_retired(number)
     }
 
-    /// Returns the first node that has not retired, starting at `from` and wrapping around. Returns this node if all
-    /// have retired.
+    /// Records whether this node is an added shard that cannot serve clients yet.
+    pub fn set_joining(&self, is_joining: bool) {
+        self.shards.joining[self.number].store(is_joining, Ordering::Release);
+    }
+
+    /// Returns the first node that is neither joining nor retired, starting at `from` and wrapping around. Returns this node
+    /// if there is none.
     pub fn next_serving(&self, from: usize) -> usize {
         let numbers = (from..from + self.count()).map(|number| number % self.count());
-        { numbers }.find(|&number| !self.shards.is_retired(number)).unwrap_or(self.number)
+        let is_joining = |number: usize| self.shards.joining[number].load(Ordering::Acquire);
+        { numbers }
+            .find(|&number| !self.shards.is_retired(number) && !is_joining(number))
+            .unwrap_or(self.number)
     }
 
     /// Registers this node and links it to the others, until the returned guard is dropped.

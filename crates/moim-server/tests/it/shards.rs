@@ -184,7 +184,7 @@ fn a_server_with_two_shards_restarts_with_its_data() {
     let mut alone = cluster.config(0).clone();
     alone.node.shards = 1;
     let error = Server::open(alone).unwrap_err().to_string();
-    assert!(error.contains("was created with 2 shards, not with 1"), "{error}");
+    assert!(error.contains("has 2 shards, not 1"), "{error}");
     cluster.restart(0);
     cluster.until_ready(0);
     let after: Status = read(&cluster, 0, "/v1/status");

@@ -1,0 +1,49 @@
+//! The members that are shards of one server, and the weights of a server that adds shards.
+
+use moim_core::NodeId;
+use moim_core::ring::Member;
+
+use super::{ClusterRecord, FeatureLevel};
+
+impl ClusterRecord {
+    /// The members in the same process as `node`, including itself. They share a machine and an HTTP port.
+    fn server_of(&self, node: NodeId) -> Vec<NodeId> {
+        let Some(own) = self.member(node) else { return Vec::new() };
+        let shards = self.members.iter().filter(|it| {
+            it.member.machine == own.member.machine && it.http_address == own.http_address
+        });
+        shards.map(|it| it.member.node).collect()
+    }
+
+    /// Whether the running change adds shards to the server of `node`. That cannot be undone, because the server's directory
+    /// has them already.
+    pub fn adds_shards_beside(&self, node: NodeId) -> bool {
+        let Some(next) = &self.next else { return false };
+        let mut shards = self.server_of(node);
+        shards.retain(|&it| next.member(it).is_some());
+        self.level >= FeatureLevel::OWNER_SETS
+            && shards.iter().any(|&it| self.is_in_force(it))
+            && shards.iter().any(|&it| !self.is_in_force(it))
+    }
+
+    /// Divides the weight of a server among its shards in `members`, which `joiner` has just joined. A shard that is as
+    /// heavy as the others is only late, and brings its own weight.
+    pub fn share_weight(&self, joiner: &Member, members: &mut [Member]) {
+        let server = self.server_of(joiner.node);
+        let mut old = server.iter().filter_map(|&it| self.ring.member(it));
+        if self.level < FeatureLevel::OWNER_SETS
+            || old.all(|it| it.weight.abs_diff(joiner.weight) <= 1)
+        {
+            return;
+        }
+        let mut shards: Vec<_> =
+            members.iter_mut().filter(|it| server.contains(&it.node)).collect();
+        let others = shards.iter().filter(|it| it.node != joiner.node);
+        let total = others.fold(0_u32, |total, it| total.saturating_add(it.weight));
+        let count = u32::try_from(shards.len()).unwrap_or(u32::MAX);
+        shards.sort_by_key(|it| (!self.is_in_force(it.node), it.node));
+        for (at, shard) in (0..).zip(shards) {
+            shard.weight = (total / count + u32::from(at < total % count)).max(1);
+        }
+    }
+}
