@@ -9,6 +9,7 @@ fn start(servers: u16) -> Result<Cluster> {
     cluster.configure_all(|it| {
         Server::long_timeouts(it);
         it.set("node.shards", 1);
+        it.set("node.zone", "first");
     });
     cluster.start_founders()?;
     Ok(cluster)
@@ -18,13 +19,16 @@ fn restart_with(cluster: &Cluster, server: u16, shards: u16) -> Result<()> {
     cluster.stop(server)?;
     cluster.configure(server, |it| {
         it.set("node.shards", shards);
+        // The new shards must take their place from the cluster, and not from these settings.
+        it.set("node.zone", "other");
+        it.set("node.weight", 100 * shards);
     });
     cluster.restart(&[server])
 }
 
 fn ensure_equal_weights(cluster: &Cluster) -> Result<()> {
     let members = cluster.members(1)?;
-    ensure!(members.iter().all(|it| it["weight"] == 25), "{members:?}");
+    ensure!(members.iter().all(|it| it["weight"] == 25 && it["zone"] == "first"), "{members:?}");
     Ok(())
 }
 

@@ -40,6 +40,7 @@ const GROWN_SERVER_FORMAT: i64 = 2;
 pub(super) struct Home {
     /// One for each node.
     pub(super) directories: Vec<Directory>,
+    shards: u32,
     /// The number of shards with which the server was created.
     pub(super) first_shards: u32,
     /// The lock of the parent directory, unless that is the first node's.
@@ -56,7 +57,7 @@ struct Layout {
 }
 
 impl Home {
-    /// Opens or creates the configured directory, and adds the shards that it lacks.
+    /// Opens or creates the configured directory. It may have fewer shards than the configuration.
     pub(super) fn open(node: &NodeConfig) -> Result<Self, ServerError> {
         let path = &node.data_dir;
         let read = || match Layout::read(path)? {
@@ -67,7 +68,7 @@ impl Home {
         };
         // Check before creating anything, and again under the lock.
         let first_shards = read()?.map_or(node.shards, |it| it.first_shards);
-        let mut home = Self { directories: Vec::new(), first_shards, lock: None };
+        let mut home = Self { directories: Vec::new(), shards: 0, first_shards, lock: None };
         if first_shards == 1 {
             let id_prefix = u32::from_str_radix(&node.id_prefix, 16).ok();
             let machine = read()?.and_then(|it| it.machine);
@@ -81,36 +82,36 @@ impl Home {
         }
         let layout =
             read()?.ok_or_else(|| bad(path, "was emptied during the start: start again"))?;
-        home.open_shards(node, layout.shards, layout.machine)?;
-        if layout.shards < node.shards {
-            let first = &home.directories[0];
-            if !first.notes().is_raised()? {
-                let why = "only a member of a cluster at feature level 4 can add shards (`moim upgrade finish`)";
-                return Err(other_shards(node, layout.shards, why));
-            }
-            let machine = first.identity.machine;
-            write_layout(node, first_shards, machine)?;
-            home.open_shards(node, node.shards, Some(machine))?;
-        }
+        home.shards = layout.shards;
+        home.directories.extend(open_shards(
+            node,
+            u32::from(first_shards == 1)..layout.shards,
+            layout.machine,
+        )?);
         Ok(home)
     }
 
-    /// Opens further directories until there are `count`.
-    fn open_shards(
-        &mut self,
+    /// Creates the directories of the missing shards, unless there is an obstacle.
+    pub(super) fn add_shards(
+        &self,
         node: &NodeConfig,
-        count: u32,
-        machine: Option<MachineId>,
-    ) -> Result<(), ServerError> {
-        for shard in (0..count).skip(self.directories.len()) {
-            self.directories.push(Directory::open_on(
-                &node.of_shard(shard).data_dir,
-                machine,
-                None,
-            )?);
+        machine: MachineId,
+        obstacle: Option<&str>,
+    ) -> Result<Vec<Directory>, ServerError> {
+        if let Some(why) = obstacle {
+            return Err(other_shards(node, self.shards, why));
         }
-        Ok(())
+        write_layout(node, self.first_shards, machine)?;
+        open_shards(node, self.shards..node.shards, Some(machine))
     }
+}
+
+fn open_shards(
+    node: &NodeConfig,
+    shards: std::ops::Range<u32>,
+    machine: Option<MachineId>,
+) -> Result<Vec<Directory>, ServerError> {
+    shards.map(|it| Directory::open_on(&node.of_shard(it).data_dir, machine, None)).collect()
 }
 
 fn other_shards(node: &NodeConfig, made: u32, why: &str) -> ServerError {
@@ -194,12 +195,22 @@ mod tests {
 
     use super::*;
 
+    fn open_unless(path: &Path, shards: u32, obstacle: Option<&str>) -> Result<Home, ServerError> {
+        let node = NodeConfig { data_dir: path.to_owned(), shards, ..NodeConfig::default() };
+        let mut home = Home::open(&node)?;
+        if home.shards < shards {
+            let added = home.add_shards(&node, home.directories[0].identity.machine, obstacle)?;
+            home.directories.extend(added);
+        }
+        Ok(home)
+    }
+
     fn open(path: &Path, shards: u32) -> Result<Home, ServerError> {
-        Home::open(&NodeConfig { data_dir: path.to_owned(), shards, ..NodeConfig::default() })
+        open_unless(path, shards, None)
     }
 
     fn refused(path: &Path, shards: u32) -> String {
-        open(path, shards).expect_err("must be refused").to_string()
+        open_unless(path, shards, Some("it has left")).expect_err("must be refused").to_string()
     }
 
     fn empty() -> (tempfile::TempDir, PathBuf) {
@@ -237,7 +248,7 @@ mod tests {
         let (_parent, path) = empty();
         drop(open(&path, 1).unwrap());
         let words = refused(&path, 2);
-        assert!(words.contains("has 1 shard, not 2, and only a member"), "{words}");
+        assert!(words.contains("has 1 shard, not 2, and it has left"), "{words}");
         assert!(words.contains("set node.shards = 1 (--shards 1)"), "{words}");
         assert!(!path.join(SERVER_FILE).exists());
         let (_parent, path) = empty();
@@ -255,12 +266,7 @@ mod tests {
                 assert_eq!(home.first_shards, first_shards);
                 home.directories.iter().map(|it| (it.path().to_owned(), it.identity)).collect()
             };
-            let home = open(&path, first_shards).unwrap();
-            home.directories[0]
-                .notes()
-                .has_level(moim_protocol::membership::FeatureLevel::LATEST)
-                .unwrap();
-            let before = nodes(home);
+            let before = nodes(open(&path, first_shards).unwrap());
             let after = nodes(open(&path, 4).unwrap());
             assert!(after.len() == 4 && after.starts_with(&before));
             assert!(after.iter().all(|it| it.1.machine == before[0].1.machine));

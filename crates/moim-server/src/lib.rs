@@ -8,6 +8,7 @@
 //! ones, rejects new requests and finishes those in progress. It then flushes the links, stops the
 //! committer and closes the engine.
 
+mod added_shards;
 mod chores;
 mod clients;
 mod copies;
@@ -215,10 +216,16 @@ impl Server {
     /// Like [`Self::open`], with ports that are already open.
     pub fn with_listeners(config: Config, listeners: Listeners) -> Result<Self, ServerError> {
         let certificates = Certificates::load(&config.node)?;
-        let home = Home::open(&config.node)?;
-        let mut nodes = Vec::new();
-        let parts = config.into_shards().zip(home.directories).zip(listeners.into_nodes());
-        for ((mut config, directory), (ports, addresses)) in parts {
+        let (mut home, server) = (Home::open(&config.node)?, config.node.clone());
+        let mut directories = std::mem::take(&mut home.directories).into_iter();
+        let mut nodes = Vec::<ShardServer>::new();
+        for (mut config, (ports, addresses)) in config.into_shards().zip(listeners.into_nodes()) {
+            if directories.len() == 0 {
+                let (machine, obstacle) =
+                    (nodes[0].directory.identity.machine, added_shards::obstacle(&nodes[0]));
+                directories = home.add_shards(&server, machine, obstacle)?.into_iter();
+            }
+            let directory = directories.next().expect("each shard has a directory");
             directory.path().clone_into(&mut config.node.data_dir);
             nodes.push(ShardServer::open(
                 config,
@@ -228,9 +235,8 @@ impl Server {
                 certificates.clone(),
             )?);
         }
-        let (first, added) = nodes.split_at_mut(home.first_shards as usize);
-        for node in added {
-            node.is_added = first.iter().any(ShardServer::has_record);
+        for at in home.first_shards as usize..nodes.len() {
+            nodes[at].added_to = added_shards::Host::of(&nodes[0]);
         }
         Ok(Self { nodes, certificates, _home: home.lock })
     }

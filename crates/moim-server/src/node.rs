@@ -21,6 +21,7 @@ use moim_storage::{Engine, Family, PageLimit, StorageError};
 use tokio::task::LocalSet;
 use tracing::warn;
 
+use super::added_shards::Host;
 use super::directory::Directory;
 use super::disk_watch::{self, DiskWatch};
 use super::engine::PassedTime;
@@ -46,8 +47,8 @@ pub(super) struct ShardServer {
     engine: Arc<dyn Engine>,
     disk_watch: Arc<DiskWatch>,
     passed: PassedTime,
-    /// Whether the node was added to a server that belongs to a cluster. It must not found another.
-    pub(super) is_added: bool,
+    /// Set if the node was added to a server that belonged to a cluster.
+    pub(super) added_to: Option<Host>,
     // Dropped last: the lock is held until the engine is closed.
     pub(super) directory: Directory,
 }
@@ -75,15 +76,14 @@ impl ShardServer {
             engine,
             disk_watch,
             passed,
-            is_added: false,
+            added_to: None,
             directory,
         })
     }
 
-    /// Whether the node may belong to a cluster.
-    pub(super) fn has_record(&self) -> bool {
-        !matches!(self.engine.get(Family::Meta, keyspace::META_RECORD), Ok(None))
-            || self.directory.notes().is_former_member()
+    /// The encoded cluster record, if the node has one that it can read.
+    pub(super) fn stored_record(&self) -> Option<Bytes> {
+        self.engine.get(Family::Meta, keyspace::META_RECORD).ok()?
     }
 
     pub(super) fn id(&self) -> NodeId {
@@ -142,8 +142,8 @@ impl ShardServer {
     /// Collects the dependencies of a session.
     fn parts(&self, shard: &Shard, stopping: &Stopping) -> Result<session::Parts, ServerError> {
         let mut boot = boot(&self.config, &self.addresses, &self.directory, &*self.engine)?;
-        if self.is_added {
-            boot.founding_members = 0;
+        if let Some(host) = &self.added_to {
+            host.adopt(&mut boot);
             shard.set_joining(true);
         }
         Ok(session::Parts {

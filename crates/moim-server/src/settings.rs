@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use moim_core::ring::Member;
 use moim_protocol::NodeApi;
-use moim_protocol::membership::Settings;
+use moim_protocol::membership::{SHARED_WEIGHT, Settings};
 use moim_runtime::config::{Config, format_settings, parse_settings};
 use moim_runtime::handle::NodeHandle;
 use tracing::{info, warn};
@@ -119,7 +119,8 @@ fn overridden_placement(config: &Config, own: &Member, recorded: &Member) -> Vec
     const FIXED: &str =
         "to change it, let this server leave and join again with an empty directory";
     let values = |member: &Member| {
-        let Member { machine, zone, dc, weight, .. } = member;
+        let Member { machine, zone, dc, .. } = member;
+        let weight = if member.weight == SHARED_WEIGHT { recorded.weight } else { member.weight };
         [machine.to_string(), zone.clone(), dc.clone(), weight.to_string()]
     };
     let keys = [

@@ -187,9 +187,12 @@ impl Node {
         if is_evicted || header.is_some_and(|header| header.large().is_some()) {
             return None;
         }
-        // A step on other owners may be about to extend the key's life.
-        let has_expired =
-            header.and_then(key_deadline_ms).is_some_and(|at_ms| at_ms <= now.wall_ms);
+        // A step on other owners may be about to extend the life of the key or of a field.
+        let has_expired = header
+            .iter()
+            .flat_map(|it| [key_deadline_ms(it), moim_state::turn::field_deadline_ms(it)])
+            .flatten()
+            .any(|at_ms| at_ms <= now.wall_ms);
         if needed > 0 && has_expired && self.turn.has_owner_sets() {
             return None;
         }

@@ -8,7 +8,7 @@
 //! message and needs no majority. A node that is waiting to join receives the same message and
 //! stops, or it would ask again.
 
-use moim_protocol::membership::Change;
+use moim_protocol::membership::{Change, SHARED_WEIGHT};
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_state::turn::Turn;
 
@@ -41,9 +41,9 @@ impl RingChange {
         self.asked.iter().filter(|change| is_withdrawable(change, turn)).count()
     }
 
-    /// Whether this node has asked to join a cluster and is not in its record yet.
+    /// Whether this node has asked to join a cluster and is not in its record yet. An added shard must join in any case.
     pub(crate) fn is_waiting_to_join(&self, turn: &Turn) -> bool {
-        turn.joins() && self.joining.is_some()
+        turn.joins() && self.joining.is_some() && turn.info.member.weight != SHARED_WEIGHT
     }
 
     /// Whether a change is running that can be cancelled. Removals cannot.
@@ -60,7 +60,8 @@ pub(super) fn can_be_undone(change: &Change, turn: &Turn) -> bool {
 /// Whether a queued change would move data.
 fn is_withdrawable(change: &Change, turn: &Turn) -> bool {
     match change {
-        Change::Join(_) | Change::Leave(_) | Change::Remove(_) | Change::Weight(..) => true,
+        Change::Join(info) => info.member.weight != SHARED_WEIGHT,
+        Change::Leave(_) | Change::Remove(_) | Change::Weight(..) => true,
         Change::Define(policy) => {
             turn.placement.policy(policy.id()).is_some_and(|known| known.n != policy.n)
         }

@@ -460,7 +460,8 @@ impl RingChange {
     }
 }
 
-/// Returns the joining nodes that have been down for too long. A new shard stays, because the change waits for its server anyway.
+/// Returns the joining nodes that have been down for too long. A new shard stays while its whole server is down, because the
+/// change waits for that server anyway.
 fn dead_joiners(record: &ClusterRecord, turn: &Turn) -> Vec<NodeId> {
     let views = std::cell::LazyCell::new(|| turn.gossip.views(turn.now.mono_ms));
     let is_lost = |node: NodeId| {
@@ -471,11 +472,12 @@ fn dead_joiners(record: &ClusterRecord, turn: &Turn) -> Vec<NodeId> {
                 && down_ms >= JOINER_DOWN_MS
         })
     };
+    let is_awaited = |node| {
+        let is_up = |&it: &NodeId| it == turn.own() || turn.peers.is_reachable(it);
+        record.adds_shards_beside(node) && !record.server_of(node).iter().any(is_up)
+    };
     let next = record.next.iter().flat_map(Ring::members).map(|member| member.node);
-    next.filter(|&node| {
-        !record.is_in_force(node) && is_lost(node) && !record.adds_shards_beside(node)
-    })
-    .collect()
+    next.filter(|&node| !record.is_in_force(node) && is_lost(node) && !is_awaited(node)).collect()
 }
 
 /// Whether a change concerns members. Such changes are collected and decided together.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::ring::{Copies, MEMBERS_MAX, Member, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::membership::{BackupChange, Change, ClusterRecord, FeatureLevel};
+use moim_protocol::membership::{BackupChange, Change, ClusterRecord, FeatureLevel, SHARED_WEIGHT};
 use moim_protocol::namespace::{
     ENDING_ROUNDS, Factors, Namespace, NamespaceEntry, NamespaceOrder, Namespaces, Slots, WhenFull,
     forget_deleted,
@@ -132,6 +132,15 @@ pub(super) fn check(
     match change {
         Change::Join(_) if members.len() >= MEMBERS_MAX => {
             Err(format!("a cluster can have at most {MEMBERS_MAX} members"))
+        }
+        Change::Join(info)
+            if info.member.weight == SHARED_WEIGHT
+                && members.iter().all(|it| it.machine != info.member.machine) =>
+        {
+            Err("the server of this shard is not a member".to_owned())
+        }
+        Change::Leave(node) if record.adds_shards_beside(*node) => {
+            Err(format!("the server of node {node} is adding shards: wait until that has finished"))
         }
         // Repeating a command is not an error: it follows the change that is running.
         Change::Leave(node) | Change::Remove(node) if is_leaving(record, *node) => Ok(()),

@@ -28,6 +28,7 @@ mod settings;
 mod succession;
 mod users;
 
+pub use self::servers::SHARED_WEIGHT;
 pub use backups::{BACKUP_ID_BYTES_MAX, BackupChange, Backups, RestoreMark};
 pub use duplicate::Duplicate;
 pub use level::FeatureLevel;

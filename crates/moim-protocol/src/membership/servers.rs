@@ -5,9 +5,12 @@ use moim_core::ring::Member;
 
 use super::{ClusterRecord, FeatureLevel};
 
+/// The weight with which an added shard asks to join. It gets a part of its server's weight instead.
+pub const SHARED_WEIGHT: u32 = 0;
+
 impl ClusterRecord {
     /// The members in the same process as `node`, including itself. They share a machine and an HTTP port.
-    fn server_of(&self, node: NodeId) -> Vec<NodeId> {
+    pub fn server_of(&self, node: NodeId) -> Vec<NodeId> {
         let Some(own) = self.member(node) else { return Vec::new() };
         let shards = self.members.iter().filter(|it| {
             it.member.machine == own.member.machine && it.http_address == own.http_address
@@ -26,20 +29,15 @@ impl ClusterRecord {
             && shards.iter().any(|&it| !self.is_in_force(it))
     }
 
-    /// Divides the weight of a server among its shards in `members`, which `joiner` has just joined. A shard that is as
-    /// heavy as the others is only late, and brings its own weight.
+    /// Divides the weight of a server among its shards in `members`, if `joiner` has been added to that server.
     pub fn share_weight(&self, joiner: &Member, members: &mut [Member]) {
-        let server = self.server_of(joiner.node);
-        let mut old = server.iter().filter_map(|&it| self.ring.member(it));
-        if self.level < FeatureLevel::OWNER_SETS
-            || old.all(|it| it.weight.abs_diff(joiner.weight) <= 1)
-        {
+        if joiner.weight != SHARED_WEIGHT {
             return;
         }
+        let server = self.server_of(joiner.node);
         let mut shards: Vec<_> =
             members.iter_mut().filter(|it| server.contains(&it.node)).collect();
-        let others = shards.iter().filter(|it| it.node != joiner.node);
-        let total = others.fold(0_u32, |total, it| total.saturating_add(it.weight));
+        let total = shards.iter().fold(0_u32, |total, it| total.saturating_add(it.weight));
         let count = u32::try_from(shards.len()).unwrap_or(u32::MAX);
         shards.sort_by_key(|it| (!self.is_in_force(it.node), it.node));
         for (at, shard) in (0..).zip(shards) {
