@@ -76,7 +76,7 @@ impl Footprint {
     ) {
         if let Some(new) = new {
             Self::visit(data_key, &new.header, new.encoded.len(), |slice, size| {
-                _ = self.add(slice, size)
+                self.add(slice, size);
             });
         }
         if let Some((old, bytes)) = old {

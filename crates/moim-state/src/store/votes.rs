@@ -117,10 +117,10 @@ impl Store {
     pub(super) fn end_loans_before(&mut self, write: &Write) {
         match write {
             Write::Put { family: Family::Data, key, value } => {
-                self.end_loans(|it| it.loses_value(key, value))
+                self.end_loans(|it| it.loses_value(key, value));
             }
             Write::Delete { family: Family::Data, key } => {
-                self.end_loans(|it| it.loses_value(key, &[]))
+                self.end_loans(|it| it.loses_value(key, &[]));
             }
             Write::DeleteRange { family: Family::Data, .. } => self.end_loans(|_| true),
             Write::Put { family: Family::Meta, key, .. }
