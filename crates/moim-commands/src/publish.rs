@@ -1,8 +1,7 @@
-//! `PUBLISH` and `SPUBLISH` in scripts.
+//! `PUBLISH` and `SPUBLISH` in scripts and transactions.
 //!
-//! A script may be undone or run again, so it only collects its messages. They are part of the program's result,
-//! which leaves the slot's owner once the step is acknowledged. The client's node publishes them. They
-//! therefore keep their order with the other messages of that client.
+//! A program may be undone or run again, so it only collects its messages. They are part of its result, and are published
+//! once its step has taken effect.
 
 use bytes::{BufMut as _, Bytes};
 use moim_core::codec::{DecodeError, Put as _, Reader};

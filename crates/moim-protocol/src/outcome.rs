@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use moim_commands::program::{ProgramResult, StepLimit};
-use moim_commands::publish::Publication;
 use moim_commands::{EncodedReply, Protocol, Refusal};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -143,14 +142,13 @@ pub enum Reply {
     },
 }
 
-/// Removes the messages that programs have published from their results, and passes them to
-/// `publish` in order.
-pub fn detach_publications(outcome: &mut Outcome, publish: &mut impl FnMut(Publication)) {
+/// Visits the results of the programs in an outcome, in order.
+pub fn each_result(outcome: &mut Outcome, visit: &mut impl FnMut(&mut ProgramResult)) {
     match outcome {
-        Outcome::Ran(result) => result.take_published().into_iter().for_each(publish),
+        Outcome::Ran(result) => visit(result),
         Outcome::Pipeline(outcomes) => {
             for outcome in outcomes {
-                detach_publications(outcome, publish);
+                each_result(outcome, visit);
             }
         }
         _ => {}

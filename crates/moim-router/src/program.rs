@@ -57,6 +57,7 @@ pub fn code_of(
         listings: Some(Listings { answers: has_script.then(Arc::default), ..Listings::default() }),
         wants_wake_up: false,
         ignores_limit: false,
+        ticket: None,
         may_span: connection.may_span(namespace),
     }
 }

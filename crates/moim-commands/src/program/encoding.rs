@@ -5,14 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use moim_core::codec::{DecodeError, Put, Reader};
 
-use super::{Answers, Channel, Code};
+use super::{Answers, Channel, Code, MessageTicket};
 use crate::acl::Permissions;
 use crate::trace::Caller;
 use crate::{KeyQuery, KeyType, Listings, OwnedArguments, Protocol, TtlPolicy};
 
 const LAYOUT: u8 = 1;
-/// A flag in the byte of the layout.
+/// The flags in the byte of the layout.
 const IGNORES_LIMIT: u8 = 128;
+const HAS_TICKET: u8 = 64;
 
 const RESP3: u8 = 1;
 const TRANSACTION: u8 = 2;
@@ -36,11 +37,16 @@ impl Code {
             | mark(TRACED, self.caller.is_some())
             | mark(HAS_ANSWERS, answers.is_some())
             | mark(RESTRICTED, self.permissions.is_some());
-        out.extend([LAYOUT | mark(IGNORES_LIMIT, self.ignores_limit), marks]);
+        let flags =
+            mark(IGNORES_LIMIT, self.ignores_limit) | mark(HAS_TICKET, self.ticket.is_some());
+        out.extend([LAYOUT | flags, marks]);
         out.put_varint(self.ttl.default_ms);
         out.put_varint(self.ttl.max_ms);
         out.put_varint(self.reply_bytes_max as u64);
         out.put_varint(self.seed);
+        if let Some(ticket) = &self.ticket {
+            ticket.encode(out);
+        }
         if let Some(caller) = &self.caller {
             caller.encode(out);
         }
@@ -68,7 +74,7 @@ impl Code {
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let layout = reader.u8("layout")?;
-        if layout & !IGNORES_LIMIT != LAYOUT {
+        if layout & !(IGNORES_LIMIT | HAS_TICKET) != LAYOUT {
             return Err(DecodeError::Invalid("layout"));
         }
         let marks = reader.u8("marks")?;
@@ -77,6 +83,8 @@ impl Code {
         let ttl = TtlPolicy { default_ms, max_ms: reader.varint("longest TTL")? };
         let reply_bytes_max = reader.count("longest reply", usize::MAX)?;
         let seed = reader.varint("seed")?;
+        let ticket =
+            (layout & HAS_TICKET != 0).then(|| MessageTicket::decode(&mut reader)).transpose()?;
         let caller = (marks & TRACED != 0).then(|| Caller::decode(&mut reader)).transpose()?;
         let permissions =
             (marks & RESTRICTED != 0).then(|| permissions(&mut reader)).transpose()?;
@@ -105,6 +113,7 @@ impl Code {
             caller,
             permissions,
             ignores_limit: layout & IGNORES_LIMIT != 0,
+            ticket: ticket.map(Box::new),
         })
     }
 }

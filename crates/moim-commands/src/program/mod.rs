@@ -11,6 +11,7 @@ mod output;
 mod result;
 mod script_names;
 mod step_limit;
+mod ticket;
 
 use std::sync::Arc;
 
@@ -23,6 +24,7 @@ use self::output::Output;
 pub use self::result::ProgramResult;
 pub use self::script_names::{no_script, sha1_hex};
 pub use self::step_limit::StepLimit;
+pub use self::ticket::MessageTicket;
 use crate::acl::{Guard, Permissions};
 use crate::transfer::copy::{self, StagedCopy};
 use crate::{
@@ -59,6 +61,8 @@ pub struct Code {
     pub permissions: Option<Arc<Permissions>>,
     /// Whether the program may add data to a full namespace, because it finishes a move.
     pub ignores_limit: bool,
+    /// Set by the client's node if the program may publish messages.
+    pub ticket: Option<Box<MessageTicket>>,
 }
 
 /// How a program uses its keys.
@@ -138,6 +142,7 @@ impl Code {
             caller: None,
             permissions: None,
             ignores_limit: false,
+            ticket: None,
         }
     }
 
@@ -146,6 +151,12 @@ impl Code {
         let mut accesses = self.commands.iter().map(|command| access_of(command.borrow()));
         let first = accesses.next().unwrap_or(Access::Read);
         if accesses.all(|access| access == first) { first } else { Access::Update }
+    }
+
+    /// Whether one of its commands may publish a message other than a keyspace notification.
+    pub fn may_publish(&self) -> bool {
+        let mut commands = self.commands.iter().map(OwnedArguments::borrow);
+        commands.any(|it| ScriptCall::is_script(it) || it.is(0, "publish") || it.is(0, "spublish"))
     }
 
     /// The bytes of its commands.
@@ -191,7 +202,8 @@ impl Code {
         keys.trace.omit_declared(&self.commands);
         let (published, denied) = (keys.outbox.take(), keys.guard.take_denial().map(Box::new));
         let reply = if keys.is_refused() { out.encoded } else { out.finish(self.protocol) };
-        ProgramResult::Done { reply: reply.into(), published, denied }
+        let ticket = if published.is_empty() { None } else { self.ticket.clone() };
+        ProgramResult::Done { reply: reply.into(), published, ticket, denied }
     }
 }
 
@@ -240,6 +252,8 @@ fn access_of(arguments: Arguments<'_>) -> Access {
 /// The keys that a command or a script names, in order and with repetitions.
 pub fn keys_of(arguments: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
     let places = match table::find(arguments) {
+        // A shard channel has a slot, but it is no key.
+        Some(command) if command.has(Flag::PUBSUB) => (0..0).into(),
         Some(command) => command.key_places(arguments),
         None if ScriptCall::is_script(arguments) => {
             ScriptCall::parse(arguments).map_or(0..0, |call| call.key_places()).into()

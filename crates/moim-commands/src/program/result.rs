@@ -1,12 +1,12 @@
 //! The result of a program, and its bytes between nodes.
 //!
-//! A reply travels as its RESP bytes. Published messages and then a denial may precede it, each after a tag. A need is
+//! A reply travels as its RESP bytes. A ticket, published messages and then a denial may precede it, each after a tag. A need is
 //! sent in place of the reply. No RESP reply begins with one of the tags.
 
 use bytes::Bytes;
 use moim_core::codec::{Put as _, Reader};
 
-use super::{Channel, Need};
+use super::{Channel, MessageTicket, Need};
 use crate::acl::{Denial, Reason};
 use crate::publish::Publication;
 use crate::{EncodedReply, KeyQuery, OwnedArguments};
@@ -19,6 +19,7 @@ mod tag {
     pub(super) const REPLY: u8 = 4;
     pub(super) const SUBSCRIBERS: u8 = 5;
     pub(super) const PUBLISHED: u8 = 8;
+    pub(super) const TICKET: u8 = 9;
     pub(super) const DENIED: u8 = 16;
 }
 
@@ -36,8 +37,10 @@ pub enum ProgramResult {
     Done {
         /// The reply for the client.
         reply: EncodedReply,
-        /// The messages that the client's node must publish, in order.
+        /// The messages that are still to be published, in order.
         published: Vec<Publication>,
+        /// The program's ticket, if it has any messages.
+        ticket: Option<Box<MessageTicket>>,
         /// The first command that a script was denied. The client's node logs it.
         denied: Option<Box<Denial>>,
     },
@@ -50,7 +53,7 @@ pub enum ProgramResult {
 impl ProgramResult {
     /// A result that consists of a reply only.
     pub fn of(reply: impl Into<EncodedReply>) -> Self {
-        Self::Done { reply: reply.into(), published: Vec::new(), denied: None }
+        Self::Done { reply: reply.into(), published: Vec::new(), ticket: None, denied: None }
     }
 
     /// The reply, if the program has one.
@@ -86,9 +89,10 @@ impl ProgramResult {
             Self::Needs(Need::Subscribers(Channel { is_sharded, name })) => {
                 (vec![tag::SUBSCRIBERS, u8::from(*is_sharded)], name.clone())
             }
-            Self::Done { reply, published, denied } => {
-                (encode_prefix(published, denied.as_deref()), reply.as_bytes().clone())
-            }
+            Self::Done { reply, published, ticket, denied } => (
+                encode_prefix(ticket.as_deref(), published, denied.as_deref()),
+                reply.as_bytes().clone(),
+            ),
         };
         Some(if tags.is_empty() { rest } else { [&*tags, &*rest].concat().into() })
     }
@@ -118,6 +122,12 @@ impl ProgramResult {
 
     fn decode_done(mut bytes: Bytes) -> Option<Self> {
         let (mut published, mut denied) = (Vec::new(), None);
+        let mut ticket = None;
+        if bytes.first() == Some(&tag::TICKET) {
+            let mut reader = Reader::new(bytes.slice(1..));
+            ticket = Some(Box::new(MessageTicket::decode(&mut reader).ok()?));
+            bytes = reader.rest();
+        }
         if bytes.first() == Some(&tag::PUBLISHED) {
             let mut reader = Reader::new(bytes.slice(1..));
             published = Publication::decode_all(&mut reader).ok()?;
@@ -129,13 +139,21 @@ impl ProgramResult {
             denied = Some(Box::new(Denial::new(reason, &reader.slice("object").ok()?)));
             bytes = reader.rest();
         }
-        Some(Self::Done { reply: bytes.into(), published, denied })
+        Some(Self::Done { reply: bytes.into(), published, ticket, denied })
     }
 }
 
 /// The bytes in front of a reply. Most replies have none.
-fn encode_prefix(published: &[Publication], denied: Option<&Denial>) -> Vec<u8> {
+fn encode_prefix(
+    ticket: Option<&MessageTicket>,
+    published: &[Publication],
+    denied: Option<&Denial>,
+) -> Vec<u8> {
     let mut out = Vec::new();
+    if let Some(ticket) = ticket {
+        out.push(tag::TICKET);
+        ticket.encode(&mut out);
+    }
     if !published.is_empty() {
         out.push(tag::PUBLISHED);
         Publication::encode_all(published, &mut out);
@@ -158,7 +176,12 @@ mod tests {
     fn results_keep_their_released_bytes() {
         let message = Publication { is_sharded: true, channel: "c".into(), payload: "hi".into() };
         let denied = Some(Box::new(Denial::new(Reason::Key, b"k")));
-        let full = ProgramResult::Done { reply: ":1\r\n".into(), published: vec![message], denied };
+        let full = ProgramResult::Done {
+            reply: ":1\r\n".into(),
+            published: vec![message],
+            ticket: None,
+            denied,
+        };
         for (result, bytes) in [
             (ProgramResult::WatchedKeyChanged, None),
             (ProgramResult::of("+OK\r\n"), Some("+OK\r\n")),

@@ -2,42 +2,44 @@
 
 use std::collections::VecDeque;
 
-use moim_protocol::pubsub::{ChannelMessage, Publication};
+use moim_protocol::pubsub::Batch;
 
 /// The most bytes that are kept. A peer that lacks older publications finds a gap.
 const BYTES_MAX: usize = 4 << 20;
 
-/// This node's latest publications.
+/// This node's latest batches.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// The number of the oldest one.
-    first: u64,
-    publications: VecDeque<Publication>,
+    batches: VecDeque<Batch>,
     bytes: usize,
 }
 
 impl Backlog {
-    pub(super) fn extend(&mut self, publications: &[Publication]) {
-        self.bytes += publications.iter().map(Publication::weight).sum::<usize>();
-        self.publications.extend(publications.iter().cloned());
+    pub(super) fn push(&mut self, batch: Batch) {
+        self.bytes += batch.weight();
+        self.batches.push_back(batch);
         self.trim(0);
     }
 
-    /// Drops the publications below this number, and those that exceed the limit.
+    /// Drops the batches below this number, and those that exceed the limit.
     pub(super) fn trim(&mut self, first: u64) {
-        while (self.first < first || self.bytes > BYTES_MAX)
-            && let Some(oldest) = self.publications.pop_front()
+        while let Some(oldest) =
+            self.batches.pop_front_if(|it| it.end() <= first || self.bytes > BYTES_MAX)
         {
-            self.first += 1;
             self.bytes -= oldest.weight();
         }
     }
 
-    /// Returns a message with the kept publications from this number on, if there are any.
-    pub(super) fn since(&self, first: u64, run: u64) -> Option<ChannelMessage> {
-        let first = first.max(self.first);
-        let skipped = usize::try_from(first - self.first).ok()?;
-        let publications: Vec<_> = self.publications.iter().skip(skipped).cloned().collect();
-        (!publications.is_empty()).then_some(ChannelMessage::Published { run, first, publications })
+    /// Returns the kept batches that have items from this number on. A batch joins its predecessor unless it follows other
+    /// publishers, whose items may in turn follow that predecessor.
+    pub(super) fn since(&self, first: u64) -> Vec<Batch> {
+        let mut joined: Vec<Batch> = Vec::new();
+        for batch in self.batches.iter().filter(|it| it.end() > first) {
+            match joined.last_mut() {
+                Some(last) if batch.after.is_empty() => last.items.extend_from_slice(&batch.items),
+                _ => joined.push(batch.clone()),
+            }
+        }
+        joined
     }
 }

@@ -7,19 +7,29 @@
 //! ends its subscriptions, and the server closes those connections, which is how Redis clients learn
 //! of a loss. The last messages of a node that crashes can be lost without notice.
 //!
+//! From feature level 4, a batch also names the items of other publishers that it follows. The node that runs a step publishes its
+//! messages (`moim_state::turn::outbox`), so they arrive in the order of their writes.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `sending` | numbering and sending messages, and collecting their counts |
 //! | `receiving` | finding gaps, and delivering messages within a budget for each turn |
+//! | `streams`, `ordering` | the items that have arrived, and the batches that wait for those of other publishers |
+//! | `census` | counting the subscribers of a stalled peer |
+//! | `isolation` | noticing that this node is cut off |
 //! | `routes`, `backlog` | going round a failed link, and the messages that may have to be repeated |
 //! | `muting` | leaving out the nodes of a large cluster that have no subscribers |
 //! | `surveys` | asking all nodes about their subscriptions |
 
 mod backlog;
+mod census;
+mod isolation;
 mod muting;
+mod ordering;
 mod receiving;
 mod routes;
 mod sending;
+mod streams;
 mod surveys;
 #[cfg(test)]
 mod tests;
@@ -30,6 +40,8 @@ use moim_protocol::message::Message;
 use moim_protocol::pubsub::{ChannelEvent, ChannelMessage, ChannelRequest, Subscriptions};
 use moim_state::turn::Turn;
 
+use census::Censuses;
+use isolation::Isolation;
 use muting::Mutes;
 use receiving::Receiver;
 use routes::Route;
@@ -44,6 +56,8 @@ pub(crate) struct Channels {
     receiver: Receiver,
     surveys: Surveys,
     mutes: Mutes,
+    censuses: Censuses,
+    isolation: Isolation,
 }
 
 impl Channels {
@@ -69,6 +83,7 @@ impl Channels {
                 }
             }
             ChannelRequest::Listen(id) => self.mutes.listen(id, turn),
+            ChannelRequest::SubscriptionsChanged => {}
             ChannelRequest::Relay { to, bytes } => send(to, ChannelMessage::Relayed(bytes), turn),
             ChannelRequest::Survey { id, survey, is_local } => {
                 if self.admit(id, turn) {
@@ -94,12 +109,15 @@ impl Channels {
         if turn.halted.is_some() {
             return;
         }
-        let Self { subscriptions, sender, receiver, surveys, mutes } = self;
+        let Self { subscriptions, sender, receiver, surveys, mutes, censuses, .. } = self;
         match message {
-            ChannelMessage::Published { run, first, publications } => {
-                receiver.on_published((from, run), first, publications, subscriptions, turn);
+            ChannelMessage::Published { .. } | ChannelMessage::Batch(_) => {
+                if let Some(batch) = message.into_batch() {
+                    receiver.on_batch(Route::direct(from), batch, subscriptions, turn);
+                }
                 mutes.on_published(from, subscriptions, turn);
             }
+            ChannelMessage::Census(topics) => censuses.on_census(from, topics),
             ChannelMessage::Mute { serial, run, until_mono_ms } => {
                 if run == turn.run {
                     sender.mute(from, serial, until_mono_ms, turn);
@@ -142,10 +160,20 @@ impl Channels {
             ChannelMessage::Survey { id, survey } => {
                 self.receiver.on_survey(back, id, survey, turn);
             }
-            ChannelMessage::Delivered { .. } | ChannelMessage::Surveyed { .. } => {
+            ChannelMessage::Census(None)
+            | ChannelMessage::Delivered { .. }
+            | ChannelMessage::Surveyed { .. } => {
                 self.on_message(back.to, message, turn);
             }
-            _ => self.receiver.on_detour(back, message, &mut self.subscriptions, turn),
+            ChannelMessage::Position { run, next, quiet_ms } => {
+                let subscriptions = &mut self.subscriptions;
+                self.receiver.on_relayed_position(back, (run, next), quiet_ms, subscriptions, turn);
+            }
+            _ => {
+                if let Some(batch) = message.into_batch() {
+                    self.receiver.on_batch(back, batch, &mut self.subscriptions, turn);
+                }
+            }
         }
     }
 
@@ -156,12 +184,29 @@ impl Channels {
         self.sender.flush(turn);
         self.receiver.work(&mut self.subscriptions, turn);
         self.mutes.advance(&mut self.subscriptions, turn);
+        self.censuses.follow(&self.subscriptions, turn);
+        self.skip_stalled_peers(turn);
         !turn.local.is_empty()
+    }
+
+    fn skip_stalled_peers(&mut self, turn: &mut Turn) {
+        let Self { sender, surveys, censuses, .. } = self;
+        let waiting = sender.oldest().into_iter().chain(surveys.oldest());
+        if let Some(oldest) = waiting.min_by_key(|it| it.since_mono_ms)
+            && turn.has_owner_sets()
+        {
+            censuses.watch(oldest, turn);
+        }
+        censuses.each_stalled(turn, |peer, topics, turn| {
+            sender.answer_for(peer, topics, turn);
+            surveys.answer_for(peer, topics, turn);
+        });
     }
 
     /// Tells a peer that has connected how much this node has published.
     pub(crate) fn on_peer_up(&mut self, peer: NodeId, turn: &mut Turn) {
         self.sender.greet(peer, turn);
+        self.censuses.greet(peer, &self.subscriptions, turn);
     }
 
     /// Handles a peer that will send no more replies on its own link.
@@ -187,12 +232,15 @@ impl Channels {
         self.reroute(turn);
         self.sender.remind(turn);
         self.mutes.forget_ended(turn);
-        self.receiver.forget_former_members(turn);
+        self.receiver.on_tick(&mut self.subscriptions, turn);
+        self.censuses.on_tick(&self.subscriptions, turn);
+        if self.isolation.on_tick(self.subscriptions.subscribers() > 0, turn) {
+            receiving::report_gap(now_mono_ms, &mut self.subscriptions, turn);
+        }
     }
 
     /// Answers all requests with the counts that have arrived, because the node has halted.
     pub(crate) fn end_all(&mut self, turn: &mut Turn) {
-        self.sender.drop_unsent();
         self.receiver = Receiver::default();
         self.stop_waiting(&|_, _| true, turn);
     }
@@ -211,6 +259,7 @@ type GivesUp<'a> = &'a dyn Fn(NodeId, u64) -> bool;
 struct Awaited {
     request: RequestId,
     nodes: Vec<NodeId>,
+    since_mono_ms: u64,
     deadline_mono_ms: u64,
 }
 
@@ -222,7 +271,8 @@ impl Awaited {
         // The node gives up on a silent peer sooner. This limit is for a peer that is only busy.
         let timeout_ms = 2 * u64::from(turn.options.request_timeout_ms);
         let nodes = peers.chain([turn.own()]).collect();
-        Self { request, nodes, deadline_mono_ms: turn.now.mono_ms + timeout_ms }
+        let since_mono_ms = turn.now.mono_ms;
+        Self { request, nodes, since_mono_ms, deadline_mono_ms: since_mono_ms + timeout_ms }
     }
 
     /// Records a node's answer. Returns whether it was still awaited.

@@ -7,15 +7,16 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use moim_core::NodeId;
-use moim_core::maps::VecMap;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::pubsub::{
-    ChannelEvent, ChannelMessage, Publication, SURVEY_ENTRY_BYTES, Selection, Subscriptions, Survey,
+    Batch, ChannelEvent, ChannelMessage, Item, MessageTicket, Publication, Publisher,
+    SURVEY_ENTRY_BYTES, Selection, Subscriptions, Survey,
 };
 use moim_state::turn::{Timer, Turn};
 
+use super::ordering::{Arrival, Held};
 use super::routes::{Route, is_heard};
+use super::streams::{Novelty, Streams};
 use super::{emit, send};
 
 /// The work in one millisecond of the node's clock, in nanoseconds. The rest waits for a later turn.
@@ -33,14 +34,10 @@ const COUNTS_MAX: usize = 4_096;
 /// The latest counts above zero, each with its publisher and the number of its message.
 type Counts = VecDeque<(Publisher, u64, u64)>;
 
-/// A node, and the run in which it has numbered its messages.
-type Publisher = (NodeId, u64);
-
 #[derive(Debug, Default)]
 pub(super) struct Receiver {
-    /// For each node, two runs and the number of the message that must come next in each. A relay can still deliver
-    /// messages of a run after the next run has begun.
-    expected: VecMap<NodeId, [(u64, u64); 2]>,
+    streams: Streams,
+    held: Held,
     counts: Counts,
     /// Each item with its size in bytes.
     queue: VecDeque<(Work, usize)>,
@@ -52,11 +49,11 @@ pub(super) struct Receiver {
 
 #[derive(Debug)]
 enum Work {
-    /// The publications that have no count yet are still to be delivered.
+    /// The messages that are still to be delivered, each with the position of its item in `counts`.
     Batch {
         from: Publisher,
         first: u64,
-        publications: Vec<Publication>,
+        publications: VecDeque<(usize, Publication)>,
         counts: Vec<u64>,
     },
     /// Reports the counts of these messages through a relay, once they are delivered.
@@ -74,80 +71,117 @@ enum Work {
 
 impl Receiver {
     pub(super) fn queued_bytes(&self) -> usize {
-        self.queued_bytes
+        self.queued_bytes + self.held.bytes()
     }
 
-    /// The number of a publisher's next message. A new run begins at 0.
-    fn expected_of(&mut self, (node, run): Publisher) -> &mut u64 {
-        let runs = self.expected.entry(node).or_insert([(run, 0); 2]);
-        if runs.iter().all(|&(known, _)| known != run) {
-            *runs = [(run, 0), runs[0]];
-        }
-        &mut runs[usize::from(runs[0].0 != run)].1
-    }
-
-    pub(super) fn on_published(
+    /// Handles a batch. `back` leads to its publisher.
+    pub(super) fn on_batch(
         &mut self,
-        from: Publisher,
-        first: u64,
-        mut publications: Vec<Publication>,
+        back: Route,
+        mut batch: Batch,
         subscriptions: &mut Subscriptions,
         turn: &mut Turn,
     ) {
-        let is_full = self.queued_bytes > QUEUE_BYTES_MAX;
-        let expected = self.expected_of(from);
-        // Duplicates are dropped, and so are messages that came so late that their gap was reported already.
-        let known = usize::try_from(expected.saturating_sub(first)).unwrap_or(usize::MAX);
-        if known >= publications.len() {
+        let from = (back.to, batch.run);
+        if self.is_early(back, from, batch.first, turn) {
             return;
         }
-        publications.drain(..known);
-        let first = first.max(*expected);
-        if first > *expected || is_full {
+        let is_full = self.queued_bytes() > QUEUE_BYTES_MAX;
+        let detour = back.relay.map(|_| (back, batch.first..batch.end()));
+        let stream = self.streams.of(from);
+        // Duplicates are dropped, and so are messages that came so late that their gap was reported already.
+        let known =
+            usize::try_from(stream.expected.saturating_sub(batch.first)).unwrap_or(usize::MAX);
+        batch.items.drain(..known.min(batch.items.len()));
+        batch.first = batch.first.max(stream.expected);
+        if batch.items.is_empty() && (is_full || detour.is_none()) {
+            return;
+        }
+        if batch.first > stream.expected || is_full {
+            stream.lost_before = if is_full { batch.end() } else { batch.first };
             report_gap(turn.now.mono_ms, subscriptions, turn);
         }
-        *expected = first.saturating_add(publications.len() as u64);
+        stream.expected = batch.end();
         if is_full {
-            let counts = vec![0; publications.len()];
-            return send(from.0, ChannelMessage::Delivered { run: from.1, first, counts }, turn);
+            let counts = vec![0; batch.items.len()];
+            return send(
+                from.0,
+                ChannelMessage::Delivered { run: from.1, first: batch.first, counts },
+                turn,
+            );
         }
-        let bytes = publications.iter().map(Publication::weight).sum();
-        self.push(Work::Batch { from, first, publications, counts: Vec::new() }, bytes);
+        // A node that has muted some publishers would wait for their items in vain.
+        if batch.items.is_empty() || (turn.peers.is_large() && subscriptions.subscribers() == 0) {
+            batch.after.clear();
+        }
+        turn.publish_after(from, batch.end());
+        self.held.push(from, Arrival { batch, detour });
+        self.release_ready(subscriptions, turn);
     }
 
-    /// Handles publications or a position that a relay has passed on, and answers through that relay.
-    pub(super) fn on_detour(
+    /// Whether a relay has overtaken messages that may still arrive on the publisher's own link, as they do after a pause.
+    fn is_early(&self, back: Route, from: Publisher, first: u64, turn: &Turn) -> bool {
+        back.relay.is_some() && first > self.streams.expected(from) && is_heard(from.0, turn)
+    }
+
+    /// Handles a position that a relay has passed on, and answers through that relay.
+    pub(super) fn on_relayed_position(
         &mut self,
         route: Route,
-        message: ChannelMessage,
+        (run, next): (u64, u64),
+        quiet_ms: u64,
         subscriptions: &mut Subscriptions,
         turn: &mut Turn,
     ) {
-        let (ChannelMessage::Published { run, first, .. }
-        | ChannelMessage::Position { run, next: first, .. }) = message
-        else {
-            return;
-        };
-        let from = (route.to, run);
-        // The missing messages may still arrive on the publisher's own link, as they do after a pause.
-        if first > *self.expected_of(from) && is_heard(route.to, turn) {
-            return;
+        if !self.is_early(route, (route.to, run), next, turn) {
+            self.on_position((route.to, run), next, quiet_ms, subscriptions, turn);
+            route.send(ChannelMessage::Delivered { run, first: next, counts: Vec::new() }, turn);
         }
-        let count = message.publications().map_or(0, <[_]>::len);
-        if let ChannelMessage::Published { publications, .. } = message {
-            self.on_published(from, first, publications, subscriptions, turn);
-        } else if let ChannelMessage::Position { quiet_ms, .. } = message {
-            self.on_position(from, first, quiet_ms, subscriptions, turn);
+    }
+
+    fn release_ready(&mut self, subscriptions: &mut Subscriptions, turn: &mut Turn) {
+        while self.held.bytes() > 0
+            && let Some(from) = self.held.ready(&self.streams, turn)
+        {
+            self.release(from, subscriptions, turn);
         }
-        if self.queued_bytes <= QUEUE_BYTES_MAX {
-            let numbers = first..first.saturating_add(count as u64);
-            self.push(Work::Confirmation { route, run, numbers }, 0);
+    }
+
+    /// Queues the first held batch of a publisher, without the messages that another node has sent too.
+    fn release(&mut self, from: Publisher, subscriptions: &mut Subscriptions, turn: &mut Turn) {
+        let Some(Arrival { batch, detour }) = self.held.pop(from) else { return };
+        let bytes = batch.weight();
+        let counts = vec![0; batch.items.len()];
+        let mut publications = VecDeque::with_capacity(counts.len());
+        for (at, item) in batch.items.into_iter().enumerate() {
+            match item {
+                Item::Plain(publication) => publications.push_back((at, publication)),
+                Item::Program(ticket, all) => match self.streams.note_delivered(ticket) {
+                    Novelty::New => publications.extend(all.into_iter().map(|it| (at, it))),
+                    Novelty::Duplicate => {}
+                    Novelty::Unknown => report_gap(turn.now.mono_ms, subscriptions, turn),
+                },
+                // If the messages were lost, a later copy would be out of order.
+                Item::Receipt(serial) => {
+                    self.streams.note_delivered(MessageTicket {
+                        serial,
+                        publisher: from,
+                        position: batch.first,
+                    });
+                }
+            }
+        }
+        if !counts.is_empty() {
+            self.push(Work::Batch { from, first: batch.first, publications, counts }, bytes);
+        }
+        if let Some((route, numbers)) = detour {
+            self.push(Work::Confirmation { route, run: from.1, numbers }, 0);
         }
     }
 
     /// Skips the messages that a publisher has withheld. They are older than every subscription, so they are no gap.
     pub(super) fn skip_to(&mut self, from: Publisher, next: u64) {
-        let expected = self.expected_of(from);
+        let expected = &mut self.streams.of(from).expected;
         *expected = next.max(*expected);
     }
 
@@ -159,9 +193,9 @@ impl Receiver {
         subscriptions: &mut Subscriptions,
         turn: &mut Turn,
     ) {
-        let expected = self.expected_of(from);
-        if next > *expected {
-            *expected = next;
+        let stream = self.streams.of(from);
+        if next > stream.expected {
+            (stream.expected, stream.lost_before) = (next, next);
             // Clients that subscribed after the last publication have missed nothing. Both clocks
             // are rounded to milliseconds.
             let certain_ms = (quiet_ms - quiet_ms / DRIFT_DIVISOR).saturating_sub(2);
@@ -193,6 +227,7 @@ impl Receiver {
 
     /// Works through the queue until it is empty or the budget of this millisecond is spent.
     pub(super) fn work(&mut self, subscriptions: &mut Subscriptions, turn: &mut Turn) {
+        self.release_ready(subscriptions, turn);
         if self.budget_mono_ms != turn.now.mono_ms {
             (self.budget_mono_ms, self.spent_ns, self.has_timer) = (turn.now.mono_ms, 0, false);
         }
@@ -213,8 +248,16 @@ impl Receiver {
         }
     }
 
-    pub(super) fn forget_former_members(&mut self, turn: &Turn) {
-        self.expected.retain(|&node, _| node == turn.own() || turn.peers.get(node).is_some());
+    /// Stops waiting for the items that have not arrived in time.
+    pub(super) fn on_tick(&mut self, subscriptions: &mut Subscriptions, turn: &mut Turn) {
+        self.held.on_tick(turn);
+        self.release_ready(subscriptions, turn);
+        while let Some(from) = self.held.overdue(&self.streams, turn) {
+            report_gap(turn.now.mono_ms, subscriptions, turn);
+            self.release(from, subscriptions, turn);
+            self.release_ready(subscriptions, turn);
+        }
+        self.streams.forget_former_members(turn);
     }
 }
 
@@ -247,23 +290,23 @@ impl Work {
                 ))
             }
             Self::Batch { from: (node, run), first, publications, counts } => {
-                let Some(publication) = publications.get(counts.len()) else {
+                let Some((at, publication)) = publications.pop_front() else {
                     let (run, first, counts) = (*run, *first, std::mem::take(counts));
                     return Some((
                         Route::direct(*node),
                         ChannelMessage::Delivered { run, first, counts },
                     ));
                 };
-                let audiences = subscriptions.audiences(publication, spent_ns);
-                let number = first.saturating_add(counts.len() as u64);
+                let audiences = subscriptions.audiences(&publication, spent_ns);
+                let number = first.saturating_add(at as u64);
                 let count = audiences.iter().map(|it| it.subscribers.len() as u64).sum();
-                counts.push(count);
+                counts[at] = count;
                 if !audiences.is_empty() {
                     if recent.len() == COUNTS_MAX {
                         recent.pop_front();
                     }
                     recent.push_back(((*node, *run), number, count));
-                    emit(ChannelEvent::Deliver(publication.clone(), audiences), turn);
+                    emit(ChannelEvent::Deliver(publication, audiences), turn);
                 }
                 None
             }
@@ -273,7 +316,7 @@ impl Work {
 
 /// Ends the subscriptions that existed at this time, at or before which the lost messages were
 /// published. The channels of those messages are unknown, so every subscriber is affected.
-fn report_gap(mono_ms: u64, subscriptions: &mut Subscriptions, turn: &mut Turn) {
+pub(super) fn report_gap(mono_ms: u64, subscriptions: &mut Subscriptions, turn: &mut Turn) {
     if turn.has_bug(Mutation::GapsIgnored) {
         return;
     }

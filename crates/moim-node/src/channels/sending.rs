@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use moim_commands::program::Channel;
 use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::api::RequestId;
-use moim_protocol::pubsub::{ChannelEvent, ChannelMessage, Publication};
+use moim_protocol::pubsub::{Batch, ChannelEvent, ChannelMessage, Publication, Topic};
 use moim_state::turn::Turn;
 
 use super::backlog::Backlog;
 use super::muting::{MUTE_MS, Mute};
 use super::routes::Route;
-use super::{Awaited, GivesUp, emit, send};
+use super::{Awaited, GivesUp, census, emit, send};
 
 /// The publications of one turn travel together until they take this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
@@ -21,11 +22,8 @@ pub(super) struct Sender {
     /// The number of publications that have been sent.
     sent: u64,
     sent_mono_ms: u64,
-    /// The publications that follow them.
-    batch: Vec<Publication>,
-    batch_bytes: usize,
     /// The publications whose clients wait, by number, with the deliveries counted so far.
-    pending: BTreeMap<u64, (Awaited, u64)>,
+    pending: BTreeMap<u64, (Awaited, u64, Channel)>,
     /// For each peer, the number of publications that it has received or knows to have missed.
     confirmed: VecMap<NodeId, u64>,
     mutes: VecMap<NodeId, Mute>,
@@ -47,31 +45,47 @@ impl Sender {
         turn: &mut Turn,
     ) {
         if let Some(request) = request {
-            let number = self.sent + self.batch.len() as u64;
             let listens = |peer| !self.mutes.get(&peer).is_some_and(|mute| mute.holds(turn));
-            self.pending.insert(number, (Awaited::new(request, listens, turn), 0));
+            let channel =
+                Channel { is_sharded: publication.is_sharded, name: publication.channel.clone() };
+            self.pending
+                .insert(turn.outbox.position(), (Awaited::new(request, listens, turn), 0, channel));
         }
-        self.batch_bytes += publication.weight();
-        self.batch.push(publication);
-        if self.batch_bytes >= BATCH_BYTES {
-            self.flush(turn);
-        }
+        turn.outbox.publish([publication]);
     }
 
-    /// Sends the batch. Peers that are silent get it too, because their connection may recover. A relay
-    /// only adds a second copy, so the messages of a connection never have a gap.
+    /// Sends the items of the outbox.
     pub(super) fn flush(&mut self, turn: &mut Turn) {
-        if self.batch.is_empty() {
+        if turn.outbox.is_empty() {
+            return;
+        }
+        let (items, mut after) = turn.outbox.take(turn.now.mono_ms);
+        if turn.halted.is_some() {
             return;
         }
         if self.sent == 0 {
             self.find_routes(turn);
         }
-        self.backlog.extend(&self.batch);
-        let (run, first, publications) = (turn.run, self.sent, std::mem::take(&mut self.batch));
-        self.sent += publications.len() as u64;
-        (self.sent_mono_ms, self.batch_bytes) = (turn.now.mono_ms, 0);
-        let message = ChannelMessage::Published { run, first, publications };
+        let mut unsent = items.into_iter();
+        while !unsent.as_slice().is_empty() {
+            let mut bytes = 0;
+            let last = unsent.as_slice().iter().position(|item| {
+                bytes += item.weight();
+                bytes >= BATCH_BYTES
+            });
+            let items = unsent.by_ref().take(last.map_or(usize::MAX, |at| at + 1)).collect();
+            let after = std::mem::take(&mut after);
+            self.send_batch(Batch { run: turn.run, first: self.sent, after, items }, turn);
+        }
+    }
+
+    /// Peers that are silent get the batch too, because their connection may recover. A relay
+    /// only adds a second copy, so the messages of a connection never have a gap.
+    fn send_batch(&mut self, batch: Batch, turn: &mut Turn) {
+        let first = batch.first;
+        let message = batch.to_message();
+        (self.sent, self.sent_mono_ms) = (batch.end(), turn.now.mono_ms);
+        self.backlog.push(batch);
         for peer in turn.peers.connected() {
             match self.mutes.get_mut(&peer) {
                 Some(mute) if mute.holds(turn) => {
@@ -95,7 +109,7 @@ impl Sender {
 
     /// Follows the links that have failed or recovered, and stops waiting for the peers without a route.
     pub(super) fn reroute(&mut self, turn: &mut Turn) {
-        if self.sent == 0 && self.batch.is_empty() {
+        if self.sent == 0 && turn.outbox.is_empty() {
             return;
         }
         self.find_routes(turn);
@@ -122,9 +136,10 @@ impl Sender {
     fn resend(&self, route: Route, turn: &mut Turn) {
         if turn.has_owner_sets()
             && let Some(&(_, first)) = self.routes.get(&route.to)
-            && let Some(message) = self.backlog.since(first, turn.run)
         {
-            route.send(message, turn);
+            for batch in self.backlog.since(first) {
+                route.send(batch.to_message(), turn);
+            }
         }
         if self.sent > 0 {
             self.send_position(route, turn);
@@ -168,8 +183,19 @@ impl Sender {
         send(peer, ChannelMessage::Resumed { serial, run, withheld_before }, turn);
     }
 
-    pub(super) fn drop_unsent(&mut self) {
-        (self.batch, self.batch_bytes) = (Vec::new(), 0);
+    /// The oldest request of a client.
+    pub(super) fn oldest(&self) -> Option<&Awaited> {
+        self.pending.values().next().map(|it| &it.0)
+    }
+
+    /// Counts the deliveries on a stalled peer from its census.
+    pub(super) fn answer_for(&mut self, peer: NodeId, topics: &[Topic], turn: &mut Turn) {
+        for (awaited, sum, channel) in self.pending.values_mut() {
+            if awaited.hear(peer) {
+                *sum = sum.saturating_add(census::deliveries(topics, channel));
+            }
+        }
+        self.stop_waiting(&|_, _| false, turn);
     }
 
     pub(super) fn on_delivered(
@@ -186,7 +212,7 @@ impl Sender {
             *unconfirmed = end.max(*unconfirmed);
         }
         for (number, count) in (first..end).zip(counts) {
-            let Some((awaited, sum)) = self.pending.get_mut(&number) else { continue };
+            let Some((awaited, sum, _)) = self.pending.get_mut(&number) else { continue };
             if awaited.hear(from) {
                 *sum = sum.saturating_add(*count);
             }
@@ -198,8 +224,8 @@ impl Sender {
     }
 
     pub(super) fn stop_waiting(&mut self, gives_up: GivesUp<'_>, turn: &mut Turn) {
-        let ended = self.pending.extract_if(.., |_, (awaited, _)| awaited.give_up(gives_up));
-        for (_, (awaited, sum)) in ended {
+        let ended = self.pending.extract_if(.., |_, (awaited, ..)| awaited.give_up(gives_up));
+        for (_, (awaited, sum, _)) in ended {
             emit(ChannelEvent::Published(awaited.request, sum), turn);
         }
     }
@@ -216,6 +242,13 @@ impl Sender {
     pub(super) fn remind(&mut self, turn: &mut Turn) {
         self.confirmed.retain(|peer, _| self.routes.contains_key(peer));
         self.mutes.retain(|&peer, _| turn.peers.is_connected(peer));
+        // The batches of other publishers may follow the withheld items.
+        if turn.has_owner_sets() {
+            let ended = self.mutes.iter().filter(|(_, it)| it.has_withheld && !it.holds(turn));
+            for peer in ended.map(|(&peer, _)| peer).collect::<Vec<_>>() {
+                self.resume(peer, self.sent, turn);
+            }
+        }
         let quiet_ms = turn.now.mono_ms.saturating_sub(self.sent_mono_ms);
         if self.sent == 0 || quiet_ms < u64::from(turn.options.ping_interval_ms) {
             return;

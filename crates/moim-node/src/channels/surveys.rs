@@ -8,12 +8,12 @@ use moim_core::NodeId;
 use moim_core::maps::SlabMap;
 use moim_protocol::api::RequestId;
 use moim_protocol::pubsub::{
-    ChannelEvent, ChannelMessage, SURVEY_BYTES_MAX, SURVEY_ENTRY_BYTES, Survey, SurveyResult,
+    ChannelEvent, ChannelMessage, SURVEY_BYTES_MAX, SURVEY_ENTRY_BYTES, Survey, SurveyResult, Topic,
 };
 use moim_state::turn::Turn;
 
 use super::routes::Route;
-use super::{Awaited, GivesUp, emit};
+use super::{Awaited, GivesUp, census, emit};
 
 /// The surveys in progress, by their ids.
 #[derive(Debug, Default)]
@@ -24,6 +24,7 @@ pub(super) struct Surveys {
 #[derive(Debug)]
 struct Pending {
     awaited: Awaited,
+    survey: Survey,
     sums: BTreeMap<Bytes, u64>,
     bytes: usize,
 }
@@ -45,7 +46,10 @@ impl Surveys {
             let route = Route::find(node, turn).unwrap_or_else(|| Route::direct(node));
             route.send(ChannelMessage::Survey { id, survey: survey.clone() }, turn);
         }
-        self.pending.insert(id, Pending { awaited, sums: BTreeMap::new(), bytes: 0 });
+        self.pending.insert(
+            id,
+            Pending { awaited, survey: survey.clone(), sums: BTreeMap::new(), bytes: 0 },
+        );
     }
 
     pub(super) fn on_result(
@@ -66,6 +70,21 @@ impl Surveys {
             && let Some(pending) = self.pending.remove(&id)
         {
             pending.finish(turn);
+        }
+    }
+
+    /// The oldest request of a client.
+    pub(super) fn oldest(&self) -> Option<&Awaited> {
+        self.pending.values().next().map(|it| &it.awaited)
+    }
+
+    /// Takes the answers of a stalled peer from its census.
+    pub(super) fn answer_for(&mut self, peer: NodeId, topics: &[Topic], turn: &mut Turn) {
+        let waiting = self.pending.iter().filter(|(_, it)| it.awaited.nodes.contains(&peer));
+        let results: Vec<_> =
+            waiting.map(|(&id, it)| (id, census::survey(topics, &it.survey))).collect();
+        for (id, result) in results {
+            self.on_result(peer, id, Some(result), turn);
         }
     }
 

@@ -1,6 +1,8 @@
 //! Tests of pub/sub on the first of three nodes. The test plays the other two.
 
-use moim_protocol::pubsub::{Kind, PATTERN_UNITS_MAX, Publication, SubscriberId};
+use moim_protocol::pubsub::{
+    Batch, Item, Kind, MessageTicket, PATTERN_UNITS_MAX, Publication, SubscriberId,
+};
 
 use super::*;
 
@@ -147,4 +149,33 @@ fn a_relay_repeats_no_message_and_shows_a_gap_only_if_the_link_is_down() {
     assert!(through_relay(&mut node, published(2, 2, "e")).is_empty());
     node.turn.peers.down(PEER, node.turn.now.mono_ms, &node.turn.options);
     assert_eq!(through_relay(&mut node, published(2, 2, "e")), ["lost [1]"]);
+}
+
+/// A batch of one item, which follows this many items of node 3.
+fn after_third(first: u64, position: u64, item: Item) -> ChannelMessage {
+    let after = vec![((NodeId(3), 1), position)];
+    ChannelMessage::Batch(Batch { run: 1, first, after, items: vec![item] })
+}
+
+#[test]
+fn a_batch_waits_for_the_items_that_it_follows_and_their_loss_is_a_gap() {
+    let mut node = Fixture::new();
+    assert!(node.receive(after_third(0, 1, Item::Receipt(1))).is_empty());
+    assert!(node.receive(published(1, 1, "b")).is_empty());
+    assert!(node.tick_after(60_000).is_empty(), "a pause of this node does not end the wait");
+    node.channels.on_message(NodeId(3), published(1, 0, "a"), &mut node.turn);
+    assert_eq!(node.events(), ["deliver a", "deliver b"]);
+    node.receive(after_third(2, 2, Item::Plain(publication("c"))));
+    let events: Vec<_> = (0..30).flat_map(|_| node.tick_after(100)).collect();
+    assert_eq!(events, ["lost [1]"]);
+    assert_eq!(node.channels.queued_bytes(), 0);
+}
+
+#[test]
+fn the_messages_of_a_program_are_delivered_once_if_two_nodes_send_them() {
+    let mut node = Fixture::new();
+    let ticket = MessageTicket { serial: 1, publisher: (PEER, 1), position: 0 };
+    let batch = after_third(0, 0, Item::Program(ticket, vec![publication("a"), publication("b")]));
+    node.channels.on_message(NodeId(3), batch.clone(), &mut node.turn);
+    assert_eq!(node.receive(batch), ["deliver a", "deliver b"]);
 }

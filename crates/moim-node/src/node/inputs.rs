@@ -8,7 +8,6 @@ use moim_protocol::exchange::{ExchangeQuestion, Terms};
 use moim_protocol::message::{
     MembershipMessage, Message, OpId, OverviewMessage, ReadPart, RelayedWrite, WriteResult,
 };
-use moim_protocol::pubsub::ChannelRequest;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Asker;
 use moim_replication::anti_entropy::check_terms;
@@ -156,9 +155,6 @@ impl Node {
             }
             Task::Fetched(op, holder, whole) => {
                 self.coordinator.on_fetched(op, holder, whole, turn);
-            }
-            Task::Publish(publication) => {
-                self.channels.on_request(ChannelRequest::Publish { id: None, publication }, turn);
             }
             Task::Referral => drop(self.coordinator.continue_referral(turn)),
             Task::Evict(victims) => self.replica.evict_all(victims, turn),

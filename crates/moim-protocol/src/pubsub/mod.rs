@@ -5,6 +5,7 @@
 mod subscriptions;
 
 use bytes::Bytes;
+pub use moim_commands::program::MessageTicket;
 pub use moim_commands::publish::Publication;
 use moim_core::{NamespaceId, NodeId};
 
@@ -74,6 +75,81 @@ pub enum Selection {
 /// if the result would be too large, or too expensive to compute.
 pub type SurveyResult = Option<Vec<(Bytes, u64)>>;
 
+/// A name that has subscribers on some node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Topic {
+    /// The kind of its subscriptions.
+    pub kind: Kind,
+    /// The channel or pattern.
+    pub name: Bytes,
+    /// The number of its subscribers on that node.
+    pub subscribers: u64,
+}
+
+/// A node, and the run in which it numbers its items.
+pub type Publisher = (NodeId, u64);
+
+/// The unit that a publisher numbers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Item {
+    /// One message.
+    Plain(Publication),
+    /// The messages of a program. Several nodes may send them, and a receiver delivers the first copy.
+    Program(MessageTicket, Vec<Publication>),
+    /// Says that another node has published the messages of the sender's program with this serial.
+    Receipt(u64),
+}
+
+impl Item {
+    /// Its messages, in order.
+    pub fn publications(&self) -> &[Publication] {
+        match self {
+            Self::Plain(publication) => std::slice::from_ref(publication),
+            Self::Program(_, publications) => publications,
+            Self::Receipt(_) => &[],
+        }
+    }
+
+    /// The approximate bytes of memory that it takes.
+    pub fn weight(&self) -> usize {
+        self.publications().iter().map(Publication::weight).sum::<usize>().max(size_of::<Self>())
+    }
+}
+
+/// Consecutive items of one publisher.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Batch {
+    /// The publisher's run.
+    pub run: u64,
+    /// The number of the first item.
+    pub first: u64,
+    /// Other publishers, each with the number of its items that must be delivered before this batch.
+    pub after: Vec<(Publisher, u64)>,
+    /// The items.
+    pub items: Vec<Item>,
+}
+
+impl Batch {
+    /// The number of the item that follows it.
+    pub fn end(&self) -> u64 {
+        self.first.saturating_add(self.items.len() as u64)
+    }
+
+    /// The approximate bytes of memory that it takes.
+    pub fn weight(&self) -> usize {
+        self.items.iter().map(Item::weight).sum::<usize>() + size_of_val(&self.after[..])
+    }
+
+    /// Returns its message. That has the form of feature level 3 if the batch allows it.
+    pub fn to_message(&self) -> ChannelMessage {
+        if self.after.is_empty() && self.items.iter().all(|it| matches!(it, Item::Plain(_))) {
+            let publications = self.items.iter().flat_map(Item::publications).cloned().collect();
+            return ChannelMessage::Published { run: self.run, first: self.first, publications };
+        }
+        ChannelMessage::Batch(self.clone())
+    }
+}
+
 /// A request of the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChannelRequest {
@@ -95,6 +171,8 @@ pub enum ChannelRequest {
     },
     /// Makes all publishers send to this node again. The answer is [`ChannelEvent::Listening`].
     Listen(RequestId),
+    /// Causes a turn, in which the node withdraws its [`ChannelMessage::Census`].
+    SubscriptionsChanged,
     /// Sends bytes to the server of a peer, at most once.
     Relay {
         /// The peer.
@@ -149,6 +227,10 @@ pub enum ChannelMessage {
         /// The publications.
         publications: Vec<Publication>,
     },
+    /// Like [`Self::Published`], for any batch. It needs feature level 4.
+    Batch(Batch),
+    /// The sender's subscriptions, or `None` if they are many or have just changed. It needs feature level 4.
+    Census(Option<Vec<Topic>>),
     /// Tells a receiver how much the sender has published, so that it notices a lost last message.
     Position {
         /// The sender's run.
@@ -220,11 +302,26 @@ pub enum ChannelMessage {
 }
 
 impl ChannelMessage {
-    /// The publications that the message carries.
-    pub fn publications(&self) -> Option<&[Publication]> {
+    /// The bytes of the publications that the message carries.
+    pub fn published_bytes(&self) -> Option<usize> {
         match self {
-            Self::Published { publications, .. } => Some(publications),
-            Self::Detour { message, .. } => message.publications(),
+            Self::Published { publications, .. } => {
+                Some(publications.iter().map(Publication::weight).sum())
+            }
+            Self::Batch(batch) => Some(batch.weight()),
+            Self::Detour { message, .. } => message.published_bytes(),
+            _ => None,
+        }
+    }
+
+    /// Reverses [`Batch::to_message`].
+    pub fn into_batch(self) -> Option<Batch> {
+        match self {
+            Self::Published { run, first, publications } => {
+                let items = publications.into_iter().map(Item::Plain).collect();
+                Some(Batch { run, first, after: Vec::new(), items })
+            }
+            Self::Batch(batch) => Some(batch),
             _ => None,
         }
     }

@@ -1,4 +1,4 @@
-//! [`Subscriptions`]: the subscriptions of one node's clients. Other nodes do not know them.
+//! [`Subscriptions`]: the subscriptions of one node's clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::{
     Audience, Kind, Publication, SURVEY_BYTES_MAX, SURVEY_ENTRY_BYTES, Selection, SubscriberId,
-    Survey, SurveyResult,
+    Survey, SurveyResult, Topic,
 };
 
 /// The most distinct patterns on one node. Every message is matched against all of them. A pattern
@@ -58,6 +58,7 @@ pub struct Subscriptions {
     /// The time of the node's last turn.
     now_mono_ms: u64,
     is_muted: bool,
+    changes: u64,
 }
 
 #[derive(Debug, Default)]
@@ -123,6 +124,7 @@ impl Subscriptions {
         let ids = topics.entry(name.clone()).or_default();
         let Err(position) = ids.binary_search(&id) else { return };
         ids.insert(position, id);
+        self.changes += 1;
         if kind == Kind::Pattern && !self.globs.contains_key(&name) {
             self.pattern_units += units_of(&name);
             self.globs.insert(name.clone(), Glob::new(&name));
@@ -158,6 +160,7 @@ impl Subscriptions {
     }
 
     fn leave_topic(&mut self, id: SubscriberId, kind: Kind, name: &[u8]) {
+        self.changes += 1;
         self.subscriber_bytes -= bytes_of(name);
         let topics = &mut self.topics[kind as usize];
         let subscribers = topics.get_mut(name).expect("every subscription is in both indexes");
@@ -190,6 +193,23 @@ impl Subscriptions {
     /// The number of distinct names of one kind.
     pub fn names(&self, kind: Kind) -> usize {
         self.topics[kind as usize].len()
+    }
+
+    /// All names that have subscribers.
+    pub fn topics(&self) -> impl Iterator<Item = Topic> {
+        Kind::ALL.into_iter().zip(&self.topics).flat_map(|(kind, topics)| {
+            topics.iter().map(move |(name, ids)| Topic {
+                kind,
+                name: name.clone(),
+                subscribers: ids.len() as u64,
+            })
+        })
+    }
+
+    /// Counts the subscriptions that were added or removed.
+    #[inline]
+    pub fn changes(&self) -> u64 {
+        self.changes
     }
 
     /// The number of subscribers.

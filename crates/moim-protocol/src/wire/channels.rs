@@ -6,7 +6,9 @@ use moim_core::codec::{DecodeError, Reader};
 
 use super::codec::{Codec, Field, List, Usual, Variants as _, Varint};
 use super::layout::{enums, hand_written, structs};
-use crate::pubsub::{ChannelMessage, Kind, Publication, Selection, Survey};
+use crate::pubsub::{
+    Batch, ChannelMessage, Item, Kind, MessageTicket, Publication, Selection, Survey, Topic,
+};
 
 const DETOUR: u8 = 10;
 
@@ -23,7 +25,14 @@ enums! {
         8 => Unmute { serial },
         9 => Resumed { serial, run, withheld_before },
         DETOUR => Detour { from, to, message: Carried },
+        11 => Batch(batch),
+        12 => Census(topics),
         16 => Relayed(bytes),
+    }
+    Item {
+        0 => Plain(publication: Single),
+        1 => Program(ticket, publications),
+        2 => Receipt(serial: Varint),
     }
     Kind {
         0 => Channel,
@@ -39,10 +48,27 @@ enums! {
 
 structs! {
     Survey { kind, selection };
+    Batch { run, first: Varint, after: List<(Usual, Varint)>, items };
+    Topic { kind, name: Pattern, subscribers: Varint };
 }
 
 hand_written! {
     Vec<Publication>: |out, all| Publication::encode_all(all, out), Publication::decode_all;
+    MessageTicket: |out, ticket| MessageTicket::encode(ticket, out), MessageTicket::decode;
+}
+
+/// A list of one publication.
+enum Single {}
+
+impl Codec<Publication> for Single {
+    fn put(out: &mut Vec<u8>, publication: &Publication) {
+        Publication::encode_all(std::slice::from_ref(publication), out);
+    }
+
+    fn take(reader: &mut Reader, name: &'static str) -> Result<Publication, DecodeError> {
+        let list = <[Publication; 1]>::try_from(Publication::decode_all(reader)?);
+        list.map(|[only]| only).or(Err(DecodeError::Invalid(name)))
+    }
 }
 
 /// A length of at most [`PATTERN_BYTES_MAX`], and the bytes.

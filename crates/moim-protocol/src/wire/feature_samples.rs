@@ -19,7 +19,10 @@ use crate::message::wide::{Delegation, WideMessage};
 use crate::message::{
     CatchUpMessage, ChunkRequest, ElementChunk, LoadRequest, Message, OpId, WriteResult,
 };
-use crate::pubsub::{ChannelMessage, Kind, Publication, Selection, Survey, WaitedKeyHash};
+use crate::pubsub::{
+    Batch, ChannelMessage, Item, Kind, MessageTicket, Publication, Selection, Survey, Topic,
+    WaitedKeyHash,
+};
 use crate::tracking::{Caller, Notice, Redirection, TrackingMessage, VersionHash};
 
 pub(super) fn messages() -> Vec<Message> {
@@ -39,7 +42,19 @@ fn channels() -> Vec<ChannelMessage> {
     let publication = Publication { is_sharded: true, channel: "c".into(), payload: "m".into() };
     let survey =
         |kind, selection| ChannelMessage::Survey { id: 9, survey: Survey { kind, selection } };
+    let ticket = MessageTicket { serial: 1, publisher: (NodeId(2), 3), position: 4 };
+    let items = vec![
+        Item::Plain(publication.clone()),
+        Item::Program(ticket, vec![publication.clone()]),
+        Item::Receipt(5),
+    ];
     vec![
+        ChannelMessage::Batch(Batch { run: 1, first: 2, after: vec![((NodeId(3), 4), 5)], items }),
+        ChannelMessage::Census(Some(vec![Topic {
+            kind: Kind::Shard,
+            name: "c".into(),
+            subscribers: 2,
+        }])),
         ChannelMessage::Published { run: 1, first: 2, publications: vec![publication; 2] },
         ChannelMessage::Position { run: 1, next: 2, quiet_ms: 3 },
         ChannelMessage::Delivered { run: 1, first: 2, counts: vec![0, 300] },

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use moim_commands::EncodedReply;
 use moim_commands::events::{Class, Notifier, events_of_set};
 use moim_protocol::api::{Action, Effect, Expiry, Outcome, Request, RequestId};
-use moim_protocol::outcome::detach_publications;
+use moim_protocol::outcome::each_result;
 use moim_protocol::pubsub::Publication;
-use moim_state::turn::{Task, Turn};
+use moim_state::turn::Turn;
 
 use super::Quorums;
 use crate::quorums::Referral;
@@ -44,7 +44,7 @@ impl Quorums {
         mut outcome: Outcome,
         turn: &mut Turn,
     ) {
-        detach_publications(&mut outcome, &mut drop);
+        each_result(&mut outcome, &mut |result| drop(result.take_published()));
         match next {
             // If the probe has failed, the write goes ahead as if the key existed.
             Notifying::Probe(id, write, notifier) => {
@@ -54,7 +54,7 @@ impl Quorums {
             }
             Notifying::Reply(id, messages) => {
                 if matches!(outcome, Outcome::Written { .. }) {
-                    turn.tasks.extend(messages.into_iter().map(Task::Publish));
+                    turn.outbox.publish(messages);
                 }
                 turn.effects.push(Effect::Reply(id, outcome));
             }

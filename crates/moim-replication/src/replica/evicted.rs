@@ -12,7 +12,7 @@ use moim_protocol::limits::{latest_time, tombstone};
 use moim_protocol::rule::EvictionRule;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::turn::{Task, Turn, Victim};
+use moim_state::turn::{Turn, Victim};
 
 use super::{Replica, Work};
 
@@ -112,9 +112,7 @@ impl Replica {
             let samples = meter.traffic.evictions.min(AGE_SAMPLES);
             meter.evicted_age_ms = (meter.evicted_age_ms * (samples - 1) + age_ms) / samples;
             if let Some(notifier) = turn.notifier(target.namespace) {
-                turn.tasks.extend(
-                    notifier.messages(Class::Evicted, "evicted", target.key()).map(Task::Publish),
-                );
+                turn.outbox.publish(notifier.messages(Class::Evicted, "evicted", target.key()));
             }
         }
         self.keep(target, stored_tombstone(until), None, turn);

@@ -228,7 +228,7 @@ impl RedisServer {
         self.count(|stats| stats.subscribers_after_gap += subscribers.len() as u64);
         if self.pubsub.log.borrow_mut().admits("gap", "") {
             warn!(
-                "this node has missed published messages, and has disconnected {} subscribers so that they notice",
+                "this node may have missed published messages, and has disconnected {} subscribers so that they notice",
                 subscribers.len()
             );
         }
@@ -247,6 +247,7 @@ impl Connection {
         change: impl FnOnce(&mut Subscriptions, SubscriberId) -> T,
     ) -> T {
         let id = SubscriberId(self.id);
+        self.server.node.submit_to_channels(ChannelRequest::SubscriptionsChanged);
         self.server.node.subscriptions_mut(|subscriptions| {
             let result = change(subscriptions, id);
             self.subscriptions.set(Kind::ALL.map(|kind| subscriptions.count_of(id, kind)));

@@ -7,7 +7,6 @@ use std::time::Duration;
 use moim_core::NodeId;
 use moim_protocol::message::fence::{Accept, FenceMessage, GroupMessage, Promise, Recollection};
 use moim_protocol::message::{Message, ReadResult};
-use moim_protocol::pubsub::Publication;
 use moim_protocol::{Input, wire};
 
 use crate::shards::Shard;
@@ -90,9 +89,7 @@ fn bytes(message: &Message) -> usize {
         | Message::Snapshot(..)
         | Message::WriteReply { .. }
         | Message::ReadReply { .. } => 0,
-        Message::Channels(message) if let Some(publications) = message.publications() => {
-            publications.iter().map(Publication::weight).sum()
-        }
+        Message::Channels(message) if let Some(bytes) = message.published_bytes() => bytes,
         Message::Fence(message) if let FenceMessage::Group(_, _, message) = &**message => {
             match message {
                 GroupMessage::Accept(Accept { entry, check, .. }) => {

@@ -19,6 +19,7 @@
 //! | `faults` | injecting and healing faults |
 //! | `upgrade` | founding a cluster at feature level 3, and raising the level |
 //! | `disaster` | losing a majority and forcing a recovery |
+//! | `message_order` | the order of the messages that concurrent scripts publish |
 //! | `pubsub` | subscribing and publishing during faults |
 //! | `pipelines` | checking the order of one connection's commands during faults |
 //! | `queues` | streams, blocking pops and a counter during faults |
@@ -61,6 +62,7 @@ mod holders;
 mod kinds;
 mod leases;
 mod logged;
+mod message_order;
 mod network;
 mod old_disks;
 mod pages;

@@ -12,6 +12,7 @@ use moim_protocol::pubsub::{ChannelEvent, ChannelRequest, Kind, Publication, Sub
 use moim_protocol::{Input, Outcome, RequestId};
 
 use super::World;
+use super::clients::is_definite;
 use crate::check::Property;
 use crate::check::delivery::{self, Fate, Run, Sent, Subscriber};
 use crate::history::{Key, Use};
@@ -79,6 +80,7 @@ impl World {
         }
         act.wait(QUIET_US);
         let judged = act.judge().and_then(|()| act.work_after_healing()).and_then(|()| act.judge());
+        let judged = judged.and_then(|()| act.world.check_message_order(&mut act.random));
         judged.map_err(|what| (Property::MessagesArriveInOrder, what))
     }
 }
@@ -178,6 +180,8 @@ impl Act<'_> {
             {
                 Fate::Published
             }
+            // The script may have taken effect, and its leader has then published the message.
+            Some(Outcome::Failed(failure)) if !is_definite(&failure) => Fate::Unknown,
             Some(_) => Fate::Rejected,
             None => Fate::Unknown,
         };

@@ -20,6 +20,7 @@
 //! | `limits` | the counters of each namespace, and whether it is full |
 //! | `locks` | the queries and messages of wide steps that several parts use |
 //! | `marks` | whether a request must wait for a step, and the copies that steps compare |
+//! | `outbox` | the messages that this node publishes, and their order |
 //! | `paging` | whether a collection is stored as rows or in pages |
 //! | `patience` | more time for requests that wait for a wide step |
 //! | `prefetch` | loading a turn's data into the CPU cache early |
@@ -43,6 +44,7 @@ mod lease_gate;
 mod limits;
 mod locks;
 mod marks;
+mod outbox;
 mod paging;
 pub mod patience;
 mod peer_clocks;
@@ -172,6 +174,7 @@ pub struct Turn {
     pub tasks: VecDeque<Task>,
     /// Messages to this node's own replica and coordinator.
     pub local: VecDeque<Message>,
+    pub outbox: outbox::Outbox,
     /// The peers that this turn has sent messages to.
     pub addressed: Recipients,
     pub effects: Vec<Effect>,
@@ -247,6 +250,7 @@ impl Turn {
             halted: None,
             tasks: VecDeque::new(),
             local: VecDeque::new(),
+            outbox: outbox::Outbox::default(),
             addressed: Recipients::default(),
             effects: Vec::new(),
             info: boot.info,

@@ -35,8 +35,6 @@ pub enum Task {
     Evict(Vec<super::Victim>),
     /// Continues a fenced step.
     Fence(crate::fence_tasks::FenceTask),
-    /// Asks for a message to be published. It comes from a script or is a keyspace notification.
-    Publish(moim_protocol::pubsub::Publication),
     /// Asks `leases` to send a reply when no recall stands in its way.
     QuorumReply(Box<super::QuorumReply>),
     /// Asks the node to answer the reads of steps under leases.

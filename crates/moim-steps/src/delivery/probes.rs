@@ -27,7 +27,7 @@ fn probe_of(key: &[u8]) -> Action {
 impl Delivery {
     /// Coordinates a request of this node's client.
     #[inline]
-    pub fn coordinate_for_client(&mut self, id: RequestId, request: Request, turn: &mut Turn) {
+    pub fn coordinate_for_client(&mut self, id: RequestId, mut request: Request, turn: &mut Turn) {
         if matches!(request.action, Action::Put { .. } | Action::Delete { .. })
             && let Some(notifier) = turn.notifier(request.namespace)
         {
@@ -39,6 +39,7 @@ impl Delivery {
             let messages = messages_of(&request, Some((&notifier, true)), turn);
             return self.write_and_announce(id, request, messages, turn);
         }
+        turn.issue_tickets(&mut request);
         self.coordinate(Origin::Client(id), request, 0, turn);
     }
 

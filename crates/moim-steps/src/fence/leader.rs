@@ -13,6 +13,7 @@ use moim_protocol::message::fence::{
     Accept, Attempt, Entry, GroupMessage, Previous, RoundId, StepWrite,
 };
 use moim_protocol::rule::FenceRule;
+use moim_protocol::wire::submission::decode_outcome;
 use moim_state::fence_tasks::{Decision, Proposal};
 use moim_state::owners::Owners;
 use moim_state::turn::{NOTHING, Turn};
@@ -65,6 +66,19 @@ pub(super) struct Lead {
 pub(super) fn resend_mono_ms(since_mono_ms: u64, bytes: usize, turn: &Turn) -> u64 {
     let now_ms = turn.now.mono_ms;
     now_ms + RESEND_MS + (now_ms - since_mono_ms) / 8 + (bytes / RESEND_BYTES_PER_MS) as u64
+}
+
+/// Publishes the messages in an earlier leader's entry before those of later steps. That leader may not have done so.
+fn publish_adopted(entry: &Entry, turn: &mut Turn) {
+    // After a restart of all nodes, no receiver would recognise the messages as duplicates.
+    if entry.begun.millis().saturating_add(turn.uptime_ms()) < turn.now.wall_ms {
+        return;
+    }
+    for (_, reply) in Entry::decode_replies(entry.replies.clone()) {
+        if let Ok(mut outcome) = decode_outcome(reply) {
+            turn.publish_ticketed(&mut outcome);
+        }
+    }
 }
 
 impl Lead {
@@ -434,6 +448,9 @@ impl FencedGroup {
         }
         self.end_round(&batch, holders, cx);
         if let Some(entry) = &batch.entry {
+            if is_takeover {
+                publish_adopted(entry, cx.turn);
+            }
             // These stubs name the earlier leader as their source, so anti-entropy must deliver them.
             batch.writes.retain(|write| !is_takeover || write.stored.header.large().is_none());
             self.add_stragglers(entry.begun, batch.writes, awaited, &failed, cx.turn);

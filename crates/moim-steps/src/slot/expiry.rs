@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use moim_core::object::Header;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::pubsub::Publication;
-use moim_state::turn::{Task, Turn, field_deadline_ms, key_deadline_ms};
+use moim_state::turn::{Turn, field_deadline_ms, key_deadline_ms};
 
 use super::step::Step;
 
@@ -45,7 +45,7 @@ impl Expiries {
 
     /// Publishes the events of the removals, which have been acknowledged.
     pub(super) fn publish(&mut self, turn: &mut Turn) {
-        turn.tasks.extend(self.messages.drain(..).map(Task::Publish));
+        turn.outbox.publish(self.messages.drain(..));
     }
 }
 

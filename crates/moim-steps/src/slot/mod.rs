@@ -421,12 +421,13 @@ impl Slots {
     fn answer_waiter(
         &mut self,
         waiter: Waiter,
-        outcome: Outcome,
+        mut outcome: Outcome,
         quorums: &mut Quorums,
         turn: &mut Turn,
     ) {
         debug_assert!(!matches!(waiter.origin, Origin::Step(_)), "steps are not nested");
         self.requests -= 1;
+        turn.publish_ticketed(&mut outcome);
         quorums.finish(waiter.origin, outcome, turn);
     }
 }

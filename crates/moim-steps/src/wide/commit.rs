@@ -268,6 +268,12 @@ impl Wide {
         match step.sent_writes.home_reply.take().expect("the phase has one call") {
             Ok(LockReply::Done) => {
                 step.count_commit(turn);
+                // The messages must leave before the next step gets the keys. A subscriber's read waits for the locks.
+                if step.mode == Mode::Fenced {
+                    for outcome in step.works.iter_mut().filter_map(|it| it.outcome.as_mut()) {
+                        turn.publish_ticketed(outcome);
+                    }
+                }
                 step.slots.remove(&step.lock.home);
                 step.begin_delivery();
             }
@@ -298,7 +304,8 @@ impl Wide {
         turn: &mut Turn,
     ) {
         for mut work in std::mem::take(&mut step.works) {
-            if is_done && let Some(outcome) = work.outcome.take() {
+            if is_done && let Some(mut outcome) = work.outcome.take() {
+                turn.publish_ticketed(&mut outcome);
                 self.end_work(work, outcome, WideMessage::Done, delivery, turn);
             } else {
                 let timeout = work.timeout(turn);

@@ -129,9 +129,7 @@ impl Quorums {
         match origin {
             Origin::Client(id) => {
                 let mut outcome = outcome;
-                moim_protocol::outcome::detach_publications(&mut outcome, &mut |publication| {
-                    turn.tasks.push_back(Task::Publish(publication));
-                });
+                turn.publish_for_client(&mut outcome);
                 turn.effects.push(Effect::Reply(id, outcome));
             }
             Origin::Forwarded(node, op) => {

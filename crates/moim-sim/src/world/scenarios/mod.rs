@@ -10,6 +10,7 @@ mod large_cluster;
 mod large_groups;
 mod loads;
 mod long_transfers;
+mod messages;
 mod named;
 mod paged;
 mod pipelines;

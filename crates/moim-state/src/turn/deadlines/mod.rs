@@ -26,7 +26,7 @@ use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_storage::{Family, Write};
 
-use super::{Task, Timer, Turn};
+use super::{Timer, Turn};
 use window::Window;
 
 /// The memory for the earliest rows, in bytes. That is about 60,000 rows with short keys.
@@ -143,7 +143,7 @@ fn announces_expiry(classes: Classes) -> bool {
 /// Keyspace notifications.
 impl Turn {
     #[inline]
-    fn events_of(&self, namespace: NamespaceId) -> Classes {
+    pub(super) fn events_of(&self, namespace: NamespaceId) -> Classes {
         self.placement.record().map(|record| record.events_of(namespace)).unwrap_or_default()
     }
 
@@ -170,7 +170,7 @@ impl Turn {
         {
             self.remove_row(row);
             let messages = notifier.messages(Class::Expired, "expired", target.key());
-            self.tasks.extend(messages.map(Task::Publish));
+            self.outbox.publish(messages);
         }
     }
 

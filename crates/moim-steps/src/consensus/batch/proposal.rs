@@ -12,7 +12,7 @@ use moim_protocol::keyspace;
 use moim_protocol::pubsub::Publication;
 use moim_protocol::wire::FRAME_BYTES_MAX;
 use moim_state::pages;
-use moim_state::turn::{Task, Turn};
+use moim_state::turn::Turn;
 
 use super::Batch;
 use super::expiry::deadline_ms;
@@ -235,8 +235,11 @@ impl Proposal {
             let filled = entry.changes.iter().filter(|change| is_filled(&change.kind));
             cx.shared.wake_ups.wake(namespace, filled.map(|change| &change.key), turn);
         }
-        turn.tasks.extend(self.messages.into_iter().map(Task::Publish));
-        for (waiter, answer) in self.answers {
+        turn.outbox.publish(self.messages);
+        for (waiter, mut answer) in self.answers {
+            if let Answer::Done(_, Reply::Outcome(outcome)) = &mut answer {
+                turn.publish_ticketed(outcome);
+            }
             if let Answer::Done(_, Reply::Current(_)) = answer {
                 // A listing follows, and reads only the disk.
                 let asker = (waiter.asker.node, waiter.asker.op);

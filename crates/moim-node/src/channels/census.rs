@@ -1,0 +1,167 @@
+//! Counts the subscribers of a stalled peer, so that `PUBLISH` need not wait for that peer.
+//!
+//! A node sends a *census* of its subscriptions to all peers, if they are few and have not changed lately. It withdraws the census
+//! when they change. A peer that has sent nothing has no subscribers.
+
+use bytes::Bytes;
+use moim_commands::glob;
+use moim_commands::program::Channel;
+use moim_core::NodeId;
+use moim_core::maps::VecMap;
+use moim_protocol::pubsub::{
+    ChannelMessage, Kind, SURVEY_ENTRY_BYTES, Selection, Subscriptions, Survey, Topic,
+};
+use moim_state::turn::{Timer, Turn};
+
+use super::routes::Route;
+use super::{Awaited, send};
+
+/// The most bytes of a census. A pattern counts [`PATTERN_FACTOR`] times, because it must be matched.
+const BYTES_MAX: usize = 32 << 10;
+const PATTERN_FACTOR: usize = 16;
+
+/// A node sends its census when its subscriptions have not changed for this many milliseconds for each peer.
+const QUIET_MS_PER_PEER: u64 = 25;
+
+/// A request probes a peer after this many times `late_ms`. By then a withdrawal has usually arrived.
+const PATIENCE: u64 = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct Censuses {
+    /// `None` if the peer has withdrawn its census.
+    of_peers: VecMap<NodeId, Option<Vec<Topic>>>,
+    /// The number of changes of this node's subscriptions that have been handled.
+    changes: u64,
+    /// The time of the last change, until the census has been taken.
+    changed_mono_ms: Option<u64>,
+    is_withdrawn: bool,
+    /// The peers that have kept a request waiting, and are still late.
+    stalled: Vec<NodeId>,
+    timer_mono_ms: u64,
+}
+
+impl Censuses {
+    pub(super) fn on_census(&mut self, from: NodeId, topics: Option<Vec<Topic>>) {
+        self.of_peers.insert(from, topics);
+    }
+
+    /// Withdraws this node's census if its subscriptions have changed.
+    pub(super) fn follow(&mut self, all: &Subscriptions, turn: &mut Turn) {
+        if self.changes != all.changes() && turn.has_owner_sets() {
+            self.changes = all.changes();
+            self.changed_mono_ms = Some(turn.now.mono_ms);
+            if !std::mem::replace(&mut self.is_withdrawn, true) {
+                withdraw(turn);
+            }
+        }
+    }
+
+    /// Sends this node's census if it is due.
+    pub(super) fn on_tick(&mut self, all: &Subscriptions, turn: &mut Turn) {
+        self.of_peers.retain(|&peer, _| turn.peers.is_connected(peer));
+        let quiet_ms = || QUIET_MS_PER_PEER * turn.peers.iter().count() as u64;
+        if self.changed_mono_ms.take_if(|it| *it + quiet_ms() <= turn.now.mono_ms).is_some()
+            && let Some(topics) = take(all)
+        {
+            self.is_withdrawn = false;
+            for peer in turn.peers.connected() {
+                send(peer, ChannelMessage::Census(Some(topics.clone())), turn);
+            }
+        }
+    }
+
+    pub(super) fn greet(&mut self, peer: NodeId, all: &Subscriptions, turn: &mut Turn) {
+        self.of_peers.remove(&peer);
+        if self.changes > 0 {
+            let topics = if self.is_withdrawn { None } else { take(all) };
+            send(peer, ChannelMessage::Census(topics), turn);
+        }
+    }
+
+    /// Finds out whether the peers that keep a request waiting have stalled.
+    pub(super) fn watch(&mut self, oldest: &Awaited, turn: &mut Turn) {
+        let now_ms = turn.now.mono_ms;
+        let patience_ms = PATIENCE * u64::from(turn.options.late_ms);
+        let is_timer_due = self.timer_mono_ms <= now_ms;
+        let mut next_ms = oldest.since_mono_ms + patience_ms;
+        if next_ms <= now_ms {
+            next_ms = now_ms + patience_ms;
+            for &peer in &oldest.nodes {
+                if turn.is_late(peer) && !self.stalled.contains(&peer) {
+                    self.stalled.push(peer);
+                } else if is_timer_due {
+                    turn.probe(peer, None);
+                }
+            }
+        }
+        if is_timer_due {
+            self.timer_mono_ms = next_ms;
+            turn.timers.set(next_ms, Timer::Channels);
+        }
+    }
+
+    /// Calls a function for each stalled peer whose subscriptions are known.
+    pub(super) fn each_stalled(
+        &mut self,
+        turn: &mut Turn,
+        mut visit: impl FnMut(NodeId, &[Topic], &mut Turn),
+    ) {
+        // A census does not pass a failed link, so it may be outdated once the peer is silent.
+        self.stalled.retain(|&peer| turn.is_late(peer) && turn.is_linked(peer));
+        for &peer in &self.stalled {
+            match self.of_peers.get(&peer) {
+                Some(Some(topics)) => visit(peer, topics, turn),
+                Some(None) => {}
+                None => visit(peer, &[], turn),
+            }
+        }
+    }
+}
+
+/// A second copy goes through another peer, because a slow link looks like a stall.
+fn withdraw(turn: &mut Turn) {
+    let peers = turn.peers.connected();
+    for (&to, &relay) in peers.iter().zip(peers.iter().cycle().skip(1)) {
+        send(to, ChannelMessage::Census(None), turn);
+        if relay != to {
+            Route { to, relay: Some(relay) }.send(ChannelMessage::Census(None), turn);
+        }
+    }
+}
+
+/// Returns this node's census, unless it is too large.
+fn take(all: &Subscriptions) -> Option<Vec<Topic>> {
+    let mut bytes = 0;
+    let if_it_fits = |topic: Topic| {
+        let factor = if topic.kind == Kind::Pattern { PATTERN_FACTOR } else { 1 };
+        bytes += factor * (topic.name.len() + SURVEY_ENTRY_BYTES);
+        (bytes <= BYTES_MAX && topic.name.len() <= glob::PATTERN_BYTES_MAX).then_some(topic)
+    };
+    all.topics().map(if_it_fits).collect()
+}
+
+/// As in Redis, not even `*` matches the empty name.
+fn matches(pattern: &[u8], name: &[u8]) -> bool {
+    if name.is_empty() { pattern.is_empty() } else { glob::matches(pattern, name) }
+}
+
+/// The number of deliveries of a message on a node with these subscriptions.
+pub(super) fn deliveries(topics: &[Topic], channel: &Channel) -> u64 {
+    let hears = |topic: &&Topic| match (topic.kind, channel.is_sharded) {
+        (Kind::Pattern, false) => matches(&topic.name, &channel.name),
+        (Kind::Channel, false) | (Kind::Shard, true) => topic.name == channel.name,
+        _ => false,
+    };
+    topics.iter().filter(hears).fold(0, |sum, topic| sum.saturating_add(topic.subscribers))
+}
+
+/// The answer to a survey of a node with these subscriptions.
+pub(super) fn survey(topics: &[Topic], survey: &Survey) -> Vec<(Bytes, u64)> {
+    let is_selected = |topic: &&Topic| match &survey.selection {
+        _ if topic.kind != survey.kind => false,
+        Selection::All => true,
+        Selection::Matching(pattern) => matches(pattern, &topic.name),
+        Selection::Named(names) => names.contains(&topic.name),
+    };
+    topics.iter().filter(is_selected).map(|it| (it.name.clone(), it.subscribers)).collect()
+}

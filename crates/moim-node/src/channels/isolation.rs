@@ -1,0 +1,34 @@
+//! Notices that this node is cut off, so that its subscribers can move to another node before the network heals.
+
+use moim_state::turn::Turn;
+
+use super::routes::Route;
+
+#[derive(Debug, Default)]
+pub(super) struct Isolation {
+    /// The number of ticks in a row at which this node was cut off.
+    ticks: u32,
+}
+
+impl Isolation {
+    /// Returns true once for each outage, when it has lasted for a request timeout.
+    pub(super) fn on_tick(&mut self, has_subscribers: bool, turn: &Turn) -> bool {
+        let is_watched = has_subscribers || self.ticks > 0;
+        self.ticks = if is_watched && is_cut_off(turn) { self.ticks.saturating_add(1) } else { 0 };
+        self.ticks == turn.options.request_timeout_ms / turn.options.ping_interval_ms.max(1) + 1
+    }
+}
+
+/// Whether this node has no route to some member that is probably alive. That holds if a peer reaches the member, or if most
+/// members have no route.
+fn is_cut_off(turn: &Turn) -> bool {
+    let Some(record) = turn.record() else { return false };
+    let members = || record.members.iter().map(|info| info.member.node);
+    let lost: Vec<_> =
+        members().filter(|&it| it != turn.own() && Route::find(it, turn).is_none()).collect();
+    let is_reached = |&node| {
+        members().any(|it| it != turn.own() && turn.is_linked(it) && turn.peer_reaches(it, node))
+    };
+    // In a large cluster, a peer can take seconds to report a lost member.
+    2 * lost.len() > record.members.len() || (!turn.peers.is_large() && lost.iter().any(is_reached))
+}
