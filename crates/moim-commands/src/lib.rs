@@ -87,7 +87,8 @@ pub use flag::Flag;
 pub use key_places::{KeyPlaces, MoreKeys};
 pub use keys::{
     Collections, Edit, Fullness, Hash, Held, KEYS_MAX, KeySet, KeyType, Keys, List, NewValue,
-    Refusal, Rules, Set, SortedSet, Value, View, WRITTEN_BYTES_MAX, WRITTEN_ELEMENTS_MAX, Want,
+    Preview, Refusal, Rules, Set, SortedSet, Value, View, WRITTEN_BYTES_MAX, WRITTEN_ELEMENTS_MAX,
+    Want,
 };
 pub use keyspace::{KeyQuery, Listings, check_flush};
 pub use moim_core::object::stream::Stream;

@@ -63,6 +63,13 @@ mod tests {
     }
 
     #[test]
+    fn times_still_rise_after_the_remembered_calls_are_dropped() {
+        let mut clock = ScriptClock::default();
+        let times = (0..3 * CALLS_MAX as u64).map(|seed| clock.time_us(&step_at(5), seed, 5_000));
+        assert!(times.is_sorted_by(|earlier, later| earlier < later));
+    }
+
+    #[test]
     fn the_time_follows_only_a_clock_that_is_set_far_back() {
         let mut clock = ScriptClock::default();
         let times = [9_000, 8_900, 2_000].map(|ms| clock.time_us(&step_at(ms), 1, ms * 1_000));

@@ -11,6 +11,7 @@
 //! | `fence` | deciding the steps of available namespaces by a majority |
 //! | `consensus` | the groups of consistent namespaces |
 //! | `read_limits` | limiting the values that a step reads |
+//! | `preview` | finding the further keys of a script on this node's disk |
 //! | `runner` | running a request's programs on the keys of a step |
 
 #![allow(missing_docs, unnameable_types, reason = "only the node's own crates use this one")]
@@ -19,6 +20,7 @@ pub mod consensus;
 pub mod coordinator;
 mod delivery;
 pub mod fence;
+mod preview;
 mod read_limits;
 mod runner;
 mod slot;

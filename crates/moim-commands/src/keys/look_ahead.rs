@@ -1,11 +1,12 @@
 //! Finds further keys of a script that has stopped because an unread key looked empty.
 //!
 //! A loop over the values of many keys fails or ends at its first unread key, so each run would find only one key. Such a
-//! script runs once more on a copy of the keys. There an unread key gets the value of a key with a similar name. Only the
-//! names of the unread keys are kept from that run, so a wrong guess costs reads and never changes a result.
+//! script runs once more on a copy of the keys. There an unread key gets its value on this node's disk, or else that of a key with a similar
+//! name. Only the names of the unread keys are kept from that run, so a wrong guess costs reads and never changes a result.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -27,6 +28,15 @@ const READS_PER_GUESS: usize = 256;
 /// The number of names that are compared on each side of an unread key.
 const NEIGHBOURS: usize = 8;
 
+/// The most bytes of memory that the values from a [`Preview`] take in one run.
+const PREVIEW_BYTES_MAX: u64 = 8 << 20;
+
+/// Supplies values that may be outdated. With them, one run can follow a chain in which each value names the next key.
+pub trait Preview: std::fmt::Debug + Send + Sync {
+    /// The probable value of a key at this time, in Unix milliseconds.
+    fn value(&self, key: &[u8], now_ms: u64) -> Option<Held>;
+}
+
 /// The state of the second run.
 #[derive(Debug)]
 pub(super) struct Guesses {
@@ -34,6 +44,7 @@ pub(super) struct Guesses {
     models: BTreeMap<Bytes, Held>,
     keys_max: usize,
     reads_left: usize,
+    preview_bytes: u64,
 }
 
 impl Guesses {
@@ -52,6 +63,11 @@ impl Guesses {
 }
 
 impl Keys {
+    /// Sets the source of probable values for the programs that follow.
+    pub fn set_preview(&mut self, preview: Arc<dyn Preview>) {
+        self.preview = Some(preview);
+    }
+
     /// Whether the run has met about as many unread keys as one pass of a loop uses.
     pub(crate) fn has_few_unread(&self) -> bool {
         (1..=FEW_UNREAD_MAX).contains(&self.run.unread.len())
@@ -70,6 +86,7 @@ impl Keys {
         let mut copy = Self {
             locked: self.locked.clone(),
             group: self.group.clone(),
+            preview: self.preview.clone(),
             fencing_number: self.fencing_number,
             ..Self::new(self.rules)
         };
@@ -88,7 +105,8 @@ impl Keys {
         let room = KEYS_MAX.saturating_sub(self.entries.len() + self.run.unread.len());
         let keys_max = room.min(GUESSES_PER_KEY * known);
         copy.begin(self.now_ms());
-        copy.run.guesses = Some(Box::new(Guesses { models, keys_max, reads_left: usize::MAX }));
+        copy.run.guesses =
+            Some(Box::new(Guesses { models, keys_max, reads_left: usize::MAX, preview_bytes: 0 }));
         run(&mut copy);
         self.note_script_time(copy.spent_ns());
         copy.run.unread.keys().take(keys_max).for_each(|key| self.note_unread(key));
@@ -98,14 +116,22 @@ impl Keys {
     #[cold]
     pub(super) fn guess(&mut self, key: &[u8]) -> Result<(), Reply> {
         let Some(guesses) = &mut self.run.guesses else { return Ok(()) };
-        if guesses.reads_left == 0 || self.run.unread.len() >= guesses.keys_max {
+        if guesses.reads_left == 0
+            || self.run.unread.len() >= guesses.keys_max
+            || guesses.preview_bytes > PREVIEW_BYTES_MAX
+        {
             return Err(self.refuse_with("ERR the run has made enough guesses"));
         }
         guesses.reads_left -= 1;
         if !self.entries.contains_key(key) {
             guesses.reads_left = READS_PER_GUESS;
+            let probable = self.preview.as_ref().and_then(|it| it.value(key, self.run.now_ms));
+            guesses.preview_bytes += match &probable {
+                Some(Held::Collection(contents)) => contents.size().memory_bytes(),
+                other => other.as_ref().map_or(0, Held::bytes),
+            };
             let entry = Entry {
-                held: guesses.value_for(key),
+                held: probable.unwrap_or_else(|| guesses.value_for(key)),
                 used_in: self.run.number,
                 ..Entry::default()
             };

@@ -50,6 +50,7 @@ pub use full::Fullness;
 pub use hash::Hash;
 pub use list::List;
 pub use locked::KeySet;
+pub use look_ahead::Preview;
 pub use set::Set;
 pub use sorted_set::SortedSet;
 pub use stubs::Want;
@@ -109,6 +110,7 @@ pub struct Keys {
     group: Option<Box<group::Group>>,
     /// Whether a run that has met unread keys keeps its writes.
     is_trial: bool,
+    preview: Option<std::sync::Arc<dyn Preview>>,
     run: Run,
     pub(crate) outbox: crate::publish::Outbox,
     pub(crate) guard: crate::acl::Guard,

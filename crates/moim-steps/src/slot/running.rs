@@ -16,6 +16,7 @@ use super::memory::Loading;
 use super::step::Step;
 use super::waiter::{Task, Waiter};
 use super::{Budget, Slots, watch};
+use crate::preview::{self, Stored};
 use crate::runner::{self, Edits, Run, Runner, Work};
 
 /// A step runs no further program once its writes or its replies reach this many bytes.
@@ -137,6 +138,13 @@ impl Step {
                         self.want(key, turn);
                     }
                     self.rounds += 1;
+                    preview::offer(
+                        &mut self.keys,
+                        self.rounds,
+                        self.queue.0,
+                        Stored::AllKeys,
+                        turn,
+                    );
                     return Some(Stop::Read);
                 }
                 // A pipeline returns the results that it has, and any other request is parked.

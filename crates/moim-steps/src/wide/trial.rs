@@ -26,11 +26,16 @@ use super::Wide;
 use super::queue::{Mode, Work};
 use super::step::{Phase, STEP_BYTES, Step};
 use crate::delivery::Delivery;
+use crate::preview::{self, Stored};
 use crate::runner::{self, Edits, Run, Runner};
 use crate::slot::is_unchanged;
 
 /// After this many rounds of locks, a step commits its first programs if they lack nothing.
 const BATCH_ROUNDS_MAX: u32 = 6;
+
+/// A wide step may take this many times the rounds of other steps. Its node can preview only some keys, and it delays only
+/// the requests for its own keys.
+const ROUNDS_FACTOR: u32 = 10;
 
 /// A run starts no further program after this much work, in nanoseconds.
 const RUN_NS_MAX: u64 = 50_000_000;
@@ -77,9 +82,10 @@ impl Step {
             turn,
         );
         // In the last round the runner rejects a program that meets unread keys, so its writes must be undone.
-        if self.rounds <= runner::ROUNDS_MAX {
+        if self.rounds <= ROUNDS_FACTOR * runner::ROUNDS_MAX {
             keys = keys.for_trial();
         }
+        preview::offer(&mut keys, self.rounds, self.terms.namespace, Stored::SomeKeys, turn);
         for (key, read) in &self.keys {
             keys.load(key.clone(), read.held.clone());
         }
@@ -151,7 +157,10 @@ impl Step {
         if self.is_consistent {
             trial.keys.set_fencing_number(fencing_number(self.begun) + trial.programs as u64);
         }
-        let runner = Runner { rounds: self.rounds - 1, ..Runner::new(trial.now_ms, Edits::Joined) };
+        let runner = Runner {
+            rounds: (self.rounds - 1) / ROUNDS_FACTOR,
+            ..Runner::new(trial.now_ms, Edits::Joined)
+        };
         let run = runner.run(
             runner::Work::Program(program),
             (&mut trial.keys, &mut Wanted::default()),

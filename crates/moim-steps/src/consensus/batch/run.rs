@@ -31,6 +31,7 @@ use crate::consensus::requests::Waiter;
 use crate::consensus::shared::Context;
 use crate::consensus::voters::Voters;
 use crate::consensus::watch;
+use crate::preview::{self, Stored};
 use crate::runner::{self, Edits, Run, Runner, Work};
 
 /// A longer outcome is logged only if its request has changed a key, because it may then be the only copy of popped
@@ -483,6 +484,7 @@ impl Batch {
             return self.run_lock_request(&request, key, keys, may_defer, cx);
         }
         let turn = &*cx.turn;
+        preview::offer(keys, self.rounds.max(round), self.place.namespace, Stored::AllKeys, turn);
         keys.set_locked(self.locked_near(key, turn));
         keys.set_fencing_number(fencing_number(self.next_stamp(turn)));
         let runner = Runner {

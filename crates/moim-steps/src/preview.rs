@@ -1,0 +1,67 @@
+//! Shows a script the values on this node's disk, so that it finds a long chain of keys in a few rounds.
+//!
+//! These values only name the keys to read next. The script's result comes from the ordinary reads of its step.
+
+use std::sync::Arc;
+
+use moim_commands::{Held, Keys, Preview};
+use moim_core::NamespaceId;
+use moim_core::object::paged::Pager;
+use moim_core::ring::{PartitionCount, Slot};
+use moim_protocol::api::Found;
+use moim_protocol::keyspace::data_key;
+use moim_protocol::namespace::Namespace;
+use moim_protocol::stored::StoredObject;
+use moim_state::turn::Turn;
+
+/// A script gets a preview after this many rounds of reading. A preview can wait for the disk within a turn.
+const ROUNDS_MIN: u32 = 8;
+
+/// Which of a step's keys this node stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stored {
+    AllKeys,
+    SomeKeys,
+}
+
+#[derive(Debug)]
+struct OwnDisk {
+    pager: Arc<Pager>,
+    namespace: NamespaceId,
+    only_slot: Option<Slot>,
+    partitions: PartitionCount,
+    stored: Stored,
+}
+
+/// Gives a preview to a program that has taken this many rounds, if it needs one.
+#[inline]
+pub(crate) fn offer(
+    keys: &mut Keys,
+    rounds: u32,
+    namespace: NamespaceId,
+    stored: Stored,
+    turn: &Turn,
+) {
+    if rounds >= ROUNDS_MIN && !turn.has_slow_disk() {
+        // The disk may lack recent keys, so every other round guesses the values of missing keys.
+        keys.set_preview(Arc::new(OwnDisk {
+            pager: Arc::clone(&turn.store.pages.pager),
+            namespace,
+            only_slot: turn.placement.policy(namespace).and_then(Namespace::only_slot),
+            partitions: turn.partitions_in_force(),
+            stored: if rounds.is_multiple_of(2) { stored } else { Stored::SomeKeys },
+        }));
+    }
+}
+
+impl Preview for OwnDisk {
+    fn value(&self, key: &[u8], now_ms: u64) -> Option<Held> {
+        let partition = self.partitions.of(self.only_slot.unwrap_or_else(|| Slot::of_key(key)));
+        let Some(row) = self.pager.row(&data_key(partition, self.namespace, key)) else {
+            return (self.stored == Stored::AllKeys).then_some(Held::Missing);
+        };
+        let object = StoredObject::decode(row).ok().filter(|it| it.header.large().is_none())?;
+        let collection = object.header.collection(now_ms).filter(|it| !it.is_counter()).cloned();
+        Some(Found { collection, versions: object.live(now_ms), ..Found::default() }.held())
+    }
+}
