@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use moim_core::hidden::is_hidden;
 
 use crate::behaviour::Events;
 use crate::glob::{Glob, PATTERN_BYTES_MAX};
@@ -88,7 +89,7 @@ fn matching_of_type(
     keys.spend((steps + 100 * listed.len()) as u64)?;
     let mut exists: BTreeMap<&Bytes, bool> = listed.iter().map(|key| (key, true)).collect();
     let is_wanted = |kind: Option<KeyType>| kind.is_some() && (only.is_none() || kind == only);
-    let known = keys.known().filter(|(key, _)| glob.matches(key));
+    let known = keys.known().filter(|(key, _)| !is_hidden(key) && glob.matches(key));
     exists.extend(known.map(|(key, kind)| (key, is_wanted(kind))));
     let found = exists.into_iter().filter(|(_, exists)| *exists);
     Ok(found.map(|(key, _)| key.clone()).collect())

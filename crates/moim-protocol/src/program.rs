@@ -12,6 +12,12 @@ use crate::found::Found;
 /// From this number on, the keys of a program that only reads share one allocation.
 const SHARING_KEYS_MIN: usize = 8;
 
+/// A program on several slots locks each of them if it has more keys than this. One step would hold up its whole
+/// group for too long, while a wide step locks only the program's own keys.
+pub const GROUP_KEYS_MAX: usize = 8_192;
+/// The same for the bytes of its commands.
+pub const GROUP_BYTES_MAX: usize = 8 << 20;
+
 /// Commands that take effect together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {

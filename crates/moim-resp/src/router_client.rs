@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use moim_commands::acl::{Denial, Permissions};
-use moim_commands::program::{Answers, Need};
+use moim_commands::program::{Answers, Channel, Need, SubscriberCounts};
 use moim_commands::{Arguments, OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_core::ring::Partition;
@@ -47,6 +47,19 @@ impl Client for Connection {
 
     fn publish(&self, publication: Publication, reply: Box<dyn FnOnce(Reply)>) {
         self.server.publish(publication, reply);
+    }
+
+    fn count_subscribers(
+        &self,
+        channels: Vec<Channel>,
+    ) -> LocalFuture<'_, Option<SubscriberCounts>> {
+        Box::pin(script_needs::count_subscribers(&self.server, channels))
+    }
+
+    fn note_flushed(&self, namespace: NamespaceId) {
+        access::note_flush(self, namespace);
+        self.server.keyspace_lines.clear();
+        self.server.drop_client_caches();
     }
 
     fn function_as_script(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_commands::acl::{Denial, Permissions};
-use moim_commands::program::{Answers, Need};
+use moim_commands::program::{Answers, Channel, Need, SubscriberCounts};
 use moim_commands::{Arguments, OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_core::ring::Partition;
@@ -48,6 +48,17 @@ pub trait Client {
     fn publish(&self, _publication: Publication, reply: Box<dyn FnOnce(Reply)>) {
         reply(unsupported());
     }
+
+    /// Counts the subscribers of these channels and of all patterns, on all nodes.
+    fn count_subscribers(
+        &self,
+        _channels: Vec<Channel>,
+    ) -> LocalFuture<'_, Option<SubscriberCounts>> {
+        Box::pin(async { None })
+    }
+
+    /// Called after a transaction's step may have run `FLUSHDB`.
+    fn note_flushed(&self, _namespace: NamespaceId) {}
 
     /// Turns `FCALL` into a call of a script. Also returns that script's SHA-1 and text.
     fn function_as_script(

@@ -1,5 +1,6 @@
 //! [`Plan`]: sends a program to the owner of its slot, and sends it again if the owner needs more data.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use moim_commands::program::{
     is_cross_slot,
 };
 use moim_commands::{
-    EncodedReply, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, Rules,
+    EncodedReply, KeyQuery, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, Rules,
 };
 use moim_core::NamespaceId;
 use moim_protocol::api::Action;
@@ -116,6 +117,15 @@ impl Plan {
     /// Adds the texts of its scripts. They are sent only if the owner asks for them.
     pub(crate) fn with_texts(mut self, texts: Vec<(String, Bytes)>) -> Self {
         self.texts = texts;
+        self
+    }
+
+    /// Supplies the keys of the whole namespace, and names them so that the step reads them at once.
+    pub(crate) fn with_all_keys(mut self, all: Vec<Bytes>) -> Self {
+        let named: BTreeSet<Bytes> = self.program.keys.iter().cloned().collect();
+        self.program.keys.extend(all.iter().filter(|key| !named.contains(*key)).cloned());
+        let query = KeyQuery { pattern: "*".into(), only: None };
+        self.program.code.listings.get_or_insert_default().patterns.push((query, all.into()));
         self
     }
 

@@ -6,8 +6,9 @@ use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
 use moim_protocol::api::Action;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::namespace::Namespace;
-use moim_protocol::program::Program;
+use moim_protocol::program::{GROUP_BYTES_MAX, GROUP_KEYS_MAX, Program};
 
 use crate::order::LaneId;
 use crate::table::Command;
@@ -36,6 +37,24 @@ impl Connection {
         self.has_wide_steps
             && node.allows_wide_steps()
             && node.namespaces(|all| all.get(namespace).is_some_and(Namespace::has_wide_steps))
+    }
+
+    /// The most keys that a step on many slots can take without holding them for seconds.
+    pub(crate) fn quick_keys_max(&self, namespace: NamespaceId) -> usize {
+        let node = &self.router.node;
+        let is_fenced = |it: &Namespace| {
+            !it.is_consistent()
+                && it.n.total() > 1
+                && it.w.resolve(it.n.total()) == it.n.total() / 2 + 1
+        };
+        let has_groups = node.record(|record| {
+            record.is_some_and(|it| it.level >= FeatureLevel::OWNER_SETS && it.ring.machines() > 1)
+        });
+        if has_groups && node.namespaces(|all| all.get(namespace).is_some_and(is_fenced)) {
+            GROUP_KEYS_MAX
+        } else {
+            ATOMIC_SLOTS_MAX
+        }
     }
 
     /// Whether a script may name these keys together. On the cluster port they must share a slot.
@@ -97,14 +116,19 @@ pub(crate) fn goes_key_by_key(call: &Call<'_>) -> bool {
     call.policy(is_separate).unwrap_or(true) || has_too_many_slots(call)
 }
 
-/// The most slots in which such a command is atomic. A larger step would hold its keys for seconds, which is longer than the
-/// timeouts of many clients. A transaction has no such limit.
+/// The most slots in which such a command is atomic if it must lock each of them. A larger step would hold its keys for seconds,
+/// which is longer than the timeouts of many clients. A transaction has no such limit.
 const ATOMIC_SLOTS_MAX: usize = 1_024;
 
 fn has_too_many_slots(call: &Call<'_>) -> bool {
     let (mut places, mut slots) =
         (call.command.key_places(call.arguments), std::collections::BTreeSet::new());
+    let is_quick = |keys: usize| {
+        keys <= call.connection.quick_keys_max(call.connection.session.borrow().namespace)
+            && call.arguments.skip(1).map(<[u8]>::len).sum::<usize>() <= GROUP_BYTES_MAX / 2
+    };
     places.len() > ATOMIC_SLOTS_MAX
+        && !is_quick(places.len())
         && places
             .any(|at| slots.insert(Slot::of_key(call.get(at))) && slots.len() > ATOMIC_SLOTS_MAX)
 }

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use moim_commands::acl::{Denial, Reason};
+use moim_core::NamespaceId;
 use moim_protocol::pubsub::{Kind, SubscriberId};
 use moim_router::failure::namespace_name;
 use moim_runtime::audit::Actor;
@@ -88,15 +89,20 @@ pub(crate) fn deny_queued(connection: &Connection, command: &Command, denial: &D
     ))
 }
 
+/// Logs a `FLUSHDB`.
+pub(crate) fn note_flush(connection: &Connection, namespace: NamespaceId) {
+    let session = connection.session.borrow();
+    let name = namespace_name(namespace, &connection.server.node);
+    let action = format!("runs FLUSHDB in namespace '{name}'");
+    connection.server.audit().action(connection.actor(&session.user, "toplevel"), &action);
+}
+
 /// Logs a command that deletes many keys, or that changes the server or other connections. Its arguments are left out.
 pub(super) fn note_action(call: &Call<'_>) {
     let session = call.connection.session.borrow();
     let name = call.command.name;
     let action = match name {
-        "flushdb" => {
-            let namespace = namespace_name(call.connection.namespace(), &call.server().node);
-            format!("runs FLUSHDB in namespace '{namespace}'")
-        }
+        "flushdb" => return note_flush(call.connection, call.connection.namespace()),
         "acl|log" if call.is(2, "RESET") => "runs ACL LOG RESET".to_owned(),
         "flushall" | "script|flush" | "config|set" | "config|resetstat" | "client|kill"
         | "client|unblock" | "slowlog|reset" | "commandlog|reset" | "monitor" => {

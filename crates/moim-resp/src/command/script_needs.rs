@@ -1,4 +1,4 @@
-//! Collects the [`Answers`] that a script has asked the client's node for.
+//! Collects the [`Answers`] that a script or transaction has asked the client's node for.
 
 use std::rc::Rc;
 
@@ -103,6 +103,32 @@ pub(crate) async fn add_subscribers(
     let bytes: usize =
         counts.channels.keys().map(|channel| channel.name.len()).chain(patterns).sum();
     if bytes > BYTES_MAX { Err(too_many_channels()) } else { Ok(()) }
+}
+
+/// Counts the subscribers of these channels and of all patterns, on all nodes.
+pub(crate) async fn count_subscribers(
+    server: &RedisServer,
+    channels: Vec<Channel>,
+) -> Option<SubscriberCounts> {
+    let survey = async |kind, selection| {
+        server.survey(Survey { kind, selection }, false).await.ok().flatten()
+    };
+    let mut counts = SubscriberCounts {
+        channels: channels.into_iter().map(|channel| (channel, 0)).collect(),
+        patterns: survey(Kind::Pattern, Selection::All).await?,
+        is_complete: false,
+    };
+    for (is_sharded, kind) in [(false, Kind::Channel), (true, Kind::Shard)] {
+        let of_kind = counts.channels.keys().filter(|it| it.is_sharded == is_sharded);
+        let names: Vec<_> = of_kind.map(|it| it.name.clone()).collect();
+        if !names.is_empty() {
+            let found = survey(kind, Selection::Named(names)).await?.into_iter();
+            counts
+                .channels
+                .extend(found.map(|(name, count)| (Channel { is_sharded, name }, count)));
+        }
+    }
+    Some(counts)
 }
 
 fn too_many_channels() -> Reply {

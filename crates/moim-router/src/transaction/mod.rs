@@ -6,6 +6,7 @@
 //! those steps.
 
 pub(crate) mod steps;
+mod whole;
 
 use std::collections::BTreeSet;
 

@@ -61,7 +61,7 @@ pub(crate) enum Kind {
 }
 
 pub(crate) struct Item {
-    command: OwnedArguments,
+    pub(super) command: OwnedArguments,
     pub(crate) row: &'static Command,
     /// A template request with the command's namespace and levels.
     pub(crate) template: Request,
@@ -103,7 +103,7 @@ impl Item {
 pub(crate) fn is_for_programs(arguments: Arguments<'_>) -> bool {
     moim_commands::table::find(arguments).is_some_and(|command| match command.name {
         // A connection answers these better: in pages, without a listing of all keys, and in microseconds.
-        // Messages follow the main step once it is acknowledged, and their subscribers can then be counted.
+        // `whole` puts `FLUSHDB` and messages into the step if it can.
         "scan" | "randomkey" | "flushdb" | "time" | "publish" | "spublish" => false,
         "copy" => arguments.len() <= 4,
         _ => true,
@@ -159,7 +159,16 @@ impl Execution<'_> {
             let item = self.prepare(command).await?;
             self.items.push(item);
         }
-        if let Some(members) = atomic::members(self.connection, &self.items, &watched)? {
+        let atomic = atomic::members(self.connection, &self.items, &watched)?;
+        if division == Division::ByScope
+            && let Some(replies) = super::whole::run(self.connection, &self.items, &watched).await
+        {
+            for (at, reply) in replies? {
+                self.answer(at, reply);
+            }
+            return Ok(());
+        }
+        if let Some(members) = atomic {
             return self.run_atomic_step(members, watched).await;
         }
         if division == Division::BySlot || self.has_too_many_keys(&watched) {
@@ -614,6 +623,6 @@ impl Execution<'_> {
 }
 
 /// Returns the replies to a program's commands, or `None` if the program did not run.
-fn elements(reply: &Reply) -> Option<Vec<EncodedReply>> {
+pub(super) fn elements(reply: &Reply) -> Option<Vec<EncodedReply>> {
     if let Reply::Encoded(array) = reply { array.elements() } else { None }
 }

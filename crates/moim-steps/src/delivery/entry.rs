@@ -7,7 +7,7 @@ use moim_protocol::api::{
     Action, Failure, Intent, NotReady, Outcome, Queue, ReplicaError, Request, RequestId,
 };
 use moim_protocol::namespace::PAIR_BYTES_MAX;
-use moim_protocol::program::Program;
+use moim_protocol::program::{GROUP_BYTES_MAX, GROUP_KEYS_MAX, Program};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin, QueueId, Referral, check_limit};
@@ -19,11 +19,6 @@ use moim_state::turn::Turn;
 use super::Delivery;
 use super::forward::ForwardOp;
 use crate::slot::{Task, may_borrow, use_majority};
-
-/// A program on several slots takes a wide step if it has more keys or bytes than this. One step would hold up its whole
-/// group for too long, while a wide step locks only the program's own keys.
-pub(crate) const GROUP_KEYS_MAX: usize = 8_192;
-pub(crate) const GROUP_BYTES_MAX: usize = 8 << 20;
 
 impl Delivery {
     /// Handles a client's request.

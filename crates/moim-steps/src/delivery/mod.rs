@@ -40,7 +40,6 @@ use moim_replication::quorums::Quorums;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::turn::{Timer, Turn};
 
-pub(crate) use self::entry::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
 use self::forward::RecentForwards;
 use self::handover::Handover;
 use self::operations::{Operation, Operations};

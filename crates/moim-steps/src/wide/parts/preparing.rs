@@ -11,6 +11,7 @@ use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::ring::Slot;
 use moim_protocol::api::Request;
+use moim_protocol::program::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
 use moim_protocol::scope::GroupId;
 use moim_replication::quorums::WideCall;
 use moim_state::admitted::AdmittedRequest;
@@ -19,7 +20,6 @@ use moim_state::locks::parts::{Conditions, Expected, PartVerb};
 use moim_state::turn::Turn;
 
 use super::SentPart;
-use crate::delivery::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
 use crate::wide::queue::Work;
 use crate::wide::recovery::owners_of;
 use crate::wide::step::{Phase, Step};

@@ -1,0 +1,126 @@
+//! Runs a transaction with `PUBLISH` or `FLUSHDB` as one step, if it fits into one.
+//!
+//! Its messages then have the order of its writes, and no client sees the empty database. The subscribers are counted and the keys
+//! are listed just before the step.
+
+use bytes::Bytes;
+use moim_commands::program::{Channel, reply_too_large};
+use moim_commands::{Flag, KEYS_MAX, Reply};
+use moim_protocol::Request;
+use moim_protocol::namespace::{Conflict, Namespace};
+use moim_protocol::program::GROUP_BYTES_MAX;
+use moim_protocol::pubsub::Publication;
+
+use super::steps::{Item, Kind, elements};
+use crate::divided::atomic::uses_keys;
+use crate::keyspace::Walk;
+use crate::session::Watched;
+use crate::{Connection, Plan, failure, oversized, script};
+
+/// The most pairs of a message and a pattern that are matched to count the subscribers.
+const MATCHES_MAX: usize = 20_000;
+
+fn publishes(item: &Item) -> bool {
+    matches!(item.row.name, "publish" | "spublish")
+}
+
+fn flushes(item: &Item) -> bool {
+    item.row.name == "flushdb"
+}
+
+/// Returns the replies of the step's commands with their positions, or the reply to `EXEC` if the step has failed. Returns
+/// `None` if nothing has run, and the transaction needs several steps.
+pub(super) async fn run(
+    connection: &Connection,
+    items: &[Item],
+    watched: &[Watched],
+) -> Option<Result<Vec<(usize, Reply)>, Reply>> {
+    let (positions, template) = members(connection, items, watched)?;
+    let members: Vec<&Item> = positions.iter().map(|&at| &items[at]).collect();
+    let counts = count_deliveries(connection, &members).await?;
+    let mut texts = Vec::new();
+    for text in members.iter().filter_map(|it| it.text.clone()) {
+        script::add_text(&mut texts, text);
+    }
+    let commands = members.iter().map(|it| it.command.clone()).collect();
+    let watched = watched.iter().map(|it| (it.key.clone(), it.seen.clone())).collect();
+    let mut plan = Plan::transaction(connection, template, commands, watched).with_texts(texts);
+    let has_flush = members.iter().copied().any(flushes);
+    if has_flush {
+        plan = plan.with_all_keys(list_keys(connection, template).await?);
+    }
+    if plan.keys().len() > KEYS_MAX {
+        return None;
+    }
+    let reply = plan.run(connection).await;
+    let replies = elements(&reply);
+    if has_flush && (replies.is_some() || failure::is_in_doubt(&reply)) {
+        connection.client.note_flushed(template.namespace);
+    }
+    let Some(replies) = replies else {
+        let too_long = reply_too_large(connection.router.settings.output_bytes_max);
+        let is_too_large =
+            oversized::limit_of(&reply).is_some() || reply.error_text() == too_long.error_text();
+        return (!is_too_large).then_some(Err(reply));
+    };
+    let replies = replies
+        .into_iter()
+        .zip(counts)
+        .map(|(reply, count)| count.map_or(Reply::Encoded(reply), Reply::count));
+    Some(Ok(positions.into_iter().zip(replies).collect()))
+}
+
+/// The positions of the step's commands, and the template for its request.
+fn members<'a>(
+    connection: &Connection,
+    items: &'a [Item],
+    watched: &[Watched],
+) -> Option<(Vec<usize>, &'a Request)> {
+    let open = || items.iter().enumerate().filter(|(_, it)| it.reply.is_none());
+    open().find(|(_, it)| publishes(it) || flushes(it))?;
+    let (_, first) = open().find(|(_, it)| matches!(it.kind, Kind::Slot(_)))?;
+    let terms = |it: &Item| (it.template.namespace, it.template.r, it.template.w);
+    let mut positions = Vec::new();
+    for (at, item) in open() {
+        let fits = item.kind == first.kind || item.kind == Kind::Keyless || flushes(item);
+        if publishes(item) || (fits && terms(item) == terms(first)) {
+            positions.push(at);
+        } else if uses_keys(item) || item.row.has(Flag::PUBSUB) {
+            return None;
+        }
+    }
+    let is_inside =
+        |it: &Watched| Kind::Slot(connection.scope_of(it.namespace, &it.key)) == first.kind;
+    watched.iter().all(is_inside).then_some((positions, &first.template))
+}
+
+/// For each command, the number of its deliveries if it publishes a message.
+async fn count_deliveries(connection: &Connection, members: &[&Item]) -> Option<Vec<Option<u64>>> {
+    let channel_of = |item: &&Item| {
+        let message = publishes(item).then(|| Publication::parse(item.command.borrow()))?.ok()?;
+        Some(Channel { is_sharded: message.is_sharded, name: message.channel })
+    };
+    let channels: Vec<_> = members.iter().map(channel_of).collect();
+    let messages = channels.iter().flatten().count();
+    if messages == 0 {
+        return Some(vec![None; members.len()]);
+    }
+    let counts =
+        connection.client.count_subscribers(channels.iter().flatten().cloned().collect()).await?;
+    (messages * counts.patterns.len() <= MATCHES_MAX)
+        .then(|| channels.iter().map(|it| counts.deliveries(it.as_ref()?)).collect())
+}
+
+/// Lists the keys of a namespace, if one step can delete them all.
+async fn list_keys(connection: &Connection, template: &Request) -> Option<Vec<Bytes>> {
+    let namespace = template.namespace;
+    let has_one_slot = |it: &Namespace| it.only_slot().is_some() && it.conflict == Conflict::Lww;
+    let is_one_scope = connection.may_span(namespace)
+        || connection.router.node.namespaces(|all| all.get(namespace).is_some_and(has_one_slot));
+    if !is_one_scope || connection.client.is_on_cluster_port() {
+        return None;
+    }
+    let keys =
+        Walk::of(connection, template.clone()).ok()?.list(b"*", GROUP_BYTES_MAX / 4).await.ok()?;
+    (keys.len() <= connection.quick_keys_max(namespace)).then_some(keys)
+}
