@@ -14,6 +14,7 @@ use moim_transfer::backup::{
 use moim_transfer::{Error, Job};
 
 use crate::Ended;
+use crate::client::node::Node;
 use crate::ending::{Ending, Trouble};
 use crate::options::{Connection, Output};
 use crate::print;
@@ -261,6 +262,17 @@ impl Backup {
 
 impl Create {
     fn run(&self, job: &Job) -> Ended {
+        let ended = self.create(job);
+        if ended.as_ref().is_err_and(|it| !matches!(it.ending, Ending::Usage))
+            && let Ok(node) = Node::choose(&self.connection)
+        {
+            // The user needs the backup's own error. An older or unreachable cluster cannot take the report.
+            drop(node.client().report_failed_backup());
+        }
+        ended
+    }
+
+    fn create(&self, job: &Job) -> Ended {
         let place = Place::open(&self.to, self.credentials.instance_credentials, job)?;
         let caches = if self.exclude_caches {
             Caches::None

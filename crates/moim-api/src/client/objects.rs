@@ -341,6 +341,14 @@ impl Client {
         self.put(path(&[b"backup", b"last"], &[]), &LastBackup { started_ms: Some(started_ms) })
     }
 
+    /// Tells the cluster that a backup has failed.
+    pub fn report_failed_backup(&self) -> Result<(), RequestError> {
+        self.put(
+            path(&[b"backup", b"last"], &[("failed", Some("true"))]),
+            &LastBackup { started_ms: None },
+        )
+    }
+
     /// Reads the JSON document at a path.
     pub fn get<T: DeserializeOwned>(&self, path: String) -> Result<T, RequestError> {
         document(&self.send(Method::GET, path, Vec::new())?)

@@ -193,14 +193,16 @@ async fn check_empty(site: &Site, scope: &Scope) -> Result<(), Refusal> {
 
 /// Answers a request to show or report the last backup.
 pub(super) async fn last(site: &Site, request: &Parts, body: &mut Incoming) -> HttpResult {
-    Query::parse(request.uri.query(), &[])?;
+    let has_failed = Query::parse(request.uri.query(), &["failed"])?.flag("failed")?;
     let handle = &site.context.handle;
     if request.method == Method::PUT {
         let reported: LastBackup = document(site, body, r#"{"started_ms": 1700000000000}"#).await?;
         // A time in the future would silence the alert about old backups until then.
         let now_ms = handle.now().wall_ms;
         let started_ms = reported.started_ms.map_or(now_ms, |ms| ms.min(now_ms));
-        change(site, BackupChange::Succeeded(started_ms)).await?;
+        let result =
+            if has_failed { BackupChange::Failed } else { BackupChange::Succeeded(started_ms) };
+        change(site, result).await?;
     }
     let last_ms = handle.view(|node| node.record().map(|record| record.backups.last_ms));
     Ok(reply::json(&LastBackup { started_ms: last_ms.filter(|ms| *ms > 0) }))

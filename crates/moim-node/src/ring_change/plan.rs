@@ -163,6 +163,10 @@ pub(super) fn check(
         Change::Define(policy) => check_namespace(record, configured, policy),
         Change::User(user) => record.users.check(user),
         Change::Libraries(next) => next.check(),
+        Change::Backup(BackupChange::Failed) if record.level < FeatureLevel::OWNER_SETS => Err(
+            "the cluster records failed backups from feature level 4: run `moim upgrade finish`"
+                .to_owned(),
+        ),
         Change::Delete(id) if id.0 < NamespaceId::NUMBERED => {
             Err(format!("namespace {} cannot be deleted: use FLUSHDB to delete its keys", id.0))
         }

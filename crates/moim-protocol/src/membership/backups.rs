@@ -12,6 +12,8 @@ pub const BACKUP_ID_BYTES_MAX: usize = 128;
 pub struct Backups {
     /// When the last successful backup began, in Unix milliseconds, or 0 if none was reported.
     pub last_ms: u64,
+    /// Whether a backup has failed since that one was reported. It needs feature level 4.
+    pub has_failed: bool,
     /// The namespaces that reject clients because they are being restored.
     pub restores: BTreeMap<NamespaceId, RestoreMark>,
 }
@@ -30,6 +32,8 @@ pub struct RestoreMark {
 pub enum BackupChange {
     /// A backup that began at this time has succeeded.
     Succeeded(u64),
+    /// A backup has failed.
+    Failed,
     /// Marks a namespace as being restored, unless it has a mark already.
     BeginRestore(NamespaceId, RestoreMark),
     /// Raises the position in a namespace's mark, if the mark is of this backup.
@@ -43,6 +47,7 @@ impl Backups {
     pub fn awaits(&self, change: &BackupChange) -> bool {
         match change {
             BackupChange::Succeeded(started_ms) => *started_ms > self.last_ms,
+            BackupChange::Failed => !self.has_failed,
             BackupChange::BeginRestore(namespace, _) => !self.restores.contains_key(namespace),
             BackupChange::ContinueRestore(namespace, next) => {
                 let mark = self.restores.get(namespace);
@@ -58,7 +63,11 @@ impl Backups {
     pub fn apply(&mut self, change: &BackupChange) {
         match change {
             _ if !self.awaits(change) => {}
-            BackupChange::Succeeded(started_ms) => self.last_ms = *started_ms,
+            BackupChange::Succeeded(started_ms) => {
+                self.last_ms = *started_ms;
+                self.has_failed = false;
+            }
+            BackupChange::Failed => self.has_failed = true,
             BackupChange::BeginRestore(namespace, mark)
             | BackupChange::ContinueRestore(namespace, mark) => {
                 self.restores.insert(*namespace, mark.clone());
@@ -80,6 +89,7 @@ mod tests {
         let mark = |backup: &str, position| RestoreMark { backup: backup.to_owned(), position };
         for change in [
             BackupChange::Succeeded(9),
+            BackupChange::Failed,
             BackupChange::Succeeded(7),
             BackupChange::BeginRestore(namespace, mark("a", 0)),
             BackupChange::ContinueRestore(namespace, mark("a", 2)),
@@ -91,7 +101,7 @@ mod tests {
             backups.apply(&change);
         }
         let restores = BTreeMap::from([(namespace, mark("a", 2))]);
-        assert_eq!(backups, Backups { last_ms: 9, restores });
+        assert_eq!(backups, Backups { last_ms: 9, has_failed: true, restores });
         backups.apply(&BackupChange::EndRestore(namespace, "a".to_owned()));
         backups.apply(&BackupChange::ContinueRestore(namespace, mark("a", 3)));
         assert!(backups.restores.is_empty());

@@ -120,7 +120,11 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {
         ByNamespace::put(out, &record.switching);
         Losses::put(out, &record.losses);
         put_users(out, &record.users);
-        record.backups.put(out);
+        record.backups.last_ms.put(out);
+        ByNamespace::put(out, &record.backups.restores);
+        if record.level >= FeatureLevel::OWNER_SETS {
+            record.backups.has_failed.put(out);
+        }
         ByNamespace::put(out, &record.events);
         record.libraries.put(out);
     }
@@ -201,7 +205,11 @@ pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> 
         record.switching = ByNamespace::take(reader, "switching namespaces")?;
         record.losses = Losses::take(reader, "losses")?;
         record.users = users(reader)?;
-        record.backups = Field::take(reader, "backups")?;
+        record.backups.last_ms = Field::take(reader, "last backup")?;
+        record.backups.restores = ByNamespace::take(reader, "restores")?;
+        if level >= FeatureLevel::OWNER_SETS {
+            record.backups.has_failed = Field::take(reader, "failed backup")?;
+        }
         record.events = ByNamespace::take(reader, "event classes")?;
         record.libraries = Field::take(reader, "libraries")?;
     }

@@ -12,7 +12,7 @@ use moim_core::ring::{Copies, PartitionCount};
 use super::codec::{AtMost, Varint};
 use super::layout::{hand_written, structs};
 use super::request::{level, level_code};
-use crate::membership::{Backups, RestoreMark, Settings};
+use crate::membership::{RestoreMark, Settings};
 use crate::namespace::{
     ClientEviction, Conflict, DELETED_MAX, Mode, NAMESPACES_MAX, Namespace, NamespaceEntry,
     NamespaceOrder, Namespaces, WhenFull,
@@ -45,7 +45,6 @@ const READ_LEASES: u8 = 0x40;
 pub(super) type ByNamespace = AtMost<AGREED_MAX>;
 
 structs! {
-    Backups { last_ms, restores: ByNamespace };
     RestoreMark { backup, position: Varint };
 }
 

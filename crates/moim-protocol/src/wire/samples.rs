@@ -266,6 +266,7 @@ pub(super) fn records() -> [Message; 4] {
         users,
         backups: crate::membership::Backups {
             last_ms: 5,
+            has_failed: false,
             restores: [(
                 NamespaceId(4),
                 crate::membership::RestoreMark { backup: "id".to_owned(), position: 300 },

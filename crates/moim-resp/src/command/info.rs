@@ -259,8 +259,8 @@ fn persistence(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
     lines.put("rdb_changes_since_last_save", 0);
     lines.put("rdb_bgsave_in_progress", 0);
     lines.put("rdb_last_save_time", server.node.last_backup_s());
-    // A server runs no background save, so none can fail. `moim backup` reports its own failures.
-    lines.put("rdb_last_bgsave_status", "ok");
+    let has_failed = server.node.record(|record| record.is_some_and(|it| it.backups.has_failed));
+    lines.put("rdb_last_bgsave_status", if has_failed { "err" } else { "ok" });
     lines.put("aof_enabled", 1);
     lines.put("aof_rewrite_in_progress", 0);
     let room = server.node.disk_room();
