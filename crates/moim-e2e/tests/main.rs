@@ -42,6 +42,7 @@ mod lost_disk;
 mod memcached;
 mod memory;
 mod merges;
+mod message_order;
 mod network_faults;
 mod notifications;
 mod one_server;
@@ -54,6 +55,7 @@ mod pubsub;
 mod read_leases;
 mod recovery;
 mod ring_checks;
+mod rspamd;
 mod scaling;
 mod scrub;
 mod shards;
@@ -67,6 +69,7 @@ mod streams;
 mod tls;
 mod upgrades;
 mod users;
+mod whole_steps;
 
 /// The compiler ignores a file that no module declares, so its scenarios would never run.
 #[test]

@@ -16,6 +16,7 @@ mod journey;
 mod operator;
 mod random;
 mod snapshot;
+mod status;
 mod storage;
 
 use std::time::Duration;

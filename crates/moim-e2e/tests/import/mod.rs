@@ -1,6 +1,7 @@
 //! `moim import` from real Redis servers and from their files, and the way back.
 
 mod data;
+mod juicefs;
 mod large;
 mod redis;
 mod sources;

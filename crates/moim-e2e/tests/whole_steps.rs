@@ -1,0 +1,68 @@
+//! Scripts, transactions and commands that use many keys run as one step.
+
+use std::thread;
+
+use anyhow::{Result, ensure};
+use moim_e2e::{Cluster, Connection, Reply, Server};
+
+#[test]
+#[ignore = "long"]
+fn a_script_follows_a_chain_in_which_each_value_names_the_next_key() -> Result<()> {
+    let build = "for i = 1, 600 do redis.call('set', '{c}' .. i, redis.sha1hex(i)) redis.call('hset', '{c}' .. redis.sha1hex(i), 'next', i + 1) end";
+    let follow = "local at = 1 while true do local name = redis.call('get', '{c}' .. at) if not name then return at + 0 end at = redis.call('hget', '{c}' .. name, 'next') end";
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.set("node.script_steps_max", 1_000_000_000);
+    })?;
+    cluster.moim(&["namespace", "create", "exact", "mode=consistent"])?.successful()?;
+    let mut connection = cluster.redis(1)?;
+    for namespace in ["0", "exact"] {
+        connection.expect(&["SELECT", namespace])?;
+        connection.expect(&["EVAL", build, "0"])?;
+        let end = connection.expect(&["EVAL", follow, "0"])?;
+        ensure!(end == Reply::Integer(601), "{end} in {namespace}");
+    }
+    Ok(())
+}
+
+/// Runs `write` several times. After its first run, another client must always find the same value in all `keys`.
+fn check_isolation(
+    cluster: &Cluster,
+    keys: [&str; 2],
+    write: impl Fn(&mut Connection, &str) -> Result<()> + Sync,
+) -> Result<()> {
+    let mut writer = cluster.redis(1)?;
+    let mut reader = cluster.redis(2)?;
+    write(&mut writer, "0")?;
+    thread::scope(|scope| {
+        let writes = scope.spawn(|| (1..4).try_for_each(|it| write(&mut writer, &it.to_string())));
+        while !writes.is_finished() {
+            let values = reader.expect(&["MGET", keys[0], keys[1]])?;
+            ensure!(
+                matches!(&values, Reply::Array(it) if it[0] == it[1] && it[0].text().is_some()),
+                "{values}"
+            );
+        }
+        writes.join().expect("the writer does not panic")
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn no_client_sees_a_part_of_a_large_mset_or_of_a_transaction_with_flushdb() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let keys: Vec<_> = (0..1_500).map(|it| format!("k{it}")).collect();
+    check_isolation(&cluster, ["k0", "k1499"], |connection, value| {
+        let pairs = keys.iter().flat_map(|key| [key.as_str(), value]);
+        connection.expect(&["MSET"].into_iter().chain(pairs).collect::<Vec<_>>()).map(drop)
+    })?;
+    check_isolation(&cluster, ["a", "b"], |connection, value| {
+        for command in [&["MULTI"][..], &["FLUSHDB"], &["MSET", "a", value, "b", value], &["EXEC"]]
+        {
+            connection.expect(command)?;
+        }
+        Ok(())
+    })?;
+    ensure!(cluster.call(3, &["DBSIZE"])? == Reply::Integer(2));
+    Ok(())
+}
