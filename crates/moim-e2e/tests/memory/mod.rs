@@ -98,7 +98,8 @@ fn servers_survive_mixed_load_under_a_limit_of_one_and_a_half_budgets() -> Resul
         }
         std::thread::scope(|scope| {
             let ordinary = scope.spawn(|| requests::send_ordinary(&cluster, round));
-            request(&cluster).and(ordinary.join().expect("the client does not panic"))
+            request(&cluster)?;
+            ordinary.join().expect("the client does not panic")
         })
         .context(name)?;
         ensure!(cluster.running().len() == 3, "a server was killed during: {name}");

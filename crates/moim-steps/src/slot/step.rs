@@ -32,7 +32,8 @@ use super::proposal::Fencing;
 use super::running::Stop;
 use super::waiter::{Task, Waiter};
 use super::{Budget, SlotQueue, Slots};
-use crate::{read_limits, runner};
+use crate::read_limits::keys_at_once;
+use crate::runner;
 
 /// A step takes no further request once it has this many keys or requests. It also reads at most so many keys at once.
 const STEP_KEYS: usize = 1_024;
@@ -530,7 +531,7 @@ impl Slots {
             step.failed = Some(rejection);
             return;
         }
-        let keys_max = STEP_KEYS.min(read_limits::keys_at_once(&step.memory.window, turn));
+        let keys_max = STEP_KEYS.min(keys_at_once(&step.memory.window, turn));
         step.want_known_locks(step.asked, turn);
         let end = step.parts.len().min(step.asked + keys_max);
         let unread = std::mem::replace(&mut step.asked, end)..end;
