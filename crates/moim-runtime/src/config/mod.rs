@@ -194,6 +194,7 @@ impl Default for ClusterConfig {
 }
 
 impl Default for NodeConfig {
+    #[expect(clippy::too_many_lines, reason = "one line for each setting")]
     fn default() -> Self {
         let options = Options::default();
         let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
