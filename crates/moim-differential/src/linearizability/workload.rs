@@ -65,7 +65,7 @@ impl<'a> Workload<'a> {
                 Some(last)
                     if last.len() < length_max && is_ordered && request.watched.is_empty() =>
                 {
-                    last.push(request)
+                    last.push(request);
                 }
                 _ => pipelines.push(vec![request]),
             }
