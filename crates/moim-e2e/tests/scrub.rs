@@ -103,6 +103,7 @@ fn a_scrub_repairs_an_unreadable_sector_and_continues() -> Result<()> {
     let link = cluster.root().join("bad-table");
     cluster.configure(3, |server| {
         server.env("LD_PRELOAD", cluster.root().join("bad.so").display());
+        server.set("node.disk_timeout_ms", 10_000);
         server.env("BAD_SECTOR_LINK", link.display());
     });
     let cluster = start(cluster)?;

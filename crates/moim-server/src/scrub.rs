@@ -37,11 +37,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval at which the position is saved.
 const SAVE_INTERVAL: Duration = Duration::from_mins(1);
 
-/// The interval at which a failed read is retried.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-
-/// An IO error counts as damage when the same read has failed this often.
-const ATTEMPTS: u32 = 3;
+/// A read that returns an IO error is retried this often within `node.disk_timeout_ms`. It then counts as damage.
+const RETRIES: u32 = 5;
 
 /// The content of [`FILE`].
 #[derive(Default, Serialize, Deserialize)]
@@ -88,12 +85,16 @@ impl Scrubber {
                 (self.saved.scrub.running, self.saved.scrub.read_bytes) = (true, 0);
             }
             if self.saved.scrub.running {
-                self.scrub(node.scrub_bytes_per_second).await;
+                let retry_interval = match node.disk_timeout_ms {
+                    0 => SAVE_INTERVAL,
+                    ms => Duration::from_millis((ms / RETRIES).into()),
+                };
+                self.scrub(node.scrub_bytes_per_second, retry_interval).await;
             }
         }
     }
 
-    async fn scrub(&mut self, bytes_per_second: u64) {
+    async fn scrub(&mut self, bytes_per_second: u64, retry_interval: Duration) {
         self.publish(None);
         self.save().await;
         let mut saved_at = Instant::now();
@@ -108,7 +109,7 @@ impl Scrubber {
                 Ok(page) => page,
                 Err(error) => {
                     failures += 1;
-                    self.report(error, failures).await;
+                    self.report(error, failures, retry_interval).await;
                     continue;
                 }
             };
@@ -140,20 +141,25 @@ impl Scrubber {
     }
 
     /// Reports a read that has failed this often, and waits until it should be retried.
-    async fn report(&self, error: StorageError, failures: u32) {
+    async fn report(&self, error: StorageError, failures: u32, retry_interval: Duration) {
         let error = match error {
-            StorageError::Io(what) if failures >= ATTEMPTS => StorageError::Corruption(what),
+            StorageError::Io(what) if failures > RETRIES => StorageError::Corruption(what),
             error => error,
         };
         // A salvage that finds no room would stop the server.
-        while self.space.is_low() {
+        if self.space.is_low() {
             self.publish(Some(format!("{error}; the repair waits for free disk space")));
-            sleep(POLL_INTERVAL).await;
+            while self.space.is_low() {
+                sleep(POLL_INTERVAL).await;
+            }
+            return;
         }
-        self.publish(Some(error.to_string()));
+        if matches!(error, StorageError::Corruption(_)) {
+            self.publish(Some(error.to_string()));
+        }
         self.faults.read(&error);
         // The salvage waits for the other members. Frequent reads of a bad sector would slow the disk meanwhile.
-        sleep(if failures < ATTEMPTS { RETRY_INTERVAL } else { SAVE_INTERVAL }).await;
+        sleep(if failures <= RETRIES { retry_interval } else { SAVE_INTERVAL }).await;
     }
 
     fn publish(&self, error: Option<String>) {
