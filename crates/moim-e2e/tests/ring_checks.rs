@@ -347,5 +347,21 @@ fn a_change_that_the_members_cannot_store_is_not_accepted() -> Result<()> {
     cluster.slow_disk(2, "commit=10s")?;
     let response = cluster.post(1, &format!("/v1/nodes/{}/leave", cluster.node_id(2)?))?;
     ensure!(response.status == 504, "{} {}", response.status, response.text());
+    let printed = cluster.moim(&["node", "weight", &cluster.node_id(1)?, "70", "--detach"])?;
+    says(printed.successful()?, "only queued").map(drop)
+}
+
+#[test]
+#[ignore = "long"]
+fn the_later_of_two_queued_weights_wins() -> Result<()> {
+    let cluster = Cluster::start_with(2, Server::long_timeouts)?;
+    let id = cluster.node_id(2)?;
+    cluster.kill(&[2])?;
+    for weight in [50, 70] {
+        let response =
+            cluster.post(1, &format!("/v1/nodes/{id}/weight?weight={weight}&force=true"))?;
+        ensure!(response.status == 202 && response.text().contains("only queued"));
+    }
+    ensure!(cluster.ring_change(1)?["asked"] == serde_json::json!([format!("weight {id} 70")]));
     Ok(())
 }

@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const AGREEMENT_WAIT: Duration = Duration::from_secs(5);
 
 /// The same for a ring change, whose vote starts later.
-const DECISION_WAIT: Duration = Duration::from_secs(15);
+const DECISION_WAIT: Duration = Duration::from_secs(8);
 
 /// The largest JSON body for a weight.
 const BODY_BYTES_MAX: u64 = 1_024;
@@ -108,7 +108,12 @@ pub(super) async fn ask(
     // A queued change is only in this node's memory. A decided one is on the disks of a majority.
     let is_decided = |node: &dyn NodeApi| changes.iter().all(|change| has_begun(node, change));
     let patience = if mode.force { AGREEMENT_WAIT } else { DECISION_WAIT };
-    if !await_node_for(site, patience, is_decided).await {
+    let is_dropped = |node: &dyn NodeApi| !is_taken(node, &changes);
+    await_node_for(site, patience, |node| is_decided(node) || is_dropped(node)).await;
+    if site.context.handle.view(is_dropped) {
+        return Err(Kind::RingRefused.because("the change was cancelled, or dropped because a member came back: check `moim nodes`, and repeat the request"));
+    }
+    if !site.context.handle.view(is_decided) {
         // Operators use `force` to queue a change while there is no majority.
         if !mode.force {
             return Err(not_agreed_within(site, patience, "/v1/ring/change"));
@@ -121,15 +126,17 @@ pub(super) async fn ask(
     Ok(reply::json_with(StatusCode::ACCEPTED, &accepted))
 }
 
+/// Whether the node has queued or started all these changes.
+fn is_taken(node: &dyn NodeApi, changes: &[Change]) -> bool {
+    changes.iter().all(|it| node.changes_asked().contains(it) || has_begun(node, it))
+}
+
 /// Passes the changes to the node, and waits until it has queued or started them.
 async fn begin(site: &Site, changes: &[Change]) -> Result<(), Refusal> {
     for change in changes {
         site.context.handle.input(Input::ChangeRing(change.clone()));
     }
-    let is_taken = |node: &dyn NodeApi| {
-        changes.iter().all(|it| node.changes_asked().contains(it) || has_begun(node, it))
-    };
-    if await_node(site, is_taken).await {
+    if await_node(site, |node| is_taken(node, changes)).await {
         return Ok(());
     }
     Err(Kind::Overloaded

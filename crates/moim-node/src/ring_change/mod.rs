@@ -180,6 +180,9 @@ impl RingChange {
             // Two queued values of one setting would replace each other in turn.
             self.asked.retain(|other| !matches!(other, Change::Events(known, _) if *known == id));
         }
+        if let Change::Weight(node, _) = change {
+            self.asked.retain(|other| !matches!(other, Change::Weight(known, _) if *known == node));
+        }
         self.is_urgent |= matches!(
             change,
             Change::OneSlot(_)

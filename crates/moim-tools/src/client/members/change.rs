@@ -8,7 +8,7 @@ use moim_api::document::{self, Nodes, RingChange, RingPlan};
 use serde::de::DeserializeOwned;
 
 use super::bar;
-use crate::client::node::{Call, Node};
+use crate::client::node::{Call, Node, Reply};
 use crate::client::path;
 use crate::ending::{Ending, Trouble};
 use crate::print;
@@ -116,7 +116,7 @@ impl Change {
         Self { force, ..self }
     }
 
-    fn post<T: DeserializeOwned>(&self, dry_run: Option<&str>) -> Result<T, Trouble> {
+    fn post(&self, dry_run: Option<&str>) -> Result<Reply, Trouble> {
         let (verb, weight) = match self.kind {
             ChangeKind::Leave => ("leave", None),
             ChangeKind::Remove => ("remove", None),
@@ -128,19 +128,27 @@ impl Change {
             ("force", self.force.then_some("true")),
         ];
         let path = path(&[b"nodes", self.target.as_bytes(), verb.as_bytes()], &parameters);
-        let asked = &self.watcher.asked;
-        asked.document(&asked.call(Call { method: Method::POST, path, ..Call::default() })?)
+        self.watcher.asked.call(Call { method: Method::POST, path, ..Call::default() })
     }
 
     /// Checks the change, and returns what it would move.
     pub(crate) fn plan(&mut self) -> Result<RingPlan, Trouble> {
-        self.plan = self.post(Some("true"))?;
+        self.plan = self.watcher.asked.document(&self.post(Some("true"))?)?;
         Ok(self.plan.clone())
     }
 
     /// Requests the change.
     pub(crate) fn begin(&self) -> Result<RingChange, Trouble> {
-        self.post(None)
+        let asked = &self.watcher.asked;
+        let reply = self.post(None)?;
+        if reply.status != 504 {
+            return asked.document(&reply);
+        }
+        let mut warnings = self.plan.warnings.clone();
+        warnings.push(
+            "the change is only queued: repeat the command if the member restarts first".to_owned(),
+        );
+        Ok(RingChange { warnings, ..asked.get("/v1/ring/change")? })
     }
 
     /// Shows the progress until the change has taken effect. Fails if it is cancelled or dropped.

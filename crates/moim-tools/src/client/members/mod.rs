@@ -132,6 +132,10 @@ impl How {
             return Ok(Ending::Done);
         }
         let mut last = change.begin()?;
+        if !json {
+            last.warnings.retain(|it| !plan.warnings.contains(it));
+            warn(&last.warnings);
+        }
         if !self.detach {
             if !json {
                 print::note(&format!("moving {}; Ctrl-C does not stop the change", amount(&plan)));
