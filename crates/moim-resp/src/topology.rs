@@ -101,13 +101,16 @@ impl SlotTable {
         let members: Vec<_> = record.members.iter().filter(is_listed).cloned().collect();
         let listed: BTreeSet<NodeId> = members.iter().map(|info| info.member.node).collect();
         let copies = local.namespaces(|all| Some(all.by_name("0")?.n.clone()));
+        // The first reachable owner leads a consistent group, so clients should go there.
+        let is_consistent =
+            local.namespaces(|all| all.by_name("0").is_some_and(Namespace::is_consistent));
         let mut successions = Successions::default();
         let mut leader = |partition| {
             let mut owners: Vec<NodeId> = ring.owners_of(partition, COPIES_MAX).collect();
             if let Some(copies) = &copies {
                 record.order_successors(partition, copies, &mut owners);
                 // Older versions have another order, and redirections between the two would loop.
-                if record.level >= FeatureLevel::OWNER_SETS {
+                if record.level >= FeatureLevel::OWNER_SETS && !is_consistent {
                     let holders: Vec<NodeId> = record.ring.holders_of(partition, copies).collect();
                     let count = owners.iter().take_while(|it| holders.contains(it)).count();
                     successions.spread(&mut owners[..count]);
