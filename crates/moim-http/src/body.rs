@@ -16,7 +16,7 @@ use hyper::http::request::Parts;
 use hyper::{Version, header};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::memory::Share;
+use super::memory::{SMALL_BYTES, Share};
 use super::problem::{Kind, Refusal};
 
 /// The most bytes of a rejected body that are read and discarded. It exceeds the largest value, so
@@ -64,7 +64,7 @@ pub(super) async fn read(
     read_counted(body, limit_bytes, patience, None).await
 }
 
-/// Like [`read`], but adds the bytes to `share` as they arrive. A wait for memory does not count towards `patience`.
+/// Like [`read`], but adds a large body to `share`. A wait for memory does not count towards `patience`.
 pub(super) async fn read_counted(
     body: &mut Incoming,
     limit_bytes: u64,
@@ -91,6 +91,8 @@ async fn collect(
 ) -> Result<Bytes, BodyRefused> {
     // The buffer grows with the received bytes, never with the declared length.
     let mut whole = BytesMut::new();
+    let declared = body.size_hint().lower();
+    let mut counted = 0;
     let mut deadline = Instant::now() + patience;
     while let Some(frame) =
         timeout_at(deadline, body.frame()).await.map_err(|_late| slow(patience))?
@@ -101,9 +103,15 @@ async fn collect(
             )
         })?;
         let Ok(data) = frame.into_data() else { continue };
-        if let Some(share) = share {
+        let received = (whole.len() + data.len()) as u64;
+        if let Some(share) = share
+            && received > counted.max(SMALL_BYTES)
+        {
+            // If bodies were counted in pieces, unfinished ones would fill the budget.
+            let more = declared.max(received) - counted;
+            counted += more;
             let began = Instant::now();
-            share.grow(data.len() as u64).await.map_err(BodyRefused::Other)?;
+            share.grow(more).await.map_err(BodyRefused::Other)?;
             deadline += began.elapsed();
         }
         whole.extend_from_slice(&data);

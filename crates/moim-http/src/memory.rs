@@ -15,7 +15,7 @@ use super::problem::{Kind, Refusal};
 use super::reply::HttpReply;
 
 /// A request with at most this many bytes never waits.
-const SMALL_BYTES: u64 = 64 << 10;
+pub(super) const SMALL_BYTES: u64 = 64 << 10;
 
 /// The interval at which a waiting request looks for room.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

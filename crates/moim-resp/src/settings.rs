@@ -48,8 +48,7 @@ pub struct RespSettings {
     /// The bytes of replies that are written at once. Later replies wait in smaller buffers. It must be far below
     /// `output_bytes_max`. Default 256 KiB.
     pub output_bytes_soft: usize,
-    /// The largest reply, in bytes, and the most that a connection holds for a client that does not read. Default 64 MiB,
-    /// and at most a quarter of the memory budget. The largest value always fits.
+    /// The largest reply, in bytes, and the most that a connection holds for a client that does not read. Default 64 MiB.
     pub output_bytes_max: usize,
     /// The limit on the buffers of all connections, including their `MULTI` and `WATCH` state. One connection may hold
     /// as much as it leaves free. At the limit, large commands and commands with large replies wait, and clients that
@@ -180,8 +179,6 @@ impl From<&Config> for RespSettings {
             protected: !node.allow_insecure,
             clients_max: node.redis_connections_max as usize,
             buffers_bytes_max: size(memory.clients_bytes),
-            output_bytes_max: size(memory.total_bytes / 4)
-                .clamp(defaults.bulk_bytes_max, defaults.output_bytes_max),
             loaded_bytes_max: defaults.loaded_bytes_max.min(memory.total_bytes / 2),
             query_bytes_max: defaults.query_bytes_max.min(size(memory.clients_bytes)),
             in_progress_bytes_max: size(memory.unsynced_bytes / IN_PROGRESS_DIVISOR),

@@ -13,10 +13,10 @@ use moim_state::turn::Turn;
 const ROOM_PART: u64 = 12;
 const ROOM_BYTES_MIN: u64 = 4 << 20;
 
-/// The number of keys that a step may read at once.
-pub(crate) fn keys_at_once(window: &ReadWindow, turn: &Turn) -> usize {
+/// The number of keys that a step may read at once, if this many steps share the room.
+pub(crate) fn keys_at_once(window: &ReadWindow, steps: usize, turn: &Turn) -> usize {
     let room_bytes = ROOM_BYTES_MIN.max(turn.options.step_bytes_max / ROOM_PART);
-    window.keys(room_bytes, turn.store.recent_object_bytes)
+    window.keys(room_bytes / steps as u64, turn.store.recent_object_bytes)
 }
 
 /// Returns the error for a single `MGET` whose loaded strings already exceed the limit of its reply.

@@ -120,7 +120,7 @@ impl Worker {
             return None;
         }
         let guess = guess.saturating_mul((largest / GUESSED_BYTES_MAX).max(1));
-        let reply_bytes = likely.max(guess.min(largest).saturating_mul(keys));
+        let reply_bytes = likely.max(guess.min(largest));
         server.router.largest_value_bytes.set(throttle.largest_value());
         let cost = throttle.cost(bytes, keys, reply_bytes);
         let is_small_and_alone = in_progress == 0 && throttle.may_skip_queue(cost);

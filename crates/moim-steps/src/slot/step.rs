@@ -531,7 +531,7 @@ impl Slots {
             step.failed = Some(rejection);
             return;
         }
-        let keys_max = STEP_KEYS.min(keys_at_once(&step.memory.window, turn));
+        let keys_max = STEP_KEYS.min(keys_at_once(&step.memory.window, 1, turn));
         step.want_known_locks(step.asked, turn);
         let end = step.parts.len().min(step.asked + keys_max);
         let unread = std::mem::replace(&mut step.asked, end)..end;

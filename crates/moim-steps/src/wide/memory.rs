@@ -25,7 +25,8 @@ impl Wide {
         if !matches!(step.phase, Phase::Reading | Phase::Verifying) || step.calls.is_empty() {
             return usize::MAX;
         }
-        let keys = read_limits::keys_at_once(&step.window, turn);
+        let others = self.steps.len().saturating_sub(self.forgetting.len());
+        let keys = read_limits::keys_at_once(&step.window, others + 1, turn);
         if step.kept_bytes <= SMALL_BYTES || step.phase == Phase::Verifying {
             return keys;
         }

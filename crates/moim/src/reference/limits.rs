@@ -13,7 +13,7 @@ const LIMITS: &[(&str, &str)] = &[
     ("A Redis command", "1 MiB more than the largest `max_pair_bytes` for one argument, and {settings:query_bytes_max} in all; {settings:unfinished_timeout_ms} of silence in the middle of it"),
     ("A Memcached command", "{memcached:KEY_BYTES_MAX} for a key; {KEY_LIST_BYTES_MAX} for the line of `get` or `gat`, and {memcached:LINE_BYTES_MAX} for other lines; {settings:unfinished_timeout_ms} of silence in the middle of it"),
     ("A pipeline", "{settings:pipeline_max} commands in progress; the rest wait"),
-    ("A reply", "{commands:REPLY_BYTES_MAX}, or [less with a small memory budget](../overload.md#large-requests). A client that reads nothing for {settings:unread_timeout_ms} while its memory is needed is disconnected."),
+    ("A reply", "{commands:REPLY_BYTES_MAX}. A client that reads nothing for {settings:unread_timeout_ms} while its memory is needed is disconnected."),
     ("The buffers of all clients", "a share of `node.memory_bytes`"),
     ("A transaction", "{settings:transaction_bytes_max} of queued commands, and {WATCHED_MAX} watched keys"),
     ("One command, script or transaction", "{commands/src/keys:KEYS_MAX} keys, {commands:WRITTEN_BYTES_MAX} of writes, and about {commands:WORK_NS_MAX} of work apart from removing elements"),
