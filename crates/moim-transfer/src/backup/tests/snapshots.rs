@@ -54,7 +54,7 @@ fn a_group_that_was_empty_gets_no_part_of_a_later_transaction() {
         let before = world.source.snapshot();
         let source = Arc::clone(&world.source);
         world.gate.after(operations, move || {
-            (0..5).for_each(|key| source.set("carts", 6 + key * 8, "new"))
+            (0..5).for_each(|key| source.set("carts", 6 + key * 8, "new"));
         });
         assert!(world.create().unwrap().backup.without_snapshot.is_empty());
         let has_acted = world.gate.reset();
