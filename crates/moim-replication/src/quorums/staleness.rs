@@ -367,7 +367,12 @@ mod tests {
             kept: None,
             fresh: Actor { node: NodeId(1), epoch: Epoch { run: 1, serial: 0 } },
         };
-        let set = Collection::revise_with_history(None, &Contents::new(Kind::Set), &author, None);
+        let set = Collection::revise_with_history(
+            None::<&Header>,
+            &Contents::new(Kind::Set),
+            &author,
+            None,
+        );
         let other = OwnerReply::Holds(Some(Header::Collection(set)));
         assert_eq!(check(None, &[other], 1), Freshness::Stale { lag_ms: 10 });
     }
