@@ -281,7 +281,7 @@ impl Delivery {
             turn.rate_limiter.observe(now_ms, now_ms - op.job.admitted.started_mono_ms);
             self.quorums.finish(op.job.origin, outcome, turn);
         } else {
-            self.begin_attempts(op.job, op.request, turn);
+            self.read_in_step(*op, turn);
         }
     }
 
@@ -302,13 +302,23 @@ impl Delivery {
             return self.operations.insert(id, Operation::Snapshot(op));
         }
         self.quorums.observe_read(op.peer, op.asked_mono_ms, turn);
-        self.begin_attempts(op.job, op.request, turn);
+        self.read_in_step(*op, turn);
     }
 
     /// Sends the request of a snapshot read to its leader.
     pub(super) fn give_up_snapshot(&mut self, id: OpId, turn: &mut Turn) {
         if let Some(Operation::Snapshot(op)) = self.operations.remove(id) {
-            self.begin_attempts(op.job, op.request, turn);
+            self.read_in_step(*op, turn);
         }
+    }
+
+    fn read_in_step(&mut self, op: SnapshotOp, turn: &mut Turn) {
+        let SnapshotOp { job, request, peer, .. } = op;
+        if turn.now.mono_ms < job.admitted.deadline_mono_ms {
+            return self.begin_attempts(job, request, turn);
+        }
+        let failure =
+            Failure::Timeout { node: peer, waited_ms: job.admitted.waited_ms(turn.now.mono_ms) };
+        self.quorums.finish(job.origin, Outcome::Failed(failure), turn);
     }
 }
