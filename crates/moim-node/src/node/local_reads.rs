@@ -61,9 +61,6 @@ impl Node {
         let (mut copies, mut has_all) = (Vec::with_capacity(keys.size_hint().0), true);
         // The loop continues after a miss, so that it asks for all missing promises.
         for key in keys {
-            if has_all && self.expects_promise(read.namespace, r, key, now) {
-                return None;
-            }
             let target = self.local_target(read.namespace, key)?;
             match self.local_copy(&target, r, now, true) {
                 Some(copy) => copies.push((target, copy)),

@@ -112,6 +112,8 @@ impl Leases {
         }
         assert!(self.records.is_empty(), "no lease is granted or renewed while a record waits");
         let lease = self.granted.entry(id).or_insert_with(|| Granted::new(turn));
+        // A read may get a promise within this turn, so the store must report its changes from now on.
+        turn.store.leased.is_on = true;
         if lease.is_revoked {
             return Vec::new();
         }
@@ -151,6 +153,10 @@ impl Leases {
             && let Some(lease) = self.granted.get_mut(&id)
         {
             let key = key_hash(target);
+            debug_assert!(
+                turn.store.leased.is_on,
+                "the store reports the changes of promised keys"
+            );
             if lease.promised.insert(key, ()).is_none() {
                 lease.next.promised.push((key, copy_hash(target, copy)));
             }

@@ -88,7 +88,7 @@ impl Leases {
         self.held.values().map(|lease| lease.promises.len()).sum()
     }
 
-    /// Whether a key has no promise, and a batched read or a snapshot read of it will bring one. The caller then need not
+    /// Whether a key has no promise, and a batched read of it will bring one. The caller then need not
     /// ask. If the key misses again before that promise has arrived, its read may have taken another path.
     pub fn expects_promise(
         &mut self,

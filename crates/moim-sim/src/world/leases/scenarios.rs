@@ -468,6 +468,30 @@ fn a_read_that_misses_its_lease_is_batched_and_brings_the_promise() {
 }
 
 #[test]
+fn a_promise_from_the_first_turn_of_a_lease_is_recalled() {
+    check(&[], |act, [other, holder, grantor]| {
+        act.lose(Kind::Write, holder);
+        // The grantor gets the request for the lease, the read and the write in one turn.
+        act.world.servers[grantor].paused = true;
+        for key in [Act::key(0) + "twin", Act::key(0)] {
+            act.send(
+                Open { node: holder, register: 0, call: Call::Get, floor: 1 },
+                key,
+                Action::Get,
+            );
+            act.wait(2 * MS);
+        }
+        let look = act.begin(other, 0, Call::Set);
+        act.wait(2 * MS);
+        act.world.servers[grantor].paused = false;
+        act.world.plan_turn(grantor);
+        act.await_end(look);
+        assert_eq!(act.stats(grantor).lease_recalls, 1);
+        act.start(holder, Call::Get);
+    });
+}
+
+#[test]
 fn a_holder_that_hears_no_recall_loses_its_lease() {
     check(&[], |act, [holder, _, other]| {
         for register in [1, 2, 1, 2] {
