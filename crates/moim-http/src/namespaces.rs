@@ -106,6 +106,12 @@ async fn put(site: &Site, name: &str, mode: Mode, body: &mut Incoming) -> HttpRe
     }
     let mut wanted =
         with_settings(&policy, &usual, &settings).map_err(|what| Kind::BadRequest.because(what))?;
+    if wanted.evicts() && !policy.evicts() && !settings.contains_key("when_full") && !mode.force {
+        return Err(Kind::NamespaceRefused.because(format!(
+            "a client has set maxmemory-policy in namespace '{name}', so a limit would evict keys: add when_full=evict to \
+             allow that, or when_full=reject. Nothing was changed"
+        )));
+    }
     // A restore sends the client's request back. An operator's `when_full = reject` overrules it.
     let is_open = !settings.contains_key("when_full") && can_await_limit(&wanted);
     if (wanted.evicts() || is_open)

@@ -66,6 +66,8 @@ fn the_caches_and_notifications_that_clients_configure_are_restored() -> Result<
         run(&cluster, namespace, "SET key value")?;
     }
     // A policy without a limit makes no cache.
+    let limited = cluster.moim(&["namespace", "set", "0", "max_bytes=8MiB"])?.exited_with(1)?;
+    ensure!(limited.stderr.contains("when_full=reject"), "{}", limited.stderr);
     ensure!(cluster.json(1, "/v1/namespaces/0")?["sloppy"] == true);
     ensure!(back_up(&cluster, &["--exclude-caches"])?["namespaces"] == json!(["0"]));
     let usual = back_up(&cluster, &[])?;

@@ -65,6 +65,13 @@ fn guarantees(namespace: &document::Namespace) -> Vec<String> {
     }
     if namespace.evicts() {
         sentences.push("Any key can be evicted.".to_owned());
+    } else if namespace.client_eviction.is_some() {
+        sentences.push(
+            "A client has set maxmemory-policy, so its maxmemory would start eviction.".to_owned(),
+        );
+    }
+    if namespace.slots == "one" {
+        sentences.push("All keys share one core and one set of copies, however large the cluster is (slots=one).".to_owned());
     }
     if namespace.key_by_key.unwrap_or_else(|| namespace.evicts()) {
         sentences.push(
