@@ -5,7 +5,7 @@ use moim_protocol::limits::NamespaceUsage;
 use moim_protocol::membership::Change;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::status::changes::Assessment;
-use moim_runtime::agreement::FIGURES_AGE;
+use moim_runtime::agreement::{FIGURES_AGE, is_size_unknown};
 use moim_runtime::handle::NodeHandle;
 
 /// Adds the refusals and warnings for a change.
@@ -16,12 +16,13 @@ pub(super) async fn check(handle: &NodeHandle, change: &Change, found: &mut Asse
         _ => return,
     };
     let Some(before) = handle.view(|node| node.namespaces().get(id).cloned()) else { return };
-    if after.is_some_and(|after| tightens(&before, after)) {
-        // Clients may have just written or deleted the keys.
+    let is_unknown = || handle.view(|node| is_size_unknown(node, &before));
+    if after.map_or_else(is_unknown, |after| tightens(&before, after)) {
+        // Clients may have just written or deleted the keys, and a new namespace has no figures yet.
         tokio::time::sleep(FIGURES_AGE).await;
     }
     let usage = handle.view(|node| node.namespace_usage(id));
-    if usage.is_partial {
+    if is_unknown() {
         check_unknown_size(&before, after, found);
     }
     if usage.keys == 0 {

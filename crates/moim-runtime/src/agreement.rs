@@ -28,6 +28,13 @@ const REPORT_TIMEOUT_MS: u32 = 2_000;
 /// The age that the figures of a namespace can have.
 pub const FIGURES_AGE: Duration = Duration::from_millis(1_500);
 
+/// Whether some partitions of a namespace have no owner that reports their size.
+pub fn is_size_unknown(node: &dyn NodeApi, policy: &Namespace) -> bool {
+    let mut groups = node.copy_counts().into_iter();
+    node.namespace_usage(policy.id()).is_partial
+        || groups.any(|it| it.namespaces.contains(&policy.name) && it.without_copy() > 0)
+}
+
 /// Why a change has not taken effect.
 #[derive(Debug, thiserror::Error)]
 pub enum NotAgreed {

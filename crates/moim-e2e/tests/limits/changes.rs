@@ -1,6 +1,6 @@
 //! Changes of a namespace that delete keys or reject writes.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Reply, eventually, wait_until};
 
 use crate::limits::{BOUNDED, MIB, await_size, configure, connect, figure, fill, run};
@@ -34,16 +34,23 @@ fn a_limit_below_the_stored_data_needs_force() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_limit_needs_force_while_no_owner_reports_the_size() -> Result<()> {
-    let cluster = Cluster::start_with(3, |server| configure(server, "n=1,slots=one"))?;
+    limit_without_owners(3, 1, "n=1,slots=one")?;
+    // The other servers still report more copies than there are partitions.
+    limit_without_owners(5, 2, "n=2")
+}
+
+fn limit_without_owners(servers: u16, copies: usize, settings: &str) -> Result<()> {
+    let cluster = Cluster::start_with(servers, |server| configure(server, settings))?;
     fill(&mut connect(&cluster, 1)?, 0..1)?;
     let stored = format!("moim_namespace_stored_bytes{{namespace=\"{BOUNDED}\"}}");
-    let owner = eventually("a server stores the key", || {
+    let (owners, others) = eventually("the owners store the key", || {
         let has_key = |server: &u16| cluster.metric(*server, &stored).is_ok_and(|it| it > 0.0);
-        (1..=3).find(has_key).context("all servers are empty")
+        let (owners, others): (Vec<_>, Vec<_>) = (1..=servers).partition(has_key);
+        ensure!(owners.len() == copies, "{owners:?}");
+        Ok((owners, others))
     })?;
-    let others = [owner % 3 + 1, (owner + 1) % 3 + 1];
-    cluster.kill(&[owner])?;
-    cluster.await_connected(&others, 2)?;
+    cluster.kill(&owners)?;
+    cluster.await_connected(&others, others.len() as u64)?;
     let set = format!("moim namespace set {BOUNDED} max_bytes=1MiB when_full=evict");
     let output = cluster.shell(others[0], &set)?.exited_with(1)?.output();
     ensure!(output.contains("may delete keys"), "{output}");

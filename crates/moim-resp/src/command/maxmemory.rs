@@ -8,7 +8,7 @@ use moim_protocol::limits::NamespaceUsage;
 use moim_protocol::membership::{Change, FeatureLevel};
 use moim_protocol::namespace::{ClientEviction, Namespace, WhenFull};
 use moim_protocol::status::changes::Survey;
-use moim_runtime::agreement::{FIGURES_AGE, agree, await_end_of_eviction, survey};
+use moim_runtime::agreement::{FIGURES_AGE, agree, await_end_of_eviction, is_size_unknown, survey};
 use moim_runtime::config::{parse_size, with_settings};
 use toml::Table;
 
@@ -160,13 +160,14 @@ async fn check(server: &RedisServer, policy: &Namespace) -> Result<(), String> {
         Some(_) => before.evicts || when_full == WhenFull::Reject,
         None => before.evicts && policy.max_bytes.is_none(),
     };
-    if is_harmless || !(before.usage.is_partial || has_keys(survey)) {
+    let is_unknown = || server.node.handle().view(|node| is_size_unknown(node, policy));
+    if is_harmless || !(is_unknown() || has_keys(survey)) {
         return Ok(());
     }
     // The client may have just deleted the keys.
     tokio::time::sleep(FIGURES_AGE).await;
     let usage = Bound::of(server, id).usage;
-    if usage.is_partial {
+    if is_unknown() {
         return Err(format!(
             "the size of namespace '{name}' is unknown while its owners are down or refilling: check `moim status`, and try again"
         ));
