@@ -24,7 +24,7 @@ use super::journal::{self, Run};
 use super::manifest::{self, Manifest, Summary};
 use super::place::{Folder, Place};
 use super::verify::{Check, verify_files};
-use crate::{Error, ErrorKind, Job, Result};
+use crate::{Error, ErrorKind, Job, Result, text};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -147,6 +147,18 @@ impl Planner<'_> {
         for name in lacking {
             let mut whole = newest_first.to_vec();
             whole.retain(|it| it.has_whole(name));
+            // Routine backups never replace an excluded cache, so each prune would read its only backup again.
+            if let [only] = whole[..]
+                && newest.is_some_and(|it| it.excluded_caches.contains(name))
+            {
+                self.job.progress.note(&format!(
+                    "backup {0} stays as the last one with the cache '{1}'; to remove it, delete backups/{0}.json and prune again",
+                    only.id,
+                    text::visible(name.as_bytes())
+                ));
+                ids.push(only.id.clone());
+                continue;
+            }
             let Some(more) = self.find_undamaged(&whole)? else { return Ok(None) };
             ids.extend(more);
         }

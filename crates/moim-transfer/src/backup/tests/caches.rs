@@ -24,6 +24,8 @@ fn a_routine_backup_does_not_displace_the_last_one_with_a_cache() {
     let routine = world.create().unwrap().backup.id;
     world.create().unwrap();
     assert_eq!(world.prune().unwrap().removed, [oldest, routine]);
+    world.create().unwrap();
+    assert_eq!(world.prune().unwrap().removed.len(), 1);
     assert_eq!(world.contents_of(&whole), Ok(world.source.snapshot()));
 }
 
