@@ -260,6 +260,9 @@ impl Backup {
     }
 }
 
+/// The timeout for reporting a failed backup. It is short, because the user may have pressed Ctrl-C.
+const REPORT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+
 impl Create {
     fn run(&self, job: &Job) -> Ended {
         let ended = self.create(job);
@@ -267,6 +270,7 @@ impl Create {
             && let Ok(node) = Node::choose(&self.connection)
         {
             // The user needs the backup's own error. An older or unreachable cluster cannot take the report.
+            let node = node.beside(node.address().to_owned(), REPORT_TIMEOUT);
             drop(node.client().report_failed_backup());
         }
         ended
