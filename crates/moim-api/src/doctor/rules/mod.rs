@@ -22,7 +22,7 @@ mod servers;
 #[cfg(test)]
 mod tests;
 
-use super::survey::Survey;
+use super::survey::{Silence, Survey};
 use crate::document::{Check, Finding, Severity};
 
 pub use self::servers::no_node_answers;
@@ -63,6 +63,7 @@ pub fn check(survey: &Survey) -> Vec<Finding> {
         all.partition(|it| is_missing_server(it, survey));
     let do_all_run = causes.is_empty();
     causes.extend(links::broken(survey));
+    causes.extend(others.extract_if(.., |it| is_unlinked_server(it, survey)));
     let has_refills = survey.answers().any(|(_, answer)| servers::is_refilling(answer));
     for finding in &mut others {
         finding.consequence &= !causes.is_empty();
@@ -93,6 +94,12 @@ fn is_missing_server(finding: &Finding, survey: &Survey) -> bool {
         Check::Disk => own.any(|(_, answer)| servers::has_hung_disk(answer)),
         _ => false,
     }
+}
+
+/// Whether a finding is about a running server that was not sent the password, because it has no link to this one.
+fn is_unlinked_server(finding: &Finding, survey: &Survey) -> bool {
+    let mut own = survey.servers.iter().filter(|it| finding.server.as_ref() == Some(&it.address));
+    own.any(|server| matches!(server.answer, Err(Silence::PasswordWithheld)))
 }
 
 /// Joins the first few items with commas, and counts the rest.

@@ -319,6 +319,9 @@ fn servers_that_were_not_sent_the_password_count_as_running() {
         survey.servers[server].answer = Err(Silence::PasswordWithheld);
     }
     assert_findings(&survey, &[(Warning, Check::Address, "not sent the password"); 2]);
+    survey.best.status.redundancy = vec![counts([0, 256, 0, 0])];
+    let last = check(&survey).pop().unwrap();
+    assert!(last.consequence && last.remedy.starts_with("Repair the network"), "{last:?}");
 }
 
 #[test]
