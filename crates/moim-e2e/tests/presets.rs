@@ -32,6 +32,7 @@ fn each_preset_serves_and_explains_its_guarantees() -> Result<()> {
         run(&cluster, 1, preset, "SET key value")?;
     }
     ensure!(cluster.json(1, "/v1/namespaces/cache")?["max_bytes"] == 1 << 20);
+    cluster.shell(1, "moim namespace create exact --for sessions mode=consistent")?.successful()?;
     let list = cluster.moim(&["namespace", "list"])?.successful()?.stderr;
     ensure!(list.contains("cache: In a split, a side without a majority"), "{list}");
     Ok(())

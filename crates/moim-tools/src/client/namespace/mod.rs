@@ -157,6 +157,9 @@ impl Change {
         if let Some(preset) = preset {
             let model: document::Namespace = node.get("/v1/namespaces/0")?;
             settings = preset.settings(model.next_n.as_ref().unwrap_or(&model.n));
+            if self.settings.iter().any(|(key, value)| key == "mode" && value == "consistent") {
+                settings.retain(|key, _| !["r", "w", "sloppy"].contains(&key.as_str()));
+            }
         }
         settings.extend(self.settings.iter().cloned());
         let path = self.checks.path(&self.name);
