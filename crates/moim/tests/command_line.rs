@@ -215,7 +215,9 @@ fn siblings_and_troubles_have_exit_codes() {
     let unavailable = with(&["put", "k", "v", "--w", "ALL", "--json"]);
     assert_eq!(code(&unavailable), 0, "one machine holds all the copies there can be");
     let unavailable = with(&["put", "k", "v", "--w", "3", "--json"]);
-    assert_eq!(code(&unavailable), 1, "no retry can succeed");
+    assert_eq!(code(&unavailable), 5);
+    assert_eq!(code(&with(&["get", "k", "--r", "5"])), 1, "no further machine would help");
+    assert_eq!(code(&with(&["put", "k", "v", "--w", "4"])), 1);
     let problem: serde_json::Value = serde_json::from_str(err(&unavailable)).unwrap();
     assert_eq!((&problem["needed"], &problem["status"]), (&3.into(), &503.into()));
     assert_eq!(code(&with(&["get", "-n", "nowhere", "k"])), 1);

@@ -107,6 +107,16 @@ pub enum Copies {
     Within(BTreeMap<String, u8>),
 }
 
+impl Copies {
+    /// The number of copies in all data centres.
+    pub fn total(&self) -> u8 {
+        match self {
+            Self::Anywhere(n) => *n,
+            Self::Within(centres) => centres.values().copied().fold(0, u8::saturating_add),
+        }
+    }
+}
+
 impl From<&moim_core::ring::Copies> for Copies {
     fn from(copies: &moim_core::ring::Copies) -> Self {
         match copies {

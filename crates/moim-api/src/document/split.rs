@@ -20,16 +20,12 @@ pub enum InSplit {
 impl InSplit {
     /// The behaviour at the namespace's default write level.
     pub fn of(policy: &Namespace) -> Self {
-        let (copies, centres) = match &policy.n {
-            Copies::Anywhere(n) => (*n, 1),
-            Copies::Within(centres) => {
-                (centres.values().copied().fold(0, u8::saturating_add), centres.len())
-            }
-        };
+        let copies = policy.n.total();
+        let spans_centres = matches!(&policy.n, Copies::Within(centres) if centres.len() > 1);
         let level = policy.w.parse().unwrap_or(Level::Quorum);
         if policy.is_consistent() {
             Self::Linearizable
-        } else if level.is_local() && centres > 1 {
+        } else if level.is_local() && spans_centres {
             Self::EachDataCentre
         } else if policy.sloppy || level.resolve(copies) <= copies / 2 {
             Self::BothSides

@@ -302,7 +302,7 @@ fn ending(problem: &Problem) -> Ending {
     match problem.status {
         404 if problem.kind.ends_with(":no-such-key") => Ending::NotFound,
         409 if problem.kind.ends_with(":conflict") => Ending::Siblings,
-        429 | 503 | 504 | 507 if !is_beyond_copies(problem) => Ending::Unavailable,
+        429 | 503 | 504 | 507 => Ending::Unavailable,
         _ => Ending::Failed,
     }
 }

@@ -7,8 +7,8 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use moim_api::client::Method;
-use moim_api::document::{Collection, Sibling, Siblings};
+use moim_api::client::{Method, is_beyond_copies};
+use moim_api::document::{Collection, Namespace, Problem, Sibling, Siblings};
 use serde::Serialize;
 
 use super::node::{Call, Node, Reply};
@@ -139,9 +139,23 @@ impl Get {
                 Ok(Ending::Done)
             }
             300 => several(&node, &self.key, &reply),
-            _ => Err(node.refused(&reply)),
+            _ => Err(refused(&node, &self.namespace, &reply)),
         }
     }
+}
+
+/// Converts an error response. A level above the namespace's `n` is no temporary failure, but a lack of machines is.
+fn refused(node: &Node, namespace: &InNamespace, reply: &Reply) -> Trouble {
+    let mut trouble = node.refused(reply);
+    let policy =
+        || node.get::<Namespace>(&path(&[b"namespaces", namespace.namespace.as_bytes()], &[]));
+    if let Ok(problem) = serde_json::from_slice::<Problem>(&reply.body)
+        && is_beyond_copies(&problem)
+        && policy().is_ok_and(|it| problem.needed > Some(it.next_n.unwrap_or(it.n).total()))
+    {
+        trouble.ending = Ending::Failed;
+    }
+    trouble
 }
 
 /// Converts a reply with a single value to the form that a sibling has.
@@ -220,6 +234,7 @@ impl Put {
         let context = self.context.as_deref();
         written(
             &node,
+            &self.namespace,
             &self.key,
             Call { method: Method::PUT, path, context, body, ..Call::default() },
         )
@@ -237,14 +252,19 @@ impl Del {
         ];
         let path = place(&self.namespace, &self.key, &parameters);
         let context = self.context.as_deref();
-        written(&node, &self.key, Call { method: Method::DELETE, path, context, ..Call::default() })
+        written(
+            &node,
+            &self.namespace,
+            &self.key,
+            Call { method: Method::DELETE, path, context, ..Call::default() },
+        )
     }
 }
 
-fn written(node: &Node, key: &OsString, call: Call<'_>) -> Ended {
+fn written(node: &Node, namespace: &InNamespace, key: &OsString, call: Call<'_>) -> Ended {
     let reply = node.call_again(call)?;
     if reply.status != 204 {
-        return Err(node.refused(&reply));
+        return Err(refused(node, namespace, &reply));
     }
     let (context, version) = (reply.header("x-moim-context"), reply.header("x-moim-version"));
     if node.json() {
