@@ -193,6 +193,7 @@ fn record_with_own_addresses(boot: &Boot) -> Result<Option<ClusterRecord>, BootE
 
 impl Turn {
     /// Creates the shared state from the persisted state.
+    #[expect(clippy::too_many_lines, reason = "each field takes a line")]
     pub fn new(now: Now, boot: Boot) -> Result<Self, BootError> {
         let (own, record) = (boot.info.member.node, record_with_own_addresses(&boot)?);
         let (bound_ms, stored_batch) = (boot.clock_bound_ms()?, boot.batch()?);
