@@ -81,8 +81,14 @@ fn check_order(
 #[test]
 #[ignore = "long"]
 fn every_subscriber_hears_the_order_of_the_writes() -> Result<()> {
-    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
-    ensure!(check_order(&cluster, &[1, 2, 3], || Ok(()))? == 0, "a subscriber was disconnected");
+    // On one server and on five, the scripts take wide steps.
+    for servers in [1, 3, 5] {
+        let cluster = Cluster::start_with(servers, Server::long_timeouts)?;
+        ensure!(
+            check_order(&cluster, &cluster.founders(), || Ok(()))? == 0,
+            "a subscriber was disconnected"
+        );
+    }
     Ok(())
 }
 

@@ -1,14 +1,17 @@
 //! Records which items have arrived from each publisher, and which programs' messages have been delivered.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::pubsub::{MessageTicket, Publisher};
 use moim_state::turn::Turn;
 
-/// The number of programs that are remembered, for all nodes together.
-const PROGRAMS_MAX: usize = 1 << 17;
+/// The number of serials in one block of a bitmap.
+const BLOCK_SERIALS: u64 = 128;
+
+/// The number of blocks that are remembered, for all nodes together.
+const BLOCKS_MAX: usize = 1 << 16;
 
 /// The number of runs that are remembered for each node. Items and tickets of a run can arrive after the next run has begun.
 const RUNS_MAX: usize = 3;
@@ -21,10 +24,10 @@ pub(super) struct Stream {
     pub(super) expected: u64,
     /// The number after that of the last lost item.
     pub(super) lost_before: u64,
-    /// The serials of the latest programs of its clients whose messages have been delivered.
-    delivered: BTreeSet<u64>,
-    /// The highest serial that was dropped from that set.
-    forgotten: u64,
+    /// A bitmap with the serials of the latest programs of its clients whose messages have been delivered.
+    delivered: BTreeMap<u64, u128>,
+    /// The number of the first block that was not dropped from that bitmap.
+    first_block: u64,
 }
 
 /// Whether the messages of a program have been delivered before.
@@ -58,20 +61,44 @@ impl Streams {
 
     /// Records that the messages with this ticket are delivered.
     pub(super) fn note_delivered(&mut self, ticket: MessageTicket) -> Novelty {
-        let limit = PROGRAMS_MAX / self.0.len().max(1);
+        let limit = BLOCKS_MAX / self.0.len().max(1);
         let stream = self.of(ticket.publisher);
-        if !stream.delivered.insert(ticket.serial) {
+        let block = ticket.serial / BLOCK_SERIALS;
+        let bit = 1_u128 << (ticket.serial % BLOCK_SERIALS);
+        let bits = stream.delivered.entry(block).or_default();
+        if *bits & bit != 0 {
             return Novelty::Duplicate;
         }
+        *bits |= bit;
         // A lost item may have been the receipt, which later messages of the same client have followed.
-        let is_known = ticket.serial > stream.forgotten && ticket.position >= stream.lost_before;
-        while stream.delivered.len() > limit {
-            stream.forgotten = stream.forgotten.max(stream.delivered.pop_first().unwrap_or(0));
+        let is_known = block >= stream.first_block && ticket.position >= stream.lost_before;
+        while stream.delivered.len() > limit
+            && let Some((oldest, _)) = stream.delivered.pop_first()
+        {
+            stream.first_block = stream.first_block.max(oldest + 1);
         }
         if is_known { Novelty::New } else { Novelty::Unknown }
     }
 
     pub(super) fn forget_former_members(&mut self, turn: &Turn) {
         self.0.retain(|&node, _| node == turn.own() || turn.peers.get(node).is_some());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_program_is_still_new_after_many_later_ones() {
+        let mut streams = Streams::default();
+        let mut note = |serial| {
+            streams.note_delivered(MessageTicket { serial, publisher: (NodeId(1), 1), position: 0 })
+        };
+        assert!((2..200_000).all(|serial| note(serial) == Novelty::New));
+        assert_eq!(
+            [note(1), note(1), note(2)],
+            [Novelty::New, Novelty::Duplicate, Novelty::Duplicate]
+        );
     }
 }

@@ -77,10 +77,14 @@ impl Fence {
     }
 
     /// Answers a request that has left its step.
-    pub fn on_ended(&mut self, ticket: Ticket, outcome: Outcome, turn: &mut Turn) {
+    pub fn on_ended(&mut self, ticket: Ticket, mut outcome: Outcome, turn: &mut Turn) {
         let Some(group) = self.groups.get_mut(ticket.group) else { return };
         let lead = group.lead.as_mut().filter(|lead| lead.ballot() == ticket.ballot);
         let Some(pending) = lead.and_then(|lead| lead.pending.remove(&ticket.id)) else { return };
+        // A request whose reply is in no entry can run again, with other messages.
+        if pending.is_proposed {
+            turn.publish_ticketed(&mut outcome);
+        }
         let answer = match outcome {
             _ if ticket.needs_more_time => Answer::Locked,
             Outcome::Failed(failure) if !ticket.has_run && pending.is_proposed => {

@@ -427,7 +427,10 @@ impl Slots {
     ) {
         debug_assert!(!matches!(waiter.origin, Origin::Step(_)), "steps are not nested");
         self.requests -= 1;
-        turn.publish_ticketed(&mut outcome);
+        // The leader's `fence` knows whether a fenced request can still run again.
+        if !matches!(waiter.origin, Origin::Fenced(_)) {
+            turn.publish_ticketed(&mut outcome);
+        }
         quorums.finish(waiter.origin, outcome, turn);
     }
 }

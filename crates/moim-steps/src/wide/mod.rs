@@ -20,6 +20,7 @@
 //! | `optimistic` | checking the reads of a step that takes no locks |
 //! | `parts` | committing a step in all its groups at once |
 //! | `commit` | committing a step in its home, and delivering its writes |
+//! | `spare_home` | keeping all keys locked until a step has published its messages |
 //! | `recovery` | finishing or cancelling the steps of executors that are gone |
 //! | `plain` | plain reads and writes that meet a lock |
 
@@ -33,6 +34,7 @@ mod parts;
 mod plain;
 mod queue;
 mod recovery;
+mod spare_home;
 mod step;
 mod trial;
 
@@ -79,6 +81,8 @@ pub struct Wide {
     contested: parts::Contested,
     delegations: Delegations,
     recovery: Recovery,
+    /// Until this time, steps are expected to publish messages.
+    publishes_until_mono_ms: u64,
     is_tick_set: bool,
 }
 

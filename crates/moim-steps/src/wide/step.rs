@@ -137,6 +137,7 @@ pub(super) struct Step {
     pub(super) watched_since: Option<Hlc>,
     /// Whether first owners have granted all locks.
     pub(super) has_first_owners: bool,
+    pub(super) has_sought_spare_home: bool,
     /// The calls that have not been sent, the number of those in flight, and the number of those answered.
     pub(super) calls: VecDeque<WideCall>,
     pub(super) awaited: usize,
@@ -182,6 +183,7 @@ impl Step {
             window: ReadWindow::default(),
             watched_since: None,
             has_first_owners: true,
+            has_sought_spare_home: false,
             calls: VecDeque::new(),
             awaited: 0,
             answered: 0,
@@ -357,7 +359,10 @@ impl Wide {
             let is_cancelled = is_open && !self.keeps_works(step, delivery, turn);
             match step.phase {
                 _ if is_cancelled => self.cancel(step, delivery, turn),
-                Phase::Starting => step.begin_locking(turn),
+                Phase::Starting => {
+                    self.choose_spare_home(step, turn);
+                    step.begin_locking(turn);
+                }
                 Phase::Locking => {
                     step.phase = Phase::Reading;
                     let unread = std::mem::take(&mut step.unread);

@@ -237,6 +237,9 @@ impl Wide {
         for work in step.works.extract_if(.., |work| work.outcome.is_none()).collect::<Vec<_>>() {
             self.queue_work(work, delivery, turn);
         }
+        if self.needs_spare_home(step, turn) {
+            return self.cancel(step, delivery, turn);
+        }
         if step.mode != Mode::Optimistic {
             return self.begin_commit(step, trial, delivery, turn);
         }
