@@ -39,18 +39,22 @@ impl Connection {
             && node.namespaces(|all| all.get(namespace).is_some_and(Namespace::has_wide_steps))
     }
 
-    /// The most keys that a step on many slots can take without holding them for seconds.
+    /// The most keys that a step on many slots can take without holding them for seconds. Across groups, a conflict can
+    /// make it lock each slot.
     pub(crate) fn quick_keys_max(&self, namespace: NamespaceId) -> usize {
         let node = &self.router.node;
-        let is_fenced = |it: &Namespace| {
-            !it.is_consistent()
-                && it.n.total() > 1
-                && it.w.resolve(it.n.total()) == it.n.total() / 2 + 1
-        };
-        let has_groups = node.record(|record| {
-            record.is_some_and(|it| it.level >= FeatureLevel::OWNER_SETS && it.ring.machines() > 1)
+        let members = node.record(|record| {
+            let settled =
+                record.filter(|it| it.level >= FeatureLevel::OWNER_SETS && it.next.is_none())?;
+            (settled.ring.machines() == settled.members.len()).then_some(settled.members.len())
         });
-        if has_groups && node.namespaces(|all| all.get(namespace).is_some_and(is_fenced)) {
+        let is_one_group = |it: &Namespace| {
+            let copies = it.n.total();
+            !it.is_consistent()
+                && members.is_some_and(|members| (2..=usize::from(copies)).contains(&members))
+                && it.w.resolve(copies) > copies / 2
+        };
+        if node.namespaces(|all| all.get(namespace).is_some_and(is_one_group)) {
             GROUP_KEYS_MAX
         } else {
             ATOMIC_SLOTS_MAX

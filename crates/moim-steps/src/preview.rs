@@ -3,6 +3,7 @@
 //! These values only name the keys to read next. The script's result comes from the ordinary reads of its step.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use moim_commands::{Held, Keys, Preview};
 use moim_core::NamespaceId;
@@ -17,6 +18,9 @@ use moim_state::turn::Turn;
 /// A script gets a preview after this many rounds of reading. A preview can wait for the disk within a turn.
 const ROUNDS_MIN: u32 = 8;
 
+/// The most keys that are read from the disk in one round.
+const READS_MAX: u32 = 512;
+
 /// Which of a step's keys this node stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stored {
@@ -27,6 +31,7 @@ pub(crate) enum Stored {
 #[derive(Debug)]
 struct OwnDisk {
     pager: Arc<Pager>,
+    reads: AtomicU32,
     namespace: NamespaceId,
     only_slot: Option<Slot>,
     partitions: PartitionCount,
@@ -46,6 +51,7 @@ pub(crate) fn offer(
         // The disk may lack recent keys, so every other round guesses the values of missing keys.
         keys.set_preview(Arc::new(OwnDisk {
             pager: Arc::clone(&turn.store.pages.pager),
+            reads: AtomicU32::new(0),
             namespace,
             only_slot: turn.placement.policy(namespace).and_then(Namespace::only_slot),
             partitions: turn.partitions_in_force(),
@@ -56,6 +62,9 @@ pub(crate) fn offer(
 
 impl Preview for OwnDisk {
     fn value(&self, key: &[u8], now_ms: u64) -> Option<Held> {
+        if self.reads.fetch_add(1, Ordering::Relaxed) >= READS_MAX {
+            return None;
+        }
         let partition = self.partitions.of(self.only_slot.unwrap_or_else(|| Slot::of_key(key)));
         let Some(row) = self.pager.row(&data_key(partition, self.namespace, key)) else {
             return (self.stored == Stored::AllKeys).then_some(Held::Missing);

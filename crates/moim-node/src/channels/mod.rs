@@ -87,7 +87,9 @@ impl Channels {
             ChannelRequest::Relay { to, bytes } => send(to, ChannelMessage::Relayed(bytes), turn),
             ChannelRequest::Survey { id, survey, is_local } => {
                 if self.admit(id, turn) {
-                    self.surveys.begin(id, &survey, is_local, turn);
+                    let is_asked = |peer| !is_local && !self.sender.is_muted_by(peer, turn);
+                    let awaited = Awaited::new(id, is_asked, turn);
+                    self.surveys.begin(awaited, &survey, turn);
                 }
             }
         }

@@ -38,6 +38,11 @@ impl Sender {
         self.pending.len()
     }
 
+    /// Whether a peer has said that it has no subscribers.
+    pub(super) fn is_muted_by(&self, peer: NodeId, turn: &Turn) -> bool {
+        self.mutes.get(&peer).is_some_and(|mute| mute.holds(turn))
+    }
+
     pub(super) fn publish(
         &mut self,
         request: Option<RequestId>,
@@ -45,7 +50,7 @@ impl Sender {
         turn: &mut Turn,
     ) {
         if let Some(request) = request {
-            let listens = |peer| !self.mutes.get(&peer).is_some_and(|mute| mute.holds(turn));
+            let listens = |peer| !self.is_muted_by(peer, turn);
             let channel =
                 Channel { is_sharded: publication.is_sharded, name: publication.channel.clone() };
             self.pending

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::maps::SlabMap;
-use moim_protocol::api::RequestId;
 use moim_protocol::pubsub::{
     ChannelEvent, ChannelMessage, SURVEY_BYTES_MAX, SURVEY_ENTRY_BYTES, Survey, SurveyResult, Topic,
 };
@@ -34,14 +33,8 @@ impl Surveys {
         self.pending.len()
     }
 
-    pub(super) fn begin(
-        &mut self,
-        request: RequestId,
-        survey: &Survey,
-        is_local: bool,
-        turn: &mut Turn,
-    ) {
-        let (id, awaited) = (turn.next_op().0, Awaited::new(request, |_| !is_local, turn));
+    pub(super) fn begin(&mut self, awaited: Awaited, survey: &Survey, turn: &mut Turn) {
+        let id = turn.next_op().0;
         for &node in &awaited.nodes {
             let route = Route::find(node, turn).unwrap_or_else(|| Route::direct(node));
             route.send(ChannelMessage::Survey { id, survey: survey.clone() }, turn);

@@ -1,5 +1,6 @@
 //! Collects the [`Answers`] that a script or transaction has asked the client's node for.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use moim_commands::EncodedReply;
@@ -113,22 +114,27 @@ pub(crate) async fn count_subscribers(
     let survey = async |kind, selection| {
         server.survey(Survey { kind, selection }, false).await.ok().flatten()
     };
-    let mut counts = SubscriberCounts {
-        channels: channels.into_iter().map(|channel| (channel, 0)).collect(),
-        patterns: survey(Kind::Pattern, Selection::All).await?,
-        is_complete: false,
-    };
-    for (is_sharded, kind) in [(false, Kind::Channel), (true, Kind::Shard)] {
-        let of_kind = counts.channels.keys().filter(|it| it.is_sharded == is_sharded);
-        let names: Vec<_> = of_kind.map(|it| it.name.clone()).collect();
-        if !names.is_empty() {
-            let found = survey(kind, Selection::Named(names)).await?.into_iter();
-            counts
-                .channels
-                .extend(found.map(|(name, count)| (Channel { is_sharded, name }, count)));
+    let count = async |is_sharded: bool, kind: Kind| {
+        let of_kind = channels.iter().filter(|it| it.is_sharded == is_sharded);
+        let mut counts: BTreeMap<Channel, u64> = of_kind.map(|it| (it.clone(), 0)).collect();
+        if !counts.is_empty() {
+            let names = counts.keys().map(|it| it.name.clone()).collect();
+            for (name, count) in survey(kind, Selection::Named(names)).await? {
+                counts.insert(Channel { is_sharded, name }, count);
+            }
         }
-    }
-    Some(counts)
+        Some(counts)
+    };
+    let (patterns, plain, sharded) = tokio::join!(
+        survey(Kind::Pattern, Selection::All),
+        count(false, Kind::Channel),
+        count(true, Kind::Shard)
+    );
+    Some(SubscriberCounts {
+        channels: plain?.into_iter().chain(sharded?).collect(),
+        patterns: patterns?,
+        is_complete: false,
+    })
 }
 
 fn too_many_channels() -> Reply {

@@ -47,7 +47,8 @@ pub(super) async fn run(
     let mut plan = Plan::transaction(connection, template, commands, watched).with_texts(texts);
     let has_flush = members.iter().copied().any(flushes);
     if has_flush {
-        plan = plan.with_all_keys(list_keys(connection, template).await?);
+        // The flush makes room in a full namespace.
+        plan = plan.with_all_keys(list_keys(connection, template).await?).ignoring_limit();
     }
     if plan.keys().len() > KEYS_MAX {
         return None;
@@ -78,19 +79,23 @@ fn members<'a>(
 ) -> Option<(Vec<usize>, &'a Request)> {
     let open = || items.iter().enumerate().filter(|(_, it)| it.reply.is_none());
     open().find(|(_, it)| publishes(it) || flushes(it))?;
-    let (_, first) = open().find(|(_, it)| matches!(it.kind, Kind::Slot(_)))?;
+    let (_, first) = open().find(|(_, it)| matches!(it.kind, Kind::Slot(_)) || flushes(it))?;
+    let kind = if flushes(first) {
+        Kind::Slot(connection.scope_of(first.template.namespace, b""))
+    } else {
+        first.kind
+    };
     let terms = |it: &Item| (it.template.namespace, it.template.r, it.template.w);
     let mut positions = Vec::new();
     for (at, item) in open() {
-        let fits = item.kind == first.kind || item.kind == Kind::Keyless || flushes(item);
+        let fits = item.kind == kind || item.kind == Kind::Keyless || flushes(item);
         if publishes(item) || (fits && terms(item) == terms(first)) {
             positions.push(at);
         } else if uses_keys(item) || item.row.has(Flag::PUBSUB) {
             return None;
         }
     }
-    let is_inside =
-        |it: &Watched| Kind::Slot(connection.scope_of(it.namespace, &it.key)) == first.kind;
+    let is_inside = |it: &Watched| Kind::Slot(connection.scope_of(it.namespace, &it.key)) == kind;
     watched.iter().all(is_inside).then_some((positions, &first.template))
 }
 
