@@ -182,10 +182,13 @@ pub(crate) const LOADS: &[Load] = &[
     ]),
     named("incr-pipeline-six-level-3", INCR_PIPELINE.cluster(6, 1).at_base_level()),
     named("incr-pipeline-one-node", INCR_PIPELINE.cluster(1, 1)),
+    named("incr-pipeline-shards", INCR_PIPELINE.cluster(1, 4)),
+    named("incr-pipeline-shards-level-3", INCR_PIPELINE.cluster(1, 4).at_base_level()),
     MIXED_PIPELINE,
     named("mixed-pipeline-unordered", MIXED_PIPELINE.unordered()),
     named("mixed-pipeline-six-nodes", MIXED_PIPELINE.cluster(6, 1)),
     named("mixed-pipeline-six-level-3", MIXED_PIPELINE.cluster(6, 1).at_base_level()),
+    named("hot-pipelines-one-node", HOT_PIPELINES.cluster(1, 1)),
     named("hot-pipelines-six-nodes", HOT_PIPELINES),
     named("hot-pipelines-six-level-3", HOT_PIPELINES.at_base_level()),
     Load::new("multi-pipeline", multi_in_one_slot)

@@ -8,9 +8,9 @@ use moim_protocol::api::{Action, Failure, Intent};
 use moim_protocol::program::Program;
 use moim_protocol::{Outcome, Request, pushes};
 
-use crate::Connection;
 use crate::dispatch::Queued;
 use crate::order::LaneId;
+use crate::{Connection, Role, route};
 
 /// The time that woken clients get to pop their elements before a pipeline removes them.
 const BLOCKED_CLIENTS_PAUSE: Duration = Duration::from_millis(20);
@@ -18,6 +18,9 @@ const BLOCKED_CLIENTS_PAUSE: Duration = Duration::from_millis(20);
 /// A batch of a run may have this many times the jobs that the node ran of the previous batch, if that was cut short. A step
 /// reads all keys of its batch, so frequent cuts would otherwise take quadratic time.
 pub(crate) const GROWTH: usize = 3;
+
+/// The node divides a much shorter batch into one step for each group, so such a batch would never grow again.
+const JOBS_MIN: usize = 16;
 
 impl Connection {
     /// Sends jobs with their programs.
@@ -48,21 +51,30 @@ impl Connection {
         batch.iter().any(|it| lane(it) != lane(&batch[0]))
     }
 
+    /// Whether a batch was cut within a slot, before the removal of a pushed element. Cuts between slots have other reasons too.
+    fn is_cut_for_waiters(&self, batch: &[Queued], ran: usize) -> bool {
+        let Some(neighbours) = batch.get(ran - 1..=ran) else { return false };
+        let programs = || batch[..=ran].iter().flat_map(|it| it.job.request.action.programs());
+        batch[ran].job.is_program()
+            && !self.has_several_slots(neighbours)
+            && neighbours.iter().all(|it| it.job.spanned_lanes().is_none())
+            && pushes::removals(programs(), |_| true).last() == Some(&(programs().count() - 1))
+    }
+
     fn conclude_batch(&self, lane: LaneId, mut batch: Vec<Queued>, mut outcomes: Vec<Outcome>) {
         let ran = outcomes.len();
         let (last, last_outcome) = (&batch[ran - 1].job, &outcomes[ran - 1]);
-        // A program that is too large for a wide step may fit into a step of its own slot.
-        let repeats_last = last_outcome.exceeds_step()
-            && last.spanned_lanes().is_none()
-            && self.has_several_slots(&batch);
-        let pauses = !last_outcome.needs_more()
-            && !last_outcome.exceeds_step()
-            && batch.get(..=ran).is_some_and(ends_with_removal);
+        // A program may have met a limit only because of the other keys of its run.
+        let repeats_last =
+            last_outcome.exceeds_step() && lane.1.is_none() && last.role == Role::Ordered;
+        let needs_more = last_outcome.needs_more();
+        let pauses =
+            !needs_more && !last_outcome.exceeds_step() && self.is_cut_for_waiters(&batch, ran);
         if repeats_last {
             outcomes.pop();
             self.batch_jobs_max.set(1);
         } else if ran < batch.len() {
-            self.batch_jobs_max.set(ran * GROWTH);
+            self.batch_jobs_max.set((ran * GROWTH).max(if needs_more { 0 } else { JOBS_MIN }));
         }
         self.order.borrow_mut().put_back(lane, batch.drain(outcomes.len()..));
         let mut answered = batch.into_iter().zip(outcomes).peekable();
@@ -102,18 +114,20 @@ impl Connection {
     }
 }
 
-/// Whether an action of a failed batch has had no effect, and may succeed by itself.
+/// Whether an action of a failed batch is safe to repeat, and may succeed by itself.
 fn allows_retry(failure: &Failure, action: &Action) -> bool {
     match failure {
-        Failure::Unavailable { intent, .. } => *intent == Intent::Read || action.is_read(),
+        Failure::Unavailable { intent, .. } => {
+            *intent == Intent::Read
+                || action.is_read()
+                || (failure.is_for_want_of_room() && is_deletion(action))
+        }
         Failure::NoQuorum { .. } | Failure::TooLarge { .. } | Failure::DiskFull { .. } => true,
         _ => false,
     }
 }
 
-/// Whether the last job removes elements that an earlier one has pushed. The node cuts a batch there for blocked clients.
-fn ends_with_removal(jobs: &[Queued]) -> bool {
-    let programs = || jobs.iter().flat_map(|it| it.job.request.action.programs());
-    jobs.last().is_some_and(|it| it.job.is_program())
-        && pushes::removals(programs(), |_| true) == [programs().count() - 1]
+fn is_deletion(action: &Action) -> bool {
+    let Action::Run(program) = action else { return false };
+    program.code.commands.iter().all(|command| route::is_deletion(command.borrow().get(0)))
 }

@@ -166,5 +166,13 @@ fn run_length(backlog: &VecDeque<Queued>) -> usize {
             break;
         }
     }
-    if length > 0 && plain < LAST_PLAIN_JOBS_MAX { length + plain } else { length }
+    if length == 0 || plain >= LAST_PLAIN_JOBS_MAX {
+        return length;
+    }
+    // The owners store the replies of a step with their votes, so the last reads stay outside.
+    length
+        + backlog
+            .range(length..length + plain)
+            .take_while(|it| !it.job.request.action.is_read())
+            .count()
 }

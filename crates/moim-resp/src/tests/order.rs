@@ -85,7 +85,7 @@ fn plain_commands_take_a_step_only_beside_an_update() {
     on_loop(async {
         let staged = StagedNode::start().await;
         let ports = Ports::of_staged(&staged, RespSettings::default()).await;
-        at_once(&ports, &["HSET data f 1", "GET other", "SET ready 1"]).await;
+        at_once(&ports, &["HSET data f 1", "SET ready 1", "GET other"]).await;
         assert_eq!(staged.most_in_progress.get(), 1);
         staged.programs_run.set(0);
         at_once(&ports, &["SET a 1", "HGET data f", "SET b 1"]).await;

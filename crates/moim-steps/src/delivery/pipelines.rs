@@ -38,12 +38,14 @@ pub(super) fn shorten(request: &mut Request, admitted: &AdmittedRequest, turn: &
     let length = if (is_short || first >= NEIGHBOURS_MIN) && first < programs.len() {
         first
     } else {
-        // The executor of a wide step does not know which keys have blocked clients.
+        // The executor of a wide step does not know which keys have blocked clients, so the removal goes to its leader.
         let removals = pushes::removals(programs.iter(), |_| turn.keeps(Safeguard::WaitersFirst));
         if !(1..STEPS_MAX).contains(&removals.len()) {
             return false;
         }
-        removals[0]
+        let last_change =
+            programs[..=removals[0]].windows(2).rposition(|it| !share_step(&it[0], &it[1]));
+        last_change.map_or(first, |at| at + 1)
     };
     programs.truncate(length);
     true

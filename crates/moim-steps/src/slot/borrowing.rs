@@ -1,11 +1,11 @@
 //! Lets one merging step run a pipeline of several slots, if the cluster has only one node.
 //!
-//! Such a cluster has no groups, and a wide step would store a lock for each slot. Instead, the queue of the pipeline's first
-//! slot *borrows* the other slots for one step. It borrows only idle slots, so it never waits. The pipeline ends before the
-//! first busy slot, and the router sends the rest again.
+//! Such a cluster has no groups, and a wide step would store a lock for each slot. Instead, all such pipelines wait in one
+//! queue, which *borrows* their slots for one step. It borrows only idle slots, so it never waits. A pipeline ends before the
+//! first busy slot, and the router sends the rest again. If its first slot is busy, it moves to that slot's queue.
 
-use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use moim_core::ring::Slot;
@@ -17,8 +17,8 @@ use super::step::Step;
 use super::waiter::{Task, Waiter};
 use super::{SlotQueue, Slots, wake};
 
-/// A queue borrows slots for at most this many waiting programs.
-const PROGRAMS_MAX: usize = 1_024;
+/// Beyond this many slots, the queue borrows only the first slot of each pipeline. One step takes fewer keys.
+const SLOTS_MAX: usize = 2_048;
 
 /// Whether this node is the only member of its cluster, and no ring change is running.
 pub(crate) fn may_borrow(turn: &Turn) -> bool {
@@ -31,35 +31,64 @@ fn other_slot(program: &Program, own: Slot) -> Option<Slot> {
     (slot != own).then_some(slot)
 }
 
+/// The slot whose queue borrows the others.
+fn borrower() -> Slot {
+    Slot::of_key(b"")
+}
+
+/// The queue for a task whose first key belongs to the queue `own`.
+pub(super) fn queue_for(own: QueueId, task: &Task, turn: &Turn) -> QueueId {
+    match (own.1, task) {
+        (Lane::Slot(slot), Task::Pipeline(programs))
+            if may_borrow(turn) && programs.iter().any(|it| other_slot(it, slot).is_some()) =>
+        {
+            QueueId(own.0, Lane::Slot(borrower()))
+        }
+        _ => own,
+    }
+}
+
 impl Slots {
     /// Borrows the slots of a queue's waiting pipelines for its next step.
-    pub(super) fn borrow_slots(&mut self, id: QueueId, turn: &Turn) {
-        let QueueId(namespace, Lane::Slot(own)) = id else { return };
-        if !may_borrow(turn) {
+    pub(super) fn borrow_slots(&mut self, id: QueueId, quorums: &mut Quorums, turn: &Turn) {
+        if id.1 != Lane::Slot(borrower()) {
             return;
         }
-        let waiting = std::mem::take(&mut self.queues.entry(id).or_default().waiting);
+        let Some(queue) = self.queues.get_mut(&id) else { return };
         let mut borrowed = BTreeSet::new();
-        let mut programs = 0;
-        for waiter in &waiting {
-            for slot in waiter.programs().iter().skip(1).filter_map(|it| other_slot(it, own)) {
-                match self.queues.entry(QueueId(namespace, Lane::Slot(slot))) {
-                    Entry::Vacant(place) if !turn.store.locks.has_locks(namespace, slot) => {
-                        place.insert(SlotQueue { is_lent: true, ..SlotQueue::default() });
-                        borrowed.insert(slot);
-                    }
-                    _ if borrowed.contains(&slot) => {}
-                    _ => break,
+        let mut staying = VecDeque::new();
+        for waiter in std::mem::take(&mut queue.waiting) {
+            let first = QueueId::of_slot(&waiter.admitted.target, turn);
+            if first != id && !self.borrow_slot(first, &mut borrowed, turn) {
+                self.queues.entry(first).or_default().waiting.push_back(waiter);
+                quorums.step_events().push_back(wake(first));
+                continue;
+            }
+            for slot in waiter.programs().iter().skip(1).filter_map(|it| other_slot(it, borrower()))
+            {
+                let lender = QueueId(id.0, Lane::Slot(slot));
+                if borrowed.len() >= SLOTS_MAX || !self.borrow_slot(lender, &mut borrowed, turn) {
+                    break;
                 }
             }
-            programs += waiter.programs().len();
-            if programs >= PROGRAMS_MAX {
-                break;
-            }
+            staying.push_back(waiter);
         }
         let queue = self.queues.entry(id).or_default();
-        queue.waiting = waiting;
+        queue.waiting = staying;
         queue.borrowed = borrowed;
+    }
+
+    /// Adds a slot to `borrowed` if it is idle. Returns whether it is in that set.
+    fn borrow_slot(&mut self, lender: QueueId, borrowed: &mut BTreeSet<Slot>, turn: &Turn) -> bool {
+        let QueueId(namespace, Lane::Slot(slot)) = lender else { return false };
+        if let Entry::Vacant(place) = self.queues.entry(lender)
+            && may_borrow(turn)
+            && !turn.store.locks.has_locks(namespace, slot)
+        {
+            place.insert(SlotQueue { is_lent: true, ..SlotQueue::default() });
+            borrowed.insert(slot);
+        }
+        borrowed.contains(&slot)
     }
 
     /// Returns the slots that a queue has borrowed for its last step.

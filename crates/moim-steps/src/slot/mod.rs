@@ -256,7 +256,7 @@ impl Slots {
         if let Task::Pipeline(programs) = &mut task {
             programs.truncate(self.wake_ups.runnable(admitted.target.namespace, programs, turn));
         }
-        let id = QueueId::of(&origin, &admitted.target, turn);
+        let id = borrowing::queue_for(QueueId::of(&origin, &admitted.target, turn), &task, turn);
         let limit = turn.options.updates_per_slot_max;
         // The leader limits the requests of a group.
         if matches!(id.1, Lane::Slot(_)) && self.queues.get(&id).map_or(0, SlotQueue::len) >= limit
@@ -381,6 +381,7 @@ impl Slots {
         let number = self.next_step_number();
         loop {
             self.return_slots(id, quorums);
+            self.borrow_slots(id, quorums, turn);
             let queue = self.queues.get_mut(&id).filter(|queue| !queue.is_lent)?;
             let Some(first) = queue.waiting.front() else {
                 if queue.aside.is_empty() {
@@ -405,8 +406,6 @@ impl Slots {
             let Some(refusal) = refusal else {
                 let share = self.memory.another();
                 self.last_serial += 1;
-                self.borrow_slots(id, turn);
-                let queue = self.queues.get_mut(&id)?;
                 let step = Step::take(id, (number, self.last_serial), queue, share, turn);
                 if step.pending.is_empty() {
                     continue;

@@ -73,3 +73,17 @@ fn a_push_serves_a_blocked_client_before_its_pipeline_removes_the_element() {
     let mut world = without(Safeguard::WaitersFirst, 1);
     assert!(!is_served(&mut world, [0, 1], "blpop @ 0", "rpush @ x; del @"));
 }
+
+#[test]
+fn a_pipeline_needs_no_timer_if_no_client_is_blocked() {
+    let mut world = founded_with_spare(1, 6);
+    world.routers.has_timers = false;
+    let connection = world.connect(0, NamespaceId(0)).unwrap();
+    for pipeline in [
+        "zadd new 1 a; rename new board",
+        "incr a; incr b; incr c; incr d; rpush q x; lpop q; incr e",
+    ] {
+        let lines: Vec<_> = pipeline.split(';').collect();
+        assert_eq!(world.call(&connection, &lines).len(), lines.len(), "{pipeline}");
+    }
+}
