@@ -34,7 +34,9 @@ fn rspamd_learns_a_mail_of_1000_words() -> Result<()> {
     )?;
     let learnt = moim_e2e::process::run(&mut command("learn"), moim_e2e::TIMEOUT)?.output();
     step!("{learnt}");
-    ensure!(learnt.contains("success = true"), "{}", rspamd.stderr()?);
+    // rspamd reports success even after a timeout, so only its log tells.
+    let log = rspamd.stderr()?;
+    ensure!(learnt.contains("success = true") && !log.contains("timed out"), "{log}");
     let keys = cluster.call(2, &["DBSIZE"])?;
     ensure!(matches!(keys, Reply::Integer(3_000..)), "{keys} keys");
     Ok(())
