@@ -94,6 +94,8 @@ struct SlotQueue {
     aside: Vec<Aside>,
     /// The time that the group's last round has taken, up to [`ROUND_MS_MAX`].
     round_ms: u64,
+    /// The average size of the values that the last step has read.
+    value_bytes: u64,
     /// The other slots that its step serves.
     borrowed: BTreeSet<Slot>,
     /// Whether the step of another queue serves this slot.
@@ -340,6 +342,7 @@ impl Slots {
         while let Some(mut step) = running.take().or_else(|| self.next_step(id, quorums, turn)) {
             let progress = self.advance_step(&mut step, scripts, quorums, turn);
             let queue = self.queues.get_mut(&id).expect("a step has a queue");
+            queue.value_bytes = step.memory.kept_bytes / step.parts.len().max(1) as u64;
             step.take_postponed().rev().for_each(|waiter| queue.waiting.push_front(waiter));
             match progress {
                 Progress::Ended => {

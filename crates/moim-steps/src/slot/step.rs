@@ -41,6 +41,10 @@ const STEP_KEYS: usize = 1_024;
 /// A step of a group may take that many again for each this many milliseconds that the last round has taken.
 const KEYS_MS: u64 = 4;
 
+/// A step takes no further request once its values probably have this many bytes. It would postpone that request after
+/// reading its keys, and each following step would read them again.
+const READ_BYTES: u64 = 8 << 20;
+
 /// A key that a step reads.
 #[derive(Debug)]
 pub(super) struct Part {
@@ -127,7 +131,7 @@ impl Step {
         share: Share,
         turn: &Turn,
     ) -> Self {
-        let SlotQueue { waiting, aside, round_ms, borrowed, .. } = queue;
+        let SlotQueue { waiting, aside, round_ms, value_bytes, borrowed, .. } = queue;
         let first = waiting.front().expect("a step starts with a request");
         let mut step = Self::new(id, number, first.admitted.clone(), share, turn);
         step.use_borrowed(borrowed.clone(), turn);
@@ -146,6 +150,8 @@ impl Step {
         let keys_max = STEP_KEYS * usize::try_from(*round_ms / KEYS_MS + 1).unwrap_or(1);
         step.until_mono_ms = turn.now.mono_ms + *round_ms / 2;
         let requests_max = if is_alone { 1 } else { keys_max };
+        let fitting_keys = usize::try_from(READ_BYTES / (*value_bytes).max(1)).unwrap_or(keys_max);
+        let keys_max = keys_max.min(fitting_keys.max(2));
         // A command that is rejected for lack of room must not make a lock request fail.
         let terms = |it: &Waiter| {
             (it.admitted.r, it.admitted.w, it.ballot(), it.is_lock_request() && turn.is_any_full())
