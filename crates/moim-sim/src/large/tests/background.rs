@@ -124,6 +124,8 @@ fn subscribe(cluster: &mut Cluster, node: usize) {
 fn messages_go_only_to_the_nodes_with_subscribers() {
     let mut cluster = founded(6, 2);
     subscribe(&mut cluster, 5);
+    // The node sends its census once.
+    cluster.run_for(SECOND);
     publish(&mut cluster, 0, 0);
     cluster.run_for(10 * MS);
     let messages = count(&mut cluster, |message| matches!(message, Message::Channels(_)));
