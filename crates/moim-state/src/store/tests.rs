@@ -131,5 +131,6 @@ fn large_objects_displace_many_small_ones() {
         store.note_loaded(&target(number).data_key, Some(large.clone()), true);
         assert!(store.bytes() < 2 * BYTES_MAX, "{}", store.bytes());
     }
-    assert!(store.bytes() <= BYTES_MAX + 2 * BEYOND_BYTES_MAX, "{}", store.bytes());
+    // The hand still passes the places of the small objects, so about eight large ones arrive in each round.
+    assert!(store.bytes() <= BYTES_MAX + BYTES_MAX / 2, "{}", store.bytes());
 }
