@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use moim_commands::program::{Channel, reply_too_large};
-use moim_commands::{Flag, KEYS_MAX, Reply};
+use moim_commands::{Flag, KEYS_MAX, Reply, check_flush};
 use moim_protocol::Request;
 use moim_protocol::namespace::{Conflict, Namespace};
 use moim_protocol::program::GROUP_BYTES_MAX;
@@ -25,7 +25,7 @@ fn publishes(item: &Item) -> bool {
 }
 
 fn flushes(item: &Item) -> bool {
-    item.row.name == "flushdb"
+    item.row.name == "flushdb" && check_flush(item.command.borrow()).is_ok()
 }
 
 /// Returns the replies of the step's commands with their positions, or the reply to `EXEC` if the step has failed. Returns
