@@ -402,7 +402,9 @@ impl Slots {
             // A stopping node rejects late requests only now, when the earlier ones are done.
             // Otherwise the next owner would serve the slot while this node still does.
             let refusal = match &turn.halted {
-                _ if first.is_late => Some(Failure::NotReady(NotReady::Stopping)),
+                _ if first.is_late || first.has_lost_group(turn) => {
+                    Some(Failure::NotReady(NotReady::Stopping))
+                }
                 Some(reason) => Some(Failure::Stopped(reason.clone())),
                 None => first.timeout(turn),
             };

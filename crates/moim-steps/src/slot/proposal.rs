@@ -90,6 +90,12 @@ impl Waiter {
         if let Origin::Fenced(ticket) = &self.origin { Some(ticket.ballot) } else { None }
     }
 
+    /// Whether a ring change has replaced the request's group. A step would then not read all keys of its requests.
+    pub(super) fn has_lost_group(&self, turn: &Turn) -> bool {
+        matches!(&self.origin, Origin::Fenced(it) if it.ballot.record < turn.placement.version()
+            && it.group != turn.placement.group_of(self.admitted.target.place()))
+    }
+
     /// How long after the deadline the owners may vote for the request's writes, if it can have any.
     fn overtime_ms(&self) -> Option<u32> {
         let Origin::Fenced(ticket) = &self.origin else { return None };
