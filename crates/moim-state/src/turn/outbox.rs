@@ -41,6 +41,16 @@ impl Outbox {
         self.items.extend(publications.into_iter().map(Item::Plain));
     }
 
+    /// Publishes a receipt without messages if this node has received items lately. A new leader may lack the last items of
+    /// its predecessor. Its own messages follow the receipt, and therefore those items too.
+    pub fn pass_on_positions(&mut self, now_mono_ms: u64) {
+        if self.items.is_empty() && self.after.values().any(|(_, ms)| now_mono_ms <= ms + RECENT_MS)
+        {
+            self.tickets += 1;
+            self.items.push(Item::Receipt(self.tickets));
+        }
+    }
+
     /// Removes and returns the items, and the positions that they follow.
     pub fn take(&mut self, now_mono_ms: u64) -> (Vec<Item>, Vec<(Publisher, u64)>) {
         self.taken = self.position();

@@ -59,6 +59,18 @@ impl Vote {
         }
     }
 
+    /// Whether the owner must hold the entry's keys if it drops this vote. A plain write must not overtake an overwrite
+    /// that still waits for the disk.
+    fn needs_repair(&self) -> bool {
+        match self.stage {
+            Stage::Open(_) => self.may_be_acknowledged,
+            Stage::Storing(_) => {
+                self.may_be_acknowledged || self.entry.writes.iter().any(|it| it.read.is_some())
+            }
+            Stage::Stored(_) => false,
+        }
+    }
+
     #[inline]
     pub(super) fn is_stored(&self) -> bool {
         matches!(self.stage, Stage::Stored(_))
@@ -156,6 +168,9 @@ impl FencedGroup {
             (self.voted, self.vote.as_ref().map(|vote| Arc::clone(&vote.entry)))
         };
         let promise = Promise { voted, entry, lost_before: cx.shared.ownership.lost_before };
+        if round.ballot.node != cx.turn.own() {
+            cx.turn.outbox.pass_on_positions(cx.turn.now.mono_ms);
+        }
         // The promise also reveals the end of the former groups' votes.
         let after = if self.is_alone() { self.batch } else { cx.turn.store.last_batch() };
         self.reply(round, after, GroupMessage::Promise(promise), cx.turn);
@@ -202,9 +217,7 @@ impl FencedGroup {
             self.release_parts(cx.turn);
             cx.turn.store.ended_holds += 1;
         }
-        if let Some(old) =
-            self.vote.take().filter(|old| old.may_be_acknowledged && !old.is_stored())
-        {
+        if let Some(old) = self.vote.take().filter(|old| old.needs_repair()) {
             match vote.as_mut().filter(|new| new.entry == old.entry) {
                 Some(new) => (new.may_be_acknowledged, new.serial) = (true, old.serial),
                 None => self.repair_dropped(&old, cx),

@@ -208,9 +208,7 @@ impl FencedGroup {
             _ => {}
         }
         // The writes that have waited for the last step go first. Otherwise a busy key would starve them.
-        if let Some(number) = previous.released {
-            self.release(StepId { number, ..round }, cx.turn);
-        }
+        self.release_previous(round, previous, cx.turn);
         self.check_candidate(cx);
     }
 

@@ -19,6 +19,7 @@ use super::acceptor::Vote;
 use super::candidate::Candidate;
 use super::held_reads::HeldRead;
 use super::leader::Lead;
+use super::marking_reads::MarkingReads;
 use super::recovery::Recovery;
 use super::settling::Settling;
 use super::stragglers::Stragglers;
@@ -57,6 +58,7 @@ pub(super) struct FencedGroup {
     /// The questions that this owner has asked about its marks.
     pub(super) unmarking: Settling,
     pub(super) recoveries: Vec<Recovery>,
+    pub(super) marking_reads: MarkingReads,
     pub(super) lead: Option<Box<Lead>>,
     /// The last round that this node has finished as the leader.
     pub(super) finished: RoundId,
@@ -87,6 +89,7 @@ impl FencedGroup {
             released: StepId::default(),
             unmarking: Settling::default(),
             recoveries: Vec::new(),
+            marking_reads: MarkingReads::default(),
             lead: None,
             finished: RoundId::default(),
             notice_mono_ms: None,

@@ -85,6 +85,9 @@ impl FencedGroup {
         if step > self.released && cx.turn.keeps(FenceRule::ReadMarks) {
             let now_ms = cx.turn.now.mono_ms;
             cx.turn.marks.add((self.id, Reason::Step(step)), std::iter::once(target), now_ms);
+            if step.ballot.node != cx.turn.own() {
+                self.marking_reads.add(step, target);
+            }
         }
         MarkingRead::Marked
     }
@@ -110,10 +113,9 @@ impl FencedGroup {
     pub(super) fn end_released_marks(&mut self, turn: &mut Turn) {
         let (released, open) = (self.released, self.open_vote().map(|vote| vote.step));
         if turn.marks.has(self.id) {
-            turn.end_marks(
-                self.id,
-                |it| matches!(it, Reason::Step(step) if step <= released && Some(step) != open),
-            );
+            let ends = |step| step <= released && Some(step) != open;
+            self.repair_skipped(ends, turn);
+            turn.end_marks(self.id, |it| matches!(it, Reason::Step(step) if ends(step)));
             self.unmarking = Settling::default();
         }
     }
@@ -178,6 +180,7 @@ impl FencedGroup {
         if let Some((step, since_ms)) = oldest {
             let (mut unmarking, is_urgent) = (self.unmarking, cx.turn.marks.waiting > 0);
             if let Some(owner) = self.next_to_ask(&mut unmarking, since_ms, is_urgent, cx.turn) {
+                self.marking_reads.asked = step;
                 self.send((owner, NOTHING), step, GroupMessage::Unmark, cx.turn);
             }
             self.unmarking = unmarking;

@@ -27,6 +27,7 @@
 //! | `barrier` | listings and refills that wait for votes |
 //! | `parts` | votes that prepare the parts of wide steps |
 //! | `marks` | ending the marks of steps |
+//! | `marking_reads` | repairing the marked keys of an entry that this owner may have skipped |
 //! | `recovery` | holding keys after a restart or a dropped vote |
 //! | `settling` | having a vote finished whose leader is gone |
 //! | `attempts` | admitting requests at the leader, and answering them |
@@ -48,6 +49,7 @@ mod group;
 mod hard_state;
 mod held_reads;
 mod leader;
+mod marking_reads;
 mod marks;
 mod memory;
 mod overlaps;
@@ -152,7 +154,12 @@ impl Fence {
         }
         let (promised, served, was_unsettled) =
             (group.promised, group.served, group.is_unsettled());
-        let result = work(group, &mut Context { shared: &mut self.shared, turn, neighbours });
+        let repairs = group.marking_reads.repairs;
+        let mut cx = Context { shared: &mut self.shared, turn, neighbours };
+        let result = work(group, &mut cx);
+        if group.marking_reads.repairs > repairs {
+            group.watch_recoveries(&mut cx);
+        }
         debug_assert!(group.promised >= promised, "a promise never falls");
         group.check_invariants(&self.shared);
         if !group.is_watched && !group.is_idle(turn) {
@@ -201,7 +208,7 @@ impl Fence {
             GroupMessage::Outranked(promised) => group.on_outranked(round.ballot, promised, cx),
             GroupMessage::Settle => group.on_settle(from, round, cx),
             GroupMessage::CannotSettle => group.on_cannot_settle(round),
-            GroupMessage::Release => group.release(round, cx.turn),
+            GroupMessage::Release => group.on_release(round, cx.turn),
             GroupMessage::Unmark => group.on_unmark(from, round, cx),
             GroupMessage::Recall(id, age_ms) => group.on_recall(round, id, age_ms, cx),
             GroupMessage::Recalled(id, known) => group.on_recalled(from, round, id, known, cx),

@@ -95,10 +95,15 @@ impl FencedGroup {
         let keys = vote.entry.writes.iter().map(|write| self.locate(&write.key, turn));
         let keys: Vec<Target> = keys.filter(|target| turn.placement.owns(target)).collect();
         if !keys.is_empty() && turn.keeps(FenceRule::RepairFirst) {
-            turn.marks.add((self.id, Reason::Repair(vote.serial)), keys.iter(), turn.now.mono_ms);
-            self.recoveries.push(Recovery::new(vote.serial, Some(keys), turn));
+            self.hold_for_repair(vote.serial, keys, turn);
             self.watch_recoveries(cx);
         }
+    }
+
+    /// Holds keys until this owner has read them from a majority.
+    pub(super) fn hold_for_repair(&mut self, serial: u64, keys: Vec<Target>, turn: &mut Turn) {
+        turn.marks.add((self.id, Reason::Repair(serial)), keys.iter(), turn.now.mono_ms);
+        self.recoveries.push(Recovery::new(serial, Some(keys), turn));
     }
 
     /// The serial numbers of the dropped votes whose keys are not repaired yet.
@@ -143,6 +148,7 @@ impl FencedGroup {
     /// Ends all marks of the group, because no step of it can be settled here any more.
     pub(super) fn drop_marks(&mut self, turn: &mut Turn) {
         self.recoveries.clear();
+        self.marking_reads = super::marking_reads::MarkingReads::default();
         turn.end_marks(self.id, |_| true);
     }
 }

@@ -204,6 +204,7 @@ impl FencedGroup {
         cx.shared.open.remove(&self.id);
         self.release_parts(cx.turn);
         self.answer_reads(cx);
+        self.marking_reads.settle(step);
         self.release(step, cx.turn);
         if ends_vote {
             self.end_vote(self.voted, cx);
