@@ -71,21 +71,6 @@ impl WriteOp {
         witnesses(turn).next().is_some()
     }
 
-    /// Sends a superseded write again to its silent owners, if that is due. A short outage may have lost it.
-    pub(super) fn remind_owners(&mut self, id: OpId, turn: &mut Turn) {
-        if !self.repeats.is_timer_set
-            && !self.uses_margin
-            && self.admitted.atomic.is_none()
-            && self.begin_repeat(turn)
-        {
-            for owner in self.votes.awaited() {
-                if owner != turn.own() && turn.can_ask(owner) {
-                    self.send_again(id, owner, turn);
-                }
-            }
-        }
-    }
-
     /// Returns whether a repeat to the silent owners is due, and records it. A large object may still be on its way.
     fn begin_repeat(&mut self, turn: &Turn) -> bool {
         let silence_ms = u64::from(turn.options.silence_ms);
