@@ -10,7 +10,9 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_protocol::api::Failure;
 use moim_protocol::consensus::RequestKey;
-use moim_protocol::message::fence::{Answer, Attempt, Doubt, GroupMessage, Recollection, RoundId};
+use moim_protocol::message::fence::{
+    Answer, Attempt, Doubt, Entry, GroupMessage, Recollection, RoundId,
+};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::wire::submission::decode_outcome;
 use moim_state::owners::Owners;
@@ -52,7 +54,7 @@ struct Question {
     doubt: Doubt,
     asked_mono_ms: u64,
     until_mono_ms: u64,
-    /// Whether the last chosen entry was unfinished when the owners were asked.
+    /// Whether the request may be in an entry that was unfinished when the owners were asked.
     had_unfinished: bool,
     answered: Owners,
     /// The owners that have stored the request, and its encoded outcome.
@@ -76,13 +78,18 @@ impl FencedGroup {
         retries.seen.insert(id);
         let (answered, stored, unaware) = Default::default();
         let until_mono_ms = now_ms + ANSWER_MS;
+        // The memory of a leader that has just restarted does not reach back far enough, so it searches the entry itself.
+        let has_restarted = cx.turn.uptime_ms() <= u64::from(doubt.age_ms) + 2 * ANSWER_MS;
+        let had_unfinished = lead.unfinished.as_ref().is_some_and(|it| {
+            !has_restarted || Entry::decode_replies(it.entry.replies.clone()).any(|it| it.0 == id)
+        });
         let question = Question {
             round,
             attempt,
             doubt,
             asked_mono_ms: now_ms,
             until_mono_ms,
-            had_unfinished: lead.unfinished.is_some(),
+            had_unfinished,
             answered,
             stored,
             unaware,
