@@ -24,6 +24,8 @@ pub(super) struct Repeats {
     last_after_ms: u32,
     /// Whether a repeat got no answer although a failed link would have been noticed before it.
     are_owners_stalled: bool,
+    /// Whether a superseded write has found an awaited owner silent at its last check.
+    was_silent: bool,
 }
 
 /// The reachable peers on other machines.
@@ -69,6 +71,26 @@ impl WriteOp {
             turn.timers.set(turn.now.mono_ms + 1, Timer::WriteAgain(id));
         }
         witnesses(turn).next().is_some()
+    }
+
+    /// Sends a superseded write again when its awaited owners return from a short outage, which may have lost it. An owner
+    /// with a slow disk gets no repeat, because it could reject that after storing the first copy.
+    pub(super) fn repeat_after_outage(&mut self, id: OpId, turn: &mut Turn) {
+        let own = turn.own();
+        let peers = || self.votes.awaited().filter(move |&owner| owner != own);
+        let since_ms =
+            turn.now.mono_ms.saturating_sub(2 * u64::from(turn.options.ping_interval_ms));
+        let is_silent = peers().any(|owner| turn.peers.is_silent_since(owner, since_ms));
+        if self.repeats.was_silent
+            && !is_silent
+            && !self.uses_margin
+            && self.admitted.atomic.is_none()
+        {
+            for owner in peers() {
+                self.send_again(id, owner, turn);
+            }
+        }
+        self.repeats.was_silent = is_silent;
     }
 
     /// Returns whether a repeat to the silent owners is due, and records it. A large object may still be on its way.

@@ -87,6 +87,7 @@ impl Quorums {
         let Some(Operation::Write(op)) = self.operations.get_mut(id) else { return };
         if op.is_open() && op.votes.awaited().any(|owner| turn.can_ask(owner)) {
             op.wait_for_slow_owner(turn);
+            op.repeat_after_outage(id, turn);
             return Self::restamp_later(id, turn);
         }
         self.begin_anew(id, turn);
