@@ -36,9 +36,9 @@ enum Verb {
     },
     /// Create a namespace while the cluster serves.
     Create {
-        /// Choose the settings for this purpose. The copies go to the data centres of namespace 0. A KEY=VALUE overrides
-        /// the preset.
-        #[arg(long = "for", value_name = "PRESET")]
+        /// Choose the settings for sessions, cache, queue, locks or carts. The copies go to the data centres of namespace 0.
+        /// A KEY=VALUE overrides the preset.
+        #[arg(long = "for", value_name = "PRESET", hide_possible_values = true)]
         preset: Option<Preset>,
         #[command(flatten)]
         change: Change,
