@@ -23,8 +23,10 @@ fn the_act_notices_an_overtaken_update_and_a_pop_of_the_wrong_key() {
         (Safeguard::KeyPriority, "blocked pop"),
     ] {
         let play = |seed| without(rule, seed).play_pipelines(Random::new(seed)).err();
-        let (property, what) = (1..20).find_map(play).expect("no run has noticed the mutation");
-        assert!(property == Property::ConnectionsKeepOrder && what.contains(words), "{what}");
+        // Unordered pushes can also make a pop take the wrong key.
+        let noticed = (1..20).filter_map(play).find(|(_, what)| what.contains(words));
+        let (property, what) = noticed.expect("no run has noticed the mutation");
+        assert_eq!(property, Property::ConnectionsKeepOrder, "{what}");
     }
 }
 
