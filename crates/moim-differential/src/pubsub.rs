@@ -40,7 +40,8 @@ const TEMPLATES: [&str; 39] = [
     "PING $c",
     "ECHO $c",
     "CLIENT GETNAME",
-    "NOSUCH",
+    // Without an argument, the error depends on the version of Redis.
+    "NOSUCH x",
     // The commands above are for subscribers, and those below for the first client.
     "PUBLISH $c $m",
     "PUBLISH $c $m",
