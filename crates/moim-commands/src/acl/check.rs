@@ -76,8 +76,20 @@ impl Permissions {
         arguments: Arguments<'_>,
         namespace: Option<&str>,
     ) -> Result<(), Denial> {
-        self.check_command(command, arguments.get(1))?;
-        self.check_namespaces(command, arguments, namespace)?;
+        let mut first_denial = None;
+        for set in self.rule_sets().filter(|it| it.check_command(command, arguments.get(1)).is_ok()) {
+            self.check_namespaces(command, arguments, namespace)?;
+            let Err(denial) = set.check_arguments(command, arguments) else { return Ok(()) };
+            first_denial.get_or_insert(denial);
+        }
+        Err(first_denial.unwrap_or_else(|| Denial::new(Reason::Command, command.name.as_bytes())))
+    }
+
+    fn check_arguments<F>(
+        &self,
+        command: &Command<F>,
+        arguments: Arguments<'_>,
+    ) -> Result<(), Denial> {
         if command.has(Flag::PUBSUB) {
             self.check_channels(command, arguments)
         } else if self.has_all_keys() {

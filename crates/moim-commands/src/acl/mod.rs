@@ -6,6 +6,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `rule` | parses one rule |
+//! | `selector` | adds the sets of rules in parentheses |
 //! | `check` | decides whether a command is allowed |
 //! | `action` | names and checks the administrative actions of the HTTP API |
 //! | `script` | checks a script's commands, and reports the first denial to the client's node |
@@ -14,6 +15,7 @@ mod action;
 mod check;
 mod rule;
 mod script;
+mod selector;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +26,7 @@ pub use check::{Denial, Reason, key_uses};
 pub use rule::{CATEGORIES, CommandKind, Rights, RuleError};
 use rule::{CommandRule, KeyPattern, Rule};
 pub(crate) use script::Guard;
+pub use selector::join_selectors;
 
 /// The pattern that matches every key or channel.
 const ALL: &[u8] = b"*";
@@ -39,6 +42,8 @@ pub struct Permissions {
     allows_other_commands: bool,
     /// The last rule that matches a command decides.
     commands: Vec<CommandRule>,
+    /// Further sets of rules. Only [`Self::check`] uses them, because one set must allow all parts of a command.
+    selectors: Vec<Self>,
 }
 
 impl Permissions {
@@ -75,6 +80,13 @@ impl Permissions {
         rule: &[u8],
         kind_of: fn(&str) -> Option<CommandKind>,
     ) -> Result<(), RuleError> {
+        if let [b'(', text @ .., b')'] = rule {
+            return self.add_selector(text, kind_of);
+        }
+        if rule.eq_ignore_ascii_case(b"clearselectors") {
+            self.selectors.clear();
+            return Ok(());
+        }
         match Rule::parse(rule)? {
             Rule::Key(added) if !added.is_all() => self.add_key(added),
             Rule::Channel(added) if added != ALL => self.add_channel(added),
@@ -138,6 +150,19 @@ impl Permissions {
 
     /// Reads the text of [`Self::rules`].
     pub fn parse(rules: &[u8]) -> Result<Self, RuleError> {
+        let end = rules.windows(2).position(|pair| pair == b" (").unwrap_or(rules.len());
+        let mut permissions = Self::parse_set(&rules[..end])?;
+        let words = rules[end..].split(|byte| *byte == b' ').skip(1);
+        for selector in join_selectors(words).or(Err(RuleError::Syntax))? {
+            let [b'(', text @ .., b')'] = selector.as_slice() else {
+                return Err(RuleError::Syntax);
+            };
+            permissions.selectors.push(Self::parse_set(text)?);
+        }
+        Ok(permissions)
+    }
+
+    fn parse_set(rules: &[u8]) -> Result<Self, RuleError> {
         let mut permissions = Self::default();
         for word in rules.split(|byte| *byte == b' ') {
             permissions.append(Rule::parse(word)?);
@@ -151,7 +176,8 @@ impl Permissions {
         let namespaces = self.namespace_rule().unwrap_or_default().into_bytes();
         let commands = self.command_rules().into_bytes();
         let parts = [self.key_rules(), reset, self.channel_rules(), namespaces, commands];
-        join(parts.into_iter().filter(|part| !part.is_empty()))
+        let selectors = self.selectors.iter().map(|it| [b"(".as_slice(), &it.rules(), b")"].concat());
+        join(parts.into_iter().filter(|part| !part.is_empty()).chain(selectors))
     }
 
     /// The rules about keys.

@@ -55,6 +55,8 @@ pub enum RuleError {
     KeyAfterAll,
     /// A channel pattern follows `&*`.
     ChannelAfterAll,
+    /// A selector restricts the namespaces.
+    NamespaceInSelector,
 }
 
 impl std::fmt::Display for RuleError {
@@ -63,6 +65,9 @@ impl std::fmt::Display for RuleError {
             Self::Syntax => "Syntax error",
             Self::UnknownCommand => "Unknown command or category name in ACL",
             Self::ArgumentOfSubcommand => "Allowing first-arg of a subcommand is not supported",
+            Self::NamespaceInSelector => {
+                "Rules about databases apply to the whole user. Put them outside the parentheses"
+            }
             Self::KeyAfterAll => {
                 "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any \
                  effect. Try 'resetkeys' to start with an empty list of patterns"

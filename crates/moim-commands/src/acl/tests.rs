@@ -15,8 +15,8 @@ fn kind_of(name: &str) -> Option<CommandKind> {
 
 fn permissions(rules: &str) -> Permissions {
     let mut permissions = Permissions::default();
-    for rule in rules.split(' ') {
-        permissions.apply(rule.as_bytes(), kind_of).unwrap_or_else(|it| panic!("{rule}: {it}"));
+    for rule in join_selectors(rules.split(' ').map(str::as_bytes)).unwrap() {
+        permissions.apply(&rule, kind_of).unwrap_or_else(|it| panic!("{rules}: {it}"));
     }
     permissions
 }
@@ -165,7 +165,7 @@ proptest! {
     #[test]
     fn shown_rules_give_the_same_permissions(
         rules in prop::collection::vec(
-            "(~|%R~|%W~|&)[ab*]{0,2}|[+-](get|object|object\\|freq|@read|@all)|db=[01a,]{1,3}|resetdbs|[ -~]{0,6}",
+            "(~|%R~|%W~|&)[ab*]{0,2}|[+-](get|object|object\\|freq|@read|@all)|db=[01a,]{1,3}|resetdbs|[(](~[a()]{0,2} ?|[+]get ){0,3}[)]|[ -~]{0,6}",
             0..12,
         ),
     ) {

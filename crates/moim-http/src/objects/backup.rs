@@ -235,7 +235,7 @@ pub(super) async fn users(
         // The password of `default` is part of each node's configuration, so its rules are reset without it.
         let is_default = user.name == DEFAULT_USER;
         let resets: &[&str] = if is_default {
-            &["resetkeys", "resetchannels", "alldbs", "-@all"]
+            &["resetkeys", "resetchannels", "alldbs", "-@all", "clearselectors"]
         } else {
             &["reset"]
         };

@@ -156,8 +156,10 @@ impl Connection {
         let is_forbidden = |kind| {
             let id = SubscriberId(self.id);
             let names = self.server.node.subscriptions(|all| all.names_of(id, kind));
-            let check = |name| user.permissions.check_channel(name, kind == Kind::Pattern);
-            names.iter().any(|name| check(name).is_err())
+            names.iter().any(|name| {
+                let mut sets = user.permissions.rule_sets();
+                sets.all(|set| set.check_channel(name, kind == Kind::Pattern).is_err())
+            })
         };
         if user.is_restricted && self.is_subscriber() && Kind::ALL.into_iter().any(is_forbidden) {
             self.unsubscribe_all();

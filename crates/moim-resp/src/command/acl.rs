@@ -61,6 +61,13 @@ pub(super) fn getuser(call: &Call<'_>) -> Decided {
     flags.extend((user.passwords == Passwords::NotNeeded).then(|| Reply::word("nopass")));
     let digests = user.digests().iter().filter(|_| !user.is_default());
     let permissions = &user.permissions;
+    let selectors = permissions.selectors().iter().map(|selector| {
+        Reply::map([
+            ("commands", Reply::text(selector.command_rules())),
+            ("keys", Reply::copy(&selector.key_rules())),
+            ("channels", Reply::copy(&selector.channel_rules())),
+        ])
+    });
     let fields = [
         ("flags", Some(Reply::Set(flags))),
         ("passwords", Some(Reply::Array(digests.map(|it| Reply::text(it.to_hex())).collect()))),
@@ -68,7 +75,7 @@ pub(super) fn getuser(call: &Call<'_>) -> Decided {
         ("keys", Some(Reply::copy(&permissions.key_rules()))),
         ("channels", Some(Reply::copy(&permissions.channel_rules()))),
         ("databases", permissions.namespace_rule().map(Reply::text)),
-        ("selectors", Some(Reply::Array(Vec::new()))),
+        ("selectors", Some(Reply::Array(selectors.collect()))),
     ];
     let fields = fields.into_iter().filter_map(|(name, value)| Some((Reply::word(name), value?)));
     Ok(Route::Done(Reply::Map(fields.collect())))

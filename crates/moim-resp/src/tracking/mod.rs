@@ -159,7 +159,7 @@ impl Connection {
         let user = &self.session.borrow().user;
         let name = || namespace_name(namespace, &self.server.node);
         !user.is_restricted
-            || (user.permissions.check_key(key, rights).is_ok()
+            || (user.permissions.rule_sets().any(|set| set.check_key(key, rights).is_ok())
                 && user.permissions.check_namespace(name().as_bytes()).is_ok())
     }
 }

@@ -116,7 +116,13 @@ impl Watcher {
             _ => return Err(mismatch()),
         };
         if let Some(permissions) = self.connection.client.permissions() {
-            found.changes.retain(|it| permissions.check_key(&it.key, Rights::READ).is_ok());
+            let command = crate::table::named(b"moim.watch", None).ok_or_else(mismatch)?;
+            found.changes.retain(|change| {
+                permissions.rule_sets().any(|set| {
+                    set.check_command(command, &self.template.key).is_ok()
+                        && set.check_key(&change.key, Rights::READ).is_ok()
+                })
+            });
         }
         Ok(found)
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use moim_commands::acl::{CommandKind, Permissions};
+use moim_commands::acl::{CommandKind, Permissions, join_selectors};
 use moim_protocol::membership::UserEntry;
 
 use super::{DEFAULT_USER, PasswordDigest};
@@ -146,10 +146,15 @@ impl User {
         rules: &[Vec<u8>],
         commands: CommandLookup,
     ) -> Result<(), String> {
-        for rule in rules {
+        let rules = join_selectors(rules.iter().map(Vec::as_slice)).map_err(|first| {
+            let shown = String::from_utf8_lossy(&first[..first.len().min(QUOTED_BYTES_MAX)]);
+            format!("Unmatched parenthesis in acl selector starting at '{shown}'.")
+        })?;
+        for rule in &rules {
             self.apply_rule(rule, commands).map_err(|why| {
                 let shown = match rule.as_slice() {
                     [b'<', ..] => "<(hidden)".into(),
+                    [b'(', ..] if rule.iter().any(|it| b"<>".contains(it)) => "(hidden)".into(),
                     _ => String::from_utf8_lossy(&rule[..rule.len().min(QUOTED_BYTES_MAX)]),
                 };
                 format!("Error in ACL SETUSER modifier '{shown}': {why}")
@@ -161,16 +166,14 @@ impl User {
 
     fn apply_rule(&mut self, rule: &[u8], commands: CommandLookup) -> Result<(), String> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
-        // Moim always validates payloads, and has no selectors to clear.
+        // Moim always validates payloads.
         let has_no_effect =
-            ["", "sanitize-payload", "skip-sanitize-payload", "clearselectors"].into_iter().any(is);
+            ["", "sanitize-payload", "skip-sanitize-payload"].into_iter().any(is);
         if has_no_effect || self.apply_login_rule(rule)? {
             Ok(())
         } else if is("reset") {
             *self = Self::new(&self.name, self.created);
             Ok(())
-        } else if rule.starts_with(b"(") {
-            Err("Selectors are not supported: create one user for each set of rules".to_owned())
         } else {
             let permissions = Arc::make_mut(&mut self.permissions);
             permissions.apply(rule, commands).map_err(|error| error.to_string())
