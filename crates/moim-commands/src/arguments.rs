@@ -5,6 +5,10 @@ use moim_core::codec::{DecodeError, Put as _, Reader};
 
 use crate::{Reply, double, not_a_float, not_an_integer, number};
 
+/// An abridged command has at most this many arguments, and this many bytes of each.
+const ABRIDGED_COUNT_MAX: usize = 32;
+const ABRIDGED_BYTES_MAX: usize = 128;
+
 /// The offset and length of an argument.
 pub type ArgumentSpan = (u32, u32);
 
@@ -120,6 +124,24 @@ impl OwnedArguments {
             owned.bytes.extend_from_slice(argument);
         }
         owned
+    }
+
+    /// Copies arguments for a log. Long and numerous ones are cut, as in Redis's slow log.
+    pub fn abridged<'a>(arguments: impl ExactSizeIterator<Item = &'a [u8]> + Clone) -> Self {
+        let count = arguments.len();
+        let kept = if count > ABRIDGED_COUNT_MAX { ABRIDGED_COUNT_MAX - 1 } else { count };
+        if kept == count && arguments.clone().all(|it| it.len() <= ABRIDGED_BYTES_MAX) {
+            return Self::gather(arguments);
+        }
+        let cut = |word: &[u8]| match word.len().saturating_sub(ABRIDGED_BYTES_MAX) {
+            0 => word.to_vec(),
+            more => [&word[..ABRIDGED_BYTES_MAX], format!("... ({more} more bytes)").as_bytes()].concat(),
+        };
+        let mut words: Vec<Vec<u8>> = arguments.take(kept).map(cut).collect();
+        if kept < count {
+            words.push(format!("... ({} more arguments)", count - kept).into_bytes());
+        }
+        Self::of(&words)
     }
 
     /// A command from its words.

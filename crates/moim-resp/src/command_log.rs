@@ -1,11 +1,12 @@
-//! The latest slow or large commands, for `SLOWLOG` and `COMMANDLOG`. An entry has the command's name and its client, but
-//! no arguments, because keys and values must stay out of logs.
+//! The latest slow or large commands, for `SLOWLOG` and `COMMANDLOG`. An entry has the command's name and its client.
+//! On a standalone port it also has the keys. It never has other arguments, because values must stay out of logs.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use super::command::{self, Flag};
+use super::arguments::{Arguments, OwnedArguments};
+use super::command::{self, Command, Flag};
 use super::connection::Connection;
 
 /// The most entries that a log can be configured to keep.
@@ -22,10 +23,20 @@ pub struct Entry {
     pub amount: u64,
     /// The command's name, as in `config|get`.
     pub command: &'static str,
+    /// Its first keys, if its port logs them.
+    pub(crate) keys: Option<OwnedArguments>,
     /// The client's address.
     pub peer: SocketAddr,
     /// The name that the client has given itself.
     pub client: String,
+}
+
+/// Copies the keys of a command, if the connection's port logs them.
+pub(crate) fn keys_to_log(connection: &Connection, command: &Command, arguments: Arguments<'_>) -> Option<Box<OwnedArguments>> {
+    (connection.server.settings.is_standalone(connection.port) && command.has_keys()).then(|| {
+        let keys = command.key_places(arguments).map(|at| arguments.get(at));
+        Box::new(OwnedArguments::abridged(keys))
+    })
 }
 
 /// The logs of one node.
@@ -93,7 +104,7 @@ impl CommandLog {
 
     /// Logs the command at this index of the table, if the amount reaches the threshold. On an overloaded node every
     /// command is slow, so this formats nothing.
-    pub(crate) fn note(&self, connection: &Connection, index: usize, amount: impl TryInto<u64>) {
+    pub(crate) fn note(&self, connection: &Connection, index: usize, keys: Option<&OwnedArguments>, amount: impl TryInto<u64>) {
         let amount = amount.try_into().unwrap_or(u64::MAX);
         let is_reached = u64::try_from(self.threshold.get()).is_ok_and(|least| amount >= least);
         if !is_reached || command::at(index).has(Flag::SKIP_SLOWLOG) {
@@ -105,6 +116,7 @@ impl CommandLog {
             logged_us: moim_runtime::clock::wall_micros().max(earliest_us),
             amount,
             command: command::at(index).name,
+            keys: keys.cloned(),
             peer: connection.peer,
             client: connection.session.borrow().name.clone(),
         });

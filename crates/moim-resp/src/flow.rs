@@ -5,6 +5,7 @@ use std::time::Instant;
 
 pub(crate) use moim_router::CommandNumber;
 
+use super::arguments::OwnedArguments;
 use super::encode::Reply;
 use super::memcached::binary::Frame;
 use super::reply_sizes::ReplySizes;
@@ -25,6 +26,8 @@ pub(crate) struct Load {
 pub(crate) struct PendingReply {
     /// Its index in the command table.
     pub(crate) command: usize,
+    /// Its keys, for the logs of slow and large commands.
+    pub(crate) keys: Option<Box<OwnedArguments>>,
     /// When it was executed.
     pub(crate) started: Instant,
     /// Whether its reply is suppressed.
@@ -103,6 +106,7 @@ impl Flow {
         let load = Load::default();
         self.replies.push_back(PendingReply {
             command,
+            keys: None,
             started,
             muted: false,
             queued: None,
@@ -150,6 +154,13 @@ impl Flow {
     pub(crate) fn set_queued(&mut self, number: CommandNumber, queued: usize) {
         if let Some(pending) = self.pending(number) {
             pending.queued = u32::try_from(queued).ok();
+        }
+    }
+
+    /// Keeps the keys of a command until it can be logged.
+    pub(crate) fn set_keys(&mut self, number: CommandNumber, keys: Box<OwnedArguments>) {
+        if let Some(pending) = self.pending(number) {
+            pending.keys = Some(keys);
         }
     }
 

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::pubsub::Kind;
 use moim_router::{LocalFuture, LocalNode, Router, failure};
 use moim_runtime::audit::Audit;
@@ -18,6 +19,7 @@ use moim_runtime::shards::Shard;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
+use super::arguments::OwnedArguments;
 use super::client_ids::ClientIds;
 use super::command::{self, CommandFeed, Configuration, Sentinel};
 use super::command_log::CommandLogs;
@@ -273,6 +275,11 @@ impl RedisServer {
         self.logs.slow.latest(count)
     }
 
+    /// Whether the cluster has reached a feature level.
+    pub(crate) fn has_level(&self, level: FeatureLevel) -> bool {
+        self.node.record(|record| record.is_some_and(|it| it.level >= level))
+    }
+
     pub(crate) fn is_draining(&self) -> bool {
         self.stopping.get() == Stopping::Draining
     }
@@ -324,6 +331,7 @@ impl RedisServer {
         &self,
         connection: &Connection,
         command: usize,
+        keys: Option<&OwnedArguments>,
         took: Duration,
         reply: &Reply,
     ) {
@@ -332,8 +340,8 @@ impl RedisServer {
             return self
                 .count(|stats| stats.memcached.count_command(command, took, error.is_some()));
         }
-        self.logs.slow.note(connection, command, took.as_micros());
-        self.logs.large_replies.note(connection, command, reply.weight());
+        self.logs.slow.note(connection, command, keys, took.as_micros());
+        self.logs.large_replies.note(connection, command, keys, reply.weight());
         let mut stats = self.stats.borrow_mut();
         if let Some(error) = error {
             stats.count_error(error);

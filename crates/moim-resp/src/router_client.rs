@@ -6,10 +6,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use moim_commands::acl::{Denial, Permissions};
-use moim_commands::program::{Answers, Channel, Need, SubscriberCounts};
+use moim_commands::program::{Answers, Channel, Need, ScriptOptions, ScriptReport, SubscriberCounts};
 use moim_commands::{Arguments, OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_core::ring::Partition;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::pubsub::Publication;
 use moim_protocol::tracking::Caller;
 use moim_router::answer::mismatch;
@@ -110,8 +111,18 @@ impl Client for Connection {
         access::deny_queued(self, command, denial)
     }
 
-    fn note_script_denial(&self, denial: &Denial) {
-        self.note_denial("lua", "", denial);
+    fn script_options(&self) -> Option<Box<ScriptOptions>> {
+        let is_monitored = self.server.command_feed.is_recording();
+        let user = self.user_in_denials();
+        ((is_monitored || user.is_some()) && self.server.has_level(FeatureLevel::OWNER_SETS))
+            .then(|| Box::new(ScriptOptions { is_monitored, user }))
+    }
+
+    fn note_script_report(&self, namespace: NamespaceId, report: &ScriptReport) {
+        if let Some(denial) = &report.denied {
+            self.note_denial("lua", "", denial);
+        }
+        self.server.command_feed.record_script(self, namespace, &report.calls);
     }
 
     fn track_queued(&self, arguments: Arguments<'_>) {

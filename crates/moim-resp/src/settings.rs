@@ -101,8 +101,8 @@ impl RespSettings {
         port == Port::Plain && self.plain_port_mode != PlainPortMode::Node
     }
 
-    /// Whether this port rejects the commands of Redis Cluster.
-    pub(super) fn hides_cluster(&self, port: Port) -> bool {
+    /// Whether this port answers as a standalone Redis, even where that differs from the answers of Moim's earlier releases.
+    pub(super) fn is_standalone(&self, port: Port) -> bool {
         self.plain_port_mode == PlainPortMode::Standalone && port == Port::Plain
     }
 

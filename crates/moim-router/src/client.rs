@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_commands::acl::{Denial, Permissions};
-use moim_commands::program::{Answers, Channel, Need, SubscriberCounts};
+use moim_commands::program::{Answers, Channel, Need, ScriptOptions, ScriptReport, SubscriberCounts};
 use moim_commands::{Arguments, OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_core::ring::Partition;
@@ -103,8 +103,13 @@ pub trait Client {
         Reply::error(denial.error())
     }
 
-    /// Logs the denial of a script's command.
-    fn note_script_denial(&self, _denial: &Denial) {}
+    /// The options for the connection's scripts, unless they are the defaults.
+    fn script_options(&self) -> Option<Box<ScriptOptions>> {
+        None
+    }
+
+    /// Logs the denial and the commands of scripts that have run in this namespace.
+    fn note_script_report(&self, _namespace: NamespaceId, _report: &ScriptReport) {}
 
     /// Tracks the keys of a queued command that is about to run, if the client caches them.
     fn track_queued(&self, _arguments: Arguments<'_>) {}

@@ -30,12 +30,12 @@ impl Connection {
         Self { client }
     }
 
-    /// Removes the denial that a script has met from its outcome, and logs it.
-    pub(crate) fn take_script_denial(&self, outcome: &mut Outcome) {
-        if let Outcome::Ran(ProgramResult::Done { denied, .. }) = outcome
-            && let Some(denial) = denied.take()
+    /// Removes the report about scripts from an outcome, and logs it.
+    pub(crate) fn take_script_report(&self, namespace: NamespaceId, outcome: &mut Outcome) {
+        if let Outcome::Ran(ProgramResult::Done { report, .. }) = outcome
+            && let Some(report) = report.take()
         {
-            self.client.note_script_denial(&denial);
+            self.client.note_script_report(namespace, &report);
         }
     }
 }

@@ -412,7 +412,7 @@ impl Connection {
         namespace: NamespaceId,
     ) -> Reply {
         if matches!(shape, Shape::Plan(_)) {
-            self.take_script_denial(&mut outcome);
+            self.take_script_report(namespace, &mut outcome);
         }
         let reply = shape.reply(outcome, namespace, &self.router.node);
         match (shape, &reply) {

@@ -46,6 +46,7 @@ pub fn code_of(
     Code {
         caller: connection.client.caller(&commands, false),
         permissions: has_script.then(|| connection.client.permissions()).flatten(),
+        script_options: has_script.then(|| connection.client.script_options()).flatten(),
         commands,
         is_transaction,
         protocol: session.protocol,
@@ -242,7 +243,7 @@ impl Plan {
     }
 
     fn reply(&self, mut outcome: Outcome, connection: &Connection) -> Reply {
-        connection.take_script_denial(&mut outcome);
+        connection.take_script_report(self.template.namespace, &mut outcome);
         Shape::Program.reply(outcome, self.template.namespace, &connection.router.node)
     }
 

@@ -42,6 +42,17 @@ impl Denial {
         Self { reason, object }
     }
 
+    /// The error without its code, if Redis 8 words it differently from Redis 7.0.
+    pub fn cause_in_redis_8(&self, user: &str) -> Option<String> {
+        let object = String::from_utf8_lossy(&self.object);
+        match self.reason {
+            Reason::Command => Some(format!("User {user} has no permissions to run the '{object}' command")),
+            Reason::Key => Some("No permissions to access a key".to_owned()),
+            Reason::Channel => Some("No permissions to access a channel".to_owned()),
+            Reason::Namespace | Reason::SortOption => None,
+        }
+    }
+
     /// The text of the error reply, as Redis 7.0 words it. Rules about namespaces, and their errors, are Valkey's.
     pub fn error(&self) -> String {
         let object = String::from_utf8_lossy(&self.object);

@@ -14,12 +14,14 @@ use crate::{Arguments, Keys, Reply};
 pub(crate) struct Guard {
     /// `None` allows everything.
     permissions: Option<Arc<Permissions>>,
+    /// The user's name, if denials have the wording of Redis 8.
+    user: Option<String>,
     denial: Option<Denial>,
 }
 
 impl Guard {
-    pub(crate) fn new(permissions: Option<Arc<Permissions>>) -> Self {
-        Self { permissions, denial: None }
+    pub(crate) fn new(permissions: Option<Arc<Permissions>>, user: Option<String>) -> Self {
+        Self { permissions, user, denial: None }
     }
 
     /// Removes and returns the run's first denial.
@@ -50,7 +52,9 @@ impl Keys {
             return Ok(());
         };
         let cannot = |what: &str| format!("ERR The user executing the script can't {what}");
+        let cause = self.guard.user.as_deref().and_then(|user| denial.cause_in_redis_8(user));
         let text = match denial.reason {
+            _ if let Some(cause) = cause => format!("ERR ACL failure in script: {cause}"),
             Reason::Command => cannot("run this command or subcommand"),
             Reason::Key => {
                 cannot("access at least one of the keys mentioned in the command arguments")

@@ -150,10 +150,10 @@ fn a_program_carries_its_permissions_and_returns_its_first_denial() {
 
     let mut keys = Keys::default();
     keys.begin(NOW_MS);
-    let ProgramResult::Done { reply, denied, .. } = code.run(&mut keys, &mut Relay) else {
+    let ProgramResult::Done { reply, report, .. } = code.run(&mut keys, &mut Relay) else {
         panic!("a run always has a reply")
     };
-    assert_eq!(denied.as_deref(), Some(&Denial::new(Reason::Key, b"b")));
+    assert_eq!(report.unwrap().denied, Some(Denial::new(Reason::Key, b"b")));
     let reply = reply.as_bytes();
     assert!(reply.starts_with(b"*3\r\n+OK\r\n-ERR The user executing the script can't access"));
     let next = Code::transaction(commands).run(&mut keys, &mut Relay);

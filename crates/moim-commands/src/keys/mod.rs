@@ -114,6 +114,7 @@ pub struct Keys {
     run: Run,
     pub(crate) outbox: crate::publish::Outbox,
     pub(crate) guard: crate::acl::Guard,
+    pub(crate) recorded: Option<crate::program::RecordedCalls>,
     pub(crate) selected: crate::program::Selected,
     pub(crate) trace: crate::trace::Trace,
     pub(crate) notifier: Option<crate::events::Notifier>,

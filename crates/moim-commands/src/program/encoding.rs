@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use moim_core::codec::{DecodeError, Put, Reader};
 
-use super::{Answers, Channel, Code, MessageTicket};
+use super::{Answers, Channel, Code, MessageTicket, ScriptOptions};
 use crate::acl::Permissions;
 use crate::trace::Caller;
 use crate::{KeyQuery, KeyType, Listings, OwnedArguments, Protocol, TtlPolicy};
@@ -14,6 +14,7 @@ const LAYOUT: u8 = 1;
 /// The flags in the byte of the layout.
 const IGNORES_LIMIT: u8 = 128;
 const HAS_TICKET: u8 = 64;
+const HAS_SCRIPT_OPTIONS: u8 = 8;
 
 const RESP3: u8 = 1;
 const TRANSACTION: u8 = 2;
@@ -38,7 +39,7 @@ impl Code {
             | mark(HAS_ANSWERS, answers.is_some())
             | mark(RESTRICTED, self.permissions.is_some());
         let flags =
-            mark(IGNORES_LIMIT, self.ignores_limit) | mark(HAS_TICKET, self.ticket.is_some());
+            mark(IGNORES_LIMIT, self.ignores_limit) | mark(HAS_TICKET, self.ticket.is_some()) | mark(HAS_SCRIPT_OPTIONS, self.script_options.is_some());
         out.extend([LAYOUT | flags, marks]);
         out.put_varint(self.ttl.default_ms);
         out.put_varint(self.ttl.max_ms);
@@ -52,6 +53,9 @@ impl Code {
         }
         if let Some(permissions) = &self.permissions {
             out.put_length_prefixed(&permissions.rules());
+        }
+        if let Some(options) = &self.script_options {
+            options.encode(out);
         }
         out.put_varint(self.commands.len() as u64);
         for command in &self.commands {
@@ -74,7 +78,7 @@ impl Code {
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let layout = reader.u8("layout")?;
-        if layout & !(IGNORES_LIMIT | HAS_TICKET) != LAYOUT {
+        if layout & !(IGNORES_LIMIT | HAS_TICKET | HAS_SCRIPT_OPTIONS) != LAYOUT {
             return Err(DecodeError::Invalid("layout"));
         }
         let marks = reader.u8("marks")?;
@@ -88,6 +92,7 @@ impl Code {
         let caller = (marks & TRACED != 0).then(|| Caller::decode(&mut reader)).transpose()?;
         let permissions =
             (marks & RESTRICTED != 0).then(|| permissions(&mut reader)).transpose()?;
+        let script_options = (layout & HAS_SCRIPT_OPTIONS != 0).then(|| ScriptOptions::decode(&mut reader)).transpose()?;
         let mut commands = Vec::new();
         for _ in 0..reader.count("commands", reader.remaining())? {
             commands.push(OwnedArguments::decode(&mut reader)?);
@@ -112,6 +117,7 @@ impl Code {
             may_span: marks & MAY_SPAN != 0,
             caller,
             permissions,
+            script_options: script_options.map(Box::new),
             ignores_limit: layout & IGNORES_LIMIT != 0,
             ticket: ticket.map(Box::new),
         })

@@ -10,6 +10,7 @@ mod encoding;
 mod output;
 mod result;
 mod script_names;
+mod script_report;
 mod step_limit;
 mod ticket;
 
@@ -23,6 +24,7 @@ pub(crate) use self::databases::Selected;
 use self::output::Output;
 pub use self::result::ProgramResult;
 pub use self::script_names::{no_script, sha1_hex};
+pub use self::script_report::{RecordedCalls, ScriptOptions, ScriptReport};
 pub use self::step_limit::StepLimit;
 pub use self::ticket::MessageTicket;
 use crate::acl::{Guard, Permissions};
@@ -59,6 +61,8 @@ pub struct Code {
     pub caller: Option<crate::trace::Caller>,
     /// The permissions of the program's scripts; `None` allows everything. The client's node checks other commands.
     pub permissions: Option<Arc<Permissions>>,
+    /// The options of its scripts, unless they are the defaults.
+    pub script_options: Option<Box<ScriptOptions>>,
     /// Whether the program may add data to a full namespace, because it finishes a move.
     pub ignores_limit: bool,
     /// Set by the client's node if the program may publish messages.
@@ -141,6 +145,7 @@ impl Code {
             may_span: false,
             caller: None,
             permissions: None,
+            script_options: None,
             ignores_limit: false,
             ticket: None,
         }
@@ -171,7 +176,9 @@ impl Code {
         keys.set_wants_wake_up(self.wants_wake_up);
         keys.set_may_span(self.may_span);
         keys.trace.begin(self.caller);
-        keys.guard = Guard::new(self.permissions.clone());
+        let options = self.script_options.as_deref();
+        keys.guard = Guard::new(self.permissions.clone(), options.and_then(|it| it.user.clone()));
+        keys.recorded = options.is_some_and(|it| it.is_monitored).then(RecordedCalls::default);
         keys.check_room_for_program(self);
         let (mut out, mut has_failed_script) = (Output::default(), false);
         if self.is_transaction {
@@ -200,10 +207,11 @@ impl Code {
             keys.look_ahead(|copy| drop(self.run(copy, scripts)));
         }
         keys.trace.omit_declared(&self.commands);
-        let (published, denied) = (keys.outbox.take(), keys.guard.take_denial().map(Box::new));
+        let published = keys.outbox.take();
+        let report = ScriptReport::of(keys.guard.take_denial(), keys.recorded.take());
         let reply = if keys.is_refused() { out.encoded } else { out.finish(self.protocol) };
         let ticket = if published.is_empty() { None } else { self.ticket.clone() };
-        ProgramResult::Done { reply: reply.into(), published, ticket, denied }
+        ProgramResult::Done { reply: reply.into(), published, ticket, report }
     }
 }
 

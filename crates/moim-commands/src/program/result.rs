@@ -1,12 +1,12 @@
 //! The result of a program, and its bytes between nodes.
 //!
-//! A reply travels as its RESP bytes. A ticket, published messages and then a denial may precede it, each after a tag. A need is
-//! sent in place of the reply. No RESP reply begins with one of the tags.
+//! A reply travels as its RESP bytes. A ticket, published messages, a denial and then recorded commands may precede it, each
+//! after a tag. A need is sent in place of the reply. No RESP reply begins with one of the tags.
 
 use bytes::Bytes;
 use moim_core::codec::{Put as _, Reader};
 
-use super::{Channel, MessageTicket, Need};
+use super::{Channel, MessageTicket, Need, RecordedCalls, ScriptReport};
 use crate::acl::{Denial, Reason};
 use crate::publish::Publication;
 use crate::{EncodedReply, KeyQuery, OwnedArguments};
@@ -21,6 +21,7 @@ mod tag {
     pub(super) const PUBLISHED: u8 = 8;
     pub(super) const TICKET: u8 = 9;
     pub(super) const DENIED: u8 = 16;
+    pub(super) const CALLS: u8 = 17;
 }
 
 /// The reasons of a denial, at the positions that encode them.
@@ -41,8 +42,8 @@ pub enum ProgramResult {
         published: Vec<Publication>,
         /// The program's ticket, if it has any messages.
         ticket: Option<Box<MessageTicket>>,
-        /// The first command that a script was denied. The client's node logs it.
-        denied: Option<Box<Denial>>,
+        /// The facts about its scripts that the client's node logs.
+        report: Option<Box<ScriptReport>>,
     },
     /// The program did not run, because a watched key has changed.
     WatchedKeyChanged,
@@ -53,7 +54,7 @@ pub enum ProgramResult {
 impl ProgramResult {
     /// A result that consists of a reply only.
     pub fn of(reply: impl Into<EncodedReply>) -> Self {
-        Self::Done { reply: reply.into(), published: Vec::new(), ticket: None, denied: None }
+        Self::Done { reply: reply.into(), published: Vec::new(), ticket: None, report: None }
     }
 
     /// The reply, if the program has one.
@@ -66,11 +67,11 @@ impl ProgramResult {
         if let Self::Done { published, .. } = self { std::mem::take(published) } else { Vec::new() }
     }
 
-    /// The approximate size of the reply and the messages, in bytes.
+    /// The approximate size of the reply, the messages and the recorded commands, in bytes.
     pub fn weight(&self) -> usize {
-        let Self::Done { reply, published, .. } = self else { return 0 };
+        let Self::Done { reply, published, report, .. } = self else { return 0 };
         let framed = |it: &Publication| it.channel.len() + it.payload.len() + 3;
-        reply.as_bytes().len() + published.iter().map(framed).sum::<usize>()
+        reply.as_bytes().len() + published.iter().map(framed).sum::<usize>() + report.as_ref().map_or(0, |it| it.calls.bytes)
     }
 
     /// The bytes for another node; `None` if a watched key has changed.
@@ -89,8 +90,8 @@ impl ProgramResult {
             Self::Needs(Need::Subscribers(Channel { is_sharded, name })) => {
                 (vec![tag::SUBSCRIBERS, u8::from(*is_sharded)], name.clone())
             }
-            Self::Done { reply, published, ticket, denied } => (
-                encode_prefix(ticket.as_deref(), published, denied.as_deref()),
+            Self::Done { reply, published, ticket, report } => (
+                encode_prefix(ticket.as_deref(), published, report.as_deref()),
                 reply.as_bytes().clone(),
             ),
         };
@@ -136,10 +137,17 @@ impl ProgramResult {
         if bytes.first() == Some(&tag::DENIED) {
             let mut reader = Reader::new(bytes.slice(1..));
             let reason = *REASONS.get(usize::from(reader.u8("reason").ok()?))?;
-            denied = Some(Box::new(Denial::new(reason, &reader.slice("object").ok()?)));
+            denied = Some(Denial::new(reason, &reader.slice("object").ok()?));
             bytes = reader.rest();
         }
-        Some(Self::Done { reply: bytes.into(), published, ticket, denied })
+        let mut calls = None;
+        if bytes.first() == Some(&tag::CALLS) {
+            let mut reader = Reader::new(bytes.slice(1..));
+            calls = Some(RecordedCalls::decode(&mut reader).ok()?);
+            bytes = reader.rest();
+        }
+        let report = ScriptReport::of(denied, calls);
+        Some(Self::Done { reply: bytes.into(), published, ticket, report })
     }
 }
 
@@ -147,7 +155,7 @@ impl ProgramResult {
 fn encode_prefix(
     ticket: Option<&MessageTicket>,
     published: &[Publication],
-    denied: Option<&Denial>,
+    report: Option<&ScriptReport>,
 ) -> Vec<u8> {
     let mut out = Vec::new();
     if let Some(ticket) = ticket {
@@ -158,10 +166,15 @@ fn encode_prefix(
         out.push(tag::PUBLISHED);
         Publication::encode_all(published, &mut out);
     }
+    let Some(ScriptReport { denied, calls }) = report else { return out };
     if let Some(denial) = denied {
         let number = (0..).zip(REASONS).find(|(_, reason)| *reason == denial.reason);
         out.extend([tag::DENIED, number.map_or(0, |(number, _)| number)]);
         out.put_length_prefixed(&denial.object);
+    }
+    if !calls.commands.is_empty() {
+        out.push(tag::CALLS);
+        calls.encode(&mut out);
     }
     out
 }
@@ -175,12 +188,12 @@ mod tests {
     #[test]
     fn results_keep_their_released_bytes() {
         let message = Publication { is_sharded: true, channel: "c".into(), payload: "hi".into() };
-        let denied = Some(Box::new(Denial::new(Reason::Key, b"k")));
+        let report = ScriptReport::of(Some(Denial::new(Reason::Key, b"k")), None);
         let full = ProgramResult::Done {
             reply: ":1\r\n".into(),
             published: vec![message],
             ticket: None,
-            denied,
+            report,
         };
         for (result, bytes) in [
             (ProgramResult::WatchedKeyChanged, None),
@@ -197,7 +210,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_decode_to_a_stable_result(bytes in proptest::collection::vec(0_u8..17, 0..3)) {
+        fn any_bytes_decode_to_a_stable_result(bytes in proptest::collection::vec(0_u8..18, 0..3)) {
             let result = ProgramResult::decode(Some([&*bytes, b"+OK\r\n"].concat().into()));
             prop_assert_eq!(ProgramResult::decode(result.encode()), result);
         }

@@ -150,6 +150,17 @@ fn monitor(cluster: &Cluster) -> Result<()> {
         let line = monitor.receive()?.to_string();
         ensure!(line.contains(" [0 127.0.0.1:") && line.ends_with(expected), "{line}");
     }
+    // Each script runs more than once, because it does not declare its keys.
+    for (server, database) in [(1, "0"), (2, "0"), (3, "16")] {
+        let mut client = cluster.redis(server)?;
+        client.expect(&["SELECT", database])?;
+        client.expect(&["EVAL", "redis.call('get', 'x') redis.call('set', 'y', 1)", "0"])?;
+        let get = format!(r#"[{database} lua] "get" "x""#);
+        for expected in ["SELECT", "EVAL", &get, r#" lua] "set" "y" "1""#] {
+            let line = monitor.receive()?.to_string();
+            ensure!(line.contains(expected), "{line} lacks {expected}");
+        }
+    }
     check(&mut monitor, "RESET", "RESET")?;
     check(&mut monitor, "CLIENT INFO", "flags=N")
 }

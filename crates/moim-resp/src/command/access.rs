@@ -67,11 +67,11 @@ pub(super) fn deny(connection: &Connection, command: &Command, denial: &Denial) 
         connection.routing.forget_kept();
         return Reply::error(format!(
             "EXECABORT Transaction discarded because of: {}",
-            denial.error()
+            connection.denial_error(denial)
         ));
     }
     connection.routing.session.borrow_mut().break_transaction();
-    Reply::error(denial.error())
+    Reply::error(connection.denial_error(denial))
 }
 
 /// Logs a command that is checked again by `EXEC` and denied, and returns its reply.
@@ -126,6 +126,17 @@ impl Connection {
         }
     }
 
+    /// The name of a restricted user, if its denials have the wording of Redis 8.
+    pub(crate) fn user_in_denials(&self) -> Option<String> {
+        let user = &self.session.borrow().user;
+        (user.is_restricted && self.server.settings.is_standalone(self.port)).then(|| user.name.clone())
+    }
+
+    fn denial_error(&self, denial: &Denial) -> String {
+        let cause = self.user_in_denials().and_then(|user| denial.cause_in_redis_8(&user));
+        cause.map_or_else(|| denial.error(), |cause| format!("NOPERM {cause}"))
+    }
+
     fn audit_context(&self, of_redis: &'static str) -> &'static str {
         if self.port == Port::Memcached { "memcached" } else { of_redis }
     }
@@ -178,7 +189,7 @@ impl Connection {
     pub(crate) fn recheck_blocked(&self, command: Arguments<'_>) -> Option<Reply> {
         let denial = self.has_new_rules.take().then(|| recheck(self, command).err())??;
         self.note_denial("toplevel", self.seen.command.get(), &denial);
-        Some(Reply::error(denial.error()))
+        Some(Reply::error(self.denial_error(&denial)))
     }
 
     /// Counts and logs a denied command. A script's command is not known here, so its name is empty.

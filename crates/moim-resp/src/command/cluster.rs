@@ -24,7 +24,7 @@ const PROBING_LIBRARIES: [&str; 2] = ["rueidis", "valkey"];
 
 /// Rejects a command of Redis Cluster on a port that presents itself as a standalone Redis.
 pub(super) fn check_enabled(call: &Call<'_>) -> Result<(), Reply> {
-    if call.server().settings.hides_cluster(call.connection.port)
+    if call.server().settings.is_standalone(call.connection.port)
         && (call.command.parent() == Some("cluster")
             || matches!(call.command.name, "readonly" | "readwrite" | "asking" | "clusterscan"))
     {

@@ -14,6 +14,7 @@ use super::{Call, Decided};
 const DEFAULT_COUNT: i64 = 10;
 
 const NOT_KEPT: &str = "... (arguments are not kept)";
+const OTHERS_NOT_KEPT: &str = "... (other arguments are not kept)";
 
 #[derive(Clone, Copy)]
 enum Operation {
@@ -89,7 +90,9 @@ impl Operation {
 
 /// Tools recognise new entries by their growing ids, so the id in a merged log is the entry's time.
 fn describe(entry: Entry, is_merged: bool) -> Reply {
-    let words = entry.command.split('|').chain([NOT_KEPT]).map(Reply::word);
+    let keys = entry.keys.iter().flat_map(|keys| keys.borrow().skip(0)).map(Reply::copy);
+    let rest = Reply::word(if entry.keys.is_some() { OTHERS_NOT_KEPT } else { NOT_KEPT });
+    let words = entry.command.split('|').map(Reply::word).chain(keys).chain([rest]);
     Reply::Array(vec![
         Reply::count(if is_merged { entry.logged_us } else { entry.number }),
         Reply::count(entry.logged_us / 1_000_000),

@@ -6,12 +6,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Display;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use moim_commands::acl::Rights;
-use moim_core::NodeId;
+use moim_commands::program::RecordedCalls;
+use moim_core::{NamespaceId, NodeId};
 
 use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::connection::{Closing, Connection};
@@ -53,14 +55,34 @@ impl CommandFeed {
         if command.has(Flag::ADMIN) {
             return;
         }
-        if self.last_read.get().is_some_and(|last_read| last_read.elapsed() <= LEASE) {
-            return self.push(line(connection, command, arguments));
+        if self.is_recording() {
+            let start = line_start(connection, connection.namespace(), &connection.peer);
+            return self.push(line(start, arguments));
         }
         // The count tells a monitor that has fallen behind how many commands it has missed.
         self.end.set(self.end.get() + 1);
         if self.last_read.take().is_some() {
             self.bytes.set(0);
             self.lines.take();
+        }
+    }
+
+    /// Whether a monitor has read the feed recently.
+    pub(crate) fn is_recording(&self) -> bool {
+        self.last_read.get().is_some_and(|last_read| last_read.elapsed() <= LEASE)
+    }
+
+    /// Records the commands of scripts that have ended.
+    pub(crate) fn record_script(&self, connection: &Connection, namespace: NamespaceId, calls: &RecordedCalls) {
+        if !self.is_recording() {
+            return;
+        }
+        let start = line_start(connection, namespace, &"lua");
+        for command in &calls.commands {
+            self.push(line(start.clone(), command.borrow()));
+        }
+        if calls.skipped > 0 {
+            self.push(format!("{start} \"(skipped {} commands of the script)\"", calls.skipped).into());
         }
     }
 
@@ -88,20 +110,20 @@ impl CommandFeed {
 }
 
 /// The beginning of a line: the time, the database and the client.
-fn line_start(connection: &Connection) -> String {
+fn line_start(connection: &Connection, namespace: NamespaceId, source: &dyn Display) -> String {
     let node = &connection.server.node;
-    let database = client::database_number(connection.namespace(), node);
+    let database = client::database_number(namespace, node);
     let micros = moim_runtime::clock::wall_micros();
-    format!("{}.{:06} [{database} {}]", micros / 1_000_000, micros % 1_000_000, connection.peer)
+    format!("{}.{:06} [{database} {source}]", micros / 1_000_000, micros % 1_000_000)
 }
 
-fn line(connection: &Connection, command: &Command, arguments: Arguments<'_>) -> Bytes {
-    let first_secret = match command.name {
-        "auth" => 1,
-        "hello" => 2,
-        _ => usize::MAX,
+fn line(start: String, arguments: Arguments<'_>) -> Bytes {
+    let first_secret = match () {
+        () if arguments.is(0, "auth") => 1,
+        () if arguments.is(0, "hello") => 2,
+        () => usize::MAX,
     };
-    let mut line = line_start(connection).into_bytes();
+    let mut line = start.into_bytes();
     for (at, argument) in arguments.skip(0).enumerate() {
         let argument = if at < first_secret { argument } else { b"(redacted)" };
         let room = LINE_BYTES_MAX.saturating_sub(line.len());
@@ -158,7 +180,7 @@ impl Monitor {
             let start = self.positions.borrow_mut().insert(node, end).unwrap_or(end);
             let recorded = usize::try_from(end.saturating_sub(start)).unwrap_or(0);
             if let skipped @ 1.. = recorded.saturating_sub(page.len() - 1) {
-                let start = line_start(connection);
+                let start = line_start(connection, connection.namespace(), &connection.peer);
                 lines.push(
                     format!("{start} \"(skipped {skipped} commands of node {node})\"").into(),
                 );

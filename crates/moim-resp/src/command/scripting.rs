@@ -54,6 +54,9 @@ fn call_from_script(keys: &mut Keys, arguments: Arguments<'_>, read_only: bool) 
     if uses_data && let Err(error) = keys.require_selected_database() {
         return error;
     }
+    if !command.has(Flag::ADMIN) {
+        keys.record_call(arguments);
+    }
     match moim_commands::table::find(arguments) {
         Some(command) => command.call(keys, arguments),
         None if command.name == "select" => keys.select(arguments),

@@ -129,12 +129,12 @@ const OWN: &[moim_commands::table::Command<Function>] = commands! {
     "latency|histogram" -2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) {VARIES ALL_NODES SPECIAL_RESPONSE} Server "7.0.0" server::histogram, "Returns the latency distribution of commands.";
     "latency|help" 2 [LOADING STALE] (0 0 0) Server "2.8.13" introspect::help, "Lists the subcommands.";
     "slowlog" -2 [CONTAINER] (0 0 0) Server "2.2.12" refused::subcommand, "Subcommands for the log of slow commands.";
-    "slowlog|get" -2 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES VARIES} Server "2.2.12" command_log::run, "Returns the latest slow commands, without their arguments.";
+    "slowlog|get" -2 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES VARIES} Server "2.2.12" command_log::run, "Returns the latest slow commands, without their values.";
     "slowlog|len" 2 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES AGG_SUM VARIES} Server "2.2.12" command_log::run, "Returns the number of entries in the slow log.";
     "slowlog|reset" 2 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Server "2.2.12" command_log::run, "Clears the slow log.";
     "slowlog|help" 2 [LOADING STALE] (0 0 0) Server "6.2.0" introspect::help, "Lists the subcommands.";
     "commandlog" -2 [CONTAINER] (0 0 0) Server "8.1.0" refused::subcommand, "Subcommands for the logs of slow commands, large requests and large replies.";
-    "commandlog|get" 4 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES VARIES} Server "8.1.0" command_log::run, "Returns the latest commands of a log, without their arguments.";
+    "commandlog|get" 4 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES VARIES} Server "8.1.0" command_log::run, "Returns the latest commands of a log, without their values.";
     "commandlog|len" 3 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES AGG_SUM VARIES} Server "8.1.0" command_log::run, "Returns the number of entries in a log.";
     "commandlog|reset" 3 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Server "8.1.0" command_log::run, "Clears a log.";
     "commandlog|help" 2 [LOADING STALE] (0 0 0) Server "8.1.0" introspect::help, "Lists the subcommands.";

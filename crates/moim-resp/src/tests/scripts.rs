@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use moim_protocol::status::PeerState;
+use moim_runtime::config::PlainPortMode;
 use moim_runtime::identity::PasswordDigest;
 
 use super::harness::{Client, Ports, encode, on_loop, words};
@@ -145,6 +146,7 @@ fn set(settings: &mut RespSettings, setting: &str) {
     match name {
         "password" => settings.password = Some(PasswordDigest::of(value.as_bytes())),
         "has_peer_secret" => settings.has_peer_secret = value.parse().unwrap(),
+        "plain_port_mode" if value == "standalone" => settings.plain_port_mode = PlainPortMode::Standalone,
         "clients_max" => settings.clients_max = number(),
         "pipeline_max" => settings.pipeline_max = number(),
         "bulk_bytes_max" => settings.bulk_bytes_max = number(),

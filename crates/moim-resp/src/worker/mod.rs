@@ -41,6 +41,7 @@ use tokio::io::AsyncWrite;
 use tokio::time::Sleep;
 
 use crate::command::{self, Route};
+use crate::command_log::keys_to_log;
 use crate::connection::{Closing, Connection};
 use crate::encode::{Reply, Syntax};
 use crate::flow::{CommandNumber, Load};
@@ -216,7 +217,7 @@ impl Worker {
             {
                 *text = [word.as_bytes(), b" ", text].concat().into();
             }
-            connection.server.ended(&connection, pending.command, took, &reply);
+            connection.server.ended(&connection, pending.command, pending.keys.as_deref(), took, &reply);
             if let Some(queued) = pending.queued {
                 reply = failure::shaped_for_exec(reply, queued);
             }
@@ -318,8 +319,12 @@ impl Worker {
         let Some(load) = self.admit(demand) else { return false };
         let number = self.open_command(found.index, found.command.name);
         let large_requests = &self.connection.server.logs.large_requests;
-        large_requests.note(&self.connection, found.index, self.parser.command_bytes());
         let arguments = self.parser.arguments(&self.input[self.begin..]);
+        let keys = keys_to_log(&self.connection, found.command, arguments);
+        large_requests.note(&self.connection, found.index, keys.as_deref(), self.parser.command_bytes());
+        if let Some(keys) = keys {
+            self.connection.flow.borrow_mut().set_keys(number, keys);
+        }
         let route = command::execute(&self.connection, number, found, arguments);
         self.finish_command(number, load, route)
     }

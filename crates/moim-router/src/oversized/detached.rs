@@ -5,8 +5,8 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use moim_commands::acl::{Denial, Permissions};
-use moim_commands::program::{Answers, Code, Need};
+use moim_commands::acl::Permissions;
+use moim_commands::program::{Answers, Code, Need, ScriptOptions, ScriptReport};
 use moim_commands::{OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_protocol::Request;
@@ -18,6 +18,7 @@ struct Detached {
     routing: Routing,
     client: Rc<dyn Client>,
     permissions: Option<Arc<Permissions>>,
+    script_options: Option<Box<ScriptOptions>>,
 }
 
 /// Returns a connection with the options that `connection` had when it made this code.
@@ -35,7 +36,8 @@ pub(super) fn detach(
     // This also keeps blocking commands from waiting.
     routing.executing_bytes.set(code.weight());
     let (client, permissions) = (Rc::clone(&connection.client), code.permissions.clone());
-    Connection::of(Rc::new(Detached { routing, client, permissions }))
+    let script_options = code.script_options.clone();
+    Connection::of(Rc::new(Detached { routing, client, permissions, script_options }))
 }
 
 impl Client for Detached {
@@ -70,8 +72,12 @@ impl Client for Detached {
         self.permissions.clone()
     }
 
-    fn note_script_denial(&self, denial: &Denial) {
-        self.client.note_script_denial(denial);
+    fn script_options(&self) -> Option<Box<ScriptOptions>> {
+        self.script_options.clone()
+    }
+
+    fn note_script_report(&self, namespace: NamespaceId, report: &ScriptReport) {
+        self.client.note_script_report(namespace, report);
     }
 
     fn caller(&self, commands: &[OwnedArguments], wants_writes: bool) -> Option<Caller> {

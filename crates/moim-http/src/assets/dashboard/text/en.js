@@ -253,7 +253,7 @@ export const en = {
     client: "Client",
     empty: "No slow commands were reported.",
     partial: template("The log leaves out {0:node} that did not report."),
-    note: "Redis commands above slowlog-log-slower-than, which is 10 ms by default. Keys and values are never logged.",
+    note: "Redis commands above slowlog-log-slower-than, which is 10 ms by default. Keys and values are not shown.",
   },
   gossip: {
     title: "Gossip",

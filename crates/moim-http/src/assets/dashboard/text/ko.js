@@ -248,7 +248,7 @@ export const ko = {
     client: "클라이언트",
     empty: "보고된 느린 명령이 없습니다.",
     partial: template("보고하지 않은 노드 {0}개는 빠져 있습니다."),
-    note: "slowlog-log-slower-than(기본 10 ms)보다 오래 걸린 Redis 명령입니다. 키와 값은 기록하지 않습니다.",
+    note: "slowlog-log-slower-than(기본 10 ms)보다 오래 걸린 Redis 명령입니다. 키와 값은 표시하지 않습니다.",
   },
   gossip: {
     title: "가십",
