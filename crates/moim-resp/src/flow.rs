@@ -86,6 +86,12 @@ impl Flow {
         self.unanswered
     }
 
+    /// Whether a command that began by this time has not ended. The last command can be left out.
+    pub(crate) fn runs_command_from(&self, time: Instant, skips_last: bool) -> bool {
+        let mut pending = self.replies.iter().rev().skip(skips_last.into());
+        pending.any(|it| it.reply.is_none() && it.started <= time)
+    }
+
     /// The part of the node's budget that the commands in progress take.
     pub(crate) fn cost(&self) -> usize {
         self.cost

@@ -112,6 +112,7 @@ pub struct RedisServer {
     pub(crate) rates: Rates,
     pub(crate) logs: CommandLogs,
     pub(crate) command_feed: CommandFeed,
+    pub(crate) pause: command::ClientPause,
     pub(crate) peer_calls: PeerCalls,
     pub(crate) sentinel: Sentinel,
     /// The time of the last attempt to reclaim buffers, and whether it succeeded.
@@ -162,6 +163,7 @@ impl RedisServer {
             },
             logs: CommandLogs::default(),
             command_feed: CommandFeed::default(),
+            pause: command::ClientPause::default(),
             peer_calls: PeerCalls::default(),
             sentinel: Sentinel::default(),
             reclaimed: Cell::default(),

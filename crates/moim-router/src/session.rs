@@ -106,6 +106,11 @@ impl Transaction {
         self.bytes
     }
 
+    /// The queued commands.
+    pub fn commands(&self) -> &[OwnedArguments] {
+        &self.commands
+    }
+
     /// The commands, in order.
     pub(crate) fn into_commands(self) -> Vec<OwnedArguments> {
         self.commands

@@ -11,6 +11,7 @@ use crate::one_server::{check, count_probes, probe, run};
 fn commands_about_the_server_cover_all_nodes() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     clients(&cluster, 2)?;
+    pause(&cluster)?;
     logs(&cluster)?;
     stored_scripts(&cluster)?;
     commands_in_scripts(&cluster)?;
@@ -72,6 +73,36 @@ fn clients(cluster: &Cluster, other: u16) -> Result<()> {
     })?;
     ensure!(far.receive().is_err(), "the connection is still open");
     Ok(())
+}
+
+fn pause(cluster: &Cluster) -> Result<()> {
+    let mut operator = cluster.redis(1)?;
+    let mut writer = cluster.redis(2)?;
+    let mut queuer = cluster.redis(3)?;
+    let mut leaver = probe(cluster, 3)?.0;
+    check(&mut queuer, "MULTI", "OK")?;
+    check(&mut queuer, "INCR paused", "QUEUED")?;
+    writer.send(&command(&["INCR", "paused"]).repeat(200))?;
+    check(&mut operator, "CLIENT PAUSE 3600000 WRITE", "OK")?;
+    let before = run(&mut operator, "GET paused")?.to_string();
+    writer.send(&command(&["EVAL", "return redis.call('incr', 'paused')", "0"]))?;
+    queuer.send(&command(&["EXEC"]))?;
+    leaver.send(&command(&["INCR", "paused"]))?;
+    drop(leaver);
+    eventually("the paused client has left", || {
+        ensure!(count_probes(&mut operator)? == 0);
+        Ok(())
+    })?;
+    for _ in 0..20 {
+        check(&mut operator, "GET paused", &before)?;
+    }
+    check(&mut operator, "CLIENT PAUSE 3600000 ALL", "OK")?;
+    check(&mut cluster.redis(2)?, "CLIENT UNPAUSE", "OK")?;
+    for _ in 0..201 {
+        writer.receive()?;
+    }
+    queuer.receive()?;
+    check(&mut operator, "GET paused", "202")
 }
 
 fn logs(cluster: &Cluster) -> Result<()> {

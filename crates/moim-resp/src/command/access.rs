@@ -105,7 +105,7 @@ pub(super) fn note_action(call: &Call<'_>) {
         "flushdb" => return note_flush(call.connection, call.connection.namespace()),
         "acl|log" if call.is(2, "RESET") => "runs ACL LOG RESET".to_owned(),
         "flushall" | "script|flush" | "config|set" | "config|resetstat" | "client|kill"
-        | "client|unblock" | "slowlog|reset" | "commandlog|reset" | "monitor" => {
+        | "client|pause" | "client|unpause" | "client|unblock" | "slowlog|reset" | "commandlog|reset" | "monitor" => {
             format!("runs {}", spelled(name))
         }
         _ => return,

@@ -1,4 +1,4 @@
-//! Commands about features of Redis that are always off in Moim: following a primary, and pauses.
+//! Commands about features of Redis that are always off in Moim, such as following a primary.
 //!
 //! Clients and tools check or reset these features without using them. So asking about a feature, or turning it off,
 //! gets the reply that Redis gives while the feature is off. Turning it on is rejected with the reason.

@@ -13,7 +13,7 @@ use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::encode::Reply;
 use super::super::peer_calls::PeerReplies;
 use super::super::redis_server::RedisServer;
-use super::{Call, Route, client, command_log, config, info, scripting, sentinel, table};
+use super::{Call, Route, client, command_log, config, info, pause, scripting, sentinel, table};
 
 /// Runs this node's part of a command that a client has sent to a peer.
 pub(crate) fn run_for_peer(server: &RedisServer, arguments: Arguments<'_>) -> Reply {
@@ -21,6 +21,8 @@ pub(crate) fn run_for_peer(server: &RedisServer, arguments: Arguments<'_>) -> Re
         "client|list" => client::list_here(server, arguments, None),
         "client|kill" => client::kill_here(server, arguments, None),
         "client|unblock" => client::unblock_here(server, arguments),
+        "client|pause" => pause::pause_here(server, arguments, None),
+        "client|unpause" => Ok(pause::unpause_here(server)),
         "config|set" => config::set_here(server, arguments),
         "config|resetstat" => Ok(config::resetstat_here(server)),
         "script|flush" => Ok(scripting::flush_here(server)),
@@ -39,9 +41,10 @@ pub(crate) fn run_for_peer(server: &RedisServer, arguments: Arguments<'_>) -> Re
 }
 
 /// A client's command, and the peers that must run it too.
+#[derive(Clone)]
 pub(super) struct Broadcast {
     server: Rc<RedisServer>,
-    command: OwnedArguments,
+    pub(super) command: OwnedArguments,
     pub(super) peers: Vec<NodeId>,
     pub(super) timeout: Duration,
 }

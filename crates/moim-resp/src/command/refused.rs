@@ -18,7 +18,6 @@ pub(super) const REPLICATION: &str =
 const RING: &str = "operators add and remove nodes with the moim command; see `moim node --help`";
 const STOPPING: &str =
     "clients cannot stop a node; send it SIGTERM, or remove it with `moim node leave`";
-const HOLDING: &str = "a node cannot pause the writes that clients send to other nodes";
 const HOT_KEYS: &str =
     "hot keys are always tracked; use `moim status --hot` or `redis-cli --hotkeys`";
 const COMPACTION: &str = "the commit log is compacted automatically";
@@ -51,7 +50,6 @@ pub(super) const NEVER: &[(&[&str], &str)] = &[
         RING,
     ),
     (&["shutdown"], STOPPING),
-    (&["client|pause"], HOLDING),
     (&["bgrewriteaof"], COMPACTION),
     (&["migrate"], COPYING),
     (&["debug", "module|load", "module|loadex", "module|unload"], INSIDE),

@@ -13,7 +13,7 @@ use super::super::arguments::Arguments;
 use super::super::encode::Reply;
 use super::{
     Call, Decided, Flag, acl, always_off, client, cluster, command_log, config, conversation,
-    flush, frequency, function, info, introspect, memory, moim, monitor, object, pubsub,
+    flush, frequency, function, info, introspect, memory, moim, monitor, object, pause, pubsub,
     random_key, refused, scripting, sentinel, server, tracking, wait,
 };
 
@@ -89,7 +89,8 @@ const OWN: &[moim_commands::table::Command<Function>] = commands! {
     "client|no-touch" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "7.2.0" client::no_touch, "Sets a flag that is shown by CLIENT INFO and has no other effect.";
     "client|reply" 3 [NOSCRIPT LOADING STALE NO_MULTI ALONE] (0 0 0) Connection "3.2.0" client::reply, "Turns replies on or off, or skips the next one.";
     "client|unblock" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "5.0.0" client::unblock, "Ends the wait of a blocked connection.";
-    "client|unpause" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "6.2.0" server::ok, "Does nothing: clients are never paused.";
+    "client|pause" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "3.0.0" pause::pause, "Holds back the commands or the writes of clients for some milliseconds.";
+    "client|unpause" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "6.2.0" pause::unpause, "Ends a pause of the clients.";
     "client|tracking" -3 [NOSCRIPT LOADING STALE ALONE] (0 0 0) Connection "6.0.0" tracking::tracking, "Turns invalidations for client-side caching on or off.";
     "client|caching" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "6.0.0" tracking::caching, "Decides whether the keys of the next command are tracked.";
     "client|trackinginfo" 2 [NOSCRIPT LOADING STALE] (0 0 0) Connection "6.2.0" tracking::trackinginfo, "Returns the tracking options of this connection.";

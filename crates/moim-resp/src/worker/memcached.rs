@@ -3,6 +3,7 @@
 use super::Worker;
 use super::pacing::Demand;
 use crate::encode::{Reply, Syntax};
+use crate::flow::Load;
 use crate::memcached::binary::{self, Frame};
 use crate::memcached::{self, Verb};
 use crate::parse::{ParseLimits, Progress, ProtocolError};
@@ -27,7 +28,7 @@ impl Worker {
         let line = self.parser.arguments(&self.input[self.begin..]);
         let verb = Verb::of(line.get(0));
         let demand = demand(verb, if verb.has_many_keys() { (line.len() - 1).max(1) } else { 1 });
-        let Some(load) = self.admit(demand) else { return false };
+        let Some(load) = self.admit_memcached(demand) else { return false };
         let number = self.open_command(demand.index, verb.name());
         let input = &self.input[self.begin..];
         let (line, data) = (self.parser.arguments(input), self.parser.memcached_data(input));
@@ -38,12 +39,17 @@ impl Worker {
     fn execute_binary(&mut self) -> bool {
         let frame = self.parser.binary_request(&self.input[self.begin..]).0.frame;
         let demand = demand(frame.verb(), 1);
-        let Some(load) = self.admit(demand) else { return false };
+        let Some(load) = self.admit_memcached(demand) else { return false };
         let number = self.open_command(demand.index, frame.verb().name());
         self.connection.flow.borrow_mut().set_frame(number, frame);
         let (header, head, data) = self.parser.binary_request(&self.input[self.begin..]);
         let route = binary::execute(&self.connection, header, head, data);
         self.finish_command(number, load, route)
+    }
+
+    fn admit_memcached(&mut self, demand: Demand) -> Option<Load> {
+        self.pacing.held_until = self.connection.server.pause.holds(|| demand.is_write);
+        if self.pacing.held_until.is_some() { None } else { self.admit(demand) }
     }
 
     /// Returns the syntax for a reply that is about to be sent. Ends the connection if no other reply may follow it.

@@ -8,6 +8,7 @@
 //! A command and all commands behind it stay in the input buffer while:
 //!
 //! - an earlier command of the connection must finish first;
+//! - `CLIENT PAUSE` holds it;
 //! - too many commands are in progress (`pacing`); or
 //! - the connection has no room for more replies.
 //!
@@ -196,6 +197,9 @@ impl Worker {
                 break;
             }
         }
+        if self.pacing.held_until.is_some() {
+            self.watch_blocked_client(context);
+        }
         self.routed.send_gathered();
         self.collect();
     }
@@ -305,6 +309,10 @@ impl Worker {
         let arguments = self.parser.arguments(&self.input[self.begin..]);
         let found = command::find(&self.connection, arguments);
         let demand = Demand::of(&found, arguments.len());
+        self.pacing.held_until = self.connection.server.pause.holds_command(&self.connection, &found);
+        if self.pacing.held_until.is_some() {
+            return false;
+        }
         if found.runs_alone() {
             // The earlier commands may have finished, with their replies not yet moved to the output.
             self.collect();

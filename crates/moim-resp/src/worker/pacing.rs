@@ -37,6 +37,8 @@ pub(super) struct Pacing {
     pub(super) is_paused: bool,
     /// When such a wait began, if its cause has been there at every check since.
     blocked_since: Option<Instant>,
+    /// The end of the `CLIENT PAUSE` that holds its next command.
+    pub(super) held_until: Option<Instant>,
 }
 
 /// A connection's place in the queue of the throttle.
@@ -73,7 +75,7 @@ impl Demand {
 impl Pacing {
     /// Whether the node, and not the client, is the reason that nothing happens.
     pub(super) fn is_waiting(&self) -> bool {
-        self.is_paused || self.place == Place::Queued
+        self.is_paused || self.held_until.is_some() || self.place == Place::Queued
     }
 }
 
@@ -81,6 +83,7 @@ impl Worker {
     /// Called when a poll begins.
     pub(super) fn begin_pacing(&mut self) {
         self.pacing.is_paused = false;
+        self.pacing.held_until = None;
         let throttle = &self.connection.server.throttle;
         if self.pacing.place == Place::Queued && throttle.take_turn(&self.connection) {
             self.pacing.place = Place::Served;

@@ -35,7 +35,8 @@ impl Worker {
         }
         let resume =
             self.pacing.is_paused.then(|| (self.now + PAUSE_POLL_INTERVAL, Awaited::Resume));
-        let first = [self.due(), resume].into_iter().flatten().min_by_key(|(due, _)| *due);
+        let release = self.pacing.held_until.map(|until| (until, Awaited::Resume));
+        let first = [self.due(), resume, release].into_iter().flatten().min_by_key(|(due, _)| *due);
         let Some((due, awaited)) = first else { return Poll::Pending };
         loop {
             let timer = match &mut self.timer {
