@@ -424,6 +424,11 @@ impl Keys {
         self.entries.get(key).is_some_and(|entry| entry.held.is_live(self.now_ms()))
     }
 
+    /// Whether this run has written or deleted a key.
+    pub fn has_written(&self, key: &[u8]) -> bool {
+        self.entries.get(key).is_some_and(|entry| entry.written_in == self.run.number)
+    }
+
     /// By how much this run has changed the number of keys.
     pub(crate) fn growth(&self) -> i64 {
         let count = |entry: Option<&Entry>| {

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use moim_commands::encoding;
+use moim_commands::{Arguments, Keys, encoding};
 use moim_protocol::api::Action;
 use moim_protocol::{Outcome, Request};
 use moim_router::answer::{mismatch, single};
@@ -62,4 +62,18 @@ pub(super) fn idletime(call: &Call<'_>) -> Decided {
             _ => mismatch(),
         }
     })))
+}
+
+/// `OBJECT IDLETIME` or `OBJECT FREQ` in a script. The client's node does not see the script's writes.
+pub(super) fn usage_in_script(keys: &mut Keys, arguments: Arguments<'_>) -> Reply {
+    let key = arguments.get(2);
+    match () {
+        () if !keys.has_written(key) => keys.ask_client_node(arguments),
+        () if !keys.has_value(key) => Reply::Null,
+        () if arguments.is(1, "IDLETIME") => Reply::Integer(0),
+        () => match keys.ask_client_node(arguments) {
+            Reply::Null => Reply::Integer(0),
+            frequency => frequency,
+        },
+    }
 }

@@ -9,7 +9,7 @@ use moim_script::{Environment, Limits, ScriptRunner};
 
 use super::super::redis_server::RedisServer;
 use super::everywhere::Broadcast;
-use super::{Call, Decided, Flag, Route, refused, script_needs, table};
+use super::{Call, Decided, Flag, Route, object, refused, script_needs, table};
 
 /// Whether a script's user may run a command, if there is such a command.
 fn permits(keys: &Keys, arguments: Arguments<'_>) -> Option<bool> {
@@ -60,6 +60,7 @@ fn call_from_script(keys: &mut Keys, arguments: Arguments<'_>, read_only: bool) 
     match moim_commands::table::find(arguments) {
         Some(command) => command.call(keys, arguments),
         None if command.name == "select" => keys.select(arguments),
+        None if matches!(command.name, "object|idletime" | "object|freq") => object::usage_in_script(keys, arguments),
         None if script_needs::is_answerable(command) => keys.ask_client_node(arguments),
         None => keys.refuse_with(script_needs::not_in_step(command)),
     }

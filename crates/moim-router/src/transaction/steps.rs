@@ -26,6 +26,8 @@ use crate::call::run_at_once;
 use crate::divided::across::Writes;
 use crate::divided::atomic;
 use crate::divided::split::Split;
+use crate::keyspace::Walk;
+use crate::keyspace::counts::Population;
 use crate::order::LaneId;
 use crate::program::rules_of;
 use crate::session::Watched;
@@ -37,6 +39,12 @@ const AT_ONCE: Duration = Duration::from_millis(1);
 
 /// How often the main step is widened by commands that share keys with it, before it takes all commands.
 const WIDENINGS_MAX: usize = 8;
+
+/// In a step, `SCAN` and `RANDOMKEY` list all keys. They run there only in a namespace with at most this many.
+const LISTED_KEYS_MAX: u64 = 1_000;
+
+/// The most such listings in a step. Each can take one of the rounds of its program.
+const LISTINGS_MAX: usize = 16;
 
 /// The keys that share a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,6 +168,7 @@ impl Execution<'_> {
             self.items.push(item);
         }
         let atomic = atomic::members(self.connection, &self.items, &watched)?;
+        self.place_reads().await;
         if division == Division::ByScope
             && let Some(replies) = super::whole::run(self.connection, &self.items, &watched).await
         {
@@ -181,6 +190,41 @@ impl Execution<'_> {
             }
             result => result,
         }
+    }
+
+    /// Keeps the reads that only a connection can run from seeing later writes. Those before the first write run now.
+    /// Listings between two writes join the step.
+    async fn place_reads(&mut self) {
+        let writes = |item: &Item| item.reply.is_none() && item.writes();
+        let Some(first) = self.items.iter().position(writes) else { return };
+        let last = self.items.iter().rposition(writes).unwrap_or(first);
+        let session = self.connection.request(&[], Action::Get);
+        let mut listings = 0;
+        for at in 0..last {
+            let item = &self.items[at];
+            if item.kind != Kind::Connection || item.reply.is_some() || !item.row.has(Flag::READONLY) {
+                continue;
+            }
+            let is_listing = item.row.name == "randomkey"
+                || (item.row.name == "scan" && item.command.borrow().is(1, "0"));
+            if at < first {
+                self.use_template(&item.template);
+                let reply = run_at_once(self.connection, item.command.borrow()).await;
+                self.answer(at, reply);
+            } else if is_listing && listings < LISTINGS_MAX && self.has_few_keys(&item.template).await {
+                listings += 1;
+                self.items[at].kind = Kind::Keyless;
+            }
+            self.take_turns().await;
+        }
+        self.use_template(&session);
+    }
+
+    async fn has_few_keys(&self, template: &Request) -> bool {
+        let Ok(walk) = Walk::of(self.connection, template.clone()) else { return false };
+        let counts = walk.own_counts().await;
+        let now_ms = self.connection.router.node.now().wall_ms;
+        counts.is_some_and(|counts| Population::of(&counts, now_ms).keys <= LISTED_KEYS_MAX)
     }
 
     fn scope_of(&self, namespace: NamespaceId, key: &[u8]) -> LaneId {
@@ -412,7 +456,7 @@ impl Execution<'_> {
                     || item.kind == Kind::Slot(home)
                     || item.kind == Kind::Keyless && is_local);
             let is_script = item.text.is_some();
-            let is_listing = matches!(item.row.name, "keys" | "dbsize");
+            let is_listing = item.kind == Kind::Keyless && matches!(item.row.name, "keys" | "dbsize" | "scan" | "randomkey");
             let must_wait = is_all_blocked
                 || keys.iter().any(|key| blocked.contains(key))
                 || (is_script && is_home_blocked)
