@@ -5,6 +5,7 @@
 //! client that has sent a script once expects every node to know it.
 
 mod lexer;
+mod library_state;
 mod reach;
 mod well_known;
 
@@ -20,6 +21,7 @@ use moim_protocol::api::{Action, Expiry};
 use moim_protocol::namespace::SCRIPTS;
 use moim_protocol::{Outcome, Request};
 
+pub use self::library_state::changed_variable;
 use self::reach::Reach;
 use self::well_known::WELL_KNOWN;
 use crate::keyspace::Walk;

@@ -46,7 +46,16 @@ pub fn compile(handle: &NodeHandle, code: Bytes) -> Result<Library, FunctionErro
     if code.len() > LIBRARIES_BYTES_MAX {
         return Err(too_large());
     }
-    Ok(handle.scripts().load_library(code, LIBRARIES_BYTES_MAX)?)
+    let library = handle.scripts().load_library(code, LIBRARIES_BYTES_MAX)?;
+    if let Some(variable) = moim_router::script::changed_variable(&library.code) {
+        tracing::warn!(
+            "a function of the library '{:.128}' changes the library's variable '{:.128}'. Unlike in Redis, each call starts \
+             with its initial value; keep state that must last in a key",
+            library.name,
+            String::from_utf8_lossy(variable)
+        );
+    }
+    Ok(library)
 }
 
 /// Compiles the libraries in a payload of `FUNCTION DUMP`.
