@@ -135,7 +135,8 @@ impl OwnedArguments {
         }
         let cut = |word: &[u8]| match word.len().saturating_sub(ABRIDGED_BYTES_MAX) {
             0 => word.to_vec(),
-            more => [&word[..ABRIDGED_BYTES_MAX], format!("... ({more} more bytes)").as_bytes()].concat(),
+            more => [&word[..ABRIDGED_BYTES_MAX], format!("... ({more} more bytes)").as_bytes()]
+                .concat(),
         };
         let mut words: Vec<Vec<u8>> = arguments.take(kept).map(cut).collect();
         if kept < count {

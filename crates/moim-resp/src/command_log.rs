@@ -32,7 +32,11 @@ pub struct Entry {
 }
 
 /// Copies the keys of a command, if the connection's port logs them.
-pub(crate) fn keys_to_log(connection: &Connection, command: &Command, arguments: Arguments<'_>) -> Option<Box<OwnedArguments>> {
+pub(crate) fn keys_to_log(
+    connection: &Connection,
+    command: &Command,
+    arguments: Arguments<'_>,
+) -> Option<Box<OwnedArguments>> {
     (connection.server.settings.is_standalone(connection.port) && command.has_keys()).then(|| {
         let keys = command.key_places(arguments).map(|at| arguments.get(at));
         Box::new(OwnedArguments::abridged(keys))
@@ -104,7 +108,13 @@ impl CommandLog {
 
     /// Logs the command at this index of the table, if the amount reaches the threshold. On an overloaded node every
     /// command is slow, so this formats nothing.
-    pub(crate) fn note(&self, connection: &Connection, index: usize, keys: Option<&OwnedArguments>, amount: impl TryInto<u64>) {
+    pub(crate) fn note(
+        &self,
+        connection: &Connection,
+        index: usize,
+        keys: Option<&OwnedArguments>,
+        amount: impl TryInto<u64>,
+    ) {
         let amount = amount.try_into().unwrap_or(u64::MAX);
         let is_reached = u64::try_from(self.threshold.get()).is_ok_and(|least| amount >= least);
         if !is_reached || command::at(index).has(Flag::SKIP_SLOWLOG) {

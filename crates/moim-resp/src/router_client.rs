@@ -6,7 +6,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use moim_commands::acl::{Denial, Permissions};
-use moim_commands::program::{Answers, Channel, Need, ScriptOptions, ScriptReport, SubscriberCounts};
+use moim_commands::program::{
+    Answers, Channel, Need, ScriptOptions, ScriptReport, SubscriberCounts,
+};
 use moim_commands::{Arguments, OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_core::ring::Partition;

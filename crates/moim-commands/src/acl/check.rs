@@ -46,7 +46,9 @@ impl Denial {
     pub fn cause_in_redis_8(&self, user: &str) -> Option<String> {
         let object = String::from_utf8_lossy(&self.object);
         match self.reason {
-            Reason::Command => Some(format!("User {user} has no permissions to run the '{object}' command")),
+            Reason::Command => {
+                Some(format!("User {user} has no permissions to run the '{object}' command"))
+            }
             Reason::Key => Some("No permissions to access a key".to_owned()),
             Reason::Channel => Some("No permissions to access a channel".to_owned()),
             Reason::Namespace | Reason::SortOption => None,
@@ -88,7 +90,8 @@ impl Permissions {
         namespace: Option<&str>,
     ) -> Result<(), Denial> {
         let mut first_denial = None;
-        for set in self.rule_sets().filter(|it| it.check_command(command, arguments.get(1)).is_ok()) {
+        for set in self.rule_sets().filter(|it| it.check_command(command, arguments.get(1)).is_ok())
+        {
             self.check_namespaces(command, arguments, namespace)?;
             let Err(denial) = set.check_arguments(command, arguments) else { return Ok(()) };
             first_denial.get_or_insert(denial);

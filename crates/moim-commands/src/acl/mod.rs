@@ -176,7 +176,8 @@ impl Permissions {
         let namespaces = self.namespace_rule().unwrap_or_default().into_bytes();
         let commands = self.command_rules().into_bytes();
         let parts = [self.key_rules(), reset, self.channel_rules(), namespaces, commands];
-        let selectors = self.selectors.iter().map(|it| [b"(".as_slice(), &it.rules(), b")"].concat());
+        let selectors =
+            self.selectors.iter().map(|it| [b"(".as_slice(), &it.rules(), b")"].concat());
         join(parts.into_iter().filter(|part| !part.is_empty()).chain(selectors))
     }
 

@@ -54,7 +54,7 @@ impl Keys {
         let cannot = |what: &str| format!("ERR The user executing the script can't {what}");
         let cause = self.guard.user.as_deref().and_then(|user| denial.cause_in_redis_8(user));
         let text = match denial.reason {
-            _ if let Some(cause) = cause => format!("ERR ACL failure in script: {cause}"),
+            _ if let Some(cause) = &cause => format!("ERR ACL failure in script: {cause}"),
             Reason::Command => cannot("run this command or subcommand"),
             Reason::Key => {
                 cannot("access at least one of the keys mentioned in the command arguments")

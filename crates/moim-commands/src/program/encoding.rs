@@ -38,8 +38,9 @@ impl Code {
             | mark(TRACED, self.caller.is_some())
             | mark(HAS_ANSWERS, answers.is_some())
             | mark(RESTRICTED, self.permissions.is_some());
-        let flags =
-            mark(IGNORES_LIMIT, self.ignores_limit) | mark(HAS_TICKET, self.ticket.is_some()) | mark(HAS_SCRIPT_OPTIONS, self.script_options.is_some());
+        let flags = mark(IGNORES_LIMIT, self.ignores_limit)
+            | mark(HAS_TICKET, self.ticket.is_some())
+            | mark(HAS_SCRIPT_OPTIONS, self.script_options.is_some());
         out.extend([LAYOUT | flags, marks]);
         out.put_varint(self.ttl.default_ms);
         out.put_varint(self.ttl.max_ms);
@@ -92,7 +93,9 @@ impl Code {
         let caller = (marks & TRACED != 0).then(|| Caller::decode(&mut reader)).transpose()?;
         let permissions =
             (marks & RESTRICTED != 0).then(|| permissions(&mut reader)).transpose()?;
-        let script_options = (layout & HAS_SCRIPT_OPTIONS != 0).then(|| ScriptOptions::decode(&mut reader)).transpose()?;
+        let script_options = (layout & HAS_SCRIPT_OPTIONS != 0)
+            .then(|| ScriptOptions::decode(&mut reader))
+            .transpose()?;
         let mut commands = Vec::new();
         for _ in 0..reader.count("commands", reader.remaining())? {
             commands.push(OwnedArguments::decode(&mut reader)?);

@@ -71,7 +71,9 @@ impl ProgramResult {
     pub fn weight(&self) -> usize {
         let Self::Done { reply, published, report, .. } = self else { return 0 };
         let framed = |it: &Publication| it.channel.len() + it.payload.len() + 3;
-        reply.as_bytes().len() + published.iter().map(framed).sum::<usize>() + report.as_ref().map_or(0, |it| it.calls.bytes)
+        reply.as_bytes().len()
+            + published.iter().map(framed).sum::<usize>()
+            + report.as_ref().map_or(0, |it| it.calls.bytes)
     }
 
     /// The bytes for another node; `None` if a watched key has changed.

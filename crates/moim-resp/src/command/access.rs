@@ -105,7 +105,8 @@ pub(super) fn note_action(call: &Call<'_>) {
         "flushdb" => return note_flush(call.connection, call.connection.namespace()),
         "acl|log" if call.is(2, "RESET") => "runs ACL LOG RESET".to_owned(),
         "flushall" | "script|flush" | "config|set" | "config|resetstat" | "client|kill"
-        | "client|pause" | "client|unpause" | "client|unblock" | "slowlog|reset" | "commandlog|reset" | "monitor" => {
+        | "client|pause" | "client|unpause" | "client|unblock" | "slowlog|reset"
+        | "commandlog|reset" | "monitor" => {
             format!("runs {}", spelled(name))
         }
         _ => return,
@@ -129,7 +130,8 @@ impl Connection {
     /// The name of a restricted user, if its denials have the wording of Redis 8.
     pub(crate) fn user_in_denials(&self) -> Option<String> {
         let user = &self.session.borrow().user;
-        (user.is_restricted && self.server.settings.is_standalone(self.port)).then(|| user.name.clone())
+        (user.is_restricted && self.server.settings.is_standalone(self.port))
+            .then(|| user.name.clone())
     }
 
     fn denial_error(&self, denial: &Denial) -> String {

@@ -152,7 +152,8 @@ pub(super) fn dryrun(call: &Call<'_>) -> Decided {
     };
     let object = String::from_utf8_lossy(&denial.object);
     let is_standalone = call.server().settings.is_standalone(call.connection.port);
-    let subject = if is_standalone { format!("User {}", user.name) } else { "This user".to_owned() };
+    let subject =
+        if is_standalone { format!("User {}", user.name) } else { "This user".to_owned() };
     let lacks = |what: String| format!("{subject} has no permissions to {what}");
     Ok(Route::Done(Reply::text(match denial.reason {
         Reason::Command => lacks(format!("run the '{object}' command")),

@@ -73,7 +73,12 @@ impl CommandFeed {
     }
 
     /// Records the commands of scripts that have ended.
-    pub(crate) fn record_script(&self, connection: &Connection, namespace: NamespaceId, calls: &RecordedCalls) {
+    pub(crate) fn record_script(
+        &self,
+        connection: &Connection,
+        namespace: NamespaceId,
+        calls: &RecordedCalls,
+    ) {
         if !self.is_recording() {
             return;
         }
@@ -82,7 +87,9 @@ impl CommandFeed {
             self.push(line(start.clone(), command.borrow()));
         }
         if calls.skipped > 0 {
-            self.push(format!("{start} \"(skipped {} commands of the script)\"", calls.skipped).into());
+            self.push(
+                format!("{start} \"(skipped {} commands of the script)\"", calls.skipped).into(),
+            );
         }
     }
 

@@ -82,7 +82,10 @@ pub(super) fn pause(call: &Call<'_>) -> Decided {
     })))
 }
 
-async fn pause_everywhere(connection: &Connection, mut broadcast: Broadcast) -> Result<Reply, Reply> {
+async fn pause_everywhere(
+    connection: &Connection,
+    mut broadcast: Broadcast,
+) -> Result<Reply, Reply> {
     let started = Instant::now();
     loop {
         let own = pause_here(&connection.server, broadcast.command.borrow(), Some(connection.id))?;

@@ -60,7 +60,9 @@ fn call_from_script(keys: &mut Keys, arguments: Arguments<'_>, read_only: bool) 
     match moim_commands::table::find(arguments) {
         Some(command) => command.call(keys, arguments),
         None if command.name == "select" => keys.select(arguments),
-        None if matches!(command.name, "object|idletime" | "object|freq") => object::usage_in_script(keys, arguments),
+        None if matches!(command.name, "object|idletime" | "object|freq") => {
+            object::usage_in_script(keys, arguments)
+        }
         None if script_needs::is_answerable(command) => keys.ask_client_node(arguments),
         None => keys.refuse_with(script_needs::not_in_step(command)),
     }

@@ -126,7 +126,11 @@ pub(super) fn item(
     // `APPEND` needs no right to read the key either, and the CAS token is a hash of the whole value.
     if matches!(operation.kind, Kind::Append | Kind::Prepend) {
         let session = connection.session.borrow();
-        operation.wants_cas &= session.user.permissions.rule_sets().any(|set| set.check_key(&key, Rights::READ).is_ok());
+        operation.wants_cas &= session
+            .user
+            .permissions
+            .rule_sets()
+            .any(|set| set.check_key(&key, Rights::READ).is_ok());
     }
     match data {
         Data::Block(data) if (key.len() + data.len()) as u64 <= pair_bytes_max => {

@@ -146,7 +146,9 @@ fn set(settings: &mut RespSettings, setting: &str) {
     match name {
         "password" => settings.password = Some(PasswordDigest::of(value.as_bytes())),
         "has_peer_secret" => settings.has_peer_secret = value.parse().unwrap(),
-        "plain_port_mode" if value == "standalone" => settings.plain_port_mode = PlainPortMode::Standalone,
+        "plain_port_mode" if value == "standalone" => {
+            settings.plain_port_mode = PlainPortMode::Standalone
+        }
         "clients_max" => settings.clients_max = number(),
         "pipeline_max" => settings.pipeline_max = number(),
         "bulk_bytes_max" => settings.bulk_bytes_max = number(),

@@ -221,7 +221,13 @@ impl Worker {
             {
                 *text = [word.as_bytes(), b" ", text].concat().into();
             }
-            connection.server.ended(&connection, pending.command, pending.keys.as_deref(), took, &reply);
+            connection.server.ended(
+                &connection,
+                pending.command,
+                pending.keys.as_deref(),
+                took,
+                &reply,
+            );
             if let Some(queued) = pending.queued {
                 reply = failure::shaped_for_exec(reply, queued);
             }
@@ -309,7 +315,8 @@ impl Worker {
         let arguments = self.parser.arguments(&self.input[self.begin..]);
         let found = command::find(&self.connection, arguments);
         let demand = Demand::of(&found, arguments.len());
-        self.pacing.held_until = self.connection.server.pause.holds_command(&self.connection, &found);
+        self.pacing.held_until =
+            self.connection.server.pause.holds_command(&self.connection, &found);
         if self.pacing.held_until.is_some() {
             return false;
         }
@@ -329,7 +336,12 @@ impl Worker {
         let large_requests = &self.connection.server.logs.large_requests;
         let arguments = self.parser.arguments(&self.input[self.begin..]);
         let keys = keys_to_log(&self.connection, found.command, arguments);
-        large_requests.note(&self.connection, found.index, keys.as_deref(), self.parser.command_bytes());
+        large_requests.note(
+            &self.connection,
+            found.index,
+            keys.as_deref(),
+            self.parser.command_bytes(),
+        );
         if let Some(keys) = keys {
             self.connection.flow.borrow_mut().set_keys(number, keys);
         }

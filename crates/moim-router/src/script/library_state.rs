@@ -35,7 +35,12 @@ pub fn changed_variable(code: &[u8]) -> Option<&[u8]> {
             Word(name)
                 if is_in_function
                     && is_changed(before, after)
-                    && variables.iter().rev().take(VISIBLE_MAX).find(|it| it.0 == name).is_some_and(|it| it.1) =>
+                    && variables
+                        .iter()
+                        .rev()
+                        .take(VISIBLE_MAX)
+                        .find(|it| it.0 == name)
+                        .is_some_and(|it| it.1) =>
             {
                 return Some(name);
             }
@@ -55,7 +60,9 @@ fn names<'a>(list: &[Token<'a>]) -> impl Iterator<Item = &'a [u8]> {
 /// Whether the name between these tokens is assigned to, or one of its fields is.
 fn is_changed(before: &[Token<'_>], after: &[Token<'_>]) -> bool {
     match before {
-        [.., Word(b"table"), Symbol(b'.'), Word(b"insert" | b"remove"), Symbol(b'(')] => return true,
+        [.., Word(b"table"), Symbol(b'.'), Word(b"insert" | b"remove"), Symbol(b'(')] => {
+            return true;
+        }
         [.., Symbol(b'.' | b'{' | b',') | Word(b"for")] => return false,
         _ => {}
     }
@@ -64,7 +71,9 @@ fn is_changed(before: &[Token<'_>], after: &[Token<'_>]) -> bool {
         match *token {
             Symbol(b'[') => depth += 1,
             Symbol(b']') if depth > 0 => depth -= 1,
-            _ if depth > 0 || *token == Symbol(b'.') || after[..at].last() == Some(&Symbol(b'.')) => {}
+            _ if depth > 0
+                || *token == Symbol(b'.')
+                || after[..at].last() == Some(&Symbol(b'.')) => {}
             other => return other == Symbol(b'='),
         }
     }
@@ -84,7 +93,8 @@ mod tests {
             ("local calls = 1 calls = 2 k = 3", None),
             ("k.calls = seen[1] return {calls = 1, seen = calls == 1}", None),
         ] {
-            let code = format!("local calls, seen, k = 0, {{}} seen.a = 1 f(function(k) {body} end)");
+            let code =
+                format!("local calls, seen, k = 0, {{}} seen.a = 1 f(function(k) {body} end)");
             assert_eq!(changed_variable(code.as_bytes()), expected.map(str::as_bytes), "{body}");
         }
     }

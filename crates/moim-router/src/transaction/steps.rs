@@ -202,7 +202,10 @@ impl Execution<'_> {
         let mut listings = 0;
         for at in 0..last {
             let item = &self.items[at];
-            if item.kind != Kind::Connection || item.reply.is_some() || !item.row.has(Flag::READONLY) {
+            if item.kind != Kind::Connection
+                || item.reply.is_some()
+                || !item.row.has(Flag::READONLY)
+            {
                 continue;
             }
             let is_listing = item.row.name == "randomkey"
@@ -211,7 +214,10 @@ impl Execution<'_> {
                 self.use_template(&item.template);
                 let reply = run_at_once(self.connection, item.command.borrow()).await;
                 self.answer(at, reply);
-            } else if is_listing && listings < LISTINGS_MAX && self.has_few_keys(&item.template).await {
+            } else if is_listing
+                && listings < LISTINGS_MAX
+                && self.has_few_keys(&item.template).await
+            {
                 listings += 1;
                 self.items[at].kind = Kind::Keyless;
             }
@@ -456,7 +462,8 @@ impl Execution<'_> {
                     || item.kind == Kind::Slot(home)
                     || item.kind == Kind::Keyless && is_local);
             let is_script = item.text.is_some();
-            let is_listing = item.kind == Kind::Keyless && matches!(item.row.name, "keys" | "dbsize" | "scan" | "randomkey");
+            let is_listing = item.kind == Kind::Keyless
+                && matches!(item.row.name, "keys" | "dbsize" | "scan" | "randomkey");
             let must_wait = is_all_blocked
                 || keys.iter().any(|key| blocked.contains(key))
                 || (is_script && is_home_blocked)

@@ -167,8 +167,7 @@ impl User {
     fn apply_rule(&mut self, rule: &[u8], commands: CommandLookup) -> Result<(), String> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         // Moim always validates payloads.
-        let has_no_effect =
-            ["", "sanitize-payload", "skip-sanitize-payload"].into_iter().any(is);
+        let has_no_effect = ["", "sanitize-payload", "skip-sanitize-payload"].into_iter().any(is);
         if has_no_effect || self.apply_login_rule(rule)? {
             Ok(())
         } else if is("reset") {
