@@ -410,9 +410,6 @@ impl<F: Files> CommitLog<F> {
         durability: Durability,
     ) -> Result<(), StorageError> {
         self.check()?;
-        if self.buffer.capacity() > BUFFER_BYTES_MAX {
-            self.buffer = Blocks::default();
-        }
         let record_bytes = record::record_bytes(record::payload_bytes(batches));
         if durability == Durability::Synced {
             self.spare_block(record_bytes);
@@ -443,6 +440,9 @@ impl<F: Files> CommitLog<F> {
         let all = before + bytes;
         self.block.clear();
         self.block.extend_from_slice(&self.buffer.content()[all - all % BLOCK_BYTES..all]);
+        if self.buffer.capacity() > BUFFER_BYTES_MAX {
+            self.buffer = Blocks::default();
+        }
         self.next += 1;
         last.position += bytes as u64;
         last.end = self.next;

@@ -26,6 +26,9 @@ const SAVED_PART: usize = 8;
 /// The most bytes that [`find`] reads at once.
 const SEARCH_BYTES: usize = 8 << 10;
 
+/// Readers keep a block of this size only while they use it.
+pub(super) const HUGE_BYTES: usize = 2 << 20;
+
 /// A table's number and an offset in it.
 pub(super) type Origin = (u64, u64);
 
@@ -238,8 +241,11 @@ impl BlockBuilder {
         self.places.push(length(self.content.len()));
         put_varint(&mut self.content, key.len());
         put_varint(&mut self.content, value.map_or(0, |value| value.len() + 1));
+        let value = value.unwrap_or_default();
+        // The block's last bytes must not double the buffer of a large value.
+        self.content.reserve(key.len() + value.len() + 4 * (self.places.len() + 1));
         self.content.extend_from_slice(key);
-        self.content.extend_from_slice(value.unwrap_or_default());
+        self.content.extend_from_slice(value);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -268,6 +274,20 @@ impl BlockBuilder {
         out[start..start + 4].copy_from_slice(&sum.to_be_bytes());
         self.content.clear();
     }
+}
+
+/// Returns the stored bytes before and after the value of an uncompressed block with one entry.
+pub(super) fn around(key: &[u8], value: &[u8], origin: Origin) -> (Vec<u8>, Vec<u8>) {
+    let mut front = vec![0; HEAD_BYTES];
+    put_varint(&mut front, key.len());
+    put_varint(&mut front, value.len() + 1);
+    front.extend_from_slice(key);
+    let back = [0, 1].map(u32::to_be_bytes).concat();
+    let mut hasher = crc32fast::Hasher::new_with_initial(checksum(origin, &front[4..]));
+    hasher.update(value);
+    hasher.update(&back);
+    front[..4].copy_from_slice(&hasher.finalize().to_be_bytes());
+    (front, back)
 }
 
 fn put_varint(out: &mut Vec<u8>, mut number: usize) {

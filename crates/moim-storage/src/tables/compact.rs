@@ -128,7 +128,7 @@ impl<F: Files> Store<F> {
             family,
             to: plan.to,
             sources: tables().map(|table| table.table.number).collect(),
-            merge: Merge::new(cursors),
+            merge: Merge::new(cursors)?,
             writer: None,
             // Output to level 0 never counts as the last, because that level may have older runs.
             is_last: Mutation::DeletionsDropped.is_on()

@@ -2,11 +2,14 @@
 //!
 //! A cursor reads ahead and bypasses the block cache, so that blocks that a scan or compaction reads once do not evict
 //! the blocks that clients' reads need.
+//!
+//! A merge has a cursor for each run. A cursor that waits at a huge value therefore keeps only the key, and reads the block
+//! again when the merge reaches it.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::block::{Block, BlockEntry};
+use super::block::{Block, BlockEntry, HUGE_BYTES};
 use super::table::Ahead;
 use super::version::{Level, TableRef};
 use crate::StorageError;
@@ -23,6 +26,8 @@ pub(super) struct Cursor<F: Files> {
     /// The current block and entry, each with its number.
     block: Option<(Block, usize)>,
     entry: Option<(BlockEntry, usize)>,
+    /// Replaces an unloaded block. It has the current key, which is the block's last, and the block's number.
+    unloaded: Option<(Vec<u8>, usize)>,
     ahead: Ahead,
     ahead_bytes: usize,
 }
@@ -35,7 +40,8 @@ impl<F: Files> Cursor<F> {
         (from, ahead_bytes): (&[u8], usize),
     ) -> Result<Self, StorageError> {
         let ahead = Ahead::default();
-        let mut cursor = Self { level, tables, block: None, entry: None, ahead, ahead_bytes };
+        let mut cursor =
+            Self { level, tables, block: None, entry: None, unloaded: None, ahead, ahead_bytes };
         let Some(table) = cursor.table() else { return Ok(cursor) };
         let from = from.max(&table.first).to_vec();
         let number = table.table.seek(&from);
@@ -44,6 +50,7 @@ impl<F: Files> Cursor<F> {
             let number = block.seek(&from).ok_or_else(contradicts)?;
             cursor.settle(number)?;
         }
+        cursor.unload_if_huge();
         Ok(cursor)
     }
 
@@ -51,13 +58,39 @@ impl<F: Files> Cursor<F> {
         self.level[self.tables.clone()].first()
     }
 
-    /// The current entry; none at the end.
-    pub(super) fn item(&self) -> Option<Item<'_>> {
+    fn key(&self) -> Option<&[u8]> {
+        match &self.unloaded {
+            Some((key, _)) => Some(key),
+            None => self.item().map(|(key, _)| key),
+        }
+    }
+
+    fn unload_if_huge(&mut self) {
+        if let (Some((block, at)), Some((entry, number))) = (&self.block, self.entry)
+            && block.bytes() >= HUGE_BYTES
+            && number + 1 == block.count()
+        {
+            self.unloaded = Some((block.key(entry).to_vec(), *at));
+            self.block = None;
+            self.ahead = Ahead::default();
+        }
+    }
+
+    fn reload(&mut self) -> Result<(), StorageError> {
+        self.unloaded.take().map_or(Ok(()), |(_, at)| self.load(at))
+    }
+
+    /// The current entry; none at the end or while its block is unloaded.
+    fn item(&self) -> Option<Item<'_>> {
         let ((block, _), (entry, _)) = (self.block.as_ref()?, self.entry?);
         Some((block.key(entry), block.value(entry)))
     }
 
-    pub(super) fn advance(&mut self) -> Result<(), StorageError> {
+    fn advance(&mut self) -> Result<(), StorageError> {
+        if let Some((_, at)) = self.unloaded.take() {
+            self.load(at + 1)?;
+            return self.settle(0);
+        }
         match self.entry {
             None => Ok(()),
             Some((_, number)) => self.settle(number + 1),
@@ -123,10 +156,10 @@ pub(super) struct Merge<F: Files> {
 }
 
 impl<F: Files> Merge<F> {
-    pub(super) fn new(cursors: Vec<Cursor<F>>) -> Self {
+    pub(super) fn new(cursors: Vec<Cursor<F>>) -> Result<Self, StorageError> {
         let mut merge = Self { cursors, least: Vec::new() };
-        merge.settle();
-        merge
+        merge.settle()?;
+        Ok(merge)
     }
 
     pub(super) fn item(&self) -> Option<Item<'_>> {
@@ -136,17 +169,19 @@ impl<F: Files> Merge<F> {
     pub(super) fn advance(&mut self) -> Result<(), StorageError> {
         for at in &self.least {
             self.cursors[*at].advance()?;
+            if self.least.len() > 1 {
+                self.cursors[*at].unload_if_huge();
+            }
         }
-        self.settle();
-        Ok(())
+        self.settle()
     }
 
-    fn settle(&mut self) {
+    fn settle(&mut self) -> Result<(), StorageError> {
         self.cursors.retain(|cursor| cursor.entry.is_some());
         self.least.clear();
         let mut least: &[u8] = &[];
         for (at, cursor) in self.cursors.iter().enumerate() {
-            let Some((key, _)) = cursor.item() else { continue };
+            let Some(key) = cursor.key() else { continue };
             if self.least.is_empty() || key < least {
                 self.least.clear();
                 self.least.push(at);
@@ -155,5 +190,12 @@ impl<F: Files> Merge<F> {
                 self.least.push(at);
             }
         }
+        let Some(&first) = self.least.first() else { return Ok(()) };
+        for (at, cursor) in self.cursors.iter_mut().enumerate() {
+            if at != first {
+                cursor.unload_if_huge();
+            }
+        }
+        self.cursors[first].reload()
     }
 }

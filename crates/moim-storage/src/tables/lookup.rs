@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::block::Block;
+use super::block::{Block, HUGE_BYTES};
 use super::filter::KeyHash;
 use super::store::Store;
 use super::table::{self, Buffers, Table};
@@ -168,7 +168,9 @@ impl<F: Files> Store<F> {
             return Ok(TableLookup::OnDisk);
         }
         let block = table.block(number, buffers)?;
-        self.cache.insert(table, number, block.to_shared());
+        if block.bytes() < HUGE_BYTES {
+            self.cache.insert(table, number, block.to_shared());
+        }
         look_up(&block, query, table.number)
     }
 }

@@ -74,6 +74,6 @@ impl<F: Files> TablesView<F> {
                 }
             }
         }
-        Ok(Merge::new(cursors))
+        Merge::new(cursors)
     }
 }

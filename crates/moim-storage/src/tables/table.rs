@@ -169,6 +169,8 @@ impl<F: Files> Table<F> {
         buffers: &'read mut Buffers,
     ) -> Result<Block<&'read [u8]>, StorageError> {
         let (place, bytes) = self.place(number)?;
+        // A large buffer is freed before the next one is allocated.
+        drop(std::mem::take(&mut buffers.stored));
         buffers.stored = self.file.read(place, bytes)?;
         Block::unpack_into(&mut buffers.unpacked, &buffers.stored, (self.number, place))
     }
@@ -221,6 +223,7 @@ impl<F: Files> Table<F> {
         let stored = if let Some(stored) = in_it(ahead) {
             stored
         } else {
+            *ahead = Ahead::default();
             let more = self.file.read(place, ahead_bytes.max(bytes))?;
             *ahead = Ahead { place, bytes: more.into() };
             // The file is truncated, which the checksum will report.
@@ -266,6 +269,8 @@ pub(super) struct TableWriter<F: Files> {
     number: u64,
     file: Arc<F::File>,
     block_bytes: usize,
+    /// A larger value goes straight to the file, because compressing it would take two copies of it.
+    compressed_bytes_max: u64,
     block: BlockBuilder,
     index: BlockIndex,
     keys: Vec<KeyHash>,
@@ -287,6 +292,7 @@ impl<F: Files> TableWriter<F> {
             number,
             file: files.create(&name(number), 0)?,
             block_bytes,
+            compressed_bytes_max: u64::MAX,
             block: BlockBuilder::default(),
             index: BlockIndex::default(),
             keys: Vec::new(),
@@ -298,6 +304,12 @@ impl<F: Files> TableWriter<F> {
             out: Vec::new(),
             written_bytes: 0,
         })
+    }
+
+    /// Limits the memory for compression to about half of a memory table.
+    pub(super) fn for_runs_of(mut self, run_bytes: u64) -> Self {
+        self.compressed_bytes_max = (run_bytes / 4).max(block::HUGE_BYTES as u64);
+        self
     }
 
     pub(super) fn number(&self) -> u64 {
@@ -328,12 +340,30 @@ impl<F: Files> TableWriter<F> {
         if self.block.is_empty() {
             self.index.push(&self.before, key, self.written_bytes + self.out.len() as u64);
         }
-        self.block.add(key, value);
+        match value {
+            Some(value) if value_bytes as u64 > self.compressed_bytes_max => {
+                self.write_uncompressed(key, value)?;
+            }
+            _ => self.block.add(key, value),
+        }
         self.keys.push(KeyHash::of(key));
         self.deletions += u64::from(value.is_none());
         self.last.clear();
         self.last.extend_from_slice(key);
         if self.block.bytes() >= self.block_bytes { self.end_block() } else { Ok(()) }
+    }
+
+    /// Writes a whole block with one entry.
+    fn write_uncompressed(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+        let (front, back) = block::around(key, value, (self.number, self.bytes()));
+        self.out.extend(front);
+        for chunk in value.chunks(WRITE_BYTES) {
+            self.out.extend_from_slice(chunk);
+            self.write_out()?;
+        }
+        self.out.extend(back);
+        key.clone_into(&mut self.before);
+        Ok(())
     }
 
     fn end_block(&mut self) -> Result<(), StorageError> {

@@ -437,3 +437,28 @@ fn data_that_compresses_well_does_not_fill_one_table() {
     tables.store.compact_all().unwrap();
     assert_eq!(tables.store.version().tables().map(|it| it.table.blocks()).max(), Some(40));
 }
+
+#[test]
+fn huge_values_survive_lookups_scans_and_compactions() {
+    let tables = open(&MemoryFiles::default());
+    let mut expected = std::collections::BTreeMap::new();
+    // The second size is compressed, and the third is not.
+    let sizes = [9, block::HUGE_BYTES, block::HUGE_BYTES + 1];
+    for (run, keys) in (0_u8..).zip([[1, 2, 4], [2, 3, 4], [0, 2, 5], [2, 3, 6]]) {
+        let mut writes = Vec::new();
+        for (key, &bytes) in keys.into_iter().zip(sizes.iter().cycle().skip(run.into())) {
+            writes.push(put(key, vec![run; bytes]));
+            expected.insert(key.to_be_bytes(), vec![run; bytes]);
+        }
+        bring(&tables, &writes).unwrap();
+    }
+    for _ in 0..2 {
+        let page = tables.scan(Family::Data, &[0][..]..&[1][..], WHOLE).unwrap();
+        assert_eq!(page.entries.len(), expected.len());
+        for (found, (key, value)) in page.entries.iter().zip(&expected) {
+            assert!(found.0 == key[..] && found.1 == *value, "{key:?}");
+            assert!(tables.get(Family::Data, key).unwrap().is_some_and(|it| it == *value));
+        }
+        settle(&tables);
+    }
+}
