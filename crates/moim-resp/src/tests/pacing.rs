@@ -220,6 +220,22 @@ fn writes_wait_while_other_clients_have_filled_the_disk_queue() {
 }
 
 #[test]
+fn a_small_command_does_not_wait_for_a_large_transaction() {
+    with(small(), |ports, disk| async move {
+        let mut client = Client::connect(ports.plain).await;
+        let queued = [encode("MULTI"), sets("{tag}", 2, 700_000)].concat();
+        exchange(&mut client, &queued, b"+OK\r\n+QUEUED\r\n+QUEUED\r\n").await;
+        disk.set(0, 1_000);
+        let read = ports.server.stats().input_bytes;
+        client.stream.write_all(&encode("EXEC")).await.unwrap();
+        until(|| ports.server.stats().input_bytes > read).await;
+        assert!(ports.server.throttle.may_skip_queue(1));
+        disk.set(0, 0);
+        exchange(&mut client, b"", b"*2\r\n+OK\r\n+OK\r\n").await;
+    });
+}
+
+#[test]
 fn a_small_command_skips_the_queue_and_a_closed_connection_leaves_it() {
     with(small(), |ports, disk| async move {
         let mut clients = Vec::new();

@@ -10,7 +10,7 @@
 
 use std::time::{Duration, Instant};
 
-use moim_router::{BATCH_BYTES, DISK_PAUSE_PERCENT, many};
+use moim_router::{BATCH_BYTES, DISK_PAUSE_PERCENT, Transaction, many};
 
 use super::Worker;
 use crate::command::{Flag, Found, Route};
@@ -126,7 +126,8 @@ impl Worker {
         let reply_bytes = likely.max(guess.min(largest));
         server.router.largest_value_bytes.set(throttle.largest_value());
         let cost = throttle.cost(bytes, keys, reply_bytes);
-        let is_small_and_alone = in_progress == 0 && throttle.may_skip_queue(cost);
+        let is_small_and_alone =
+            in_progress == 0 && throttle.may_skip_queue(cost + self.queued_bytes());
         let is_pipelined = in_progress > 0 || !is_last || self.pacing.had_more_input;
 
         let disk_percent = if is_write { server.disk_backlog_percent() } else { 0 };
@@ -146,6 +147,11 @@ impl Worker {
             self.connection.server.throttle.note_value(bytes / keys);
         }
         Some(Load { cost, keys, reply_bytes: likely.max(guess) })
+    }
+
+    /// The size of the connection's queued transaction. The commands of a large one must not skip the throttle's queue.
+    fn queued_bytes(&self) -> usize {
+        self.connection.routing.session.borrow().transaction.as_ref().map_or(0, Transaction::bytes)
     }
 
     /// Counts a command that was admitted as in progress. A large command of many keys is turned into a task, which submits
@@ -168,7 +174,8 @@ impl Worker {
         };
         // `EXEC` is a few bytes long, but it carries all queued commands.
         if let Route::One(job) = &route {
-            load.cost += job.transaction_bytes();
+            load.cost =
+                self.connection.server.throttle.cost(load.cost + job.transaction_bytes(), 0, 0);
         }
         if matches!(route, Route::Task(_)) && load.keys > 1 {
             load.cost /= TASK_DIVISOR;
