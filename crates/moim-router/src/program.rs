@@ -265,7 +265,9 @@ impl Plan {
         // Without keys no owner is needed. The first key that the program uses tells where it has to run.
         let rules =
             Rules { reads_before_writes: true, ..rules_of(&router.node, self.template.namespace) };
-        match run_here(router, &self.program.code, &mut Keys::new(rules)).await {
+        let mut keys = Keys::new(rules);
+        keys.stop_at_unread_key();
+        match run_here(router, &self.program.code, &mut keys).await {
             Ok(result) => Outcome::Ran(router.node.publish_attached(result)),
             Err(Unfinished::Refused(refusal)) => outcome_of(refusal),
             Err(Unfinished::Unread(mut keys)) => {

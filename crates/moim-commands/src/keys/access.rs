@@ -23,6 +23,9 @@ impl Keys {
     pub(super) fn fetch(&mut self, key: &[u8]) -> Result<Option<&mut Entry>, Reply> {
         if !self.admit(key)? {
             self.note_unread(key);
+            if self.stops_at_unread_key {
+                return Err(self.refuse_with("ERR the run has found its first key"));
+            }
         }
         if self.run.guesses.is_some() {
             self.guess(key)?;

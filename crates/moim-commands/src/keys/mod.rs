@@ -110,6 +110,7 @@ pub struct Keys {
     group: Option<Box<group::Group>>,
     /// Whether a run that has met unread keys keeps its writes.
     is_trial: bool,
+    stops_at_unread_key: bool,
     preview: Option<std::sync::Arc<dyn Preview>>,
     run: Run,
     pub(crate) outbox: crate::publish::Outbox,
@@ -214,6 +215,11 @@ impl Keys {
         self.rules.reads_before_writes = true;
     }
 
+    /// Ends each run at its first unread key, for a caller that needs only that key.
+    pub fn stop_at_unread_key(&mut self) {
+        self.stops_at_unread_key = true;
+    }
+
     /// Whether programs may use this key.
     pub fn allows(&self, key: &[u8]) -> bool {
         self.rules.slot.is_none_or(|own| {
@@ -296,7 +302,7 @@ impl Keys {
                 return Ok(());
             }
         };
-        for (key, before) in self.run.undo.drain(..).filter(|_| !keeps_writes) {
+        for (key, before) in self.run.undo.drain(..).rev().filter(|_| !keeps_writes) {
             match before {
                 Some(entry) => self.entries.insert(key, entry),
                 None => self.entries.remove(&key),

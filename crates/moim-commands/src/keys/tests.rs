@@ -121,3 +121,11 @@ fn a_sorted_set_keeps_its_order_through_changes_and_its_snapshots_keep_theirs() 
     assert_eq!((order(&set), order(&snapshot)), (b"cab".to_vec(), b"dbca".to_vec()));
     assert_eq!((set.rank(b"b"), set.partition_point(|_, score| score < 2.0)), (Some(2), 1));
 }
+
+#[test]
+fn a_run_can_stop_at_its_first_unread_key() {
+    let mut keys = keys_with(Rules { reads_before_writes: true, ..Rules::default() });
+    keys.stop_at_unread_key();
+    assert!(keys.set(b"first", "text".into(), Expiry::Never).is_err() && keys.is_refused());
+    assert_eq!(keys.end(), Err(Unfinished::Unread(vec!["first".into()])));
+}
