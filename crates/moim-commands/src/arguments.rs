@@ -90,8 +90,9 @@ impl<'a> Arguments<'a> {
 /// Arguments that outlive the buffer they arrived in: those of a queued command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedArguments {
-    bytes: Vec<u8>,
-    places: Vec<ArgumentSpan>,
+    /// Clones share the bytes, because a command is cloned for each attempt.
+    bytes: Bytes,
+    places: Box<[ArgumentSpan]>,
 }
 
 impl OwnedArguments {
@@ -115,15 +116,15 @@ impl OwnedArguments {
 
     /// Copies arguments from anywhere.
     pub fn gather<'a>(arguments: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
-        let bytes = arguments.clone().map(<[u8]>::len).sum();
+        let length = arguments.clone().map(<[u8]>::len).sum();
         // Allocate exact sizes, because `weight` does not count spare capacity.
-        let places = Vec::with_capacity(arguments.clone().count());
-        let mut owned = Self { bytes: Vec::with_capacity(bytes), places };
+        let mut places = Vec::with_capacity(arguments.clone().count());
+        let mut bytes = Vec::with_capacity(length);
         for argument in arguments {
-            owned.places.push(place(owned.bytes.len(), argument.len()));
-            owned.bytes.extend_from_slice(argument);
+            places.push(place(bytes.len(), argument.len()));
+            bytes.extend_from_slice(argument);
         }
-        owned
+        Self { bytes: bytes.into(), places: places.into() }
     }
 
     /// Copies arguments for a log. Long and numerous ones are cut, as in Redis's slow log.
@@ -153,6 +154,11 @@ impl OwnedArguments {
     /// Returns a borrowed view of the arguments.
     pub fn borrow(&self) -> Arguments<'_> {
         Arguments { bytes: &self.bytes, places: &self.places }
+    }
+
+    /// Returns an argument without copying it. The result keeps the whole command in memory.
+    pub fn shared(&self, index: usize) -> Bytes {
+        self.bytes.slice_ref(self.borrow().get(index))
     }
 
     /// Returns the memory that the arguments use, in bytes.

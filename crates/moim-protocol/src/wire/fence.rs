@@ -334,7 +334,7 @@ fn put_group(out: &mut Vec<u8>, message: &GroupMessage) {
             out.put_varint(promise.lost_before);
         }
         GroupMessage::Confirm => out.put_u8(2),
-        GroupMessage::Accept(accept) => put_accept(out, accept),
+        GroupMessage::Accept(accept) => put_accept(out, accept, |out, entry| entry.put(out)),
         GroupMessage::Accepted => out.put_u8(4),
         GroupMessage::Commit => out.put_u8(5),
         GroupMessage::Stored => out.put_u8(6),
@@ -429,7 +429,32 @@ fn group(reader: &mut Reader) -> Result<GroupMessage, DecodeError> {
     })
 }
 
-fn put_accept(out: &mut Vec<u8>, accept: &Accept) {
+/// Encodes a proposal with a large entry, without copying its larger objects. Returns the parts in order.
+pub(super) fn parts_of_large(message: &FenceMessage) -> Option<Vec<Bytes>> {
+    let FenceMessage::Group(group, round, GroupMessage::Accept(accept)) = message else {
+        return None;
+    };
+    if accept.entry.as_ref()?.bytes_at_most() < super::LARGE_BYTES {
+        return None;
+    }
+    let mut parts = Vec::new();
+    let mut out = vec![kind::FENCE];
+    put_group_ref(&mut out, group);
+    put_round(&mut out, *round);
+    put_accept(&mut out, accept, |out, entry| {
+        entry.put_with(out, |out, object| {
+            if object.len() < super::SHARED_BYTES_MIN {
+                out.put_slice(object);
+            } else {
+                parts.extend([Bytes::from(std::mem::take(out)), object.clone()]);
+            }
+        });
+    });
+    parts.push(Bytes::from(out));
+    Some(parts)
+}
+
+fn put_accept(out: &mut Vec<u8>, accept: &Accept, put: impl FnOnce(&mut Vec<u8>, &Entry)) {
     if accept.previous == Previous::default() && accept.check.is_none() {
         out.put_u8(3);
     } else {
@@ -437,7 +462,7 @@ fn put_accept(out: &mut Vec<u8>, accept: &Accept) {
         put_previous(out, accept.previous);
         put_option(out, accept.check.as_deref(), put_check);
     }
-    put_entry(out, accept.entry.as_deref());
+    put_option(out, accept.entry.as_deref(), put);
     put_option(out, accept.source, |out, source| out.put_u64(source.0));
     put_option(out, accept.budget_ms, BufMut::put_u32);
 }

@@ -98,6 +98,9 @@ pub const FRAME_FRONT_BYTES: usize = LENGTH_BYTES + CHECKSUM_BYTES;
 /// allocation on the receiver. A smaller value is cheaper to copy than to reference.
 pub const SHARED_BYTES_MIN: usize = 1 << 10;
 
+/// From this size on, each copy of a message matters for the memory budget.
+pub(crate) const LARGE_BYTES: usize = 1 << 20;
+
 /// A read reply up to this size carries a digest, an error, or a value so small that copying it
 /// again is free.
 const PASSING_REPLY_BYTES_MAX: usize = 48;
@@ -209,6 +212,24 @@ pub fn encode_front(message: &Message, head: &mut Vec<u8>) -> bool {
     let body_bytes = head.len() - body_at + object.len();
     seal(head, start, body_bytes, checksum);
     true
+}
+
+/// Returns the frame of a large proposal in parts that share its objects. Together they equal the output of [`encode`].
+pub fn encode_in_parts(message: &Message) -> Option<Vec<Bytes>> {
+    let Message::Fence(message) = message else { return None };
+    let mut parts = fence::parts_of_large(message)?;
+    let body_bytes: usize = parts.iter().map(Bytes::len).sum();
+    if CHECKSUM_BYTES + body_bytes > FRAME_BYTES_MAX {
+        return None;
+    }
+    let mut checksum = crc32fast::Hasher::new();
+    for part in &parts {
+        checksum.update(part);
+    }
+    let mut front = vec![0; FRAME_FRONT_BYTES];
+    seal(&mut front, 0, body_bytes, checksum.finalize());
+    parts.insert(0, front.into());
+    Some(parts)
 }
 
 /// Whether nothing refers to this frame body after its message has been handled. Such frames may

@@ -76,7 +76,7 @@ pub(super) fn take(reader: &mut Reader) -> Result<Request, DecodeError> {
     let namespace = NamespaceId(reader.u32("namespace")?);
     let (r, w) = (level(reader)?, level(reader)?);
     let timeout_ms = Some(reader.u32("timeout")?).filter(|&ms| ms != 0);
-    let key = reader.slice("key")?;
+    let key = take_key(reader)?;
     let action = match reader.u8("action")? {
         1 => take_put(reader, ItemMeta::NONE)?,
         9 => {
@@ -107,6 +107,8 @@ fn put_program(out: &mut Vec<u8>, program: &Program) {
     program.keys.iter().for_each(|key| out.put_length_prefixed(key));
     let mut code = Vec::with_capacity(program.code.weight() + 32);
     program.code.encode(&mut code);
+    // The last fields must not double the buffer of a large program.
+    out.reserve(code.len() + 64);
     out.put_length_prefixed(&code);
     out.put_varint(program.watched.len() as u64);
     for watched in &program.watched {
@@ -120,9 +122,15 @@ fn put_program(out: &mut Vec<u8>, program: &Program) {
     }
 }
 
+/// Reads a key. It is copied if it would keep a large frame in memory.
+fn take_key(reader: &mut Reader) -> Result<Bytes, DecodeError> {
+    let key = reader.slice("key")?;
+    Ok(if reader.remaining() < super::LARGE_BYTES { key } else { Bytes::copy_from_slice(&key) })
+}
+
 fn program(reader: &mut Reader) -> Result<Program, DecodeError> {
     let count = reader.count("number of keys", KEYS_MAX)?;
-    let keys: Vec<Bytes> = (0..count).map(|_| reader.slice("key")).collect::<Result<_, _>>()?;
+    let keys: Vec<Bytes> = (0..count).map(|_| take_key(reader)).collect::<Result<_, _>>()?;
     if keys.is_empty() {
         return Err(DecodeError::Invalid("keys of a program"));
     }

@@ -312,3 +312,27 @@ fn a_peek_ends_in_a_byte_that_older_nodes_ignore() {
     });
     assert_eq!(frames[1], [&frames[0][..], &[1]].concat());
 }
+
+#[test]
+fn the_parts_of_a_large_proposal_share_its_object_and_equal_its_frame() {
+    use crate::message::fence::{FenceMessage, GroupMessage};
+    let object = Bytes::from(vec![7; LARGE_BYTES]);
+    let mut proposals = 0;
+    for mut message in feature_samples::messages().into_iter().chain(messages()) {
+        assert!(encode_in_parts(&message).is_none());
+        if let Message::Fence(inner) = &mut message
+            && let FenceMessage::Group(_, _, GroupMessage::Accept(accept)) = &mut **inner
+            && let Some(entry) = &mut accept.entry
+            && let Some(write) = std::sync::Arc::make_mut(entry).writes.first_mut()
+        {
+            write.object = object.clone();
+            let parts = encode_in_parts(&message).unwrap();
+            let mut whole = Vec::new();
+            encode(&message, &mut whole);
+            assert!(parts.concat() == whole);
+            assert!(parts.iter().any(|part| part.as_ptr() == object.as_ptr()));
+            proposals += 1;
+        }
+    }
+    assert!(proposals > 0);
+}

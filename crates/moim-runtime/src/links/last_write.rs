@@ -33,7 +33,10 @@ impl LastWrite {
                 out.own().extend_from_slice(head);
                 out.share(object);
             }
-            (_, message) => wire::encode(&message, out.own()),
+            (_, message) => match wire::encode_in_parts(&message) {
+                Some(parts) => parts.into_iter().for_each(|part| out.share(part)),
+                None => wire::encode(&message, out.own()),
+            },
         }
     }
 }

@@ -167,7 +167,7 @@ impl LockRequest {
             return None;
         }
         let command = program.code.commands.first()?;
-        Self::take(&mut Reader::new(command.borrow().bytes(1))).ok()
+        Self::take(&mut Reader::new(command.shared(1))).ok()
     }
 
     fn take(reader: &mut Reader) -> Result<Self, DecodeError> {

@@ -10,6 +10,7 @@ use crate::failure::ReplicaError;
 use crate::fields::list;
 use crate::stored::StoredObject;
 use crate::target::Target;
+use crate::wire::LARGE_BYTES;
 
 /// The writes and replies of one or more steps.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,12 +91,19 @@ impl Entry {
     }
 
     /// Decodes the objects. Each gets its own allocation, so that the cache does not keep the whole entry in memory.
+    /// A large object that nearly fills the entry needs no copy.
     pub fn decode_writes(
         &self,
         locate: impl Fn(&[u8]) -> Target,
     ) -> Result<Vec<StepWrite>, ReplicaError> {
         let decode = |write: &EntryWrite| {
-            let stored = StoredObject::decode(Bytes::copy_from_slice(&write.object));
+            let bytes = write.object.len();
+            let object = if bytes >= LARGE_BYTES && bytes >= self.bytes_at_most() / 8 * 7 {
+                write.object.clone()
+            } else {
+                Bytes::copy_from_slice(&write.object)
+            };
+            let stored = StoredObject::decode(object);
             Ok(StepWrite {
                 target: locate(&write.key),
                 stored: stored.map_err(|_damaged| ReplicaError::Unsupported)?,
@@ -118,11 +126,21 @@ impl Entry {
     }
 
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        self.put_with(out, |out, object| out.put_slice(object));
+    }
+
+    /// Encodes the entry, and leaves the bytes of each object to `put_object`.
+    pub(crate) fn put_with(
+        &self,
+        out: &mut Vec<u8>,
+        mut put_object: impl FnMut(&mut Vec<u8>, &Bytes),
+    ) {
         out.put_u64(self.begun.as_u64());
         out.put_varint(self.writes.len() as u64);
         for write in &self.writes {
             out.put_length_prefixed(&write.key);
-            out.put_length_prefixed(&write.object);
+            out.put_varint(write.object.len() as u64);
+            put_object(out, &write.object);
             out.put_u8(
                 u8::from(write.frees_room)
                     | u8::from(write.read.is_some()) << 1

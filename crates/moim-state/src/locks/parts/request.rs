@@ -103,7 +103,7 @@ impl PartRequest {
         if !Self::is_in(program) {
             return None;
         }
-        let encoded = program.code.commands.first()?.borrow().bytes(1);
+        let encoded = program.code.commands.first()?.shared(1);
         Self::take(&mut Reader::new(encoded), &program.keys[1..]).ok()
     }
 
