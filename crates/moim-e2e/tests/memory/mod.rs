@@ -56,6 +56,25 @@ fn reads_of_more_than_the_budget_stay_near_it() -> Result<()> {
 }
 
 #[test]
+#[ignore = "release"]
+fn each_large_write_stays_near_the_budget() -> Result<()> {
+    const BUDGET_BYTES: u64 = 128 << 20;
+    for (name, request) in LARGE_WRITES {
+        let cluster = Cluster::start_with(3, |server| {
+            server.long_timeouts();
+            server.set("node.memory_bytes", BUDGET_BYTES);
+        })?;
+        request(&cluster).context(name)?;
+        for server in 1..=3 {
+            let bytes = peak_bytes(&cluster, server)?;
+            step!("{name}: server {server} has taken {} MiB", bytes >> 20);
+            ensure!(bytes <= BUDGET_BYTES / 2 * 3, "{name}: server {server} has taken {bytes}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 #[ignore = "long"]
 fn a_small_server_accepts_a_transaction_near_the_limit() -> Result<()> {
     requests::write_large_transaction(&Cluster::start_with(3, |server| {

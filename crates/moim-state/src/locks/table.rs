@@ -133,9 +133,10 @@ pub struct Table(pub Vec<Lock>);
 impl Table {
     fn of(contents: &Contents) -> Self {
         let fields = contents.range(0..contents.len());
-        Self(
-            fields.filter_map(|it| Lock::take(&mut Reader::new(it.value().clone())).ok()).collect(),
-        )
+        // A large step has a table in every slot, so spare capacity would add up.
+        let mut locks = Vec::with_capacity(usize::from(!contents.is_empty()));
+        locks.extend(fields.filter_map(|it| Lock::take(&mut Reader::new(it.value().clone())).ok()));
+        Self(locks)
     }
 
     pub fn of_header(header: Option<&Header>) -> Self {

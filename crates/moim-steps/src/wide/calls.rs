@@ -51,6 +51,15 @@ fn named_for_parts<'key>(terms: Terms, key: &'key Bytes, turn: &Turn) -> &'key [
     if turn.placement.is_consistent(terms.namespace) { &[] } else { std::slice::from_ref(key) }
 }
 
+/// Returns the copy of a call that waits for the answer. The answer does not need the record, which can be large.
+fn to_remember(call: &WideCall) -> WideCall {
+    let mut call = call.clone();
+    if let WideCall::Home(Verb::Commit { record, .. }) = &mut call {
+        *record = Bytes::new();
+    }
+    call
+}
+
 impl Wide {
     pub(super) fn send_lock_request(
         terms: Terms,
@@ -103,7 +112,7 @@ impl Wide {
         delivery: &mut Delivery,
         turn: &mut Turn,
     ) {
-        let origin = || Origin::Wide(Box::new(WideReceiver::Step(step.number, call.clone())));
+        let origin = || Origin::Wide(Box::new(WideReceiver::Step(step.number, to_remember(&call))));
         let (mut lock, mut terms) = (step.lock.clone(), step.terms);
         let (slot, named, verb) = match &call {
             WideCall::Read(read) => {

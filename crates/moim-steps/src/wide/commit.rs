@@ -48,6 +48,8 @@ pub(super) struct SentWrites {
     pub(super) home_reply: Option<Result<LockReply, Box<Outcome>>>,
     /// Whether a slot may still lack its writes.
     is_incomplete: bool,
+    /// The number of keys that the step has read, and has freed before its commit.
+    freed_keys: usize,
 }
 
 /// Whether a request that has failed is known to have had no effect.
@@ -130,7 +132,7 @@ impl Step {
         if self.runs > 0 {
             turn.stats.wide_steps += 1;
             turn.stats.wide_requests += self.works.len() as u64;
-            turn.stats.wide_keys += self.keys.len() as u64;
+            turn.stats.wide_keys += (self.keys.len() + self.sent_writes.freed_keys) as u64;
             turn.stats.wide_rounds += u64::from(self.rounds);
         }
     }
@@ -253,6 +255,8 @@ impl Wide {
             }
             return;
         }
+        // The programs do not run again, and the record needs about as much memory as their keys.
+        step.sent_writes.freed_keys = std::mem::take(&mut step.keys).len();
         let bytes: u64 = writes.iter().map(KeyWrite::bytes).sum();
         let record = CommitRecord::new(writes, trial.awaited);
         if bytes > RECORD_BYTES_MAX || record.0.values().any(|it| it.writes.len() > SLOT_WRITES_MAX)

@@ -193,7 +193,9 @@ fn entries_by_step(turn: &Turn) -> SlabMap<RequestKey, Entries> {
             if turn.placement.owns_place(place) && entries.owned.last() != Some(&slot) {
                 entries.owned.push(slot);
             }
-            entries.blocking.extend(table.blocking(false).any(|it| it == lock).then_some(slot));
+            if table.blocking(false).any(|it| std::ptr::eq(it, lock)) {
+                entries.blocking.push(slot);
+            }
         }
     }
     steps

@@ -272,7 +272,9 @@ impl Step {
         let (now_ms, timeout_ms) = (turn.now.mono_ms, u64::from(turn.options.request_timeout_ms));
         let is_long =
             self.answered + self.awaited + self.calls.len() > SHORT_CALLS || self.runs > SHORT_RUNS;
-        let progresses = is_long && now_ms < self.progress_mono_ms + 4 * timeout_ms;
+        // A call may take as long as its own timeout allows.
+        let silence_ms = (4 * timeout_ms).max(self.terms.timeout_ms.map_or(0, u64::from));
+        let progresses = is_long && now_ms < self.progress_mono_ms + silence_ms;
         let may_have_committed = self.may_have_committed();
         let is_late = |work: &mut Work| {
             let is_extended = progresses && matches!(work.sender, Sender::Client(_));
@@ -355,6 +357,7 @@ impl Wide {
             {
                 return true;
             }
+            step.calls.shrink_to(CALLS_MAX);
             let is_open = matches!(step.phase, Phase::Locking | Phase::Reading | Phase::Verifying);
             let is_cancelled = is_open && !self.keeps_works(step, delivery, turn);
             match step.phase {

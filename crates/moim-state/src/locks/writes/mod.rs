@@ -272,7 +272,8 @@ impl CommitRecord {
 
     /// Encodes the slots that have writes. The result is empty if there are none.
     pub fn encode(&self) -> Bytes {
-        let mut out = Vec::new();
+        let bytes: u64 = self.0.values().flat_map(|it| &it.writes).map(KeyWrite::bytes).sum();
+        let mut out = Vec::with_capacity(usize::try_from(bytes).unwrap_or(0));
         for (slot, writes) in self.0.iter().filter(|(_, it)| !it.writes.is_empty()) {
             out.put_u16(slot.get());
             writes.put(&mut out);
