@@ -50,7 +50,10 @@ pub(super) fn claim(count: usize, members: &[Member]) -> Vec<u16> {
     let mut order: Vec<(u16, &Member)> = (0..).zip(members).collect();
     // Machine ids are random. Ordering by node ids gives every cluster of `moim dev` the same teams.
     let first_node = |machine| members.iter().position(|other| other.machine == machine);
-    order.sort_by_cached_key(|(_, member)| (&member.dc, &member.zone, first_node(member.machine)));
+    // The shards of a server can differ in weight, and only equal ones form a team.
+    order.sort_by_cached_key(|(_, member)| {
+        (&member.dc, &member.zone, first_node(member.machine), member.weight)
+    });
     let mut ends = Vec::with_capacity(order.len());
     for &(member, _) in &order {
         ends.push(ends.last().unwrap_or(&0) + shares[usize::from(member)].unsigned_abs());
@@ -197,6 +200,16 @@ mod tests {
             }
             assert_eq!(main_sets(&founded(nodes)), shards);
         }
+    }
+
+    #[test]
+    fn shards_of_unequal_weights_form_teams_in_any_order_of_their_ids() {
+        let weight = |index: u64| if (index % 8 + index / 8 * 2) % 8 < 4 { 13 } else { 12 };
+        let mut nodes = members(24, 1, weight);
+        for (index, node) in (0..).zip(&mut nodes) {
+            node.machine = MachineId(index / 8);
+        }
+        assert_eq!(main_sets(&founded(nodes)), 8);
     }
 
     #[test]
