@@ -90,6 +90,9 @@ impl Cluster {
             Machine::new(boot, infos.iter().map(link).collect(), &clock)
         };
         let machines: Vec<_> = infos.iter().map(start).collect();
+        for machine in &machines {
+            machine.host.hosts.replace(machines.iter().map(|it| Rc::downgrade(&it.host)).collect());
+        }
         let mut cluster = Self { machines, clock, hops: 0, totals: Totals::default() };
         cluster.connect_nodes(level);
         let is_ready = |it: &Self| it.machines.iter().all(|it| it.host.readiness().is_ok());
@@ -196,6 +199,9 @@ impl Cluster {
         loop {
             for machine in &mut self.machines {
                 machine.run(self.hops, &mut self.totals);
+            }
+            if self.machines.iter().any(|it| it.host.has_work()) {
+                continue;
             }
             if is_done(self) {
                 return;

@@ -3,7 +3,7 @@
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
@@ -20,6 +20,8 @@ use moim_protocol::pubsub::ChannelRequest;
 use moim_protocol::{Input, Now, Outcome, Request, RequestId};
 use moim_router::{Callback, Host, LocalFuture};
 use moim_script::{Environment, Limits, ScriptRunner};
+
+use crate::machine::position;
 
 /// The Unix time at which the monotonic clock is 0, in milliseconds.
 const EPOCH_MS: u64 = 1_700_000_000_000;
@@ -74,6 +76,8 @@ pub(crate) struct NodeHost {
     /// The inputs of the node's next turn.
     pub(crate) inputs: RefCell<Vec<Input>>,
     pub(crate) scripts: ScriptRunner,
+    /// All nodes of the cluster, by position.
+    pub(crate) hosts: RefCell<Vec<Weak<Self>>>,
     clock: Rc<Clock>,
     /// The callbacks of the requests from `first_request` on.
     callbacks: RefCell<VecDeque<Option<Callback>>>,
@@ -102,6 +106,7 @@ impl NodeHost {
             node: RefCell::new(node),
             inputs: RefCell::default(),
             scripts: ScriptRunner::new(environment, Limits::default()),
+            hosts: RefCell::default(),
             clock,
             callbacks: RefCell::default(),
             first_request: Cell::default(),
@@ -126,6 +131,12 @@ impl NodeHost {
         self.reply_token.set(token);
         callback(outcome);
         self.reply_token.set(None);
+    }
+
+    /// Whether another shard has left a request or an outcome here.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.inputs.borrow().is_empty()
+            || self.tasks.borrow().iter().any(|task| task.woken.0.load(Relaxed))
     }
 
     /// Polls the woken tasks until all of them wait.
@@ -160,7 +171,10 @@ impl NodeHost {
 
 impl Host for NodeHost {
     fn submit(&self, request: Request, reply: Callback) {
-        self.inputs.borrow_mut().push(Input::Request(self.register(reply), request));
+        let shard = self.node.borrow().owning_shard(&request);
+        let owner = shard.and_then(|it| self.hosts.borrow()[position(it)].upgrade());
+        let host = owner.as_deref().unwrap_or(self);
+        host.inputs.borrow_mut().push(Input::Request(host.register(reply), request));
     }
 
     fn submit_after(&self, request: Request, after: Token, reply: Callback) {

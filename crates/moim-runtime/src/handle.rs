@@ -353,6 +353,11 @@ impl Waiting {
         Some((at, &mut place.waiter))
     }
 
+    /// Whether a request still waits for its outcome.
+    pub(crate) fn has(&mut self, id: RequestId) -> bool {
+        matches!(self.place(id), Some((_, Some(_))))
+    }
+
     /// Keeps the token of a request until its reply arrives.
     pub(crate) fn set_token(&mut self, id: RequestId, token: Token) {
         if let Some((_, Some(waiter))) = self.place(id) {

@@ -53,6 +53,8 @@ struct Letters {
     message_bytes: usize,
     /// When the first of those messages came.
     since: Option<Instant>,
+    /// Whether another thread has asked for a pass.
+    is_woken: bool,
 }
 
 impl Inbox {
@@ -116,6 +118,7 @@ impl Inbox {
         inputs.append(&mut letters.inputs);
         letters.message_bytes = 0;
         letters.since = None;
+        letters.is_woken = false;
     }
 
     /// Whether no input from this thread is waiting.
@@ -136,7 +139,8 @@ impl Inbox {
 
     /// Whether the last pass has left work, or input from any thread arrived during it.
     pub(crate) fn has_more(&self) -> bool {
-        self.woken.get() || !self.mailbox.letters.lock().inputs.is_empty()
+        let letters = self.mailbox.letters.lock();
+        self.woken.get() || letters.is_woken || !letters.inputs.is_empty()
     }
 
     /// Waits for input, and begins a pass.
@@ -152,6 +156,12 @@ impl Inbox {
 }
 
 impl Mailbox {
+    /// Asks for a pass from any thread.
+    pub(crate) fn wake(&self) {
+        self.letters.lock().is_woken = true;
+        self.arrived.notify_one();
+    }
+
     /// Adds one input from any thread.
     pub(crate) fn push(&self, input: Input) {
         self.letters.lock().inputs.push(input);

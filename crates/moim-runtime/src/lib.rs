@@ -17,6 +17,7 @@
 //! | [`one_slot`] | switches a namespace to one slot |
 //! | [`memory`] | the memory that each part uses, and its budget |
 //! | [`turn`] | the node's loop |
+//! | `hand_over` | hands plain requests to the shard that owns their keys |
 //! | [`handle`] | [`NodeHandle`](handle::NodeHandle), through which tasks reach the node |
 //! | [`disk`] | commits and reads on other threads |
 //! | [`links`] | connections to peers |
@@ -48,6 +49,7 @@ pub mod config;
 pub mod context_text;
 pub mod disk;
 pub mod functions;
+mod hand_over;
 pub mod handle;
 pub mod identity;
 pub mod inbox;

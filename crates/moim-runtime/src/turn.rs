@@ -9,6 +9,7 @@
 
 use std::rc::Rc;
 
+use moim_protocol::lease::LocalRead;
 use moim_protocol::membership::{FeatureLevel, Settings};
 use moim_protocol::pubsub::ChannelEvent;
 use moim_protocol::{Effect, Input, NodeApi, Now, Outcome};
@@ -17,9 +18,11 @@ use tokio::time::Instant;
 use tracing::{error, warn};
 
 use crate::disk::Disk;
+use crate::hand_over::HandOver;
 use crate::handle::{NodeHandle, ReplyCallback};
 use crate::links::{BusyPings, Links, ResumeGate};
 use crate::log_limit::LogLimit;
+use crate::shards::Shard;
 
 /// The most turns in one pass. Effects that complete at once, such as reads from memory, cause
 /// further turns. The limit keeps them from starving the connections.
@@ -44,6 +47,7 @@ pub struct TurnTask {
     channel_events: Vec<ChannelEvent>,
     level_mark: Option<LevelMark>,
     settings_store: Option<SettingsStore>,
+    hand_over: Option<HandOver>,
 }
 
 /// Durably stores the settings that a joining node adopts. It blocks the loop, once.
@@ -126,6 +130,7 @@ impl TurnTask {
             channel_events: Vec::new(),
             level_mark: None,
             settings_store: None,
+            hand_over: None,
         }
     }
 
@@ -142,6 +147,14 @@ impl TurnTask {
         store: impl Fn(&Settings) -> Result<(), String> + 'static,
     ) -> Self {
         Self { settings_store: Some(SettingsStore(Box::new(store))), ..self }
+    }
+
+    /// Lets the node exchange plain requests with the other shards of its server.
+    #[must_use]
+    pub fn sharing(self, shard: &Shard) -> Self {
+        let timeout_ms = self.handle.view(|node| node.options().request_timeout_ms);
+        let hand_over = (shard.count() > 1).then(|| HandOver::new(shard.clone(), timeout_ms));
+        Self { hand_over, ..self }
     }
 
     /// Runs a turn whenever input arrives or a timer is due. Never returns.
@@ -181,7 +194,9 @@ impl TurnTask {
     /// Returns the time of the node's next timer. The result is always in the future.
     fn due(&self) -> Option<Instant> {
         let shared = self.handle.shared();
-        let wake_mono_ms = shared.node.borrow().wake_mono_ms()?;
+        let check_mono_ms = self.hand_over.as_ref().and_then(HandOver::wake_mono_ms);
+        let wake_mono_ms =
+            shared.node.borrow().wake_mono_ms().into_iter().chain(check_mono_ms).min()?;
         Some(shared.clock.instant(wake_mono_ms.max(self.now.mono_ms + 1)))
     }
 
@@ -201,6 +216,7 @@ impl TurnTask {
         self.disk.turned(heard);
         for _ in 0..ROUNDS_MAX {
             shared.inbox.take(&mut self.inputs);
+            self.exchange_requests();
             // Another thread may have added inputs since the clock was read.
             if handle.view(|node| node.needs_current_time(&self.inputs)) {
                 self.now = shared.clock.now();
@@ -220,7 +236,8 @@ impl TurnTask {
             self.act();
             // After a slow script, the links must be read before the node sees a later time.
             if shared.inbox.is_empty()
-                || (self.busy_pings.has_pinged() && handle.view(NodeApi::has_leases))
+                || (self.busy_pings.has_pinged()
+                    && (self.hand_over.is_some() || handle.view(NodeApi::has_leases)))
             {
                 break;
             }
@@ -232,11 +249,47 @@ impl TurnTask {
             reply(outcome);
         }
         shared.reply_token.set(None);
+        self.hand_over.iter().for_each(HandOver::send_outcomes);
         if !self.channel_events.is_empty() {
             shared.channel_listener.tell(std::mem::take(&mut self.channel_events));
         }
         self.disk.end_pass();
         shared.inbox.end_pass();
+    }
+
+    /// Hands requests to the shards that own their keys, and takes the requests and outcomes of those shards.
+    fn exchange_requests(&mut self) {
+        let Self { hand_over: Some(hand_over), handle, inputs, ended, now, .. } = self else {
+            return;
+        };
+        let waiting = &handle.shared().waiting;
+        handle
+            .view(|node| hand_over.send_requests(inputs, |it| node.owning_shard(it), now.mono_ms));
+        hand_over.check(inputs, |id| waiting.borrow_mut().has(id), now.mono_ms);
+        for (id, outcome) in hand_over.take_outcomes() {
+            ended.extend(waiting.borrow_mut().remove(id).map(|it| Ended(it.reply, outcome, None)));
+        }
+        let requests = hand_over.take_requests(handle.readiness().is_ok());
+        if requests.is_empty() {
+            return;
+        }
+        // A request must not run at a time before its arrival.
+        *now = handle.now();
+        let since = std::time::Instant::now();
+        for (ticket, request) in requests {
+            let outcomes = hand_over.outcomes().clone();
+            let reply = move |outcome| outcomes.push(ticket, outcome);
+            if let Some(found) =
+                LocalRead::of(&request).and_then(|it| handle.read_locally(it, &request.key))
+            {
+                reply(Outcome::Found(found));
+            } else {
+                inputs.push(Input::Request(
+                    waiting.borrow_mut().insert(Box::new(reply), since),
+                    request,
+                ));
+            }
+        }
     }
 
     /// Performs the node's effects in order.

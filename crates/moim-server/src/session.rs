@@ -216,6 +216,7 @@ impl NodeSession {
         let stored_for = config.clone();
         let task = TurnTask::new(handle.clone(), disk, Rc::clone(&links))
             .marking(mark)
+            .sharing(&shard)
             .storing_settings(move |adopted| {
                 settings::store(&stored_for, adopted).map_err(|error| error.to_string())
             });

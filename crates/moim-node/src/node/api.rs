@@ -6,7 +6,7 @@ use moim_commands::events::Notifier;
 use moim_commands::program::ScriptEngine;
 use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::api::{DiskRoom, Effect, Failure, Found, Input, NodeApi, Now};
+use moim_protocol::api::{DiskRoom, Effect, Failure, Found, Input, NodeApi, Now, Request};
 use moim_protocol::consistent::{Divergence, GroupsView};
 use moim_protocol::lease::LocalRead;
 use moim_protocol::limits::NamespaceUsage;
@@ -173,6 +173,10 @@ impl NodeApi for Node {
 
     fn is_record_everywhere(&self) -> bool {
         Self::is_record_everywhere(self)
+    }
+
+    fn owning_shard(&self, request: &Request) -> Option<NodeId> {
+        Self::owning_shard(self, request)
     }
 
     fn notifier(&self, namespace: NamespaceId) -> Option<Notifier> {

@@ -17,6 +17,7 @@
 //! | `leases` | dispatching the messages of read leases |
 //! | `local_reads` | answering reads from the cache, without a message |
 //! | `batched_reads` | taking the copies for a batch of reads or a snapshot read from the cache |
+//! | `shards` | choosing the shard of this server that coordinates a plain request |
 //! | `meeting` | admitting peers, founding a cluster, and persisting the record |
 //! | `settings` | comparing cluster settings with peers, and adopting them when joining |
 //! | `records` | reacting to a new cluster record |
@@ -47,6 +48,7 @@ mod recovery;
 mod redundancy;
 pub mod salvage;
 mod settings;
+mod shards;
 mod status;
 mod transfers;
 

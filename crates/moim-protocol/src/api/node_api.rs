@@ -8,7 +8,7 @@ use moim_commands::program::ScriptEngine;
 use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 
-use super::{DiskRoom, Effect, Failure, Found, Input, Now};
+use super::{DiskRoom, Effect, Failure, Found, Input, Now, Request};
 use crate::consistent::{Divergence, GroupsView};
 use crate::lease::LocalRead;
 use crate::limits::NamespaceUsage;
@@ -157,6 +157,9 @@ pub trait NodeApi: 'static {
 
     /// Whether all connected members have adopted this node's record.
     fn is_record_everywhere(&self) -> bool;
+
+    /// Returns the other shard of this server that should coordinate a request, because it owns the key.
+    fn owning_shard(&self, request: &Request) -> Option<NodeId>;
 
     /// The maker of a namespace's keyspace notifications, unless they are off.
     fn notifier(&self, namespace: NamespaceId) -> Option<Notifier>;

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 pub use self::task::ShardTask;
+pub(crate) use self::tray::{Ticket, Tray};
 use crate::audit::Audit;
 use crate::inbox::Mailbox;
 use crate::log_limit::LogLimit;
@@ -53,6 +54,7 @@ pub struct Shards {
     keeps_data: AtomicBool,
     /// The state of each pair of nodes, ordered by the higher number and then the lower one.
     pairs: Vec<Mutex<Pair>>,
+    trays: Vec<Tray>,
     audit: Audit,
 }
 
@@ -101,6 +103,7 @@ impl Shards {
             settled,
             keeps_data: AtomicBool::default(),
             pairs,
+            trays: (0..count).map(|_| Tray::default()).collect(),
             audit: Audit::default(),
         })
     }
@@ -155,6 +158,23 @@ impl Shard {
     /// Returns the shard number of `node`, if it belongs to this server.
     pub fn find(&self, node: NodeId) -> Option<usize> {
         self.shards.nodes.iter().position(|&known| known == node)
+    }
+
+    /// The id of the node with this number.
+    pub(crate) fn node(&self, number: usize) -> NodeId {
+        self.shards.nodes[number]
+    }
+
+    pub(crate) fn tray(&self, number: usize) -> &Tray {
+        &self.shards.trays[number]
+    }
+
+    /// Makes a node look at its tray, if it is running.
+    pub(crate) fn wake(&self, number: usize) {
+        let mailbox = self.shards.handles[number].lock().as_ref().map(|it| Arc::clone(&it.mailbox));
+        if let Some(mailbox) = mailbox {
+            mailbox.wake();
+        }
     }
 
     /// Whether the node with this number has halted.
@@ -305,3 +325,4 @@ impl Drop for Present {
 mod task;
 #[cfg(test)]
 mod tests;
+mod tray;

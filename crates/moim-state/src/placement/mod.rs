@@ -24,7 +24,7 @@ use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::keyspace;
-use moim_protocol::membership::{ClusterRecord, MemberInfo};
+use moim_protocol::membership::{ClusterRecord, FeatureLevel, MemberInfo};
 use moim_protocol::namespace::{Namespace, NamespaceEntry, Namespaces};
 use moim_protocol::target::Target;
 use smallvec::SmallVec;
@@ -55,6 +55,9 @@ pub struct Placement {
     consistent: Vec<NamespaceId>,
     /// The other owners of this node's partitions, in both rings and all namespaces, sorted.
     co_owners: Vec<NodeId>,
+    /// The other members on this node's machine.
+    other_shards: Vec<NodeId>,
+    has_one_server: bool,
 }
 
 impl Placement {
@@ -71,6 +74,8 @@ impl Placement {
             homes,
             consistent: Vec::new(),
             co_owners: Vec::new(),
+            other_shards: Vec::new(),
+            has_one_server: false,
         };
         if let Some(record) = record {
             placement.set_record(record);
@@ -116,6 +121,11 @@ impl Placement {
         let tables_before = std::mem::replace(&mut self.tables, tables);
         let owners: BTreeSet<_> = self.owned().flat_map(|at| self.owners_in_any(at)).collect();
         self.co_owners = owners.into_iter().filter(|&owner| owner != self.own).collect();
+        let machine = record.ring.member(self.own).map(|it| it.machine);
+        let shards = record.ring.members().iter().filter(|it| Some(it.machine) == machine);
+        self.other_shards = shards.map(|it| it.node).filter(|&it| it != self.own).collect();
+        self.has_one_server =
+            record.ring.machines() == 1 && record.level >= FeatureLevel::OWNER_SETS;
         let held = Ownership { namespaces: &namespaces_before, tables: &tables_before };
         let now = Ownership { namespaces: &self.namespaces, tables: &self.tables };
         debug_assert!(now.is_whole(), "a namespace has no owners");
@@ -497,6 +507,18 @@ impl Placement {
     /// The members that share a partition with this node. In a large cluster they are few.
     pub fn co_owners(&self) -> &[NodeId] {
         &self.co_owners
+    }
+
+    /// The other nodes of this server in the current ring.
+    #[inline]
+    pub fn other_shards(&self) -> &[NodeId] {
+        &self.other_shards
+    }
+
+    /// Whether the current ring has one machine, and the cluster is at feature level 4.
+    #[inline]
+    pub fn has_one_server(&self) -> bool {
+        self.has_one_server
     }
 
     /// All members except this node.

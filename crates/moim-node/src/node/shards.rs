@@ -1,0 +1,35 @@
+//! Chooses the shard of this server that should coordinate a plain request. Only an owner has the short paths.
+
+use moim_core::NodeId;
+use moim_protocol::api::{Action, Request};
+use moim_state::owners::majority;
+
+use super::Node;
+
+impl Node {
+    /// Returns the other shard of this server that owns a request's key, if that shard can take the request now.
+    pub fn owning_shard(&self, request: &Request) -> Option<NodeId> {
+        let (turn, namespace) = (&self.turn, request.namespace);
+        let placement = &turn.placement;
+        let is_write = match request.action {
+            _ if placement.other_shards().is_empty() => return None,
+            Action::Get | Action::Peek => false,
+            Action::Put { .. } | Action::Delete { .. } => true,
+            _ => return None,
+        };
+        let policy = placement.policy(namespace).filter(|it| !it.is_consistent())?;
+        let partition = placement.partition_of(namespace, &request.key)?;
+        let (owners, sets) = placement.owners_for(partition, policy);
+        let shard = owners.into_iter().find(|it| placement.other_shards().contains(it))?;
+        // Only a connection's own node keeps its weak writes and its notifications in order.
+        let keeps_order = || {
+            request.w.unwrap_or(policy.w).resolve(sets.in_force) >= majority(sets.in_force)
+                && turn.notifier(namespace).is_none()
+        };
+        (!sets.is_moving()
+            && turn.can_ask(shard)
+            && turn.peers.record_of(shard) == placement.version()
+            && (!is_write || (keeps_order() && !turn.is_full(shard))))
+        .then_some(shard)
+    }
+}
