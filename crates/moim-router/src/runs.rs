@@ -169,7 +169,7 @@ fn run_length(backlog: &VecDeque<Queued>) -> usize {
     if length == 0 || plain >= LAST_PLAIN_JOBS_MAX {
         return length;
     }
-    // The owners store the replies of a step with their votes, so the last reads stay outside.
+    // Reads are cheaper outside a step, so the last ones stay outside.
     length
         + backlog
             .range(length..length + plain)

@@ -106,8 +106,8 @@ impl Waiter {
     fn kept_reply(&self, has_edits: bool, turn: &Turn) -> Option<(RequestKey, Bytes)> {
         let Origin::Fenced(ticket) = &self.origin else { return None };
         let is_retry = ticket.is_retry && turn.keeps(FenceRule::KeepRetries);
-        (self.may_write() && (has_edits || is_retry))
-            .then(|| (ticket.id, encode_outcome(&self.outcome())))
+        (self.may_write() && ((has_edits && self.results_before_reads() > 0) || is_retry))
+            .then(|| (ticket.id, encode_outcome(&self.kept_outcome())))
     }
 }
 

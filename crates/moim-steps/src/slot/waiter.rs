@@ -12,6 +12,14 @@ use moim_state::wanted::Wanted;
 use super::loading::WaiterLoads;
 use crate::runner;
 
+/// Logging a reply of this many bytes on all owners costs about as much as another step.
+const LARGE_READ_BYTES: u64 = 32 << 10;
+
+/// Whether a program only reads, and publishes no messages.
+fn is_repeatable(program: &Program) -> bool {
+    program.access() == Access::Read && program.code.ticket.is_none() && !program.code.may_publish()
+}
+
 /// The work that a request asks the slot's owner to do.
 #[derive(Debug)]
 pub(crate) enum Task {
@@ -104,10 +112,26 @@ impl Waiter {
         Some(Failure::Timeout { node: turn.own(), waited_ms })
     }
 
-    /// The request's outcome, once it has run.
-    pub(super) fn outcome(&self) -> Outcome {
+    /// The number of a pipeline's results without its last reads. The router can send those reads again.
+    pub(super) fn results_before_reads(&self) -> usize {
+        let ran = self.programs().iter().take(self.results.len());
+        self.results.len() - ran.rev().take_while(|it| is_repeatable(it)).count()
+    }
+
+    /// Whether a fenced pipeline should end here, because its next write would put a large reply of a read into the vote.
+    fn would_log_large_read(&self) -> bool {
+        let is_large = |it: &Outcome| runner::reply_bytes(it) >= LARGE_READ_BYTES;
+        matches!(&self.origin, Origin::Fenced(it) if it.has_marks)
+            && self.next_program().is_some_and(|it| !is_repeatable(it))
+            && self.results[self.results_before_reads()..].iter().any(is_large)
+    }
+
+    /// The outcome that a retry of the request gets, once it has run.
+    pub(super) fn kept_outcome(&self) -> Outcome {
         match self.task {
-            Task::Pipeline(_) => Outcome::Pipeline(self.results.clone()),
+            Task::Pipeline(_) => {
+                Outcome::Pipeline(self.results[..self.results_before_reads().max(1)].to_vec())
+            }
             _ => self.results.last().cloned().expect("a request that has run has a result"),
         }
     }
@@ -143,5 +167,6 @@ impl Waiter {
 
     pub(super) fn has_more(&self) -> bool {
         runner::next_program(self.task.programs(), &self.results).is_some()
+            && !self.would_log_large_read()
     }
 }
