@@ -191,6 +191,18 @@ pub(crate) fn incr_own_and_shared(inputs: &Inputs<'_>) -> Vec<Command> {
     incr(inputs).into_iter().chain(incr_shared(inputs)).collect()
 }
 
+fn large_value() -> String {
+    "x".repeat(40_000)
+}
+
+pub(crate) fn fill_large_value(_: &Inputs<'_>) -> Vec<Command> {
+    vec![command(&format!("set large {}", large_value()), "+OK")]
+}
+
+pub(crate) fn incr_and_get_large(inputs: &Inputs<'_>) -> Vec<Command> {
+    incr(inputs).into_iter().chain([command("get large", &bulk(&large_value()))]).collect()
+}
+
 pub(crate) fn get_shared(inputs: &Inputs<'_>) -> Vec<Command> {
     let sum = bulk(&(2 * inputs.requests).to_string());
     one!("get shared", "{sum}")

@@ -84,6 +84,7 @@ pub(crate) const LOADS: &[Load] = &[
     // Plain writes.
     SET,
     Load::new("set-new-key", set_new).keys(2).checked_by(get_unread).aims(&[(CacheBytes, 160.0)]),
+    named("set-shards", SET.pipelined().cluster(3, 4)),
     named("set-alone", SET.alone()),
     named("set-pipelined", SET.pipelined())
         .aims(&[(LoggedBytes, 135.0 * REPLICAS), (Instructions, 36_000.0 - SET_OUTSIDE)]),
@@ -189,8 +190,15 @@ pub(crate) const LOADS: &[Load] = &[
     named("mixed-pipeline-six-nodes", MIXED_PIPELINE.cluster(6, 1)),
     named("mixed-pipeline-six-level-3", MIXED_PIPELINE.cluster(6, 1).at_base_level()),
     named("hot-pipelines-one-node", HOT_PIPELINES.cluster(1, 1)),
+    named("hot-pipelines-shards", HOT_PIPELINES.cluster(1, 4)),
+    named("hot-pipelines-shards-level-3", HOT_PIPELINES.cluster(1, 4).at_base_level()),
     named("hot-pipelines-six-nodes", HOT_PIPELINES),
     named("hot-pipelines-six-level-3", HOT_PIPELINES.at_base_level()),
+    Load::new("large-reads-pipeline", incr_and_get_large)
+        .after(fill_large_value)
+        .pipelined()
+        .alone()
+        .requests(16),
     Load::new("multi-pipeline", multi_in_one_slot)
         .pipelined()
         .alone()

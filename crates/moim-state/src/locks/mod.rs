@@ -25,5 +25,5 @@ mod writes;
 pub use self::index::LockIndex;
 pub use self::request::{KeyValue, LockReply, LockRequest, Values, Verb, claim_of, turn_of};
 pub use self::run::Host;
-pub use self::table::{Lock, State, Table, hidden_edit, key_with_id, table_key};
+pub use self::table::{Lock, State, Table, hidden_edit, key_with_id, remove, table_key};
 pub use self::writes::{CommitRecord, KeyWrite, SlotWrites};

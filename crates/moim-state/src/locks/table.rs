@@ -193,7 +193,7 @@ pub(super) fn store(keys: &mut Keys, key: &Bytes, lock: &Lock) {
 }
 
 /// Removes a step's entries from the table in `key`.
-pub(super) fn remove(keys: &mut Keys, key: &Bytes, id: RequestKey) {
+pub fn remove(keys: &mut Keys, key: &Bytes, id: RequestKey) {
     let Some(mut contents) = contents_of(keys, key).cloned() else { return };
     if [false, true].map(|it| contents.remove(&field_name(id, it)).is_some()).contains(&true) {
         keys.apply(hidden_edit(key.clone(), NewValue::Collection(contents)));

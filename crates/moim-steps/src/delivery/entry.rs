@@ -238,7 +238,14 @@ fn needs_wide_step(request: &Request, admitted: &AdmittedRequest, turn: &Turn) -
     }
     turn.placement.spans_slots(request)
         && !fits_one_group(request, admitted, turn)
-        && (!may_borrow(turn) || request.action.programs().iter().any(Program::spans_slots))
+        && !fits_one_loan(request, admitted, turn)
+}
+
+/// Whether one merging step can borrow all slots of a pipeline.
+fn fits_one_loan(request: &Request, admitted: &AdmittedRequest, turn: &Turn) -> bool {
+    may_borrow(turn)
+        && !request.action.programs().iter().any(Program::spans_slots)
+        && turn.placement.is_within_group(request, admitted.target.place())
 }
 
 /// Whether one fenced step can run a request whose keys are in several slots. A read at a weak level needs no leader.

@@ -21,7 +21,7 @@ const NEIGHBOURS_MIN: usize = 64;
 pub(super) fn shorten(request: &mut Request, admitted: &AdmittedRequest, turn: &Turn) -> bool {
     let namespace = request.namespace;
     let Action::Pipeline(programs) = &mut request.action else { return false };
-    let has_groups = admitted.has_fenced_steps();
+    let has_groups = admitted.has_fenced_steps() || may_borrow(turn);
     let group_of = |slot| {
         turn.placement.group_of(Place { partition: turn.partitions_in_force().of(slot), namespace })
     };
@@ -30,7 +30,7 @@ pub(super) fn shorten(request: &mut Request, admitted: &AdmittedRequest, turn: &
             return one.spans_slots() == other.spans_slots();
         }
         let [one, other] = [one, other].map(|it| Slot::of_key(&it.keys[0]));
-        one == other || may_borrow(turn) || (has_groups && group_of(one) == group_of(other))
+        one == other || (has_groups && group_of(one) == group_of(other))
     };
     let mut steps = programs.chunk_by(share_step);
     let first = steps.next().unwrap_or_default().len();

@@ -4,6 +4,7 @@
 
 use moim_core::hidden::Hidden;
 use moim_core::object::Object;
+use moim_core::ring::Slot;
 use moim_protocol::message::fence::{Entry, EntryWrite};
 use moim_protocol::rule::WideRule;
 use moim_state::locks::parts::{PartHead, PartState};
@@ -37,10 +38,11 @@ impl FencedGroup {
             return;
         }
         let Some(vote) = &self.vote else { return };
-        // A divided part leaves its writes to lock tables, which this replica may lack.
-        let has_writes =
-            vote.is_stored() && !vote.entry.writes.iter().any(|it| Hidden::Locks.matches(&it.key));
+        let tables = vote.entry.writes.iter().filter(|it| Hidden::Locks.matches(&it.key));
+        let slots: Vec<Slot> = tables.map(|it| Slot::of_key(&it.key)).collect();
         for write in parts_in(&vote.entry) {
+            // A divided part ends with a commit in its anchor. It leaves its writes to lock tables, which this replica may lack.
+            let has_writes = vote.is_stored() && !slots.contains(&Slot::of_key(&write.key));
             turn.store.locks.parts.end_vote(&(self.id.namespace, write.key.clone()), has_writes);
         }
     }

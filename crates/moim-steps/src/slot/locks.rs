@@ -12,8 +12,9 @@ use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
 use moim_core::ring::Slot;
 use moim_protocol::api::{Failure, Outcome};
+use moim_protocol::consensus::RequestKey;
 use moim_protocol::rule::WideRule;
-use moim_replication::quorums::{Origin, QueueId, Quorums};
+use moim_replication::quorums::{Lane, Origin, QueueId, Quorums};
 use moim_state::locks::{self, Host, LockRequest, SlotWrites, Table};
 use moim_state::turn::Turn;
 
@@ -80,12 +81,12 @@ impl Step {
 
     /// Adds the tables and parts in which this node knows a lock, for the keys from position `first`.
     pub(super) fn want_known_locks(&mut self, first: usize, turn: &Turn) {
-        if self.checking.is_none() || turn.store.locks.is_empty() {
+        if (self.checking.is_none() && self.only_copy.is_none()) || turn.store.locks.is_empty() {
             return;
         }
         for at in first..self.parts.len() {
             self.want_parts(at, first, turn);
-            let slot = Slot::of_key(self.parts[at].target.key());
+            let slot = self.slot_of(self.parts[at].target.key());
             if turn.store.locks.has_locks(self.queue.0, slot) {
                 self.want_locks(slot, turn);
             }
@@ -127,6 +128,18 @@ impl Step {
         table.blocking(false).find(|it| it.keys.contains(key)).map(|it| it.id.origin.0)
     }
 
+    /// Whether a locked key has no other lock than this wide step's entry in the table.
+    pub(super) fn is_locked_only_by(&self, id: RequestKey, key: &[u8]) -> bool {
+        let table = Table::read(&self.keys, &locks::table_key(Slot::of_key(key)));
+        !self.locks.prepared.contains(key)
+            && table.blocking(false).all(|it| it.id == id || !it.keys.contains(key))
+    }
+
+    /// The keys of the lock tables that the step has read.
+    pub(super) fn lock_tables(&self) -> Vec<Bytes> {
+        self.locks.slots.values().filter_map(|it| it.table.clone()).collect()
+    }
+
     /// Whether a parked request needs a key.
     pub(super) fn is_claimed(&self, key: &[u8]) -> bool {
         self.locks.slots.get(&Slot::of_key(key)).is_some_and(|it| it.claimed.contains(key))
@@ -135,8 +148,12 @@ impl Step {
     fn show_locks_in(&mut self, slot: Slot, turn: &Turn) {
         let table = self.locks.slots.get(&slot).and_then(|it| it.table.as_ref());
         if let Some(key) = table.filter(|_| turn.keeps(WideRule::StepsWait)) {
-            self.keys
-                .set_locked_in(slot, Table::read(&self.keys, key).locked(self.lacks_majority()));
+            let mut locked = Table::read(&self.keys, key).locked(self.lacks_majority());
+            // The keys of a single slot have one set for both kinds of locks.
+            if matches!(self.queue.1, Lane::Slot(_)) && !self.locks.prepared.is_empty() {
+                locked.add(&self.locks.prepared);
+            }
+            self.keys.set_locked_in(slot, locked);
         }
     }
 
@@ -146,7 +163,8 @@ impl Step {
             .named_keys()
             .find(|key| self.keys.is_locked(key))
             .filter(|_| !waiter.is_lock_request());
-        let found = self.keys.locked_slot().filter(|_| self.checking.is_some());
+        let found =
+            self.keys.locked_slot().filter(|_| self.checking.is_some() || self.loan.is_some());
         found.unwrap_or_else(|| self.slot_of(named.unwrap_or_else(|| waiter.admitted.target.key())))
     }
 
@@ -269,7 +287,7 @@ impl Slots {
         }
     }
 
-    fn unpark(&mut self, id: QueueId, slot: Slot, turn: &Turn) {
+    pub(super) fn unpark(&mut self, id: QueueId, slot: Slot, turn: &Turn) {
         let Some(mut parked) = self.parked.remove(&(id, slot)) else { return };
         parked.waiters.sort_by_cached_key(|waiter| locks::turn_of(waiter.programs()));
         let queue = self.queues.entry(id).or_default();

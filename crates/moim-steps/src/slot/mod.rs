@@ -17,7 +17,8 @@
 //! | file | contents |
 //! |---|---|
 //! | `moved` | passing on a step whose slot has moved to other nodes |
-//! | `borrowing` | serving several slots in one merging step, in a cluster of one node |
+//! | `borrowing` | serving several slots in one merging step, in a cluster of one server |
+//! | `only_copy` | finding locks and parts in such a cluster |
 //! | `waiter` | a request in a queue or a step |
 //! | `step` | the state of one step, and reading its keys |
 //! | `running` | running its requests |
@@ -47,6 +48,7 @@ mod loading;
 mod locks;
 mod memory;
 mod moved;
+mod only_copy;
 mod parts;
 mod proposal;
 mod running;
@@ -96,10 +98,8 @@ struct SlotQueue {
     round_ms: u64,
     /// The average size of the values that the last step has read.
     value_bytes: u64,
-    /// The other slots that its step serves.
-    borrowed: BTreeSet<Slot>,
-    /// Whether the step of another queue serves this slot.
-    is_lent: bool,
+    loan: Option<Box<borrowing::Loan>>,
+    lending: Option<borrowing::Lending>,
 }
 
 impl SlotQueue {
@@ -210,7 +210,7 @@ impl Slots {
 
     /// Whether any slot whose owners match `is_such` has a waiting or running request.
     pub(crate) fn has_any(&self, is_such: impl Fn(&[NodeId]) -> bool) -> bool {
-        let is_of_slot = |id: &QueueId| matches!(id.1, Lane::Slot(_));
+        let is_of_slot = |id: &QueueId| !matches!(id.1, Lane::Group(_));
         let parked = self.parked.iter().filter(|((id, _), _)| is_of_slot(id));
         parked.flat_map(|(_, it)| &it.waiters).any(|waiter| is_such(&waiter.admitted.owners))
             || self.queues.iter().filter(|(id, _)| is_of_slot(id)).any(|(_, queue)| {
@@ -240,7 +240,12 @@ impl Slots {
     pub(crate) fn gets_on(&self) -> bool {
         self.queues.iter().all(|(id, queue)| match &queue.step {
             Some(step) => step.is_waiting() || self.paused.contains(id),
-            None => !self.released || queue.is_lent || !queue.aside.is_empty(),
+            None => {
+                !self.released
+                    || queue.lending.is_some()
+                    || queue.loan.is_some()
+                    || !queue.aside.is_empty()
+            }
         })
     }
 }
@@ -261,7 +266,8 @@ impl Slots {
         let id = borrowing::queue_for(QueueId::of(&origin, &admitted.target, turn), &task, turn);
         let limit = turn.options.updates_per_slot_max;
         // The leader limits the requests of a group.
-        if matches!(id.1, Lane::Slot(_)) && self.queues.get(&id).map_or(0, SlotQueue::len) >= limit
+        if !matches!(id.1, Lane::Group(_))
+            && self.queues.get(&id).map_or(0, SlotQueue::len) >= limit
         {
             let failure = Failure::Overloaded { queue: Queue::UpdatesPerSlot, limit: limit as u64 };
             return quorums.finish(origin, Outcome::Failed(failure), turn);
@@ -309,15 +315,13 @@ impl Slots {
                 }
                 (Some(_), StepEvent::Slow) => {
                     step = step.and_then(|it| self.set_aside(it, part.at, turn));
+                    if step.is_none() {
+                        self.return_slots(part.queue, quorums, turn);
+                    }
                 }
                 (Some(step), StepEvent::Differs(keys)) => self.run_again(step, &keys, turn),
                 (Some(step), event) => {
-                    if part.is_locked {
-                        step.want_locks(step.slot_of(step.parts[part.at].target.key()), turn);
-                    }
-                    if part.is_prepared {
-                        step.note_prepared(part.at);
-                    }
+                    step.note_reported_locks(part, turn);
                     step.take_event(part.at, event, &self.budget, turn);
                 }
                 (None, event) => self.take_aside_event(part, event, quorums, turn),
@@ -348,6 +352,7 @@ impl Slots {
                 Progress::Ended => {
                     step.abandon(turn);
                     self.unpark_after(&step, turn);
+                    self.unpark_other_queues(&step, quorums, turn);
                 }
                 Progress::Completes => {
                     self.unpark_after(&step, turn);
@@ -363,6 +368,7 @@ impl Slots {
                     }
                 }
             }
+            self.return_slots(id, quorums, turn);
         }
     }
 
@@ -383,20 +389,22 @@ impl Slots {
     ) -> Option<Box<Step>> {
         let number = self.next_step_number();
         loop {
-            self.return_slots(id, quorums);
-            self.borrow_slots(id, quorums, turn);
-            let queue = self.queues.get_mut(&id).filter(|queue| !queue.is_lent)?;
+            self.settle_loans(id, quorums, turn).then_some(())?;
+            let queue = self.queues.get_mut(&id)?;
             let Some(first) = queue.waiting.front() else {
-                if queue.aside.is_empty() {
+                let is_idle = queue.aside.is_empty();
+                self.return_slots(id, quorums, turn);
+                if is_idle {
                     self.queues.remove(&id);
                 }
                 return None;
             };
             // A group's ballot keeps two leaders apart, so it needs no handover.
             let is_held = !self.released
-                && matches!(id.1, Lane::Slot(_))
+                && !matches!(id.1, Lane::Group(_))
                 && first.admitted.owners.contains(&turn.own());
             if is_held || (first.is_late && !queue.aside.is_empty()) {
+                self.return_slots(id, quorums, turn);
                 return None;
             }
             // A stopping node rejects late requests only now, when the earlier ones are done.
@@ -413,8 +421,10 @@ impl Slots {
                 self.last_serial += 1;
                 let step = Step::take(id, (number, self.last_serial), queue, share, turn);
                 if step.pending.is_empty() {
+                    self.return_slots(id, quorums, turn);
                     continue;
                 }
+                step.guard_parts(queue, turn);
                 return Some(Box::new(step));
             };
             let waiter = queue.waiting.pop_front()?;

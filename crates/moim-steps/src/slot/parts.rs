@@ -11,9 +11,10 @@ use moim_protocol::rule::WideRule;
 use moim_state::locks::parts::{
     Conditions, Expected, PartHead, PartReply, PartRequest, PartState, PartVerb,
 };
-use moim_state::locks::{SlotWrites, hidden_edit};
+use moim_state::locks::{self, SlotWrites, hidden_edit};
 use moim_state::turn::{Turn, expires_between};
 
+use super::only_copy::OnlyCopy;
 use super::step::Step;
 use super::waiter::Waiter;
 use crate::runner::Run;
@@ -24,10 +25,13 @@ const CONFLICTS_MAX: usize = 64;
 impl Step {
     /// Locks the key at position `at` if this node holds a part that locks it. The keys before `first` have been checked.
     ///
-    /// The step reads that part too, which tells the other owners that it knows the lock.
+    /// A fenced step reads that part too, which tells the other owners that it knows the lock.
     pub(super) fn want_parts(&mut self, at: usize, first: usize, turn: &Turn) {
         for ((_, name), part) in turn.parts_locking(self.queue.0, self.parts[at].target.key()) {
             self.note_prepared(at);
+            if self.checking.is_none() {
+                return;
+            }
             let position = self.parts.len();
             self.want(name, turn);
             // A repair has brought the part during this step, so the owners must not confirm the earlier keys.
@@ -38,9 +42,9 @@ impl Step {
         }
     }
 
-    /// Records that a part locks the key at this position. A merging step ignores that.
+    /// Records that a part locks the key at this position. A merging step of several owners ignores that.
     pub(super) fn note_prepared(&mut self, at: usize) {
-        if self.checking.is_some() {
+        if self.checking.is_some() || self.only_copy.is_some() {
             self.locks.prepared.insert(self.parts[at].target.key());
         }
     }
@@ -53,7 +57,9 @@ impl Step {
     ) -> Run {
         let key = waiter.admitted.target.shared_key();
         let reply = match (verb, PartHead::read(&self.keys, &key)) {
-            _ if self.lacks_majority() => PartReply::NoMajority,
+            _ if self.lacks_majority() || self.only_copy == Some(OnlyCopy::Elsewhere) => {
+                PartReply::NoMajority
+            }
             (_, Some((stored, _))) if stored.state == PartState::Finished => PartReply::Finished,
             (_, Some((stored, _))) if stored.state == PartState::Barred => PartReply::Absent,
             (PartVerb::Finish, Some((stored, writes))) => {
@@ -124,7 +130,15 @@ impl Step {
         head.keys.iter().for_each(|key| self.locks.prepared.insert(key));
         self.show_prepared(turn);
         let head = PartHead { state: PartState::Prepared, ..head };
-        self.edit_part(|keys| head.store(keys, key, Some(conditions.writes)), turn);
+        let tables = self.lock_tables();
+        let store = |keys: &mut Keys| {
+            head.store(keys, key, Some(conditions.writes));
+            // The part replaces the locks of its step's hot keys.
+            for table in &tables {
+                locks::remove(keys, table, head.id);
+            }
+        };
+        self.edit_part(store, turn);
         PartReply::Prepared
     }
 
@@ -138,7 +152,9 @@ impl Step {
     ) -> Option<PartReply> {
         let mut conflicts: Vec<(Bytes, Option<NodeId>)> = Vec::new();
         for (key, &expected) in head.keys.iter().zip(&conditions.expected) {
-            let (Some(part), Some(_)) = (self.part(key), &self.checking) else {
+            let Some(part) =
+                self.part(key).filter(|_| self.checking.is_some() || self.loan.is_some())
+            else {
                 return Some(PartReply::Unfit);
             };
             let (held, is_read) = (part.held.as_ref(), expected != Expected::Unread);
@@ -148,12 +164,13 @@ impl Step {
             let has_expired = is_read
                 && locks
                 && held.is_some_and(|it| expires_between(it, conditions.ran_ms, turn.now.wall_ms));
-            if self.keys.is_locked(key) {
+            let is_locked = self.keys.is_locked(key);
+            if is_locked && !self.is_locked_only_by(head.id, key) {
                 let holder = self.holder_of(key, turn).unwrap_or(head.id.origin.0);
                 conflicts.push((key.clone(), Some(holder)));
             } else if (has_changed && turn.keeps(WideRule::Unchanged))
                 || (has_expired && turn.keeps(WideRule::Unexpired))
-                || (locks && self.is_claimed(key))
+                || (locks && !is_locked && self.is_claimed(key))
             {
                 conflicts.push((key.clone(), None));
             }

@@ -1,6 +1,6 @@
 //! One step: the requests that it took from a queue, the keys that it reads, and its progress.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use moim_state::admitted::AdmittedRequest;
 use moim_state::locks::parts::PartRequest;
 use moim_state::turn::{Turn, field_deadline_ms};
 
+use super::borrowing::Loan;
 use super::checking::Checking;
 use super::commit::SingleWrite;
 use super::expiry::Expiries;
@@ -28,6 +29,7 @@ use super::high_levels::HighRead;
 use super::loading::{Aside, StepLoads};
 use super::locks::StepLocks;
 use super::memory::{Memory, Share};
+use super::only_copy::OnlyCopy;
 use super::proposal::Fencing;
 use super::running::Stop;
 use super::waiter::{Task, Waiter};
@@ -117,8 +119,8 @@ pub(super) struct Step {
     pub(super) failed: Option<Outcome>,
     /// The positions of the keys that have made the step fail before it could have any effect.
     pub(super) culprits: Vec<usize>,
-    /// The slots that a merging step serves beside that of its queue.
-    pub(super) borrowed: BTreeSet<Slot>,
+    pub(super) loan: Option<Box<Loan>>,
+    pub(super) only_copy: Option<OnlyCopy>,
 }
 
 impl Step {
@@ -131,10 +133,10 @@ impl Step {
         share: Share,
         turn: &Turn,
     ) -> Self {
-        let SlotQueue { waiting, aside, round_ms, value_bytes, borrowed, .. } = queue;
+        let SlotQueue { waiting, aside, round_ms, value_bytes, loan, .. } = queue;
         let first = waiting.front().expect("a step starts with a request");
         let mut step = Self::new(id, number, first.admitted.clone(), share, turn);
-        step.use_borrowed(borrowed.clone(), turn);
+        step.use_loan(loan.clone(), turn);
         step.memory.is_exclusive = !first.wanted.is_empty() || first.needs_all_memory;
         if let Origin::Fenced(ticket) = &first.origin {
             let id = StepId { ballot: ticket.ballot, number: serial };
@@ -157,6 +159,7 @@ impl Step {
             (it.admitted.r, it.admitted.w, it.ballot(), it.is_lock_request() && turn.is_any_full())
         };
         let first_terms = terms(first);
+        let is_covered = |it: &Waiter| loan.as_ref().is_none_or(|loan| loan.covers(it, turn));
         let mut skipped = Vec::new();
         let expected = waiting.len().min(requests_max);
         step.pending.reserve_exact(expected);
@@ -165,7 +168,7 @@ impl Step {
         while step.pending.len() < requests_max
             && step.parts.len() < keys_max
             && skipped.len() < if is_of_group { STEP_KEYS } else { 1 }
-            && let Some(waiter) = waiting.pop_front_if(|it| !it.is_late)
+            && let Some(waiter) = waiting.pop_front_if(|it| !it.is_late && is_covered(it))
         {
             if terms(&waiter) != first_terms {
                 skipped.push(waiter);
@@ -215,6 +218,7 @@ impl Step {
         Self {
             queue,
             number,
+            only_copy: OnlyCopy::of(&admitted, turn),
             admitted,
             pending: VecDeque::new(),
             ran: Vec::new(),
@@ -239,7 +243,7 @@ impl Step {
             attempts: 1,
             failed: None,
             culprits: Vec::new(),
-            borrowed: BTreeSet::new(),
+            loan: None,
         }
     }
 
@@ -255,7 +259,7 @@ impl Step {
         let old = std::mem::replace(self, fresh);
         (self.written, self.attempts) = (old.written, old.attempts);
         self.memory.has_several = old.memory.has_several;
-        self.use_borrowed(old.borrowed, turn);
+        self.use_loan(old.loan, turn);
         if let Some(fencing) = old.fencing {
             self.fence(Fencing::new(fencing.group, fencing.ballot), old.checking, turn);
         }
@@ -270,7 +274,12 @@ impl Step {
         if let Task::Update(_) = waiter.task {
             self.want(&waiter.admitted.target.shared_key(), turn);
         }
+        let may_meet_locks = self.may_meet_unread_locks(turn);
+        if may_meet_locks {
+            self.keys.read_before_writes();
+        }
         let needs_reads = self.fencing.is_some()
+            || may_meet_locks
             || self.admitted.conflict != Conflict::Lww
             || self.keys.events_need_reads();
         self.expiries.removes_fields |= waiter.origin.is_deadline();
@@ -309,7 +318,7 @@ impl Step {
         let first = &self.admitted.target;
         let target = match &self.checking {
             _ if first.key() == key => first.clone(),
-            None if self.borrowed.is_empty() => Target::new(first.namespace, key, first.partition),
+            None if self.loan.is_none() => Target::new(first.namespace, key, first.partition),
             None => self.target_of(key, turn),
             Some(checking) => match turn.placement.locate(first.namespace, key) {
                 Some(target) if checking.scope.contains(target.partition) => target,
@@ -337,7 +346,7 @@ impl Step {
         let partition = turn
             .placement
             .partition_of(first.namespace, key)
-            .filter(|_| self.checking.is_some() || !self.borrowed.is_empty());
+            .filter(|_| self.checking.is_some() || self.loan.is_some());
         Target::new(first.namespace, key, partition.unwrap_or(first.partition))
     }
 
@@ -546,7 +555,9 @@ impl Slots {
         let mut is_first = true;
         for at in unread.chain(rereads) {
             let is_high = step.needs_high_read(at, turn);
-            if !is_high && self.read_own_copy(step, at, turn) {
+            if !is_high
+                && (self.read_own_copy(step, at, turn) || self.read_only_copy(step, at, turn))
+            {
                 continue;
             }
             let origin = Origin::Step(step.part_at(at, false));

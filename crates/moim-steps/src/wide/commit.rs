@@ -180,6 +180,10 @@ impl Step {
         );
         self.phase = Phase::Finishing;
         self.keys.clear();
+        self.finish_slots();
+    }
+
+    pub(super) fn finish_slots(&mut self) {
         let locked = self.slots.iter().filter(|(_, it)| {
             it.grantor.is_some() || matches!(it.denial, None | Some(Denial::Changed))
         });

@@ -89,6 +89,23 @@ impl Delegations {
         self.hints.insert(work.key_hash(key), (rival, turn.now.mono_ms + HINT_MS));
     }
 
+    /// Gives the keys of a refused pipeline to the nearby node of the lowest rank. A refusal seldom names the rival, but the
+    /// rival chooses the same node.
+    pub(super) fn note_competition(&mut self, work: &Work, turn: &Turn) {
+        let best = self.executor_of(work, turn).unwrap_or_else(|| turn.own());
+        let members = turn.placement.other_members().into_iter();
+        let near = members.filter(|&it| turn.is_linked(it) && turn.is_near(it));
+        let Some(executor) = near.min_by_key(|&it| rank(it, work)) else { return };
+        if rank(executor, work) >= rank(best, work) || !turn.keeps(WideRule::Delegate) {
+            return;
+        }
+        if self.hints.len() + work.keys.len() > HINTS_MAX {
+            self.hints.clear();
+        }
+        let hint = (executor, turn.now.mono_ms + HINT_MS);
+        self.hints.extend(work.keys.iter().take(HINTS_MAX).map(|key| (work.key_hash(key), hint)));
+    }
+
     fn executor_of(&self, work: &Work, turn: &Turn) -> Option<NodeId> {
         let keys = work.keys.iter().take_while(|_| !self.hints.is_empty());
         let hints = keys.filter_map(|key| self.hints.get(&work.key_hash(key)));

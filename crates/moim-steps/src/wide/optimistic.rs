@@ -52,6 +52,10 @@ impl Step {
 
     /// Handles the result of a read without locks. Returns whether the step must take the value.
     pub(super) fn check_read(&mut self, key: &Bytes, is_new: bool, is_locked: bool) -> bool {
+        // A step that has locked its hot keys could deadlock if it waited. Its groups refuse a key with another lock.
+        if !self.slots.is_empty() {
+            return is_new;
+        }
         if self.phase == Phase::Verifying || self.mode == Mode::Parts {
             // The holder of the lock may have committed already.
             if is_locked && self.verification.awaited.insert(key.clone()) {

@@ -21,7 +21,7 @@ use moim_state::turn::patience::PATIENCE_MS_MAX;
 
 use super::Wide;
 use super::calls::Terms;
-use super::parts::{CONFLICTS_MAX, may_prepare};
+use super::parts::may_prepare;
 use super::step::{Denial, Step};
 use crate::delivery::Delivery;
 
@@ -297,9 +297,7 @@ impl Wide {
                 continue;
             }
             let hashes: Vec<u64> = work.keys.iter().map(|key| work.key_hash(key)).collect();
-            if work.mode == Mode::Parts
-                && (work.conflicts >= CONFLICTS_MAX || self.contested.has_any(&hashes))
-            {
+            if work.mode == Mode::Parts && self.contested.needs_locks(&work, &hashes) {
                 work.mode = work.locking;
             }
             let open = steps.iter().rposition(|step| step.has_room_for(&work, &hashes, turn));

@@ -85,13 +85,14 @@ struct Entries {
 
 impl Recovery {
     pub(super) fn on_probed(&mut self, id: RequestKey, is_running: bool, turn: &Turn) {
-        let watch = self.locks.get_mut(&id).or_else(|| self.parts.get_mut(&id));
-        let Some(watch) = watch.filter(|it| it.ended.is_none()) else { return };
-        if is_running {
-            (watch.probes, watch.abandoned_mono_ms) = (0, None);
-        } else {
-            (watch.ended, watch.next_mono_ms) =
-                (Some(turn.clock.last().max(Hlc::from_millis(turn.now.wall_ms))), 0);
+        let watches = self.locks.get_mut(&id).into_iter().chain(self.parts.get_mut(&id));
+        for watch in watches.filter(|it| it.ended.is_none()) {
+            if is_running {
+                (watch.probes, watch.abandoned_mono_ms) = (0, None);
+            } else {
+                (watch.ended, watch.next_mono_ms) =
+                    (Some(turn.clock.last().max(Hlc::from_millis(turn.now.wall_ms))), 0);
+            }
         }
     }
 }

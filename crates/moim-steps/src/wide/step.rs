@@ -293,7 +293,11 @@ impl Step {
     fn begin_locking(&mut self, turn: &mut Turn) {
         (self.phase, self.rounds) = (Phase::Locking, self.rounds + 1);
         let mut keys = std::mem::take(&mut self.unlocked);
-        if self.mode == Mode::Parts && self.rounds == 1 && self.only_overwrites(turn) {
+        if self.mode == Mode::Parts
+            && self.rounds == 1
+            && self.slots.is_empty()
+            && self.only_overwrites(turn)
+        {
             self.parts.is_blind = true;
             for key in keys.extract_if(.., |key| !is_hidden(key)) {
                 self.load(&key, None, Hlc::ZERO, Hlc::ZERO, turn);
@@ -364,6 +368,7 @@ impl Wide {
                 _ if is_cancelled => self.cancel(step, delivery, turn),
                 Phase::Starting => {
                     self.choose_spare_home(step, turn);
+                    self.lock_hot_keys(step);
                     step.begin_locking(turn);
                 }
                 Phase::Locking => {

@@ -27,6 +27,8 @@ pub enum Lane {
     Slot(Slot),
     /// The fenced group that begins with this partition.
     Group(Partition),
+    /// The slots that each step borrows from their own queues, in a cluster of one server.
+    Borrower,
 }
 
 impl QueueId {

@@ -4,6 +4,7 @@ mod away;
 mod backups;
 mod collections;
 mod commands;
+mod competing_pipelines;
 mod damage;
 mod histories;
 mod large_cluster;
@@ -60,6 +61,12 @@ fn founded_from(mut settings: Settings) -> World {
 
 /// A calm cluster of `nodes` founders and one spare machine, with three copies of each key and a fast network.
 fn founded_with_spare(seed: u64, nodes: usize) -> World {
+    founded_in_shards(seed, nodes, 1)
+}
+
+/// The same with several founders on each of `servers` machines.
+fn founded_in_shards(seed: u64, servers: usize, shards: usize) -> World {
+    let nodes = servers * shards;
     let (profile, workload) = (Some(Profile::Calm), Some(Workload::Usual));
     let settings =
         Settings { profile, workload, ring_changes: Some(false), ..Settings::of_seed(seed) };
@@ -75,6 +82,9 @@ fn founded_with_spare(seed: u64, nodes: usize) -> World {
         ..Plan::draw(&settings, &mut crate::random::Random::new(seed))
     };
     let mut world = World::with_plan(&settings, plan);
+    for at in 0..nodes {
+        world.servers[at].info.member.machine = world.servers[at - at % shards].info.member.machine;
+    }
     assert!(poll(&mut world, 60, World::is_ready), "{}", world.unready());
     world
 }

@@ -5,7 +5,7 @@ use moim_core::NamespaceId;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::Safeguard;
 
-use super::{SECOND_US, founded_with, founded_with_spare, wait};
+use super::{SECOND_US, founded_in_shards, founded_with, founded_with_spare, wait};
 use crate::check::Property;
 use crate::profile::Profile;
 use crate::random::Random;
@@ -37,6 +37,15 @@ fn pipelines_keep_their_order_in_one_group_and_across_groups() {
         world.play_pipelines(Random::new(1)).unwrap();
         assert!(world.tally["pipelines checked across slots"] > 5, "{:?}", world.tally);
         assert!(world.tally["priorities of pops checked"] > 1, "{:?}", world.tally);
+    }
+}
+
+#[test]
+fn pipelines_keep_their_order_on_the_shards_of_one_server() {
+    for seed in 1..=6 {
+        let mut world = founded_in_shards(seed, 1, 4);
+        world.play_pipelines(Random::new(seed)).unwrap();
+        assert!(world.tally["pipelines checked across slots"] > 5, "{:?}", world.tally);
     }
 }
 

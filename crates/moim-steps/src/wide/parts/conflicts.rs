@@ -2,6 +2,9 @@
 //!
 //! A request that keeps losing its keys locks them first, so that it cannot starve. The other requests of its step try again
 //! in smaller steps.
+//!
+//! Locking all slots is the last resort of a long pipeline. It first moves to the executor of all competing pipelines. It then
+//! locks its hot keys (`hot_keys`), and then gets shorter.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +20,11 @@ use crate::wide::queue::Work;
 use crate::wide::step::{Denial, Step};
 
 /// A request locks its keys after this many conflicts.
-pub(in crate::wide) const CONFLICTS_MAX: u8 = 3;
+const CONFLICTS_MAX: u8 = 3;
+
+/// A long pipeline locks its hot keys after the first number of conflicts, and all its keys after the second.
+const HOT_CONFLICTS: u8 = 2;
+const PIPELINE_CONFLICTS_MAX: u8 = 7;
 
 /// The requests of a refused step are divided among at least this many steps.
 const DIVISOR: usize = 4;
@@ -33,7 +40,19 @@ const CONTESTED_MAX: usize = 4_096;
 pub(in crate::wide) struct Contested(BTreeMap<u64, u64>);
 
 impl Contested {
-    pub(in crate::wide) fn has_any(&self, hashes: &[u64]) -> bool {
+    /// Whether a request must lock all its keys, which have these hashes.
+    pub(in crate::wide) fn needs_locks(&self, work: &Work, hashes: &[u64]) -> bool {
+        if work.is_long_pipeline() {
+            return work.conflicts >= PIPELINE_CONFLICTS_MAX;
+        }
+        work.conflicts >= CONFLICTS_MAX || self.has_any(hashes)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn has_any(&self, hashes: &[u64]) -> bool {
         !self.0.is_empty() && hashes.iter().any(|hash| self.0.contains_key(hash))
     }
 
@@ -81,6 +100,9 @@ impl Wide {
                 continue;
             };
             work.conflicts += 1;
+            if work.is_long_pipeline() {
+                self.avoid_conflicts(&mut work, &conflicts, turn);
+            }
             if let Some(holder) = holder {
                 let busy = Denial::Busy(holder, KeySet::of(std::slice::from_ref(key)));
                 self.on_denied(work, key, busy, delivery, turn);
@@ -91,6 +113,24 @@ impl Wide {
                 self.contested.add(work.key_hash(if is_named { key } else { &work.keys[0] }), turn);
             }
             self.queue_work(work, delivery, turn);
+        }
+    }
+
+    /// Improves the chances of a long pipeline's next step.
+    fn avoid_conflicts(
+        &mut self,
+        work: &mut Work,
+        conflicts: &BTreeMap<Bytes, Option<NodeId>>,
+        turn: &Turn,
+    ) {
+        self.delegations.note_competition(work, turn);
+        if work.conflicts >= HOT_CONFLICTS {
+            for (key, _) in conflicts.iter().filter(|(_, holder)| holder.is_none()) {
+                self.contested.add(work.key_hash(key), turn);
+            }
+        }
+        if work.conflicts >= CONFLICTS_MAX {
+            work.shorten();
         }
     }
 

@@ -58,7 +58,7 @@ impl Wide {
         } else {
             self.retry_refused(step, delivery, turn);
         }
-        self.end_delivery(step, delivery, turn);
+        step.begin_delivery();
     }
 
     /// Continues a step whose groups have answered or failed.
@@ -91,6 +91,9 @@ impl Wide {
         }
         let is_recovery = !step.is_own() && verdict != Verdict::Unknown && !step.calls.is_empty();
         turn.stats.wide_recoveries += u64::from(is_recovery);
+        if verdict != Verdict::Committed {
+            step.finish_slots();
+        }
         step.keys.clear();
         self.answer_works(step, verdict == Verdict::Committed, delivery, turn);
     }

@@ -8,12 +8,14 @@
 //! | `preparing` | dividing a step's keys and writes into parts |
 //! | `deciding` | committing or aborting a step by the states of its parts |
 //! | `conflicts` | retrying the requests of a step that was refused |
+//! | `hot_keys` | locking only the contested keys of a long pipeline |
 //! | `divided` | delivering a part whose group a ring change has divided |
 //! | `watching` | recovering the parts of executors that are gone |
 
 mod conflicts;
 mod deciding;
 mod divided;
+mod hot_keys;
 mod preparing;
 mod watching;
 
@@ -28,7 +30,7 @@ use moim_replication::quorums::{Origin, WideCall};
 use moim_state::locks::parts::{PartHead, PartReply, PartRequest, PartState, PartVerb};
 use moim_state::turn::Turn;
 
-pub(super) use self::conflicts::{CONFLICTS_MAX, Contested};
+pub(super) use self::conflicts::Contested;
 pub(super) use self::preparing::may_prepare;
 use super::Wide;
 use super::calls::Terms;

@@ -20,6 +20,7 @@ use moim_state::locks::parts::{Conditions, Expected, PartVerb};
 use moim_state::turn::Turn;
 
 use super::SentPart;
+use crate::slot::may_borrow;
 use crate::wide::queue::Work;
 use crate::wide::recovery::owners_of;
 use crate::wide::step::{Phase, Step};
@@ -41,7 +42,7 @@ pub(in crate::wide) fn may_prepare(
     let partitions = || turn.placement.scope_of(admitted.target.place()).partitions().len();
     turn.has_owner_sets()
         && !turn.placement.is_consistent(request.namespace)
-        && may_reply_early(request, admitted)
+        && may_reply_early(request, admitted, turn)
         && keys <= GROUP_KEYS_MAX
         && programs.iter().map(|it| it.code.weight()).sum::<usize>() <= GROUP_BYTES_MAX
         && partitions() < turn.placement.partition_count().into()
@@ -51,8 +52,9 @@ pub(in crate::wide) fn may_prepare(
 
 /// Whether the reply may precede the writes. A client that sets a write level does not expect that, and a read at a local level
 /// does not wait for a part.
-fn may_reply_early(request: &Request, admitted: &AdmittedRequest) -> bool {
-    admitted.has_fenced_steps()
+fn may_reply_early(request: &Request, admitted: &AdmittedRequest, turn: &Turn) -> bool {
+    let is_borrowed = may_borrow(turn) && request.action.programs().len() > 1;
+    (admitted.has_fenced_steps() || is_borrowed)
         && request.w.is_none()
         && admitted.sets.majority_reaches(admitted.w, &admitted.centres)
         && (admitted.centres.is_empty() || !(admitted.r.is_local() || admitted.usual.0.is_local()))
@@ -69,7 +71,10 @@ fn are_groups_fit(request: &Request, keys: usize, turn: &Turn) -> bool {
             && (keys > FEW_KEYS || !owners_of(request.namespace, slot, turn).iter().any(is_down))
     };
     let mut named = request.action.programs().iter().flat_map(|it| &it.keys);
-    !turn.is_any_full() && named.all(|key| is_fit(Slot::of_key(key)))
+    // Only its owner can bar the part of a single copy, so a lost shard would keep the other parts locked.
+    let lacks_shard =
+        may_borrow(turn) && !turn.placement.other_shards().iter().all(|&it| turn.can_ask(it));
+    !turn.is_any_full() && !lacks_shard && named.all(|key| is_fit(Slot::of_key(key)))
 }
 
 impl Step {
