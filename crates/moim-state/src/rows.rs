@@ -96,10 +96,18 @@ impl Rows {
     ) -> u128 {
         let stored = old.and_then(|old| Some((old.id, old.state.as_ref()?)));
         let staged = self.take_staged(key, new);
-        // The stored rows are closer to `new` if they already include the staged state.
-        let is_ahead = |it: &&Staged| stored.is_none_or(|(_, state)| !state.has_seen(&it.state));
-        let ahead = staged.as_ref().filter(is_ahead).map(|it| (it.id, &it.state));
-        let mut starts = ahead.into_iter().chain(stored);
+        // A merge of the two states may be closer to either of them.
+        let is_closer = |it: &&Staged| {
+            stored.is_none_or(|(_, state)| {
+                !state.has_seen(&it.state)
+                    && match new.rows_missing_in(&it.state) {
+                        0 => true,
+                        missing => missing < new.rows_missing_in(state),
+                    }
+            })
+        };
+        let closer = staged.as_ref().filter(is_closer).map(|it| (it.id, &it.state));
+        let mut starts = closer.into_iter().chain(stored);
         let changed =
             starts.find_map(|(id, state)| Some((id, new.rows_after(state, RANGE_ROWS_MIN)?)));
         if let Some(staged) = staged {
@@ -210,7 +218,7 @@ pub(crate) fn unstage(prefix: &[u8]) -> [Write; 2] {
 #[cfg(test)]
 mod tests {
     use moim_core::clock::{Actor, Dot, Epoch, Hlc};
-    use moim_core::object::{Author, Contents, Header, Kind, Stamp};
+    use moim_core::object::{Author, Contents, Header, JoinResult, Kind, Object, Stamp};
     use moim_core::ring::{PartitionCount, Slot};
     use moim_core::{NamespaceId, NodeId};
 
@@ -283,6 +291,15 @@ mod tests {
         let first = hset(None, b"abcdef", 1_000);
         let second = hset(Some(&first), b"ghijklmnop", 1_001);
         assert_updates_stored_rows(&first, &second, &hset(Some(&second), b"q", 1_002));
+    }
+
+    #[test]
+    fn a_merge_that_is_closer_to_the_stored_rows_keeps_them() {
+        let first = hset(None, b"abcdef", 1_000);
+        let (own, fetched) = (hset(Some(&first), b"ghijk", 1_001), hset(Some(&first), b"z", 1_002));
+        let joined = Header::Collection(own.clone()).join(&Header::Collection(fetched.clone()));
+        let Ok(JoinResult::Merged(Object::Collection(merged))) = joined else { panic!("no merge") };
+        assert_updates_stored_rows(&fetched, &own, &merged.to_large(NodeId(1)));
     }
 
     #[test]

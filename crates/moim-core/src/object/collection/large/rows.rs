@@ -147,6 +147,11 @@ impl Collection {
         page.map(|element| codec.row(element)).collect()
     }
 
+    /// Counts the rows of this state that `other` lacks.
+    pub fn rows_missing_in(&self, other: &Self) -> usize {
+        other.elements().changes_to(&self.elements()).added.len()
+    }
+
     /// Returns the rows that turn `before` into this state. Returns `None` if writing this state's own rows takes fewer
     /// bytes. If the two states share their memory, this takes O(log n) for each changed element.
     ///
