@@ -291,7 +291,9 @@ pub(crate) fn fill_large_set(inputs: &Inputs<'_>) -> Vec<Command> {
 /// Moves a member to a distant rank.
 pub(crate) fn zadd_large(inputs: &Inputs<'_>) -> Vec<Command> {
     let member = inputs.element();
-    let score = member * 7_919 % inputs.elements;
+    // A small set gets each member several times.
+    let visit = (inputs.pass * inputs.requests + inputs.number) / inputs.elements;
+    let score = (member + visit) * 7_919 % inputs.elements;
     one!("zadd board ch {score}.5 member:{member:012}", ":1")
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_alloc::Counting;
-use moim_core::object::paged::{Miss, PageSource};
+use moim_core::object::paged::{Miss, Name, PageSource};
 use moim_protocol::Input;
 use moim_protocol::api::{BatchId, ListedPage, ReadId};
 use moim_protocol::keyspace::{self, META_BATCH, META_CLOCK_BOUND, META_COMPLETE};
@@ -106,5 +106,6 @@ fn is_periodic(write: &Write) -> bool {
 }
 
 fn is_page(write: &Write) -> bool {
-    matches!(write, Write::Put { family: Family::Data, key, .. } if keyspace::is_row_of_volume(key))
+    matches!(write, Write::Put { family: Family::Data, key, .. }
+        if keyspace::is_row_of_volume(key) && !matches!(Name::of_key(key), Some(Name::Tail(_))))
 }

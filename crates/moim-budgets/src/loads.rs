@@ -207,17 +207,23 @@ pub(crate) const LOADS: &[Load] = &[
     // Consistent namespaces.
     named("consistent-get", GET.consistent()),
     named("consistent-set", SET.consistent()),
-    // Paged collections.
-    zadd("zadd-2k", 2_000).requests(96),
-    zadd("zadd-100k", 100_000).aims(&[
+    // Large collections. A load must fill several tails, so that it pays for their pages.
+    zadd("zadd-400", 400),
+    zadd("zadd-400-alone", 400).alone(),
+    zadd("zadd-400-alone-level-3", 400).alone().at_base_level(),
+    zadd("zadd-2k", 2_000).requests(1_200),
+    zadd("zadd-100k", 100_000).requests(3_840).aims(&[
         (Allocations, 150.0),
         // The lower aim needs pages that stay encoded in memory.
         (Instructions, 500_000.0),
         (Instructions, 220_000.0),
         (PageInstructions, 10_000.0),
     ]),
-    zadd("zadd-1m", 1_000_000).aims(&[(LoggedBytes, 1_400.0 * REPLICAS)]),
-    zadd("zadd-1m-alone", 1_000_000).alone().aims(&[(LoggedBytes, 1_400.0 * REPLICAS)]),
+    zadd("zadd-1m", 1_000_000).requests(3_840).aims(&[(LoggedBytes, 1_400.0 * REPLICAS)]),
+    zadd("zadd-1m-alone", 1_000_000)
+        .alone()
+        .requests(1_028)
+        .aims(&[(LoggedBytes, 1_400.0 * REPLICAS)]),
     Load::new("zrange-100k", zrange)
         .collection(fill_large_set, 100_000)
         .aims(&[(Instructions, 35_000.0)]),

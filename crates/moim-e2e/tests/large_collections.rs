@@ -6,7 +6,7 @@ use std::fs;
 use std::ops::Range;
 
 use anyhow::{Result, bail, ensure};
-use moim_e2e::{Cluster, Connection, Reply, eventually, step};
+use moim_e2e::{Cluster, Connection, Reply, Server, eventually, step};
 
 const ALL: [u16; 3] = [1, 2, 3];
 const QUEUE: &str = "queue";
@@ -107,6 +107,16 @@ fn start(count: usize, paged: bool) -> Result<(Cluster, Expected)> {
     Ok((cluster, expected))
 }
 
+fn lose_disk(cluster: &Cluster, server: u16) -> Result<()> {
+    step!("server {server} loses its disk");
+    let directory = cluster.directory(server);
+    let identity = fs::read(directory.join("identity.toml"))?;
+    cluster.kill(&[server])?;
+    fs::remove_dir_all(&directory)?;
+    fs::create_dir(&directory)?;
+    Ok(fs::write(directory.join("identity.toml"), identity)?)
+}
+
 fn survive_faults(count: usize) -> Result<()> {
     let (cluster, mut expected) = start(count, false)?;
     step!("a write stores only its own element");
@@ -124,13 +134,7 @@ fn survive_faults(count: usize) -> Result<()> {
     expected.verify(&mut cluster.redis(3)?)?;
     expected.rotate(&mut cluster.redis(3)?, 10)?;
 
-    step!("server 3 loses its disk");
-    let directory = cluster.directory(3);
-    let identity = fs::read(directory.join("identity.toml"))?;
-    cluster.kill(&[3])?;
-    fs::remove_dir_all(&directory)?;
-    fs::create_dir(&directory)?;
-    fs::write(directory.join("identity.toml"), identity)?;
+    lose_disk(&cluster, 3)?;
     cluster.await_connected(&[1, 2], 2)?;
     expected.rotate(&mut cluster.redis(1)?, 10)?;
     cluster.restart(&[3])?;
@@ -218,4 +222,63 @@ fn an_unpaged_collection_at_its_memory_limit_takes_no_more_elements() -> Result<
     ensure!(text.starts_with("OOM") && text.contains("node.memory_bytes"), "{refusal:?}");
     ensure!(client.expect(&["LPOP", QUEUE])?.text().as_ref() == Some(&job));
     client.expect(&["RPUSH", QUEUE, &job]).map(drop)
+}
+
+/// A few small writes precede each event, so both keys have tails.
+#[test]
+#[ignore = "long"]
+fn unwritten_pages_survive_a_crash_a_lost_disk_a_split_a_backup_and_a_join() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let mut expected = Expected(0..0);
+    expected.add(&mut cluster.redis_at(1, "ALL")?, 1_500)?;
+    let logged = || cluster.metric(2, "moim_storage_log_bytes_total");
+    let before = logged()?;
+    expected.rotate(&mut cluster.redis_at(2, "ALL")?, 20)?;
+    let bytes = (logged()? - before) / 80.0;
+    step!("a replica logged {bytes} bytes for each write");
+    ensure!(bytes < 1_100.0, "the writes have stored their pages");
+
+    step!("all servers crash");
+    cluster.kill(&ALL)?;
+    cluster.restart(&ALL)?;
+    cluster.await_all_up(&ALL)?;
+    expected.verify(&mut cluster.redis(3)?)?;
+    expected.rotate(&mut cluster.redis_at(3, "ALL")?, 3)?;
+
+    lose_disk(&cluster, 3)?;
+    cluster.restart(&[3])?;
+    cluster.await_all_up(&ALL)?;
+    cluster.await_equal_replicas(&[QUEUE, BOARD])?;
+    expected.rotate(&mut cluster.redis_at(3, "ALL")?, 3)?;
+
+    step!("one side of a split removes elements, and the other adds some");
+    cluster.cut(3)?;
+    cluster.await_connected(&[1, 2], 2)?;
+    cluster.await_connected(&[3], 1)?;
+    let mut alone = cluster.redis_at(3, "ONE")?;
+    expected.verify(&mut alone)?;
+    expected.add(&mut alone, 2)?;
+    cluster.redis(1)?.expect(&["LPOP", QUEUE])?;
+    cluster.redis(1)?.expect(&["ZPOPMIN", BOARD])?;
+    expected.0.start += 1;
+    cluster.heal()?;
+    cluster.await_all_up(&ALL)?;
+    cluster.await_equal_replicas(&[QUEUE, BOARD])?;
+    expected.rotate(&mut cluster.redis_at(1, "ALL")?, 3)?;
+
+    step!("a backup is restored into another database");
+    cluster.moim(&["backup", "create", "--to", "backups", "-n", "0"])?.successful()?;
+    cluster
+        .moim(&["backup", "restore", "--from", "backups", "-n", "0", "--into", "1"])?
+        .successful()?;
+    let mut restored = cluster.redis(2)?;
+    restored.expect(&["SELECT", "1"])?;
+    expected.verify(&mut restored)?;
+
+    step!("server 4 replaces server 1");
+    cluster.join(&[4])?;
+    cluster.leave(1)?;
+    cluster.await_stable_ring(&[2, 3, 4], 3)?;
+    expected.rotate(&mut cluster.redis_at(4, "ALL")?, 3)?;
+    expected.verify_disk(&cluster, 4)
 }

@@ -553,7 +553,7 @@ fn run(script: &str, mutation: Option<Mutation>) -> String {
         if let Some(count) = command.strip_prefix("nodes ") {
             let words: Vec<&str> = count.split(' ').collect();
             let (count, how) = (words[0], &words[1..]);
-            let mut options = Options { mutation, ..Options::default() };
+            let mut options = Options { mutation, keeps_rows: true, ..Options::default() };
             for &word in how {
                 match word.split_once('=').map(|(name, bytes)| (name, bytes.parse())) {
                     Some(("hints_bytes_max", Ok(bytes))) => options.hints_bytes_max = bytes,

@@ -8,6 +8,7 @@ pub const KEPT_BYTES_MAX: u64 = 128 << 20;
 
 /// The settings of a node. The defaults suit a single data centre, and the simulator uses them too.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "the options are independent")]
 pub struct Options {
     /// The default timeout of a request, in milliseconds.
     pub request_timeout_ms: u32,
@@ -76,6 +77,8 @@ pub struct Options {
     pub large_collection_bytes: u64,
     /// The sizes of pages, and of the collections that are stored in them.
     pub pages: moim_core::object::paged::Shape,
+    /// Whether a large collection below the size for pages is stored as rows at feature level 4 too.
+    pub keeps_rows: bool,
     /// The most memory that the decoded elements of one collection may take unless it is paged, in bytes. Must not
     /// exceed [`Self::large_cache_bytes`].
     pub collection_bytes_max: u64,
@@ -261,6 +264,7 @@ impl Options {
         cached_value_large_bytes: 768,
         large_collection_bytes: 16 << 10,
         pages: moim_core::object::paged::Shape::DEFAULT,
+        keeps_rows: false,
         collection_bytes_max: Self::large_cache_bytes(256 << 20),
         step_bytes_max: 2 * Self::large_cache_bytes(256 << 20),
         catch_up_chunk_bytes: 256 << 10,

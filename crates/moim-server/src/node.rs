@@ -270,6 +270,7 @@ fn options(config: &Config) -> Options {
         } else {
             Shape { paged_bytes: node.paged_collection_bytes, ..Shape::DEFAULT }
         },
+        keeps_rows: node.paged_collection_bytes > Shape::DEFAULT.paged_bytes,
         collection_bytes_max,
         step_bytes_max: (2 * collection_bytes_max).max(memory.total_bytes / 2),
         catch_up_waiting_bytes_max: memory.unsynced_bytes / 2,

@@ -449,6 +449,7 @@ fn draw_pages(random: &Random) -> PageShape {
         page_bytes: *random.pick(&[12, 300]),
         width: *random.pick(&[3, 4]),
         turn_bytes: *random.pick(&[200, 1_000, 50_000]),
+        tail_pages: *random.pick(&[6, 24, 200]),
     }
 }
 
@@ -727,6 +728,8 @@ impl Plan {
             (options.exchange_interval_ms, options.sweep_period_ms) = (1_500, 2_000);
         }
         options.pages = self.pages.unwrap_or(options.pages);
+        // As in a server, a raised threshold keeps rows.
+        options.keeps_rows = options.pages.paged_bytes > PageShape::TINY.paged_bytes;
         if let Some(groups) = self.groups {
             groups.limit(&mut options);
         }

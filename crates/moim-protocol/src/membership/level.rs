@@ -36,6 +36,9 @@ impl FeatureLevel {
     /// The level from which a namespace remembers the eviction that a Redis client has asked for.
     pub const CLIENT_EVICTION: Self = Self(4);
 
+    /// The level from which paged collections have tails and replace rows, and heads have pools.
+    pub const TAILS: Self = Self(4);
+
     /// The highest level that this version supports.
     pub const LATEST: Self = Self::OWNER_SETS;
 

@@ -32,7 +32,8 @@ pub enum WideMessage {
     Declined(OpId, Option<NodeId>),
     /// The request may have run.
     Unknown(OpId),
-    /// Asks for the rows of a paged collection with these persisted keys.
+    /// Asks for the rows of a paged collection with these persisted keys. From feature level 4 on, the data key of the
+    /// collection follows the key of its root. The receiver then first writes the pages of its tail.
     WantPages(OpId, Vec<Bytes>),
     /// The first of those rows. There are none if the first one is gone.
     Pages(OpId, Vec<Bytes>),

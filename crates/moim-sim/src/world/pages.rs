@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use moim_core::object::paged::{Background, Miss, NAME_BYTES, PageSource};
+use moim_core::object::paged::{Background, Miss, NAME_BYTES, Name, PageSource};
 use moim_protocol::keyspace;
 use moim_storage::{Family, Write};
 
@@ -147,10 +147,14 @@ impl World {
             | Write::Delete { family: Family::Data, key } = write
                 && keyspace::is_row_of_volume(key)
             {
-                // A stored version ends with its root, whose name is all zeros. A staged version has none.
+                // A stored version ends with its root or its tail. A staged version has neither.
                 let is_new = volumes.entry(&key[..key.len() - NAME_BYTES]).or_insert(false);
                 if let Write::Put { .. } = write {
-                    *is_new = key.ends_with(&[0; NAME_BYTES]);
+                    let is_tail = matches!(Name::of_key(key), Some(Name::Tail(_)));
+                    *is_new = is_tail || key.ends_with(&[0; NAME_BYTES]);
+                    if is_tail {
+                        self.count("writes stored in tails");
+                    }
                 }
             }
         }

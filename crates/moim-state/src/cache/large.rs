@@ -51,6 +51,8 @@ pub struct LargeCollections {
     delta_bytes_max: u64,
     pub(crate) node: NodeId,
     pub(crate) pager: Arc<Pager>,
+    /// The stored states with tails that this turn has evicted, with their keys.
+    pub(crate) evicted_tails: Vec<(Bytes, Collection)>,
     eviction_mono_ms: u64,
     bugs: Bugs,
 }
@@ -90,6 +92,7 @@ impl LargeCollections {
             delta_bytes_max: options.catch_up_chunk_bytes.saturating_mul(DELTA_CHUNKS_MAX),
             node: NodeId(0),
             pager,
+            evicted_tails: Vec::new(),
             eviction_mono_ms: 0,
             bugs: options.bugs(),
         }
@@ -128,13 +131,13 @@ impl LargeCollections {
             self.bytes -= entry.bytes();
             entry.unstored.take_if(|it| it.is_paged() && entry.is_unstored_old);
             entry.is_unstored_old = true;
-            self.bytes += entry.bytes();
             if let Some(smaller) =
                 entry.stored.as_ref().and_then(|it| it.evicting(&mut bytes, round))
             {
                 self.by_digest.insert(smaller.digest(), smaller.downgrade());
                 entry.stored = Some(smaller);
             }
+            self.bytes += entry.bytes();
         }
     }
 
@@ -348,6 +351,12 @@ impl LargeCollections {
         {
             if let Some(Entry { stored, unstored, .. }) = self.entries.get(&oldest) {
                 stored.iter().chain(unstored).for_each(|state| self.lengths.note(state));
+                // An unstored state will probably be written after this version.
+                if let (Some(stored), None) = (stored, unstored)
+                    && stored.base_version().is_some_and(|it| it.position().tail_rows > 0)
+                {
+                    self.evicted_tails.push((oldest.clone(), stored.clone()));
+                }
             }
             self.forget(&oldest);
         }

@@ -11,7 +11,8 @@ use moim_core::object::paged::{Rebuild, VolumeRows};
 use moim_core::object::{Author, Content, Contents, Header, Kind, Object, Stamp, Version};
 use moim_core::ring::{PartitionCount, Slot};
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::api::Effect;
+use moim_protocol::api::{DiskRoom, Effect};
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::status::NodeStats;
 use moim_protocol::stored::StoredObject;
 use moim_storage::memory::MemoryEngine;
@@ -121,6 +122,27 @@ impl Rig {
         let mut contents = attempt(|| held.contents()).unwrap();
         attempt(|| replace_all(&mut contents)).unwrap();
         self.revised(Some(&held), &contents)
+    }
+
+    /// Replaces one item of `a` at a feature level. Returns the length of its tail afterwards.
+    pub(super) fn write_item(&mut self, level: FeatureLevel) -> u16 {
+        self.store.pages.set_conditions(level, DiskRoom::Enough);
+        let held = self.open("a");
+        let mut contents = attempt(|| held.contents()).unwrap();
+        attempt(|| contents.replace_item(0, "new".into())).unwrap();
+        let write = self.revised(Some(&held), &contents);
+        self.write_group(vec![("a", write)]);
+        self.tail_rows()
+    }
+
+    pub(super) fn tail_rows(&mut self) -> u16 {
+        self.open("a").base_version().unwrap().position().tail_rows
+    }
+
+    /// Evicts `a` from the cache of large collections.
+    pub(super) fn evict(&mut self) {
+        self.store.large.reserve(&key("b"), u64::MAX / 2);
+        self.store.large.reserve(&key("b"), 0);
     }
 
     /// Returns the writes of `RENAME a b`.

@@ -8,12 +8,14 @@
 //! - The garbage of a version is deleted only when that version is stored, and no earlier one is in use.
 //! - A volume that no stub names has a marker, like staged rows. It is deleted when none of its versions is in use.
 //! - A renamed collection takes over the volume of its old key only in the batch that replaces that key.
+//! - Only the stored version has a tail. Its pages are written with a later write, or alone while no version is staged.
 //!
-//! The volumes of a consistent group change only through its entries. `consensus` has their rules.
+//! The volumes of a consistent group change only through its entries. `consensus` has their rules. They have no tails.
 //! Only mending stages a new volume for a group, while that group is closed.
 
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixture;
+mod tails;
 #[cfg(test)]
 mod tests;
 mod unsynced;
@@ -25,7 +27,8 @@ use bytes::Bytes;
 use moim_core::maps::SlabMap;
 use moim_core::object::Collection;
 use moim_core::object::paged::{
-    Miss, PageSource, PageWrites, PagedDraft, PagedVersion, Pager, Position, Shape, Volume, attempt,
+    Miss, Opening, PageSource, PageWrites, PagedDraft, PagedVersion, Pager, Position, Shape,
+    Volume, attempt,
 };
 use moim_protocol::api::BatchId;
 use moim_protocol::keyspace;
@@ -48,6 +51,9 @@ const TIDY_MS: u64 = 200;
 /// The rows of garbage that one batch deletes in each volume, in addition to as many as it writes.
 pub const COLLECTED_ROWS: usize = 1_024;
 
+/// A dropped volume that can have at most this many rows is deleted row by row. Deleting a range makes the engine flush sooner.
+const DELETED_SINGLY_MAX: usize = 1_024;
+
 /// See the module's documentation.
 #[derive(Debug)]
 pub struct Pages {
@@ -64,6 +70,12 @@ pub struct Pages {
     pub locked: BTreeSet<Bytes>,
     /// The volumes that pass to another key in the group of writes that is being stored, by prefix.
     renames: SlabMap<Bytes, Rename>,
+    /// The volumes whose tails are being replayed, each with the time at which that work is dropped.
+    openings: SlabMap<Bytes, (Opening, u64)>,
+    /// Whether the feature level allows tails.
+    has_tails: bool,
+    is_disk_exhausted: bool,
+    keeps_rows: bool,
     tidy_mono_ms: u64,
     bugs: Bugs,
 }
@@ -76,7 +88,8 @@ enum State {
     Staged,
     /// The position of the stored version, with the progress of the collection of garbage.
     Stored(Position),
-    Dropped,
+    /// No stub names it any more. It has the position of its last version if its rows are deleted one by one.
+    Dropped(Option<Position>),
 }
 
 #[derive(Debug)]
@@ -112,6 +125,11 @@ pub fn is_renamed_from(renamed: &Collection, stub: &Collection) -> bool {
     })
 }
 
+/// Whether a collection belongs to a consistent group.
+fn is_logged(collection: &Collection) -> bool {
+    keyspace::is_logged(&moim_core::object::Header::Collection(collection.clone()))
+}
+
 pub fn add_writes(rows: PageWrites, writes: &mut Vec<Write>) {
     let family = Family::Data;
     writes.extend(rows.into_iter().map(|(key, row)| match row {
@@ -141,6 +159,10 @@ impl Pages {
             staged: SlabMap::new(),
             locked: BTreeSet::new(),
             renames: SlabMap::new(),
+            openings: SlabMap::new(),
+            has_tails: false,
+            is_disk_exhausted: false,
+            keeps_rows: options.keeps_rows,
             tidy_mono_ms: 0,
             bugs: options.bugs(),
         }
@@ -181,7 +203,7 @@ impl Pages {
         PagedVersion::empty(Arc::clone(&self.entry(&keyspace::rows_prefix(key, id).into()).0))
     }
 
-    /// Returns the collection of this node's stub. It reads no page.
+    /// Returns the collection of this node's stub. It reads only the pages that a tail changes, and continues there after a miss.
     pub(crate) fn open(
         &mut self,
         key: &[u8],
@@ -190,10 +212,10 @@ impl Pages {
     ) -> Result<Collection, Miss> {
         let prefix = prefix_of(key, stub).ok_or(Miss::Unreadable)?;
         let keeps_staged = self.bugs.has(Mutation::StagedPagesKept);
+        let whole = self.replay(&prefix, stub)?;
         let (volume, state) = self.entry(&prefix);
-        let whole = attempt(|| volume.open(stub))?;
         if *state == State::Unwritten
-            && !keyspace::is_logged(&moim_core::object::Header::Collection(stub.clone()))
+            && !is_logged(stub)
             && let Some(position) = whole.base_version().map(PagedVersion::position)
         {
             if attempt(|| volume.has_version_after(position))? && !keeps_staged {
@@ -243,7 +265,7 @@ impl Pages {
     pub fn can_follow(&self, key: &[u8], own: Option<&Collection>, base: &PagedVersion) -> bool {
         let prefix = base.volume().prefix();
         if let Some(Rename { new_key, position, is_done }) = self.renames.get(prefix) {
-            return new_key == key && base.position().number == position.number && !is_done;
+            return new_key == key && base.position().is_same(*position) && !is_done;
         }
         let known = self.volumes.get(prefix).filter(|(it, _)| Arc::ptr_eq(it, base.volume()));
         known.is_some_and(|(_, state)| {
@@ -326,7 +348,11 @@ impl Pages {
             if !self.bugs.has(Mutation::Pages(PageMutation::DroppedVolumeUnmarked)) {
                 writes.push(rows::put_marker(&old));
             }
-            self.entry(&old).1 = State::Dropped;
+            let has_small_volumes = self.replaces_rows();
+            let (_, state) = self.entry(&old);
+            let stored = if let State::Stored(it) = state { Some(*it) } else { None };
+            let is_small = |it: &Position| it.names().nth(DELETED_SINGLY_MAX).is_none();
+            *state = State::Dropped(stored.filter(|it| has_small_volumes && is_small(it)));
             self.untidy.insert(old);
         }
         let (new, prefix) = new.zip(prefix)?;
@@ -335,12 +361,15 @@ impl Pages {
             rename.is_done = true;
             rename.position
         });
+        let has_tails = self.has_tails;
         let ((_, state), mut rows) = (self.entry(prefix), PageWrites::new());
-        if matches!(state, State::Staged | State::Dropped) {
+        if matches!(state, State::Staged | State::Dropped(_)) {
             writes.push(rows::delete_marker(prefix));
         }
         let stored = if let State::Stored(it) = state { Some(*it) } else { renamed };
-        let written = new.write_pages(stored.map_or(0, |it| it.collected), &mut rows);
+        let collected = stored.map_or(0, |it| it.collected);
+        let appended = has_tails.then(|| new.write_tail(collected, &mut rows)).flatten();
+        let written = appended.unwrap_or_else(|| new.write_pages(collected, &mut rows));
         *state = State::Stored(written.base_version()?.position());
         add_writes(rows, writes);
         Some(written)
@@ -360,7 +389,7 @@ impl Pages {
         };
         match self.entry(last.volume().prefix()) {
             (volume, State::Stored(position)) => roll_back(volume, *position, writes),
-            (_, state) => *state = State::Dropped,
+            (_, state) => *state = State::Dropped(None),
         }
         self.untidy.insert(last.volume().prefix().clone());
     }
@@ -387,7 +416,7 @@ impl Pages {
         {
             volume.roll_back(Position::default());
             writes.extend(
-                matches!(state, State::Staged | State::Dropped)
+                matches!(state, State::Staged | State::Dropped(_))
                     .then(|| rows::delete_marker(&prefix)),
             );
         }
@@ -405,6 +434,7 @@ impl Pages {
             for key in &expired {
                 self.expire_staged(key, mono_ms, writes);
             }
+            self.openings.retain(|_, (_, until_ms)| *until_ms > mono_ms);
             self.volumes.retain(|prefix, (volume, _)| {
                 Arc::strong_count(volume) > 1 || self.untidy.contains(prefix)
             });
@@ -427,13 +457,18 @@ impl Pages {
                 }
                 stored.collected < stored.number
             }
-            Some((volume, State::Dropped))
+            Some((volume, State::Dropped(_)))
                 if volume.oldest_in_use().is_some()
                     && !bugs.has(Mutation::Pages(PageMutation::DroppedReadersIgnored)) =>
             {
                 true
             }
-            Some((_, State::Dropped)) => {
+            Some((volume, State::Dropped(Some(last)))) => {
+                add_writes(last.names().map(|name| (volume.key(name), None)).collect(), writes);
+                writes.push(rows::delete_marker(prefix));
+                false
+            }
+            Some((_, State::Dropped(None))) => {
                 writes.extend(rows::unstage(prefix));
                 false
             }

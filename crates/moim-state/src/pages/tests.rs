@@ -2,7 +2,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use moim_core::object::Object;
+use moim_core::object::{Contents, Kind, Object};
+use moim_protocol::api::DiskRoom;
+use moim_protocol::membership::FeatureLevel;
 
 use super::*;
 
@@ -143,4 +145,63 @@ fn a_paused_delta_keeps_its_pages_although_the_cache_drops_them() {
         matches!(rig.store.large.complete(&key("a"), delta.stub().unwrap(), &mut base), Ok(Some(_)))
     });
     assert!(tries.is_some_and(|tries| tries > 1), "{tries:?}");
+}
+
+#[test]
+fn tails_begin_at_feature_level_4() {
+    check(PageMutation::TailsAtAnyLevel, |rig| {
+        let levels = [FeatureLevel::BASE, FeatureLevel::TAILS, FeatureLevel::TAILS];
+        levels.map(|level| rig.write_item(level)) == [0, 1, 2] && rig.survives_a_crash()
+    });
+}
+
+#[test]
+fn an_eviction_writes_the_pages_of_a_tail_unless_a_write_has_followed() {
+    check(PageMutation::OutdatedTailWritten, |rig| {
+        rig.write_item(FeatureLevel::TAILS);
+        rig.evict();
+        assert!(rig.survives_a_crash());
+        assert_eq!(rig.write_item(FeatureLevel::TAILS), 1);
+        rig.evict();
+        rig.write_item(FeatureLevel::TAILS);
+        rig.survives_a_crash()
+    });
+}
+
+#[test]
+fn a_remote_reader_ends_a_tail_unless_pages_are_staged() {
+    check(PageMutation::TailIgnoresStagedPages, |rig| {
+        let root = rig.prefix("a").unwrap();
+        rig.write_item(FeatureLevel::TAILS);
+        rig.store.end_tail(&key("a"), &root);
+        assert_eq!(rig.write_item(FeatureLevel::TAILS), 1);
+        let staged = rig.stage("a");
+        rig.store.end_tail(&key("a"), &root);
+        is_readable(&staged)
+    });
+}
+
+#[test]
+fn a_rename_and_a_deletion_leave_no_tail_behind() {
+    for skipped in 0..2 {
+        let mut rig = Rig::new(None);
+        rig.write_item(FeatureLevel::TAILS);
+        let writes = rig.rename().split_off(skipped);
+        rig.write_group(writes);
+        assert!(rig.survives_a_crash());
+    }
+}
+
+#[test]
+fn rows_become_pages_with_their_first_write_at_feature_level_4() {
+    let (mut rig, mut list, mut held) = (Rig::new(None), Contents::new(Kind::List), None);
+    list.insert_item(0, "only".into());
+    for level in [FeatureLevel::BASE, FeatureLevel::TAILS] {
+        rig.store.pages.set_conditions(level, DiskRoom::Enough);
+        let write = rig.revised(held.as_ref(), &list);
+        held = write.header.large().cloned();
+        rig.write_group(vec![("b", write)]);
+        assert_eq!(rig.prefix("b").is_some(), level == FeatureLevel::TAILS);
+    }
+    assert!(rig.survives_a_crash());
 }

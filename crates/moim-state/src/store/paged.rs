@@ -39,11 +39,38 @@ impl Store {
     /// Deletes garbage and evicts pages, at the end of a batch.
     pub(super) fn tidy_pages(&mut self, mono_ms: u64) {
         self.joined.retain(|_, it| *it.until_mono_ms.get_or_insert(mono_ms + JOINED_MS) > mono_ms);
+        if !self.large.evicted_tails.is_empty() {
+            self.end_evicted_tails();
+        }
         for key in self.write_pages(|pages, writes| pages.tidy(mono_ms, writes)) {
             self.large.forget(&key);
         }
         self.release_snapshots(mono_ms);
         self.large.evict_pages(mono_ms);
+    }
+
+    /// Writes the pages of evicted tails, so that the next reader need not replay them. Tails beyond the work of one turn stay.
+    fn end_evicted_tails(&mut self) {
+        let mut room = u32::from(self.pages.shape.tail_pages);
+        for (key, stored) in std::mem::take(&mut self.large.evicted_tails) {
+            if room > 0 && !self.joined.contains_key(&key) {
+                room = room
+                    .saturating_sub(stored.base_version().map_or(0, PagedVersion::unwritten_pages));
+                self.write_pages(|pages, writes| pages.end_tail(&key, &stored, writes));
+            }
+        }
+    }
+
+    /// Writes the pages of a key's tail if possible, because another node will read the volume with this `root`. That node
+    /// would need a round trip for each row of a replay.
+    pub fn end_tail(&mut self, key: &Bytes, root: &[u8]) {
+        if let Some(Header::Collection(stub)) = self.peek_header(key)
+            && pages::prefix_of(key, &stub).is_some_and(|prefix| root.starts_with(&prefix))
+            && let Ok(stored) = self.open(key, &stub)
+            && let Some(written) = self.write_pages(|pages, out| pages.end_tail(key, &stored, out))
+        {
+            self.large.keep_stored(key, &written);
+        }
     }
 
     /// Returns the collection of this node's paged stub, and caches it.
@@ -66,12 +93,16 @@ impl Store {
         wanted: &Collection,
     ) -> Result<PagedVersion, Miss> {
         let is_usable = |prefix: Bytes| !self.pages.is_being_renamed(&prefix);
-        match own.filter(|own| {
+        let start = match own.filter(|own| {
             pages::prefix_of(key, own).is_some_and(is_usable) && own.shares_writer_with(wanted)
         }) {
-            Some(own) => self.open(key, own)?.base_version().cloned().ok_or(Miss::Unreadable),
-            None => Ok(self.create_volume(key)),
+            Some(own) => self.open(key, own)?.base_version().cloned().ok_or(Miss::Unreadable)?,
+            None => self.create_volume(key),
+        };
+        if self.pages.replaces_rows_of(wanted) {
+            start.volume().allow_any_size();
         }
+        Ok(start)
     }
 
     /// Returns an empty volume for a fetched collection of a consistent group. It is not part of the group's rows.
@@ -175,7 +206,9 @@ impl Store {
         };
         let filled = held.and_then(|held| self.large.filled(held));
         let held = filled.as_ref().or(held);
-        if !own.and_then(Collection::location).is_some_and(|it| it.is_paged)
+        let replaces_rows = may_convert && self.pages.replaces_rows() && incoming.large().is_some();
+        if !replaces_rows
+            && !own.and_then(Collection::location).is_some_and(|it| it.is_paged)
             && !held.into_iter().chain([incoming]).filter_map(Header::large).any(needs_pages)
         {
             return Ok(None);
@@ -202,7 +235,7 @@ impl Store {
         if self.pages.holds_writes(key) {
             return Err(Miss::Later);
         }
-        if needs_pages(&result) {
+        if needs_pages(&result) || (replaces_rows && result.is_large()) {
             result = self.writable(key, own, &result, shape.turn_bytes)?;
         }
         self.keep_joined(key, inputs, result.clone());

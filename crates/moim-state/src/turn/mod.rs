@@ -645,6 +645,8 @@ impl Turn {
     #[inline]
     pub fn end_batch(&mut self) {
         self.store.end_expiring_loans(self.now.wall_ms);
+        let level = self.feature_level();
+        self.store.pages.set_conditions(level, self.disk_room);
         self.store.commit(self.now.mono_ms, &mut self.effects, &mut self.stats);
     }
 

@@ -27,7 +27,7 @@ impl Turn {
             .is_large(bytes, held.filter(|_| old.is_some_and(|it| it.expires_ms() != 0)))
     }
 
-    /// Whether the collection is large enough for pages.
+    /// Whether the collection is too large to be converted or fetched in one piece. It is paged at every feature level.
     pub fn belongs_in_pages(&self, collection: &Collection) -> bool {
         self.options.pages.is_paged(collection.size(), false)
     }

@@ -101,7 +101,7 @@ pub(super) fn revised(
     let is_large = |bytes| turn.is_large(contents, bytes, held);
     if collection.can_be_large()
         && !moim_protocol::keyspace::is_hidden(key)
-        && (collection.is_paged()
+        && ((collection.is_paged() && turn.options.pages.is_paged(collection.size(), true))
             || is_large(contents.bytes())
             || is_large(collection.size().bytes))
     {
@@ -112,6 +112,7 @@ pub(super) fn revised(
             before,
         );
     }
+    let collection = collection.resident();
     if let Some(Header::Collection(read)) = held {
         turn.store.indexed.note_write(read, &collection, contents.clone());
     }

@@ -10,8 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use moim_commands::Held;
 use moim_core::object::Collection;
-use moim_core::object::paged::{Miss, PageSource, Pager, Volume, attempt};
+use moim_core::object::paged::{Miss, Name, PageSource, Pager, Volume, attempt};
 use moim_protocol::keyspace;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::wide::WideMessage;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{WideCall, WideEvent};
@@ -64,7 +65,12 @@ pub(super) struct Elements {
 }
 
 /// Returns the first of the rows that an executor has asked for.
-pub(super) fn supply(keys: &[Bytes], turn: &Turn) -> Vec<Bytes> {
+pub(super) fn supply(keys: &[Bytes], turn: &mut Turn) -> Vec<Bytes> {
+    if let [root, data_key] = keys
+        && keyspace::place_of_row(data_key).is_none()
+    {
+        turn.store.end_tail(data_key, root);
+    }
     let mut bytes = 0;
     let row = |key: &Bytes| {
         (bytes < SUPPLIED_BYTES && keyspace::is_row_of_volume(key)).then_some(())?;
@@ -105,7 +111,9 @@ impl Step {
         };
         let is_own =
             turn.store.peek_header(&target.data_key).is_some_and(|it| it.digest() == stub.digest());
-        let is_remote = !is_own && stub.location().is_some_and(|it| it.rows != 0);
+        // One fetch brings a small collection in fewer round trips than its pages would take.
+        let is_small = turn.store.pages.replaces_rows() && !turn.belongs_in_pages(&stub);
+        let is_remote = !is_own && !is_small && stub.location().is_some_and(|it| it.rows != 0);
         let prefix = moim_state::pages::prefix_of(&target.data_key, &stub).filter(|_| is_remote);
         let Some((prefix, entry)) = prefix.zip(self.keys.get_mut(key)) else {
             return self.calls.push_back(WideCall::Elements(key.clone()));
@@ -199,7 +207,11 @@ impl Wide {
             let stub = turn.with_reachable_source(&target, stub, step.number);
             let source = stub.location().map_or_else(|| turn.own(), |it| it.node);
             if let WideCall::Pages(_, names) = &call {
-                turn.send_wide(source, WideMessage::WantPages(op, names.clone()));
+                let may_have_tail = turn.feature_level() >= FeatureLevel::TAILS
+                    && !turn.placement.is_consistent(target.namespace)
+                    && matches!(&names[..], [only] if Name::of_key(only) == Some(Name::Root));
+                let keys = names.iter().chain(may_have_tail.then_some(&target.data_key));
+                turn.send_wide(source, WideMessage::WantPages(op, keys.cloned().collect()));
             } else {
                 // A longer fetch goes on without the locks, and the next step finds its result.
                 until_ms += timeout_ms / 2;

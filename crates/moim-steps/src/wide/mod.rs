@@ -250,7 +250,8 @@ impl Wide {
             WideMessage::Declined(op, better) => self.on_declined(op, better, delivery, turn),
             WideMessage::Unknown(op) => self.on_delegation_lost(op, delivery, turn),
             WideMessage::WantPages(op, keys) => {
-                turn.send_wide(from, WideMessage::Pages(op, elements::supply(&keys, turn)));
+                let rows = elements::supply(&keys, turn);
+                turn.send_wide(from, WideMessage::Pages(op, rows));
             }
             WideMessage::Pages(op, rows) => {
                 self.note_transfer(op, WideEvent::Pages(rows), delivery);

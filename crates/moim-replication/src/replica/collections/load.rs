@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use moim_core::object::paged::Miss;
+use moim_core::object::paged::{Allowance, Miss};
 use moim_core::object::{AddedRow, Assembly, Collection, Header, RowName};
 use moim_protocol::api::{Effect, ListedPage, ReadId};
 use moim_protocol::keyspace;
@@ -144,7 +144,7 @@ impl Load {
 }
 
 impl Replica {
-    /// Opens this node's copy if it is paged. That needs no load.
+    /// Opens this node's copy if it is paged. That needs no load, but a slow disk or a long tail gives [`Miss::Later`].
     pub(super) fn open_own(
         &mut self,
         key: &Bytes,
@@ -157,7 +157,15 @@ impl Replica {
             return Ok(());
         };
         self.look_for_left_over_rows(turn);
-        turn.store.open(key, stub).map(drop).inspect_err(|_| turn.stats.disk_reads_failed += 1)
+        let mut allowance = Allowance::deferring(turn.options.pages.turn_bytes.max(1));
+        match allowance.attempt(|| turn.store.open(key, stub))? {
+            Ok(_) => Ok(()),
+            Err(Miss::Later | Miss::TooLarge) => Err(Miss::Later),
+            Err(Miss::Unreadable) => {
+                turn.stats.disk_reads_failed += 1;
+                Err(Miss::Unreadable)
+            }
+        }
     }
 
     /// Starts to read the rows of `stub`, which is this node's copy, if there is memory for them.

@@ -311,6 +311,10 @@ impl Replica {
         turn: &mut Turn,
     ) -> Option<JobResult> {
         let opened = self.open_own(key, held, turn);
+        if opened == Err(Miss::Later) {
+            self.catch_ups.defer(key, turn);
+            return None;
+        }
         let mut base = self.catch_ups.keys.get_mut(key)?.jobs.front_mut()?.base.take();
         let catch_up = self.catch_ups.keys.get(key)?;
         let job = catch_up.jobs.front()?;

@@ -73,10 +73,12 @@ impl Replica {
     ) {
         let Some(catch_up) = self.catch_ups.keys.get(key) else { return };
         let is_read = catch_up.jobs.front().is_some_and(|it| matches!(it.waiter, Waiter::Read(..)));
-        let is_stored = !is_read || turn.placement.repairs(catch_up.target.place());
+        let gets_pages = turn.store.pages.replaces_rows() && turn.may_convert();
+        let gets_rows =
+            !gets_pages && (!is_read || turn.placement.repairs(catch_up.target.place()));
         turn.store.large.keep_unstored(key, &whole);
         let mut result = Ok(Some(whole.clone()));
-        if is_stored && added_bytes > UNSTAGED_CHUNKS_MAX * turn.options.catch_up_chunk_bytes {
+        if gets_rows && added_bytes > UNSTAGED_CHUNKS_MAX * turn.options.catch_up_chunk_bytes {
             let bytes = usize::try_from(whole.size().bytes).unwrap_or(usize::MAX);
             match turn.check_room(&Header::Collection(whole.clone()), bytes, Purpose::WriteBack) {
                 Ok(()) => {

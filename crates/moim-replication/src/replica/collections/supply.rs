@@ -3,7 +3,7 @@
 //! The source supplies exactly the stub's state if that is still in its memory. Otherwise it supplies its own copy,
 //! provided that the copy includes that state. All chunks then come from one snapshot.
 
-use moim_core::object::paged::attempt;
+use moim_core::object::paged::{Miss, attempt};
 use moim_core::object::{Collection, Header};
 use moim_protocol::api::BatchId;
 use moim_protocol::message::{CatchUpMessage, ChunkRequest, ElementChunk, Message};
@@ -53,7 +53,7 @@ impl Replica {
         let transfer = self.catch_ups.transfer(&target.data_key);
         let is_mirroring =
             matches!(transfer, Some(Transfer::Build(it)) if matches!(it.goal, Goal::Fetch(_)));
-        if opened.is_err() || is_mirroring {
+        if opened == Err(Miss::Unreadable) || is_mirroring {
             return Self::send_chunk(asker, None, NOTHING, turn);
         }
         let limits = (asker.until_mono_ms, request.wanted.len());

@@ -78,6 +78,7 @@ impl Stage {
         *options = Options {
             large_collection_bytes: 500,
             catch_up_chunk_bytes: 640,
+            keeps_rows: true,
             ..Options::default()
         };
         configure(options);

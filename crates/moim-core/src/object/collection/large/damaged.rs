@@ -12,7 +12,8 @@ use bytes::Bytes;
 
 use super::super::head::Head;
 use super::super::paged::{
-    Allowance, FetchedRows, Miss, PagedDraft, PagedVersion, Queue, Remains, Shape, work_of,
+    Allowance, FetchedRows, Miss, PagedDraft, PagedVersion, Queue, Remains, Shape, TailScan,
+    work_of,
 };
 use super::super::{Author, Collection, Element};
 use super::assembly::allows;
@@ -52,9 +53,10 @@ pub enum MergeProgress {
 struct DamagedCopy {
     state: Collection,
     /// Its next elements. An unpaged copy has all of them in the first queue.
-    queues: [Queue; 2],
+    queues: [Queue; 3],
     /// The rows of a paged copy, and their reader.
     rows: Option<Arc<FetchedRows>>,
+    tail: TailScan,
     remains: Option<Remains>,
 }
 
@@ -62,7 +64,11 @@ impl DamagedCopy {
     /// See [`Remains::fill`].
     fn fill(&mut self, shape: Shape) -> bool {
         let Some(rows) = &self.rows else { return true };
-        let remains = self.remains.get_or_insert_with(|| Remains::open(&self.state, rows, shape));
+        if self.remains.is_none() && !self.tail.advance(rows) {
+            return false;
+        }
+        let remains =
+            self.remains.get_or_insert_with(|| Remains::open(&self.state, rows, &self.tail, shape));
         remains.fill(&mut self.queues)
     }
 }
@@ -89,12 +95,18 @@ impl DamagedCopies {
     /// Adds a copy, which must not be a remnant. If it is an unpaged stub, [`Self::add_rows`] must follow.
     pub fn add_copy(&mut self, state: &Collection) {
         let rows = state.location().filter(|it| it.is_paged).map(|_| Arc::default());
-        let mut queues = <[Queue; 2]>::default();
+        let mut queues = <[Queue; 3]>::default();
         if state.is_resident() {
             queues[0].extend(state.elements().iter().cloned());
         }
         self.head = self.head.union(&state.0.head);
-        self.copies.push(DamagedCopy { state: state.clone(), queues, rows, remains: None });
+        self.copies.push(DamagedCopy {
+            state: state.clone(),
+            queues,
+            rows,
+            tail: TailScan::default(),
+            remains: None,
+        });
     }
 
     /// Adds rows of the last copy. Each key must end with the name of its row. A row that does not match the hash in
@@ -192,6 +204,9 @@ impl DamagedCopies {
             for queue in &mut copy.queues {
                 while let Some(element) = queue.pop_front_if(|it| it.key() == next.key()) {
                     self.work_bytes += work_of(&element);
+                    if copy.remains.as_ref().is_some_and(|it| it.has_removed(&element)) {
+                        continue;
+                    }
                     let Some((known, holders)) = found.iter_mut().find(|it| it.0.id == element.id)
                     else {
                         found.push((element, 1 << at));

@@ -43,16 +43,18 @@ impl VolumeRows {
             let (trees, position) = (&version.trees, version.position());
             let (mut ids, mut are_distinct, mut is_summarised) =
                 (dropped(&volume, &names, position.number), true, true);
-            for tree in trees.all() {
+            let pages = volume.read_root().trees;
+            for tree in pages.all() {
                 for_each_page(tree, &mut |page| {
                     are_distinct &= rows_of(page).all(|id| ids.insert(id));
                 });
             }
-            for_each_page(&trees.elements, &mut |page| {
+            for_each_page(&pages.elements, &mut |page| {
                 is_summarised &= Summary::of_node(page.node()) == *page.summary();
             });
             let is_accounted = |name: &Name| match *name {
                 Name::Root | Name::Label => true,
+                Name::Tail(number) => position.tail().contains(&number),
                 Name::Garbage(number) => {
                     number > position.collected && (number <= position.number || !is_new)
                 }
@@ -128,7 +130,7 @@ impl PageSource for SuppliedRows {
     }
 }
 
-/// Whether all pages of a stub's collection exist and match their checksums. `read` returns the row with a name.
+/// Whether the tail and all pages of a stub's collection exist and match their checksums. `read` returns the row with a name.
 pub fn is_intact<E>(
     stub: &Collection,
     read: impl Fn(&[u8]) -> Result<Option<Bytes>, E>,
@@ -147,13 +149,14 @@ pub fn is_intact<E>(
     supply(Name::Root)?;
     // The caller keeps only the rows that were read.
     supply(Name::Label)?;
-    let Ok(whole) = attempt(|| volume.open(stub)) else { return Ok(false) };
-    let mut unread: Vec<Tree> = whole
-        .base_version()
-        .into_iter()
-        .flat_map(|it| it.trees.all())
-        .map(Tree::unloaded)
-        .collect();
+    let Ok(root) = attempt(|| volume.read_root()) else { return Ok(false) };
+    let (mut digest, mut number) = (root.digest, root.position().tail().start);
+    while digest != Some(stub.digest()) {
+        supply(Name::Tail(number))?;
+        let Ok(Some(row)) = attempt(|| volume.read_tail(number)) else { return Ok(false) };
+        (digest, number) = (Some(row.digest), number + 1);
+    }
+    let mut unread = Vec::from(root.trees.all().map(Tree::unloaded));
     while let Some(tree) = unread.pop() {
         rows_of(&tree).try_for_each(|id| supply(Name::Page(id)))?;
         match attempt(|| tree.node()) {

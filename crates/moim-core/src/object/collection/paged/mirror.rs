@@ -262,7 +262,7 @@ impl Collection {
     /// Answers the leading spans of a [`Mirror::request`], with about `bytes_max`. Returns `None` if the first span is not a
     /// subtree of this state, or cannot be read.
     pub fn answer_spans(&self, request: Bytes, bytes_max: u64) -> Option<Bytes> {
-        let (elements, mut reader) = (self.unloaded().elements(), Reader::new(request));
+        let (elements, mut reader) = (self.elements().unloaded(), Reader::new(request));
         let mut answer_next = || {
             let start = reader.count("start of a span", elements.len()).ok()?;
             let len = reader.count("length of a span", elements.len() - start).ok()?;

@@ -13,6 +13,7 @@
 //! | `miss` | attempts, and their limits |
 //! | `background` | computing large removals outside the turns |
 //! | `volume`, `version`, `garbage` | the rows on disk, and their life cycle |
+//! | `tail`, `open` | storing small writes without their pages, and replaying them |
 //! | `trees`, `scan_index` | keeping the indexes up to date |
 //! | `read` | the contents that commands see |
 //! | `rebuild` | merging and copying in bounded steps |
@@ -26,11 +27,13 @@ mod garbage;
 mod inspect;
 mod mirror;
 mod miss;
+mod open;
 mod read;
 mod rebuild;
 mod remains;
 mod rule;
 pub(super) mod scan_index;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod trees;
@@ -48,10 +51,11 @@ pub use self::inspect::{VolumeRows, is_intact};
 pub use self::mirror::Mirror;
 pub use self::miss::{Allowance, Miss, attempt};
 pub(super) use self::miss::{count_loaded, may_defer};
+pub use self::open::Opening;
 pub(super) use self::rebuild::work_of;
 pub use self::rebuild::{PagedDraft, Rebuild};
 pub use self::remains::FetchedRows;
-pub(super) use self::remains::{Queue, Remains};
+pub(super) use self::remains::{Queue, Remains, TailScan};
 pub(super) use self::rule::Rule;
 pub(super) use self::trees::Trees;
 use self::version::EncodedPages;
@@ -240,7 +244,8 @@ impl Collection {
             || self.location().is_some_and(|it| it.is_paged),
             |it| it.position().number > 0,
         );
-        self.size().memory_bytes().min(if is_paged { OPEN_BYTES } else { u64::MAX })
+        let open_bytes = OPEN_BYTES + self.base_version().map_or(0, PagedVersion::tail_bytes);
+        self.size().memory_bytes().min(if is_paged { open_bytes } else { u64::MAX })
     }
 
     /// Returns the version whose pages it uses.
@@ -298,6 +303,7 @@ impl Collection {
     pub fn evicting(&self, bytes: &mut u64, round: u16) -> Option<Self> {
         let (base, before) = (&self.paged().filter(|it| it.is_unchanged())?.lineage.base, *bytes);
         let mut trees_left = base.trees.all().iter().filter(|tree| tree.len() > 0).count() as u64;
+        let frees_replaced = base.holds_replaced_pages();
         let base = base.map(|tree| {
             let (mut tree, mut share) = (tree.clone(), bytes.div_ceil(trees_left.max(1)));
             trees_left -= u64::from(tree.len() > 0);
@@ -306,7 +312,7 @@ impl Collection {
             *bytes += share;
             tree
         });
-        (*bytes < before).then(|| self.with_paged(Paged::of(base)))
+        (*bytes < before || frees_replaced).then(|| self.with_paged(Paged::of(base)))
     }
 
     fn with_paged(&self, paged: Paged) -> Self {

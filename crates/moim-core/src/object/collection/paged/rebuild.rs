@@ -10,7 +10,8 @@ use super::super::head::{Head, Rank, Writer};
 use super::super::large::allows;
 use super::super::tree::{Diff, Difference, Summary, Tree, writer_hash};
 use super::super::{Collection, Element, Outline, Size};
-use super::{Allowance, Lineage, Miss, PageWrites, Paged, PagedVersion, Rule};
+use super::volume::Pin;
+use super::{Allowance, Lineage, Miss, PageWrites, Paged, PagedVersion, Rule, Volume};
 use crate::object::{Header, JoinError};
 
 /// The work of passing an element or a subtree without changing it, as a number of bytes.
@@ -198,7 +199,11 @@ pub struct Rebuild {
     head: Head,
     outline: Option<Outline>,
     /// Keeps the pages of the inputs on disk.
-    inputs: Vec<PagedVersion>,
+    inputs: Vec<(Arc<Volume>, Arc<Pin>)>,
+}
+
+fn pin_of(version: &PagedVersion) -> (Arc<Volume>, Arc<Pin>) {
+    (Arc::clone(&version.volume), Arc::clone(&version.pin))
 }
 
 impl Rebuild {
@@ -215,12 +220,7 @@ impl Rebuild {
             heads: None,
         };
         Self {
-            inputs: state
-                .base_version()
-                .into_iter()
-                .chain([draft.base()])
-                .map(PagedVersion::unloaded)
-                .collect(),
+            inputs: state.base_version().into_iter().chain([draft.base()]).map(pin_of).collect(),
             draft,
             passes: [pass].into(),
             unfiltered: None,
@@ -244,7 +244,7 @@ impl Rebuild {
         match other {
             Header::Collection(other) => {
                 self.head = ours.union(&other.0.head);
-                self.inputs.extend(other.base_version().map(PagedVersion::unloaded));
+                self.inputs.extend(other.base_version().map(pin_of));
                 let heads = Some((ours.clone(), other.0.head.clone()));
                 self.passes.push_back(Pass { old, new: other.elements(), ranks: (0, 0), heads });
             }

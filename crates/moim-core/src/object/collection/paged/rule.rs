@@ -16,6 +16,16 @@ pub(crate) enum Rule {
     MergeKeepsUnseen,
     /// A merge with a concurrent deletion filters every page.
     DeletionFilters,
+    /// A tail lists the pages that it has replaced before its trees get new cells.
+    TailListsReplacedPages,
+    /// The batch of a new root deletes the tail.
+    RootDeletesTail,
+    /// When the pages of a tail are written, the old version no longer counts as stored, although its digest is the same.
+    RewriteEndsVersion,
+    /// A salvage applies the rows of a tail.
+    SalvageReadsTail,
+    /// A copy that has lost a row of its tail may have lost any element that is later than its pages.
+    LostTailIsNoRemoval,
 }
 
 #[cfg(test)]

@@ -1,26 +1,33 @@
-//! The versions of a volume: writing the next one, and opening the one that a stub names.
+//! The versions of a volume: writing the next one, and reading the stored one.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{BufMut, Bytes};
 
+use super::super::Collection;
 use super::super::large::ROW_FORMAT;
 use super::super::tree::{Label, Labeller, PageReader, PageWriter, Role, Tree};
-use super::super::{Collection, Storage};
+use super::tail::Tail;
 use super::volume::Pin;
-use super::{Garbage, Miss, Name, PageWrites, Paged, Position, Shape, Trees, Volume, garbage};
+use super::{
+    Garbage, Miss, Name, PageWrites, Paged, Position, Rule, Shape, Trees, Volume, garbage,
+};
 use crate::codec::{DecodeError, Put, Reader};
 
-/// Trees that consist only of pages. Those pages stay on disk while this value exists.
+/// The pages of a version, with the changes of its tail. Those pages stay on disk while this value exists.
 #[derive(Clone, Debug)]
 pub struct PagedVersion {
-    volume: Arc<Volume>,
+    pub(super) volume: Arc<Volume>,
     pub(super) trees: Arc<Trees>,
     pub(super) pin: Arc<Pin>,
     /// The digest of the stub that was written with it. A staged version has none.
-    digest: Option<u128>,
+    pub(super) digest: Option<u128>,
+    pub(super) tail: Option<Arc<Tail>>,
+    /// The numbers of the tail on disk. A staged version keeps them, because only a new root replaces that tail.
+    pub(super) stored_tail: Range<u64>,
     pub(super) label: Option<Arc<Label>>,
     /// Whether a rename has changed the label since the version was written.
     pub(crate) is_renamed: bool,
@@ -43,6 +50,8 @@ impl PagedVersion {
             volume,
             trees: Arc::default(),
             digest: None,
+            tail: None,
+            stored_tail: 0..0,
             label: None,
             is_renamed: false,
         }
@@ -60,18 +69,24 @@ impl PagedVersion {
 
     /// Whether it was stored as this state of the collection.
     pub fn is_stored_as(&self, stub: &Collection) -> bool {
-        self.digest == Some(stub.digest()) && !self.is_revoked() && !self.is_renamed
+        self.digest == Some(stub.digest()) && !self.is_obsolete() && !self.is_renamed
     }
 
     /// Whether it was stored as this state of a collection that has been renamed since.
     pub fn is_renamed_from(&self, stub: &Collection) -> bool {
-        self.digest == Some(stub.digest()) && !self.is_revoked() && self.is_renamed
+        self.digest == Some(stub.digest()) && !self.is_obsolete() && self.is_renamed
+    }
+
+    /// Whether it has been revoked, or replaced by a version with the same digest.
+    pub(super) fn is_obsolete(&self) -> bool {
+        let is_rewritten = self.position().number < self.volume.rewritten.load(Relaxed);
+        self.is_revoked() || (is_rewritten && Rule::RewriteEndsVersion.holds())
     }
 
     pub(super) fn renamed(&self, labeller: Labeller) -> Self {
         let elements = labeller.label_stored(&self.trees.elements);
         let trees = Arc::new(self.trees.with_labelled(elements));
-        Self { trees, label: Some(labeller.label), is_renamed: true, ..self.clone() }
+        Self { trees, label: Some(labeller.label), is_renamed: true, ..self.detached() }
     }
 
     /// Whether both result from the same write.
@@ -91,16 +106,21 @@ impl PagedVersion {
     }
 
     pub(super) fn map(&self, change: impl FnMut(&Tree) -> Tree) -> Self {
-        Self { trees: Arc::new(self.trees.map(change)), ..self.clone() }
+        Self { trees: Arc::new(self.trees.map(change)), ..self.detached() }
     }
 
     pub(crate) fn shape(&self) -> Shape {
-        self.volume.pager.shape
+        let shape = self.volume.pager.shape;
+        if self.volume.has_any_size.load(Relaxed) {
+            Shape { paged_bytes: 0, ..shape }
+        } else {
+            shape
+        }
     }
 
     /// Makes the pages of trees that were made from this version's.
     pub(super) fn encode_next(&self, new: &Trees) -> EncodedPages {
-        let Self { trees: old, volume, label, .. } = self;
+        let Self { volume, label, .. } = self;
         let (mut next_id, mut dropped, mut rows) =
             (self.position().next_id, Vec::new(), Vec::new());
         if self.is_renamed {
@@ -108,14 +128,19 @@ impl PagedVersion {
             Label::put(label.as_deref(), &mut row);
             rows.push((volume.key(Name::Label), Some(row.into())));
         }
-        let mut write = |old, new, role| {
+        let [elements, by_score, by_hash] = self.replaced_by(new);
+        let mut write = |replaced, new, role| {
             let source = PageReader::new(volume, role, label.as_ref());
-            PageWriter::new(source, role, &mut next_id, &mut rows).write(old, new, &mut dropped)
+            PageWriter::new(source, role, &mut next_id, &mut rows).write(
+                new,
+                replaced,
+                &mut dropped,
+            )
         };
         let trees = Trees {
-            elements: write(&old.elements, &new.elements, Role::Elements),
-            by_score: write(&old.by_score, &new.by_score, Role::Index),
-            by_hash: write(&old.by_hash, &new.by_hash, Role::Index),
+            elements: write(elements, &new.elements, Role::Elements),
+            by_score: write(by_score, &new.by_score, Role::Index),
+            by_hash: write(by_hash, &new.by_hash, Role::Index),
             writers: new.writers.clone(),
         };
         EncodedPages { trees, rows, dropped, next_id }
@@ -134,20 +159,23 @@ impl PagedVersion {
         writes.extend(rows);
         let private = dropped.extract_if(.., |page| page.id >= private_id && !page.has_children);
         writes.extend(private.map(|page| (volume.key(Name::Page(page.id)), None)));
-        let position = Position { number: self.position().number + 1, next_id, collected };
+        let position =
+            Position { number: self.position().number + 1, next_id, collected, tail_rows: 0 };
         writes.push((volume.key(Name::Garbage(position.number)), Some(garbage::encode(&dropped))));
         Self {
             pin: volume.pin(position),
             volume,
             trees: Arc::new(trees),
             digest: None,
+            tail: None,
+            stored_tail: self.stored_tail.clone(),
             label,
             is_renamed: false,
         }
     }
 
     fn encode_root(&self, digest: u128) -> Bytes {
-        let (Position { number, next_id, collected }, mut out) =
+        let (Position { number, next_id, collected, .. }, mut out) =
             (self.position(), Vec::with_capacity(256));
         out.push(ROW_FORMAT);
         out.put_u128(digest);
@@ -162,23 +190,17 @@ impl PagedVersion {
         for tree in self.trees.all() {
             tree.put_root(&mut out);
         }
-        out.put_u64(crate::fingerprint(&out));
-        out.into()
+        with_checksum(out)
     }
 
     fn decode_root(encoded: &Bytes, volume: &Arc<Volume>) -> Result<Self, DecodeError> {
-        let checked = encoded
-            .split_last_chunk()
-            .filter(|(front, sum)| crate::fingerprint(front).to_be_bytes() == **sum);
-        let mut reader = Reader::new(
-            encoded.slice_ref(checked.ok_or(DecodeError::Invalid("checksum of a root"))?.0),
-        );
-        reader.count("root format", ROW_FORMAT.into())?;
+        let mut reader = checked(encoded)?;
         let digest = Some(reader.u128("digest of a root")?);
         let position = Position {
             number: reader.varint("version of a root")?,
             next_id: reader.varint("next page")?,
             collected: reader.varint("collected version")?,
+            tail_rows: 0,
         };
         let mut writers = BTreeMap::new();
         for _ in 0..reader.varint("writers of a root")? {
@@ -202,28 +224,37 @@ impl PagedVersion {
             volume: Arc::clone(volume),
             trees,
             digest,
+            tail: None,
+            stored_tail: 0..0,
             label,
             is_renamed: false,
         })
     }
 }
 
+/// Ends a row with its checksum.
+pub(super) fn with_checksum(mut row: Vec<u8>) -> Bytes {
+    row.put_u64(crate::fingerprint(&row));
+    row.into()
+}
+
+/// Returns a reader for the bytes between a row's format and its checksum.
+pub(super) fn checked(row: &Bytes) -> Result<Reader, DecodeError> {
+    let parts = row
+        .split_last_chunk()
+        .filter(|(front, sum)| crate::fingerprint(front).to_be_bytes() == **sum);
+    let (front, _) = parts.ok_or(DecodeError::Invalid("checksum of a row"))?;
+    let mut reader = Reader::new(row.slice_ref(front));
+    reader.count("row format", ROW_FORMAT.into())?;
+    Ok(reader)
+}
+
 impl Volume {
-    /// Returns the collection of the stub that names this volume. This reads one row, and must run in an attempt.
-    pub fn open(self: &Arc<Self>, stub: &Collection) -> Collection {
+    /// Returns the stored version without its tail. This must run in an attempt.
+    pub(super) fn read_root(self: &Arc<Self>) -> PagedVersion {
         let version =
             self.read(Name::Root).and_then(|root| PagedVersion::decode_root(&root, self).ok());
-        let mut head = stub.0.head.clone();
-        let Some(version) =
-            version.filter(|it| it.is_stored_as(stub) && it.trees.count_into(&mut head))
-        else {
-            Miss::Unreadable.raise()
-        };
-        stub.with_form(Collection::new(
-            head,
-            stub.0.outline,
-            Storage::Paged(Box::new(Paged::of(version))),
-        ))
+        version.unwrap_or_else(|| Miss::Unreadable.raise())
     }
 }
 
@@ -238,8 +269,19 @@ impl Collection {
             Some((_, pages)) => Arc::unwrap_or_clone(pages),
             None => base.encode_next(paged.trees()),
         };
+        if Rule::RootDeletesTail.holds() {
+            writes
+                .extend(base.stored_tail.clone().map(|it| (base.volume.key(Name::Tail(it)), None)));
+        }
         let next = base.write_next(pages, collected, u64::MAX, writes);
+        if base.digest == Some(self.digest()) {
+            next.volume.rewritten.store(next.position().number, Relaxed);
+        }
         writes.push((next.volume.key(Name::Root), Some(next.encode_root(self.digest()))));
-        self.with_paged(Paged::of(PagedVersion { digest: Some(self.digest()), ..next }))
+        self.with_paged(Paged::of(PagedVersion {
+            digest: Some(self.digest()),
+            stored_tail: 0..0,
+            ..next
+        }))
     }
 }

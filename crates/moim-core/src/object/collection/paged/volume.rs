@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::super::Size;
 use super::background::{Background, Jobs};
-use super::miss::{Miss, admit_read};
+use super::miss::{Miss, admit_read, may_defer};
 
 /// The length of a row's name within its volume.
 pub const NAME_BYTES: usize = 9;
@@ -39,15 +39,23 @@ pub struct Shape {
     pub width: u16,
     /// The memory of the elements that a merge or a transfer may handle in one turn, in bytes.
     pub turn_bytes: u64,
+    /// The most pages that the writes of a tail may change. It bounds the work of writing those pages, and of a replay.
+    pub tail_pages: u16,
 }
 
 impl Shape {
     /// The sizes for a server.
-    pub const DEFAULT: Self =
-        Self { paged_bytes: 128 << 10, page_bytes: 8 << 10, width: 32, turn_bytes: 2 << 20 };
+    pub const DEFAULT: Self = Self {
+        paged_bytes: 128 << 10,
+        page_bytes: 8 << 10,
+        width: 32,
+        turn_bytes: 2 << 20,
+        tail_pages: 2_048,
+    };
 
     /// Sizes with which tests reach deep trees and long transfers with a few elements.
-    pub const TINY: Self = Self { paged_bytes: 600, page_bytes: 300, width: 3, turn_bytes: 3_000 };
+    pub const TINY: Self =
+        Self { paged_bytes: 600, page_bytes: 300, width: 3, turn_bytes: 3_000, tail_pages: 32 };
 
     /// Whether a collection of this size belongs in pages.
     pub fn is_paged(self, size: Size, was_paged: bool) -> bool {
@@ -108,6 +116,8 @@ pub enum Name {
     Page(u64),
     /// A copy of the root's label, for a salvage that has lost the root.
     Label,
+    /// One write that the pages do not include yet. The number consists of the version and the position in its tail.
+    Tail(u64),
 }
 
 impl Name {
@@ -117,6 +127,7 @@ impl Name {
             Self::Garbage(number) => (1, number),
             Self::Page(id) => (2, id),
             Self::Label => (3, 0),
+            Self::Tail(number) => (4, number),
         };
         let mut name = [tag; NAME_BYTES];
         name[1..].copy_from_slice(&number.to_be_bytes());
@@ -130,6 +141,7 @@ impl Name {
             [1, number @ ..] => Some(Self::Garbage(u64::from_be_bytes(number))),
             [2, id @ ..] => Some(Self::Page(u64::from_be_bytes(id))),
             [3, ..] => Some(Self::Label),
+            [4, number @ ..] => Some(Self::Tail(u64::from_be_bytes(number))),
             _ => None,
         }
     }
@@ -144,6 +156,28 @@ pub struct Position {
     pub(super) next_id: u64,
     /// The garbage of the versions up to this number was deleted before this one was written.
     pub collected: u64,
+    /// The number of writes that follow the version as its tail.
+    pub tail_rows: u16,
+}
+
+impl Position {
+    /// Whether both have the same version and the same tail.
+    pub fn is_same(self, other: Self) -> bool {
+        (self.number, self.tail_rows) == (other.number, other.tail_rows)
+    }
+
+    /// Returns the numbers in the names of its tail.
+    pub(super) fn tail(self) -> Range<u64> {
+        let start = self.number << u16::BITS;
+        start..start + u64::from(self.tail_rows)
+    }
+
+    /// Returns the name of every row that a volume may have if this is its last version.
+    pub fn names(self) -> impl Iterator<Item = Name> {
+        let lists = (self.collected + 1..=self.number).map(Name::Garbage);
+        let rest = (0..self.next_id).map(Name::Page).chain(self.tail().map(Name::Tail));
+        [Name::Root, Name::Label].into_iter().chain(lists).chain(rest)
+    }
 }
 
 /// Keeps the pages of a version on disk.
@@ -160,13 +194,36 @@ pub struct Volume {
     pub(crate) pager: Arc<Pager>,
     prefix: Bytes,
     pins: Mutex<Vec<Weak<Pin>>>,
+    /// The last version that has the same digest as its predecessor. No write may follow an earlier version.
+    pub(super) rewritten: AtomicU64,
+    /// See [`Self::allow_any_size`].
+    pub(super) has_any_size: AtomicBool,
 }
 
 impl Volume {
     /// Returns the volume whose persisted keys start with `prefix`. Only its own versions keep its garbage on disk, so a node
     /// must not have two values for one prefix.
     pub fn new(pager: &Arc<Pager>, prefix: Bytes) -> Arc<Self> {
-        Arc::new(Self { pager: Arc::clone(pager), prefix, pins: Mutex::default() })
+        Arc::new(Self {
+            pager: Arc::clone(pager),
+            prefix,
+            pins: Mutex::default(),
+            rewritten: 0.into(),
+            has_any_size: false.into(),
+        })
+    }
+
+    /// Lets its collection stay paged below [`Shape::paged_bytes`].
+    pub fn allow_any_size(&self) {
+        self.has_any_size.store(true, Relaxed);
+    }
+
+    /// Raises [`Miss::Later`] while the disk is slow to read the root. The root can change meanwhile, so this only gets it
+    /// into the cache of the source.
+    pub fn await_root(&self) {
+        if may_defer() && self.pager.source.read(&self.key(Name::Root), true) == Err(Miss::Later) {
+            Miss::Later.raise();
+        }
     }
 
     /// Returns the start of its persisted keys.
@@ -179,9 +236,9 @@ impl Volume {
         [&self.prefix[..], &name.encode()].concat().into()
     }
 
-    /// Reads a row, or raises a [`Miss`]. Only pages are deferred, because the other rows can change meanwhile.
+    /// Reads a row, or raises a [`Miss`]. Only pages and tails are deferred, because the other rows can change meanwhile.
     pub fn read(&self, name: Name) -> Option<Bytes> {
-        let may_defer = admit_read() && matches!(name, Name::Page(_));
+        let may_defer = admit_read() && matches!(name, Name::Page(_) | Name::Tail(_));
         self.pager.source.read(&self.key(name), may_defer).unwrap_or_else(|miss| miss.raise())
     }
 

@@ -80,6 +80,27 @@ impl<'tree> Diff<'tree> {
         Self { old: Cursor::new(old, ranks.0), new: Cursor::new(new, ranks.1) }
     }
 
+    /// Moves past the next items or sibling subtrees, as far as both trees share their memory.
+    fn skip_shared(&mut self) {
+        let Self { old, new } = self;
+        let mut len =
+            old.items.iter().zip(new.items).take_while(|(a, b)| Arc::ptr_eq(a, b)).count();
+        (old.items, new.items) = (&old.items[len..], &new.items[len..]);
+        if old.items.is_empty()
+            && new.items.is_empty()
+            && let Some((ours, theirs)) = old.subtrees.last_mut().zip(new.subtrees.last_mut())
+        {
+            // A list of siblings is never empty, so the last one stays.
+            while ours.len().min(theirs.len()) > 1 && Arc::ptr_eq(&ours[0].cell, &theirs[0].cell) {
+                len += ours[0].len;
+                ours.split_off_first();
+                theirs.split_off_first();
+            }
+        }
+        old.rank += len;
+        new.rank += len;
+    }
+
     /// Returns the ranks at which the next step starts.
     pub(crate) fn ranks(&self) -> (usize, usize) {
         (self.old.rank, self.new.rank)
@@ -142,7 +163,8 @@ impl Tree {
                 (_, Some(last)) if last.end == start => last.end = end,
                 _ => changes.removed.push(start..end),
             }
-            start = end;
+            diff.skip_shared();
+            start = diff.old.rank;
         }
         changes
     }

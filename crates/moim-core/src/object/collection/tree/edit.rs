@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Element, Node, Origin, Tree, WIDTH_MAX, child_of, is_same_key};
 
@@ -66,6 +67,26 @@ impl Tree {
         }
     }
 
+    /// Counts the nodes that are not pages. The count is computed once for each changed node.
+    pub(crate) fn changed_nodes(&self) -> u32 {
+        if self.len == 0 || !self.is_in_memory() {
+            return 0;
+        }
+        let mut count = self.cell.changed_nodes.load(Relaxed);
+        if count == 0 {
+            count = 1;
+            if let Node::Branch(children) = self.node() {
+                count += children
+                    .iter()
+                    .filter(|it| it.is_in_memory())
+                    .map(Self::changed_nodes)
+                    .sum::<u32>();
+            }
+            self.cell.changed_nodes.store(count, Relaxed);
+        }
+        count
+    }
+
     fn is_in_memory(&self) -> bool {
         matches!(self.cell.origin, Origin::Memory(_))
     }
@@ -77,6 +98,7 @@ impl Tree {
         }
         let cell = Arc::get_mut(&mut self.cell).expect("the cell is not shared");
         cell.summary.take();
+        *cell.changed_nodes.get_mut() = 0;
         cell.node.get_mut().expect("the cell was made with its node")
     }
 

@@ -79,9 +79,9 @@ impl Labeller {
         })
     }
 
+    /// The result serves only to find the pages that the changed tree has dropped.
     pub(crate) fn label_stored(&self, tree: &Tree) -> Tree {
-        let Some(page) = tree.page() else { return tree.clone() };
-        if let Some(shared) = self.shared.get(&page.ids.own) {
+        if let Some(shared) = tree.page().and_then(|page| self.shared.get(&page.ids.own)) {
             return shared.clone();
         }
         let node = match tree.cell.node.get() {
@@ -90,6 +90,9 @@ impl Labeller {
             }
             Some(Node::Leaf(_)) | None => None,
         };
-        tree.with_node(page, &self.source(page), node)
+        match tree.page() {
+            Some(page) => tree.with_node(page, &self.source(page), node),
+            None => node.map_or_else(|| tree.clone(), Tree::of),
+        }
     }
 }

@@ -28,6 +28,7 @@ mod write;
 
 use std::fmt;
 use std::ops::Range;
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};
 
 pub(super) use self::diff::{Changes, Diff, Difference};
@@ -53,6 +54,8 @@ pub(crate) struct Tree {
 struct Cell {
     /// The distance from the leaves.
     height: u8,
+    /// The result of [`Tree::changed_nodes`], or 0 if it is unknown.
+    changed_nodes: AtomicU32,
     node: OnceLock<Node>,
     summary: OnceLock<Summary>,
     origin: Origin,
@@ -106,6 +109,7 @@ impl Tree {
         let (len, height) = (node.len(), node.height());
         let cell = Cell {
             height,
+            changed_nodes: 0.into(),
             node: node.into(),
             summary: OnceLock::new(),
             origin: Origin::Memory(base),
@@ -140,7 +144,13 @@ impl Tree {
             return self.clone();
         }
         let (height, origin) = (self.cell.height, Origin::Resolved(self.clone()));
-        let cell = Cell { height, node: OnceLock::new(), summary: summary.into(), origin };
+        let cell = Cell {
+            height,
+            changed_nodes: 0.into(),
+            node: OnceLock::new(),
+            summary: summary.into(),
+            origin,
+        };
         Self { len: summary.keys, cell: Arc::new(cell) }
     }
 

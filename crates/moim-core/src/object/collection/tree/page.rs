@@ -249,8 +249,13 @@ impl Tree {
         page.charge(memory_bytes(&node, encoded.len() + base.page.len()));
         page.note_use();
         page.base = Arc::new(base).into();
-        let cell =
-            Cell { height, node: node.into(), summary, origin: Origin::Page(Box::new(page)) };
+        let cell = Cell {
+            height,
+            changed_nodes: 0.into(),
+            node: node.into(),
+            summary,
+            origin: Origin::Page(Box::new(page)),
+        };
         Self { len, cell: Arc::new(cell) }
     }
 
@@ -276,8 +281,13 @@ impl Tree {
         };
         let ids = PageIds { own: id, base: (distance > 0).then_some(id - distance) };
         let page = Page::new(source, ids, checksum, Arc::new(codec.take_next(&mut reader)?), entry);
-        let cell =
-            Cell { height, node: OnceLock::new(), summary, origin: Origin::Page(Box::new(page)) };
+        let cell = Cell {
+            height,
+            changed_nodes: 0.into(),
+            node: OnceLock::new(),
+            summary,
+            origin: Origin::Page(Box::new(page)),
+        };
         reader.finish().map(|()| Self { len, cell: Arc::new(cell) })
     }
 
@@ -323,16 +333,20 @@ impl Tree {
     /// Evicts pages that have not been used since the last call passed them, and subtracts their memory from `bytes`.
     /// `round` varies the child at which the search starts.
     pub(crate) fn evict(&mut self, bytes: &mut u64, round: usize) {
-        let (Some(page), Some(node), 1..) = (self.page(), self.cell.node.get(), *bytes) else {
-            return;
-        };
-        let (was_used, before) = (page.is_used.swap(false, Relaxed), *bytes);
+        let (Some(node), before @ 1..) = (self.cell.node.get(), *bytes) else { return };
         let mut children =
             if let Node::Branch(children) = node { children.clone() } else { Vec::new() };
         let width = children.len();
         for at in 0..width {
             children[(round + at) % width].evict(bytes, round / width);
         }
+        let Some(page) = self.page() else {
+            if *bytes < before {
+                *self = Self::with_base(Node::Branch(children), self.base().cloned());
+            }
+            return;
+        };
+        let was_used = page.is_used.swap(false, Relaxed);
         if !was_used && children.iter().all(|child| child.cell.node.get().is_none()) {
             *bytes = bytes.saturating_sub(page.memory_bytes.load(Relaxed));
             *self = self.with_node(page, &page.source, None);
@@ -353,6 +367,7 @@ impl Tree {
             self.cell.summary.get().map(|it| it.with_write(source.write_of(page.ids.own)));
         let cell = Cell {
             height: self.cell.height,
+            changed_nodes: 0.into(),
             node: node.map_or_else(OnceLock::new, OnceLock::from),
             summary: summary.map_or_else(OnceLock::new, OnceLock::from),
             origin: Origin::Page(Box::new(copy)),

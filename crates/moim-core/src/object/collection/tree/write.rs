@@ -38,12 +38,15 @@ impl<'a> PageWriter<'a> {
         Self { source, role, shape, writes, next_id, garbage, buffers }
     }
 
-    /// Returns `new` as pages. It must have been made by changing a clone of `old`, which consists of pages.
-    pub(crate) fn write(mut self, old: &Tree, new: &Tree, dropped: &mut Vec<Garbage>) -> Tree {
-        let mut kept = Vec::new();
-        list_pages(new, &mut kept);
-        kept.sort_unstable();
-        self.retire(old, &kept);
+    /// Returns `new` as pages. `replaced` has the rows of the last version that it no longer uses. They are added to
+    /// `dropped`, unless they become the bases of patches.
+    pub(crate) fn write(
+        mut self,
+        new: &Tree,
+        replaced: Vec<Garbage>,
+        dropped: &mut Vec<Garbage>,
+    ) -> Tree {
+        self.garbage = replaced.into_iter().map(|row| (row.id, row)).collect();
         let mut level = self.write_level(&[new]);
         while level.len() > 1 {
             level = self.write_nodes(self.branches(level), None);
@@ -124,19 +127,33 @@ impl<'a> PageWriter<'a> {
         self.writes.push((self.source.volume.key(Name::Page(id)), Some(row)));
         (id, base)
     }
+}
 
-    fn retire(&mut self, old: &Tree, kept: &[u64]) {
-        let Some(ids) = old.page_ids().filter(|ids| kept.binary_search(&ids.own).is_err()) else {
+impl Tree {
+    /// Lists the rows of the pages that `new` no longer uses. It must have been made by changing a clone of this tree.
+    pub(crate) fn list_replaced(&self, new: &Self, rows: &mut Vec<Garbage>) {
+        if Arc::ptr_eq(&self.cell, &new.cell) {
             return;
-        };
-        // The new tree cannot refer to a child of a branch that was never read.
-        let node = old.cell.node.get();
-        let rows =
-            Garbage::of(ids, old.is_branch() && node.is_none() && Rule::SubtreeIsGarbage.holds());
-        self.garbage.extend(rows.map(|row| (row.id, row)));
+        }
+        let mut kept = Vec::new();
+        list_pages(new, &mut kept);
+        kept.sort_unstable();
+        self.retire(&kept, rows);
+    }
+
+    fn retire(&self, kept: &[u64], rows: &mut Vec<Garbage>) {
+        let node = self.cell.node.get();
+        if let Some(ids) = self.page_ids() {
+            if kept.binary_search(&ids.own).is_ok() {
+                return;
+            }
+            // The new tree cannot refer to a child of a branch that was never read.
+            let has_children = self.is_branch() && node.is_none() && Rule::SubtreeIsGarbage.holds();
+            rows.extend(Garbage::of(ids, has_children));
+        }
         if let Some(Node::Branch(children)) = node {
             for child in children {
-                self.retire(child, kept);
+                child.retire(kept, rows);
             }
         }
     }

@@ -7,9 +7,11 @@
 //! |---|---|
 //! | `fetched` | getting the rows |
 //! | `orphans` | finding and reading the leaves for the gaps |
+//! | `tail` | the writes that the pages do not include |
 
 mod fetched;
 mod orphans;
+mod tail;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,6 +20,8 @@ use bytes::Bytes;
 
 pub use self::fetched::FetchedRows;
 use self::orphans::Orphans;
+use self::tail::TailChanges;
+pub(crate) use self::tail::TailScan;
 use super::super::tree::{Node, Tree};
 use super::super::{Collection, Element};
 use super::{Miss, Pager, Shape, Volume, attempt};
@@ -87,20 +91,32 @@ pub(crate) struct Remains {
     survey: Walk,
     walk: Walk,
     orphans: Orphans,
+    tail: TailChanges,
 }
 
 impl Remains {
-    pub(crate) fn open(stub: &Collection, rows: &Arc<FetchedRows>, shape: Shape) -> Self {
+    pub(crate) fn open(
+        stub: &Collection,
+        rows: &Arc<FetchedRows>,
+        tail: &TailScan,
+        shape: Shape,
+    ) -> Self {
         let volume = Volume::new(&Pager::new(Arc::<FetchedRows>::clone(rows), shape), Bytes::new());
-        let whole = if_readable(|| volume.open(stub));
-        let version = whole.as_ref().and_then(Collection::base_version);
+        let stored = if_readable(|| volume.read_root());
+        let version = stored.as_ref().filter(|it| tail.length(it, stub).is_some());
         let root = version.map(|it| &it.trees.elements);
         let orphans = Orphans::new(volume, Arc::clone(rows), version);
-        Self { survey: Walk::new(root), walk: Walk::new(root), orphans }
+        Self {
+            survey: Walk::new(root),
+            walk: Walk::new(root),
+            orphans,
+            tail: tail.changes(version, stub),
+        }
     }
 
     /// Does a little work to fill an empty queue. Returns true instead if each queue has its next element or has ended.
-    pub(crate) fn fill(&mut self, [of_tree, of_orphans]: &mut [Queue; 2]) -> bool {
+    pub(crate) fn fill(&mut self, [of_tree, of_orphans, of_tail]: &mut [Queue; 3]) -> bool {
+        of_tail.append(&mut self.tail.added);
         if let Some(tree) = self.survey.unread.last() {
             self.orphans.outdated.extend(tree.page_ids().and_then(|ids| ids.base));
             self.survey.step();
@@ -113,8 +129,14 @@ impl Remains {
         self.survey.gaps.is_empty() || self.orphans.fill(of_orphans, &self.survey)
     }
 
-    /// Whether an element would be in a lost page. The reader must have reached its key.
+    /// Whether the tail has removed an element. The queues still have such elements.
+    pub(crate) fn has_removed(&self, element: &Element) -> bool {
+        self.tail.removes(element)
+    }
+
+    /// Whether an element would be in a lost row. The reader must have reached its key.
     pub(crate) fn may_have_lost(&self, element: &Element) -> bool {
-        self.walk.has_gap_at(element)
+        (self.walk.has_gap_at(element) || self.tail.may_have_lost(element))
+            && !self.has_removed(element)
     }
 }

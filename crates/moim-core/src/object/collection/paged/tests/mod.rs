@@ -5,6 +5,7 @@ mod costs;
 mod damage;
 mod renames;
 mod rules;
+mod tails;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -23,7 +24,8 @@ use crate::object::{Header, JoinResult, Object};
 const NODE: NodeId = NodeId(1);
 
 /// One element in each leaf.
-const SMALLEST: Shape = Shape { paged_bytes: 0, page_bytes: 3, width: 3, turn_bytes: 100 };
+const SMALLEST: Shape =
+    Shape { paged_bytes: 0, page_bytes: 3, width: 3, turn_bytes: 100, tail_pages: 200 };
 
 /// Defers every third read.
 #[derive(Debug, Default)]
@@ -98,7 +100,8 @@ impl Disk {
     }
 
     fn open(&self) -> Collection {
-        run(|| self.volume.open(&self.stub))
+        let mut opening = run(|| self.volume.begin_open(&self.stub));
+        run(|| opening.finish())
     }
 
     fn version(&self) -> PagedVersion {

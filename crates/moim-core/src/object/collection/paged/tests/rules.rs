@@ -7,7 +7,7 @@ use super::*;
 use crate::clock::Dot;
 use crate::object::Version;
 
-fn check(rule: Rule, scenario: impl Fn() + UnwindSafe) {
+pub(super) fn check(rule: Rule, scenario: impl Fn() + UnwindSafe) {
     scenario();
     BROKEN.set(Some(rule));
     let result = catch_unwind(scenario);
