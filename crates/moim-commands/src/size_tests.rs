@@ -28,6 +28,7 @@ fn stored(kind: Kind, count: u32) -> Collection {
         independent: false,
         kept: None,
         fresh: Actor { node: NodeId(1), epoch: Epoch { run: 1, serial: 0 } },
+        writers_max: None,
     };
     Collection::revise(None::<&Object>, &contents, &author)
 }

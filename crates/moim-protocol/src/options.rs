@@ -79,6 +79,8 @@ pub struct Options {
     pub pages: moim_core::object::paged::Shape,
     /// Whether a large collection below the size for pages is stored as rows at feature level 4 too.
     pub keeps_rows: bool,
+    /// If this many writers hold elements of a collection, further ones share one entry of its head for each node.
+    pub collection_writers_max: usize,
     /// The most memory that the decoded elements of one collection may take unless it is paged, in bytes. Must not
     /// exceed [`Self::large_cache_bytes`].
     pub collection_bytes_max: u64,
@@ -265,6 +267,7 @@ impl Options {
         large_collection_bytes: 16 << 10,
         pages: moim_core::object::paged::Shape::DEFAULT,
         keeps_rows: false,
+        collection_writers_max: 6,
         collection_bytes_max: Self::large_cache_bytes(256 << 20),
         step_bytes_max: 2 * Self::large_cache_bytes(256 << 20),
         catch_up_chunk_bytes: 256 << 10,

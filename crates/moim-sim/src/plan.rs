@@ -728,6 +728,9 @@ impl Plan {
             (options.exchange_interval_ms, options.sweep_period_ms) = (1_500, 2_000);
         }
         options.pages = self.pages.unwrap_or(options.pages);
+        if self.pages.is_some() {
+            options.collection_writers_max = 1;
+        }
         // As in a server, a raised threshold keeps rows.
         options.keeps_rows = options.pages.paged_bytes > PageShape::TINY.paged_bytes;
         if let Some(groups) = self.groups {

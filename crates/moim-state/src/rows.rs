@@ -248,6 +248,7 @@ mod tests {
             independent: false,
             kept: None,
             fresh: Actor { node: NodeId(1), epoch: Epoch { run: wall_ms, serial: 0 } },
+            writers_max: None,
         };
         let held = held.cloned().map(Header::Collection);
         Collection::revise(held.as_ref(), &contents, &author).to_large(NodeId(1))

@@ -259,6 +259,7 @@ mod tests {
             independent: true,
             kept: None,
             fresh: Dot::LAST.actor,
+            writers_max: None,
         };
         let (list, readings) =
             (Collection::revise(None::<&Object>, &list, &author), Readings::default());

@@ -67,6 +67,7 @@ pub fn without_elements_until(collection: &Collection, complete: Hlc) -> Object 
         independent: false,
         kept: None,
         fresh: Dot::LAST.actor,
+        writers_max: None,
     };
     let empty = Collection::revise(None::<&Header>, &Contents::new(Kind::Hash), &author);
     let (whole, empty) = (Object::Collection(collection.clone()), Object::Collection(empty));

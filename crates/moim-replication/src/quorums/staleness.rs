@@ -366,6 +366,7 @@ mod tests {
             independent: false,
             kept: None,
             fresh: Actor { node: NodeId(1), epoch: Epoch { run: 1, serial: 0 } },
+            writers_max: None,
         };
         let set = Collection::revise_with_history(
             None::<&Header>,

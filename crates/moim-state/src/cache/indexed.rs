@@ -112,7 +112,16 @@ mod tests {
         let fresh = Actor { node: NodeId(node), epoch: Epoch { run: 1, serial: 1 } };
         let floor = Stamp { written: Hlc::ZERO, dot: Dot::LAST };
         let (time, complete, kept) = (Hlc::from_millis(1), Hlc::ZERO, Some(fresh));
-        let author = Author { time, wall_ms: 1, complete, floor, independent: false, kept, fresh };
+        let author = Author {
+            time,
+            wall_ms: 1,
+            complete,
+            floor,
+            independent: false,
+            kept,
+            fresh,
+            writers_max: None,
+        };
         Collection::revise(held.cloned().map(Header::Collection).as_ref(), contents, &author)
     }
 

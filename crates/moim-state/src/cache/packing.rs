@@ -48,6 +48,7 @@ mod tests {
             independent: false,
             kept: None,
             fresh: Dot::LAST.actor,
+            writers_max: None,
         };
         StoredObject::new(Object::Collection(Collection::revise(
             None::<&Header>,

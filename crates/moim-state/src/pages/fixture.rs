@@ -107,6 +107,7 @@ impl Rig {
             independent: held.is_none(),
             kept: None,
             fresh: Actor { node: NODE, epoch: Epoch { run: self.now_ms, serial: 0 } },
+            writers_max: None,
         };
         let header = held.cloned().map(Header::Collection);
         let revise = || {

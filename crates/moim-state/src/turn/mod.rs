@@ -159,6 +159,8 @@ pub struct Turn {
     peer_clocks: PeerClocks,
     /// The clock bounds that are still in use, in order.
     clock_bounds: Vec<ClockBound>,
+    /// Whether the node has started with a bound on its clock, from a disk that needed no refill.
+    had_clock_bound: bool,
     gate: Gate,
     pub timers: Timers,
     pub rate_limiter: RateLimiter,
@@ -209,6 +211,7 @@ impl Turn {
                 .with_one_slot(placement.configured().one_slot())
         });
         let refill = Refill::stored(boot.stored_refill.as_ref());
+        let had_clock_bound = bound_ms > 0 && refill.is_none();
         let mut copies = Copies::new(refill, rejoin_check, &placement);
         copies.lost = moim_protocol::keyspace::decode_lost_places(boot.stored_refill.as_deref());
         copies.resume(boot.stored_complete.as_ref(), &placement);
@@ -219,6 +222,7 @@ impl Turn {
             latest_wall_ms: bound_ms,
             peer_clocks: PeerClocks::new(now, boot.options.max_clock_skew_ms),
             clock_bounds: vec![ClockBound::stored(bound_ms)],
+            had_clock_bound,
             deadlines: Deadlines::new(&boot.stored_trees, &boot.options),
             store: Store::new(boot.seed, &boot.options, stored_batch)
                 .with_origin(own, boot.run, std::sync::Arc::clone(&boot.pages), &boot.options)

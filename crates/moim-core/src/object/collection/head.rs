@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::element::WriteId;
+use super::pool::is_pool;
 use super::tree::{Tree, writer_hash};
 use crate::clock::{Actor, Hlc};
 use crate::object::{Stamp, Version};
@@ -22,7 +23,7 @@ impl Rank {
     }
 }
 
-/// One node in one epoch. Each of its writes has seen all of its earlier writes.
+/// One node in one epoch. Each of its writes has seen all of its earlier writes. See `pool` for the exception.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Writer {
     pub(super) actor: Actor,
@@ -70,6 +71,20 @@ impl Head {
         self.position(actor).ok().map(|at| &self.writers[at])
     }
 
+    /// Adds a writer, or replaces it and keeps its number of elements. Returns its position.
+    pub(super) fn put(&mut self, writer: Writer) -> usize {
+        match self.position(writer.actor) {
+            Ok(at) => {
+                self.writers[at] = Writer { elements: self.writers[at].elements, ..writer };
+                at
+            }
+            Err(at) => {
+                self.writers.insert(at, writer);
+                at
+            }
+        }
+    }
+
     /// Returns the time up to which the collection has seen every write.
     pub(super) fn complete(&self) -> Hlc {
         self.writers.iter().map(|writer| writer.complete).max().unwrap_or_default()
@@ -80,7 +95,11 @@ impl Head {
         let complete = self.complete();
         move |id| {
             id.time <= complete
-                || self.writer(id.actor).is_some_and(|writer| id.time <= writer.newest)
+                || if is_pool(id.actor) {
+                    self.has_period_for(id)
+                } else {
+                    self.writer(id.actor).is_some_and(|writer| id.time <= writer.newest)
+                }
         }
     }
 

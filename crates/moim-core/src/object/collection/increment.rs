@@ -125,6 +125,7 @@ mod tests {
                     independent,
                     kept: old.and_then(|it| it.writers().nth(kept)).map(|(actor, _)| actor),
                     fresh: Actor { node: NodeId(node), epoch: Epoch { run: 2, serial: 1 } },
+                    writers_max: None,
                 };
                 let value = Bytes::from(amount.to_string());
                 let expires_ms = new_deadline.unwrap_or_else(|| old.map_or(0, Collection::expires_ms));

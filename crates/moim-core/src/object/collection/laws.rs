@@ -14,6 +14,7 @@ pub(super) enum Event {
     Settle(Vec<usize>),
     Reclaim(usize),
     Wait(u64),
+    LimitWriters(usize),
 }
 
 impl Event {
@@ -25,6 +26,7 @@ impl Event {
             Self::Settle(ref informed) => cluster.settle(informed),
             Self::Reclaim(at) => cluster.reclaim(at),
             Self::Wait(ms) => cluster.now_ms += ms,
+            Self::LimitWriters(count) => cluster.writers_max = count,
         }
     }
 }
@@ -63,6 +65,7 @@ pub(super) fn history(write: impl Strategy<Value = Write>) -> impl Strategy<Valu
         1 => prop::collection::vec(0_usize..3, 1..4).prop_map(Event::Settle),
         1 => (0_usize..3).prop_map(Event::Reclaim),
         1 => (0_u64..3_000).prop_map(Event::Wait),
+        1 => (0_usize..3).prop_map(Event::LimitWriters),
     ];
     prop::collection::vec(event, 1..40)
 }

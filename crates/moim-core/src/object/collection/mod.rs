@@ -18,6 +18,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `head`, `element`, `place`, `sum` | the parts of a collection |
+//! | `pool` | limiting the number of writers in a head |
 //! | `join` | merging with another collection or a version |
 //! | `contents`, `tree` | the indexed form that commands read and change |
 //! | `counter`, `union` | strings that merge: numbers, bitmaps and sketches |
@@ -50,6 +51,7 @@ mod large;
 mod overwrite;
 pub mod paged;
 mod place;
+mod pool;
 mod receipt;
 mod rename;
 mod restart;
@@ -215,9 +217,10 @@ impl Collection {
         self.0.digest
     }
 
-    /// Returns each writer that the head lists, with the time of its newest write.
+    /// Returns each writer that the head lists, with the time of its newest write. Pools and periods are left out.
     pub fn writers(&self) -> impl Iterator<Item = (Actor, Hlc)> {
-        self.0.head.writers.iter().map(|writer| (writer.actor, writer.newest))
+        let all = self.0.head.writers.iter().map(|writer| (writer.actor, writer.newest));
+        all.filter(|&(actor, _)| !pool::is_reserved(actor))
     }
 
     /// Describes the collection as one version, for code that only counts or compares objects. The dot is derived from
@@ -232,7 +235,8 @@ impl Collection {
         #[expect(clippy::cast_possible_truncation, reason = "the digest is split into its halves")]
         let (high, low) = ((self.digest() >> 64) as u64, self.digest() as u64);
         let actor = Actor { node: NodeId(high), epoch: Epoch { run: low, serial: 0 } };
-        let first = self.0.head.writers.iter().map(|writer| writer.first).min();
+        let writers = self.0.head.writers.iter().filter(|writer| !pool::is_pool(writer.actor));
+        let first = writers.map(|writer| writer.first).min();
         Version {
             written: self.written(),
             dot: Dot { actor, counter: 1 },

@@ -44,6 +44,9 @@ pub struct Author {
     pub kept: Option<Actor>,
     /// An actor that has never written to the key. It is used if `kept` cannot be continued.
     pub fresh: Actor,
+    /// If this many writers hold elements, a further one adds its elements to a pool. That requires `time` to be later than
+    /// every earlier write of this node, also in earlier runs.
+    pub writers_max: Option<usize>,
 }
 
 impl Author {
@@ -62,18 +65,7 @@ impl Author {
                 Writer { actor: self.fresh, base, first: time, newest: time, complete, elements: 0 }
             }
         };
-        let id = WriteId { time, actor: writer.actor };
-        let writer = match head.position(id.actor) {
-            Ok(at) => {
-                head.writers[at] = Writer { elements: head.writers[at].elements, ..writer };
-                at
-            }
-            Err(at) => {
-                head.writers.insert(at, writer);
-                at
-            }
-        };
-        (writer, id)
+        (head.put(writer), WriteId { time, actor: writer.actor })
     }
 }
 
@@ -103,7 +95,8 @@ impl Collection {
         let (mut revision, delta) = match (held, &contents.delta) {
             (Some(Object::Collection(held)), Some(delta)) if !held.is_remnant() => {
                 let start = (held.0.head.clone(), held.base());
-                (Revision::new(start, delta.stored.clone(), &author, stable), Some(delta))
+                let revision = Revision::new(start, delta.stored.clone(), &author, stable);
+                (revision.pooled(author.writers_max), Some(delta))
             }
             _ => {
                 let revision = Revision::replacing(held, contents, &author, stable);
@@ -191,8 +184,9 @@ struct Revision {
     head: Head,
     elements: Elements,
     id: WriteId,
-    /// The position of the write's writer in the head.
-    writer: usize,
+    writer: Writer,
+    /// The position in the head of the actor in `id`, which is the writer or its pool.
+    holder: usize,
     restarts: Restarts,
     wall_ms: u64,
     stable: Option<Hlc>,
@@ -205,12 +199,22 @@ impl Revision {
         author: &Author,
         stable: Option<Hlc>,
     ) -> Self {
-        let (writer, id) = author.begin_write(&mut head, base);
-        let restarts = Restarts::default();
+        let (holder, id) = author.begin_write(&mut head, base);
+        let (writer, restarts) = (head.writers[holder], Restarts::default());
         let mut revision =
-            Self { head, elements, id, writer, restarts, wall_ms: author.wall_ms, stable };
+            Self { head, elements, id, writer, holder, restarts, wall_ms: author.wall_ms, stable };
         revision.settle_restarts();
         revision
+    }
+
+    /// Gives the new elements to a pool, if the head has too many writers.
+    fn pooled(mut self, writers_max: Option<usize>) -> Self {
+        if let Some(pool) =
+            writers_max.and_then(|it| self.head.begin_pooled_write(&self.writer, it))
+        {
+            (self.holder, self.id.actor) = (pool, self.head.writers[pool].actor);
+        }
+        self
     }
 
     /// Starts a write of new contents that drops the history of `held`.
@@ -308,15 +312,15 @@ impl Revision {
             }
             let body = Body::Receipt { kind, name: last.name().to_vec().into() };
             let mut new = Element { id: self.id, body, sum: None };
-            let is_replaced =
-                |it: &Arc<Element>| it.id.actor == self.id.actor || it.id.time <= stable;
+            // A pool also has the receipts of earlier epochs, which the new one does not cover.
+            let is_own = |id: WriteId| id.actor == self.id.actor && id.time >= self.writer.first;
+            let is_replaced = |it: &Arc<Element>| is_own(it.id) || it.id.time <= stable;
             let ranks = ranks_with(&self.elements, new.key());
             let ranks: Vec<_> =
                 ranks.filter(|&rank| self.elements.get(rank).is_some_and(is_replaced)).collect();
             let mut earlier = self.remove_ranks(&ranks);
             earlier.retain(|it| it.id.time > stable);
-            new.sum =
-                Some(Box::new(receipt::covering(old, &earlier, &self.head.writers[self.writer])));
+            new.sum = Some(Box::new(receipt::covering(old, &earlier, &self.writer)));
             (count, bytes) = (count + 1, bytes + new.bytes());
             self.insert(new);
             if bytes >= receipt::BYTES_MAX {
@@ -479,7 +483,7 @@ impl Revision {
     }
 
     fn add(&mut self, element: &Element) {
-        let writer = self.head.writers[self.writer];
+        let writer = self.writer;
         let mut element = Element { id: self.id, ..element.clone() };
         if let Body::Item { place, .. } = &mut element.body {
             place.assign(self.id.tiebreak());
@@ -507,7 +511,7 @@ impl Revision {
     }
 
     fn insert(&mut self, element: Element) {
-        self.head.writers[self.writer].elements += 1;
+        self.head.writers[self.holder].elements += 1;
         let rank = self.elements.partition_point(|other| other.storage_order(&element).is_lt());
         self.elements.insert(rank, Arc::new(element));
     }

@@ -126,6 +126,7 @@ pub(super) struct Replica {
 pub(super) struct Cluster {
     pub(super) replicas: [Replica; 3],
     pub(super) now_ms: u64,
+    pub(super) writers_max: usize,
     serial: u32,
 }
 
@@ -136,7 +137,7 @@ impl Cluster {
             let clock = HlcClock::starting_above(Hlc::ZERO);
             Replica { object: None, clock, actor, complete: Hlc::ZERO }
         };
-        Self { replicas: [1, 2, 3].map(replica), now_ms: 1, serial: 0 }
+        Self { replicas: [1, 2, 3].map(replica), now_ms: 1, writers_max: usize::MAX, serial: 0 }
     }
 
     /// Makes a write at one replica, and checks that the new object shows exactly what the command left.
@@ -295,6 +296,7 @@ impl Cluster {
             independent,
             kept: Some(replica.actor),
             fresh,
+            writers_max: Some(self.writers_max),
         };
         // Replicas become complete only when all are equal, so that time is stable too.
         let new = Collection::revise_with_history(

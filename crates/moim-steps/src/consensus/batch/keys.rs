@@ -293,6 +293,7 @@ impl Batch {
             independent: held.is_none(),
             kept,
             fresh: actor(stamp, moim_core::fingerprint(&slot.target.data_key)),
+            writers_max: None,
         };
         let is_large =
             turn.is_large(&contents, contents.bytes(), held) && !moim_core::hidden::is_hidden(key);

@@ -15,6 +15,7 @@ use super::super::paged::{
     Allowance, FetchedRows, Miss, PagedDraft, PagedVersion, Queue, Remains, Shape, TailScan,
     work_of,
 };
+use super::super::pool::{is_pool, is_reserved};
 use super::super::{Author, Collection, Element};
 use super::assembly::allows;
 use super::rows::RowCodec;
@@ -237,7 +238,7 @@ impl DamagedCopies {
             self.copies.iter().enumerate().filter(|(at, copy)| {
                 holders >> at & 1 == 0 && copy.state.0.head.seen()(element.id)
             });
-        later.iter().any(|(it, _)| it.id.actor == element.id.actor)
+        later.iter().any(|(it, _)| it.id.actor == element.id.actor && !is_pool(it.id.actor))
             || lacking.any(|(at, copy)| {
                 later.iter().any(|(_, holders)| holders >> at & 1 == 1)
                     || !allows(&copy.state.0.head, element)
@@ -273,8 +274,8 @@ impl Collection {
         let head = &self.0.head;
         let unseen = later.0.head.writers.iter().filter_map(|writer| {
             let before_first = Hlc::from_u64(writer.first.as_u64().saturating_sub(1));
-            let seen =
-                head.writer(writer.actor).map_or(before_first, |it| it.newest).max(head.complete());
+            let own = head.writer(writer.actor).filter(|it| !is_pool(it.actor));
+            let seen = own.map_or(before_first, |it| it.newest).max(head.complete());
             (seen < writer.newest).then_some(seen)
         });
         unseen.fold(later.written(), Hlc::min)
@@ -285,6 +286,7 @@ impl Collection {
 fn revised(merged: Collection, sum: u64, expires_ms: u64) -> Collection {
     let run = (merged.written().as_u64() ^ expires_ms).wrapping_add(sum);
     let last = merged.0.rank.own.dot.actor;
+    let serial = if is_reserved(last) { 0 } else { last.epoch.serial };
     let author = Author {
         time: merged.written().next(),
         wall_ms: 0,
@@ -292,7 +294,8 @@ fn revised(merged: Collection, sum: u64, expires_ms: u64) -> Collection {
         floor: merged.base(),
         independent: false,
         kept: None,
-        fresh: Actor { epoch: Epoch { run, ..last.epoch }, ..last },
+        fresh: Actor { epoch: Epoch { run, serial }, ..last },
+        writers_max: None,
     };
     let mut contents = merged.contents();
     if contents.expires_ms() != expires_ms {

@@ -270,7 +270,7 @@ impl Collection {
 
     /// Whether the two may have an element in common.
     pub fn shares_writer_with(&self, other: &Self) -> bool {
-        self.writers().any(|(actor, _)| other.0.head.writer(actor).is_some())
+        self.0.head.writers.iter().any(|it| other.0.head.writer(it.actor).is_some())
     }
 
     /// Returns an equal collection with all elements in memory. This must run in an attempt.

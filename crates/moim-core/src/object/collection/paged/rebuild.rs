@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::super::head::{Head, Rank, Writer};
 use super::super::large::allows;
+use super::super::pool::is_pool;
 use super::super::tree::{Diff, Difference, Summary, Tree, writer_hash};
 use super::super::{Collection, Element, Outline, Size};
 use super::volume::Pin;
@@ -128,6 +129,10 @@ struct Pass {
 /// Returns whether a head has seen the writes of a subtree, if its summary shows that it has seen all or none.
 fn has_seen_all(head: &Head, summary: &Summary) -> Option<bool> {
     let writer = head.writers.iter().find(|it| writer_hash(it.actor) == summary.writer);
+    // Only the periods tell which of the recent writes to a pool the head has seen.
+    if writer.is_some_and(|it| is_pool(it.actor)) {
+        return (summary.newest <= head.complete()).then_some(true);
+    }
     let until = writer.map(|it| it.newest).unwrap_or_default().max(head.complete());
     if summary.newest <= until {
         return Some(true);

@@ -1,4 +1,4 @@
-//! Rules of trees and pages that this crate's tests switch off, to prove that they notice. Other builds always keep them.
+//! Rules of collections that this crate's tests switch off, to prove that they notice. Other builds always keep them.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
@@ -26,11 +26,13 @@ pub(crate) enum Rule {
     SalvageReadsTail,
     /// A copy that has lost a row of its tail may have lost any element that is later than its pages.
     LostTailIsNoRemoval,
+    /// A period does not cover the writes of its node before its first time.
+    PeriodHasStart,
 }
 
 #[cfg(test)]
 thread_local! {
-    pub(super) static BROKEN: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
+    static BROKEN: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
 }
 
 impl Rule {
@@ -41,5 +43,15 @@ impl Rule {
         #[cfg(not(test))]
         let broken = None;
         broken != Some(self)
+    }
+
+    /// Asserts that a scenario passes with this rule, and fails without it.
+    #[cfg(test)]
+    pub(crate) fn check(self, scenario: impl Fn() + std::panic::UnwindSafe) {
+        scenario();
+        BROKEN.set(Some(self));
+        let result = std::panic::catch_unwind(scenario);
+        BROKEN.set(None);
+        assert!(result.is_err(), "the absence of {self:?} is not noticed");
     }
 }

@@ -1,7 +1,8 @@
 //! A *tail* has the small writes since the last version of a volume, one row for each.
 //!
 //! The nodes that those writes have changed stay in memory. The next version turns them into pages and deletes the tail, so
-//! many writes share the cost of a page. Until then the root has another digest than the stub, so no reader can overlook a tail.
+//! many writes share the cost of a page. Until then the root has another digest than the stub, so no reader can
+//! overlook a tail.
 //!
 //! A row names the removed elements, and not their ranks. So a salvage can use it although pages or other rows are lost.
 

@@ -1,23 +1,12 @@
 //! One scenario for each [`Rule`]. It passes as it is, and fails without the rule.
 
-use std::panic::{UnwindSafe, catch_unwind};
-
-use super::super::rule::BROKEN;
 use super::*;
 use crate::clock::Dot;
 use crate::object::Version;
 
-pub(super) fn check(rule: Rule, scenario: impl Fn() + UnwindSafe) {
-    scenario();
-    BROKEN.set(Some(rule));
-    let result = catch_unwind(scenario);
-    BROKEN.set(None);
-    assert!(result.is_err(), "the absence of {rule:?} is not noticed");
-}
-
 #[test]
 fn a_changed_page_is_unreadable() {
-    check(Rule::PageChecksum, || {
+    Rule::PageChecksum.check(|| {
         let disk = Disk::with(&filled(Kind::List, 9).1, Shape::TINY);
         let key = disk.volume.key(Name::Page(0));
         let mut page = disk.rows.read(&key, false).unwrap().unwrap().to_vec();
@@ -32,7 +21,7 @@ fn a_trim_leaves_no_page_and_no_entry_behind() {
     for (rule, kind) in
         [(Rule::SubtreeIsGarbage, Kind::List), (Rule::IndexFollowsRemovals, Kind::SortedSet)]
     {
-        check(rule, move || {
+        rule.check(move || {
             let (mut cluster, start) = filled(kind, 100);
             let mut disk = Disk::with(&start, Shape::TINY);
             disk.store(&changed(&mut cluster, 0, &disk.open(), |it| it.remove_range(0..90)));
@@ -44,7 +33,7 @@ fn a_trim_leaves_no_page_and_no_entry_behind() {
 #[test]
 fn concurrent_writes_of_the_same_fields_merge() {
     for rule in [Rule::KeyInOneLeaf, Rule::MergeKeepsUnseen] {
-        check(rule, || {
+        rule.check(|| {
             let (mut cluster, start) = filled(Kind::Hash, 9);
             let [ours, theirs] =
                 [0, 1].map(|at| changed(&mut cluster, at, &start, |it| put(it, 4, at)));
@@ -56,7 +45,7 @@ fn concurrent_writes_of_the_same_fields_merge() {
 
 #[test]
 fn a_concurrent_revision_of_the_key_removes_the_earlier_elements() {
-    check(Rule::DeletionFilters, || {
+    Rule::DeletionFilters.check(|| {
         let (mut cluster, start) = filled(Kind::Hash, 9);
         let later = changed(&mut cluster, 0, &start, |it| put(it, 20, 0));
         let string = Version::of_value(start.written(), Dot::LAST, Bytes::new());
@@ -68,7 +57,7 @@ fn a_concurrent_revision_of_the_key_removes_the_earlier_elements() {
 
 #[test]
 fn a_mirror_of_two_different_states_is_not_complete() {
-    check(Rule::MirrorSum, || {
+    Rule::MirrorSum.check(|| {
         let (mut cluster, old) = filled(Kind::Hash, 12);
         let middle = changed(&mut cluster, 0, &old, |it| put(it, 1, 1));
         let new = changed(&mut cluster, 0, &middle, |it| put(it, 11, 1));

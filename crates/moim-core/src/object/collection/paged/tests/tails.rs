@@ -1,7 +1,6 @@
 //! Writes that are stored as tails, and the readers of such volumes.
 
 use super::damage::mended;
-use super::rules::check;
 use super::*;
 
 const SHAPE: Shape = Shape { paged_bytes: 0, tail_pages: 100, ..Shape::TINY };
@@ -100,7 +99,7 @@ proptest! {
 #[test]
 fn a_write_after_an_eviction_keeps_the_used_pages_and_deletes_the_tail() {
     for rule in [Rule::TailListsReplacedPages, Rule::RootDeletesTail] {
-        check(rule, || {
+        rule.check(|| {
             let (mut cluster, mut disk, state) = with_tail();
             disk.append(&changed(&mut cluster, 0, &state.unloaded(), |it| put(it, 30, 0)));
             assert_eq!(disk.audited().contents().len(), 60);
@@ -110,7 +109,7 @@ fn a_write_after_an_eviction_keeps_the_used_pages_and_deletes_the_tail() {
 
 #[test]
 fn a_version_is_no_longer_stored_when_the_pages_of_its_tail_are_written() {
-    check(Rule::RewriteEndsVersion, || {
+    Rule::RewriteEndsVersion.check(|| {
         let (_, mut disk, state) = with_tail();
         disk.store(&state);
         assert!(disk.version().is_stored_as(&disk.stub));
@@ -130,7 +129,7 @@ fn a_replay_continues_after_each_page() {
 
 #[test]
 fn a_lost_row_of_a_tail_is_noticed_and_mended_from_another_copy() {
-    check(Rule::LostTailIsNoRemoval, || {
+    Rule::LostTailIsNoRemoval.check(|| {
         let (_, disk, _) = with_tail();
         let is_whole = |rows: &BTreeMap<Bytes, Bytes>| {
             is_intact(&disk.stub, |name| Ok::<_, ()>(rows.get(name).cloned())).unwrap()
@@ -146,7 +145,7 @@ fn a_lost_row_of_a_tail_is_noticed_and_mended_from_another_copy() {
 
 #[test]
 fn a_copy_without_its_root_keeps_the_writes_of_its_tail() {
-    check(Rule::SalvageReadsTail, || {
+    Rule::SalvageReadsTail.check(|| {
         let (_, disk, _) = with_tail();
         let (merged, _) = mended(&disk.stub, &[disk.without(Name::Root)]);
         assert_eq!(merged.contents(), disk.audited().contents());
