@@ -162,7 +162,9 @@ impl FencedGroup {
         if round <= self.voted && round.ballot == self.voted.ballot || !self.admits(round, cx) {
             return;
         }
-        self.store_previous(round, previous, true, cx);
+        // The leader's copy completes a majority only together with another owner's. Until then, a takeover must find its vote.
+        let is_finished = round.ballot.node != cx.turn.own() || !previous.is_unfinished;
+        self.store_previous(round, previous, is_finished, cx);
         let candidate = Candidate {
             round,
             is_vote: false,
