@@ -18,6 +18,11 @@ use super::{Context, Fence, ownership};
 /// The most keys that a repair reads at once.
 const REPAIRED_MAX: usize = 1_024;
 
+/// The number of keys in one round of a repair. A round is repeated if any read fails, so it must not exceed the node's limit.
+fn round_keys(turn: &Turn) -> usize {
+    (turn.options.operations_max / 2).clamp(1, REPAIRED_MAX)
+}
+
 /// The work that ends one set of marks.
 #[derive(Debug)]
 pub(super) struct Recovery {
@@ -69,13 +74,15 @@ impl Fence {
             if recovery.awaited > 0 || recovery.has_failed {
                 return;
             }
-            if let Some(keys) = recovery.keys.as_mut().filter(|it| it.len() > REPAIRED_MAX) {
-                keys.truncate(keys.len() - REPAIRED_MAX);
+            let repaired = round_keys(cx.turn);
+            if let Some(keys) = recovery.keys.as_mut().filter(|it| it.len() > repaired) {
+                keys.truncate(keys.len() - repaired);
                 recovery.retry_mono_ms = 0;
                 return group.watch_recoveries(cx);
             }
             let reason = group.recoveries.remove(at).reason();
             cx.turn.end_marks(group.id, |it| it == reason);
+            group.watch_recoveries(cx);
         });
     }
 }
@@ -126,6 +133,7 @@ impl FencedGroup {
         let turn = &mut *cx.turn;
         let place =
             self.scope.places(self.id.namespace).find(|&place| ownership::owns(place, turn));
+        let mut running: usize = self.recoveries.iter().map(|it| it.awaited).sum();
         for recovery in &mut self.recoveries {
             if !is_possible {
                 recovery.since_mono_ms = turn.now.mono_ms;
@@ -133,12 +141,16 @@ impl FencedGroup {
                 let it = RecoveryRef { group: self.id, serial: recovery.serial };
                 let (task, requests) = match (&recovery.keys, place) {
                     (Some(keys), _) => {
-                        let last = &keys[keys.len().saturating_sub(REPAIRED_MAX)..];
+                        let last = &keys[keys.len().saturating_sub(round_keys(turn))..];
                         (FenceTask::Repair(it, last.to_vec()), last.len())
                     }
                     (None, Some(place)) => (FenceTask::Probe(it, place), 1),
                     (None, None) => continue,
                 };
+                if recovery.keys.is_some() && running + requests > 2 * round_keys(turn) {
+                    continue;
+                }
+                running += requests;
                 (recovery.awaited, recovery.has_failed) = (requests, false);
                 turn.queue_fence(task);
             }
