@@ -54,6 +54,8 @@ pub(crate) struct SubmissionOp {
     is_in_doubt: bool,
     /// Whether an owner has answered that its log does not reach the position of a watch.
     has_gap: bool,
+    /// The owners whose logs do not reach back to an attempt that is in doubt.
+    too_short: Owners,
     resends: u32,
     restamps: u32,
     /// How often the deadline has been extended.
@@ -201,6 +203,7 @@ impl Delivery {
             asked: Owners::new(),
             is_in_doubt: false,
             has_gap: false,
+            too_short: Owners::new(),
             resends: 0,
             restamps: 0,
             extensions: 0,
@@ -226,7 +229,9 @@ impl Delivery {
             if op.has_gap {
                 return self.fail(*op, Failure::HistoryGone, turn);
             }
-            if reachable < majority(owners) && !op.is_in_doubt {
+            // No log will ever show the outcome, and each further attempt would cause a takeover.
+            let is_forgotten = op.too_short.len() >= usize::from(reachable.max(majority(owners)));
+            if is_forgotten || (reachable < majority(owners) && !op.is_in_doubt) {
                 return self.fail(*op, Failure::NoQuorum { owners, reachable }, turn);
             }
             (op.state, op.asked, op.submission.route) =
@@ -306,6 +311,10 @@ impl Delivery {
                 if op.restamps % 4 != 0 {
                     op.asked.pop();
                 }
+            }
+            Answer::Restamp(stamp) if stamp > op.submission.stamp => {
+                let owner = op.asked.last().copied().filter(|it| !op.too_short.contains(it));
+                op.too_short.extend(owner);
             }
             Answer::Locked => {
                 if let Some(request) = &op.submission.request {

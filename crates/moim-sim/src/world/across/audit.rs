@@ -36,7 +36,7 @@ impl World {
 }
 
 impl Act<'_> {
-    /// Heals all faults, and waits until no lock, record, hint or vote is left.
+    /// Heals all faults, and waits until no request, lock, record, hint or vote is left.
     pub(super) fn settle(&mut self, seconds_max: u64) -> Verdict {
         self.world.heal_all();
         self.wait(4_000 * MS);
@@ -52,7 +52,7 @@ impl Act<'_> {
                 && world.left_over().is_none()
         };
         for _ in 0..seconds_max {
-            if is_settled(self.world) {
+            if self.open.is_empty() && is_settled(self.world) {
                 return Ok(());
             }
             self.wait(1_000 * MS);
