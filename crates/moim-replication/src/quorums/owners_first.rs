@@ -26,6 +26,8 @@ pub(super) struct Repeats {
     are_owners_stalled: bool,
     /// Whether a superseded write has found an awaited owner silent at its last check.
     was_silent: bool,
+    /// Whether a superseded write has been repeated.
+    pub(super) is_repeated: bool,
 }
 
 /// The reachable peers on other machines.
@@ -73,15 +75,16 @@ impl WriteOp {
         witnesses(turn).next().is_some()
     }
 
-    /// Sends a superseded write again when its awaited owners return from a short outage, which may have lost it. An owner
-    /// with a slow disk gets no repeat, because it could reject that after storing the first copy.
+    /// Sends a superseded write again if a short outage may have lost it: when its awaited owners return, or after a timeout.
     pub(super) fn repeat_after_outage(&mut self, id: OpId, turn: &mut Turn) {
         let own = turn.own();
         let peers = || self.votes.awaited().filter(move |&owner| owner != own);
         let since_ms =
             turn.now.mono_ms.saturating_sub(2 * u64::from(turn.options.ping_interval_ms));
         let is_silent = peers().any(|owner| turn.peers.is_silent_since(owner, since_ms));
-        if self.repeats.was_silent
+        let is_overdue = !self.repeats.is_repeated
+            && self.asked_mono_ms + u64::from(turn.options.request_timeout_ms) < turn.now.mono_ms;
+        if (self.repeats.was_silent || is_overdue)
             && !is_silent
             && !self.uses_margin
             && self.admitted.atomic.is_none()
@@ -89,6 +92,7 @@ impl WriteOp {
             for owner in peers() {
                 self.send_again(id, owner, turn);
             }
+            self.repeats.is_repeated = true;
         }
         self.repeats.was_silent = is_silent;
     }

@@ -479,6 +479,12 @@ impl Quorums {
         {
             self.finish_read((origin, turn.now.wall_ms), None, false, turn);
         }
+        // An owner with a slow disk may reject a repeat after storing the first copy. Its other answer decides.
+        if why == ReplicaError::Overloaded
+            && matches!(self.operations.get(id), Some(Operation::Write(op)) if op.repeats.is_repeated)
+        {
+            return;
+        }
         self.write_vote(id, node, Vote::Failed(why), turn);
     }
 
