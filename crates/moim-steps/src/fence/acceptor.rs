@@ -155,8 +155,9 @@ impl FencedGroup {
         }
         self.promise(round.ballot, cx.turn);
         if !self.is_current {
+            // The successors' requests must still have time if that leader gives up.
             let timeout_ms = u64::from(cx.turn.options.request_timeout_ms);
-            self.settled_by_mono_ms = Some(cx.turn.now.mono_ms + timeout_ms);
+            self.settled_by_mono_ms = Some(cx.turn.now.mono_ms + timeout_ms / 2);
         }
         assert!(
             self.promised == round.ballot || !cx.turn.keeps(FenceRule::Promise),
@@ -168,6 +169,7 @@ impl FencedGroup {
             (self.voted, self.vote.as_ref().map(|vote| Arc::clone(&vote.entry)))
         };
         let promise = Promise { voted, entry, lost_before: cx.shared.ownership.lost_before };
+        self.publish_last_entries(cx);
         if round.ballot.node != cx.turn.own() {
             cx.turn.outbox.pass_on_positions(cx.turn.now.mono_ms);
         }

@@ -20,6 +20,7 @@ use super::candidate::Candidate;
 use super::held_reads::HeldRead;
 use super::leader::Lead;
 use super::marking_reads::MarkingReads;
+use super::publications::LastEntries;
 use super::recovery::Recovery;
 use super::settling::Settling;
 use super::stragglers::Stragglers;
@@ -59,6 +60,7 @@ pub(super) struct FencedGroup {
     pub(super) unmarking: Settling,
     pub(super) recoveries: Vec<Recovery>,
     pub(super) marking_reads: MarkingReads,
+    pub(super) last_entries: LastEntries,
     pub(super) lead: Option<Box<Lead>>,
     /// The last round that this node has finished as the leader.
     pub(super) finished: RoundId,
@@ -90,6 +92,7 @@ impl FencedGroup {
             unmarking: Settling::default(),
             recoveries: Vec::new(),
             marking_reads: MarkingReads::default(),
+            last_entries: LastEntries::default(),
             lead: None,
             finished: RoundId::default(),
             notice_mono_ms: None,

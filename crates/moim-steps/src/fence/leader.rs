@@ -13,7 +13,6 @@ use moim_protocol::message::fence::{
     Accept, Attempt, Entry, GroupMessage, Previous, RoundId, StepWrite,
 };
 use moim_protocol::rule::FenceRule;
-use moim_protocol::wire::submission::decode_outcome;
 use moim_state::fence_tasks::{Decision, Proposal};
 use moim_state::owners::Owners;
 use moim_state::turn::{NOTHING, Turn};
@@ -22,6 +21,7 @@ use super::attempts::Pending;
 use super::failed_rounds::deposed;
 use super::group::FencedGroup;
 use super::marks::Releases;
+use super::publications::publish_adopted;
 use super::recall::Retries;
 use super::round::{Batch, Phase, Round, decide};
 use super::settling::NOTICE_MS;
@@ -66,19 +66,6 @@ pub(super) struct Lead {
 pub(super) fn resend_mono_ms(since_mono_ms: u64, bytes: usize, turn: &Turn) -> u64 {
     let now_ms = turn.now.mono_ms;
     now_ms + RESEND_MS + (now_ms - since_mono_ms) / 8 + (bytes / RESEND_BYTES_PER_MS) as u64
-}
-
-/// Publishes the messages in an earlier leader's entry before those of later steps. That leader may not have done so.
-fn publish_adopted(entry: &Entry, turn: &mut Turn) {
-    // After a restart of all nodes, no receiver would recognise the messages as duplicates.
-    if entry.begun.millis().saturating_add(turn.uptime_ms()) < turn.now.wall_ms {
-        return;
-    }
-    for (_, reply) in Entry::decode_replies(entry.replies.clone()) {
-        if let Ok(mut outcome) = decode_outcome(reply) {
-            turn.publish_ticketed(&mut outcome);
-        }
-    }
 }
 
 impl Lead {
@@ -212,7 +199,6 @@ impl Fence {
             true
         });
         if is_taken != Some(true) {
-            // A ring change may have removed the group, and nothing else would then end the step's marks.
             if let Some(number) = serial {
                 self.on_abandoned(id, RoundId { ballot, number }, turn);
             }

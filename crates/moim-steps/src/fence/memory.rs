@@ -31,14 +31,24 @@ pub(super) struct Memory {
     indexed: Range<usize>,
     /// The node has forgotten no entry that it stored after this time.
     forgotten_mono_ms: u64,
+    /// The number of entries that the node has forgotten.
+    forgotten: u64,
 }
 
 impl Memory {
-    pub(super) fn remember(&mut self, entry: &Entry, turn: &Turn) {
-        if !entry.replies.is_empty() {
-            self.bytes += entry.replies.len() as u64 + ENTRY_BYTES;
-            self.entries.push_back((turn.now.mono_ms, entry.replies.clone()));
+    /// Remembers an entry's replies, if it has any. Returns their position.
+    pub(super) fn remember(&mut self, entry: &Entry, turn: &Turn) -> Option<u64> {
+        if entry.replies.is_empty() {
+            return None;
         }
+        self.bytes += entry.replies.len() as u64 + ENTRY_BYTES;
+        self.entries.push_back((turn.now.mono_ms, entry.replies.clone()));
+        Some(self.forgotten + self.entries.len() as u64 - 1)
+    }
+
+    pub(super) fn replies_at(&self, position: u64) -> Option<&Bytes> {
+        let at = usize::try_from(position.checked_sub(self.forgotten)?).ok()?;
+        self.entries.get(at).map(|(_, replies)| replies)
     }
 
     /// Looks for a request in the entries of the last `age_ms`, or in all.
@@ -91,6 +101,7 @@ impl Memory {
     fn forget_oldest(&mut self) {
         let Some((stored_mono_ms, replies)) = self.entries.pop_front() else { return };
         self.forgotten_mono_ms = stored_mono_ms;
+        self.forgotten += 1;
         self.bytes -= replies.len() as u64 + ENTRY_BYTES;
         if self.indexed.contains(&0) {
             for (id, _) in Entry::decode_replies(replies) {

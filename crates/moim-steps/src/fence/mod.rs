@@ -36,6 +36,7 @@
 //! | `failed_rounds` | rounds that get no majority |
 //! | `unfinished` | finishing an entry whose clients have their replies |
 //! | `stragglers` | owners that have not stored a finished entry |
+//! | `publications` | the order of published messages at a takeover |
 //! | `recall`, `memory` | finding out whether an earlier attempt of a request has run |
 //! | `ownership` | following the cluster record and this node's disk |
 //! | `overlaps` | groups that a ring change has divided or merged |
@@ -55,6 +56,7 @@ mod memory;
 mod overlaps;
 mod ownership;
 mod parts;
+mod publications;
 mod recall;
 mod recovery;
 mod round;
@@ -146,7 +148,12 @@ impl Fence {
         turn: &mut Turn,
         work: impl FnOnce(&mut FencedGroup, &mut Context<'_>) -> R,
     ) -> Option<R> {
-        let mut group = self.groups.get_mut(id).filter(|_| turn.halted.is_none())?;
+        turn.halted.is_none().then_some(())?;
+        let Some(mut group) = self.groups.get_mut(id) else {
+            // A step or a check can mark keys after its group was removed. Nothing else would end those marks.
+            turn.end_marks(id, |_| true);
+            return None;
+        };
         let (mut neighbours, is_alone) = (Neighbours::default(), group.is_alone());
         if !is_alone {
             neighbours = self.groups.neighbours_of(id, turn);

@@ -196,7 +196,9 @@ impl FencedGroup {
             }
             return;
         };
-        cx.shared.memory.remember(&vote.entry, cx.turn);
+        if let Some(position) = cx.shared.memory.remember(&vote.entry, cx.turn) {
+            self.last_entries.push(position, &vote.entry, cx.turn);
+        }
         if vote.may_be_acknowledged || parts_in(&vote.entry).next().is_some() {
             cx.shared.barrier.note_stored(self.id, &vote.entry, batch, cx.turn);
         }
