@@ -52,7 +52,7 @@ impl Act<'_> {
                 && world.left_over().is_none()
         };
         for _ in 0..seconds_max {
-            if self.open.is_empty() && is_settled(self.world) {
+            if !self.has_running_request() && is_settled(self.world) {
                 return Ok(());
             }
             self.wait(1_000 * MS);

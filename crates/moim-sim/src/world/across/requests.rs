@@ -54,6 +54,8 @@ pub(super) struct Sent {
     round: usize,
     id: usize,
     node: usize,
+    /// How often that node had started.
+    starts: u32,
     /// The keys of its first commands.
     keys: Vec<usize>,
     is_wide: bool,
@@ -80,6 +82,14 @@ fn command(key: usize, appended: Option<usize>) -> String {
 }
 
 impl Act<'_> {
+    /// Whether a node is still working on a request. A crash has ended the other open requests.
+    pub(super) fn has_running_request(&self) -> bool {
+        self.open.values().any(|sent| {
+            let server = &self.world.servers[sent.node];
+            server.node.is_some() && server.starts == sent.starts
+        })
+    }
+
     pub(super) fn begin_any(&mut self, node: usize) {
         let round = self.rounds.len() - 1;
         let Round { history, register, .. } = &self.rounds[round];
@@ -89,6 +99,7 @@ impl Act<'_> {
             round,
             id: history.len(),
             node,
+            starts: self.world.servers[node].starts,
             wall_ms: self.world.wall_ms(node),
             ..Sent::default()
         };
