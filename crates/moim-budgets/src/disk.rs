@@ -11,6 +11,7 @@ use moim_protocol::Input;
 use moim_protocol::api::{BatchId, ListedPage, ReadId};
 use moim_protocol::keyspace::{self, META_BATCH, META_CLOCK_BOUND, META_COMPLETE};
 use moim_storage::memory::MemoryEngine;
+use moim_storage::patch::patch_for;
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, Write};
 
 use crate::counts::Totals;
@@ -55,6 +56,7 @@ impl Disk {
 
     #[inline(never)]
     pub(crate) fn commit(&mut self, id: BatchId, batch: &Batch, totals: &mut Totals) {
+        let logged_bytes = uncounted(totals, || self.logged_bytes(batch));
         let apply = || self.pages.0.apply(std::slice::from_ref(batch), Durability::Written);
         uncounted(totals, apply).expect("the memory engine does not fail");
         self.unsynced = Some(id);
@@ -62,10 +64,20 @@ impl Disk {
             return;
         }
         self.has_request_writes = true;
+        totals.logged_bytes += logged_bytes as u64;
         for write in batch {
-            totals.logged_bytes += (write.bytes() + write.count() * WRITE_HEAD_BYTES) as u64;
             totals.pages += u64::from(is_page(write));
         }
+    }
+
+    /// A load is so short that the log still has the previous value of each key.
+    fn logged_bytes(&self, batch: &Batch) -> usize {
+        let base_ends_with = |key: &[u8], end: &[u8]| matches!(self.pages.0.get(Family::Data, key), Ok(Some(base)) if base.ends_with(end));
+        let bytes = |write: &Write| {
+            let patch = patch_for(write, keyspace::revised_value, base_ends_with);
+            patch.as_ref().unwrap_or(write).bytes() + write.count() * WRITE_HEAD_BYTES
+        };
+        batch.iter().map(bytes).sum()
     }
 
     /// Syncs all committed batches as one group. Returns the last one, and whether the group has writes of requests.

@@ -232,6 +232,9 @@ impl TurnTask {
             assert!(self.inputs.is_empty(), "a turn takes all inputs");
             if let Some(mark) = &mut self.level_mark {
                 mark.raise(handle.view(NodeApi::stored_level), self.now.mono_ms);
+                if mark.written >= Some(FeatureLevel::OWNER_SETS) {
+                    self.disk.allow_patches();
+                }
             }
             self.act();
             // After a slow script, the links must be read before the node sees a later time.

@@ -117,6 +117,10 @@ impl<E: Engine> Engine for FaultyEngine<E> {
         self.inner.throttle_compactions(throttle);
     }
 
+    fn allow_patches(&self, rule: crate::patch::PatchRule) {
+        self.inner.allow_patches(rule);
+    }
+
     fn set_short_of_space(&self, is_short: bool) {
         self.inner.set_short_of_space(is_short);
     }

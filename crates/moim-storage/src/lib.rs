@@ -28,6 +28,7 @@ pub mod memory;
 mod memtable;
 #[cfg(test)]
 mod mutations;
+pub mod patch;
 pub mod salvage;
 pub mod tables;
 
@@ -377,6 +378,9 @@ pub trait Engine: Send + Sync {
     /// Tells the engine whether its disk is short of space. While it is, the engine frees the space of deleted and
     /// overwritten data promptly, even if that takes much more compaction work than usual.
     fn set_short_of_space(&self, _is_short: bool) {}
+
+    /// Lets the commit log store [patches](patch), which disk formats below 5 do not have. Only the first call has an effect.
+    fn allow_patches(&self, _rule: patch::PatchRule) {}
 
     /// Stats for metrics.
     fn stats(&self) -> EngineStats;

@@ -25,7 +25,7 @@ use crate::files::interrupted::is_dir;
 use crate::log::Salvaged;
 use crate::lsm::{DiskLsm, LsmOptions};
 use crate::tables::TableOptions;
-use crate::{Batch, Durability, Engine, Family, StorageError, Write, log, tables};
+use crate::{Batch, Durability, Engine, Family, StorageError, Write, log, patch, tables};
 
 /// The most findings that a report describes in words.
 const FINDINGS_MAX: usize = 20;
@@ -161,15 +161,17 @@ pub fn salvage(
     let engine = DiskLsm::open_directory(to, table_options, options, None)?;
     let mut meta = BTreeMap::new();
     let old = DiskFiles::open(&from.join(LOG_DIRECTORY))?;
+    let mut has_bases = true;
     log::salvage(&old, ending, &mut report, &mut |salvaged| {
         let is_intact = matches!(salvaged, Salvaged::Batch(_));
-        let batch = match salvaged {
+        let mut batch = match salvaged {
             Salvaged::Batch(batch) | Salvaged::Guess(batch) => batch,
             Salvaged::Gap(damaged) => {
                 owner.skipped(damaged.as_ref());
                 owner.redo(&meta)
             }
         };
+        has_bases &= patch::expand(&mut batch, |key| engine.get(Family::Data, key))?;
         for write in &batch {
             note_meta(&mut meta, write);
         }
@@ -178,6 +180,9 @@ pub fn salvage(
         owner.progress(batch.iter().map(|write| write.bytes() as u64).sum());
         engine.exchange(&mut [batch], Durability::Written)
     })?;
+    if !has_bases {
+        report.note_unknown_loss(patch::LOST_BASE.to_owned());
+    }
     engine.sync()?;
     Ok((engine, report))
 }

@@ -17,7 +17,7 @@ use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Reader};
 use moim_core::merkle::{Cell, CellId, Place, Slice, Trees};
-use moim_core::object::{Collection, Object, RowName, expiry_of};
+use moim_core::object::{Collection, Header, Object, RowName, expiry_of};
 use moim_core::ring::{Partition, PartitionCount, SLOTS};
 use moim_storage::{Family, PutMany, Reclaim, Write};
 
@@ -563,6 +563,14 @@ pub fn reclaim(encoded: &[u8], wall_ms: u64, grace_ms: u64) -> Reclaim {
         // compaction must not hide it.
         Ok(moim_core::object::Reclaim::Keep) | Err(_) => Reclaim::Keep,
     }
+}
+
+/// The [rule for patches](moim_storage::patch). Returns the value of a revised string, because `EXPIRE` and its relatives
+/// keep it. A consistent group's objects are logged whole, because a salvage trusts each readable write of a group.
+pub fn revised_value(encoded: &[u8]) -> Option<&[u8]> {
+    let header = Header::of(encoded).filter(|it| !is_logged(it))?;
+    let Header::Lww(version) = header else { return None };
+    version.is_revision().then(|| &encoded[version.header_bytes()..])
 }
 
 /// Returns the bytes that precede the user's key in a persisted key.

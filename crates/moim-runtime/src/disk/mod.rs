@@ -94,6 +94,11 @@ impl Disk {
         Self { engine, inbox, threads: None, room, faults, stats, injected_latency, compaction }
     }
 
+    /// Lets the commit log leave out the value of a refreshed string.
+    pub(crate) fn allow_patches(&self) {
+        self.engine.allow_patches(moim_protocol::keyspace::revised_value);
+    }
+
     /// Starts the threads for an engine that may block. Dropping the disk commits the queued
     /// batches and ends the threads.
     pub fn threaded(

@@ -119,6 +119,10 @@ impl Engine for WatchedEngine {
         self.inner.throttle_compactions(throttle);
     }
 
+    fn allow_patches(&self, rule: moim_storage::patch::PatchRule) {
+        self.inner.allow_patches(rule);
+    }
+
     fn set_short_of_space(&self, is_short: bool) {
         self.inner.set_short_of_space(is_short);
     }

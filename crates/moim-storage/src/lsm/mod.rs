@@ -38,8 +38,8 @@ mod tests;
 
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
@@ -54,6 +54,7 @@ use self::view::EngineView;
 use crate::files::Files;
 use crate::log::CommitLog;
 use crate::memtable::{Lookup, Memtable};
+use crate::patch::{self, PatchRule, Patches};
 use crate::{
     Batch, Cached, CompactionThrottle, CopyValue, Durability, Engine, EngineStats, Family, Page,
     PageLimit, ReclaimRule, Snapshot, StorageError, Write,
@@ -69,6 +70,7 @@ pub struct LsmEngine<F: Files, T: Tables> {
 struct Inner<F: Files, T: Tables> {
     options: LsmOptions,
     rule: Option<ReclaimRule>,
+    patch_rule: OnceLock<PatchRule>,
     /// Locked before `memtables`, never after.
     writer: Mutex<Writer<F>>,
     /// Notified when a flush or a cleaning is requested, and when a flush ends or is abandoned.
@@ -131,14 +133,21 @@ impl<F: Files, T: Tables> LsmEngine<F, T> {
         rule: Option<ReclaimRule>,
     ) -> Result<Self, StorageError> {
         let mut active = Memtable::new(options.hash_seed);
-        let log = CommitLog::open(files, options.log(), |batch| {
+        let mut has_bases = true;
+        let log = CommitLog::open(files, options.log(), |mut batch| {
+            let base_of = |key: &[u8]| Ok(active.fresh_value(key).map(Bytes::copy_from_slice));
+            has_bases &= patch::expand(&mut batch, base_of) == Ok(true);
             for write in &batch {
                 active.apply(write);
             }
         })?;
+        if !has_bases {
+            return Err(StorageError::Corruption(patch::LOST_BASE.to_owned()));
+        }
         let inner = Inner {
             options,
             rule,
+            patch_rule: OnceLock::new(),
             writer: Mutex::new(Writer { log, flushing: Flushing::default() }),
             turned: Condvar::new(),
             memtables: RwLock::new(Memtables { active: Arc::new(active), frozen: None }),
@@ -202,7 +211,11 @@ impl<F: Files, T: Tables> Inner<F, T> {
     ) -> Result<(), StorageError> {
         // The active table cannot be switched while the log is locked.
         let mut writer = self.with_room(batches)?;
-        writer.log.append(batches, durability)?;
+        let mut patches = self.patches_of(batches);
+        patches.swap(batches);
+        let appended = writer.log.append(batches, durability);
+        patches.swap(batches);
+        appended?;
         self.memtables.read().active.prefetch(batches);
         let mut memtables = self.memtables.write();
         let active = Arc::make_mut(&mut memtables.active);
@@ -213,6 +226,16 @@ impl<F: Files, T: Tables> Inner<F, T> {
         // failed write.
         drop(writer);
         if is_done { Ok(()) } else { self.sync() }
+    }
+
+    /// The caller must lock the writer, so that the mark does not move before the patches are in the log.
+    fn patches_of(&self, batches: &[Batch]) -> Patches {
+        let Some(&rule) = self.patch_rule.get() else { return Patches::default() };
+        let memtables = self.memtables.read();
+        let base_ends_with = |key: &[u8], end: &[u8]| {
+            memtables.active.fresh_value(key).is_some_and(|base| base.ends_with(end))
+        };
+        Patches::of(batches, |write| patch::patch_for(write, rule, base_ends_with))
     }
 
     /// Makes all earlier records durable without blocking appends.
@@ -346,6 +369,10 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
 
     fn throttle_compactions(&self, throttle: CompactionThrottle) {
         self.inner.tables.throttle_compactions(throttle);
+    }
+
+    fn allow_patches(&self, rule: PatchRule) {
+        self.inner.patch_rule.get_or_init(|| rule);
     }
 
     fn set_short_of_space(&self, is_short: bool) {

@@ -70,6 +70,11 @@ impl Entries {
         (std::mem::replace(&mut self.get_mut(position).value, value), was_stale)
     }
 
+    pub(super) fn is_stale(&self, position: u32) -> bool {
+        let word = self.stale.get(position as usize / WORD_BITS);
+        word.is_some_and(|word| word & (1 << (position as usize % WORD_BITS)) != 0)
+    }
+
     /// Marks an entry as fresh. Returns whether it was stale.
     pub(super) fn refresh(&mut self, position: u32) -> bool {
         let (word, bit) = (position as usize / WORD_BITS, 1 << (position as usize % WORD_BITS));

@@ -150,6 +150,13 @@ impl Memtable {
         }
     }
 
+    /// Returns the value of a key of [`Family::Data`], unless its entry is stale.
+    pub(crate) fn fresh_value(&self, key: &[u8]) -> Option<&[u8]> {
+        let table = self.table(Family::Data);
+        let position = table.find(&Sought::new(key)).filter(|&at| !table.entries.is_stale(at))?;
+        table.entries.get(position).value.bytes()
+    }
+
     /// Prefetches the memory that these batches will touch. The cache misses overlap here, while [`Self::apply`] would
     /// wait for each in turn.
     pub(crate) fn prefetch(&self, batches: &[Batch]) {

@@ -3,6 +3,7 @@
 
 mod cleaning;
 mod flush_trigger;
+mod patches;
 
 use std::ops::Range;
 use std::path::Path;

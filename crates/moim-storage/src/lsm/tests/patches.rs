@@ -1,0 +1,46 @@
+//! Tests that the base of a patch stays in the log through cleanings, flushes and restarts.
+
+use super::*;
+
+fn open_with_patches(files: &MemoryFiles, tables: MemoryEngine) -> Subject {
+    let engine = open(files, tables);
+    engine.allow_patches(|value| value.get(8..));
+    engine
+}
+
+fn refresh(key: u8, number: u64, byte: u8) -> Write {
+    let value = [&number.to_be_bytes()[..], &[byte; 400]].concat().into();
+    Write::Put { family: Family::Data, key: vec![key].into(), value }
+}
+
+#[test]
+fn patched_values_survive_a_crash_at_any_time() {
+    let model = MemoryEngine::new(None);
+    let mut files = MemoryFiles::default();
+    let mut engine = open_with_patches(&files, MemoryEngine::new(None));
+    for number in 0..1_500 {
+        let mut group = vec![vec![refresh(0, number, 7)]];
+        match number % 400 {
+            // The base of a patch is the value before its whole group.
+            50 => group.push(vec![refresh(1, number, 8), refresh(1, number, 7)]),
+            51 => group[0].insert(0, Write::Delete { family: Family::Data, key: vec![0].into() }),
+            49 | 390 => group.push(vec![refresh(1, number, 7)]),
+            _ => {}
+        }
+        model.apply(&group, Durability::Synced).unwrap();
+        engine.apply(&group, Durability::Synced).unwrap();
+        if number == 700 {
+            let log_bytes = engine.stats().log_bytes;
+            assert!((64 << 10..700 * 200).contains(&log_bytes), "{log_bytes}");
+            engine.flush().unwrap();
+        }
+        if number % 10 == 0 {
+            let copy = files.contents_clone();
+            let restarted = open_with_patches(&copy, engine.tables().inner.contents_clone());
+            assert_eq!(state(&restarted, WHOLE), state(&model, WHOLE), "after {number}");
+            if number == 1_000 {
+                (files, engine) = (copy, restarted);
+            }
+        }
+    }
+}
