@@ -24,6 +24,9 @@ use crate::machine::{Machine, position};
 /// The time in which the nodes finish the work that they defer, such as the end of a vote, in milliseconds.
 pub(crate) const SETTLE_MS: u64 = 300;
 
+/// A new node starts to count its keys within this many milliseconds. Writes cost more until it has finished.
+const FIRST_COUNT_MS: u64 = 1_000;
+
 /// A round of requests that takes longer is stuck, in milliseconds.
 const ROUND_MS_MAX: u64 = 60_000;
 
@@ -98,7 +101,7 @@ impl Cluster {
         let is_ready = |it: &Self| it.machines.iter().all(|it| it.host.readiness().is_ok());
         cluster.run_until(ROUND_MS_MAX, is_ready);
         // The nodes exchange their clocks and hand over their slots after they have become ready.
-        cluster.wait(SETTLE_MS);
+        cluster.wait(FIRST_COUNT_MS + SETTLE_MS);
         assert!(cluster.has_level(level), "the cluster was not founded at level {level}");
         cluster
     }

@@ -50,7 +50,7 @@ const STAGES: &[(&str, &[&str])] = &[
     ),
     ("replica", &["replica"]),
     ("store and cache", &["store", "cache", "rows"]),
-    ("Merkle trees and sizes", &["moim_core::merkle", "store::sizes"]),
+    ("Merkle trees and sizes", &["moim_core::merkle", "store::sizes", "store::journal"]),
     ("wire", &["wire", "moim_budgets::link"]),
     (
         "periodic work",

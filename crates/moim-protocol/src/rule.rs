@@ -403,6 +403,8 @@ rules! {
     OrderedUpdates "guard-ordered-updates",
     /// A pipeline lets blocked clients pop before it removes the elements that it has pushed.
     WaitersFirst "guard-waiters-first",
+    /// A lap of the journal rewrites the rows of all cells and sizes before the previous lap is overwritten.
+    LapRows "guard-lap-rows",
     /// A woken client tries its keys in order, whichever key has woken it.
     KeyPriority "guard-key-priority",
     /// A node distrusts the pulses that waited while it was paused.

@@ -31,12 +31,14 @@ impl Slice {
     pub const NEVER: Self = Self { end_ms: u64::MAX, class: CLASS_NEVER };
 
     /// Returns the slice that a version belongs to.
+    #[inline]
     pub fn of<V>(version: &Version<V>) -> Self {
         Self::of_life(version.written.millis(), version.expires_ms)
     }
 
     /// Returns the slice for a version with these write and expiry times, in Unix milliseconds. An expiry of 0 means
     /// never.
+    #[inline]
     pub fn of_life(written_ms: u64, expires_ms: u64) -> Self {
         if expires_ms == 0 {
             return Self::NEVER;
@@ -80,6 +82,7 @@ impl Slice {
     /// Returns the leaf for a key hash. It uses the hash's leading bits, so that a leaf covers a contiguous range of
     /// keys: eight bits for versions that never expire, and four for the others, which are already spread over a dozen
     /// slices.
+    #[inline]
     pub(super) fn leaf(self, key_hash: u32) -> u8 {
         let [first, ..] = key_hash.to_be_bytes();
         if self == Self::NEVER { first } else { first >> 4 }

@@ -71,12 +71,14 @@ struct Leaves {
 }
 
 impl Leaves {
-    fn add(&mut self, leaf: u8, cell: Cell) {
+    /// Returns the leaf's new cell.
+    fn add(&mut self, leaf: u8, mut cell: Cell) -> Cell {
         self.total.add(cell);
         match self.find(leaf) {
             Ok(at) => {
                 self.cells[at].1.add(cell);
-                if self.cells[at].1.is_empty() {
+                cell = self.cells[at].1;
+                if cell.is_empty() {
                     self.cells.remove(at);
                 }
             }
@@ -85,6 +87,7 @@ impl Leaves {
         }
         let is_known = !self.cells.is_empty() || self.total.is_empty();
         debug_assert!(is_known, "a slice's sum differs from its cells");
+        cell
     }
 
     fn cell(&self, leaf: u8) -> Option<Cell> {
@@ -135,7 +138,8 @@ pub struct Trees {
     /// because its slice passed later than that.
     stored_passed_ms: u64,
     passed_since: bool,
-    changed: Vec<CellId>,
+    /// The new contents of the changed cells, in the order of the changes.
+    changed: Vec<(CellId, Cell)>,
 }
 
 impl Trees {
@@ -144,8 +148,9 @@ impl Trees {
         Self { passed_ms, ..Self::default() }
     }
 
-    /// Adds a cell that was loaded from disk.
-    pub fn restore(&mut self, id: CellId, cell: Cell) {
+    /// Sets a cell that was loaded from disk.
+    pub fn restore(&mut self, id: CellId, mut cell: Cell) {
+        cell.add(self.cell(id).negative());
         self.add(id, cell);
     }
 
@@ -194,7 +199,7 @@ impl Trees {
         for slice in self.index.remove(&place).unwrap_or_default() {
             let Some(leaves) = self.leaves.remove(&(place, slice)) else { continue };
             let cells = leaves.cells.iter().map(|&(leaf, _)| CellId { slice, place, leaf });
-            self.changed.extend(cells);
+            self.changed.extend(cells.map(|id| (id, Cell::default())));
             self.count(slice, leaves.cells.len(), 0);
         }
         self.check();
@@ -244,12 +249,40 @@ impl Trees {
     /// Returns each cell that has changed since the last call once, with its current contents.
     pub fn take_changes(&mut self) -> Vec<(CellId, Cell)> {
         // Sort first by the fields that differ most often.
-        self.changed.sort_unstable_by_key(|id| (id.place, id.leaf, id.slice));
-        self.changed.dedup();
-        let changes = self.changed.iter().map(|&id| (id, self.cell(id))).collect();
+        self.changed.sort_unstable_by_key(|(id, _)| (id.place, id.leaf, id.slice));
+        self.changed.dedup_by_key(|(id, _)| *id);
+        let changes = self.changed.iter().map(|&(id, _)| (id, self.cell(id))).collect();
+        self.forget_changes();
+        changes
+    }
+
+    /// Returns the result of each change in order. That is cheaper than [`Self::take_changes`], but a cell can appear twice.
+    pub fn changes(&self) -> &[(CellId, Cell)] {
+        &self.changed
+    }
+
+    /// Clears the changes after they have been stored.
+    pub fn forget_changes(&mut self) {
         self.changed.clear();
         self.changed.shrink_to(CHANGES_USUAL);
-        changes
+    }
+
+    /// Returns the first partition from this one on that has a cell.
+    pub fn next_partition(&self, partition: Partition) -> Option<Partition> {
+        let first = Place { partition, namespace: NamespaceId(0) };
+        self.index.range(first..).next().map(|(place, _)| place.partition)
+    }
+
+    /// Returns all cells of a partition.
+    pub fn cells_of(&self, partition: Partition) -> Vec<(CellId, Cell)> {
+        let mut all = Vec::new();
+        for place in self.places(partition..=partition) {
+            for &slice in &self.index[&place] {
+                let cells = self.leaves[&(place, slice)].cells.iter();
+                all.extend(cells.map(|&(leaf, cell)| (CellId { slice, place, leaf }, cell)));
+            }
+        }
+        all
     }
 
     /// Whether [`Self::take_changes`] would return any cell.
@@ -337,21 +370,21 @@ impl Trees {
     }
 
     fn note(&mut self, id: CellId, cell: Cell) {
-        if self.add(id, cell) {
-            self.changed.push(id);
+        if let Some(result) = self.add(id, cell) {
+            self.changed.push((id, result));
         } else {
             self.passed_since |= !id.slice.has_passed(self.stored_passed_ms);
         }
     }
 
-    /// Adds to a cell and returns true, or returns false if the cell's slice has passed.
-    fn add(&mut self, id: CellId, cell: Cell) -> bool {
+    /// Adds to a cell and returns the result, unless the cell's slice has passed.
+    fn add(&mut self, id: CellId, cell: Cell) -> Option<Cell> {
         if id.slice.has_passed(self.passed_ms) {
-            return false;
+            return None;
         }
         let leaves = self.leaves.entry((id.place, id.slice)).or_default();
         let before = leaves.cells.len();
-        leaves.add(id.leaf, cell);
+        let result = leaves.add(id.leaf, cell);
         let after = leaves.cells.len();
         if before == 0 {
             self.index.entry(id.place).or_default().insert(id.slice);
@@ -361,7 +394,7 @@ impl Trees {
         }
         self.count(id.slice, before, after);
         self.check();
-        true
+        Some(result)
     }
 
     /// Asserts that the index and the cell counts are empty exactly when the trees are.
@@ -416,11 +449,13 @@ impl PartialEq for CountedVersion {
     }
 }
 
+#[inline]
 fn counted<V>(version: &Version<V>) -> Option<CountedVersion> {
     version.value().map(|_| CountedVersion { stamp: version.stamp(), slice: Slice::of(version) })
 }
 
 /// The counted version of an object that cannot have several.
+#[inline]
 fn sole_counted<V>(object: &Object<V>) -> Option<CountedVersion> {
     match object {
         Object::Lww(version) => counted(version),
@@ -435,6 +470,7 @@ fn all_counted<V>(object: Option<&Object<V>>) -> impl Iterator<Item = CountedVer
     object.and_then(sole_counted).into_iter().chain(several.iter().filter_map(counted))
 }
 
+#[inline]
 fn entry(place: Place, key: &[u8], key_hash: u32, counted: CountedVersion) -> (CellId, Cell) {
     let CountedVersion { stamp, slice } = counted;
     let id = CellId { slice, place, leaf: slice.leaf(key_hash) };

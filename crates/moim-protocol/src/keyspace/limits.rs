@@ -12,13 +12,16 @@ use crate::limits::{EvictionTime, Size};
 /// The key of the position up to which the sizes include the objects that earlier releases have stored without counting them.
 const COUNTED: &[u8] = b"counted";
 /// A size's key is that of a cell without the leaf. Objects without a live value have this class.
-const DEAD_CLASS: u8 = 0xfe;
+pub(super) const DEAD_CLASS: u8 = 0xfe;
 const SIZE_KEY_BYTES: usize = 8 + 1 + super::PLACE_BYTES;
 const SIZE_VALUE_BYTES: usize = 3 * 8;
 /// The start of the keys of eviction times. The tree follows.
 const TIME_PREFIX: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
 /// Sorts after all rows that can be computed from the objects, and before the eviction times.
 pub const DERIVED_END: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\0\0\0\0\0";
+
+/// The size of one expiry slice of a tree.
+pub type SizeRow = (Place, Option<Slice>, Size);
 
 /// The position after the last tree.
 pub const POSITIONS_END: u64 = 0xffff << 32;
@@ -40,7 +43,7 @@ pub struct StoredLimits {
     /// The position up to which the node has counted its keys.
     pub counted: Option<u64>,
     /// The size of each tree, by expiry slice.
-    pub sizes: Vec<(Place, Option<Slice>, Size)>,
+    pub sizes: Vec<SizeRow>,
     /// The eviction time of each tree that has one.
     pub times: Vec<(Place, EvictionTime)>,
 }
@@ -96,7 +99,7 @@ pub fn eviction_time_write(place: Place, time: Option<EvictionTime>) -> Write {
 }
 
 /// Returns the writes that update these sizes on disk.
-pub fn size_writes(sizes: Vec<(Place, Option<Slice>, Size)>) -> Vec<Write> {
+pub fn size_writes(sizes: Vec<SizeRow>) -> Vec<Write> {
     let (family, mut writes) = (Family::Trees, Vec::new());
     let mut puts = Vec::with_capacity(sizes.len() * (SIZE_KEY_BYTES + SIZE_VALUE_BYTES));
     for (place, slice, size) in sizes {

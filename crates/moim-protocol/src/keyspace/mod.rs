@@ -8,6 +8,7 @@
 
 mod fences;
 mod groups;
+mod journal;
 mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,8 +31,9 @@ pub use self::groups::{
     LOCAL_ROWS, LOGGED_SERIAL, META_GROUPS, group_deadline_name, group_deadlines, group_key,
     group_marker, group_ranges, group_row, groups_range, is_logged, split_group_deadline,
 };
+pub use self::journal::{JournalEnd, StoredJournal, put_journal_entries};
 pub use self::limits::{
-    DERIVED_END, POSITIONS_END, StoredLimits, counted_write, eviction_time_write, key_at,
+    DERIVED_END, POSITIONS_END, SizeRow, StoredLimits, counted_write, eviction_time_write, key_at,
     position_of, size_writes,
 };
 
@@ -453,6 +455,8 @@ pub struct StoredTrees {
     pub lacks_deadlines: bool,
     /// The sizes and eviction times of the trees.
     pub limits: StoredLimits,
+    /// The later changes of cells and sizes.
+    pub journal: StoredJournal,
 }
 
 impl StoredTrees {
@@ -466,11 +470,23 @@ impl StoredTrees {
                 self.lacks_deadlines = true;
             } else if key.starts_with(&TREES_END) {
                 self.has_deadlines = true;
-            } else if !self.limits.add(key, value)? {
+            } else if !self.journal.add(key, value)? && !self.limits.add(key, value)? {
                 let (id, cell) = decode_cell(key, value)?;
                 self.trees.restore(id, cell);
             }
         }
+        Ok(())
+    }
+
+    /// Applies the journal to the cells and sizes, after all entries have been added.
+    pub fn replay_journal(&mut self) -> Result<(), DecodeError> {
+        let rows = self.limits.sizes.drain(..);
+        let mut sizes: BTreeMap<_, _> = rows.map(|row| ((row.0, row.1), row)).collect();
+        self.journal.replay(
+            |id, cell| self.trees.restore(id, cell),
+            |row| _ = sizes.insert((row.0, row.1), row),
+        )?;
+        self.limits.sizes.extend(sizes.into_values());
         Ok(())
     }
 

@@ -126,6 +126,14 @@ impl Disk {
         self.applied.get(&(family, Bytes::copy_from_slice(key))).cloned()
     }
 
+    /// The cells and sizes that a starting node would find.
+    pub(crate) fn trees(&self) -> moim_protocol::keyspace::StoredTrees {
+        let mut trees = moim_protocol::keyspace::StoredTrees::default();
+        let rows: Vec<_> = self.all(Family::Trees).collect();
+        trees.add(&rows).and_then(|()| trees.replay_journal()).expect("a node has stored the rows");
+        trees
+    }
+
     /// Everything in a family.
     pub(crate) fn all(&self, family: Family) -> impl Iterator<Item = (Bytes, Bytes)> {
         let of_family = self.applied.iter().filter(move |((held, _), _)| *held == family);

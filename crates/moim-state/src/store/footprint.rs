@@ -74,6 +74,15 @@ impl Footprint {
         old: Option<(&Header, usize)>,
         new: Option<&StoredObject>,
     ) {
+        // Many writes replace a string with one of the same size.
+        if let Some((Header::Lww(old), old_bytes)) = old
+            && let Some(StoredObject { header: Header::Lww(new), encoded }) = new
+            && (old.expires_ms, new.expires_ms) == (0, 0)
+            && old.value().and(new.value()).is_some()
+            && old_bytes + new.header_bytes() == encoded.len() + old.header_bytes()
+        {
+            return;
+        }
         if let Some(new) = new {
             Self::visit(data_key, &new.header, new.encoded.len(), |slice, size| {
                 self.add(slice, size);

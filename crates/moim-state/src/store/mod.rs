@@ -7,13 +7,14 @@
 //! - An object read from disk never replaces a newer one.
 //! - Memory is limited to `cache_bytes` plus the writes that are not durable yet.
 //! - Each batch includes the Merkle tree cells that its objects changed, so the trees and objects
-//!   on disk always match.
+//!   on disk always match (`journal`).
 //!
 //! The store does not judge whether a write is valid. The replica does that.
 
 mod counting;
 mod evicted;
 mod footprint;
+mod journal;
 mod leased;
 mod logged;
 mod observed;
@@ -122,6 +123,7 @@ pub struct Store {
     /// Whether the current batch changes the meta family, and the last durable batch that did.
     meta_batches: (bool, BatchId),
     trees: Trees,
+    journal: journal::Journal,
     pub sizes: sizes::Sizes,
     /// Whether the sizes are kept.
     is_counting: bool,
@@ -180,6 +182,7 @@ impl Store {
             unsynced_bytes: 0,
             meta_batches: (false, stored),
             trees: Trees::default(),
+            journal: journal::Journal::default(),
             sizes: sizes::Sizes::default(),
             is_counting: false,
             recount: None,

@@ -7,8 +7,7 @@ use moim_core::NamespaceId;
 use moim_core::maps::VecMap;
 use moim_core::merkle::{Place, Slice};
 use moim_core::ring::Partition;
-use moim_protocol::keyspace;
-use moim_protocol::limits::Size;
+use moim_protocol::keyspace::{self, SizeRow};
 
 use super::footprint::Footprint;
 
@@ -47,13 +46,13 @@ static EMPTY: NamespaceSizes = NamespaceSizes {
 pub struct Sizes {
     namespaces: VecMap<NamespaceId, NamespaceSizes>,
     /// The sizes that the current batch must store, in the order of their changes.
-    changed: Vec<(Place, Option<Slice>, Size)>,
+    changed: Vec<SizeRow>,
     /// No slice ends before this Unix millisecond.
     next_end_ms: u64,
 }
 
 impl Sizes {
-    pub(super) fn restore(rows: &[(Place, Option<Slice>, Size)]) -> Self {
+    pub(super) fn restore(rows: &[SizeRow]) -> Self {
         let mut sizes = Self::default();
         for &(place, slice, size) in rows {
             let mut row = Footprint::default();
@@ -152,12 +151,29 @@ impl Sizes {
         self.next_end_ms = next_end_ms;
     }
 
+    /// Returns the first partition from this one on that has a size.
+    pub(super) fn next_partition(&self, from: Partition) -> Option<Partition> {
+        self.namespaces.values().filter_map(|it| Some(*it.trees.range(from..).next()?.0)).min()
+    }
+
+    /// Returns all sizes of a partition.
+    pub(super) fn rows_of(&self, partition: Partition) -> Vec<SizeRow> {
+        let mut rows = Vec::new();
+        for (&namespace, sizes) in &self.namespaces {
+            if let Some(tree) = sizes.trees.get(&partition) {
+                let place = Place { partition, namespace };
+                rows.extend(tree.entries().map(|(slice, size)| (place, slice, size)));
+            }
+        }
+        rows
+    }
+
     pub(super) fn has_changes(&self) -> bool {
         !self.changed.is_empty()
     }
 
     /// Returns the latest value of each size that has changed since the last call.
-    pub(super) fn take_changes(&mut self) -> Vec<(Place, Option<Slice>, Size)> {
+    pub(super) fn take_changes(&mut self) -> Vec<SizeRow> {
         let mut changed = std::mem::take(&mut self.changed);
         changed.reverse();
         changed.sort_by_key(|&(place, slice, _)| (place, slice));

@@ -184,16 +184,7 @@ impl Store {
                 self.write(write);
             }
         }
-        if self.trees.has_changes() {
-            for write in keyspace::cell_writes(self.trees.take_changes()) {
-                self.write(write);
-            }
-        }
-        if self.sizes.has_changes() {
-            for write in keyspace::size_writes(self.sizes.take_changes()) {
-                self.write(write);
-            }
-        }
+        self.write_cells_and_sizes();
         if self.batch.is_empty() {
             return;
         }

@@ -85,6 +85,7 @@ use moim_protocol::membership::{ClusterRecord, FeatureLevel, MemberInfo};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::mutations::{Mutation, ProtocolRule};
 use moim_protocol::options::Options;
+use moim_protocol::rule::Safeguard;
 use moim_protocol::status::{NodeStats, PeerState};
 use moim_protocol::target::{Asker, Passage, Target};
 
@@ -196,7 +197,10 @@ fn record_with_own_addresses(boot: &Boot) -> Result<Option<ClusterRecord>, BootE
 impl Turn {
     /// Creates the shared state from the persisted state.
     #[expect(clippy::too_many_lines, reason = "each field takes a line")]
-    pub fn new(now: Now, boot: Boot) -> Result<Self, BootError> {
+    pub fn new(now: Now, mut boot: Boot) -> Result<Self, BootError> {
+        boot.stored_trees.replay_journal().map_err(|error| {
+            BootError(format!("the journal of the stored Merkle trees cannot be read: {error}"))
+        })?;
         let (own, record) = (boot.info.member.node, record_with_own_addresses(&boot)?);
         let (bound_ms, stored_batch) = (boot.clock_bound_ms()?, boot.batch()?);
         let (last_generation, adopted) = (boot.generation()?, record.is_some());
@@ -227,6 +231,7 @@ impl Turn {
             store: Store::new(boot.seed, &boot.options, stored_batch)
                 .with_origin(own, boot.run, std::sync::Arc::clone(&boot.pages), &boot.options)
                 .with_limits(&boot.stored_trees.limits)
+                .with_journal(&boot.stored_trees.journal, boot.options.keeps(Safeguard::LapRows))
                 .with_trees(boot.stored_trees.into_trees()),
             gate: Gate::new(speaks_early(&boot.options), stored_batch),
             epochs: Epochs::new(boot.run),
@@ -648,6 +653,9 @@ impl Turn {
     /// Commits the current batch, so that later writes go into a new one.
     #[inline]
     pub fn end_batch(&mut self) {
+        if self.has_owner_sets() {
+            self.store.start_journal();
+        }
         self.store.end_expiring_loans(self.now.wall_ms);
         let level = self.feature_level();
         self.store.pages.set_conditions(level, self.disk_room);

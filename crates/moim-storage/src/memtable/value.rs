@@ -1,6 +1,6 @@
 //! Values in a memory table. The smallest are stored inline, and the rest are shared with the writer.
 //!
-//! Half of all writes are 16-byte Merkle tree cells, which are rewritten with every object. Without inline storage, the
+//! Many writes are 16-byte Merkle tree cells. Without inline storage, the
 //! engine's thread would allocate for each of them, and take a cache miss when the next write replaces it.
 
 use bytes::Bytes;

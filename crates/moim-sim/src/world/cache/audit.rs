@@ -152,10 +152,10 @@ fn is_counted(disk: &Disk) -> bool {
 /// with a deadline, so only the keys of those values count.
 fn recount(disk: &Disk) -> Result<(), String> {
     let mut surplus = BTreeMap::<_, i64>::new();
-    for (key, mut row) in disk.all(Family::Trees).filter(|(key, _)| key.len() == 15) {
-        let (_keys, bytes, lasting_bytes) = (row.get_i64(), row.get_i64(), row.get_i64());
-        *surplus.entry(key.slice(9..)).or_default() +=
-            if key.starts_with(&[0xff; 8]) { bytes } else { lasting_bytes };
+    for (place, slice, size) in disk.trees().limits.sizes {
+        let is_lasting = slice.is_none_or(|it| it.end_ms() == u64::MAX);
+        *surplus.entry(keyspace::key_at(keyspace::position_of(place))).or_default() +=
+            if is_lasting { size.bytes } else { size.lasting_bytes };
     }
     for (key, record) in disk
         .all(Family::Data)

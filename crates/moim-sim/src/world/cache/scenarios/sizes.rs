@@ -164,13 +164,18 @@ fn existing_keys_are_counted_while_they_are_written() {
         let disk = &mut act.world.servers[a].disk;
         let rows = disk
             .all(moim_storage::Family::Trees)
-            .filter(|(key, _)| key.len() == 15 || key == "counted");
-        let batch = rows
+            .filter(|(key, _)| key.len() == 15 || key == "counted" || key.starts_with(b"journal"));
+        let mut batch: Vec<_> = rows
             .map(|(key, _)| moim_storage::Write::Delete {
                 family: moim_storage::Family::Trees,
                 key,
             })
             .collect();
+        let trees = disk.trees().into_trees();
+        for partition in (0..moim_core::ring::SLOTS).filter_map(moim_protocol::keyspace::partition)
+        {
+            batch.extend(moim_protocol::keyspace::cell_writes(trees.cells_of(partition)));
+        }
         disk.commit(moim_protocol::api::BatchId(0), batch);
         assert!(disk.begin_sync() && disk.end_sync().is_some());
         act.world.common.options.sweep_page_keys = 1;
