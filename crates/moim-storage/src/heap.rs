@@ -13,6 +13,7 @@ const GRAIN_BYTES: usize = 16;
 const FINE_BYTES_MAX: usize = 8 * GRAIN_BYTES;
 
 /// Returns the size of the block that the allocator uses for `bytes`.
+#[inline]
 pub const fn block_bytes(bytes: usize) -> usize {
     if bytes <= FINE_BYTES_MAX {
         return bytes.next_multiple_of(GRAIN_BYTES);

@@ -2,7 +2,7 @@
 //! picks the entries to evict.
 //!
 //! A busy node looks up far more keys than fit in the CPU caches, so cache misses dominate the cost of a lookup. Three
-//! things reduce them. Short keys are stored inside their entries. The index takes only eight bytes per entry, so a
+//! things reduce them. A small object shares one block with its key (`entry`). The index takes only eight bytes per entry, so a
 //! lookup touches one cache line of it. And [`Cache::prefetch`] looks up many keys together, so that their misses
 //! overlap.
 //!
@@ -12,6 +12,7 @@
 //!
 //! Entries never move. When the cache grows, only its index is copied.
 
+mod entry;
 mod index;
 mod indexed;
 mod large;
@@ -22,8 +23,8 @@ mod packing;
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 use moim_core::object::{expiry_of, hlc_of};
-use moim_storage::heap::{SHARED_BYTES, block_bytes};
 
+pub use self::entry::CacheEntry;
 use self::index::Index;
 pub(crate) use self::index::Tag;
 pub(crate) use self::indexed::IndexedCollections;
@@ -36,81 +37,11 @@ use moim_protocol::api::BatchId;
 /// The number of entries that are allocated together.
 const CHUNK_ENTRIES: usize = 512;
 
-/// The number of rounds of the hand for which an unused header stays cached without its value. It can stay longer than
-/// a whole object because it takes a tenth of the memory.
-const HEADER_ROUNDS: u8 = 8;
+/// The number of keys whose cache misses overlap.
+const PREFETCHED_KEYS: usize = 32;
 
-/// The longest key that is stored inside its entry.
-const SHORT_BYTES_MAX: usize = 38;
-
-/// A key as stored in an entry: inline if it is short, and otherwise on the heap.
-#[derive(Debug)]
-enum Key {
-    Short(u8, [u8; SHORT_BYTES_MAX]),
-    Long(Bytes),
-}
-
-const _: () =
-    assert!(size_of::<Key>() == size_of::<(u64, Bytes)>(), "inline keys must not enlarge an entry");
-
-impl Key {
-    fn new(key: &Bytes) -> Self {
-        match u8::try_from(key.len()) {
-            Ok(length) if key.len() <= SHORT_BYTES_MAX => {
-                let mut bytes = [0; SHORT_BYTES_MAX];
-                bytes[..key.len()].copy_from_slice(key);
-                Self::Short(length, bytes)
-            }
-            // Copy the key, so that the entry does not keep the request's buffer alive.
-            _ => Self::Long(Bytes::copy_from_slice(key)),
-        }
-    }
-
-    #[inline]
-    fn bytes(&self) -> &[u8] {
-        match self {
-            Self::Short(length, bytes) => &bytes[..usize::from(*length)],
-            Self::Long(bytes) => bytes,
-        }
-    }
-
-    fn heap_bytes(&self) -> usize {
-        match self {
-            Self::Short(..) => 0,
-            Self::Long(bytes) => block_bytes(bytes.len()) + SHARED_BYTES,
-        }
-    }
-}
-
-/// The cached state of one key.
-#[derive(Debug)]
-pub(crate) struct CacheEntry {
-    key: Key,
-    tag: Tag,
-    pub(crate) object: CachedObject,
-    /// The last batch that changed the key. A reply about the key must wait until this batch is durable.
-    pub(crate) batch: BatchId,
-    /// When a client last read it, or a later time, in ticks since the node started.
-    pub(crate) read_tick: u32,
-    /// The number of further rounds of the hand that the entry survives without being used.
-    rounds: u8,
-    /// Whether its value has been loaded from disk since the hand last passed.
-    was_missed: bool,
-}
-
-impl CacheEntry {
-    fn note_use(&mut self) {
-        self.rounds = if self.object.is_header() { HEADER_ROUNDS } else { 1 };
-    }
-
-    /// Returns the memory that the entry takes, including its share of the index.
-    pub(crate) fn bytes(&self) -> u64 {
-        (ENTRY_BYTES + self.key.heap_bytes()) as u64 + self.object.heap_bytes()
-    }
-}
-
-/// The fixed size of an entry, without the heap memory that it points to.
-const ENTRY_BYTES: usize = size_of::<Option<CacheEntry>>() + Index::ENTRY_BYTES;
+/// The offset of the last byte of a plain string's header.
+const HEADER_END: usize = 53;
 
 /// The position of an entry, which is valid until the entry is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +51,7 @@ pub(crate) struct CachePosition(u32);
 #[derive(Debug)]
 pub(crate) struct Cache {
     index: Index,
-    chunks: Vec<Vec<Option<CacheEntry>>>,
+    chunks: Vec<Vec<CacheEntry>>,
     free: Vec<u32>,
     /// The positions at which small collections were decoded, oldest first.
     unpacked: std::collections::VecDeque<CachePosition>,
@@ -163,6 +94,7 @@ impl Cache {
         self.bytes
     }
 
+    #[inline]
     fn tag(&self, key: &[u8]) -> Tag {
         let mut hasher = self.hasher.build_hasher();
         hasher.write(key);
@@ -173,25 +105,21 @@ impl Cache {
     #[inline]
     fn place(&self, at: u32) -> Option<&CacheEntry> {
         let (chunk, place) = (at as usize / CHUNK_ENTRIES, at as usize % CHUNK_ENTRIES);
-        self.chunks.get(chunk)?.get(place)?.as_ref()
+        self.chunks.get(chunk)?.get(place).filter(|entry| !entry.is_vacant())
     }
 
-    fn place_mut(&mut self, at: u32) -> Option<&mut Option<CacheEntry>> {
-        let (chunk, place) = (at as usize / CHUNK_ENTRIES, at as usize % CHUNK_ENTRIES);
-        self.chunks.get_mut(chunk)?.get_mut(place)
-    }
-
-    /// Finds a key, and first tries the entry that was last loaded or had its header used. That usually matches,
+    /// Finds a key, and first tries the entry that was used last. That usually matches,
     /// because a write looks its key up just before storing it.
+    #[inline]
     pub(crate) fn find_again(&self, key: &[u8]) -> Option<CachePosition> {
         let at = self.used_last;
-        let is_it = self.place(at.0).is_some_and(|entry| entry.key.bytes() == key);
+        let is_it = self.place(at.0).is_some_and(|entry| entry.key() == key);
         if is_it { Some(at) } else { self.find(key) }
     }
 
     /// Returns the position of a key's entry.
     pub(crate) fn find(&self, key: &[u8]) -> Option<CachePosition> {
-        let is_it = |at| self.place(at).is_some_and(|entry| entry.key.bytes() == key);
+        let is_it = |at| self.place(at).is_some_and(|entry| entry.key() == key);
         self.index.find(self.tag(key), is_it).map(CachePosition)
     }
 
@@ -200,53 +128,65 @@ impl Cache {
         self.evicted_read_tick
     }
 
+    #[inline]
     pub(crate) fn get(&self, at: CachePosition) -> &CacheEntry {
-        self.place(at.0).expect("an entry does not move until it is removed")
+        &self.chunks[at.0 as usize / CHUNK_ENTRIES][at.0 as usize % CHUNK_ENTRIES]
     }
 
+    #[inline]
     pub(crate) fn get_mut(&mut self, at: CachePosition) -> &mut CacheEntry {
-        let entry = self.place_mut(at.0).and_then(Option::as_mut);
-        entry.expect("an entry does not move until it is removed")
+        &mut self.chunks[at.0 as usize / CHUNK_ENTRIES][at.0 as usize % CHUNK_ENTRIES]
     }
 
     /// Records that the whole entry was used.
+    #[inline]
     pub(crate) fn note_use(&mut self, at: CachePosition) {
         self.unpack(at);
+        self.used_last = at;
         self.get_mut(at).note_use();
     }
 
     /// Records that only the header was used. This does not protect a large value from eviction.
+    #[inline]
     pub(crate) fn note_header_use(&mut self, at: CachePosition) {
         self.unpack(at);
         self.used_last = at;
         let large_bytes = self.large_bytes;
         let entry = self.get_mut(at);
-        if !entry.object.is_large(large_bytes) {
+        if !entry.is_large(large_bytes) {
             entry.note_use();
         }
     }
 
-    /// Replaces an entry's object, marks the entry as unused, and returns the old object.
-    pub(crate) fn replace(&mut self, at: CachePosition, object: CachedObject) -> CachedObject {
-        if object.packable().is_some() && self.get(at).object.packable().is_none() {
+    /// Replaces an entry's object, and marks the entry as unused. The result is that of [`CacheEntry::set`].
+    pub(crate) fn replace(
+        &mut self,
+        at: CachePosition,
+        object: CachedObject,
+    ) -> Option<CachedObject> {
+        if object.packable().is_some()
+            && self.get(at).separate().and_then(CachedObject::packable).is_none()
+        {
             self.note_unpacked(at);
         }
-        self.get_mut(at).rounds = 0;
+        self.get_mut(at).set_rounds(0);
         self.swap(at, object)
     }
 
-    fn swap(&mut self, at: CachePosition, object: CachedObject) -> CachedObject {
-        let new = object.heap_bytes();
-        let old = std::mem::replace(&mut self.get_mut(at).object, object);
-        self.bytes = self.bytes + new - old.heap_bytes();
+    fn swap(&mut self, at: CachePosition, object: CachedObject) -> Option<CachedObject> {
+        let large_bytes = self.large_bytes;
+        let entry = self.get_mut(at);
+        let old_bytes = entry.bytes();
+        let old = entry.set(object, large_bytes);
+        let new_bytes = entry.bytes();
+        self.bytes = self.bytes + new_bytes - old_bytes;
         old
     }
 
     /// Replaces a cached header with the loaded object, until [`Self::admit`] decides whether to keep the value.
     pub(crate) fn fill(&mut self, at: CachePosition, object: CachedObject) {
-        let header = self.replace(at, object);
-        assert!(header.is_header(), "a key was written while it was being read");
-        (self.set_aside, self.used_last) = (Some(header), at);
+        assert!(self.get(at).is_header(), "a key was written while it was being read");
+        self.set_aside = self.replace(at, object);
         self.note_use(at);
     }
 
@@ -260,22 +200,17 @@ impl Cache {
     pub(crate) fn insert(&mut self, key: &Bytes, object: CachedObject, batch: BatchId) {
         assert!(self.find(key).is_none(), "the key is already cached");
         let tag = self.tag(key);
-        let mut entry = CacheEntry {
-            key: Key::new(key),
-            tag,
-            object,
-            batch,
-            read_tick: self.evicted_read_tick,
-            rounds: 0,
-            was_missed: false,
-        };
+        let is_packable = object.packable().is_some();
+        let mut entry = CacheEntry::new(key, object, self.large_bytes);
+        entry.set_batch(batch);
+        entry.set_read_tick(self.evicted_read_tick);
         entry.note_use();
         self.bytes += entry.bytes();
         let at = self.take_place();
-        if entry.object.packable().is_some() {
+        if is_packable {
             self.note_unpacked(CachePosition(at));
         }
-        *self.place_mut(at).expect("the position was just allocated") = Some(entry);
+        *self.get_mut(CachePosition(at)) = entry;
         self.index.insert(tag, at);
         self.len += 1;
         self.check();
@@ -291,7 +226,7 @@ impl Cache {
         }
         let chunk = self.chunks.len() - 1;
         let place = self.chunks[chunk].len();
-        self.chunks[chunk].push(None);
+        self.chunks[chunk].push(CacheEntry::vacant());
         u32::try_from(chunk * CHUNK_ENTRIES + place).expect("positions fit in 32 bits")
     }
 
@@ -305,7 +240,7 @@ impl Cache {
         let first = u32::try_from(chunk * CHUNK_ENTRIES).expect("positions fit in 32 bits");
         let count = self.chunks.get(chunk).map_or(0, Vec::len);
         for at in (first..).take(count) {
-            if self.place(at).is_some_and(|entry| is_stale(entry.key.bytes(), entry.batch)) {
+            if self.place(at).is_some_and(|entry| is_stale(entry.key(), entry.batch())) {
                 self.remove(CachePosition(at));
             }
         }
@@ -314,10 +249,9 @@ impl Cache {
 
     /// Removes an entry.
     pub(crate) fn remove(&mut self, at: CachePosition) {
-        let entry = self.place_mut(at.0).and_then(Option::take);
-        let entry = entry.expect("an entry does not move until it is removed");
-        self.index.remove(entry.tag, at.0);
-        self.evicted_read_tick = self.evicted_read_tick.max(entry.read_tick);
+        let entry = std::mem::replace(self.get_mut(at), CacheEntry::vacant());
+        self.index.remove(self.tag(entry.key()), at.0);
+        self.evicted_read_tick = self.evicted_read_tick.max(entry.read_tick());
         self.free.push(at.0);
         self.len -= 1;
         self.bytes -= entry.bytes();
@@ -340,15 +274,15 @@ impl Cache {
         let at = self.hand;
         let places = self.chunks.len() * CHUNK_ENTRIES;
         self.hand = if at as usize + 1 >= places { 0 } else { at + 1 };
-        let Some(Some(entry)) = self.place_mut(at) else { return true };
-        if entry.batch >= durable {
+        if self.place(at).is_none_or(|entry| entry.batch() >= durable) {
             return true;
         }
-        entry.was_missed = false;
-        if let Some(rounds) = entry.rounds.checked_sub(1) {
-            entry.rounds = rounds;
+        let entry = self.get_mut(CachePosition(at));
+        entry.set_missed(false);
+        if let Some(rounds) = entry.rounds().checked_sub(1) {
+            entry.set_rounds(rounds);
         } else if !self.evict_value(CachePosition(at), None)
-            && !is_pinned(self.get(CachePosition(at)).key.bytes())
+            && !is_pinned(self.get(CachePosition(at)).key())
         {
             self.remove(CachePosition(at));
         }
@@ -360,9 +294,9 @@ impl Cache {
     pub(crate) fn admit(&mut self, at: CachePosition, durable: BatchId, is_full: bool) {
         let (large_bytes, header) = (self.large_bytes, self.set_aside.take());
         let entry = self.get_mut(at);
-        let may_go = entry.object.is_large(large_bytes) && entry.batch < durable;
-        if may_go && !std::mem::replace(&mut entry.was_missed, true) {
-            entry.rounds = 0;
+        let may_go = entry.is_large(large_bytes) && entry.batch() < durable;
+        if may_go && !entry.set_missed(true) {
+            entry.set_rounds(0);
             if is_full {
                 self.evict_value(at, header);
             }
@@ -372,7 +306,7 @@ impl Cache {
     /// Evicts a large value but keeps its header, and returns whether it did. Passing a `spare` copy of the header
     /// avoids an allocation.
     fn evict_value(&mut self, at: CachePosition, spare: Option<CachedObject>) -> bool {
-        let object = &self.get(at).object;
+        let Some(object) = self.get(at).separate() else { return false };
         let spare = spare.filter(|spare| spare.is_header_of(object));
         let Some(header) = spare.or_else(|| object.without_value(self.large_bytes)) else {
             return false;
@@ -382,40 +316,49 @@ impl Cache {
         true
     }
 
-    /// Loads the cached data for these keys into the CPU cache, without changing anything. It works in three passes:
-    /// the index cells, the entries with the ends of their keys, and the start of each object. For each object found,
-    /// `met` receives the key's number, the write time and the expiry.
+    /// Loads the cached data for these keys into the CPU cache, without changing anything. It works in four passes:
+    /// the index cells, the entries, their blocks, and the start of each object. For each object found, `met` receives
+    /// the key's number, the write time and the expiry.
     pub(crate) fn prefetch<'key>(
         &self,
         keys: impl Iterator<Item = &'key Bytes>,
         mut met: impl FnMut(usize, (u64, u64)),
     ) {
+        let mut keys = keys.peekable();
+        let mut first = 0;
         // The iterations of each loop are independent, so their cache misses overlap. The loaded
-        // values are summed so that the compiler does not remove the loads.
-        let tags: Vec<Tag> = keys.map(|key| self.tag(key)).collect();
-        for &tag in &tags {
-            self.index.prefetch(tag);
-        }
-        let places: Vec<Option<u32>> =
-            tags.iter().map(|&tag| self.index.find(tag, |_| true)).collect();
-        let mut encoded = Vec::with_capacity(places.len());
-        let mut ends = 0_u8;
-        for (number, place) in places.into_iter().enumerate() {
-            let Some(entry) = place.and_then(|at| self.place(at)) else { continue };
-            ends = ends.wrapping_add(entry.key.bytes().last().copied().unwrap_or_default());
-            if let CachedObject::Encoded(bytes)
-            | CachedObject::Packed(bytes)
-            | CachedObject::Header(bytes, _) = &entry.object
-            {
-                encoded.push((number, bytes));
+        // values are combined so that the compiler does not remove the loads.
+        let mut loaded = 0_u8;
+        while keys.peek().is_some() {
+            let mut tags = [Tag(0); PREFETCHED_KEYS];
+            let mut count = 0;
+            for (tag, key) in tags.iter_mut().zip(&mut keys) {
+                *tag = self.tag(key);
+                count += 1;
             }
+            for &tag in &tags[..count] {
+                self.index.prefetch(tag);
+            }
+            let mut entries = [None; PREFETCHED_KEYS];
+            for (entry, &tag) in entries.iter_mut().zip(&tags[..count]) {
+                *entry = self.index.find(tag, |_| true).and_then(|at| self.place(at));
+            }
+            for entry in entries[..count].iter().flatten() {
+                loaded ^= entry.key().last().copied().unwrap_or_default();
+            }
+            for (number, entry) in (first..).zip(&entries[..count]) {
+                let Some(entry) = entry else { continue };
+                if let Some(CachedObject::Encoded(shared)) = entry.separate() {
+                    loaded ^= u8::from(shared.is_unique());
+                }
+                if let bytes @ [_, ..] = entry.encoded() {
+                    loaded ^= bytes[(bytes.len() - 1).min(HEADER_END)];
+                    met(number, (hlc_of(bytes).millis(), expiry_of(bytes)));
+                }
+            }
+            first += count;
         }
-        let mut shared = usize::from(ends);
-        for (number, bytes) in encoded {
-            shared += usize::from(bytes.is_unique()) + usize::from(bytes[0]);
-            met(number, (hlc_of(bytes).millis(), expiry_of(bytes)));
-        }
-        std::hint::black_box(shared);
+        std::hint::black_box(loaded);
     }
 }
 
@@ -438,9 +381,9 @@ mod tests {
         assert_eq!(cache.len(), 2_000);
         for number in 0..2_000 {
             let at = cache.find(&key(number)).unwrap();
-            assert_eq!(cache.get(at).batch.0, u64::from(number % 2) * 9);
+            assert_eq!(cache.get(at).batch().0, u64::from(number % 2) * 9);
             // The even keys are durable, and every second one of them has been used.
-            cache.get_mut(at).rounds = u8::from(number % 4 == 2);
+            cache.get_mut(at).set_rounds(u8::from(number % 4 == 2));
         }
         for _ in 0..4 * CHUNK_ENTRIES {
             assert!(cache.step(BatchId(9), |_| false));

@@ -1,7 +1,7 @@
 //! The form in which the cache stores an object.
 //!
-//! A last-writer-wins object is stored only as its encoded bytes, in the same allocation that the log and the memory
-//! table use. Reading its fields from the start of those bytes is as fast as copying them. Siblings are stored decoded,
+//! A last-writer-wins object is stored only as its encoded bytes. Unless it is small (`entry`), it shares them with the memory
+//! table. Reading its fields from the start of those bytes is as fast as copying them. Siblings are stored decoded,
 //! because decoding them takes several allocations. So is the head of a collection. That head takes more memory than a
 //! counter or a small hash, so the cache *packs* all but the latest of those: it keeps only their bytes.
 //!
@@ -31,6 +31,7 @@ pub(crate) enum CachedObject {
 }
 
 impl CachedObject {
+    #[inline]
     pub(crate) fn of(stored: Option<StoredObject>) -> Self {
         match stored {
             None => Self::Nothing,
@@ -47,15 +48,11 @@ impl CachedObject {
     }
 
     /// Returns the bytes of a decoded collection that can be packed.
+    #[inline]
     pub(super) fn packable(&self) -> Option<&bytes::Bytes> {
         let Self::Decoded(stored) = self else { return None };
         let is_whole = matches!(&stored.header, Header::Collection(it) if !it.is_large());
         (is_whole && stored.encoded.len() <= PACKED_BYTES_MAX).then_some(&stored.encoded)
-    }
-
-    /// Whether only the header is cached, so that the value would have to be read from disk.
-    pub(crate) fn is_header(&self) -> bool {
-        matches!(self, Self::Header(..))
     }
 
     /// Whether this is the header of `whole`.
@@ -64,6 +61,7 @@ impl CachedObject {
     }
 
     /// Whether this is an encoded object of at least `large_bytes`, whose value is worth evicting separately.
+    #[inline]
     pub(crate) fn is_large(&self, large_bytes: usize) -> bool {
         matches!(self, Self::Encoded(encoded) if encoded.len() >= large_bytes)
     }
@@ -84,7 +82,7 @@ impl CachedObject {
                 Some(StoredObject { header: header(encoded), encoded: encoded.clone() })
             }
             Self::Decoded(stored) => Some((**stored).clone()),
-            Self::Packed(encoded) => Some(unpack(encoded)),
+            Self::Packed(encoded) => Some(decode(encoded.clone())),
         }
     }
 
@@ -93,23 +91,23 @@ impl CachedObject {
             Self::Nothing => None,
             Self::Encoded(encoded) | Self::Header(encoded, _) => Some(header(encoded)),
             Self::Decoded(stored) => Some(stored.header.clone()),
-            Self::Packed(encoded) => Some(unpack(encoded).header),
+            Self::Packed(encoded) => Some(decode(encoded.clone()).header),
         }
     }
 
-    /// Returns the length of the encoded object.
-    pub(crate) fn record_bytes(&self) -> usize {
+    /// Returns the cached bytes.
+    #[inline]
+    pub(super) fn encoded(&self) -> &[u8] {
         match self {
-            Self::Nothing => 0,
-            Self::Encoded(encoded) | Self::Packed(encoded) => encoded.len(),
-            Self::Header(_, bytes) => *bytes as usize,
-            Self::Decoded(stored) => stored.encoded.len(),
+            Self::Nothing => &[],
+            Self::Encoded(encoded) | Self::Packed(encoded) | Self::Header(encoded, _) => encoded,
+            Self::Decoded(stored) => &stored.encoded,
         }
     }
 
     /// Returns the heap memory that it takes in addition to its cache entry.
-    pub(crate) fn heap_bytes(&self) -> u64 {
-        let bytes = match self {
+    pub(crate) fn heap_bytes(&self) -> usize {
+        match self {
             Self::Nothing => 0,
             Self::Encoded(encoded) | Self::Packed(encoded) => {
                 block_bytes(encoded.len()) + SHARED_BYTES
@@ -119,16 +117,16 @@ impl CachedObject {
                 let decoded = size_of::<StoredObject>() + decoded_bytes(&stored.header);
                 block_bytes(stored.encoded.len()) + SHARED_BYTES + decoded
             }
-        };
-        bytes as u64
+        }
     }
 }
 
-fn unpack(encoded: &bytes::Bytes) -> StoredObject {
-    StoredObject::decode(encoded.clone()).expect("the collection was decoded before")
+pub(super) fn decode(encoded: bytes::Bytes) -> StoredObject {
+    StoredObject::decode(encoded).expect("the object was decoded before")
 }
 
-fn header(encoded: &[u8]) -> Header {
+#[inline]
+pub(super) fn header(encoded: &[u8]) -> Header {
     Header::of(encoded).expect("plain objects are of this kind, and were decoded before")
 }
 

@@ -9,8 +9,8 @@ impl Cache {
     /// Decodes an entry if it is packed. A write looks at its key several times, and should decode it only once.
     #[inline]
     pub(super) fn unpack(&mut self, at: CachePosition) {
-        if let packed @ CachedObject::Packed(_) = &self.get(at).object {
-            self.replace(at, CachedObject::of(packed.stored()));
+        if self.get(at).is_packed() {
+            self.replace(at, CachedObject::of(self.get(at).stored()));
         }
     }
 
@@ -19,7 +19,8 @@ impl Cache {
     pub(super) fn note_unpacked(&mut self, at: CachePosition) {
         if self.unpacked.len() == UNPACKED_MAX
             && let Some(oldest) = self.unpacked.pop_front()
-            && let Some(encoded) = self.place(oldest.0).and_then(|entry| entry.object.packable())
+            && let Some(encoded) =
+                self.place(oldest.0).and_then(|entry| entry.separate()?.packable())
         {
             self.swap(oldest, CachedObject::Packed(encoded.clone()));
         }
@@ -70,11 +71,11 @@ mod tests {
         assert!(packed <= 320 && decoded > 800, "{decoded} and {packed} bytes");
 
         let (at, bytes) = (cache.find(b"0").unwrap(), cache.bytes());
-        assert!(matches!(cache.get(at).object, CachedObject::Packed(_)));
-        assert_eq!(cache.get(at).object.header(), Some(hash.header.clone()));
-        assert_eq!(cache.get(at).object.record_bytes(), hash.encoded.len());
+        assert!(cache.get(at).is_packed());
+        assert_eq!(cache.get(at).header(), Some(hash.header.clone()));
+        assert_eq!(cache.get(at).record_bytes(), hash.encoded.len());
         cache.note_header_use(at);
-        assert_eq!(cache.get(at).object.packable(), Some(&hash.encoded));
+        assert_eq!(cache.get(at).separate().unwrap().packable(), Some(&hash.encoded));
         assert_eq!(cache.bytes(), bytes, "another collection was packed instead");
     }
 }

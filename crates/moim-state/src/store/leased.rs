@@ -6,7 +6,7 @@ use moim_core::object::Header;
 use moim_protocol::api::BatchId;
 use moim_protocol::stored::StoredObject;
 
-use super::Store;
+use super::{CacheEntry, Store, read_tick};
 use crate::locks::Table;
 
 /// The state that the store shares with the part `leases`.
@@ -53,17 +53,29 @@ impl Leased {
 impl Store {
     /// Returns the header of a cached key, and the batch that wrote it. This does not count as a use.
     pub fn cached_header(&self, key: &Bytes) -> Option<(Option<Header>, BatchId)> {
-        self.peek_at(key).map(|entry| (entry.object.header(), entry.batch))
+        self.peek_at(key).map(|entry| (entry.header(), entry.batch()))
+    }
+
+    /// Returns the entry of a key whose whole object is cached, and records a client's read.
+    #[inline]
+    pub fn read(&mut self, key: &Bytes, uptime_ms: u64) -> Option<&CacheEntry> {
+        let at = self.find(key).filter(|&at| !self.cache.get(at).is_header())?;
+        self.cache.note_use(at);
+        let entry = self.cache.get_mut(at);
+        entry.set_read_tick(read_tick(uptime_ms));
+        if self.observed.is_on {
+            self.observed.note_deadlines(key, entry.header().as_ref());
+        }
+        Some(entry)
     }
 
     /// Like [`Self::look`], but leaves the statistics to the caller, which may still fall back to a quorum read.
     pub fn cached(&mut self, key: &Bytes) -> Option<(Option<StoredObject>, BatchId)> {
-        let at = self.find(key).filter(|&at| !self.cache.get(at).object.is_header())?;
-        self.cache.note_header_use(at);
+        let at = self.find(key).filter(|&at| !self.cache.get(at).is_header())?;
         self.cache.note_use(at);
         let entry = self.cache.get(at);
-        let stored = entry.object.stored();
+        let stored = entry.stored();
         self.observed.note_deadlines(key, stored.as_ref().map(|it| &it.header));
-        Some((stored, entry.batch))
+        Some((stored, entry.batch()))
     }
 }

@@ -65,8 +65,7 @@ impl Store {
             self.note_size(stored);
         }
         // A key that is not cached counts as new. `metering` notices if that was wrong.
-        let held =
-            self.peek_at(&key).and_then(|it| Some((it.object.header()?, it.object.record_bytes())));
+        let held = self.peek_at(&key).and_then(|it| Some((it.header()?, it.record_bytes())));
         self.count_change(
             &key,
             held.as_ref().map(|(header, bytes)| (header, *bytes)),
@@ -75,7 +74,7 @@ impl Store {
         let (object, batch) = (CachedObject::of(stored), self.next_batch);
         if let Some(at) = self.find(&key) {
             self.cache.replace(at, object);
-            self.cache.get_mut(at).batch = batch;
+            self.cache.get_mut(at).set_batch(batch);
             self.cache.note_use(at);
         } else {
             self.cache.insert(&key, object, batch);
@@ -89,7 +88,7 @@ impl Store {
 
     /// Caches a key that a batch has read from disk. The group's other batch and the replica may be reading it too.
     pub fn keep_loaded(&mut self, key: &Bytes, stored: Option<StoredObject>) {
-        if self.find(key).is_some_and(|at| !self.cache.get(at).object.is_header()) {
+        if self.find(key).is_some_and(|at| !self.cache.get(at).is_header()) {
             return;
         }
         self.logged.reads.entry(key.clone()).and_modify(|is_outdated| *is_outdated = true);

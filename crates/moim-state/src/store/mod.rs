@@ -47,9 +47,8 @@ use moim_protocol::stored::StoredObject;
 use moim_protocol::target::PrefetchedKey;
 use moim_storage::{Batch, Family, Write};
 
-use crate::cache::{
-    Cache, CacheEntry, CachePosition, CachedObject, IndexedCollections, LargeCollections,
-};
+pub use crate::cache::CacheEntry;
+use crate::cache::{Cache, CachePosition, CachedObject, IndexedCollections, LargeCollections};
 use crate::pages::Pages;
 use crate::rows::Rows;
 pub use footprint::Footprint;
@@ -63,6 +62,11 @@ const EVICTION_STEPS_MAX: usize = 64;
 /// The resolution of a key's last-read time, in milliseconds. At this resolution, 32 bits last for
 /// 13 years.
 const READ_TICK_MS: u64 = 100;
+
+#[inline]
+fn read_tick(uptime_ms: u64) -> u32 {
+    u32::try_from(uptime_ms.div_ceil(READ_TICK_MS)).unwrap_or(u32::MAX)
+}
 
 /// The result of looking up a key in memory.
 #[derive(Debug)]
@@ -244,9 +248,10 @@ impl Store {
     }
 
     /// The position of a key in the cache, unless it is missing or belongs to a dropped tree.
+    #[inline]
     fn find(&mut self, key: &Bytes) -> Option<CachePosition> {
         let at = self.cache.find(key)?;
-        let is_stale = |dropped: &DroppedTrees| dropped.is_stale(key, self.cache.get(at).batch);
+        let is_stale = |dropped: &DroppedTrees| dropped.is_stale(key, self.cache.get(at).batch());
         if self.dropped.as_ref().is_some_and(is_stale) {
             self.cache.remove(at);
             return None;
@@ -255,6 +260,7 @@ impl Store {
     }
 
     /// Like [`Self::find`], but faster if the key is the one that was used last.
+    #[inline]
     fn find_again(&mut self, key: &Bytes) -> Option<CachePosition> {
         if self.dropped.is_none() { self.cache.find_again(key) } else { self.find(key) }
     }
@@ -262,7 +268,7 @@ impl Store {
     /// The cache entry of a key, without changing anything.
     fn peek_at(&self, key: &Bytes) -> Option<&CacheEntry> {
         let entry = self.cache.get(self.cache.find(key)?);
-        let is_stale = |dropped: &DroppedTrees| dropped.is_stale(key, entry.batch);
+        let is_stale = |dropped: &DroppedTrees| dropped.is_stale(key, entry.batch());
         if self.dropped.as_ref().is_some_and(is_stale) { None } else { Some(entry) }
     }
 
@@ -270,19 +276,20 @@ impl Store {
     /// read.
     pub fn look(&mut self, key: &Bytes, stats: &mut NodeStats) -> CacheLookup {
         let Some(at) = self.find(key) else { return CacheLookup::Absent };
-        if self.cache.get(at).object.is_header() {
+        if self.cache.get(at).is_header() {
             return CacheLookup::Absent;
         }
         stats.cache_hits += 1;
         self.cache.note_use(at);
         let entry = self.cache.get(at);
-        let stored = entry.object.stored();
+        let stored = entry.stored();
         self.observed.note_deadlines(key, stored.as_ref().map(|it| &it.header));
-        CacheLookup::Ready(stored, entry.batch)
+        CacheLookup::Ready(stored, entry.batch())
     }
 
     /// Looks up the header of `key` in memory, with the batch that a reply would reveal. Returns
     /// `None` if the key is not cached, including while it is being read.
+    #[inline]
     pub fn header(
         &mut self,
         key: &Bytes,
@@ -292,21 +299,22 @@ impl Store {
     }
 
     /// Like [`Self::header`], but leaves the statistics to the caller.
+    #[inline]
     pub fn used_header(&mut self, key: &Bytes) -> Option<(Option<Header>, BatchId)> {
         let at = self.find(key)?;
         self.cache.note_header_use(at);
         let entry = self.cache.get(at);
-        Some((entry.object.header(), entry.batch))
+        Some((entry.header(), entry.batch()))
     }
 
     /// The cached object of a key that was just looked up or written. This does not count as a use.
     pub fn peek(&self, key: &Bytes) -> Option<StoredObject> {
-        self.peek_at(key).and_then(|entry| entry.object.stored())
+        self.peek_at(key).and_then(CacheEntry::stored)
     }
 
     /// The cached object of `key`, if it is a small collection that was decoded from this very buffer.
     pub fn decoded(&self, key: &Bytes, encoded: &Bytes) -> Option<StoredObject> {
-        let CachedObject::Decoded(stored) = &self.peek_at(key)?.object else { return None };
+        let CachedObject::Decoded(stored) = self.peek_at(key)?.separate()? else { return None };
         let is_small = matches!(&stored.header, Header::Collection(it) if !it.is_large());
         (is_small && std::ptr::eq(stored.encoded.as_ref(), encoded.as_ref()))
             .then(|| (**stored).clone())
@@ -314,7 +322,7 @@ impl Store {
 
     /// The cached header of `key`. This does not count as a use.
     pub fn peek_header(&self, key: &Bytes) -> Option<Header> {
-        self.peek_at(key).and_then(|entry| entry.object.header())
+        self.peek_at(key).and_then(CacheEntry::header)
     }
 
     /// The result of a read that returned this object at `wall_ms`.
@@ -355,16 +363,14 @@ impl Store {
     #[inline]
     pub fn note_read(&mut self, key: &Bytes, uptime_ms: u64) {
         if let Some(at) = self.find_again(key) {
-            self.cache.get_mut(at).read_tick =
-                u32::try_from(uptime_ms.div_ceil(READ_TICK_MS)).unwrap_or(u32::MAX);
+            self.cache.get_mut(at).set_read_tick(read_tick(uptime_ms));
         }
     }
 
     /// A lower bound on the seconds since a client last read `key` on this node.
     pub fn unread_s(&self, key: &Bytes, uptime_ms: u64) -> u32 {
-        let tick = self
-            .peek_at(key)
-            .map_or_else(|| self.cache.evicted_read_tick(), |entry| entry.read_tick);
+        let tick =
+            self.peek_at(key).map_or_else(|| self.cache.evicted_read_tick(), CacheEntry::read_tick);
         let unread_ms = uptime_ms.saturating_sub(u64::from(tick) * READ_TICK_MS);
         u32::try_from(unread_ms / 1_000).unwrap_or(u32::MAX)
     }
@@ -523,7 +529,7 @@ impl Store {
             return;
         }
         let keys = prefetched.iter().map(|prefetched| &prefetched.target.data_key);
-        let mut written = Vec::new();
+        let mut written = Vec::with_capacity(prefetched.iter().filter(|it| it.writes).count());
         self.cache.prefetch(keys, |number, (written_ms, expires_ms)| {
             let PrefetchedKey { target, writes } = prefetched[number];
             if *writes {

@@ -13,7 +13,6 @@ use moim_protocol::stored_vote::{self, Loan, split_string};
 use moim_storage::{Family, Write};
 
 use super::Store;
-use crate::cache::CachedObject;
 
 /// A loan ends this many milliseconds before its value expires.
 const MARGIN_MS: u64 = 10_000;
@@ -45,9 +44,8 @@ impl Store {
         for StepWrite { target, stored, .. } in writes {
             if stored.encoded.len() >= bytes_min
                 && let Some((_, new)) = split_string(&stored.encoded)
-                && let Some(CachedObject::Encoded(held)) =
-                    self.peek_at(&target.data_key).map(|it| &it.object)
-                && let Some((header, old)) = split_string(held)
+                && let Some(held) = self.peek_at(&target.data_key).filter(|it| !it.is_header())
+                && let Some((header, old)) = split_string(held.encoded())
                 && old == new
                 && let Ok(at) = entry.writes.binary_search_by(|it| it.key[..].cmp(target.key()))
             {
@@ -97,11 +95,7 @@ impl Store {
 
     /// Returns the Unix millisecond until which a key can lend the value of a write, if it has that value.
     fn lends_until_ms(&self, key: &Bytes, write: &EntryWrite) -> Option<u64> {
-        let (CachedObject::Encoded(held) | CachedObject::Header(held, _)) =
-            &self.peek_at(key)?.object
-        else {
-            return None;
-        };
+        let held = self.peek_at(key)?.encoded();
         let ((header, _), _) = split_string(held).zip(split_string(&write.object))?;
         let deadlines =
             [expiry_of(held), expiry_of(&write.object)].into_iter().filter(|&it| it != 0);

@@ -61,7 +61,7 @@ impl Store {
         let at = self.find_again(key);
         debug_assert!(at.is_some(), "the key was not looked up before the write");
         self.leased.note_change(key);
-        let held = at.and_then(|at| self.cache.get(at).object.header());
+        let held = at.and_then(|at| self.cache.get(at).header());
         if let Some((place, hash, user_key)) = keyspace::place_of(key) {
             let new = stored.as_ref().map(|stored| &stored.header);
             self.trees.change(place, (user_key, hash), held.as_ref(), new);
@@ -72,7 +72,7 @@ impl Store {
         {
             stored = self.replace_rows(key, held.as_ref(), stored);
         }
-        let held_bytes = at.map(|at| self.cache.get(at).object.record_bytes());
+        let held_bytes = at.map(|at| self.cache.get(at).record_bytes());
         self.count_change(key, held.as_ref().zip(held_bytes), stored.as_ref());
         self.joined.remove(key);
         let record = stored.as_ref().map(|stored| stored.encoded.clone());
@@ -83,7 +83,7 @@ impl Store {
             return record;
         };
         self.cache.replace(at, object);
-        self.cache.get_mut(at).batch = batch;
+        self.cache.get_mut(at).set_batch(batch);
         if is_used {
             self.cache.note_use(at);
         }
