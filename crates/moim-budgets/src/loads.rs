@@ -85,7 +85,8 @@ pub(crate) const LOADS: &[Load] = &[
     SET,
     Load::new("set-new-key", set_new).keys(2).checked_by(get_unread).aims(&[(CacheBytes, 160.0)]),
     named("set-shards", SET.pipelined().cluster(3, 4)),
-    named("set-alone", SET.alone()),
+    // The coordinator's copy shares a later sync.
+    named("set-alone", SET.alone()).aims(&[(Syncs, 2.3)]),
     named("set-pipelined", SET.pipelined())
         .aims(&[(LoggedBytes, 135.0 * REPLICAS), (Instructions, 36_000.0 - SET_OUTSIDE)]),
     Load::new("set-idle", set_short).checked_by(get_short).idle().aims(&[

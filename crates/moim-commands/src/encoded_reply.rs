@@ -93,6 +93,16 @@ impl EncodedReply {
         Some(split_array(&self.0)?.into_iter().map(Self).collect())
     }
 
+    /// Reports for each element of an array of strings and nulls whether it is a string.
+    pub fn visit_strings(&self, mut visit: impl FnMut(bool)) {
+        let Some((b'*', _, mut at)) = header(&self.0, 0) else { return };
+        while let Some((_, length, next)) = header(&self.0, at) {
+            let length = length.and_then(|it| usize::try_from(it).ok());
+            at = length.map_or(next, |it| it.saturating_add(next + 2));
+            visit(length.is_some());
+        }
+    }
+
     /// Parses the reply. Returns `None` if it is malformed.
     pub fn decode(&self) -> Option<Reply> {
         let mut at = 0;
@@ -207,6 +217,16 @@ mod tests {
             assert_eq!(split_array(&array), Some(elements.iter().map(encoded).collect()));
             assert_eq!(split_array(&array.slice(..array.len() - 1)), None);
             assert_eq!(split_array(&encoded(&Reply::NullArray)), None);
+        }
+    }
+
+    #[test]
+    fn strings_are_told_from_nulls() {
+        let array = Reply::Array(vec![Reply::word("_\r\n"), Reply::Null, Reply::word("")]);
+        for protocol in [Protocol::Resp2, Protocol::Resp3] {
+            let mut hits = Vec::new();
+            EncodedReply::of(&array, protocol).visit_strings(|is_hit| hits.push(is_hit));
+            assert_eq!(hits, [true, false, true]);
         }
     }
 

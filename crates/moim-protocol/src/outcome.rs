@@ -20,6 +20,9 @@ use crate::status::heat::HeatAnswer;
 pub enum Outcome {
     /// The result of an [`Action::Get`](crate::request::Action::Get).
     Found(Found),
+    /// The value of each key of an [`Action::GetEach`](crate::request::Action::GetEach). The list is empty if the client must
+    /// read the keys separately.
+    Strings(Vec<Option<Bytes>>),
     /// W replicas have stored a put or delete.
     Written {
         /// The context to pass with the next write, so that it replaces exactly this version.

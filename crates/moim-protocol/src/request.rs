@@ -1,8 +1,8 @@
 //! The requests of clients.
 
 use bytes::Bytes;
-use moim_commands::Expiry;
 use moim_commands::program::Access;
+use moim_commands::{Expiry, OwnedArguments};
 use moim_core::NamespaceId;
 use moim_core::object::{Context, Draft};
 use moim_core::quorum::Level;
@@ -41,6 +41,9 @@ pub enum Action {
     /// Like [`Self::Get`], which returns only the stub of a large collection. This also brings its elements to this
     /// node, unless they take more than [`COPIED_BYTES_MAX`](crate::found::COPIED_BYTES_MAX).
     Fetch,
+    /// Tries to do a [`Self::Get`] of each of these keys in one snapshot read. The first is the request's key. Returns
+    /// [`Outcome::Strings`](crate::outcome::Outcome::Strings).
+    GetEach(OwnedArguments),
     /// Asks how long ago a client last read the key. Returns [`Outcome::Idle`](crate::outcome::Outcome::Idle).
     Idle,
     /// Writes a value unconditionally. In a `siblings` namespace, it replaces only the versions

@@ -13,6 +13,7 @@ use moim_protocol::{Outcome, Request};
 
 use crate::blocking::Blocked;
 use crate::dispatch::Queued;
+use crate::joint_reads::JointReads;
 use crate::order::{LaneId, Order};
 use crate::table::Command;
 use crate::{Client, Router, Session, consistent, failure};
@@ -65,6 +66,7 @@ pub struct Routing {
     pub(crate) order: RefCell<Order<Queued>>,
     /// The programs that have their lanes but are not sent yet. It is `None` unless [`Connection::gather`] was called.
     pub(crate) gathered: RefCell<Option<Vec<(LaneId, Queued)>>>,
+    pub(crate) joint_reads: RefCell<JointReads>,
     /// The most jobs in the next batch of a run.
     pub(crate) batch_jobs_max: Cell<usize>,
     /// The approximate bytes of the commands and replies that a running task keeps.
@@ -82,6 +84,7 @@ impl Routing {
             has_wide_steps: true,
             order: RefCell::default(),
             gathered: RefCell::default(),
+            joint_reads: RefCell::default(),
             batch_jobs_max: Cell::new(usize::MAX),
             executing_bytes: Cell::default(),
         }

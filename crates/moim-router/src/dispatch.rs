@@ -287,6 +287,9 @@ impl Connection {
             return waiting.push_back(Queued { job, to });
         }
         drop(order);
+        if self.may_read_jointly(lane, &job) {
+            return self.read_jointly(lane, Queued { job, to });
+        }
         if job.is_program()
             && let Some(gathered) = &mut *self.gathered.borrow_mut()
         {
@@ -295,13 +298,14 @@ impl Connection {
         self.send(lane, Queued { job, to });
     }
 
-    /// Holds back programs until [`Self::send_gathered`], so that the pipelined programs share one step.
+    /// Holds back programs and reads until [`Self::send_gathered`], so that those of a pipeline share requests.
     pub fn gather(&self) {
         self.gathered.borrow_mut().get_or_insert_default();
     }
 
-    /// Sends the programs that have started since [`Self::gather`]. The client must call this before it waits.
+    /// Sends the jobs that have started since [`Self::gather`]. The client must call this before it waits.
     pub fn send_gathered(&self) {
+        self.send_joint_reads();
         for (lane, first) in self.gathered.take().unwrap_or_default() {
             if self.order.borrow().first_waiting(lane).is_some_and(|next| next.job.is_program()) {
                 self.order.borrow_mut().put_back(lane, std::iter::once(first));
@@ -313,7 +317,7 @@ impl Connection {
         self.advance_backlog();
     }
 
-    fn send(&self, lane: LaneId, Queued { job, to }: Queued) {
+    pub(crate) fn send(&self, lane: LaneId, Queued { job, to }: Queued) {
         let (connection, Job { request, shape, role }) = (self.clone(), job);
         if let Shape::Read(command) = shape {
             return self.send_read(lane, request, command, role, to);
@@ -423,11 +427,7 @@ impl Connection {
                 self.client.count_read(value.bulk().is_some());
             }
             (_, Reply::Encoded(values)) if shape.has_values() => {
-                values
-                    .elements()
-                    .iter()
-                    .flatten()
-                    .for_each(|value| self.client.count_read(value.bulk().is_some()));
+                values.visit_strings(|is_hit| self.client.count_read(is_hit));
             }
             _ => {}
         }

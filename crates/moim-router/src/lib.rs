@@ -18,7 +18,7 @@
 //! | [`route`], [`many`] | the path of a command with keys; commands that go key by key |
 //! | `order`, `dispatch` | the order of one connection's commands; sending them in that order |
 //! | `runs`, `batch` | ordered commands of several slots; sending several commands in one request |
-//! | `local_reads` | reads that the node answers at once |
+//! | `local_reads`, `joint_reads` | reads that the node answers at once; pipelined reads that share one request |
 //! | `program`, [`script`], [`transaction`] | programs, and the commands that make them |
 //! | [`blocking`] | commands that wait for keys |
 //! | [`keyspace`] | commands about all keys |
@@ -42,6 +42,7 @@ mod dispatch;
 mod divided;
 pub mod failure;
 mod host;
+mod joint_reads;
 pub mod keyspace;
 mod local_reads;
 pub mod many;

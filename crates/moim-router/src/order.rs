@@ -13,12 +13,12 @@
 //! overtakes one that may take a lock, and a command that may release a lock overtakes nothing of another kind. A script
 //! may do both. The connection stops taking commands until such a command can start.
 
+use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, VecDeque};
 
 use foldhash::fast::FixedState;
 use moim_core::NamespaceId;
-use moim_core::ring::Slot;
+use moim_core::ring::{SLOTS, Slot};
 
 /// A slot of a namespace. Without a slot, it stands for the programs across slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -65,6 +65,13 @@ impl Role {
 #[expect(clippy::disallowed_types, reason = "the hasher is fixed, and the map is never iterated")]
 type Lanes<T> = std::collections::HashMap<LaneId, VecDeque<T>, FixedState>;
 
+/// One bit for each slot.
+type SlotBits = Box<[u8; SLOTS as usize / 8]>;
+
+fn bit_of(slot: Slot) -> (usize, u8) {
+    ((slot.get() / 8).into(), 1 << (slot.get() % 8))
+}
+
 /// The requests of one connection that run or wait. `T` is a waiting request.
 #[derive(Debug)]
 pub(crate) struct Order<T> {
@@ -72,7 +79,7 @@ pub(crate) struct Order<T> {
     /// The roles of those requests, and how many have each.
     roles: Vec<(Role, u32)>,
     /// The slots that programs across slots have named since their lane was last idle.
-    spanned: BTreeSet<LaneId>,
+    spanned: Vec<(NamespaceId, SlotBits)>,
     /// The requests that have no lane yet, because they or earlier ones are ordered.
     pub(crate) backlog: VecDeque<T>,
 }
@@ -82,7 +89,7 @@ impl<T> Default for Order<T> {
         Self {
             lanes: Lanes::default(),
             roles: Vec::new(),
-            spanned: BTreeSet::new(),
+            spanned: Vec::new(),
             backlog: VecDeque::new(),
         }
     }
@@ -133,12 +140,25 @@ impl<T> Order<T> {
 
     /// Whether a program across slots may still use this slot.
     pub(crate) fn is_spanned(&self, lane: impl FnOnce() -> LaneId) -> bool {
-        !self.spanned.is_empty() && self.spanned.contains(&lane())
+        if self.spanned.is_empty() {
+            return false;
+        }
+        let LaneId(namespace, slot) = lane();
+        let Some((at, bit)) = slot.map(bit_of) else { return false };
+        self.spanned.iter().any(|(known, bits)| *known == namespace && bits[at] & bit != 0)
     }
 
     /// Records the slots of a program across slots.
     pub(crate) fn span(&mut self, lanes: impl Iterator<Item = LaneId>) {
-        self.spanned.extend(lanes);
+        for LaneId(namespace, slot) in lanes {
+            let known = self.spanned.iter().position(|it| it.0 == namespace).unwrap_or_else(|| {
+                self.spanned.push((namespace, Box::new([0; SLOTS as usize / 8])));
+                self.spanned.len() - 1
+            });
+            if let Some((at, bit)) = slot.map(bit_of) {
+                self.spanned[known].1[at] |= bit;
+            }
+        }
     }
 
     /// Counts a request until [`Self::leave`].

@@ -76,7 +76,10 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
 
 /// The command that these arguments call, if the router has it.
 pub fn find(arguments: Arguments<'_>) -> Option<&'static Command> {
-    named(arguments.get(0), None).or_else(|| named(arguments.get(0), Some(arguments.get(1))))
+    let common = COMMANDS[..2].iter().find(|command| arguments.is(0, command.name));
+    common
+        .or_else(|| named(arguments.get(0), None))
+        .or_else(|| named(arguments.get(0), Some(arguments.get(1))))
 }
 
 /// Looks up a command by name, ignoring case.

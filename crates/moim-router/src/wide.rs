@@ -42,6 +42,11 @@ impl Connection {
     /// The most keys that a step on many slots can take without holding them for seconds. Across groups, a conflict can
     /// make it lock each slot.
     pub(crate) fn quick_keys_max(&self, namespace: NamespaceId) -> usize {
+        if self.is_one_group(namespace) { GROUP_KEYS_MAX } else { ATOMIC_SLOTS_MAX }
+    }
+
+    /// Whether every node owns all keys of a namespace, and they form one fenced group.
+    pub(crate) fn is_one_group(&self, namespace: NamespaceId) -> bool {
         let node = &self.router.node;
         let members = node.record(|record| {
             let settled =
@@ -54,11 +59,7 @@ impl Connection {
                 && members.is_some_and(|members| (2..=usize::from(copies)).contains(&members))
                 && it.w.resolve(copies) > copies / 2
         };
-        if node.namespaces(|all| all.get(namespace).is_some_and(is_one_group)) {
-            GROUP_KEYS_MAX
-        } else {
-            ATOMIC_SLOTS_MAX
-        }
+        node.namespaces(|all| all.get(namespace).is_some_and(is_one_group))
     }
 
     /// Whether a script may name these keys together. On the cluster port they must share a slot.

@@ -62,6 +62,11 @@ impl LoopStats {
     pub(crate) fn observe(&self, outcome: &Outcome, took: Duration) {
         match outcome {
             Outcome::Found(found) => self.reads.observe(found.from_disk, took),
+            Outcome::Strings(values) => {
+                for _ in values {
+                    self.reads.observe(false, took);
+                }
+            }
             Outcome::Written { .. }
             | Outcome::Updated(_)
             | Outcome::Ran(_)

@@ -35,23 +35,15 @@ mod laws;
 pub use slice::Slice;
 pub use tree::{Cell, CellId, GROUPS, Place, Trees};
 
-use bytes::BufMut;
-
 use crate::NamespaceId;
 use crate::object::Stamp;
 
 /// Returns the hash that a version adds to its cell.
-pub fn entry_hash(namespace: NamespaceId, key: &[u8], Stamp { written, dot }: Stamp) -> u64 {
+pub fn entry_hash(namespace: NamespaceId, key: &[u8], stamp: Stamp) -> u64 {
     const IDENTITY_BYTES: usize = 4 + 8 + 8 + 8 + 4 + 8;
     let mut identity = [0_u8; IDENTITY_BYTES];
-    let mut fields = &mut identity[..];
-    fields.put_u32(namespace.0);
-    fields.put_u64(written.as_u64());
-    fields.put_u64(dot.actor.node.0);
-    fields.put_u64(dot.actor.epoch.run);
-    fields.put_u32(dot.actor.epoch.serial);
-    fields.put_u64(dot.counter);
-    debug_assert!(fields.is_empty(), "the identity did not fill its buffer");
+    identity[..4].copy_from_slice(&namespace.0.to_be_bytes());
+    identity[4..].copy_from_slice(&stamp.to_bytes());
     let seed = xxhash_rust::xxh3::xxh3_64(&identity);
     xxhash_rust::xxh3::xxh3_64_with_seed(key, seed)
 }

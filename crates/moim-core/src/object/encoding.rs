@@ -49,6 +49,7 @@ const _: () = assert!(
 const REVISED_HEADER_BYTES: usize = LWW_HEADER_BYTES + IDENTITY_BYTES;
 
 /// The size of the header that precedes a value.
+#[inline]
 fn header_bytes(is_revision: bool, has_item: bool) -> usize {
     let item_bytes = if has_item { ItemMeta::BYTES } else { 0 };
     item_bytes + if is_revision { REVISED_HEADER_BYTES } else { LWW_HEADER_BYTES }
@@ -56,11 +57,13 @@ fn header_bytes(is_revision: bool, has_item: bool) -> usize {
 
 /// Returns the expiry field of an encoded object without decoding it, in Unix milliseconds. For siblings this is the
 /// earliest deadline. It is 0 if nothing expires.
+#[inline]
 pub fn expiry_of(encoded: &[u8]) -> u64 {
     fixed_u64(encoded, 2)
 }
 
 /// Returns the timestamp of an encoded object's newest write, without decoding the object.
+#[inline]
 pub fn hlc_of(encoded: &[u8]) -> Hlc {
     Hlc::from_u64(fixed_u64(encoded, 10))
 }
@@ -81,6 +84,7 @@ pub fn is_plain_value(encoded: &[u8]) -> bool {
     )
 }
 
+#[inline]
 fn fixed_u64(encoded: &[u8], at: usize) -> u64 {
     let field = encoded.get(at..at + 8).and_then(|bytes| <[u8; 8]>::try_from(bytes).ok());
     field.map_or(0, u64::from_be_bytes)
@@ -130,7 +134,26 @@ impl Object {
 
 impl Header {
     /// Decodes the header of a last-writer-wins object. Returns `None` if the object is of another kind or is corrupt.
+    #[inline]
     pub fn of(encoded: &[u8]) -> Option<Self> {
+        // Most objects are independent writes of a value.
+        let Some(header @ [FORMAT, KIND_VALUE, ..]) = encoded.first_chunk::<LWW_HEADER_BYTES>()
+        else {
+            return Self::of_any_kind(encoded);
+        };
+        let Stamp { written, dot } = stamp(header[10..].first_chunk()?).ok()?;
+        Some(Self::Lww(Version {
+            written,
+            dot,
+            created_ms: fixed_u64(header, 46),
+            expires_ms: fixed_u64(header, 2),
+            content: Content::Value(()),
+            base: None,
+            item: ItemMeta::NONE,
+        }))
+    }
+
+    fn of_any_kind(encoded: &[u8]) -> Option<Self> {
         LwwHeader::of(encoded)?.parse(|_| (), encoded.len()).ok()
     }
 
@@ -143,6 +166,7 @@ impl Header {
 
 impl Version<()> {
     /// Returns the number of bytes before the value in its encoding.
+    #[inline]
     pub fn header_bytes(&self) -> usize {
         header_bytes(self.is_revision(), self.item != ItemMeta::NONE)
     }
@@ -226,6 +250,7 @@ impl<'encoded> LwwHeader<'encoded> {
 }
 
 /// Decodes the output of [`put_stamp`].
+#[inline]
 fn stamp(bytes: &[u8; IDENTITY_BYTES]) -> Result<Stamp, DecodeError> {
     let [.., a, b, c, d] = fixed_u64(bytes, 20).to_be_bytes();
     let epoch = Epoch { run: fixed_u64(bytes, 16), serial: u32::from_be_bytes([a, b, c, d]) };
@@ -345,9 +370,21 @@ pub(super) const IDENTITY_BYTES: usize = 8 + ACTOR_BYTES + 8;
 const ACTOR_BYTES: usize = 8 + 8 + 4;
 
 pub(super) fn put_stamp(bytes: &mut impl BufMut, stamp: Stamp) {
-    bytes.put_u64(stamp.written.as_u64());
-    put_actor(bytes, stamp.dot.actor);
-    bytes.put_u64(stamp.dot.counter);
+    bytes.put_slice(&stamp.to_bytes());
+}
+
+impl Stamp {
+    #[inline]
+    pub(crate) fn to_bytes(self) -> [u8; IDENTITY_BYTES] {
+        let Dot { actor, counter } = self.dot;
+        let mut bytes = [0; IDENTITY_BYTES];
+        bytes[..8].copy_from_slice(&self.written.as_u64().to_be_bytes());
+        bytes[8..16].copy_from_slice(&actor.node.0.to_be_bytes());
+        bytes[16..24].copy_from_slice(&actor.epoch.run.to_be_bytes());
+        bytes[24..28].copy_from_slice(&actor.epoch.serial.to_be_bytes());
+        bytes[28..].copy_from_slice(&counter.to_be_bytes());
+        bytes
+    }
 }
 
 pub(super) fn put_actor(bytes: &mut impl BufMut, actor: Actor) {
@@ -362,6 +399,7 @@ pub(super) fn actor(reader: &mut Reader) -> Result<Actor, DecodeError> {
     Ok(Actor { node, epoch })
 }
 
+#[inline]
 fn counter(counter: u64) -> Result<u64, DecodeError> {
     if counter == 0 || counter > COUNTER_MAX {
         Err(DecodeError::Invalid("dot counter"))

@@ -239,11 +239,7 @@ impl<V> Object<V> {
     /// expired values have been dropped, because those follow from the versions.
     pub fn digest(&self) -> u128 {
         match self {
-            Self::Lww(version) => {
-                let mut bytes = [0; encoding::IDENTITY_BYTES];
-                encoding::put_stamp(&mut &mut bytes[..], version.stamp());
-                xxhash_rust::xxh3::xxh3_128(&bytes)
-            }
+            Self::Lww(version) => xxhash_rust::xxh3::xxh3_128(&version.stamp().to_bytes()),
             Self::Collection(collection) => collection.digest(),
             Self::Siblings(siblings) => {
                 let mut bytes = Vec::with_capacity(64);

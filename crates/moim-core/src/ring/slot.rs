@@ -90,8 +90,7 @@ impl PartitionCount {
 /// Returns the part of a key that is hashed: the bytes between the first `{` and the next `}` if there are any, and
 /// otherwise the whole key.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    // Most keys have no tag, and `contains` checks many bytes at once.
-    if !key.contains(&b'{') {
+    if !has_brace(key) {
         return key;
     }
     let Some(open) = key.iter().position(|&byte| byte == b'{') else { return key };
@@ -99,6 +98,20 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     match tail.iter().position(|&byte| byte == b'}') {
         Some(length) if length > 0 => &tail[..length],
         _ => key,
+    }
+}
+
+/// Most keys have no tag, and are too short for `contains` to be fast. This looks for a zero byte in whole words.
+#[inline]
+fn has_brace(key: &[u8]) -> bool {
+    const ONES: u64 = u64::MAX / 0xff;
+    let has = |chunk: &[u8; 8]| {
+        let word = u64::from_le_bytes(*chunk) ^ (ONES * u64::from(b'{'));
+        word.wrapping_sub(ONES) & !word & (ONES << 7) != 0
+    };
+    match key.last_chunk::<8>() {
+        Some(last) => has(last) || key.as_chunks::<8>().0.iter().any(has),
+        None => key.contains(&b'{'),
     }
 }
 
@@ -146,6 +159,17 @@ const fn crc16_tables() -> [[u16; 256]; 4] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_brace_is_found_at_any_position() {
+        for length in 1..26 {
+            for (at, byte) in (0..length).flat_map(|at| (0..=u8::MAX).map(move |it| (at, it))) {
+                let mut key = vec![b'z'; length];
+                key[at] = byte;
+                assert_eq!(has_brace(&key), byte == b'{');
+            }
+        }
+    }
 
     #[test]
     fn slots_are_those_of_redis_cluster() {

@@ -42,7 +42,9 @@ impl Node {
         }
         let target = self.local_target(read.namespace, key)?;
         let copy = self.local_copy(&target, r, now, true)?;
-        if !copy.is_leased && self.coordinator.quorums_mut().needs_sample(now.mono_ms, &self.turn) {
+        if !copy.is_leased
+            && self.coordinator.quorums_mut().diverts_local_read(now.mono_ms, &self.turn)
+        {
             return None;
         }
         Some(self.answer_client(&target, &copy, read.is_use, now))

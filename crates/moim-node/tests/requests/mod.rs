@@ -82,6 +82,13 @@ impl World {
                 self.contexts.insert(format!("{key}'"), context);
                 "written".to_owned()
             }
+            Outcome::Strings(values) if values.is_empty() => "(read them separately)".to_owned(),
+            Outcome::Strings(values) => {
+                let texts = values
+                    .iter()
+                    .map(|it| String::from_utf8_lossy(it.as_deref().unwrap_or(b"nil")));
+                texts.collect::<Vec<_>>().join(" ")
+            }
             Outcome::Idle { seconds } => format!("unread for {seconds} s"),
             Outcome::Changes(changes) => format!("{changes:?}"),
             Outcome::Ran(ProgramResult::WatchedKeyChanged) => "changed meanwhile".to_owned(),
@@ -218,6 +225,7 @@ impl World {
                 let watched = option("watched").map(|key| (bytes(key), self.watched[key].clone()));
                 Action::Run(Box::new(programs::parse(words[0], &words[2..], watched)))
             }
+            "get-each" => Action::GetEach(moim_commands::OwnedArguments::of(&words[2..])),
             "peek" => Action::Peek,
             "idle" => Action::Idle,
             "inspect" => Action::Inspect,

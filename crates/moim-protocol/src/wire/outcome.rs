@@ -44,6 +44,7 @@ pub(super) fn put(out: &mut Vec<u8>, outcome: &Outcome) {
             }
         }
         Outcome::Found(_)
+        | Outcome::Strings(_)
         | Outcome::Idle { .. }
         | Outcome::Inspected(_)
         | Outcome::Keys(_)

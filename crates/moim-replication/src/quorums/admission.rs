@@ -243,7 +243,9 @@ fn check_pair(limit_bytes: u64, key: &[u8], value_bytes: u64) -> Result<(), Fail
 fn check_levels(action: &Action, r: Level, w: Level, sets: OwnerSets) -> Result<(), Failure> {
     let copies = sets.in_force;
     let asked = match action {
-        Action::Get | Action::Peek | Action::Fetch => [Some((Intent::Read, r)), None],
+        Action::Get | Action::Peek | Action::Fetch | Action::GetEach(_) => {
+            [Some((Intent::Read, r)), None]
+        }
         Action::Put { .. } | Action::Delete { .. } => [None, Some((Intent::Write, w))],
         Action::Update(_) | Action::Run(_) | Action::Pipeline(_) => {
             [Some((Intent::Read, r)), Some((Intent::Write, w)).filter(|_| !action.is_read())]
@@ -301,6 +303,7 @@ fn check_size(limit_bytes: u64, request: &Request) -> Result<(), Failure> {
         Action::Get
         | Action::Peek
         | Action::Fetch
+        | Action::GetEach(_)
         | Action::Idle
         | Action::Delete { .. }
         | Action::Run(_)

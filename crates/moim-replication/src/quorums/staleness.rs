@@ -37,6 +37,8 @@ pub(crate) struct Staleness {
     /// The number of reads until the next check.
     left: u64,
     last_mono_ms: Option<u64>,
+    /// When a local read last became a request in order to be sampled, until that sample is taken.
+    diverted_mono_ms: Option<u64>,
     checks: usize,
     pub(crate) view: StalenessView,
 }
@@ -77,6 +79,7 @@ impl Staleness {
             random: seed | 1,
             left: 0,
             last_mono_ms: None,
+            diverted_mono_ms: None,
             checks: 0,
             view: StalenessView::default(),
         }
@@ -102,6 +105,7 @@ impl Staleness {
             return false;
         }
         self.last_mono_ms = Some(mono_ms);
+        self.diverted_mono_ms = None;
         self.left = self.draw() % (2 * u64::from(one_in) - 1);
         true
     }
@@ -219,12 +223,38 @@ fn covers(object: &Header, version: &Version<()>) -> bool {
 
 impl Quorums {
     /// Whether a read that needs no operation must have one, so that it is sampled.
-    pub fn needs_sample(&mut self, mono_ms: u64, turn: &Turn) -> bool {
+    pub(super) fn needs_sample(&mut self, mono_ms: u64, turn: &Turn) -> bool {
         self.staleness.is_due(
             mono_ms,
             turn.options.staleness_one_in,
             turn.options.staleness_checks_max,
         )
+    }
+
+    /// The same for a read between two turns. One such read suffices, although the sample stays due until the next turn.
+    pub fn diverts_local_read(&mut self, mono_ms: u64, turn: &Turn) -> bool {
+        self.needs_sample(mono_ms, turn)
+            && self.staleness.diverted_mono_ms.replace(mono_ms) != Some(mono_ms)
+    }
+
+    /// Returns the position of the read to sample among so many reads, if there is one.
+    pub fn sample_among(&mut self, reads: usize, turn: &Turn) -> Option<usize> {
+        let (one_in, checks_max) =
+            (turn.options.staleness_one_in, turn.options.staleness_checks_max);
+        (0..reads).find(|_| self.staleness.samples(turn.now.mono_ms, one_in, checks_max))
+    }
+
+    /// Checks a sampled read that this node and `peer` have answered.
+    pub fn check_sample(
+        &mut self,
+        admitted: &AdmittedRequest,
+        (target, answer): (Target, Option<Header>),
+        peer: NodeId,
+        turn: &mut Turn,
+    ) {
+        let others = admitted.owners.iter().copied().filter(|&it| it != peer && it != turn.own());
+        let op = StalenessOp::new(admitted, admitted.admitted_wall_ms, answer, others);
+        self.check_staleness(StalenessOp { target, ..op }, turn);
     }
 
     /// Starts a check by asking the owners that did not take part in the read.

@@ -532,6 +532,7 @@ fn answer_of(outcome: Outcome) -> Answer {
         unasked @ (Outcome::Inspected(_)
         | Outcome::Updated(_)
         | Outcome::Pipeline(_)
+        | Outcome::Strings(_)
         | Outcome::Idle { .. }
         | Outcome::Keys(_)
         | Outcome::Counts(_)

@@ -57,6 +57,9 @@ impl Delivery {
             Err(failure) => return self.quorums.finish(origin, Outcome::Failed(failure), turn),
         };
         debug_assert!(admitted.sets.in_force > 0, "the request has no owner");
+        if let Action::GetEach(_) = request.action {
+            return self.get_each(Job { origin, admitted }, request, turn);
+        }
         if origin.is_of_client() && request.action.is_of_key() {
             turn.heat.count(&admitted.target);
             let mut is_wide = needs_wide_step(&request, &admitted, turn);
@@ -148,6 +151,7 @@ impl Delivery {
         match action {
             Action::Get => self.quorums.read_or_share(job, turn),
             Action::Peek | Action::Fetch => self.quorums.begin_read(job, turn),
+            Action::GetEach(_) => self.decline_each(job, turn),
             Action::Idle => self.quorums.begin_idle(job, turn),
             Action::Put { value, expiry, context } => {
                 self.quorums.begin_put(job, value, expiry, context, turn);

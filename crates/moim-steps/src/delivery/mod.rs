@@ -13,7 +13,7 @@
 //! | `handover` | returning slots to a node that has restarted |
 //! | `leaders` | the rules for all requests that go to a leader |
 //! | `attempts` | taking a request to the leader that fences its step |
-//! | `snapshot_reads` | answering `MGET` from this node's copies and one digest of a peer, without a step |
+//! | `snapshot_reads` | answering `MGET` and pipelined `GET`s from this node's copies and one digest of a peer, without a step |
 //! | `submission` | taking a request in a consistent namespace to the leader of its group |
 //! | `recovery` | the requests with which an owner recovers from a restart or a dropped vote |
 //! | `operations` | the table of requests that wait for another node |

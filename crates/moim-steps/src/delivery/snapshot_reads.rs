@@ -7,8 +7,11 @@
 //!
 //! Each time, every copy must be *free*: the replica would return it to a plain read at once. In any other case the request
 //! goes to its leader. The read holds no value while it waits.
+//!
+//! The plain reads of an [`Action::GetEach`] need no common moment. They take their values in step 1 and skip step 3, so each
+//! is an ordinary quorum read. If they fail, the router reads the keys separately.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use moim_commands::events::Class;
 use moim_commands::program::ProgramResult;
 use moim_commands::{Arguments, Reply};
@@ -20,9 +23,9 @@ use moim_protocol::digests::{SnapshotDigest, SnapshotKeys};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::program::Program;
 use moim_protocol::rule::FenceRule;
-use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin};
+use moim_state::store::CacheEntry;
 use moim_state::turn::{Task, Timer, Turn, expires_between};
 
 use super::{Delivery, Operation};
@@ -32,6 +35,9 @@ const OBJECT_BYTES_MAX: usize = 512 << 10;
 
 /// A read needs this many times `read_retry_ms` until its deadline, so that most of its time remains for a step.
 const RETRY_TIMES_MIN: u64 = 4;
+
+/// The short values of a read share a buffer, which has this many bytes for each key at first.
+const ROOM_BYTES: usize = 64;
 
 /// A snapshot read in progress.
 #[derive(Debug)]
@@ -45,6 +51,9 @@ pub(super) struct SnapshotOp {
     /// The digest of this node's copies and the store's count of ended holds, when the peer was asked.
     digest: SnapshotDigest,
     ended_holds: u64,
+    /// The values of an [`Action::GetEach`], and its read that is sampled for staleness.
+    values: Vec<Option<Bytes>>,
+    sample: Option<(Target, Option<Header>)>,
 }
 
 /// A key as a command on strings sees it.
@@ -55,20 +64,18 @@ enum Content {
 }
 
 impl Content {
-    fn of(stored: Option<StoredObject>, wall_ms: u64) -> Self {
-        let Some(mut stored) = stored.filter(|it| it.is_live(wall_ms)) else {
-            return Self::Missing;
-        };
-        match &stored.header {
-            Header::Lww(version) => {
-                bytes::Buf::advance(&mut stored.encoded, version.header_bytes());
-                Self::String(stored.encoded)
+    #[inline]
+    fn of(entry: &CacheEntry, copy: Option<&Header>, wall_ms: u64, room: &mut BytesMut) -> Self {
+        match copy {
+            Some(Header::Lww(version)) if version.is_live(wall_ms) => {
+                Self::String(entry.value(version.header_bytes(), room))
             }
-            Header::Collection(collection) => {
+            Some(Header::Collection(collection)) if collection.is_live(wall_ms) => {
                 let string = collection.as_string().and_then(|it| it.value().cloned());
                 string.map_or(Self::OtherType, Self::String)
             }
-            Header::Siblings(_) => Self::OtherType,
+            Some(Header::Siblings(_)) => Self::OtherType,
+            Some(Header::Lww(_) | Header::Collection(_)) | None => Self::Missing,
         }
     }
 }
@@ -115,12 +122,8 @@ fn run(program: &Program, contents: &mut std::slice::IterMut<'_, Content>) -> Op
 }
 
 impl SnapshotOp {
-    /// Takes the first digest. Returns the keys for the peer, unless the request needs a step.
-    fn begin(
-        &mut self,
-        mut is_free: impl FnMut(&Target, Option<&Header>, BatchId, &mut Turn) -> bool,
-        turn: &mut Turn,
-    ) -> Option<SnapshotKeys> {
+    /// Returns the persisted keys, if all are valid and have the same owners.
+    fn keys(&self, turn: &Turn) -> Option<SnapshotKeys> {
         let (admitted, namespace) = (&self.job.admitted, self.request.namespace);
         let scope = turn.placement.scope_of(admitted.target.place());
         let has_all = scope.partitions().len() == usize::from(turn.placement.partition_count());
@@ -129,15 +132,42 @@ impl SnapshotOp {
             let is_valid = !is_hidden(key) && key.len() as u64 <= admitted.pair_bytes_max;
             (is_valid && (has_all || scope.contains(partition))).then_some(partition)
         };
+        if let Action::GetEach(names) = &self.request.action {
+            return SnapshotKeys::new(namespace, names.borrow().skip(0), locate);
+        }
         let names = self.request.action.programs().iter().flat_map(|it| command_of(it).skip(1));
-        let keys = SnapshotKeys::new(namespace, names, locate)?;
+        SnapshotKeys::new(namespace, names, locate)
+    }
+
+    fn is_plain(&self) -> bool {
+        matches!(self.request.action, Action::GetEach(_))
+    }
+
+    /// Takes the first digest. Returns the keys for the peer, unless the request needs another path.
+    fn begin(
+        &mut self,
+        mut is_free: impl FnMut(&Target, Option<&Header>, BatchId, &mut Turn) -> bool,
+        turn: &mut Turn,
+    ) -> Option<SnapshotKeys> {
+        let keys = self.keys(turn)?;
         self.targets = keys.targets()?;
         turn.store.prefetch_keys(self.targets.iter().map(|it| &it.data_key));
+        let values = if self.is_plain() { self.targets.len() } else { 0 };
+        self.values.reserve(values);
+        let mut room = BytesMut::with_capacity(values * ROOM_BYTES);
         let mut bytes = 0;
         for target in &self.targets {
-            let (stored, batch) = turn.store.cached(&target.data_key)?;
-            let copy = stored.as_ref().map(|it| &it.header);
-            bytes += stored.as_ref().map_or(0, |it| it.encoded.len());
+            let entry = turn.store.read(&target.data_key, turn.uptime_ms())?;
+            let (header, batch) = (entry.header(), entry.batch());
+            let copy = header.as_ref();
+            bytes += entry.record_bytes();
+            if values > 0 {
+                match Content::of(entry, copy, self.job.admitted.admitted_wall_ms, &mut room) {
+                    Content::Missing => self.values.push(None),
+                    Content::String(value) => self.values.push(Some(value)),
+                    Content::OtherType => return None,
+                }
+            }
             if bytes > OBJECT_BYTES_MAX
                 || copy.is_some_and(|it| needs_step(target, it, turn))
                 || !is_free(target, copy, batch, turn)
@@ -166,17 +196,18 @@ impl SnapshotOp {
         let checks_expiry = begun_ms < now_ms && turn.keeps(FenceRule::SnapshotUnexpired);
         let mut digest = SnapshotDigest::default();
         let mut contents = Vec::with_capacity(self.targets.len());
+        let mut room = BytesMut::with_capacity(self.targets.len() * ROOM_BYTES);
         for target in &self.targets {
-            let (stored, batch) = turn.store.cached(&target.data_key)?;
-            let copy = stored.as_ref().map(|it| &it.header);
+            let entry = turn.store.read(&target.data_key, turn.uptime_ms())?;
+            let (header, batch) = (entry.header(), entry.batch());
+            let copy = header.as_ref();
+            contents.push(Content::of(entry, copy, begun_ms, &mut room));
             let has_expired =
                 checks_expiry && copy.is_some_and(|it| expires_between(it, begun_ms, now_ms));
             if has_expired || !is_free(target, copy, batch, turn) {
                 return None;
             }
-            turn.store.note_read(&target.data_key, turn.uptime_ms());
             digest.push(copy);
-            contents.push(Content::of(stored, begun_ms));
         }
         (digest == self.digest || !turn.keeps(FenceRule::SnapshotUnchanged)).then_some(contents)
     }
@@ -194,11 +225,22 @@ impl SnapshotOp {
         for (target, content) in self.targets.iter().zip(&contents) {
             turn.limits.note_use(target, !matches!(content, Content::Missing), 1);
         }
-        let count = contents.len() as u64;
-        turn.stats.replica_requests += count;
-        turn.stats.cache_hits += count;
-        turn.stats.batched_reads += count;
         Some(outcome)
+    }
+
+    /// Takes the values of an [`Action::GetEach`], and counts each key as a request.
+    fn take_values(&mut self, turn: &mut Turn) -> Option<Outcome> {
+        if self.job.admitted.record != turn.placement.version() {
+            return None;
+        }
+        for (target, value) in self.targets.iter().zip(&self.values) {
+            turn.heat.count(target);
+            turn.limits.note_use(target, value.is_some(), 1);
+        }
+        let count = self.values.len() as u64;
+        turn.stats.reads += count;
+        turn.limits.meter(self.request.namespace).traffic.requests += count;
+        Some(Outcome::Strings(std::mem::take(&mut self.values)))
     }
 }
 
@@ -210,18 +252,40 @@ impl Delivery {
         request: &Request,
         turn: &Turn,
     ) -> Option<NodeId> {
-        let (admitted, programs) = (&job.admitted, request.action.programs());
-        let needed_ms = RETRY_TIMES_MIN * u64::from(turn.options.read_retry_ms);
+        let programs = request.action.programs();
         // The router sends a single key as a program only if a plain read cannot answer it.
         let fits = (programs.len() > 1 || programs.iter().any(|it| it.keys.len() > 1))
-            && programs.iter().all(reads_strings)
-            && matches!(job.origin, Origin::Client(_))
+            && programs.iter().all(reads_strings);
+        if fits { self.peer_for(job, request, turn) } else { None }
+    }
+
+    fn peer_for(&self, job: &Job, request: &Request, turn: &Turn) -> Option<NodeId> {
+        let admitted = &job.admitted;
+        let needed_ms = RETRY_TIMES_MIN * u64::from(turn.options.read_retry_ms);
+        let fits = matches!(job.origin, Origin::Client(_))
             && turn.has_owner_sets()
             && admitted.sets.are_few()
             && admitted.sets.majority_reaches(admitted.r, &admitted.centres)
             && admitted.deadline_mono_ms >= turn.now.mono_ms + needed_ms
             && turn.notifier(request.namespace).is_none_or(|it| !it.classes.has(Class::Miss));
         if fits { self.quorums.fast_read_peer(admitted, turn) } else { None }
+    }
+
+    /// Starts an [`Action::GetEach`].
+    pub(super) fn get_each(&mut self, job: Job, request: Request, turn: &mut Turn) {
+        if job.admitted.needs_r() == 2
+            && job.admitted.has_fenced_steps()
+            && !turn.placement.is_consistent(request.namespace)
+            && let Some(peer) = self.peer_for(&job, &request, turn)
+        {
+            self.begin_snapshot(job, request, peer, turn);
+        } else {
+            self.decline_each(job, turn);
+        }
+    }
+
+    pub(super) fn decline_each(&mut self, job: Job, turn: &mut Turn) {
+        self.quorums.finish(job.origin, Outcome::Strings(Vec::new()), turn);
     }
 
     pub(super) fn begin_snapshot(
@@ -239,6 +303,8 @@ impl Delivery {
             targets: Vec::new(),
             digest: SnapshotDigest::default(),
             ended_holds: turn.store.ended_holds,
+            values: Vec::new(),
+            sample: None,
         };
         let late_ms = turn.now.mono_ms + self.quorums.hedge_delay_ms(peer, turn);
         let id = self.register(late_ms, Operation::Snapshot(Box::new(op)), turn);
@@ -253,10 +319,12 @@ impl Delivery {
         turn: &mut Turn,
     ) {
         let Some(Operation::Snapshot(op)) = self.operations.get_mut(id) else { return };
-        match op.begin(is_free, turn) {
-            Some(keys) => turn.send_plain(op.peer, Message::ReadSnapshot(id, keys)),
-            None => self.give_up_snapshot(id, turn),
+        let Some(keys) = op.begin(is_free, turn) else { return self.give_up_snapshot(id, turn) };
+        if let Some(at) = self.quorums.sample_among(op.values.len(), turn) {
+            let target = &op.targets[at];
+            op.sample = Some((target.clone(), turn.store.peek_header(&target.data_key)));
         }
+        turn.send_plain(op.peer, Message::ReadSnapshot(id, keys));
     }
 
     /// Handles the peer's reply.
@@ -271,18 +339,27 @@ impl Delivery {
         if !matches!(self.operations.get(id), Some(Operation::Snapshot(op)) if op.peer == from) {
             return;
         }
-        let Some(Operation::Snapshot(op)) = self.operations.remove(id) else { return };
+        let Some(Operation::Snapshot(mut op)) = self.operations.remove(id) else { return };
         self.quorums.observe_read(from, op.asked_mono_ms, turn);
-        if digest.is_some_and(|it| it == op.digest || !turn.keeps(FenceRule::SnapshotEqual))
-            && let Some(contents) = op.contents(is_free, turn)
-            && let Some(outcome) = op.outcome(contents, turn)
-        {
-            let now_ms = turn.now.mono_ms;
-            turn.rate_limiter.observe(now_ms, now_ms - op.job.admitted.started_mono_ms);
-            self.quorums.finish(op.job.origin, outcome, turn);
-        } else {
-            self.read_in_step(*op, turn);
+        if digest.is_none_or(|it| it != op.digest && turn.keeps(FenceRule::SnapshotEqual)) {
+            return self.fall_back(*op, turn);
         }
+        let outcome = if op.is_plain() {
+            op.take_values(turn)
+        } else {
+            op.contents(is_free, turn).and_then(|contents| op.outcome(contents, turn))
+        };
+        let Some(outcome) = outcome else { return self.fall_back(*op, turn) };
+        let count = op.targets.len() as u64;
+        turn.stats.replica_requests += count;
+        turn.stats.cache_hits += count;
+        turn.stats.batched_reads += count;
+        if let Some(sample) = op.sample.take() {
+            self.quorums.check_sample(&op.job.admitted, sample, from, turn);
+        }
+        let now_ms = turn.now.mono_ms;
+        turn.rate_limiter.observe(now_ms, now_ms - op.job.admitted.started_mono_ms);
+        self.quorums.finish(op.job.origin, outcome, turn);
     }
 
     /// Stops waiting for a silent peer after the delay of a hedge, and for a busy one after `read_retry_ms`.
@@ -302,17 +379,20 @@ impl Delivery {
             return self.operations.insert(id, Operation::Snapshot(op));
         }
         self.quorums.observe_read(op.peer, op.asked_mono_ms, turn);
-        self.read_in_step(*op, turn);
+        self.fall_back(*op, turn);
     }
 
-    /// Sends the request of a snapshot read to its leader.
+    /// Sends the request of a snapshot read to its leader, or back to the router.
     pub(super) fn give_up_snapshot(&mut self, id: OpId, turn: &mut Turn) {
         if let Some(Operation::Snapshot(op)) = self.operations.remove(id) {
-            self.read_in_step(*op, turn);
+            self.fall_back(*op, turn);
         }
     }
 
-    fn read_in_step(&mut self, op: SnapshotOp, turn: &mut Turn) {
+    fn fall_back(&mut self, op: SnapshotOp, turn: &mut Turn) {
+        if op.is_plain() {
+            return self.decline_each(op.job, turn);
+        }
         let SnapshotOp { job, request, peer, .. } = op;
         if turn.now.mono_ms < job.admitted.deadline_mono_ms {
             return self.begin_attempts(job, request, turn);

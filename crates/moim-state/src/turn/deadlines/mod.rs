@@ -119,6 +119,9 @@ pub fn key_deadline_ms(header: &Header) -> Option<u64> {
     if let Header::Collection(collection) = header {
         return Some(collection.expires_ms()).filter(|&it| it != 0 && it != u64::MAX);
     }
+    if matches!(header, Header::Lww(version) if version.expires_ms == 0) {
+        return None;
+    }
     let values = header.version_headers().filter(|version| version.content != Content::Deleted);
     let latest = values
         .map(|version| if version.expires_ms == 0 { u64::MAX } else { version.expires_ms })
