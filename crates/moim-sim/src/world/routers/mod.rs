@@ -188,6 +188,9 @@ impl World {
     }
 
     pub(super) fn reply_to_router(&mut self, node: usize, id: RequestId, mut outcome: Outcome) {
+        if let Outcome::Strings(values) = &outcome {
+            self.count(if values.is_empty() { "joint reads declined" } else { "joint reads" });
+        }
         let Some(running) = self.routers.by_node.get_mut(&node) else { return };
         match &mut outcome {
             Outcome::Found(found) => found.hide_unfinished(),

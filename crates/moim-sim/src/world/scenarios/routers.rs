@@ -24,6 +24,49 @@ fn a_write_through_another_node_aborts_a_watching_transaction() {
 }
 
 #[test]
+fn pipelined_reads_see_every_acknowledged_or_returned_value() {
+    let reads: Vec<_> = (0..8).map(|key| format!("get k{key}")).collect();
+    let mut outcomes = [0, 0];
+    for seed in 1..=6 {
+        let mut world = super::founded_with_spare(seed, 3);
+        let mut random = Random::new(seed);
+        let [readers, writers] =
+            [(); 2].map(|()| [0, 1, 2].map(|node| world.connect(node, NamespaceId(0)).unwrap()));
+        let mut floors = [0_i64; 8];
+        for number in 1..60 {
+            let (key, writer) = (random.index(8), &writers[random.index(3)]);
+            let name = ["set", "getset"][random.index(2)];
+            world.send_commands(writer, &[format!("{name} k{key} {number}")]);
+            let mut is_writing = true;
+            while is_writing {
+                if let Some(Received::Reply(reply)) = writer.receive() {
+                    assert!(!reply.is_error(), "{reply:?}");
+                    (floors[key], is_writing) = (number, false);
+                }
+                let replies = world.call(&readers[random.index(3)], &reads);
+                assert_eq!(replies.len(), reads.len());
+                for (floor, reply) in floors.iter_mut().zip(replies) {
+                    let value = match reply {
+                        Reply::Null => 0,
+                        Reply::Bulk(text) => moim_commands::number::integer(&text).unwrap(),
+                        other => panic!("{other:?}"),
+                    };
+                    assert!(
+                        value == *floor || value == number,
+                        "seed {seed}: {value} after {floor}"
+                    );
+                    *floor = value;
+                }
+            }
+        }
+        for (sum, name) in outcomes.iter_mut().zip(["joint reads", "joint reads declined"]) {
+            *sum += world.tally.get(name).copied().unwrap_or(0);
+        }
+    }
+    assert!(outcomes.iter().all(|&count| count > 20), "{outcomes:?}");
+}
+
+#[test]
 fn a_blocking_pop_ends_at_its_timeout_or_with_its_node() {
     let mut world = founded(1);
     let (connection, began_us) = (world.connect(0, NamespaceId(0)).unwrap(), world.now_us);
