@@ -14,7 +14,7 @@ const SHARING_KEYS_MIN: usize = 8;
 
 /// A program on several slots locks each of them if it has more keys than this. One step would hold up its whole
 /// group for too long, while a wide step locks only the program's own keys.
-pub const GROUP_KEYS_MAX: usize = 8_192;
+pub const GROUP_KEYS_MAX: usize = 16_384;
 /// The same for the bytes of its commands.
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
 

@@ -18,7 +18,7 @@ use moim_protocol::update::Update;
 use moim_state::turn::Turn;
 use moim_state::wanted::Wanted;
 
-/// How often one program may run again because it used keys that it did not declare.
+/// How often one program may run again because it used keys that it did not declare. It gets more rounds while it has time.
 pub(crate) const ROUNDS_MAX: u32 = 100;
 
 /// The commands of one run.
@@ -61,6 +61,8 @@ pub(crate) struct Runner {
     pub(crate) now_ms: u64,
     /// How often this work has already ended with [`Run::Load`].
     pub(crate) rounds: u32,
+    /// Whether the request has time for rounds beyond [`ROUNDS_MAX`].
+    pub(crate) has_time: bool,
     pub(crate) edits: Edits,
     /// Whether the run ends with [`Run::Deferred`] instead of waiting for a page.
     pub(crate) may_defer: bool,
@@ -91,7 +93,14 @@ pub(crate) fn new_keys(
 impl Runner {
     /// The conditions for the first run of some work.
     pub(crate) fn new(now_ms: u64, edits: Edits) -> Self {
-        Self { now_ms, rounds: 0, edits, may_defer: true, may_use_background: false }
+        Self {
+            now_ms,
+            rounds: 0,
+            has_time: false,
+            edits,
+            may_defer: true,
+            may_use_background: false,
+        }
     }
 
     /// Runs a client's work. `is_unchanged` says whether a key was stored as its client has watched it.
@@ -171,7 +180,7 @@ impl Runner {
         };
         if let Some(outcome) = outcome.filter(|_| unread.is_empty()) {
             Run::Done(outcome)
-        } else if self.rounds < ROUNDS_MAX {
+        } else if self.rounds < ROUNDS_MAX || self.has_time {
             Run::Load(unread)
         } else {
             Run::Rejected(too_many_rounds())
@@ -219,8 +228,8 @@ pub(crate) fn outcome_of_miss(miss: Miss, own: NodeId, options: &Options) -> Out
 
 fn too_many_rounds() -> Outcome {
     outcome_of(Refusal::Other(Reply::error(format!(
-        "{} that it does not declare in more than {ROUNDS_MAX} rounds of reading; \
-         nothing was changed. Name them as KEYS",
+        "{} that it does not declare one after another, and has no time left to read more; \
+         nothing was changed. Name them as KEYS, or divide the work between several calls",
         StepLimit::Rounds
     ))))
 }

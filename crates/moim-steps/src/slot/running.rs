@@ -22,6 +22,10 @@ use crate::runner::{self, Edits, Run, Runner, Work};
 /// A step runs no further program once its writes or its replies reach this many bytes.
 const STEP_BYTES: u64 = 4 << 20;
 
+/// Making and storing the object of a key takes about this many nanoseconds. A program with few keys is quick anyway.
+const KEY_NS: u64 = 10_000;
+const FEW_KEYS: u64 = 1_024;
+
 impl Step {
     /// Runs the next program of a request, or its update.
     fn run_one(
@@ -61,6 +65,9 @@ impl Step {
         };
         let runner = Runner {
             rounds: self.rounds,
+            // The group waits for this step, so the other half of the timeout is left for its queue.
+            has_time: turn.now.mono_ms + u64::from(waiter.admitted.waited_ms(turn.now.mono_ms))
+                < waiter.admitted.deadline_mono_ms,
             may_use_background: true,
             ..Runner::new(turn.now.wall_ms, Edits::Joined)
         };
@@ -71,7 +78,8 @@ impl Step {
         if let Some(fencing) = &mut self.fencing
             && !waiter.next_program().is_some_and(Program::has_script)
         {
-            fencing.work_ns += self.keys.spent_ns();
+            let keys = waiter.next_program().map_or(0, |it| it.keys.len() as u64);
+            fencing.work_ns += self.keys.spent_ns() + keys.saturating_sub(FEW_KEYS) * KEY_NS;
         }
         self.unless_too_large(run, waiter)
     }

@@ -37,6 +37,9 @@ const BATCH_ROUNDS_MAX: u32 = 6;
 /// the requests for its own keys.
 const ROUNDS_FACTOR: u32 = 10;
 
+/// It may take any number of rounds in its first so many milliseconds.
+const DISCOVERY_MS: u64 = 30_000;
+
 /// A run starts no further program after this much work, in nanoseconds.
 const RUN_NS_MAX: u64 = 50_000_000;
 
@@ -72,6 +75,10 @@ impl Trial {
 }
 
 impl Step {
+    fn has_time_for_rounds(&self, turn: &Turn) -> bool {
+        turn.now.mono_ms < self.started_mono_ms + DISCOVERY_MS
+    }
+
     fn new_trial(&mut self, limit: usize, turn: &Turn) -> Trial {
         let across_slots =
             |rules| Rules { slot: None, reads_before_writes: true, renames_pages: false, ..rules };
@@ -82,7 +89,7 @@ impl Step {
             turn,
         );
         // In the last round the runner rejects a program that meets unread keys, so its writes must be undone.
-        if self.rounds <= ROUNDS_FACTOR * runner::ROUNDS_MAX {
+        if self.rounds <= ROUNDS_FACTOR * runner::ROUNDS_MAX || self.has_time_for_rounds(turn) {
             keys = keys.for_trial();
         }
         preview::offer(&mut keys, self.rounds, self.terms.namespace, Stored::SomeKeys, turn);
@@ -159,6 +166,7 @@ impl Step {
         }
         let runner = Runner {
             rounds: (self.rounds - 1) / ROUNDS_FACTOR,
+            has_time: self.has_time_for_rounds(turn),
             ..Runner::new(trial.now_ms, Edits::Joined)
         };
         let run = runner.run(
