@@ -22,7 +22,7 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "scan" -2 [READONLY] (0 0 0) {VARIES SPECIAL_REQUEST} Generic "2.8.0" scan, "Lists keys, a page at a time.";
     "dbsize" 1 [READONLY FAST ON_KEYSPACE] (0 0 0) {ALL_SHARDS AGG_SUM} Server "1.0.0" dbsize, "Counts the keys of the namespace.";
     "randomkey" 1 [READONLY] (0 0 0) {ALL_SHARDS VARIES} Generic "1.0.0" randomkey, "Returns a random key.";
-    "flushdb" -1 [WRITE DANGEROUS ON_KEYSPACE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "1.0.0" flushdb, "Deletes all keys of the namespace, one by one.",
+    "flushdb" -1 [WRITE DANGEROUS ON_KEYSPACE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "1.0.0" flushdb, "Deletes all keys of the namespace.",
         events: Events::Silent;
     "ping" -1 [FAST] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Connection "1.0.0" ping, "Returns PONG, or its argument.";
     "echo" 2 [LOADING STALE FAST] (0 0 0) Connection "1.0.0" echo, "Returns its argument.";
@@ -156,6 +156,21 @@ fn flushdb(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
         keys.delete(&key)?;
     }
     Ok(Reply::OK)
+}
+
+impl Keys {
+    /// Runs a script's `FLUSHALL`. The step empties its own namespace, and the client's node then empties the others.
+    pub fn flush_all(&mut self, arguments: Arguments<'_>) -> Reply {
+        // An older node rejects the script here.
+        let consent = self.ask_client_node(arguments);
+        if consent.is_error() {
+            return consent;
+        }
+        let row = COMMANDS.iter().find(|it| it.name == "flushdb").expect("the table has FLUSHDB");
+        let reply = row.call(self, arguments);
+        self.flushes_all |= !reply.is_error();
+        reply
+    }
 }
 
 fn ping(_keys: &mut Keys, arguments: Arguments<'_>) -> Answer {

@@ -290,16 +290,17 @@ fn one_entry_does_not_wake_all_consumers_of_a_group() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_flush_resumes_after_a_failure() -> Result<()> {
-    const KEYS: usize = 3_000;
+    // A flush deletes so few keys one by one.
+    const KEYS: usize = 250;
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     let mut client = cluster.redis_at(1, "ALL")?;
-    fill(&mut client, "MSET", KEYS, 500, |at| format!("{{{}}}{at} value", at % 30))?;
+    fill(&mut client, "MSET", KEYS, 50, |at| format!("{{{}}}{at} value", at % 30))?;
     ensure!(array_length(client.expect(&["KEYS", "*"])?)? == KEYS);
     cluster.slow_disks("commit=200ms")?;
     thread::scope(|scope| {
         let flush = scope.spawn(|| client.call(&["FLUSHDB"]));
         wait_until("the flush has finished a page", || {
-            Ok(matches!(cluster.call(2, &["DBSIZE"])?, Reply::Integer(..2_700)))
+            Ok(matches!(cluster.call(2, &["DBSIZE"])?, Reply::Integer(..225)))
         })?;
         cluster.cut(3)?;
         eventually("a request of the flush has failed", || {

@@ -54,6 +54,7 @@ mod presets;
 mod pubsub;
 mod read_leases;
 mod recovery;
+mod replacements;
 mod ring_checks;
 mod rspamd;
 mod scaling;

@@ -66,3 +66,36 @@ fn no_client_sees_a_part_of_a_large_mset_or_of_a_transaction_with_flushdb() -> R
     ensure!(cluster.call(3, &["DBSIZE"])? == Reply::Integer(2));
     Ok(())
 }
+
+#[test]
+#[ignore = "long"]
+fn mset_and_del_of_ten_thousand_keys_are_atomic_across_groups() -> Result<()> {
+    let cluster = Cluster::start_with(4, Server::long_timeouts)?;
+    let keys: Vec<_> = (0..10_000).map(|it| format!("k{it}")).collect();
+    let pairs = keys.iter().flat_map(|key| [key.as_str(), "v"]);
+    let set: Vec<_> = ["MSET"].into_iter().chain(pairs).collect();
+    let delete: Vec<_> = ["DEL"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    let mut writer = cluster.redis(1)?;
+    let mut reader = cluster.redis(2)?;
+    thread::scope(|scope| {
+        let writes = scope.spawn(|| writer.expect(&set).and_then(|_| writer.expect(&delete)));
+        while !writes.is_finished() {
+            let count = reader.expect(&["EXISTS", "k0", "k9999"])?;
+            ensure!(count != Reply::Integer(1), "a client saw a part of a command");
+        }
+        ensure!(writes.join().expect("the writer does not panic")? == Reply::Integer(10_000));
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn a_script_follows_a_chain_of_large_hashes_that_take_a_round_each() -> Result<()> {
+    let build = "for i = 1, 130 do redis.call('hset', redis.sha1hex(i), 'next', i + 1, 'pad', string.rep('x', 5000)) end";
+    let follow = "local at = 1 while true do local to = redis.call('hget', redis.sha1hex(at), 'next') if not to then return at + 0 end at = to end";
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    cluster.call(1, &["EVAL", build, "0"])?;
+    let end = cluster.call(1, &["EVAL", follow, "0"])?;
+    ensure!(end == Reply::Integer(131), "{end}");
+    Ok(())
+}

@@ -10,18 +10,20 @@ use moim_runtime::handle::NodeHandle;
 
 /// Adds the refusals and warnings for a change.
 pub(super) async fn check(handle: &NodeHandle, change: &Change, found: &mut Assessment) {
-    let (id, after) = match change {
-        Change::Define(policy) => (policy.id(), Some(&**policy)),
+    let (origin, after) = match change {
+        Change::Define(policy) => (policy.origin(), Some(&**policy)),
         Change::Delete(id) => (*id, None),
         _ => return,
     };
-    let Some(before) = handle.view(|node| node.namespaces().get(id).cloned()) else { return };
+    let Some(before) = handle.view(|node| node.namespaces().by_origin(origin).cloned()) else {
+        return;
+    };
     let is_unknown = || handle.view(|node| is_size_unknown(node, &before));
     if after.map_or_else(is_unknown, |after| tightens(&before, after)) {
         // Clients may have just written or deleted the keys, and a new namespace has no figures yet.
         tokio::time::sleep(FIGURES_AGE).await;
     }
-    let usage = handle.view(|node| node.namespace_usage(id));
+    let usage = handle.view(|node| node.namespace_usage(before.id()));
     if is_unknown() {
         check_unknown_size(&before, after, found);
     }

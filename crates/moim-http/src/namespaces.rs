@@ -81,7 +81,7 @@ pub(super) async fn one(
     if request.method != Method::DELETE {
         return Ok(reply::json(&describe(&found)));
     }
-    let delete = Change::Delete(found.id());
+    let delete = Change::Delete(found.origin());
     let plan = check(site, slice::from_ref(&delete), mode.force, Kind::NamespaceRefused).await?;
     if mode.dry_run {
         return Ok(reply::json(&plan));

@@ -208,15 +208,20 @@ pub(super) fn has_begun(node: &dyn NodeApi, change: &Change) -> bool {
             wanted.member(*node).is_some_and(|member| member.weight == *weight)
         }
         Change::Define(policy) => {
-            let known = node.namespaces().get(policy.id());
-            known.is_some_and(|known| known.wanted() == **policy)
+            let known = node.namespaces().by_origin(policy.origin());
+            known.is_some_and(|known| {
+                let mut wanted = known.wanted();
+                wanted.generation = policy.generation;
+                wanted == **policy
+            })
         }
-        Change::Delete(id) => node.namespaces().get(*id).is_none(),
+        Change::Replace(change) => !record.replacements.awaits(change),
+        Change::Delete(id) => node.namespaces().by_origin(*id).is_none(),
         Change::OneSlot(id) => record.one_slot.contains(id) || record.switching.contains(id),
         Change::Backup(change) => !record.backups.awaits(change),
         Change::User(user) => record.users.get(&user.name) == user.after.as_ref(),
         Change::Libraries(libraries) => record.libraries == *libraries,
-        Change::Events(id, classes) => record.events_of(*id) == *classes,
+        Change::Events(id, classes) => record.events_at(*id) == *classes,
         Change::Raise(level) => record.level >= *level,
         Change::Join(_) | Change::Disk(..) => true,
     }
@@ -359,6 +364,7 @@ pub(super) fn words(change: &Change) -> Option<String> {
         | Change::Backup(_)
         | Change::User(_)
         | Change::Events(..)
+        | Change::Replace(_)
         | Change::Libraries(_) => None,
     }
 }

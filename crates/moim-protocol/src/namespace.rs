@@ -13,6 +13,8 @@ use moim_core::maps::VecMap;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
 
+use crate::membership::Replacements;
+
 /// In an available namespace, bit commands store a longer string in blocks.
 const WHOLE_BITMAP_BYTES_MAX: u64 = 16 << 10;
 
@@ -188,6 +190,8 @@ pub struct Namespace {
     /// configuration. It is part of the id, so a recreated namespace does not see the data of an
     /// earlier one with the same name.
     pub made: u64,
+    /// The id of its current generation, unless that is the first. The cluster record stores it separately.
+    pub generation: Option<NamespaceId>,
 }
 
 /// The cluster record's entry for a namespace, which overrides the configuration.
@@ -268,6 +272,7 @@ impl Namespace {
             when_full: WhenFull::Reject,
             client_eviction: None,
             made: 0,
+            generation: None,
         }
     }
 
@@ -331,8 +336,13 @@ impl Namespace {
         ))
     }
 
-    /// The id that identifies the namespace in stored keys.
+    /// The id in stored keys and requests. `SWAPDB` and `FLUSHDB` can change it.
     pub fn id(&self) -> NamespaceId {
+        self.generation.unwrap_or_else(|| self.origin())
+    }
+
+    /// The id of the first generation, which identifies the namespace for good.
+    pub fn origin(&self) -> NamespaceId {
         match self.made {
             0 => NamespaceId::of_name(&self.name),
             // Names cannot contain a line break, so this cannot equal another name.
@@ -476,9 +486,13 @@ pub struct Factors<'policy> {
 /// All namespaces of a cluster: `0` to `15` and the named ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespaces {
-    by_id: VecMap<NamespaceId, Namespace>,
+    by_origin: VecMap<NamespaceId, Namespace>,
     by_name: BTreeMap<String, NamespaceId>,
-    /// A copy of the numbered namespaces, indexed by number. Most requests use them, and each looks
+    /// The spares, and a copy of each namespace that has left its first generation, by id.
+    later: VecMap<NamespaceId, Namespace>,
+    /// The ids of all current and spare generations, sorted.
+    ids: Vec<NamespaceId>,
+    /// A copy of the policies with the lowest ids, indexed by id. Most requests use them, and each looks
     /// up its policy several times.
     by_number: Vec<Namespace>,
     /// The default policy of the numbered namespaces.
@@ -524,10 +538,10 @@ impl Namespaces {
         if named.len() > NAMESPACES_MAX {
             return Err(NamespacesError::TooMany(named.len()));
         }
-        let mut by_id = VecMap::<NamespaceId, Namespace>::new();
+        let mut by_origin = VecMap::<NamespaceId, Namespace>::new();
         for namespace in named {
             let name = namespace.name.clone();
-            if let Some(other) = by_id.insert(namespace.id(), namespace) {
+            if let Some(other) = by_origin.insert(namespace.id(), namespace) {
                 return Err(NamespacesError::Collision(other.name, name));
             }
         }
@@ -538,29 +552,32 @@ impl Namespaces {
             max_pair_bytes: Some(PAIR_BYTES_MAX),
             ..Namespace::new("loaded scripts")
         };
-        if let Some(other) = by_id.get(&SCRIPTS) {
+        if let Some(other) = by_origin.get(&SCRIPTS) {
             return Err(NamespacesError::Collision(other.name.clone(), scripts.name));
         }
         for number in 0..NamespaceId::NUMBERED {
             let namespace = Namespace { name: number.to_string(), ..numbered.clone() };
-            by_id.entry(NamespaceId(number)).or_insert(namespace);
+            by_origin.entry(NamespaceId(number)).or_insert(namespace);
         }
         let fingerprint = |said: fn(&Namespace) -> String| {
-            let policies: String = by_id.values().map(said).collect();
+            let policies: String = by_origin.values().map(said).collect();
             moim_core::fingerprint(policies.as_bytes())
         };
         let id_by_name = |policy: &Namespace| (policy.name.clone(), policy.id());
-        let by_name: BTreeMap<_, _> = by_id.values().map(id_by_name).collect();
-        assert_eq!(by_name.len(), by_id.len(), "two namespaces have the same name");
+        let by_name: BTreeMap<_, _> = by_origin.values().map(id_by_name).collect();
+        assert_eq!(by_name.len(), by_origin.len(), "two namespaces have the same name");
         Ok(Self {
             fingerprint: fingerprint(Namespace::said),
             fingerprint_without_limits: fingerprint(Namespace::said_without_limits),
             by_name,
-            by_number: by_number(&by_id),
-            by_id,
+            by_number: Vec::new(),
+            later: VecMap::new(),
+            ids: Vec::new(),
+            by_origin,
             usual: numbered.clone(),
             scripts,
-        })
+        }
+        .indexed())
     }
 
     /// A new namespace, created in this version of the record, with the configured policy of the
@@ -577,26 +594,56 @@ impl Namespaces {
     pub fn with(&self, agreed: &BTreeMap<NamespaceId, NamespaceEntry>) -> Self {
         let mut all = self.clone();
         for (&id, one) in agreed {
-            all.by_id.remove(&id);
+            all.by_origin.remove(&id);
             if let NamespaceEntry::Defined(policy) = one {
                 if let Some(configured) = self.by_name.get(&policy.name) {
-                    all.by_id.remove(configured);
+                    all.by_origin.remove(configured);
                 }
-                all.by_id.insert(id, policy.clone());
+                all.by_origin.insert(id, policy.clone());
             }
         }
-        all.by_name = all.by_id.values().map(|policy| (policy.name.clone(), policy.id())).collect();
-        all.by_number = by_number(&all.by_id);
-        all
+        all.by_name =
+            all.by_origin.values().map(|policy| (policy.name.clone(), policy.id())).collect();
+        all.indexed()
+    }
+
+    /// Gives the namespaces their current generations, and adds the spares.
+    pub(crate) fn with_generations(mut self, replacements: &Replacements) -> Self {
+        for (origin, policy) in &mut self.by_origin {
+            let id = replacements.current.of(*origin).id;
+            if id != *origin {
+                policy.generation = Some(id);
+                self.later.insert(id, policy.clone());
+            }
+        }
+        for (origin, id) in replacements.spares() {
+            if let Some(policy) = self.by_origin.get(&origin) {
+                self.later.insert(id, Namespace { generation: Some(id), ..policy.clone() });
+            }
+        }
+        self.indexed()
+    }
+
+    fn indexed(mut self) -> Self {
+        let first =
+            self.by_origin.iter().filter(|(_, it)| it.generation.is_none()).map(|(id, _)| id);
+        self.ids = first.chain(self.later.keys()).copied().collect();
+        self.ids.sort_unstable();
+        let numbers = 0..NamespaceId::NUMBERED;
+        self.by_number = numbers.map_while(|it| self.look_up(NamespaceId(it)).cloned()).collect();
+        self
+    }
+
+    fn look_up(&self, id: NamespaceId) -> Option<&Namespace> {
+        self.later.get(&id).or_else(|| self.by_origin.get(&id).filter(|it| it.generation.is_none()))
     }
 
     /// The same namespaces, of which exactly those in `one_slot` have one slot.
     pub(crate) fn with_one_slot(mut self, one_slot: &BTreeSet<NamespaceId>) -> Self {
-        for (id, policy) in &mut self.by_id {
-            policy.slots = if one_slot.contains(id) { Slots::One } else { Slots::ByKey };
+        for policy in self.by_origin.values_mut().chain(self.later.values_mut()) {
+            policy.slots = if one_slot.contains(&policy.id()) { Slots::One } else { Slots::ByKey };
         }
-        self.by_number = by_number(&self.by_id);
-        self
+        self.indexed()
     }
 
     /// The ids of the namespaces with one slot.
@@ -606,8 +653,8 @@ impl Namespaces {
 
     /// Checks that this namespace can be added.
     pub fn check(&self, policy: &Namespace) -> Result<(), NamespacesError> {
-        let named = self.by_id.len() - usize::try_from(NamespaceId::NUMBERED).expect("a few");
-        let known = self.by_id.get(&policy.id());
+        let named = self.by_origin.len() - usize::try_from(NamespaceId::NUMBERED).expect("a few");
+        let known = self.by_origin.get(&policy.origin());
         match known {
             _ if policy.id() == SCRIPTS => {
                 Err(NamespacesError::Collision(self.scripts.name.clone(), policy.name.clone()))
@@ -622,13 +669,13 @@ impl Namespaces {
 
     /// The largest N of any namespace.
     pub fn copies_max(&self) -> u8 {
-        self.by_id.values().map(|policy| policy.n.total()).max().unwrap_or(1)
+        self.by_origin.values().map(|policy| policy.n.total()).max().unwrap_or(1)
     }
 
     /// The distinct pairs of replication factors. Most namespaces share a pair and therefore their
     /// owners.
     pub fn factors(&self) -> BTreeSet<Factors<'_>> {
-        self.by_id.values().chain([&self.scripts]).map(Namespace::factors).collect()
+        self.by_origin.values().chain([&self.scripts]).map(Namespace::factors).collect()
     }
 
     /// The policy of the numbered namespaces that the configuration does not define.
@@ -636,18 +683,28 @@ impl Namespaces {
         &self.usual
     }
 
-    /// The policy of a namespace.
+    /// The policy of a current or spare generation.
     #[inline]
     pub fn get(&self, id: NamespaceId) -> Option<&Namespace> {
-        let other = || if id == SCRIPTS { Some(&self.scripts) } else { self.by_id.get(&id) };
+        let other = || if id == SCRIPTS { Some(&self.scripts) } else { self.look_up(id) };
         let policy = self.by_number.get(id.0 as usize).or_else(other);
         debug_assert_eq!(policy, other(), "a numbered namespace has two policies");
         policy
     }
 
+    /// The namespace with this origin.
+    pub fn by_origin(&self, origin: NamespaceId) -> Option<&Namespace> {
+        self.by_origin.get(&origin)
+    }
+
+    /// The policies of all current and spare generations.
+    pub fn generations(&self) -> impl Iterator<Item = &Namespace> {
+        self.ids.iter().filter_map(|id| self.look_up(*id))
+    }
+
     /// The namespace with this name.
     pub fn by_name(&self, name: &str) -> Option<&Namespace> {
-        self.by_id.get(self.by_name.get(name)?)
+        self.by_origin.get(self.by_name.get(name)?)
     }
 
     /// The namespace that a Redis client selects with this name or [number](database_number). An ambiguous number
@@ -661,9 +718,9 @@ impl Namespaces {
         found.next().is_none().then_some(first)
     }
 
-    /// All namespaces, in the order of their ids.
+    /// All namespaces, in the order of their origins.
     pub fn all(&self) -> impl Iterator<Item = &Namespace> {
-        self.by_id.values()
+        self.by_origin.values()
     }
 
     /// The namespaces that a configuration has to define: the named ones, and numbered ones with
@@ -675,9 +732,9 @@ impl Namespaces {
         })
     }
 
-    /// The ids of all namespaces, including the internal one for scripts.
+    /// The ids of all generations, including the spares and the internal one for scripts.
     pub fn every(&self) -> impl Iterator<Item = NamespaceId> {
-        self.by_id.keys().copied().chain([SCRIPTS])
+        self.ids.iter().copied().chain([SCRIPTS])
     }
 
     /// A hash that is equal on two nodes exactly when their configured namespaces are.
@@ -689,12 +746,6 @@ impl Namespaces {
     pub fn fingerprint_without_limits(&self) -> u64 {
         self.fingerprint_without_limits
     }
-}
-
-fn by_number(by_id: &VecMap<NamespaceId, Namespace>) -> Vec<Namespace> {
-    (0..NamespaceId::NUMBERED)
-        .map_while(|number| by_id.get(&NamespaceId(number)).cloned())
-        .collect()
 }
 
 impl Default for Namespaces {

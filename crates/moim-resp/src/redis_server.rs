@@ -174,10 +174,15 @@ impl RedisServer {
                 server.on_channel_events(events);
             }
         });
+        server.router.follow_record();
         let listener = Rc::downgrade(&server);
         server.node.handle().shared().record_listener.set(move |()| {
             if let Some(server) = listener.upgrade() {
                 server.refresh_users();
+                if server.router.follow_record() {
+                    server.keyspace_lines.clear();
+                    server.invalidate_own_clients();
+                }
             }
         });
         server

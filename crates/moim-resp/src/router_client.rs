@@ -17,9 +17,10 @@ use moim_protocol::pubsub::Publication;
 use moim_protocol::tracking::Caller;
 use moim_router::answer::mismatch;
 use moim_router::blocking::Blocked;
-use moim_router::{Client, CommandNumber, LocalFuture, Route, Routing};
+use moim_router::keyspace::Walk;
+use moim_router::{Client, CommandNumber, Fill, LocalFuture, Route, Routing};
 
-use super::command::{Call, Command, access, cluster, function, script_needs, table};
+use super::command::{Call, Command, access, cluster, flush, function, script_needs, table};
 use super::connection::{Closing, Connection};
 use super::settings::Port;
 
@@ -63,6 +64,25 @@ impl Client for Connection {
         access::note_flush(self, namespace);
         self.server.keyspace_lines.clear();
         self.server.drop_client_caches();
+    }
+
+    fn flush_others(
+        self: Rc<Self>,
+        namespace: NamespaceId,
+    ) -> LocalFuture<'static, Result<(), Reply>> {
+        Box::pin(async move {
+            let walk = Walk::new(&self.routed())?;
+            flush::flush_others(&self.server, &walk, namespace).await
+        })
+    }
+
+    fn replace_keys<'a>(&'a self, walk: Walk, fill: Fill<'a>) -> LocalFuture<'a, Option<Reply>> {
+        Box::pin(async move {
+            let origin = self.routing.origin_of(walk.template.namespace);
+            let reply = flush::replace_keys(&self.server, &walk, origin, fill).await?;
+            access::note_flush(self, walk.template.namespace);
+            Some(reply)
+        })
     }
 
     fn function_as_script(

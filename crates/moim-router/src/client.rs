@@ -14,11 +14,15 @@ use moim_core::ring::Partition;
 use moim_protocol::pubsub::Publication;
 use moim_protocol::tracking::Caller;
 
+use crate::keyspace::Walk;
 use crate::table::Command;
 use crate::{LocalFuture, Route, Routing, table};
 
 /// The sequence number of a command on its connection, starting at 0.
 pub type CommandNumber = u64;
+
+/// Runs a transaction in the generation with this id, and returns the reply to `EXEC`.
+pub type Fill<'a> = Box<dyn FnOnce(NamespaceId) -> LocalFuture<'a, Reply> + 'a>;
 
 /// The half of a connection that has the socket, the user, the subscriptions and the statistics.
 ///
@@ -61,6 +65,20 @@ pub trait Client {
 
     /// Called after a transaction's step may have run `FLUSHDB`.
     fn note_flushed(&self, _namespace: NamespaceId) {}
+
+    /// Empties all namespaces except this one, after a script has called `FLUSHALL` in it.
+    fn flush_others(
+        self: Rc<Self>,
+        _namespace: NamespaceId,
+    ) -> LocalFuture<'static, Result<(), Reply>> {
+        Box::pin(async { Err(unsupported()) })
+    }
+
+    /// Lets `fill` write to an empty generation, which then replaces the keys of the walk's namespace. Returns `None` without
+    /// calling `fill` if the keys should be deleted instead.
+    fn replace_keys<'a>(&'a self, _walk: Walk, _fill: Fill<'a>) -> LocalFuture<'a, Option<Reply>> {
+        Box::pin(async { None })
+    }
 
     /// Turns `FCALL` into a call of a script. Also returns that script's SHA-1 and text.
     fn function_as_script(

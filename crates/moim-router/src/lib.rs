@@ -14,6 +14,7 @@
 //! | `host`, `node` | the services that the router needs; sending requests and reading the node's state |
 //! | `router`, `connection`, `client` | the state of a node and of a connection; the hooks of the client's protocol |
 //! | `session`, `tokens` | the options, the open transaction and the tokens of a connection |
+//! | `generations` | moving a connection to the new keys of its database after `SWAPDB` or `FLUSHDB` |
 //! | [`table`], `call` | the handler of each command, and its arguments and result |
 //! | [`route`], [`many`] | the path of a command with keys; commands that go key by key |
 //! | `order`, `dispatch` | the order of one connection's commands; sending them in that order |
@@ -41,6 +42,7 @@ pub mod consistent;
 mod dispatch;
 mod divided;
 pub mod failure;
+mod generations;
 mod host;
 mod joint_reads;
 pub mod keyspace;
@@ -62,7 +64,7 @@ pub mod transaction;
 mod wide;
 
 pub use call::{Call, Decided, Route, Task, finish};
-pub use client::{Client, CommandNumber};
+pub use client::{Client, CommandNumber, Fill};
 pub use connection::{Connection, Routing};
 pub use dispatch::{Job, Started};
 pub use host::{Callback, Host, LocalFuture};

@@ -211,7 +211,7 @@ impl Plan {
             let outcome = across::run(connection, &self.template, &self.program, writes).await;
             match self.supply(connection, &outcome).await {
                 Ok(true) => {}
-                Ok(false) => return self.reply(outcome, connection),
+                Ok(false) => return self.reply(outcome, connection).await,
                 Err(error) => return error,
             }
         }
@@ -235,15 +235,21 @@ impl Plan {
                 Ok(false) if self.clears_keys(&outcome) => {
                     return self.run_across(connection, across::Writes::Deletions).await;
                 }
-                Ok(false) => return self.reply(outcome, connection),
+                Ok(false) => return self.reply(outcome, connection).await,
                 Err(error) => return error,
             }
         }
         too_many_rounds()
     }
 
-    fn reply(&self, mut outcome: Outcome, connection: &Connection) -> Reply {
+    async fn reply(&self, mut outcome: Outcome, connection: &Connection) -> Reply {
         connection.take_script_report(self.template.namespace, &mut outcome);
+        if matches!(outcome, Outcome::Ran(ProgramResult::Done { flushes_all: true, .. }))
+            && let Err(error) =
+                Rc::clone(&connection.client).flush_others(self.template.namespace).await
+        {
+            return error;
+        }
         Shape::Program.reply(outcome, self.template.namespace, &connection.router.node)
     }
 

@@ -268,13 +268,7 @@ pub(crate) fn without_own_database(
     arguments: Arguments<'_>,
 ) -> Option<OwnedArguments> {
     let own = connection.session.borrow().namespace;
-    let is_own = |name: &[u8]| {
-        let name = String::from_utf8_lossy(name);
-        connection
-            .router
-            .node
-            .namespaces(|all| all.by_database(&name).is_some_and(|it| it.id() == own))
-    };
+    let is_own = |name: &[u8]| connection.namespace_named(name).is_ok_and(|it| it == own);
     let (mut words, mut at) = (vec![arguments.get(0), arguments.get(1), arguments.get(2)], 3);
     while at < arguments.len() {
         if arguments.is(at, "REPLACE") {

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use crate::LocalNode;
 use crate::blocking::Waits;
+use crate::generations::Table;
 use crate::script::Scripts;
 use crate::sync::FairLock;
 
@@ -52,6 +53,7 @@ pub struct Router {
     /// The size of the largest recent value, if the host knows it.
     pub largest_value_bytes: Cell<usize>,
     pub(crate) settings: Settings,
+    pub(crate) generations: RefCell<Table>,
     /// Held by the one command that may collect a large reply key by key.
     pub(crate) large_reply: FairLock,
     /// Held while a program runs on a connection, and during the pause that may follow.
@@ -70,6 +72,7 @@ impl Router {
             scripts: RefCell::default(),
             largest_value_bytes: Cell::default(),
             settings,
+            generations: RefCell::default(),
             large_reply: FairLock::default(),
             local_work: FairLock::default(),
             local_work_ns: Cell::default(),

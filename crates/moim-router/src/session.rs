@@ -6,6 +6,7 @@ use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_protocol::program;
 
+use crate::generations::Table;
 use crate::tokens::Tokens;
 use crate::{Call, Decided, Route, Routing};
 
@@ -19,6 +20,8 @@ pub struct Session {
     pub protocol: Protocol,
     /// The selected namespace.
     pub namespace: NamespaceId,
+    /// The generations to which its ids belong.
+    pub(crate) generations: Table,
     /// The read level, if it overrides the namespace's.
     pub read: Option<Level>,
     /// The write level, if it overrides the namespace's.
@@ -36,6 +39,7 @@ impl Default for Session {
         Self {
             protocol: Protocol::default(),
             namespace: NamespaceId(0),
+            generations: Table::default(),
             read: None,
             write: None,
             tokens: Tokens::default(),
@@ -140,7 +144,7 @@ impl Routing {
     pub fn namespace_named(&self, argument: &[u8]) -> Result<NamespaceId, Reply> {
         let name = String::from_utf8_lossy(argument);
         let known = |namespaces: &moim_protocol::namespace::Namespaces| {
-            namespaces.by_database(&name).map(moim_protocol::namespace::Namespace::id)
+            Some(self.session.borrow().generations.of(namespaces.by_database(&name)?.origin()).id)
         };
         self.router.node.namespaces(known).ok_or_else(|| match number::integer(argument) {
             Some(index) if i32::try_from(index).is_err() => Reply::error(format!(

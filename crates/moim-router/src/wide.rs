@@ -1,14 +1,14 @@
 //! Decides which commands may use keys of several slots in one program. The node runs such a program in a wide step.
 
 use moim_commands::program::keys_of;
-use moim_commands::{Arguments, Flag};
+use moim_commands::{Arguments, Flag, KEYS_MAX};
 use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
 use moim_protocol::api::Action;
 use moim_protocol::membership::FeatureLevel;
 use moim_protocol::namespace::Namespace;
-use moim_protocol::program::{GROUP_BYTES_MAX, GROUP_KEYS_MAX, Program};
+use moim_protocol::program::Program;
 
 use crate::order::LaneId;
 use crate::table::Command;
@@ -39,12 +39,6 @@ impl Connection {
             && node.namespaces(|all| all.get(namespace).is_some_and(Namespace::has_wide_steps))
     }
 
-    /// The most keys that a step on many slots can take without holding them for seconds. Across groups, a conflict can
-    /// make it lock each slot.
-    pub(crate) fn quick_keys_max(&self, namespace: NamespaceId) -> usize {
-        if self.is_one_group(namespace) { GROUP_KEYS_MAX } else { ATOMIC_SLOTS_MAX }
-    }
-
     /// Whether every node owns all keys of a namespace, and they form one fenced group.
     pub(crate) fn is_one_group(&self, namespace: NamespaceId) -> bool {
         let node = &self.router.node;
@@ -60,6 +54,16 @@ impl Connection {
                 && it.w.resolve(copies) > copies / 2
         };
         node.namespaces(|all| all.get(namespace).is_some_and(is_one_group))
+    }
+
+    /// The most keys of many slots that a command which can be divided takes in one step.
+    pub(crate) fn atomic_keys_max(&self) -> usize {
+        let level = self.router.node.record(|record| record.map(|it| it.level));
+        if level < Some(FeatureLevel::OWNER_SETS) {
+            return ATOMIC_SLOTS_MAX;
+        }
+        let keys = self.router.node.borrow_node().options().step_bytes_max / STEP_BYTES_PER_KEY;
+        usize::try_from(keys).unwrap_or(KEYS_MAX).clamp(ATOMIC_SLOTS_MAX, KEYS_MAX)
     }
 
     /// Whether a script may name these keys together. On the cluster port they must share a slot.
@@ -121,19 +125,17 @@ pub(crate) fn goes_key_by_key(call: &Call<'_>) -> bool {
     call.policy(is_separate).unwrap_or(true) || has_too_many_slots(call)
 }
 
-/// The most slots in which such a command is atomic if it must lock each of them. A larger step would hold its keys for seconds,
-/// which is longer than the timeouts of many clients. A transaction has no such limit.
+/// The memory that a step needs for a key, apart from its name and value.
+const STEP_BYTES_PER_KEY: u64 = 2_048;
+
+/// Such a command is atomic on this many slots with any memory budget, and below feature level 4.
 const ATOMIC_SLOTS_MAX: usize = 1_024;
 
 fn has_too_many_slots(call: &Call<'_>) -> bool {
     let (mut places, mut slots) =
         (call.command.key_places(call.arguments), std::collections::BTreeSet::new());
-    let is_quick = |keys: usize| {
-        keys <= call.connection.quick_keys_max(call.connection.session.borrow().namespace)
-            && call.arguments.skip(1).map(<[u8]>::len).sum::<usize>() <= GROUP_BYTES_MAX / 2
-    };
     places.len() > ATOMIC_SLOTS_MAX
-        && !is_quick(places.len())
+        && places.len() > call.connection.atomic_keys_max()
         && places
             .any(|at| slots.insert(Slot::of_key(call.get(at))) && slots.len() > ATOMIC_SLOTS_MAX)
 }

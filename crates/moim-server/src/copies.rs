@@ -46,7 +46,9 @@ pub(super) fn check(engine: &dyn Engine, namespaces: &Namespaces) -> Result<(), 
         let had = all.insert(namespace.id(), now).unwrap_or(now);
         // A consistent namespace may have votes although it has no keys.
         let may_have_voted = mode_of(had) == Mode::Consistent && record.is_some();
-        if had != now && (may_have_voted || holds_data(engine, namespace.id())?) {
+        let origin = namespace.origin();
+        let id = record.as_ref().map_or(origin, |it| it.replacements.current.of(origin).id);
+        if had != now && (may_have_voted || holds_data(engine, id)?) {
             return Err(refusal(namespace, had));
         }
     }

@@ -25,6 +25,9 @@ pub struct Fingerprint {
     /// partition and the partition after it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub occupied: Option<Vec<[u16; 2]>>,
+    /// A token that changes with each `SWAPDB` of the namespace.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_swap: Option<String>,
 }
 
 /// The result of writing a batch of records.

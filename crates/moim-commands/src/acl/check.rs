@@ -183,6 +183,7 @@ impl Permissions {
         match command.name {
             "flushall" => return Err(Denial::new(Reason::Namespace, ALL)),
             "select" => self.check_database(arguments.get(1))?,
+            "swapdb" => return arguments.skip(1).try_for_each(|it| self.check_database(it)),
             "move" => self.check_database(arguments.get(2))?,
             "copy" => {
                 let mut at = 3;

@@ -145,9 +145,11 @@ const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
-        name: "SWAPDB is rejected",
+        name: "SWAPDB needs equal settings",
         section: ("redis-compatibility.md", "Differences in results"),
-        rule: Rule::Rejection(|command, error| command.is("SWAPDB") && error.starts_with("ERR")),
+        rule: Rule::Rejection(|command, error| {
+            command.is("SWAPDB") && error.ends_with("give both the same settings")
+        }),
     },
     Intended {
         name: "a score or coordinate always has its shortest text",
@@ -298,7 +300,7 @@ fn sums_agree(command: &Command, reference: &[u8], subject: &[u8]) -> bool {
 fn reaches_another_database(command: &Command) -> bool {
     let has_option =
         || command.arguments.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"DB"));
-    ["SELECT", "MOVE", "FLUSHALL"].iter().any(|name| command.is(name))
+    ["SELECT", "MOVE", "FLUSHALL", "SWAPDB"].iter().any(|name| command.is(name))
         || (command.is("COPY") && has_option())
 }
 

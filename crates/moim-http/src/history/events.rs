@@ -157,7 +157,11 @@ impl Layout {
             joining: &next - &members,
             leaving: &members - &next,
             members,
-            namespaces: node.namespaces().all().map(|it| (it.name.clone(), it.clone())).collect(),
+            namespaces: node
+                .namespaces()
+                .all()
+                .map(|it| (it.name.clone(), Namespace { generation: None, ..it.clone() }))
+                .collect(),
         }
     }
 

@@ -107,7 +107,7 @@ pub(super) async fn events(site: &Site, scope: &Scope, request: &Parts) -> HttpR
     let query = Query::parse(request.uri.query(), &["classes"])?;
     match query.text("classes")?.and_then(Classes::parse) {
         Some(classes) if scope.id != SCRIPTS => {
-            let change = Change::Events(ClusterRecord::events_entry(scope.id), classes);
+            let change = Change::Events(ClusterRecord::events_entry(scope.origin), classes);
             agree_on(site, change, Kind::NamespaceRefused).await?;
             Ok(reply::empty(StatusCode::NO_CONTENT))
         }

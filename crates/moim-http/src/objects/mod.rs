@@ -67,6 +67,9 @@ pub(super) struct Transfers {
 struct Scope {
     name: String,
     id: NamespaceId,
+    origin: NamespaceId,
+    /// The token of the namespace's last swap, or 0.
+    swap: u64,
     conflict: Conflict,
     is_consistent: bool,
     is_restoring: bool,
@@ -143,6 +146,8 @@ impl Scope {
             Ok(Self {
                 name: name.clone(),
                 id: if is_scripts { SCRIPTS } else { policy.id() },
+                origin: policy.origin(),
+                swap: record.replacements.current.of(policy.origin()).swap,
                 conflict: policy.conflict,
                 is_consistent: policy.is_consistent(),
                 is_restoring: record.backups.restores.contains_key(&policy.id()),

@@ -180,7 +180,15 @@ pub(super) async fn fingerprint(site: &Site, scope: &Scope, request: &Parts) -> 
     let fingerprint = is_known.then(|| format!("{number:032x}"));
     let (partitions, complete_for_w) = (scope.partitions.get(), silent.saturating_add(1));
     let occupied = scope.is_consistent.then_some(occupied);
-    Ok(reply::json(&Fingerprint { fingerprint, values, partitions, complete_for_w, occupied }))
+    let last_swap = (scope.swap != 0).then(|| format!("{:016x}", scope.swap));
+    Ok(reply::json(&Fingerprint {
+        fingerprint,
+        values,
+        partitions,
+        complete_for_w,
+        occupied,
+        last_swap,
+    }))
 }
 
 fn add_to_ranges(ranges: &mut Vec<[u16; 2]>, partition: u16) {

@@ -171,6 +171,16 @@ impl NodeApi for Node {
         Self::hints(self)
     }
 
+    fn members_behind(&self, version: u64) -> Vec<NodeId> {
+        let peers = &self.turn.peers;
+        let mut members = self.turn.placement.other_members();
+        members.retain(|&it| {
+            !self.turn.placement.is_gone(it)
+                && (!peers.is_reachable(it) || peers.record_of(it) < version)
+        });
+        members
+    }
+
     fn is_record_everywhere(&self) -> bool {
         Self::is_record_everywhere(self)
     }

@@ -93,6 +93,9 @@ impl Node {
         let former_co_owners = self.turn.placement.co_owners().to_vec();
         let OwnershipChange { gained, dropped } = self.turn.placement.set_record(record.clone());
         self.turn.forget_prefetched();
+        if let Some(previous) = &previous {
+            self.turn.keep_traffic(&previous.replacements.current);
+        }
         self.turn.events_changed(previous.as_ref());
         self.tell_version();
         let mono_ms = self.turn.now.mono_ms;
@@ -284,6 +287,7 @@ fn has_same_owners(previous: &ClusterRecord, later: &ClusterRecord) -> bool {
         && later.disks == previous.disks
         && later.namespaces == previous.namespaces
         && later.one_slot == previous.one_slot
+        && later.replacements.spares().eq(previous.replacements.spares())
 }
 
 /// Whether the answer to a message depends on the owners of a partition.

@@ -72,6 +72,7 @@ fn is_withdrawable(change: &Change, turn: &Turn) -> bool {
         | Change::User(_)
         | Change::Events(..)
         | Change::Libraries(_)
+        | Change::Replace(_)
         | Change::Raise(_)
         | Change::Cancel(_) => false,
     }

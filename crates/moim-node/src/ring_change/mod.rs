@@ -190,6 +190,7 @@ impl RingChange {
                 | Change::User(_)
                 | Change::Events(..)
                 | Change::Libraries(_)
+                | Change::Replace(_)
         );
         self.asked.push(change);
     }
@@ -321,8 +322,10 @@ impl RingChange {
         if !self.asked.is_empty()
             && (now >= self.asked_mono_ms + COLLECT_MS || !self.asked.iter().any(is_collected))
             && !self.leaves_queue_to_others(record, turn)
-            && let Some(begun) = self.begun(record, turn)
+            && let Some(mut begun) = self.begun(record, turn)
         {
+            // Otherwise a stream of swaps could keep the expired ones from ending.
+            begun.end_expired_replacements(turn.passed_ms());
             return Some(begun);
         }
         let has_moved = |progress: &MoveProgress| progress.left == 0;
@@ -330,6 +333,7 @@ impl RingChange {
         let moved = moved.map(|(&node, _)| node).collect();
         let ended = || Some(losses::listed(record, plan::ended(record, &moved)?, turn));
         let ended = self.switches.decided(record, turn).or_else(ended);
+        let ended = ended.or_else(|| record.without_expired_replacements(turn.passed_ms()));
         let ended = ended.or_else(|| losses::expired(record, turn))?;
         let since = *self.due_mono_ms.get_or_insert(now);
         self.has_waited_for_rank(since, record, turn).then_some(ended)
@@ -344,7 +348,10 @@ impl RingChange {
         if let Some(cancel) = self.asked.iter().find(|it| matches!(it, Change::Cancel(_))) {
             return begun(std::slice::from_ref(cancel));
         }
-        begun(&self.asked)
+        // A replacement was checked against this record, so no other change may precede it in the next one.
+        let has_replacement = self.asked.iter().any(|it| matches!(it, Change::Replace(_)));
+        let together = if has_replacement { None } else { begun(&self.asked) };
+        together
             .or_else(|| self.asked.iter().find_map(|change| begun(std::slice::from_ref(change))))
     }
 
@@ -444,7 +451,8 @@ impl RingChange {
         }
         self.attempt = None;
         self.switches.clear();
-        self.is_urgent = turn.record().is_some_and(|record| !record.switching.is_empty());
+        self.is_urgent = turn.record().is_some_and(|record| !record.switching.is_empty())
+            || self.asked.iter().any(|it| matches!(it, Change::Replace(_)));
         self.progress.clear();
         self.due_mono_ms = None;
         self.free_mono_ms = turn.now.mono_ms;

@@ -30,31 +30,34 @@ pub(super) fn is_wanted(record: &ClusterRecord, configured: &Namespaces, change:
         Change::Disk(node, disk) => record.disks.get(node) != Some(disk),
         Change::Define(policy) => {
             let is_deleted =
-                matches!(record.namespaces.get(&policy.id()), Some(NamespaceEntry::Deleted(_)));
-            let known = namespace(record, configured, policy.id());
+                matches!(record.namespaces.get(&policy.origin()), Some(NamespaceEntry::Deleted(_)));
+            let known = namespace(record, configured, policy.origin());
             // Redefining a namespace does not change its slots.
-            let differs =
-                |known: &Namespace| Namespace { slots: policy.slots, ..known.wanted() } != **policy;
+            let differs = |known: &Namespace| {
+                Namespace { slots: policy.slots, generation: policy.generation, ..known.wanted() }
+                    != **policy
+            };
             !is_deleted
                 && !is_taken(&record.namespaces, configured, policy)
                 && known.is_none_or(differs)
         }
         Change::Delete(id) => namespace(record, configured, *id).is_some(),
         Change::OneSlot(id) => {
-            namespace(record, configured, *id).is_some()
+            is_current(record, configured, *id)
                 && !record.one_slot.contains(id)
                 && !record.switching.contains(id)
         }
         Change::Backup(BackupChange::BeginRestore(id, _))
-            if namespace(record, configured, *id).is_none() =>
+            if !is_current(record, configured, *id) =>
         {
             false
         }
         Change::Backup(change) => record.backups.awaits(change),
+        Change::Replace(change) => record.replacements.awaits(change),
         Change::User(user) => record.users.awaits(user),
         Change::Libraries(next) => record.libraries.awaits(next),
         Change::Events(id, classes) => {
-            namespace(record, configured, *id).is_some() && record.events_of(*id) != *classes
+            namespace(record, configured, *id).is_some() && record.events_at(*id) != *classes
         }
         Change::Raise(level) => record.level < *level,
         // A withdrawn change may already have votes for the next version. Deciding that version
@@ -99,9 +102,16 @@ fn is_taken(
     policy: &Namespace,
 ) -> bool {
     let all = configured.with(agreed);
-    all.by_name(&policy.name).is_some_and(|known| known.id() != policy.id())
+    all.by_name(&policy.name).is_some_and(|known| known.id() != policy.origin())
 }
 
+/// Whether this is the id of a namespace's current generation.
+fn is_current(record: &ClusterRecord, configured: &Namespaces, id: NamespaceId) -> bool {
+    let origin = record.replacements.current.origin_of(id);
+    origin.is_some_and(|origin| namespace(record, configured, origin).is_some())
+}
+
+/// The policy of the namespace with this origin.
 fn namespace<'policy>(
     record: &'policy ClusterRecord,
     configured: &'policy Namespaces,
@@ -161,6 +171,7 @@ pub(super) fn check(
             Err(format!("node {node} is not a member of this cluster"))
         }
         Change::Define(policy) => check_namespace(record, configured, policy),
+        Change::Replace(change) => record.check_replacement(change, &configured.in_record(record)),
         Change::User(user) => record.users.check(user),
         Change::Libraries(next) => next.check(),
         Change::Backup(BackupChange::Failed) if record.level < FeatureLevel::OWNER_SETS => Err(
@@ -180,7 +191,13 @@ fn check_namespace(
     policy: &Namespace,
 ) -> Result<(), String> {
     configured.with(&record.namespaces).check(policy).map_err(|error| error.to_string())?;
-    let known = namespace(record, configured, policy.id());
+    let known = namespace(record, configured, policy.origin());
+    if known.is_none() && record.has_generation(policy.origin()) {
+        return Err(format!(
+            "the id of namespace '{}' is in use: choose another name",
+            policy.name
+        ));
+    }
     if let Some(known) = known.as_ref().filter(|known| known.mode != policy.mode) {
         return Err(format!(
             "mode = '{}' is fixed when a namespace is created: create another namespace",
@@ -249,9 +266,9 @@ pub(super) fn begun(
             }
             Change::Define(policy) if is_taken(&next.namespaces, configured, policy) => {}
             Change::Define(policy) => {
-                let is_new = namespace(&next, configured, policy.id()).is_none();
+                let is_new = namespace(&next, configured, policy.origin()).is_none();
                 if is_new && policy.slots == Slots::One {
-                    next.one_slot.insert(policy.id());
+                    next.one_slot.insert(policy.origin());
                 }
                 define(&mut next.namespaces, configured, policy);
             }
@@ -261,6 +278,9 @@ pub(super) fn begun(
             }
             Change::OneSlot(id) => next.switching.extend([*id]),
             Change::Backup(change) => next.backups.apply(change),
+            Change::Replace(change) => {
+                next.apply_replacement(change, &configured.in_record(record))
+            }
             Change::User(user) => next.users.apply(user),
             Change::Libraries(libraries) => {
                 if next.libraries.awaits(libraries) {
@@ -269,21 +289,15 @@ pub(super) fn begun(
             }
             Change::Events(id, classes) => next.events.extend([(*id, *classes)]),
             Change::Raise(level) => next.level = next.level.max(*level),
-            Change::Delete(id) => {
-                let known = namespace(record, configured, *id);
-                // If the configuration defines the same name, delete that too, or it would take
-                // over.
-                let named = known.and_then(|known| configured.by_name(&known.name));
-                let all = [Some(*id), named.map(Namespace::id)].into_iter().flatten();
-                next.namespaces.extend(all.map(|id| (id, NamespaceEntry::Deleted(version))));
-            }
+            Change::Delete(origin) => delete(&mut next, configured, *origin),
         }
     }
+    let deleted: BTreeSet<_> = next.deleted().map(|(id, _)| id).collect();
+    next.one_slot.retain(|id| !deleted.contains(id));
+    next.switching.retain(|id| !deleted.contains(id));
+    next.backups.restores.retain(|id, _| !deleted.contains(id));
     let is_kept =
         |id: &NamespaceId| !matches!(next.namespaces.get(id), Some(NamespaceEntry::Deleted(_)));
-    next.one_slot.retain(is_kept);
-    next.switching.retain(is_kept);
-    next.backups.restores.retain(|id, _| is_kept(id));
     next.events.retain(|id, classes| is_kept(id) && classes.bits() != 0);
     forget_deleted(&mut next.namespaces, configured);
     members.sort_by_key(|member| member.node);
@@ -292,6 +306,17 @@ pub(super) fn begun(
         |it: &Change| matches!(it, Change::Cancel(_)) && is_wanted(record, configured, it);
     (next != *record || changes.iter().any(settles))
         .then(|| only_members(ClusterRecord { version, ..next }))
+}
+
+/// Deletes a namespace in a record whose version has yet to be raised.
+fn delete(next: &mut ClusterRecord, configured: &Namespaces, origin: NamespaceId) {
+    let version = next.version + 1;
+    // If the configuration defines the same name, delete that too, or it would take over.
+    let named = namespace(next, configured, origin).and_then(|it| configured.by_name(&it.name));
+    for origin in [Some(origin), named.map(Namespace::origin)].into_iter().flatten() {
+        next.namespaces.insert(origin, NamespaceEntry::Deleted(version));
+        next.replacements.delete(origin, version);
+    }
 }
 
 /// Cancels all changes of replication factors, and all switches from `evict` to `reject`.
@@ -356,9 +381,9 @@ fn define(
     configured: &Namespaces,
     policy: &Namespace,
 ) {
-    let known = match namespaces.get(&policy.id()) {
+    let known = match namespaces.get(&policy.origin()) {
         Some(NamespaceEntry::Defined(known)) => Some(known),
-        _ => configured.get(policy.id()),
+        _ => configured.get(policy.origin()),
     };
     let ends_eviction = known.is_some_and(Namespace::is_cache) && !policy.evicts();
     let mut defined = match known {
@@ -369,9 +394,11 @@ fn define(
         _ => Namespace { next_n: None, ..policy.clone() },
     };
     defined.ending_rounds = if ends_eviction { ENDING_ROUNDS } else { 0 };
-    // The record stores the slots separately from the definitions.
-    namespaces
-        .insert(policy.id(), NamespaceEntry::Defined(Namespace { slots: Slots::ByKey, ..defined }));
+    // The record stores the slots and the generation separately from the definitions.
+    namespaces.insert(
+        policy.origin(),
+        NamespaceEntry::Defined(Namespace { slots: Slots::ByKey, generation: None, ..defined }),
+    );
 }
 
 /// Counts the copies that move if `after` follows `record`. A node that owns a partition in one

@@ -161,6 +161,9 @@ pub trait NodeApi: 'static {
     /// Returns the other shard of this server that should coordinate a request, because it owns the key.
     fn owning_shard(&self, request: &Request) -> Option<NodeId>;
 
+    /// The other members that are not known to have adopted this version of the record, or that are unreachable.
+    fn members_behind(&self, version: u64) -> Vec<NodeId>;
+
     /// The maker of a namespace's keyspace notifications, unless they are off.
     fn notifier(&self, namespace: NamespaceId) -> Option<Notifier>;
 

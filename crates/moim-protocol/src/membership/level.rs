@@ -39,6 +39,9 @@ impl FeatureLevel {
     /// The level from which paged collections have tails and replace rows, and heads have pools.
     pub const TAILS: Self = Self(4);
 
+    /// The level from which a namespace can change its generation.
+    pub const GENERATIONS: Self = Self(4);
+
     /// The highest level that this version supports.
     pub const LATEST: Self = Self::OWNER_SETS;
 

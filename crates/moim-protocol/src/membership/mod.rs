@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `backups` | the last backup, and the restores in progress |
 //! | `duplicate` | the error for two processes with one node id |
+//! | `generations` | replacing all keys of a namespace at once |
 //! | `level` | the feature level |
 //! | `lineage` | how a forced recovery shows in the record |
 //! | `loss` | partitions whose only copies are on removed nodes |
@@ -19,6 +20,7 @@
 
 mod backups;
 mod duplicate;
+mod generations;
 mod level;
 mod libraries;
 mod lineage;
@@ -31,6 +33,11 @@ mod users;
 pub use self::servers::SHARED_WEIGHT;
 pub use backups::{BACKUP_ID_BYTES_MAX, BackupChange, Backups, RestoreMark};
 pub use duplicate::Duplicate;
+pub(crate) use generations::REPLACEMENTS_MAX;
+pub use generations::{
+    Generation, Generations, Replace, Replacement, ReplacementChange, ReplacementStage,
+    Replacements,
+};
 pub use level::FeatureLevel;
 pub use libraries::{LIBRARIES_BYTES_MAX, Libraries};
 pub use lineage::recoveries;
@@ -111,7 +118,7 @@ pub struct ClusterRecord {
     pub disks: BTreeMap<NodeId, u64>,
     /// Members that were removed while they were down. The running change does not wait for them.
     pub gone: BTreeSet<NodeId>,
-    /// Namespaces that differ from the configuration.
+    /// Namespaces that differ from the configuration, by origin.
     pub namespaces: BTreeMap<NamespaceId, NamespaceEntry>,
     /// Which formats and messages the members may use.
     pub level: FeatureLevel,
@@ -131,6 +138,8 @@ pub struct ClusterRecord {
     pub events: BTreeMap<NamespaceId, Classes>,
     /// The function libraries.
     pub libraries: Libraries,
+    /// The generations of namespaces.
+    pub replacements: Replacements,
 }
 
 impl ClusterRecord {
@@ -154,6 +163,7 @@ impl ClusterRecord {
             users: Users::default(),
             events: BTreeMap::new(),
             libraries: Libraries::default(),
+            replacements: Replacements::default(),
         }
     }
 
@@ -162,7 +172,7 @@ impl ClusterRecord {
         self.members.iter().find(|info| info.member.node == node)
     }
 
-    /// The entry of [`Self::events`] that applies to a namespace. The numbered namespaces share one, because Redis has
+    /// The entry of [`Self::events`] that applies to an origin. The numbered namespaces share one, because Redis has
     /// one setting for all its databases.
     #[inline]
     pub fn events_entry(namespace: NamespaceId) -> NamespaceId {
@@ -172,7 +182,16 @@ impl ClusterRecord {
     /// The keyspace notifications that are switched on in a namespace.
     #[inline]
     pub fn events_of(&self, namespace: NamespaceId) -> Classes {
-        self.events.get(&Self::events_entry(namespace)).copied().unwrap_or_default()
+        if self.events.is_empty() {
+            return Classes::default();
+        }
+        let origin = self.replacements.current.origin_of(namespace);
+        origin.map(|origin| self.events_at(origin)).unwrap_or_default()
+    }
+
+    /// Like [`Self::events_of`], for the namespace with this origin.
+    pub fn events_at(&self, origin: NamespaceId) -> Classes {
+        self.events.get(&Self::events_entry(origin)).copied().unwrap_or_default()
     }
 
     /// The partition of a key.
@@ -206,7 +225,7 @@ pub enum Change {
     Disk(NodeId, u64),
     /// Creates a namespace, or changes the copies and levels of an existing one.
     Define(Box<Namespace>),
-    /// Deletes a namespace and its keys.
+    /// Deletes the namespace with this origin, and its keys.
     Delete(NamespaceId),
     /// Gives a namespace one slot, if it is empty.
     OneSlot(NamespaceId),
@@ -218,6 +237,8 @@ pub enum Change {
     Events(NamespaceId, Classes),
     /// Replaces the function libraries with their next revision.
     Libraries(Libraries),
+    /// Advances a swap or a flush.
+    Replace(Box<ReplacementChange>),
     /// Raises the feature level.
     Raise(FeatureLevel),
     /// Cancels the running change and all queued ones. It holds the record's version at the time of

@@ -118,7 +118,7 @@ impl Settings {
     }
 }
 
-fn policy_values(policy: &Namespace) -> Vec<(&'static str, String)> {
+pub(super) fn policy_values(policy: &Namespace) -> Vec<(&'static str, String)> {
     vec![
         ("mode", policy.mode.to_string()),
         ("conflict", policy.conflict.to_string()),
@@ -141,7 +141,9 @@ impl Namespaces {
     /// The namespaces of a cluster with this record.
     #[must_use]
     pub fn in_record(&self, record: &ClusterRecord) -> Self {
-        self.with(&record.namespaces).with_one_slot(&record.one_slot)
+        self.with(&record.namespaces)
+            .with_generations(&record.replacements)
+            .with_one_slot(&record.one_slot)
     }
 }
 

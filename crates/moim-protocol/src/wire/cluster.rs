@@ -10,8 +10,8 @@ use super::codec::{AtMost, Codec, Copied, Field, Varint};
 use super::layout::{enums, structs};
 use super::namespace::{self, ByNamespace};
 use crate::membership::{
-    ClusterRecord, FeatureLevel, Hello, LOSSES_MAX, Libraries, MemberInfo, Proof, SECRETS_MAX,
-    USERS_MAX, UserEntry, Users,
+    ClusterRecord, FeatureLevel, Generation, Generations, Hello, LOSSES_MAX, Libraries, MemberInfo,
+    Proof, REPLACEMENTS_MAX, Replacement, Replacements, SECRETS_MAX, USERS_MAX, UserEntry, Users,
 };
 
 /// The format of a record that has never changed. Release 1 knows no other.
@@ -35,6 +35,10 @@ structs! {
     Member { node, machine, weight, zone, dc };
     UserEntry { created: Varint, rules: Copied };
     Libraries { revision: Varint, encoded };
+    Generation { id, swap };
+    Generations { by_origin: ByNamespace };
+    Replacement { until_ms, is_committed, spares: ByNamespace };
+    Replacements { current, open: AtMost<REPLACEMENTS_MAX>, dropped: ByNamespace };
 }
 
 enums! {
@@ -124,6 +128,7 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {
         ByNamespace::put(out, &record.backups.restores);
         if record.level >= FeatureLevel::OWNER_SETS {
             record.backups.has_failed.put(out);
+            record.replacements.put(out);
         }
         ByNamespace::put(out, &record.events);
         record.libraries.put(out);
@@ -209,6 +214,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> 
         record.backups.restores = ByNamespace::take(reader, "restores")?;
         if level >= FeatureLevel::OWNER_SETS {
             record.backups.has_failed = Field::take(reader, "failed backup")?;
+            record.replacements = Field::take(reader, "generations")?;
         }
         record.events = ByNamespace::take(reader, "event classes")?;
         record.libraries = Field::take(reader, "libraries")?;

@@ -21,8 +21,11 @@ use moim_storage::{Family, Write};
 
 use super::Replica;
 
-/// The most trees that one turn removes, because clients wait for the same disk.
+/// One turn removes this many trees, because clients wait for the same disk.
 const REMOVED_PER_TURN: usize = 512;
+
+/// It removes more if the queue would take more turns than this, so that the removal keeps up with frequent flushes.
+const TURNS_MAX: usize = 128;
 
 /// The trees that are waiting to be removed.
 #[derive(Debug, Default)]
@@ -106,8 +109,9 @@ impl Replica {
             self.leftovers.places.extend(left_since(self.leftovers.none_at, turn));
         }
         let hints = &self.hints;
+        let count = REMOVED_PER_TURN.max(self.leftovers.places.len() / TURNS_MAX);
         let dropped = self.leftovers.places.extract_if(.., |&place| !hints.has_any_in(place));
-        let dropped = dropped.take(REMOVED_PER_TURN).collect();
+        let dropped = dropped.take(count).collect();
         self.remove(dropped, turn);
         self.note_none(turn);
     }

@@ -104,9 +104,9 @@ pub(super) fn note_action(call: &Call<'_>) {
     let action = match name {
         "flushdb" => return note_flush(call.connection, call.connection.namespace()),
         "acl|log" if call.is(2, "RESET") => "runs ACL LOG RESET".to_owned(),
-        "flushall" | "script|flush" | "config|set" | "config|resetstat" | "client|kill"
-        | "client|pause" | "client|unpause" | "client|unblock" | "slowlog|reset"
-        | "commandlog|reset" | "monitor" => {
+        "flushall" | "swapdb" | "script|flush" | "config|set" | "config|resetstat"
+        | "client|kill" | "client|pause" | "client|unpause" | "client|unblock"
+        | "slowlog|reset" | "commandlog|reset" | "monitor" => {
             format!("runs {}", spelled(name))
         }
         _ => return,

@@ -5,13 +5,11 @@ use std::time::Instant;
 
 use moim_core::NamespaceId;
 use moim_router::blocking::Blocked;
-use moim_router::failure::namespace_name;
 
 use super::super::arguments::Arguments;
 use super::super::client_ids::is_of_node;
 use super::super::connection::{Closing, Connection};
 use super::super::encode::Reply;
-use super::super::node::ServerNode;
 use super::super::redis_server::RedisServer;
 use super::super::session::Replies;
 use super::client_filter::Filter;
@@ -165,12 +163,11 @@ pub(super) fn list_here(
     Ok(Reply::Verbatim(text))
 }
 
-/// Clients parse `db=` as an integer, some as a signed one of 32 bits. A namespace with a name gets a number from its id,
+/// Clients parse `db=` as an integer, some as a signed one of 32 bits. A namespace with a name gets a number from its origin,
 /// above those of the numbered databases.
-pub(super) fn database_number(namespace: NamespaceId, node: &ServerNode) -> u32 {
-    let number = namespace_name(namespace, node).parse().ok();
-    let number = number.filter(|number| *number < NamespaceId::NUMBERED);
-    number.unwrap_or_else(|| (namespace.0 >> 1).max(NamespaceId::NUMBERED))
+pub(super) fn database_number(connection: &Connection, namespace: NamespaceId) -> u32 {
+    let NamespaceId(origin) = connection.routing.origin_of(namespace);
+    if origin < NamespaceId::NUMBERED { origin } else { (origin >> 1).max(NamespaceId::NUMBERED) }
 }
 
 /// A connection's line of `CLIENT LIST`, without the line break.
@@ -211,7 +208,7 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
     flags.push_str(tracking::flags(connection));
     let redirection = tracking::redirection(connection);
     let flags = if flags.is_empty() { "N".to_owned() } else { flags };
-    let database = database_number(connection.namespace(), &connection.server.node);
+    let database = database_number(connection, connection.namespace());
     let (library, version) = &session.library;
     let user = if session.admitted { &session.user.name } else { "(none)" };
     writeln!(

@@ -1,7 +1,7 @@
-//! `FLUSHDB` and `FLUSHALL`. They delete the keys that they find while they walk through the partitions, so a key that is
-//! written meanwhile may stay.
+//! `FLUSHDB` and `FLUSHALL`. A large database gets a new generation if it can (`replacement`). Otherwise they delete the keys
+//! that they find while they walk through the partitions, so a key that is written meanwhile may stay.
 //!
-//! A flush of many keys takes minutes. Once it has finished a page, a failed request does not end it: it waits, and
+//! A walk over many keys takes minutes. Once it has finished a page, a failed request does not end it: it waits, and
 //! resumes at the page that has failed.
 
 use std::ops::ControlFlow;
@@ -12,56 +12,147 @@ use bytes::Bytes;
 use moim_commands::check_flush;
 use moim_core::NamespaceId;
 use moim_protocol::api::Action;
-use moim_protocol::namespace::{Namespace, Namespaces};
+use moim_protocol::membership::Replace;
+use moim_protocol::namespace::Namespace;
 use moim_protocol::{Outcome, Request};
-use moim_router::failure;
 use moim_router::keyspace::Walk;
+use moim_router::keyspace::counts::{Counts, Population};
+use moim_router::{Fill, failure};
 
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
+use super::replacement::Prepared;
 use super::{Call, Decided, Route};
 
 /// The pauses before the retries of one page, in milliseconds. A flush fails when they are used up.
 const RETRY_PAUSES_MS: [u64; 8] = [50, 100, 250, 500, 1_000, 2_000, 3_000, 3_000];
 
+/// Deleting this many keys costs about as much as a new generation. The number doubles with each flush whose old generations
+/// are still stored, which limits the rate of new ones.
+const FEW_KEYS: u64 = 256;
+
 /// `FLUSHDB [ASYNC|SYNC]`.
 pub(super) fn flushdb(call: &Call<'_>) -> Decided {
-    check_flush(call.arguments)?;
-    let mut walk = Walk::narrow(&call.connection.routed())?;
-    let server = Rc::clone(call.server());
-    Ok(Route::Task(Box::pin(async move {
-        walk.pass_over_empty().await;
-        let reply = delete_all(&server, &walk).await.map_or_else(|error| error, |()| Reply::OK);
-        server.drop_client_caches();
-        reply
-    })))
+    route(call, Some(call.connection.routing.origin_of(call.connection.namespace())))
 }
 
 /// `FLUSHALL [ASYNC|SYNC]`: as `FLUSHDB`, for every namespace.
 pub(super) fn flushall(call: &Call<'_>) -> Decided {
+    route(call, None)
+}
+
+fn route(call: &Call<'_>, only: Option<NamespaceId>) -> Decided {
     check_flush(call.arguments)?;
     let walk = Walk::new(&call.connection.routed())?;
-    let ids = |all: &Namespaces| all.all().map(Namespace::id).collect::<Vec<NamespaceId>>();
-    let namespaces = call.server().node.namespaces(ids);
     let server = Rc::clone(call.server());
     Ok(Route::Task(Box::pin(async move {
-        let counts = walk.current_counts(&namespaces).await;
-        let mut has_deleted = false;
-        for (namespace, counts) in namespaces.into_iter().zip(counts) {
-            let mut walk = walk.clone();
-            walk.template.namespace = namespace;
-            if let Some(counts) = counts {
-                walk.partitions.retain(|partition| counts.contains_key(partition));
-            }
-            if let Err(error) =
-                delete(&server, &walk.without_unused_groups(), &mut has_deleted).await
-            {
-                return error;
-            }
+        let mut chosen = choose(&server, |it| only.is_none_or(|only| only == it.origin()));
+        if chosen.is_empty() {
+            // The walk reports that the namespace is deleted.
+            chosen.push((walk.template.namespace, walk.template.namespace));
         }
-        server.drop_client_caches();
-        Reply::OK
+        flush(&server, &walk, chosen, true).await.map_or_else(|error| error, |()| Reply::OK)
     })))
+}
+
+/// Empties all namespaces except one. They keep their generations, because later commands of a pipeline may be waiting to use them.
+pub(crate) async fn flush_others(
+    server: &RedisServer,
+    walk: &Walk,
+    kept: NamespaceId,
+) -> Result<(), Reply> {
+    let kept = server.node.namespaces(|all| all.get(kept).map(Namespace::origin));
+    flush(server, walk, choose(server, |it| Some(it.origin()) != kept), false).await
+}
+
+/// The origins and the ids of some namespaces.
+fn choose(
+    server: &RedisServer,
+    is_chosen: impl Fn(&Namespace) -> bool,
+) -> Vec<(NamespaceId, NamespaceId)> {
+    server.node.namespaces(|all| {
+        all.all().filter(|it| is_chosen(it)).map(|it| (it.origin(), it.id())).collect()
+    })
+}
+
+async fn flush(
+    server: &RedisServer,
+    walk: &Walk,
+    chosen: Vec<(NamespaceId, NamespaceId)>,
+    may_replace: bool,
+) -> Result<(), Reply> {
+    let ids: Vec<_> = chosen.iter().map(|(_, id)| *id).collect();
+    let mut left: Vec<_> = chosen.into_iter().zip(walk.current_counts(&ids).await).collect();
+    let large = left.iter().filter(|((origin, _), counts)| {
+        may_replace && is_worth_replacing(server, walk, *origin, counts.as_ref())
+    });
+    let large: Vec<_> = large.map(|((origin, _), _)| *origin).collect();
+    let mut has_deleted = false;
+    if !large.is_empty()
+        && let Ok(prepared) = Prepared::new(server, Replace::Flush(large.clone())).await
+    {
+        prepared.commit().await?;
+        left.retain(|((origin, _), _)| !large.contains(origin));
+        has_deleted = true;
+    }
+    // A new generation drops the caches of clients by itself.
+    if left.is_empty() {
+        return Ok(());
+    }
+    let mut result = Ok(());
+    for ((_, id), counts) in left {
+        let mut walk = walk.clone();
+        walk.template.namespace = id;
+        if let Some(counts) = counts {
+            walk.partitions.retain(|partition| counts.contains_key(partition));
+        }
+        result = delete(server, &walk.without_unused_groups(), &mut has_deleted).await;
+        if result.is_err() {
+            break;
+        }
+    }
+    server.drop_client_caches();
+    result
+}
+
+/// Implements [`moim_router::Client::replace_keys`] for the namespace with this origin.
+pub(crate) async fn replace_keys(
+    server: &RedisServer,
+    walk: &Walk,
+    origin: NamespaceId,
+    fill: Fill<'_>,
+) -> Option<Reply> {
+    let counts = walk.own_counts().await;
+    if !is_worth_replacing(server, walk, origin, counts.as_ref()) {
+        return None;
+    }
+    let prepared = Prepared::new(server, Replace::Flush(vec![origin])).await.ok()?;
+    let reply = fill(prepared.spare(origin)?).await;
+    if reply.is_error() {
+        return Some(reply);
+    }
+    Some(prepared.commit().await.err().unwrap_or(reply))
+}
+
+/// Whether a namespace should get a new generation. A walk on the cluster port covers only some of its keys.
+fn is_worth_replacing(
+    server: &RedisServer,
+    walk: &Walk,
+    origin: NamespaceId,
+    counts: Option<&Counts>,
+) -> bool {
+    let now_ms = server.node.now().wall_ms;
+    server.node.handle().view(|node| {
+        let Some(record) = node.record() else { return false };
+        let Ok(policy) = record.replaceable(origin, node.namespaces()) else { return false };
+        let keys = counts.map_or_else(
+            || node.namespace_usage(policy.id()).keys,
+            |it| Population::of(it, now_ms).keys,
+        );
+        let flushes = record.replacements.open.values().filter(|it| !it.spares.is_empty());
+        keys > flushes.fold(FEW_KEYS, |few, _| few.saturating_mul(2))
+            && walk.partitions.len() == usize::from(record.ring.partitions().get())
+    })
 }
 
 pub(super) async fn delete_all(server: &RedisServer, walk: &Walk) -> Result<(), Reply> {
@@ -72,10 +163,16 @@ pub(super) async fn delete_all(server: &RedisServer, walk: &Walk) -> Result<(), 
 /// reports the command as not done.
 async fn delete(server: &RedisServer, walk: &Walk, has_deleted: &mut bool) -> Result<(), Reply> {
     let (mut position, mut pauses_ms) = (walk.start(), [].iter());
+    let id = walk.template.namespace;
+    let is_dropped = || server.node.record(|record| record.is_some_and(|it| it.is_deleted(id)));
     let result = loop {
         let pages_before = position.pages;
         let visit = async |keys| delete_page(walk, keys, has_deleted).await;
         let Err(error) = walk.resume(&mut position, visit).await else { break Ok(()) };
+        // Another flush may have replaced the generation meanwhile.
+        if position.pages > 0 && is_dropped() {
+            break Ok(());
+        }
         if position.pages > pages_before {
             pauses_ms = RETRY_PAUSES_MS.iter();
         }

@@ -17,7 +17,7 @@ mod conversation;
 mod events;
 mod everywhere;
 mod extensions;
-mod flush;
+pub(super) mod flush;
 mod frequency;
 pub(super) mod function;
 mod info;
@@ -32,6 +32,7 @@ mod pubsub;
 mod random_key;
 mod reference;
 mod refused;
+mod replacement;
 mod rule_names;
 pub(super) mod script_needs;
 mod scripting;
@@ -110,8 +111,9 @@ pub(crate) struct Call<'a> {
     pub(crate) connection: &'a Rc<Connection>,
 }
 
-/// Finds and checks a command, and changes nothing.
+/// Finds and checks a command. It may be called again for the same command.
 pub(crate) fn find(connection: &Connection, arguments: Arguments<'_>) -> Found {
+    connection.routing.follow_generations();
     let (index, command) = match table::find(arguments) {
         Ok(found) => found,
         Err(reply) => return refuse(UNKNOWN, reply),

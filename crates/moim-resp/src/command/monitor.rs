@@ -118,8 +118,7 @@ impl CommandFeed {
 
 /// The beginning of a line: the time, the database and the client.
 fn line_start(connection: &Connection, namespace: NamespaceId, source: &dyn Display) -> String {
-    let node = &connection.server.node;
-    let database = client::database_number(namespace, node);
+    let database = client::database_number(connection, namespace);
     let micros = moim_runtime::clock::wall_micros();
     format!("{}.{:06} [{database} {source}]", micros / 1_000_000, micros % 1_000_000)
 }

@@ -23,8 +23,6 @@ const HOT_KEYS: &str =
 const COMPACTION: &str = "the commit log is compacted automatically";
 const COPYING: &str = "use DUMP and RESTORE to copy values, also to and from Redis";
 const INSIDE: &str = "it concerns the internals of Redis";
-const ATOMIC: &str =
-    "it would have to change all keys of two namespaces on all nodes at the same moment";
 
 /// The Redis commands that a leaderless store cannot support, each with the reason.
 pub(super) const NEVER: &[(&[&str], &str)] = &[
@@ -64,7 +62,6 @@ pub(super) const NEVER: &[(&[&str], &str)] = &[
         REPLICATION,
     ),
     (&["hotkeys"], HOT_KEYS),
-    (&["swapdb"], ATOMIC),
 ];
 
 fn never(name: &str) -> Option<Reply> {

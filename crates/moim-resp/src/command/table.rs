@@ -14,7 +14,7 @@ use super::super::encode::Reply;
 use super::{
     Call, Decided, Flag, acl, always_off, client, cluster, command_log, config, conversation,
     flush, frequency, function, info, introspect, memory, moim, monitor, object, pause, pubsub,
-    random_key, refused, scripting, sentinel, server, tracking, wait,
+    random_key, refused, replacement, scripting, sentinel, server, tracking, wait,
 };
 
 /// The function that decides what a connection does for a command of the server.
@@ -53,7 +53,8 @@ const OWN: &[moim_commands::table::Command<Function>] = commands! {
     "unknown" -1 [HIDDEN] (0 0 0) Server "0.1.0" refused::unknown, "A placeholder for commands that do not exist.";
 
     // Keys.
-    "flushall" -1 [WRITE DANGEROUS ON_KEYSPACE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "1.0.0" flush::flushall, "Deletes all keys of all namespaces, one by one.";
+    "flushall" -1 [WRITE DANGEROUS ON_KEYSPACE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "1.0.0" flush::flushall, "Deletes all keys of all namespaces.";
+    "swapdb" 3 [WRITE FAST DANGEROUS ON_KEYSPACE] (0 0 0) Server "4.0.0" replacement::swapdb, "Exchanges the keys of two namespaces.";
     "object" -2 [CONTAINER] (0 0 0) Generic "2.2.3" refused::subcommand, "Subcommands that inspect a value.";
     "object|freq" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "4.0.0" frequency::freq, "Returns a measure from 0 to 255 of the recent requests for a key.";
     "object|idletime" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "2.2.3" object::idletime, "Returns the seconds since the key was last read or written.";

@@ -152,6 +152,8 @@ async fn count_copies(connection: &Connection, certain: usize, wanted: usize) ->
     let keys = connection.session.borrow().written.distinct();
     let request = |(namespace, key)| Request { namespace, key, ..template.clone() };
     let mut requests: Vec<Request> = keys.into_iter().map(request).collect();
+    // A flush may have dropped the generation of a key.
+    requests.retain(|it| connection.server.node.namespaces(|all| all.get(it.namespace).is_some()));
     if requests.is_empty() {
         // Any key shows how many owners answer.
         requests.push(template);

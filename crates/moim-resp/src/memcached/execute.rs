@@ -78,6 +78,7 @@ pub(super) fn decide(connection: &Rc<Connection>, request: Request<'_>, data: Da
 /// Gives the connection the port's namespace, and returns that namespace's limit for a key with its value. The name is
 /// looked up for each command, because the namespace can be created or deleted at any time.
 fn select_namespace(connection: &Connection) -> Result<u64, Reply> {
+    connection.routing.follow_generations();
     let (node, name) = (&connection.server.node, &connection.server.settings.memcached_namespace);
     let look_up = |all: &Namespaces| {
         all.by_name(name).map(|policy| (policy.id(), policy.conflict, policy.pair_bytes_max()))

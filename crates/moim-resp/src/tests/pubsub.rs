@@ -54,7 +54,7 @@ fn scripts_publish_only_if_they_take_effect() {
         RespSettings::default(),
         &[
             r#"0: SUBSCRIBE a → ["subscribe" "a" :1]"#,
-            r#"1: EVAL "redis.call('publish','a','refused') redis.call('flushall')" 1 k → -ERR This Redis command…"#,
+            r#"1: EVAL "redis.call('publish','a','refused') redis.call('swapdb',0,1)" 1 k → -ERR This Redis command…"#,
             r#"1: EVAL_RO "redis.call('publish','a','read-only')" 0 → -ERR Write commands are not allowed…"#,
             r#"1: EVAL "redis.call('publish','a','1') return redis.call('incr','undeclared')" 0 → :1"#,
             r#"1: EVAL "return redis.call('publish','a','2')" 0 ;; PUBLISH a 3 → :1 ;; :1"#,

@@ -76,16 +76,19 @@ impl RedisServer {
                     self.on_notice(notice);
                 }
             }
-            TrackingEvent::Missed => {
-                for connection in
-                    self.tracking.clients.borrow().iter().filter_map(|&id| self.connection(id))
-                {
-                    connection.invalidate_all();
-                }
-                self.invalidate_targets();
-            }
+            TrackingEvent::Missed => self.invalidate_own_clients(),
             TrackingEvent::Redirection(from, message) => self.on_redirection(from, message),
         }
+    }
+
+    /// Tells the tracking clients of this node to drop everything.
+    pub(crate) fn invalidate_own_clients(&self) {
+        for connection in
+            self.tracking.clients.borrow().iter().filter_map(|&id| self.connection(id))
+        {
+            connection.invalidate_all();
+        }
+        self.invalidate_targets();
     }
 
     fn on_notice(&self, notice: Notice) {

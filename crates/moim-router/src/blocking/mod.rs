@@ -88,6 +88,13 @@ impl Waits {
         self.change(|queues| queues.wake(hash));
     }
 
+    /// Makes all waiting connections check their waits, oldest first.
+    pub(crate) fn wake_all(&self) {
+        for connection in self.connections.borrow().values().filter_map(Weak::upgrade) {
+            connection.wake();
+        }
+    }
+
     /// Changes the queues, and wakes the connections that get a turn.
     fn change(&self, change: impl FnOnce(&mut Queues)) {
         let mut queues = self.queues.borrow_mut();
@@ -187,12 +194,15 @@ impl<'a> Wait<'a> {
 
     /// Blocks until it is this client's turn, and returns the keys for which it is, in order. A turn lasts until
     /// [`Self::end_turn`]. The error is the reply if the wait ends otherwise, for example because new rules
-    /// forbid the client's `command`.
+    /// forbid the client's `command`. The list is empty if the database has got other keys, so that the client needs a new wait.
     pub(crate) async fn next_turns(
         &self,
         command: Arguments<'_>,
     ) -> Result<Vec<&'a WaitedKey>, Reply> {
         let turn = poll_fn(|_| {
+            if self.connection.session.borrow().namespace != self.keys[0].namespace {
+                return Poll::Ready(Vec::new());
+            }
             let queues = self.connection.router.waits.queues.borrow();
             let Some(turns) = queues.turns_of(self.id) else { return Poll::Pending };
             Poll::Ready(self.keys.iter().filter(|key| turns.contains(key)).collect())
@@ -222,6 +232,7 @@ impl<'a> Wait<'a> {
             }
         });
         let turn = poll_fn(|context| {
+            connection.follow_generations();
             if let Some(reply) = connection.client.interruption(command, self.deadline.is_some()) {
                 return Poll::Ready(Err(reply));
             }
@@ -234,6 +245,13 @@ impl<'a> Wait<'a> {
         .await;
         connection.client.note_resumed();
         turn
+    }
+
+    /// Starts a wait that continues an earlier one. Its client gets a turn if a key has a value.
+    pub(crate) fn probe_keys(&self) {
+        for key in self.keys {
+            probe(&self.connection.router, key);
+        }
     }
 
     /// Reports an attempt that has returned nothing to the client.

@@ -52,7 +52,7 @@ pub(crate) fn pop(call: &Call<'_>) -> Decided {
     let mut known = BTreeSet::new();
     let sources =
         keys().take(if is_move(row) { 1 } else { count }).filter(|key| known.insert(*key));
-    let pop = Pop {
+    let mut pop = Pop {
         connection: connection.clone(),
         row,
         command: OwnedArguments::copy(arguments),
@@ -80,20 +80,40 @@ fn is_move(row: &Command) -> bool {
 }
 
 impl Pop {
-    async fn run(&self, deadline: Option<Duration>) -> Result<Reply, Reply> {
-        // The wake-up can arrive before the reply to the attempt that asked for it.
-        let wait = Wait::new(&self.connection, &self.sources, self.command.weight(), deadline);
-        if let Some(reply) = self.attempt_on_all().await {
-            return Ok(reply);
+    async fn run(&mut self, deadline: Option<Duration>) -> Result<Reply, Reply> {
+        let mut is_first = true;
+        loop {
+            // The wake-up can arrive before the reply to the attempt that asked for it.
+            let wait = Wait::new(&self.connection, &self.sources, self.command.weight(), deadline);
+            if is_first && let Some(reply) = self.attempt_on_all().await {
+                return Ok(reply);
+            }
+            let wait = wait?;
+            if !std::mem::take(&mut is_first) {
+                wait.probe_keys();
+            }
+            if let Some(reply) = self.take_turns(wait).await? {
+                return Ok(reply);
+            }
+            self.template.namespace = self.connection.session.borrow().namespace;
+            for source in &mut self.sources {
+                *source = WaitedKey::new(self.template.namespace, &source.key);
+            }
         }
-        let wait = wait?;
+    }
+
+    /// Returns `None` if the database has got other keys.
+    async fn take_turns(&self, wait: Wait<'_>) -> Result<Option<Reply>, Reply> {
         loop {
             let woken = wait.next_turns(self.command.borrow()).await?;
+            if woken.is_empty() {
+                return Ok(None);
+            }
             if self.sources.len() > 1 && self.connection.router.node.keeps(Safeguard::KeyPriority) {
                 match self.attempt_on_all().await {
                     // One key that has another type or is unavailable must not block the others.
                     Some(reply) if self.is_about_one_key(&reply) => {}
-                    Some(reply) if !is_transient(&reply) => return Ok(reply),
+                    Some(reply) if !is_transient(&reply) => return Ok(Some(reply)),
                     _ => {
                         for source in woken {
                             wait.end_turn(source, Finding::Empty);
@@ -111,7 +131,7 @@ impl Pop {
                 Some(reply) if reply.has_code(&["WRONGTYPE"]) && !self.has_wrong_target().await => {
                     Finding::MaybeMore
                 }
-                Some(reply) => return Ok(reply),
+                Some(reply) => return Ok(Some(reply)),
             };
             wait.end_turn(source, finding);
         }

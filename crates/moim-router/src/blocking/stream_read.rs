@@ -71,6 +71,21 @@ impl Reading {
         if !self.may_wait {
             return Ok(self.attempt_on_all().await.unwrap_or(Reply::NullArray));
         }
+        let mut is_first = true;
+        loop {
+            if let Some(reply) = self.wait(deadline, std::mem::take(&mut is_first)).await? {
+                return Ok(reply);
+            }
+            self.template.namespace = self.connection.session.borrow().namespace;
+        }
+    }
+
+    /// Returns `None` if the database has got other keys.
+    async fn wait(
+        &mut self,
+        deadline: Option<Duration>,
+        is_first: bool,
+    ) -> Result<Option<Reply>, Reply> {
         // A key may be named twice, with different ids.
         let mut indexes = BTreeMap::<WaitedKey, Vec<usize>>::new();
         for index in 0..self.ids.len() {
@@ -83,17 +98,23 @@ impl Reading {
             (self.connection.clone(), indexes.keys().cloned().collect::<Vec<_>>());
         // The wake-up can arrive before the reply to the attempt that asked for it.
         let wait = Wait::new(&connection, &keys, 2 * self.command.weight(), deadline);
-        if let Some(reply) = self.attempt_on_all().await {
-            return Ok(reply);
+        if is_first && let Some(reply) = self.attempt_on_all().await {
+            return Ok(Some(reply));
         }
         let wait = wait?;
+        if !is_first {
+            wait.probe_keys();
+        }
         // A group has no entry for its other consumers either. The other readers of a key may have other ids.
         let finding = if self.group.is_some() { Finding::Empty } else { Finding::MaybeMore };
         loop {
             let woken = wait.next_turns(self.command.borrow()).await?;
+            if woken.is_empty() {
+                return Ok(None);
+            }
             if self.is_one_program && keys.len() > 1 {
                 match self.attempt_on_all().await {
-                    Some(reply) if self.ends_wait(&reply) => return Ok(reply),
+                    Some(reply) if self.ends_wait(&reply) => return Ok(Some(reply)),
                     // One key that has another type or is unavailable must not block the others.
                     Some(_) => {}
                     None => {
@@ -105,7 +126,7 @@ impl Reading {
                 }
             }
             match self.attempt(&indexes[woken[0]]).await {
-                Some(reply) if self.ends_wait(&reply) => return Ok(reply),
+                Some(reply) if self.ends_wait(&reply) => return Ok(Some(reply)),
                 // After a failure, the next probe brings a turn.
                 _ => wait.end_turn(woken[0], finding),
             }

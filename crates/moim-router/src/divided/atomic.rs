@@ -45,5 +45,8 @@ pub(crate) fn uses_keys(item: &Item) -> bool {
 }
 
 fn is_listing(item: &Item) -> bool {
-    matches!(item.row.name, "keys" | "scan" | "dbsize" | "randomkey" | "flushdb" | "flushall")
+    matches!(
+        item.row.name,
+        "keys" | "scan" | "dbsize" | "randomkey" | "flushdb" | "flushall" | "swapdb"
+    )
 }

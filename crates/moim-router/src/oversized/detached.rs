@@ -32,6 +32,7 @@ pub(super) fn detach(
     let Request { namespace, r: read, w: write, .. } = *template;
     let protocol = code.protocol;
     routing.session.replace(Session { protocol, namespace, read, write, ..Session::default() });
+    routing.session.borrow_mut().generations.clone_from(&connection.session.borrow().generations);
     routing.has_long_timeout.set(template.timeout_ms.is_some());
     // This also keeps blocking commands from waiting.
     routing.executing_bytes.set(code.weight());
@@ -62,6 +63,13 @@ impl Client for Detached {
         answers: &mut Answers,
     ) -> LocalFuture<'_, Result<(), Reply>> {
         Rc::clone(&self.client).answer_script(namespace, need, answers)
+    }
+
+    fn flush_others(
+        self: Rc<Self>,
+        namespace: NamespaceId,
+    ) -> LocalFuture<'static, Result<(), Reply>> {
+        Rc::clone(&self.client).flush_others(namespace)
     }
 
     fn is_on_cluster_port(&self) -> bool {

@@ -137,9 +137,7 @@ pub(crate) async fn run(
         execution.use_template(&before);
         return reply;
     }
-    let after = connection.request(&[], Action::Get);
     execution.run_rest(execution.items.len()).await;
-    execution.use_template(&after);
     Reply::Array(
         execution.items.into_iter().map(|item| item.reply.unwrap_or_else(mismatch)).collect(),
     )
@@ -285,9 +283,7 @@ impl Execution<'_> {
             item.reply.is_some() || item.row.has(Flag::READONLY) || item.row.name == "ping"
         };
         let reads = self.items[..first].iter().take_while(|item| is_harmless(item)).count();
-        let session = self.connection.request(&[], Action::Get);
         self.run_rest(reads).await;
-        self.use_template(&session);
         let is_wide =
             members.iter().any(|(at, split)| split.is_none() && self.items[*at].kind == Kind::Wide);
         let mut plan = self.plan(&members, watched);
@@ -564,8 +560,9 @@ impl Execution<'_> {
         plan.with_texts(texts)
     }
 
-    /// Runs the commands before this position that have no reply yet.
+    /// Runs the commands before this position that have no reply yet. The connection keeps its database and its levels.
     async fn run_rest(&mut self, end: usize) {
+        let mut session = self.connection.request(&[], Action::Get);
         let mut at = 0;
         while at < end {
             self.take_turns().await;
@@ -580,12 +577,33 @@ impl Execution<'_> {
                     None => run_at_once(self.connection, item.command.borrow()).await,
                 };
                 self.answer(at, reply);
+                if matches!(self.items[at].row.name, "flushdb" | "flushall" | "swapdb") {
+                    self.follow_generations(&mut session);
+                }
             }
             if self.skip_after_rejection(at, end) {
-                return;
+                break;
             }
             // A step that was too large leaves its commands unanswered.
             at += usize::from(self.items[at].reply.is_some());
+        }
+        self.use_template(&session);
+    }
+
+    /// Moves the commands and this template to the generations that the transaction has made current.
+    fn follow_generations(&mut self, template: &mut Request) {
+        let connection = self.connection;
+        if !connection.is_behind() {
+            return;
+        }
+        let before = connection.session.borrow().generations.clone();
+        connection.follow_generations();
+        template.namespace = connection.router.successor(&before, template.namespace);
+        for item in &mut self.items {
+            item.template.namespace = connection.router.successor(&before, item.template.namespace);
+            if let Kind::Slot(lane) = &mut item.kind {
+                lane.0 = item.template.namespace;
+            }
         }
     }
 

@@ -1,21 +1,20 @@
 //! Runs a transaction with `PUBLISH` or `FLUSHDB` as one step, if it fits into one.
 //!
 //! Its messages then have the order of its writes, and no client sees the empty database. The subscribers are counted and the keys
-//! are listed just before the step.
+//! are listed just before the step. A transaction that begins by flushing a large database runs in a new generation instead.
 
 use bytes::Bytes;
 use moim_commands::program::{Channel, reply_too_large};
-use moim_commands::{Flag, KEYS_MAX, Reply, check_flush};
+use moim_commands::{Flag, KEYS_MAX, Reply, WRITTEN_BYTES_MAX, check_flush};
 use moim_protocol::Request;
 use moim_protocol::namespace::{Conflict, Namespace};
-use moim_protocol::program::GROUP_BYTES_MAX;
 use moim_protocol::pubsub::Publication;
 
 use super::steps::{Item, Kind, elements};
 use crate::divided::atomic::uses_keys;
 use crate::keyspace::Walk;
 use crate::session::Watched;
-use crate::{Connection, Plan, failure, oversized, script};
+use crate::{Connection, Fill, Plan, failure, oversized, script};
 
 /// The most pairs of a message and a pattern that are matched to count the subscribers.
 const MATCHES_MAX: usize = 20_000;
@@ -37,6 +36,15 @@ pub(super) async fn run(
 ) -> Option<Result<Vec<(usize, Reply)>, Reply>> {
     let (positions, template) = members(connection, items, watched)?;
     let members: Vec<&Item> = positions.iter().map(|&at| &items[at]).collect();
+    if watched.is_empty()
+        && let Some(reply) = run_in_new_generation(connection, &members).await
+    {
+        let replies = elements(&reply).ok_or(reply);
+        return Some(replies.map(|rest| {
+            let all = std::iter::once(Reply::OK).chain(rest.into_iter().map(Reply::Encoded));
+            positions.into_iter().zip(all).collect()
+        }));
+    }
     let counts = count_deliveries(connection, &members).await?;
     let mut texts = Vec::new();
     for text in members.iter().filter_map(|it| it.text.clone()) {
@@ -59,16 +67,38 @@ pub(super) async fn run(
         connection.client.note_flushed(template.namespace);
     }
     let Some(replies) = replies else {
-        let too_long = reply_too_large(connection.router.settings.output_bytes_max);
-        let is_too_large =
-            oversized::limit_of(&reply).is_some() || reply.error_text() == too_long.error_text();
-        return (!is_too_large).then_some(Err(reply));
+        return (!is_too_large(connection, &reply)).then_some(Err(reply));
     };
     let replies = replies
         .into_iter()
         .zip(counts)
         .map(|(reply, count)| count.map_or(Reply::Encoded(reply), Reply::count));
     Some(Ok(positions.into_iter().zip(replies).collect()))
+}
+
+/// Returns the replies to the commands after a leading `FLUSHDB`, or `None` if nothing has run.
+async fn run_in_new_generation(connection: &Connection, members: &[&Item]) -> Option<Reply> {
+    let (first, rest) = members.split_first().filter(|(first, _)| flushes(first))?;
+    let template = &first.template;
+    // Messages and notifications would arrive before the keys.
+    let may_publish = rest.iter().any(|it| publishes(it) || it.text.is_some())
+        || connection.router.node.events_of(template.namespace).is_active();
+    if may_publish || rest.iter().map(|it| it.keys().len()).sum::<usize>() > KEYS_MAX {
+        return None;
+    }
+    let fill: Fill<'_> = Box::new(move |namespace| {
+        let commands = rest.iter().map(|it| it.command.clone()).collect();
+        let template = Request { namespace, ..template.clone() };
+        let plan = Plan::transaction(connection, &template, commands, Vec::new());
+        Box::pin(plan.ignoring_limit().run(connection))
+    });
+    let walk = Walk::of(connection, template.clone()).ok()?;
+    connection.client.replace_keys(walk, fill).await.filter(|it| !is_too_large(connection, it))
+}
+
+fn is_too_large(connection: &Connection, reply: &Reply) -> bool {
+    let too_long = reply_too_large(connection.router.settings.output_bytes_max);
+    oversized::limit_of(reply).is_some() || reply.error_text() == too_long.error_text()
 }
 
 /// The positions of the step's commands, and the template for its request.
@@ -125,7 +155,7 @@ async fn list_keys(connection: &Connection, template: &Request) -> Option<Vec<By
     if !is_one_scope || connection.client.is_on_cluster_port() {
         return None;
     }
-    let keys =
-        Walk::of(connection, template.clone()).ok()?.list(b"*", GROUP_BYTES_MAX / 4).await.ok()?;
-    (keys.len() <= connection.quick_keys_max(namespace)).then_some(keys)
+    let bytes_max = usize::try_from(WRITTEN_BYTES_MAX / 4).ok()?;
+    let keys = Walk::of(connection, template.clone()).ok()?.list(b"*", bytes_max).await.ok()?;
+    (keys.len() <= connection.atomic_keys_max()).then_some(keys)
 }

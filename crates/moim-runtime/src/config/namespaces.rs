@@ -182,7 +182,8 @@ pub fn with_settings(
     let is_usual = config.max_pair_bytes == Some(0);
     let max_pair_bytes = usual.max_pair_bytes.filter(|_| is_usual).unwrap_or(0);
     let changed = config.policy(&ClusterConfig { max_pair_bytes, ..ClusterConfig::default() });
-    let changed = Namespace { made: policy.made, client_eviction, ..changed };
+    let changed =
+        Namespace { made: policy.made, generation: policy.generation, client_eviction, ..changed };
     check_policy(&changed).map(|()| changed)
 }
 

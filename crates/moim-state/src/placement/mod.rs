@@ -25,7 +25,7 @@ use moim_core::ring::{Copies, Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::keyspace;
 use moim_protocol::membership::{ClusterRecord, FeatureLevel, MemberInfo};
-use moim_protocol::namespace::{Namespace, NamespaceEntry, Namespaces};
+use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_protocol::target::Target;
 use smallvec::SmallVec;
 
@@ -113,7 +113,7 @@ impl Placement {
         let before = self.record.replace(Arc::new(record));
         let partitions = self.ring().expect("the record was just set").partitions();
         let home = |policy: &Namespace| Some((policy.id(), partitions.of(policy.only_slot()?)));
-        let homes = self.namespaces.all().filter_map(home).collect();
+        let homes = self.namespaces.generations().filter_map(home).collect();
         let homes_before = std::mem::replace(&mut self.homes, homes);
         let record = self.record.as_ref().expect("the record was just set");
         let factors = self.namespaces.factors().into_iter();
@@ -203,11 +203,7 @@ impl Placement {
 
     /// The deleted namespaces, each with the record version that deleted it.
     pub fn deleted(&self) -> impl Iterator<Item = (NamespaceId, u64)> {
-        let agreed = self.record.iter().flat_map(|record| &record.namespaces);
-        agreed.filter_map(|(&id, one)| match one {
-            NamespaceEntry::Deleted(since) => Some((id, *since)),
-            NamespaceEntry::Defined(_) => None,
-        })
+        self.record.iter().flat_map(|record| record.deleted())
     }
 
     /// The largest N of any namespace.
@@ -243,8 +239,8 @@ impl Placement {
     /// Whether no node will ever own a tree again: its namespace is deleted, or has one slot in
     /// another partition.
     pub fn is_abandoned(&self, place: Place) -> bool {
-        let agreed = self.record().and_then(|record| record.namespaces.get(&place.namespace));
-        matches!(agreed, Some(NamespaceEntry::Deleted(_))) || !self.may_hold_keys(place)
+        let is_deleted = || self.record().is_some_and(|it| it.is_deleted(place.namespace));
+        (self.policy(place.namespace).is_none() && is_deleted()) || !self.may_hold_keys(place)
     }
 
     /// Whether keys of the namespace can lie in the partition.

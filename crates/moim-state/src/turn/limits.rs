@@ -14,6 +14,7 @@ use moim_core::object::Header;
 use moim_core::ring::{Partition, Slot};
 use moim_protocol::api::{BatchId, Failure, Outcome, ReplicaError};
 use moim_protocol::limits::{EvictionTime, Fullness, LimitMessage, Traffic, is_eviction};
+use moim_protocol::membership::Generations;
 use moim_protocol::message::Message;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::program::Program;
@@ -121,6 +122,20 @@ pub struct Victim {
 }
 
 impl Turn {
+    /// Moves the counters of each namespace from its generation in `before` to its current one.
+    pub fn keep_traffic(&mut self, before: &Generations) {
+        let mut moved = Vec::new();
+        for policy in self.placement.namespaces().all() {
+            let former = before.of(policy.origin()).id;
+            if former != policy.id() {
+                moved.push((policy.id(), std::mem::take(&mut self.limits.meter(former).traffic)));
+            }
+        }
+        for (id, traffic) in moved {
+            self.limits.meter(id).traffic = traffic;
+        }
+    }
+
     pub fn evicts(&self, namespace: NamespaceId) -> bool {
         self.placement.policy(namespace).is_some_and(Namespace::evicts)
     }

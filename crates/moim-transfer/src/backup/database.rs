@@ -32,6 +32,10 @@ pub trait Database {
     fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<KeyRecord>;
     /// Summarises a range of partitions, or all of them.
     fn fingerprint(&self, namespace: &str, partitions: Option<Range<u16>>) -> Result<Fingerprint>;
+    /// A token that changes with each `SWAPDB` of a namespace.
+    fn last_swap(&self, _namespace: &str) -> Result<Option<String>> {
+        Ok(None)
+    }
     /// Reads the changes of the first few of these consistent groups. Returns `None` if the cluster
     /// cannot do that yet.
     fn read_deltas(
@@ -75,6 +79,10 @@ impl Database for Cluster {
     fn cluster_id(&self) -> Result<String> {
         let id = self.status().cluster.clone();
         id.ok_or_else(|| Error::unavailable("the node is not in a cluster yet"))
+    }
+
+    fn last_swap(&self, namespace: &str) -> Result<Option<String>> {
+        Ok(self.fingerprint(namespace, Some(0..0))?.last_swap)
     }
 
     fn own_user(&self) -> String {

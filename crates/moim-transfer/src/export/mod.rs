@@ -138,6 +138,9 @@ struct Position {
     /// When those fingerprints were requested, in Unix milliseconds.
     #[serde(default)]
     began_ms: u64,
+    /// The last swap of each namespace before the first page.
+    #[serde(default)]
+    swaps: BTreeMap<String, String>,
 }
 
 /// Exports keys to a file, or to standard output.
@@ -171,13 +174,26 @@ pub fn export(
         namespaces,
         fingerprints,
         began_ms,
+        swaps: values
+            .iter()
+            .filter_map(|(name, it)| Some((name.clone(), it.last_swap.clone()?)))
+            .collect(),
         ..Position::default()
     };
     let mut output = Output::open(to, start, consent, job)?;
     let copied = copy(cluster, job, &mut output, &values, consent.allows_incomplete);
     // A restore may have begun meanwhile.
     let names: Vec<String> = values.into_keys().collect();
-    copied.and_then(|()| survey(cluster, &names)).map_err(|error| output.suspend(error))?;
+    let after =
+        copied.and_then(|()| survey(cluster, &names)).map_err(|error| output.suspend(error))?;
+    let swaps = &output.position().swaps;
+    if let Some((name, _)) =
+        after.iter().find(|(name, it)| it.last_swap.as_ref() != swaps.get(*name))
+    {
+        return Err(Error::failed(format!(
+            "a client ran SWAPDB on namespace '{name}', so the export mixes two databases: export to a new file"
+        )));
+    }
     output.finish(job)
 }
 

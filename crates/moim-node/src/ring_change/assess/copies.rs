@@ -95,9 +95,9 @@ fn check_removal(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Asse
 /// Reports how many keys the deletion of a namespace would destroy.
 fn check_deletion(proposal: &Proposal<'_>, found: &mut Assessment) {
     let [Change::Delete(id)] = proposal.changes else { return };
-    let Some(policy) = proposal.namespaces_before.get(*id) else { return };
+    let Some(policy) = proposal.namespaces_before.by_origin(*id) else { return };
     let reports = proposal.survey.reports.values().flatten().map(|it| &it.fitness);
-    let held = reports.flat_map(|it| &it.keys).filter(|(namespace, _)| namespace == id);
+    let held = reports.flat_map(|it| &it.keys).filter(|(namespace, _)| *namespace == policy.id());
     let copies = proposal.before.ring.copies(policy.n.total());
     let keys = held.fold(0, |sum: u64, &(_, keys)| sum.saturating_add(keys)) / u64::from(copies);
     found.warnings.push(format!(

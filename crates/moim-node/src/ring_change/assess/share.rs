@@ -22,7 +22,7 @@ pub(super) fn check(proposal: &Proposal<'_>, found: &mut Assessment) {
     let server: BTreeSet<_> = weighted.collect();
     let ring = final_ring(proposal.after);
     let Some(member) = server.first().and_then(|&node| ring.member(node)) else { return };
-    let Some(policy) = proposal.namespaces_after.get(NamespaceId(0)) else { return };
+    let Some(policy) = proposal.namespaces_after.by_origin(NamespaceId(0)) else { return };
     let copies = policy.wanted().n;
     let (before, after) =
         (share(final_ring(proposal.before), &server, &copies), share(ring, &server, &copies));

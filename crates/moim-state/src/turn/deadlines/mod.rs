@@ -179,7 +179,7 @@ impl Turn {
 
     /// Starts the scan if `expired` has been switched on since the record `before`.
     pub fn events_changed(&mut self, before: Option<&ClusterRecord>) {
-        let was_on = |id| before.is_some_and(|record| announces_expiry(record.events_of(id)));
+        let was_on = |id| before.is_some_and(|record| announces_expiry(record.events_at(id)));
         let mut entries = self.placement.record().into_iter().flat_map(|record| &record.events);
         if entries.any(|(&id, &classes)| announces_expiry(classes) && !was_on(id)) {
             let key = Bytes::from_static(keyspace::DEADLINES_INCOMPLETE);

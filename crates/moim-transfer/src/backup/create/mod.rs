@@ -115,6 +115,7 @@ pub fn create(
     let is_whole = scope.namespace.is_none() && !scope.keys_only;
     let shared = is_whole.then(|| read_shared(database)).transpose()?;
     let events = read_events(database, job)?;
+    let swaps = last_swaps(database, &policies, options)?;
     let start = Start::begin(place, scope, options, job)?;
     let mut copier = Copier::new(database, place, options, job, &start);
     let mut manifest = Manifest::new(&start.header, shared);
@@ -140,6 +141,7 @@ pub fn create(
             shared.scripts = copier.copy(SCRIPTS, false)?;
         }
         reject_restores(database, &policies)?;
+        reject_swaps(&swaps, &last_swaps(database, &policies, options)?, &start.journal)?;
         manifest.lock(&options.recipients)?;
         commit(place, &mut manifest, &start.journal, options, job)
     };
@@ -205,6 +207,31 @@ fn choose_namespaces(database: &dyn Database, only: Option<&str>) -> Result<Vec<
     }
     reject_restores(database, &policies)?;
     Ok(policies)
+}
+
+/// The last swap of each namespace whose keys are saved.
+fn last_swaps(
+    database: &dyn Database,
+    policies: &[Namespace],
+    options: &CreateOptions,
+) -> Result<Vec<Option<String>>> {
+    let saved = policies.iter().filter(|it| !options.caches.excludes(it));
+    saved.map(|it| database.last_swap(&it.name)).collect()
+}
+
+/// Fails after a swap, and removes the journal so that no later run continues from its files.
+fn reject_swaps(
+    before: &[Option<String>],
+    after: &[Option<String>],
+    journal: &Journal<'_>,
+) -> Result<()> {
+    if before == after {
+        return Ok(());
+    }
+    journal.remove()?;
+    Err(Error::failed(
+        "a client ran SWAPDB during the backup, so it would mix the keys of two databases",
+    ))
 }
 
 fn reject_restores(database: &dyn Database, policies: &[Namespace]) -> Result<()> {

@@ -293,6 +293,7 @@ impl Database for MemoryCluster {
             values: records.len() as u64 + self.expired_values.get(),
             partitions: PARTITIONS,
             complete_for_w: 1,
+            last_swap: None,
         })
     }
 

@@ -1,0 +1,180 @@
+//! `SWAPDB`, and flushes that replace all keys of a database at once.
+
+use std::thread;
+
+use anyhow::{Result, ensure};
+use moim_e2e::redis::command;
+use moim_e2e::{Cluster, Connection, Reply, Server, eventually, wait_until};
+
+/// Runs the commands, which `;` separates. The last reply must contain `expected`.
+fn check(client: &mut Connection, lines: &str, expected: &str) -> Result<()> {
+    let mut reply = Reply::Nil;
+    for line in lines.split(';') {
+        ensure!(reply.error().is_none(), "{lines}: {reply}");
+        reply = client.call(&line.split_whitespace().collect::<Vec<_>>())?;
+    }
+    ensure!(reply.to_string().replace('"', "'").contains(expected), "{lines}: {reply}");
+    Ok(())
+}
+
+fn fill(client: &mut Connection, keys: usize) -> Result<()> {
+    let pairs: Vec<_> = (0..keys).map(|at| format!("{{{}}}{at} old", at % 20)).collect();
+    check(client, &format!("MSET {}", pairs.join(" ")), "OK")
+}
+
+/// Sends a command on a new connection, which is the only blocked one of its server.
+fn block(cluster: &Cluster, server: u16, words: &[&str]) -> Result<Connection> {
+    let mut client = cluster.redis(server)?;
+    client.send(&command(words))?;
+    wait_until("the client is blocked", || {
+        Ok(cluster.metric(server, "moim_redis_blocked_clients")? > 0.0)
+    })?;
+    Ok(client)
+}
+
+/// Runs `flush`, and checks that the first server has not deleted the keys one by one.
+fn at_once(cluster: &Cluster, flush: impl FnOnce() -> Result<()>) -> Result<()> {
+    let before = cluster.metric(1, "moim_writes_total")?;
+    flush()?;
+    let writes = cluster.metric(1, "moim_writes_total")? - before;
+    ensure!(writes < 100.0, "the flush took {writes} writes");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn swapdb_reaches_open_connections_watches_and_blocked_clients() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let (one, two, three) =
+        (&mut cluster.redis(1)?, &mut cluster.redis(2)?, &mut cluster.redis(3)?);
+    check(one, "SELECT 1; MSET k one new 1; RPUSH jobs job; XADD log 5-1 a b", "5-1")?;
+    check(two, "SET k zero; WATCH k", "OK")?;
+    check(three, "WATCH new", "OK")?;
+    let mut worker = block(&cluster, 2, &["BLPOP", "jobs", "0"])?;
+    let mut reader = block(&cluster, 3, &["XREAD", "BLOCK", "0", "STREAMS", "log", "$"])?;
+    check(one, "WATCH missing; SWAPDB 0 1; MULTI; GET k; EXEC", "['zero']")?;
+    for client in [&mut *two, &mut *three] {
+        check(client, "MULTI; SET k lost; EXEC", "(nil)")?;
+        check(client, "GET k", "'one'")?;
+        check(client, "CLIENT INFO", " db=0 ")?;
+    }
+    ensure!(worker.receive()?.to_string() == r#"["jobs", "job"]"#);
+    ensure!(reader.receive()?.to_string().contains("5-1"));
+    check(
+        two,
+        "MULTI; GET k; SWAPDB 0 1; GET k; SELECT 1; GET k; EXEC",
+        "['one', OK, 'zero', OK, 'one']",
+    )?;
+    check(two, "GET k", "'one'")?;
+    check(two, "WATCH k; SWAPDB 0 1; SWAPDB 1 0; MULTI; PING; EXEC", "(nil)")?;
+    check(one, "SWAPDB 0 16", "out of range")?;
+    check(one, "SWAPDB 0 x", "invalid second DB index")?;
+    // Each of three concurrent swaps counts once.
+    for client in [&mut *one, &mut *two, &mut *three] {
+        client.send(&command(&["SWAPDB", "0", "1"]))?;
+    }
+    for client in [&mut *one, &mut *two, &mut *three] {
+        let reply = client.receive()?;
+        ensure!(reply.is_ok(), "{reply}");
+    }
+    check(one, "RESET; GET k", "'one'")
+}
+
+#[test]
+#[ignore = "long"]
+fn a_swap_survives_restarts_backups_and_the_deletion_of_the_other_namespace() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    cluster.moim(&["namespace", "create", "next"])?.successful()?;
+    let client = &mut cluster.redis(1)?;
+    check(client, "SET k stale; SELECT next; SET k fresh; SWAPDB 0 next", "sloppy is 'true'")?;
+    cluster.moim(&["namespace", "set", "next", "sloppy=true"])?.successful()?;
+    check(client, "ACL SETUSER app on nopass ~* +@all db=0", "OK")?;
+    let app = &mut cluster.redis(2)?;
+    check(app, "AUTH app x; SWAPDB 0 next", "NOPERM")?;
+    cluster.cut(3)?;
+    cluster.await_connected(&[1], 2)?;
+    check(client, "SWAPDB 0 next", "nothing was changed")?;
+    cluster.heal()?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    check(client, "SWAPDB 0 next", "OK")?;
+    check(app, "GET k", "'fresh'")?;
+    let idle = &mut cluster.redis(3)?;
+    check(idle, "SELECT next; GET k", "'stale'")?;
+    cluster.moim(&["namespace", "set", "0", "key_by_key=true"])?.successful()?;
+    cluster.moim(&["namespace", "delete", "next", "--yes", "--force"])?.successful()?;
+    check(idle, "GET k", "(error)")?;
+    cluster.kill(&[1, 2, 3])?;
+    cluster.start_founders()?;
+    eventually("the cluster serves", || check(&mut cluster.redis(3)?, "GET k", "'fresh'"))?;
+    ensure!(cluster.moim(&["export", "-n", "0"])?.successful()?.stdout.contains("fresh"));
+    cluster.moim(&["backup", "create", "--to", "saved", "-n", "0"])?.successful()?;
+    check(&mut cluster.redis(1)?, "SWAPDB 0 5; GET k", "(nil)")?;
+    cluster.moim(&["backup", "restore", "--from", "saved"])?.successful()?;
+    check(&mut cluster.redis(2)?, "GET k", "'fresh'")
+}
+
+#[test]
+#[ignore = "long"]
+fn a_large_flush_deletes_no_single_keys_and_keeps_later_writes() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let (client, other) = (&mut cluster.redis(1)?, &mut cluster.redis(2)?);
+    let mut worker = block(&cluster, 3, &["BLPOP", "jobs", "0"])?;
+    fill(client, 300)?;
+    at_once(&cluster, || check(client, "FLUSHDB", "OK"))?;
+    check(other, "SET k 1; KEYS *", "['k']")?;
+    check(other, "RPUSH jobs job", "1")?;
+    ensure!(worker.receive()?.to_string() == r#"["jobs", "job"]"#);
+    fill(client, 600)?;
+    at_once(&cluster, || {
+        check(client, "MULTI; SET a 1; FLUSHALL; INCR k; EXEC", "[OK, OK, (integer) 1]")
+    })?;
+    check(other, "KEYS *", "['k']")?;
+    fill(client, 1_200)?;
+    thread::scope(|scope| {
+        let flush = scope.spawn(|| {
+            check(client, "MULTI; FLUSHDB; SET k 1; DBSIZE; EXEC", "[OK, OK, (integer) 1]")
+        });
+        while !flush.is_finished() {
+            check(other, "GET k", "'1'")?;
+        }
+        flush.join().expect("the client does not panic")
+    })?;
+    cluster.kill(&[1, 2, 3])?;
+    cluster.start_founders()?;
+    eventually("the cluster serves", || check(&mut cluster.redis(3)?, "KEYS *", "['k']"))
+}
+
+#[test]
+#[ignore = "long"]
+fn a_large_flush_works_while_a_server_is_paused() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    let client = &mut cluster.redis(1)?;
+    eventually("the keys are written", || fill(client, 400))?;
+    cluster.pause(3)?;
+    check(client, "FLUSHDB; SET k 1", "OK")?;
+    cluster.resume(3)?;
+    eventually("the server is back", || check(&mut cluster.redis(3)?, "KEYS *", "['k']"))
+}
+
+#[test]
+#[ignore = "long"]
+fn a_script_flushes_all_databases_only_if_it_takes_effect() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    for server in 1..=3 {
+        let client = &mut cluster.redis(server)?;
+        check(client, "SELECT 1; SET other 1; SELECT 0; SET own 1", "OK")?;
+        check(
+            client,
+            "EVAL redis.call('flushall')redis.call('move','own',1) 0",
+            "nothing was changed",
+        )?;
+        check(client, "SELECT 1; KEYS *", "['other']")?;
+        check(
+            client,
+            "SELECT 0; EVAL redis.call('flushall')redis.call('set','k',1) 0; KEYS *",
+            "['k']",
+        )?;
+        check(client, "SELECT 1; KEYS *", "[]")?;
+    }
+    Ok(())
+}

@@ -1,0 +1,201 @@
+//! `SWAPDB`, and the changes of the cluster record with which it and a large flush replace all keys of a database.
+//!
+//! A server with an older record would use the wrong keys. So a replacement commits only after all members have stored its
+//! preparation, and returns only after they have stored its commit.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use moim_commands::number;
+use moim_core::{NamespaceId, NodeId};
+use moim_protocol::Input;
+use moim_protocol::membership::{
+    Change, Replace, Replacement, ReplacementChange, ReplacementStage,
+};
+
+use super::super::encode::Reply;
+use super::super::redis_server::RedisServer;
+use super::{Call, Decided, Route};
+
+/// The time between two looks at the cluster record.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// How long a stage waits for the members. A node drops a request that is not decided within ten seconds.
+const STAGE_WAIT: Duration = Duration::from_secs(9);
+
+/// How long a flush waits for all members before it goes on without them.
+const FLUSH_WAIT: Duration = Duration::from_secs(2);
+
+/// The time that a transaction has to fill a spare, in milliseconds.
+const PREPARED_MS: u64 = 90_000;
+
+/// The time that running requests have to finish in a flushed generation, in milliseconds.
+const COMMITTED_MS: u64 = 15_000;
+
+/// `SWAPDB index1 index2`.
+pub(super) fn swapdb(call: &Call<'_>) -> Decided {
+    if call.on_cluster_port() {
+        return Err(Reply::error("ERR SWAPDB is not allowed in cluster mode"));
+    }
+    let routing = &call.connection.routing;
+    let find = |at| routing.namespace_named(call.get(at)).map(|id| routing.origin_of(id));
+    for (at, place) in [(1, "first"), (2, "second")] {
+        let is_index = number::integer(call.get(at)).is_some_and(|it| i32::try_from(it).is_ok());
+        if !is_index && find(at).is_err() {
+            return Err(Reply::error(format!("ERR invalid {place} DB index")));
+        }
+    }
+    let origins = [find(1)?, find(2)?];
+    if origins[0] == origins[1] {
+        return Ok(Route::Done(Reply::OK));
+    }
+    let server = Rc::clone(call.server());
+    Ok(Route::Task(Box::pin(async move {
+        let swap = async { Prepared::new(&server, Replace::Swap(origins)).await?.commit().await };
+        swap.await.map_or_else(|error| error, |()| Reply::OK)
+    })))
+}
+
+/// A replacement that all members have prepared. It ends if it is dropped before its commit.
+pub(super) struct Prepared<'a> {
+    server: &'a RedisServer,
+    token: u64,
+    purpose: Replace,
+    may_have_committed: bool,
+}
+
+impl<'a> Prepared<'a> {
+    /// Prepares a replacement. After an error, nothing has changed.
+    pub(super) async fn new(server: &'a RedisServer, purpose: Replace) -> Result<Self, Reply> {
+        let this = Self { server, token: server.router.draw(), purpose, may_have_committed: false };
+        let change = this.change(ReplacementStage::Prepare(this.now_ms() + PREPARED_MS));
+        this.check(&change)?;
+        let mut behind = this.behind(0);
+        if behind.is_empty() {
+            server.node.handle().input(Input::ChangeRing(change));
+            if wait_until(this.patience(), || this.state().is_some()).await {
+                behind = this.await_members(this.patience()).await;
+                if behind.is_empty() {
+                    return Ok(this);
+                }
+            }
+        }
+        Err(Reply::error(format!(
+            "UNAVAILABLE all servers must take part, and {} did not answer; nothing was changed. Check `moim status`, and \
+             start or remove the servers that are down",
+            describe(&behind)
+        )))
+    }
+
+    /// The id of a namespace's empty generation.
+    pub(super) fn spare(&self, origin: NamespaceId) -> Option<NamespaceId> {
+        self.state()?.spares.get(&origin).copied()
+    }
+
+    /// Exchanges the generations. Only after a `TIMEOUT` is the result unknown.
+    pub(super) async fn commit(mut self) -> Result<(), Reply> {
+        let change = self.change(ReplacementStage::Commit(self.now_ms() + COMMITTED_MS));
+        self.check(&change)?;
+        self.may_have_committed = true;
+        self.server.node.handle().input(Input::ChangeRing(change));
+        if !wait_until(STAGE_WAIT, || self.state().is_some_and(|it| it.is_committed)).await {
+            self.end();
+            return Err(Reply::error(
+                "TIMEOUT a majority of the servers has not agreed in time, so the command may or may not take effect; check \
+                 `moim status`, and read the database before you retry",
+            ));
+        }
+        let behind = self.await_members(self.patience()).await;
+        if behind.is_empty() || self.exclude_failed_server().await {
+            return Ok(());
+        }
+        Err(Reply::error(format!(
+            "TIMEOUT the command has taken effect, but {} has not confirmed it and may still use the old keys; check `moim \
+             status`, and do not retry",
+            describe(&behind)
+        )))
+    }
+
+    /// Drops the flushed generations at once. Returns whether at most one server has missed that, and can reach no quorum in them.
+    async fn exclude_failed_server(&self) -> bool {
+        let Replace::Flush(origins) = &self.purpose else { return false };
+        let node = &self.server.node;
+        self.end();
+        if !wait_until(STAGE_WAIT, || self.state().is_none()).await {
+            return false;
+        }
+        let behind = self.await_members(FLUSH_WAIT).await;
+        let machine = |&id: &NodeId| node.record(|it| Some(it?.member(id)?.member.machine));
+        let needs_two = |&origin: &NamespaceId| {
+            node.namespaces(|all| {
+                all.by_origin(origin)
+                    .is_none_or(|it| !it.w.is_local() && it.w.resolve(it.n.total()) > 1)
+            })
+        };
+        behind.iter().map(machine).collect::<BTreeSet<_>>().len()
+            <= usize::from(origins.iter().all(needs_two))
+    }
+
+    /// Waits until all members have this node's record. Returns those that do not have it in time.
+    async fn await_members(&self, patience: Duration) -> Vec<NodeId> {
+        let version = self.server.node.record(|record| record.map_or(0, |it| it.version));
+        wait_until(patience, || self.behind(version).is_empty()).await;
+        self.behind(version)
+    }
+
+    fn behind(&self, version: u64) -> Vec<NodeId> {
+        self.server.node.handle().view(|node| node.members_behind(version))
+    }
+
+    fn patience(&self) -> Duration {
+        if matches!(self.purpose, Replace::Flush(_)) { FLUSH_WAIT } else { STAGE_WAIT }
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.server.node.now().wall_ms
+    }
+
+    fn state(&self) -> Option<Replacement> {
+        self.server.node.record(|record| record?.replacements.open.get(&self.token).cloned())
+    }
+
+    fn change(&self, stage: ReplacementStage) -> Change {
+        Change::Replace(Box::new(ReplacementChange {
+            token: self.token,
+            purpose: self.purpose.clone(),
+            stage,
+        }))
+    }
+
+    fn check(&self, change: &Change) -> Result<(), Reply> {
+        let checked = self.server.node.handle().view(|node| node.check_change(change));
+        checked.map_err(|why| {
+            Reply::error(format!("ERR the database cannot be replaced, because {why}"))
+        })
+    }
+
+    fn end(&self) {
+        self.server.node.handle().input(Input::ChangeRing(self.change(ReplacementStage::End)));
+    }
+}
+
+impl Drop for Prepared<'_> {
+    fn drop(&mut self) {
+        if !self.may_have_committed && self.state().is_some() {
+            self.end();
+        }
+    }
+}
+
+fn describe(behind: &[NodeId]) -> String {
+    behind.first().map_or_else(|| "a majority".to_owned(), |node| format!("node {node}"))
+}
+
+async fn wait_until(patience: Duration, holds: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + patience;
+    while !holds() && Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    holds()
+}
