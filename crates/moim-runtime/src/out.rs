@@ -16,6 +16,9 @@ const PARTS_MAX: usize = 256;
 /// An empty buffer is shrunk to this capacity, in bytes.
 const OWN_BYTES_KEPT: usize = 1 << 20;
 
+/// See [`Out::freeze_if_large`].
+const OWN_BYTES_MAX: usize = 4 << 20;
+
 /// A queue of outgoing frames.
 #[derive(Debug, Default)]
 pub struct Out {
@@ -42,6 +45,24 @@ impl Out {
     pub fn share(&mut self, bytes: Bytes) {
         self.shared_bytes += bytes.len();
         self.shared.push_back((self.own.len(), bytes));
+    }
+
+    /// Turns a large buffer into shared parts, and starts a new one. Each doubling would briefly hold its bytes twice.
+    pub(crate) fn freeze_if_large(&mut self) {
+        if self.own.len() < OWN_BYTES_MAX {
+            return;
+        }
+        let old = std::mem::take(self);
+        let own = Bytes::from(old.own);
+        let mut at = old.taken;
+        for (place, object) in old.shared.into_iter().chain([(own.len(), Bytes::new())]) {
+            for part in [own.slice(at..place), object] {
+                if !part.is_empty() {
+                    self.share(part);
+                }
+            }
+            at = place;
+        }
     }
 
     /// Whether nothing waits.
@@ -158,6 +179,25 @@ pub(crate) mod tests {
         }
         assert_eq!(out.own.capacity().min(OWN_BYTES_KEPT), out.own.capacity());
         arrived
+    }
+
+    #[test]
+    fn a_frozen_buffer_keeps_its_order_with_shared_parts() {
+        let mut out = Out::default();
+        let mut expected = Vec::new();
+        for number in 0..12_u8 {
+            let bytes = vec![number; OWN_BYTES_MAX / 3];
+            expected.extend_from_slice(&bytes);
+            if number % 3 == 1 {
+                out.share(bytes.into());
+            } else {
+                out.own().extend_from_slice(&bytes);
+            }
+            out.write(|_| Ok(1)).unwrap();
+            out.freeze_if_large();
+            assert!(out.own.len() < OWN_BYTES_MAX);
+        }
+        assert!(arrived(out, 100_000) == expected[12..]);
     }
 
     #[test]

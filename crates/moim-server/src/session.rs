@@ -200,6 +200,7 @@ impl NodeSession {
         let handle = NodeHandle::new(Box::new(node), clock, inbox, scripts);
         let trust = Trust::in_secrets(&config.node.peer_secrets()).over(Rc::clone(&transport));
         let links = handle.links(trust.encrypting(config.node.encrypt_peer_links));
+        links.configure(config.node.options.ping_interval_ms, config.node.memory_bytes);
         if let Some(notes) = &notes {
             super::retired_level::leave(&handle, &links, notes).await?;
         }

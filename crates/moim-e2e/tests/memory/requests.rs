@@ -22,11 +22,12 @@ pub(super) const LARGE_READS: [Request; 8] = [
     ("EXISTS of large values", count_values),
 ];
 
-pub(super) const LARGE_WRITES: [Request; 5] = [
+pub(super) const LARGE_WRITES: [Request; 6] = [
     ("a transaction of 15 MB", write_large_transaction),
     ("a transaction of 60,000 keys", |cluster| write_transaction(cluster, 60_000, "v")),
     ("a script with too many keys", refuse_writing_script),
-    ("large SETs on many connections", write_on_many_connections),
+    ("large SETs on many connections", |cluster| write_on_many_connections(cluster, "SET")),
+    ("large updates on many connections", |cluster| write_on_many_connections(cluster, "GETSET")),
     ("large HTTP values on many connections", use_http),
 ];
 
@@ -167,10 +168,10 @@ pub(super) fn write_large_transaction(cluster: &Cluster) -> Result<()> {
     write_transaction(cluster, 30, &value())
 }
 
-fn write_on_many_connections(cluster: &Cluster) -> Result<()> {
+fn write_on_many_connections(cluster: &Cluster, name: &str) -> Result<()> {
     let value = value().repeat(10);
     in_parallel(20, |at| {
-        cluster.redis(1)?.expect(&["SET", &format!("large:{at}"), &value]).map(drop)
+        cluster.redis(1)?.expect(&[name, &format!("large:{at}"), &value]).map(drop)
     })
 }
 

@@ -29,7 +29,7 @@ use crate::out::Out;
 pub(super) const OUT_BYTES_MAX: usize = 32 << 20;
 
 /// The send queue's limit for a peer that reads: two of the largest frames. One pass of the loop
-/// can queue much data before the peer can read any.
+/// can queue much data before the peer can read any. A small node has a lower limit.
 pub(super) const OUT_BYTES_LIMIT: usize = 2 * wire::FRAME_BYTES_MAX;
 
 /// How long writes may make no progress while more than [`OUT_BYTES_MAX`] bytes are queued.
@@ -66,6 +66,7 @@ pub(super) struct Link {
     /// Counts the link if it has no TLS.
     pub(super) plain: Option<PlainConnection>,
     out: RefCell<Out>,
+    out_bytes_limit: Cell<usize>,
     /// The bundle that may be open at the end of `out`.
     bundling: RefCell<Bundling>,
     state: Cell<OutState>,
@@ -123,6 +124,7 @@ impl Link {
             stream: SharedStream::new(stream),
             plain,
             out: RefCell::default(),
+            out_bytes_limit: Cell::new(OUT_BYTES_LIMIT),
             state: Cell::default(),
             leftover: Notify::new(),
             heard: Cell::new(Instant::now()),
@@ -144,6 +146,7 @@ impl Link {
 
     /// Starts reading and writing. If the peer owes a proof, that is read first.
     pub(super) fn start(self: &Rc<Self>, links: &Rc<Links>, owed: Option<PendingProof>) {
+        self.out_bytes_limit.set(links.out_bytes_limit.get());
         let mut reader = self.stream.clone();
         let (link, owner) = (Rc::clone(self), Rc::clone(links));
         let reading = tokio::task::spawn_local(async move {
@@ -199,6 +202,7 @@ impl Link {
             if !bundling.push(&message, out.own()) {
                 bundling.finish(out.own());
                 last.push(message, out);
+                out.freeze_if_large();
             }
         })
     }
@@ -230,7 +234,7 @@ impl Link {
         let since = self.stuck.get().unwrap_or_else(Instant::now);
         self.stuck.set(Some(since));
         let waiting = self.waiting_bytes();
-        if waiting > OUT_BYTES_LIMIT {
+        if waiting > self.out_bytes_limit.get() {
             return Err(format!("it reads too slowly: {waiting} bytes are queued for it"));
         }
         if since.elapsed() >= STUCK_MAX {
@@ -304,6 +308,7 @@ impl Link {
     async fn read(&self, links: &Links, mut reader: SharedStream) -> String {
         let mut frames = FrameBuffer::new(wire::FRAME_BYTES_MAX);
         let mut inputs = Vec::new();
+        let mut delivered = Instant::now();
         let delay = links.far_delay.get();
         let way = (self.is_far && !delay.is_zero()).then(|| {
             let (way, bringing) = far::way(Rc::clone(&links.inbox));
@@ -329,6 +334,15 @@ impl Link {
             }
             if !inputs.is_empty() {
                 links.stand(self);
+            }
+            if !inputs.is_empty() {
+                delivered = self.heard.get();
+            } else if self.stands() && self.heard.get() - delivered >= links.progress_interval.get()
+            {
+                // A large frame holds up the peer's pings and pongs. Both nodes would count each other as silent, and
+                // their retries would add more large frames.
+                inputs.push(Input::Peer(self.peer, Message::Ping));
+                delivered = self.heard.get();
             }
             match &way {
                 Some(way) => far::send(way, delay, &mut inputs).await,

@@ -143,6 +143,10 @@ pub struct Links {
     cut_peers: RefCell<BTreeSet<NodeId>>,
     /// The added delay for messages from other data centres, for experiments.
     far_delay: Cell<Duration>,
+    /// While a large frame arrives, the node gets a ping from its sender at this interval.
+    progress_interval: Cell<Duration>,
+    /// The limit of each send queue.
+    out_bytes_limit: Cell<usize>,
     /// Whether the node has stopped serving, and therefore allows no connections.
     is_retired: Cell<bool>,
     log: RefCell<LogLimit>,
@@ -215,6 +219,8 @@ impl Links {
             cut: Cell::default(),
             cut_peers: RefCell::default(),
             far_delay: Cell::default(),
+            progress_interval: Cell::new(Duration::MAX),
+            out_bytes_limit: Cell::new(link::OUT_BYTES_LIMIT),
             is_retired: Cell::new(false),
             log: RefCell::default(),
             distrust: RefCell::default(),
@@ -235,6 +241,13 @@ impl Links {
         if shard.count() > 1 {
             self.local.set(Local::new(shard, self.own)).expect("it is said once");
         }
+    }
+
+    /// Adapts later links to the node's ping interval and memory budget.
+    pub fn configure(&self, ping_interval_ms: u32, memory_bytes: u64) {
+        self.progress_interval.set(Duration::from_millis((ping_interval_ms / 2).into()));
+        let half = usize::try_from(memory_bytes / 2).unwrap_or(usize::MAX);
+        self.out_bytes_limit.set(half.clamp(link::OUT_BYTES_LIMIT / 2, link::OUT_BYTES_LIMIT));
     }
 
     /// Queues a message for a peer. Without an established link it is dropped, and the node already

@@ -453,6 +453,33 @@ fn the_send_queue_is_bounded_however_fast_a_peer_reads() {
 }
 
 #[test]
+fn a_small_node_has_a_shorter_send_queue() {
+    run(async {
+        let a = End::new(1).await;
+        a.links.configure(100, 128 << 20);
+        let _stream = visit(&a).await;
+        let said = (0..).take_while(|&op| {
+            a.links.peers.borrow()[&NodeId(2)].pretend_stuck(Instant::now());
+            a.say(2, &object(op, 16 << 20));
+            a.linked(2)
+        });
+        assert_eq!(said.count(), 5);
+    });
+}
+
+#[test]
+fn the_sender_of_an_incomplete_frame_is_heard() {
+    run(async {
+        let a = End::new(1).await;
+        a.links.configure(0, 1 << 30);
+        let mut stream = visit(&a).await;
+        stream.write_all(&frame(&object(1, 1 << 20))[..100]).await.unwrap();
+        until("the node gets a message", || a.count(2).2 > 0).await;
+        assert!(matches!(a.seen.borrow().last(), Some(Input::Peer(_, Message::Ping))));
+    });
+}
+
+#[test]
 fn a_link_without_a_word_is_given_up() {
     run(async {
         let (a, b) = (End::new(1).await, End::new(2).await);
