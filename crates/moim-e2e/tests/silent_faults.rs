@@ -1,4 +1,4 @@
-//! Faults that return no error: a disk that hangs, files that vanish, and a log that is not read.
+//! Faults that return no error: a disk or a name lookup that hangs, files that vanish, and a log that is not read.
 
 use std::fs;
 
@@ -183,4 +183,21 @@ fn a_start_names_the_owner_of_a_file_that_root_has_left() -> Result<()> {
     cluster.launch_shell(1, "setpriv --reuid 65534 ./program server")?;
     ensure!(!cluster.await_exit(1)?.success() && cluster.log(1).contains("belongs to user 0"));
     Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_server_reports_a_name_lookup_that_hangs_and_still_stops() -> Result<()> {
+    needs::program("cc")?;
+    let cluster = Cluster::new(2)?;
+    let source = needs::client_file("hung_lookup.c");
+    cluster.shell(1, &format!("cc -shared -fPIC -o hung.so {}", source.display()))?.successful()?;
+    let port = cluster.addresses(2).peer.port();
+    cluster.launch_shell(
+        1,
+        &format!("env LD_PRELOAD=./hung.so moim server --join localhost:{port}"),
+    )?;
+    wait_until("the log names the lookup", || Ok(cluster.log(1).contains("host name is slow")))?;
+    ensure!(cluster.get(1, "/readyz")?.status == 503);
+    cluster.stop(1)
 }

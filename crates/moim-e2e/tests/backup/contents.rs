@@ -133,3 +133,20 @@ fn a_backup_with_a_key_in_parts_needs_release_4() -> Result<()> {
     ensure!(verify(3)?.exited_with(1)?.stderr.contains("needs a newer version"));
     verify(4)?.successful().map(drop)
 }
+
+#[test]
+#[ignore = "long"]
+fn the_list_shows_the_real_start_of_a_backup_after_one_with_a_fast_clock() -> Result<()> {
+    needs::program("cc")?;
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let source = needs::client_file("fast_clock.c");
+    cluster.shell(1, &format!("cc -shared -fPIC -o fast.so {}", source.display()))?.successful()?;
+    run(&cluster, "0", "SET key value EX 86400")?;
+    cluster.shell(1, "env LD_PRELOAD=./fast.so moim backup create --to saved")?.successful()?;
+    let backup = back_up(&cluster, &[])?;
+    ensure!(backup["keys"] == 1, "{backup}");
+    let id = backup["id"].as_str().unwrap_or_default();
+    let list = cluster.moim(&["backup", "list", "--from", "saved"])?.successful()?.output();
+    ensure!(list.contains(&format!("backup {id} began at")), "{list}");
+    Ok(())
+}
