@@ -271,7 +271,7 @@ impl FencedGroup {
             lead.round.unasked = votes_last.then(|| turn.own());
         }
         if !matches!(phase, Phase::Confirming(Batch { check: None, .. })) {
-            lead.releases.is_due = false;
+            lead.releases.due = None;
             lead.unfinished.iter_mut().for_each(|it| it.note_announced(turn));
         }
         lead.phase = phase;

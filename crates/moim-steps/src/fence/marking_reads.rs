@@ -14,8 +14,8 @@ use super::group::FencedGroup;
 #[derive(Debug, Default)]
 pub(super) struct MarkingReads {
     keys: Vec<(StepId, Target)>,
-    /// The last step that this owner has asked about. The answer does not say whether that step had an entry.
-    pub(super) asked: StepId,
+    /// The end of the marks up to this step does not show whether this owner has missed an entry.
+    doubtful: StepId,
     /// The number of repairs that these reads have caused.
     pub(super) repairs: u64,
 }
@@ -23,6 +23,16 @@ pub(super) struct MarkingReads {
 impl MarkingReads {
     pub(super) fn add(&mut self, step: StepId, target: &Target) {
         self.keys.push((step, target.apart()));
+    }
+
+    /// Records that this owner asks about a step. The answer does not say whether that step had an entry.
+    pub(super) fn note_question(&mut self, step: StepId) {
+        self.doubtful = self.doubtful.max(step);
+    }
+
+    /// Records that this owner advances to a round without having seen the rounds before it.
+    pub(super) fn note_gap(&mut self) {
+        self.doubtful = self.keys.iter().map(|it| it.0).fold(self.doubtful, StepId::max);
     }
 
     /// Forgets the reads of a step that had no entry, or whose entry this owner has stored.
@@ -34,7 +44,7 @@ impl MarkingReads {
 impl FencedGroup {
     /// Ends the marks of a step. The leader sends this unasked only for a step without an entry.
     pub(super) fn on_release(&mut self, step: StepId, turn: &mut Turn) {
-        if self.marking_reads.asked != step {
+        if step > self.marking_reads.doubtful {
             self.marking_reads.settle(step);
         }
         self.release(step, turn);
@@ -46,7 +56,8 @@ impl FencedGroup {
         let (step, chosen) =
             (StepId { number, ..round }, RoundId { number: previous.chosen, ..round });
         if previous.chosen == 0 || (self.voted >= chosen && self.open_vote().is_none()) {
-            self.marking_reads.keys.retain(|it| it.0.ballot != round.ballot || it.0 > step);
+            let MarkingReads { keys, doubtful, .. } = &mut self.marking_reads;
+            keys.retain(|it| it.0.ballot != round.ballot || it.0 > step || it.0 <= *doubtful);
         }
         self.release(step, turn);
     }

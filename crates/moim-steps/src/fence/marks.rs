@@ -23,8 +23,8 @@ pub(super) struct Releases {
     ended: u64,
     /// The last step that has ended before the latest chosen round.
     pub(super) released: Option<u64>,
-    /// Whether other owners have marks that no entry will end.
-    pub(super) is_due: bool,
+    /// The step up to which other owners have marks that no entry will end. It has no entry itself.
+    pub(super) due: Option<u64>,
 }
 
 /// The fate of a step's quorum read on this owner.
@@ -133,8 +133,12 @@ impl FencedGroup {
         if !lead.is_sealed || releases.released == Some(releases.ended) {
             return;
         }
-        // The first chosen round of a ballot ends the marks of all earlier ones.
-        releases.is_due |= needs_message || releases.released.is_none();
+        if needs_message {
+            releases.due = Some(releases.ended);
+        } else if releases.released.is_none() {
+            // The first chosen round of a ballot ends the marks of all earlier ones.
+            releases.due = Some(0);
+        }
         let step = StepId {
             ballot: lead.round.id.ballot,
             number: *releases.released.insert(releases.ended),
@@ -146,11 +150,11 @@ impl FencedGroup {
     /// Tells the other owners that marks have ended, unless a round has done so.
     pub(super) fn announce_release(&mut self, turn: &mut Turn) {
         let Some(lead) = &mut self.lead else { return };
-        if std::mem::take(&mut lead.releases.is_due) {
-            let own = turn.own();
+        if let Some(number) = lead.releases.due.take() {
+            let (step, own) = (StepId { ballot: lead.ballot(), number }, turn.own());
             for owner in self.voters.all().filter(|&owner| owner != own) {
                 if turn.can_ask(owner) {
-                    self.send((owner, NOTHING), self.released, GroupMessage::Release, turn);
+                    self.send((owner, NOTHING), step, GroupMessage::Release, turn);
                 }
             }
         }
@@ -180,7 +184,7 @@ impl FencedGroup {
         if let Some((step, since_ms)) = oldest {
             let (mut unmarking, is_urgent) = (self.unmarking, cx.turn.marks.waiting > 0);
             if let Some(owner) = self.next_to_ask(&mut unmarking, since_ms, is_urgent, cx.turn) {
-                self.marking_reads.asked = step;
+                self.marking_reads.note_question(step);
                 self.send((owner, NOTHING), step, GroupMessage::Unmark, cx.turn);
             }
             self.unmarking = unmarking;
@@ -193,7 +197,8 @@ impl FencedGroup {
         if released >= step {
             // The leader ends its own marks before its vote is durable.
             let after = (from, cx.turn.store.last_batch());
-            self.send(after, released, GroupMessage::Release, cx.turn);
+            // The answer names no later step, because the owner would conclude that the later step had no entry.
+            self.send(after, step, GroupMessage::Release, cx.turn);
         } else {
             self.seal_for(from, step, cx);
         }

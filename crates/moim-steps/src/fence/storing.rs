@@ -139,7 +139,10 @@ impl FencedGroup {
         let (entry, source, step, is_admitted) =
             match self.candidate.take_if(|it| it.round == round) {
                 Some(it) => (it.entry.clone(), it.source, it.step(), it.is_admitted()),
-                None => (entry, round.ballot.node, StepId { number: 0, ..round }, false),
+                None => {
+                    self.marking_reads.note_gap();
+                    (entry, round.ballot.node, StepId { number: 0, ..round }, false)
+                }
             };
         let has_room = cx.turn.disk_room == DiskRoom::Enough;
         if let Some(entry) =
@@ -216,6 +219,9 @@ impl FencedGroup {
     /// Ends the vote, because `round` or a later one is finished. No client waits for that write.
     pub(super) fn end_vote(&mut self, round: RoundId, cx: &mut Context<'_>) {
         let (step, start) = (self.vote.as_ref().map(|vote| vote.step), cx.turn.store.batch_len());
+        if round > self.voted {
+            self.marking_reads.note_gap();
+        }
         self.replace_vote(round, None, cx);
         self.store_vote(cx.turn);
         if cx.turn.has_owner_sets() {
