@@ -261,6 +261,14 @@ impl FencedGroup {
         if let Some(vote) = self.vote.as_mut().filter(|_| is_given_up) {
             vote.may_be_acknowledged = false;
         }
+        // A dropped vote causes a repair by itself only if its step replies early.
+        if let (Some(entry), Some(check)) = (&candidate.entry, &candidate.check)
+            && !check.replies_early
+            && !check.reads.is_empty()
+            && round.ballot.node != cx.turn.own()
+        {
+            self.note_overwrites(step, entry, cx.turn);
+        }
         let may_be_acknowledged = candidate.check.is_some_and(|check| check.replies_early);
         let vote = candidate.entry.map(|entry| Vote {
             stage: Stage::Open(Some(writes)),

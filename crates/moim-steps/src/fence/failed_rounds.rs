@@ -154,7 +154,9 @@ impl FencedGroup {
             Phase::Voting(batch) if !batch.steps.is_empty() && self.voters.is_majority(is_able) => {
                 let serial = batch.serial();
                 decide(&batch.steps, &Decision::Failed(Outcome::Failed(unwritten)), cx.turn);
-                (lead.phase, lead.is_sealed, lead.wants_seal) = (Phase::Idle, false, true);
+                let (ballot, phase) = (lead.ballot(), std::mem::take(&mut lead.phase));
+                (lead.is_sealed, lead.wants_seal) = (false, true);
+                self.note_given_up(ballot, phase.batch(), cx.turn);
                 self.end_step(serial, true, cx);
                 cx.shared.ready.push(self.id);
             }
@@ -236,6 +238,7 @@ impl FencedGroup {
     pub(super) fn resign(&mut self, failure: Option<&Failure>, cx: &mut Context<'_>) {
         self.announce_chosen_anyway(cx.turn);
         let Some(lead) = self.lead.take() else { return };
+        self.note_given_up(lead.ballot(), lead.phase.batch(), cx.turn);
         for pending in lead.pending.values() {
             let answer = match failure {
                 _ if pending.is_proposed => Answer::Unknown,

@@ -3,14 +3,16 @@
 //! A plain write that the step has missed may already be on an owner that the step has not read. If this owner stored it
 //! before the step's own write, it would be acknowledged with a timestamp below that write, and would be lost.
 
-use moim_protocol::message::fence::{Previous, RoundId, StepId};
+use moim_protocol::consensus::Ballot;
+use moim_protocol::message::fence::{Entry, Previous, RoundId, StepId};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_state::turn::Turn;
 
 use super::group::FencedGroup;
+use super::round::Batch;
 
-/// The quorum reads of other leaders whose marks have not ended.
+/// The marked keys that a step may write without this owner.
 #[derive(Debug, Default)]
 pub(super) struct MarkingReads {
     keys: Vec<(StepId, Target)>,
@@ -39,9 +41,32 @@ impl MarkingReads {
     pub(super) fn settle(&mut self, step: StepId) {
         self.keys.retain(|it| it.0 != step);
     }
+
+    /// Forgets the entries that this leader has given up, because it has replaced them.
+    pub(super) fn settle_own(&mut self, ballot: Ballot) {
+        self.keys.retain(|it| it.0.ballot != ballot);
+    }
 }
 
 impl FencedGroup {
+    /// Records the keys that an entry overwrites. Its other writes rank below every plain write that the step has missed.
+    pub(super) fn note_overwrites(&mut self, step: StepId, entry: &Entry, turn: &Turn) {
+        for write in entry.writes.iter().filter(|it| it.read.is_some()) {
+            let target = self.locate(&write.key, turn);
+            self.marking_reads.add(step, &target);
+        }
+    }
+
+    /// Records that this leader gives up a round. Another leader may still finish the round's entry.
+    pub(super) fn note_given_up(&mut self, ballot: Ballot, batch: Option<&Batch>, turn: &Turn) {
+        let Some(batch) = batch else { return };
+        let batch = batch.refusal.as_ref().map_or(batch, |refusal| &refusal.batch);
+        let step = batch.serial().map(|number| StepId { ballot, number });
+        if let (Some(step), Some(entry)) = (step.filter(|&it| it > self.released), &batch.entry) {
+            self.note_overwrites(step, entry, turn);
+        }
+    }
+
     /// Ends the marks of a step. The leader sends this unasked only for a step without an entry.
     pub(super) fn on_release(&mut self, step: StepId, turn: &mut Turn) {
         if step > self.marking_reads.doubtful {

@@ -144,6 +144,7 @@ impl FencedGroup {
             number: *releases.released.insert(releases.ended),
         };
         cx.shared.ready.push(self.id);
+        self.marking_reads.settle_own(step.ballot);
         self.release(step, cx.turn);
     }
 
