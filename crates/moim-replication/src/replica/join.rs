@@ -12,6 +12,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::{EvictionRule, Safeguard};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
+use moim_state::marks::{Hold, Reason};
 use moim_state::turn::{NOTHING, Turn};
 
 use super::Replica;
@@ -175,8 +176,19 @@ impl Replica {
         // During a refill the replica cannot know how long it has had a version, since it may have
         // had it before.
         let is_filled = turn.copies.serves(target.partition, target.namespace);
-        self.recent.note((stamp, base), replaced, if is_filled { now.mono_ms } else { 0 });
+        // The repair of a skipped entry does not say which version the step has read.
+        let is_dated = is_filled && !is_under_repair(target, turn);
+        self.recent.note((stamp, base), replaced, if is_dated { now.mono_ms } else { 0 });
     }
+}
+
+/// Whether this owner holds a key because it may have skipped a step's entry.
+fn is_under_repair(target: &Target, turn: &Turn) -> bool {
+    let hold_for = |reason: Reason, _: bool| match reason {
+        Reason::Repair(_) => Hold::Waits,
+        Reason::Step(_) | Reason::Restart => Hold::None,
+    };
+    turn.marks.may_have(target) && turn.marks.hold(target, hold_for) == Hold::Waits
 }
 
 /// The stamp and the base of the version that [`ranked`] returns.
