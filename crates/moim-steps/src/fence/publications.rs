@@ -52,3 +52,81 @@ impl FencedGroup {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use moim_commands::program::ProgramResult;
+    use moim_core::clock::Hlc;
+    use moim_core::{NamespaceId, NodeId};
+    use moim_protocol::api::Outcome;
+    use moim_protocol::consensus::{Ballot, RequestKey};
+    use moim_protocol::message::fence::{GroupMessage, RoundId};
+    use moim_protocol::pubsub::{Item, MessageTicket, Publication};
+    use moim_protocol::scope::GroupId;
+    use moim_protocol::wire::submission::encode_outcome;
+    use moim_state::fence_tasks::VoteRef;
+    use moim_state::turn::NOTHING;
+
+    use super::*;
+    use crate::fence::Fence;
+
+    fn ticket(serial: u64) -> MessageTicket {
+        MessageTicket { serial, publisher: (NodeId(2), 1), position: 0 }
+    }
+
+    fn messages() -> Vec<Publication> {
+        vec![Publication { is_sharded: false, channel: "news".into(), payload: "text".into() }]
+    }
+
+    fn round_of(leader: u64, number: u64, turn: &Turn) -> RoundId {
+        let record = turn.placement.version();
+        RoundId { ballot: Ballot { record, round: leader, node: NodeId(leader), run: 1 }, number }
+    }
+
+    /// An owner that has stored three entries of node 2. They began this long before the owner's start.
+    fn with_entries(age_ms: u64) -> (Fence, GroupId, Turn) {
+        let (mut fence, mut turn) = (Fence::default(), Turn::first_of_three());
+        turn.copies.rejoin_check = None;
+        let key = turn.placement.locate(NamespaceId(0), b"k").unwrap();
+        let group = turn.placement.group_of(key.place());
+        for number in 1..=3 {
+            let outcome = Outcome::Ran(ProgramResult::Done {
+                reply: ":1\r\n".into(),
+                published: messages(),
+                ticket: Some(Box::new(ticket(number))),
+                denied: None,
+            });
+            let id = RequestKey { origin: (NodeId(2), 1), number };
+            let begun = Hlc::from_millis(turn.now.wall_ms - age_ms);
+            let entry = Entry::new(begun, &[], &vec![(id, encode_outcome(&outcome))]);
+            let (round, chosen) =
+                (round_of(2, number, &turn), GroupMessage::Chosen(Some(Arc::new(entry))));
+            fence.on_message(NodeId(2), group.into(), round, chosen, &mut turn);
+            fence.on_stored(VoteRef { group, round }, Ok(NOTHING), &mut turn);
+        }
+        (fence, group, turn)
+    }
+
+    /// Returns the items that the owner publishes with its promise to node 3.
+    fn promise(fence: &mut Fence, group: GroupId, turn: &mut Turn) -> Vec<Item> {
+        let round = round_of(3, 1, turn);
+        fence.on_message(NodeId(3), group.into(), round, GroupMessage::Prepare, turn);
+        turn.outbox.take(turn.now.mono_ms).0
+    }
+
+    #[test]
+    fn a_promise_publishes_the_last_two_entries_once_and_in_order() {
+        let (mut fence, group, mut turn) = with_entries(0);
+        let expected = [2, 3].map(|serial| Item::Program(ticket(serial), messages()));
+        assert_eq!(promise(&mut fence, group, &mut turn), expected);
+        assert_eq!(promise(&mut fence, group, &mut turn), []);
+    }
+
+    #[test]
+    fn a_promise_does_not_publish_the_entries_of_an_earlier_run() {
+        let (mut fence, group, mut turn) = with_entries(1_000);
+        assert_eq!(promise(&mut fence, group, &mut turn), []);
+    }
+}

@@ -164,3 +164,41 @@ impl FencedGroup {
         turn.end_marks(self.id, |_| true);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use moim_core::NamespaceId;
+    use moim_state::turn::Task;
+
+    use super::*;
+
+    #[test]
+    fn the_repairs_of_a_group_read_all_keys_within_the_limit_of_operations() {
+        let (mut fence, mut turn) = (Fence::default(), Turn::first_of_three());
+        (turn.copies.rejoin_check, turn.options.operations_max) = (None, 12);
+        let locate = |at: u8| turn.placement.locate(NamespaceId(0), &[b'{', b'k', b'}', at]);
+        let keys: Vec<Target> = (0..20).filter_map(locate).collect();
+        let id = turn.placement.group_of(keys[0].place());
+        fence.open_group(id.into(), &turn);
+        fence.with_group(id, &mut turn, |group, cx| {
+            for serial in 1..=3 {
+                group.hold_for_repair(serial, keys.clone(), cx.turn);
+            }
+            group.watch_recoveries(cx);
+        });
+        let (mut running, mut ended) = (Vec::new(), 0);
+        loop {
+            for task in turn.tasks.drain(..) {
+                if let Task::Fence(FenceTask::Repair(recovery, read)) = task {
+                    running.extend(std::iter::repeat_n(recovery, read.len()));
+                }
+            }
+            assert!(running.len() <= 12, "{} reads run at once", running.len());
+            let Some(recovery) = running.pop() else { break };
+            fence.on_recovered(recovery, true, &mut turn);
+            ended += 1;
+        }
+        assert_eq!(ended, 60);
+        assert!(!turn.marks.has(id));
+    }
+}

@@ -280,3 +280,45 @@ impl Slots {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use moim_core::NamespaceId;
+    use moim_protocol::api::{Action, Request};
+    use moim_state::fence_tasks::Ticket;
+
+    use super::*;
+    use crate::delivery::Delivery;
+    use crate::slot::waiter::Task;
+
+    #[test]
+    fn a_request_loses_its_group_only_if_a_later_record_has_another() {
+        let mut turn = Turn::first_of_three();
+        let (namespace, key) = (NamespaceId(0), Bytes::from_static(b"k"));
+        let request =
+            Request { namespace, key, action: Action::Get, r: None, w: None, timeout_ms: None };
+        let admitted = Delivery::new(1).admit(&request, 0, &mut turn).unwrap();
+        let has_lost = |group: GroupId, record: u64| {
+            let ticket = Ticket {
+                group,
+                has_marks: true,
+                ballot: Ballot { record, ..Ballot::default() },
+                id: RequestKey { origin: (NodeId(1), 1), number: 1 },
+                is_retry: false,
+                checks_expiry: false,
+                may_pass_on: false,
+                overtime_ms: 0,
+                has_run: false,
+                is_patient: false,
+                needs_more_time: false,
+            };
+            let (origin, task) = (Origin::Fenced(Box::new(ticket)), Task::Pipeline(Vec::new()));
+            Waiter::new(origin, admitted.clone(), task, false).has_lost_group(&turn)
+        };
+        let (current, version) =
+            (turn.placement.group_of(admitted.target.place()), turn.placement.version());
+        assert!(!has_lost(current, version));
+        assert!(!has_lost(current, version - 1));
+        assert!(has_lost(GroupId { scope: 7, ..current }, version - 1));
+    }
+}
