@@ -133,3 +133,22 @@ impl Turn {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use moim_core::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn one_receipt_passes_on_the_recent_positions() {
+        let (mut outbox, leader) = (Outbox::default(), (NodeId(2), 1));
+        *outbox.after.entry(leader).or_default() = (7, 0);
+        outbox.pass_on_positions(RECENT_MS + 1);
+        assert!(outbox.is_empty());
+        *outbox.after.entry(leader).or_default() = (8, 2 * RECENT_MS);
+        outbox.pass_on_positions(3 * RECENT_MS);
+        outbox.pass_on_positions(3 * RECENT_MS);
+        assert_eq!(outbox.take(3 * RECENT_MS), (vec![Item::Receipt(1)], vec![(leader, 8)]));
+    }
+}
