@@ -46,9 +46,10 @@ impl Memory {
         Some(self.forgotten + self.entries.len() as u64 - 1)
     }
 
-    pub(super) fn replies_at(&self, position: u64) -> Option<&Bytes> {
+    /// When the entry at a position was stored, and its replies.
+    pub(super) fn entry_at(&self, position: u64) -> Option<&(u64, Bytes)> {
         let at = usize::try_from(position.checked_sub(self.forgotten)?).ok()?;
-        self.entries.get(at).map(|(_, replies)| replies)
+        self.entries.get(at)
     }
 
     /// Looks for a request in the entries of the last `age_ms`, or in all.

@@ -11,6 +11,9 @@ use moim_state::turn::Turn;
 use super::Context;
 use super::group::FencedGroup;
 
+/// A leader that is heard this many milliseconds after an entry was stored has sent that entry's messages.
+const SENT_MS: u64 = 250;
+
 /// The positions of a group's last stored entries in the node's memory. A leader may send its next entry just before the
 /// messages of the last one, so there are two.
 #[derive(Debug, Default)]
@@ -46,7 +49,12 @@ impl FencedGroup {
     /// Publishes the messages of the last stored entries, because this owner is promising a new ballot.
     pub(super) fn publish_last_entries(&mut self, cx: &mut Context<'_>) {
         for position in std::mem::take(&mut self.last_entries).0.into_iter().flatten() {
-            if let Some(replies) = cx.shared.memory.replies_at(position) {
+            let Some((stored_ms, replies)) = cx.shared.memory.entry_at(position) else { continue };
+            // A receiver that has started since then would not recognise a duplicate.
+            let sent_ms = stored_ms + SENT_MS;
+            if cx.turn.now.mono_ms <= sent_ms
+                || cx.turn.peers.is_silent_since(self.voted.ballot.node, sent_ms)
+            {
                 publish(replies, cx.turn);
             }
         }
