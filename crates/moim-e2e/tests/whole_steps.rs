@@ -25,6 +25,21 @@ fn a_script_follows_a_chain_in_which_each_value_names_the_next_key() -> Result<(
     Ok(())
 }
 
+#[test]
+#[ignore = "long"]
+fn the_default_limits_allow_a_loop_over_due_jobs_and_a_value_of_5_mb() -> Result<()> {
+    let build = "for i = 1, 160 do redis.call('rpush', 'ids', i) redis.call('hset', 'job' .. i, 'at', i) end";
+    let pop = "local n = 0 while redis.call('hget', 'job' .. redis.call('lindex', 'ids', 0), 'at') + 0 <= 150 do redis.call('lpop', 'ids') n = n + 1 end return n";
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let mut connection = cluster.redis(1)?;
+    connection.expect(&["EVAL", build, "1", "ids"])?;
+    ensure!(connection.expect(&["EVAL", pop, "1", "ids"])? == Reply::Integer(150));
+    let value = "x".repeat(5_000_000);
+    connection.expect(&["SET", "large", &value])?;
+    ensure!(cluster.call(2, &["GET", "large"])?.text() == Some(value));
+    Ok(())
+}
+
 /// Runs `write` several times. After its first run, another client must always find the same value in all `keys`.
 fn check_isolation(
     cluster: &Cluster,
