@@ -192,7 +192,7 @@ pub(crate) fn incr_own_and_shared(inputs: &Inputs<'_>) -> Vec<Command> {
 }
 
 fn large_value() -> String {
-    "x".repeat(40_000)
+    "x".repeat(300_000)
 }
 
 pub(crate) fn fill_large_value(_: &Inputs<'_>) -> Vec<Command> {

@@ -272,7 +272,10 @@ impl TurnTask {
         for (id, outcome) in hand_over.take_outcomes() {
             ended.extend(waiting.borrow_mut().remove(id).map(|it| Ended(it.reply, outcome, None)));
         }
-        let requests = hand_over.take_requests(handle.readiness().is_ok());
+        // The other half of the node's operations remains for its own clients.
+        let limit =
+            handle.readiness().map_or(0, |()| handle.view(|it| it.options().operations_max / 2));
+        let requests = hand_over.take_requests(limit.saturating_sub(handle.waiting_requests()));
         if requests.is_empty() {
             return;
         }

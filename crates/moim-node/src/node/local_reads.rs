@@ -122,8 +122,10 @@ impl Node {
     fn local_level(&self, read: LocalRead) -> Option<Level> {
         let (policy, record) = (self.turn.placement.policy(read.namespace)?, self.turn.record()?);
         let r = read.r.unwrap_or(policy.r);
-        let may_be_local =
-            policy.read_leases || r.resolve(policy.n.total()) == 1 || record.members.len() == 1;
+        let may_be_local = policy.read_leases
+            || r.resolve(policy.n.total()) == 1
+            || record.members.len() == 1
+            || self.turn.placement.has_one_server();
         let is_open = || {
             !record.backups.restores.contains_key(&read.namespace) && self.turn.admission().is_ok()
         };

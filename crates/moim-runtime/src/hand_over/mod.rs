@@ -17,7 +17,7 @@ use crate::shards::{Shard, Ticket};
 /// The sender takes a request back after one to two times this many milliseconds.
 const TAKE_BACK_MS: u64 = 25;
 
-/// The sender gives up after this many timeouts of a request. The owner may need that long if the key is locked.
+/// The sender gives up on a request if the owner's loop has stood still for this many of its timeouts.
 const TIMEOUTS_MAX: u64 = 4;
 
 /// One shard's side of the hand-over.
@@ -32,6 +32,8 @@ pub(crate) struct HandOver {
     /// The requests that had no outcome at the last check, and the later ones.
     sent: Vec<Sent>,
     check_mono_ms: u64,
+    /// The turns of each shard at the last check, and when they last rose.
+    progress: Vec<(u64, u64)>,
 }
 
 /// Collects the outcomes of the requests that other shards have handed over.
@@ -71,6 +73,7 @@ impl HandOver {
             outcomes: Outcomes(vec![RefCell::default(); shard.count()].into()),
             sent: Vec::new(),
             check_mono_ms: 0,
+            progress: vec![(0, 0); shard.count()],
             shard,
         }
     }
@@ -115,11 +118,14 @@ impl HandOver {
         }
     }
 
-    /// Returns the requests of other shards if this node is ready. Otherwise their senders take them back.
-    pub(crate) fn take_requests(&self, is_ready: bool) -> Vec<(Ticket, Request)> {
+    /// Returns at most `room` requests of other shards. Their senders take the rest back.
+    pub(crate) fn take_requests(&self, room: usize) -> Vec<(Ticket, Request)> {
         let tray = self.shard.tray(self.shard.number());
-        tray.is_open.store(is_ready, Relaxed);
-        if is_ready { std::mem::take(&mut *tray.requests.lock()) } else { Vec::new() }
+        tray.is_open.store(room > 0, Relaxed);
+        tray.turns.fetch_add(1, Relaxed);
+        let mut requests = tray.requests.lock();
+        let taken = room.min(requests.len());
+        requests.drain(..taken).collect()
     }
 
     /// Returns this pass's outcomes to their shards.
@@ -163,10 +169,18 @@ impl HandOver {
             }
         }
         self.sent.retain(|it| is_waiting(it.id) && !returned.contains(&it.id.0));
+        for (number, progress) in self.progress.iter_mut().enumerate() {
+            let turns = shard.tray(number).turns.load(Relaxed);
+            if turns != progress.0 {
+                *progress = (turns, mono_ms);
+            }
+        }
         let is_lost = |it: &mut Sent| {
             is_late(it.mono_ms)
                 && (shard.tray(it.owner.0).run.load(Relaxed) != it.owner.1
-                    || it.mono_ms + TIMEOUTS_MAX * u64::from(it.timeout_ms) <= mono_ms)
+                    || it.mono_ms.max(self.progress[it.owner.0].1)
+                        + TIMEOUTS_MAX * u64::from(it.timeout_ms)
+                        <= mono_ms)
         };
         for Sent { id, owner, mono_ms: sent_mono_ms, .. } in self.sent.extract_if(.., is_lost) {
             let waited_ms = u32::try_from(mono_ms - sent_mono_ms).unwrap_or(u32::MAX);

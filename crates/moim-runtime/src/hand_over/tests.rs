@@ -10,7 +10,7 @@ fn with_request() -> (HandOver, HandOver) {
     let shards = Shards::new(vec![NodeId(1), NodeId(2)]);
     let [mut sender, owner] = [0, 1].map(|it| HandOver::new(shards.shard(it), 1_000));
     assert!(!send(&mut sender), "the owner is not ready yet");
-    owner.take_requests(true);
+    owner.take_requests(1);
     assert!(send(&mut sender));
     (sender, owner)
 }
@@ -35,7 +35,7 @@ fn check(sender: &mut HandOver, mono_ms: u64) -> (usize, usize) {
 #[test]
 fn an_outcome_reaches_only_the_run_that_has_sent_the_request() {
     let (sender, owner) = with_request();
-    let ticket = owner.take_requests(true)[0].0;
+    let ticket = owner.take_requests(1)[0].0;
     let answer = || {
         owner.outcomes().push(ticket, Outcome::Found(Found::default()));
         owner.send_outcomes();
@@ -56,19 +56,30 @@ fn a_busy_owner_loses_its_requests_and_gets_none_until_its_next_pass() {
     assert_eq!(check(&mut sender, TAKE_BACK_MS), (1, 0));
     assert_eq!(sender.wake_mono_ms(), None);
     assert!(!send(&mut sender));
-    assert!(owner.take_requests(true).is_empty());
+    assert!(owner.take_requests(1).is_empty());
     assert!(send(&mut sender));
 }
 
 #[test]
 fn a_taken_request_times_out_if_its_owner_hangs_or_ends() {
     let (mut sender, owner) = with_request();
-    owner.take_requests(true);
+    owner.take_requests(1);
     assert_eq!(check(&mut sender, 3_000), (0, 0));
-    assert_eq!(check(&mut sender, 4_000), (0, 1));
+    owner.take_requests(1);
+    assert_eq!(check(&mut sender, 30_000), (0, 0), "a running owner may wait for a lock");
+    assert_eq!(check(&mut sender, 34_000), (0, 1));
 
     let (mut sender, owner) = with_request();
-    owner.take_requests(true);
+    owner.take_requests(1);
     drop(owner);
     assert_eq!(check(&mut sender, TAKE_BACK_MS), (0, 1));
+}
+
+#[test]
+fn an_owner_takes_only_the_requests_that_fit() {
+    let (mut sender, owner) = with_request();
+    assert!(send(&mut sender));
+    assert_eq!(owner.take_requests(1).len(), 1);
+    assert!(owner.take_requests(0).is_empty() && !send(&mut sender));
+    assert_eq!(check(&mut sender, TAKE_BACK_MS), (1, 0));
 }

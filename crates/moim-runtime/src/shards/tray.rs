@@ -12,6 +12,8 @@ pub(crate) struct Tray {
     pub(crate) is_open: AtomicBool,
     /// How often the node's loop has ended.
     pub(crate) run: AtomicU64,
+    /// Rises while the loop is running.
+    pub(crate) turns: AtomicU64,
     pub(crate) requests: Mutex<Vec<(Ticket, Request)>>,
     pub(crate) outcomes: Mutex<Vec<(Ticket, Outcome)>>,
 }

@@ -22,6 +22,9 @@ use super::{SlotQueue, Slots, wake};
 /// A loan with this many slots covers no further request. One step takes no more keys.
 const SLOTS_MAX: usize = 1_024;
 
+/// The borrower does not wait for a step that has waited for pages for this many milliseconds.
+const STALLED_MS: u64 = 50;
+
 /// The slots that the borrower has asked for.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Loan {
@@ -108,7 +111,8 @@ impl Slots {
         false
     }
 
-    /// Asks for the slots of the first waiting requests. A request with a slot of another node moves to its own slot's queue.
+    /// Asks for the slots of the first waiting requests. A request that needs a stalled slot, or a slot of another node, moves
+    /// to its first slot's queue.
     fn borrow_slots(&mut self, id: QueueId, quorums: &mut Quorums, turn: &Turn) {
         let is_own = |&slot: &Slot| {
             let partition = turn.partitions_in_force().of(slot);
@@ -118,7 +122,11 @@ impl Slots {
         let (mut slots, mut covered) = (BTreeSet::new(), 0);
         while let Some(waiter) = waiting.get(covered).filter(|_| slots.len() < SLOTS_MAX) {
             let needed = waiter.slots(turn);
-            if may_borrow(turn) && needed.iter().all(is_own) {
+            let is_stalled = |&slot: &Slot| {
+                let lender = self.queues.get(&QueueId(id.0, Lane::Slot(slot)));
+                lender.and_then(|it| it.step.as_ref()).is_some_and(|it| it.is_stalled(turn))
+            };
+            if may_borrow(turn) && needed.iter().all(is_own) && !needed.iter().any(is_stalled) {
                 slots.extend(needed);
                 covered += 1;
             } else {
@@ -147,6 +155,21 @@ impl Slots {
         queue.loan = Some(Box::new(Loan { slots, awaited, record, guarded: Vec::new() }));
     }
 
+    /// Lets the borrower start again without this queue's slot, if it waits for a step that has stalled.
+    pub(super) fn cancel_stalled_loan(
+        &mut self,
+        id: QueueId,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) {
+        let queue = &self.queues[&id];
+        if queue.lending.is_some() && queue.step.as_ref().is_some_and(|it| it.is_stalled(turn)) {
+            let borrower = QueueId(id.0, Lane::Borrower);
+            self.return_slots(borrower, quorums, turn);
+            quorums.step_events().push_back(wake(borrower));
+        }
+    }
+
     /// Ends a queue's loan, if it has one. The queue must have no running step.
     pub(super) fn return_slots(&mut self, id: QueueId, quorums: &mut Quorums, turn: &mut Turn) {
         if id.1 != Lane::Borrower {
@@ -168,6 +191,10 @@ impl Slots {
 }
 
 impl Step {
+    fn is_stalled(&self, turn: &Turn) -> bool {
+        self.loads.deferred_mono_ms.is_some_and(|it| it + STALLED_MS <= turn.now.mono_ms)
+    }
+
     pub(super) fn use_loan(&mut self, loan: Option<Box<Loan>>, turn: &Turn) {
         self.loan = loan;
         if self.loan.is_some() {

@@ -364,7 +364,7 @@ impl Slots {
                     self.pause(id, turn);
                     if let Some(step) = self.set_deferred_aside(step, turn) {
                         self.queues.get_mut(&id).expect("a step has a queue").step = Some(step);
-                        return;
+                        return self.cancel_stalled_loan(id, quorums, turn);
                     }
                 }
             }

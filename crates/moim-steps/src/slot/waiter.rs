@@ -3,6 +3,7 @@
 use moim_commands::program::Access;
 use moim_protocol::api::{Action, Failure, Outcome, Request};
 use moim_protocol::program::Program;
+use moim_protocol::pushes;
 use moim_protocol::update::Update;
 use moim_replication::quorums::{Job, Origin};
 use moim_state::admitted::AdmittedRequest;
@@ -12,8 +13,8 @@ use moim_state::wanted::Wanted;
 use super::loading::WaiterLoads;
 use crate::runner;
 
-/// Logging a reply of this many bytes on all owners costs about as much as another step.
-const LARGE_READ_BYTES: u64 = 32 << 10;
+/// Logging a reply of this many bytes on all owners takes about as long as another step.
+const LARGE_READ_BYTES: u64 = 256 << 10;
 
 /// Whether a program only reads, and publishes no messages.
 fn is_repeatable(program: &Program) -> bool {
@@ -124,6 +125,8 @@ impl Waiter {
         matches!(&self.origin, Origin::Fenced(it) if it.has_marks)
             && self.next_program().is_some_and(|it| !is_repeatable(it))
             && self.results[self.results_before_reads()..].iter().any(is_large)
+            // The router would mistake the cut for one that serves blocked clients.
+ && pushes::removals(self.programs().iter(), |_| true).is_empty()
     }
 
     /// The outcome that a retry of the request gets, once it has run.

@@ -43,6 +43,7 @@ impl Wide {
             self.steps.values().filter(|it| it.number < step.number && !it.works.is_empty());
         let older_bytes: u64 = older.map(|it| it.kept_bytes).sum();
         if !matches!(step.mode, Mode::Optimistic | Mode::Parts)
+            || !step.slots.is_empty()
             || older_bytes <= SMALL_BYTES
             || older_bytes + step.kept_bytes <= turn.options.step_bytes_max / 4
         {

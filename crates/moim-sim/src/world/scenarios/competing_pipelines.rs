@@ -213,3 +213,16 @@ fn competing_pipelines_survive_the_join_of_a_shard_and_of_a_second_server() {
         load.finish(&mut world);
     }
 }
+
+#[test]
+fn plain_writes_of_one_key_do_not_starve_a_pipeline() {
+    for (servers, shards) in [(1, 4), (6, 1)] {
+        let mut world = founded_in_shards(8, servers, shards);
+        let pipeline = "incr a; incr b; append last x; incr c; incr d; incr e; incr f; incr g";
+        let mut load = Load::new(&[&[pipeline][..], &["set last t"; 4]].concat());
+        load.run(&mut world, 2 * SECOND_US);
+        load.finish(&mut world);
+        assert_eq!(load.failures, 0, "{servers} x {shards}");
+        assert!(load.fewest_repetitions() >= 10, "{servers} x {shards}: a client starves");
+    }
+}

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use moim_commands::KeySet;
 use moim_core::NodeId;
+use moim_core::ring::Slot;
 use moim_state::locks::parts::PartReply;
 use moim_state::turn::Turn;
 
@@ -83,7 +84,9 @@ impl Wide {
                 _ => can_retry = false,
             }
         }
-        if !can_retry {
+        // A lock delays only the reply to a plain write, so such writes could change a hot key in every step.
+        let was_locked = |key: &Bytes| step.slots.contains_key(&Slot::of_key(key));
+        if !can_retry || conflicts.iter().any(|(key, holder)| holder.is_none() && was_locked(key)) {
             if step.parts.by_anchor.values().any(|it| it.reply == Some(PartReply::Unfit)) {
                 step.works.iter().for_each(|it| self.contested.add(it.key_hash(&it.keys[0]), turn));
             }
