@@ -83,7 +83,12 @@ impl FencedGroup {
     /// An owner that has lost its disk votes again when it has its first partition back. Its sources have then settled the
     /// entries that it may have voted for (`barrier`). The replica refuses the entries with keys that it still lacks.
     pub(super) fn inability(&self, cx: &Context<'_>) -> Option<ReplicaError> {
-        let turn = &*cx.turn;
+        let is_barred = || !cx.shared.ownership.may_vote(cx.turn);
+        self.replica_inability(cx.turn).or_else(|| is_barred().then_some(ReplicaError::NotReady))
+    }
+
+    /// The reason why this owner's replica cannot store the group's keys now.
+    pub(super) fn replica_inability(&self, turn: &Turn) -> Option<ReplicaError> {
         if turn.disk_room == DiskRoom::Exhausted {
             return Some(ReplicaError::DiskFull);
         }
@@ -91,9 +96,8 @@ impl FencedGroup {
             turn.copies.serves(place.partition, place.namespace)
                 && (self.is_current || turn.placement.owns_place(place))
         };
-        let is_ready = !turn.copies.is_rejoining()
-            && self.scope.places(self.id.namespace).any(is_served)
-            && cx.shared.ownership.may_vote(turn);
+        let is_ready =
+            !turn.copies.is_rejoining() && self.scope.places(self.id.namespace).any(is_served);
         (!is_ready).then_some(ReplicaError::NotReady)
     }
 

@@ -128,14 +128,16 @@ impl FencedGroup {
         if self.recoveries.is_empty() {
             return;
         }
-        let is_possible =
-            self.inability(cx).is_none() && self.voters.is_majority(|it| cx.turn.can_ask(it));
+        let can_read = self.replica_inability(cx.turn).is_none()
+            && self.voters.is_majority(|it| cx.turn.can_ask(it));
+        let can_vote = self.inability(cx).is_none();
         let turn = &mut *cx.turn;
         let place =
             self.scope.places(self.id.namespace).find(|&place| ownership::owns(place, turn));
         let mut running: usize = self.recoveries.iter().map(|it| it.awaited).sum();
         for recovery in &mut self.recoveries {
-            if !is_possible {
+            // An owner with a new disk serves reads before it may vote.
+            if !can_read || (recovery.keys.is_none() && !can_vote) {
                 recovery.since_mono_ms = turn.now.mono_ms;
             } else if recovery.awaited == 0 && recovery.retry_mono_ms <= turn.now.mono_ms {
                 let it = RecoveryRef { group: self.id, serial: recovery.serial };
