@@ -13,8 +13,6 @@ use moim_core::maps::VecMap;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
 
-use crate::membership::Replacements;
-
 /// In an available namespace, bit commands store a longer string in blocks.
 const WHOLE_BITMAP_BYTES_MAX: u64 = 16 << 10;
 
@@ -608,15 +606,19 @@ impl Namespaces {
     }
 
     /// Gives the namespaces their current generations, and adds the spares.
-    pub(crate) fn with_generations(mut self, replacements: &Replacements) -> Self {
+    pub(crate) fn with_generations(
+        mut self,
+        current: impl Fn(NamespaceId) -> NamespaceId,
+        spares: impl Iterator<Item = (NamespaceId, NamespaceId)>,
+    ) -> Self {
         for (origin, policy) in &mut self.by_origin {
-            let id = replacements.current.of(*origin).id;
+            let id = current(*origin);
             if id != *origin {
                 policy.generation = Some(id);
                 self.later.insert(id, policy.clone());
             }
         }
-        for (origin, id) in replacements.spares() {
+        for (origin, id) in spares {
             if let Some(policy) = self.by_origin.get(&origin) {
                 self.later.insert(id, Namespace { generation: Some(id), ..policy.clone() });
             }

@@ -279,7 +279,7 @@ pub(super) fn begun(
             Change::OneSlot(id) => next.switching.extend([*id]),
             Change::Backup(change) => next.backups.apply(change),
             Change::Replace(change) => {
-                next.apply_replacement(change, &configured.in_record(record))
+                next.apply_replacement(change, &configured.in_record(record));
             }
             Change::User(user) => next.users.apply(user),
             Change::Libraries(libraries) => {

@@ -263,7 +263,7 @@ impl ClusterRecord {
                 }
             }
             ReplacementStage::End => {
-                self.end_replacements(self.version + 1, |token, _| token == change.token)
+                self.end_replacements(self.version + 1, |token, _| token == change.token);
             }
         }
     }

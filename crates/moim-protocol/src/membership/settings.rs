@@ -142,7 +142,10 @@ impl Namespaces {
     #[must_use]
     pub fn in_record(&self, record: &ClusterRecord) -> Self {
         self.with(&record.namespaces)
-            .with_generations(&record.replacements)
+            .with_generations(
+                |origin| record.replacements.current.of(origin).id,
+                record.replacements.spares(),
+            )
             .with_one_slot(&record.one_slot)
     }
 }
