@@ -82,13 +82,7 @@ impl World {
                 self.contexts.insert(format!("{key}'"), context);
                 "written".to_owned()
             }
-            Outcome::Strings(values) if values.is_empty() => "(read them separately)".to_owned(),
-            Outcome::Strings(values) => {
-                let texts = values
-                    .iter()
-                    .map(|it| String::from_utf8_lossy(it.as_deref().unwrap_or(b"nil")));
-                texts.collect::<Vec<_>>().join(" ")
-            }
+            Outcome::Strings(values) => strings(&values),
             Outcome::Idle { seconds } => format!("unread for {seconds} s"),
             Outcome::Changes(changes) => format!("{changes:?}"),
             Outcome::Ran(ProgramResult::WatchedKeyChanged) => "changed meanwhile".to_owned(),
@@ -261,6 +255,14 @@ pub(crate) fn value(text: &str) -> Bytes {
         Some((text, times)) => text.repeat(times.parse().expect("a number")).into(),
         None => Bytes::copy_from_slice(text.as_bytes()),
     }
+}
+
+fn strings(values: &[Option<Bytes>]) -> String {
+    if values.is_empty() {
+        return "(read them separately)".to_owned();
+    }
+    let texts = values.iter().map(|it| String::from_utf8_lossy(it.as_deref().unwrap_or(b"nil")));
+    texts.collect::<Vec<_>>().join(" ")
 }
 
 fn text(version: &Version) -> String {

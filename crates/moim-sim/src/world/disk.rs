@@ -127,8 +127,8 @@ impl Disk {
     }
 
     /// The cells and sizes that a starting node would find.
-    pub(crate) fn trees(&self) -> moim_protocol::keyspace::StoredTrees {
-        let mut trees = moim_protocol::keyspace::StoredTrees::default();
+    pub(crate) fn trees(&self) -> keyspace::StoredTrees {
+        let mut trees = keyspace::StoredTrees::default();
         let rows: Vec<_> = self.all(Family::Trees).collect();
         trees.add(&rows).and_then(|()| trees.replay_journal()).expect("a node has stored the rows");
         trees

@@ -78,7 +78,8 @@ impl Footprint {
         if let Some((Header::Lww(old), old_bytes)) = old
             && let Some(StoredObject { header: Header::Lww(new), encoded }) = new
             && (old.expires_ms, new.expires_ms) == (0, 0)
-            && old.value().and(new.value()).is_some()
+            && old.value().is_some()
+            && new.value().is_some()
             && old_bytes + new.header_bytes() == encoded.len() + old.header_bytes()
         {
             return;

@@ -8,6 +8,10 @@ const HEADER_BYTES: f64 = 54.0;
 /// The cache's entry and the reference count.
 const ENTRY_BYTES: f64 = 168.0;
 
+/// A string of up to this size shares one block with its key. Its entry takes `SHORT_ENTRY_BYTES`.
+const SHORT_BYTES_MAX: f64 = 256.0;
+const SHORT_ENTRY_BYTES: f64 = 56.0;
+
 /// The decoded head of a hash.
 const HASH_BYTES: f64 = 600.0;
 
@@ -18,6 +22,9 @@ const LOG_MEMTABLES: f64 = 8.0;
 pub(super) fn cached_bytes(pair_bytes: f64, is_hash: bool) -> f64 {
     let bytes = pair_bytes + HEADER_BYTES;
     let step = (bytes.log2().ceil() - 3.0).exp2().max(16.0);
+    if !is_hash && bytes <= SHORT_BYTES_MAX {
+        return (bytes / step).ceil() * step + SHORT_ENTRY_BYTES;
+    }
     (bytes / step).ceil() * step + ENTRY_BYTES + if is_hash { HASH_BYTES } else { 0.0 }
 }
 
