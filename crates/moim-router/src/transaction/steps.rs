@@ -7,7 +7,7 @@
 //!
 //! So commands without keys, such as `INFO` or `SELECT`, never divide the step of a transaction on one slot.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,8 +40,10 @@ const AT_ONCE: Duration = Duration::from_millis(1);
 /// How often the main step is widened by commands that share keys with it, before it takes all commands.
 const WIDENINGS_MAX: usize = 8;
 
-/// In a step, `SCAN` and `RANDOMKEY` list all keys. They run there only in a namespace with at most this many.
-const LISTED_KEYS_MAX: u64 = 1_000;
+/// In a step, `SCAN` and `RANDOMKEY` list all keys. So that they cost little more than outside, they run there only if the
+/// namespace has at most `COUNT` keys. That number is kept within these bounds.
+const LISTED_KEYS_MIN: u64 = 32;
+const LISTED_KEYS_MAX: u64 = 10_000;
 
 /// The most such listings in a step. Each can take one of the rounds of its program.
 const LISTINGS_MAX: usize = 16;
@@ -198,6 +200,7 @@ impl Execution<'_> {
         let last = self.items.iter().rposition(writes).unwrap_or(first);
         let session = self.connection.request(&[], Action::Get);
         let mut listings = 0;
+        let mut sizes = BTreeMap::new();
         for at in 0..last {
             let item = &self.items[at];
             if item.kind != Kind::Connection
@@ -212,23 +215,27 @@ impl Execution<'_> {
                 self.use_template(&item.template);
                 let reply = run_at_once(self.connection, item.command.borrow()).await;
                 self.answer(at, reply);
-            } else if is_listing
-                && listings < LISTINGS_MAX
-                && self.has_few_keys(&item.template).await
-            {
-                listings += 1;
-                self.items[at].kind = Kind::Keyless;
+            } else if is_listing && listings < LISTINGS_MAX {
+                let size = match sizes.get(&item.template.namespace) {
+                    Some(&known) => known,
+                    None => self.estimate_keys(&item.template).await.unwrap_or(u64::MAX),
+                };
+                sizes.insert(item.template.namespace, size);
+                if size <= listed_keys_max(item.command.borrow()) {
+                    listings += 1;
+                    self.items[at].kind = Kind::Keyless;
+                }
             }
             self.take_turns().await;
         }
         self.use_template(&session);
     }
 
-    async fn has_few_keys(&self, template: &Request) -> bool {
-        let Ok(walk) = Walk::of(self.connection, template.clone()) else { return false };
+    async fn estimate_keys(&self, template: &Request) -> Option<u64> {
+        let walk = Walk::of(self.connection, template.clone()).ok()?;
         let counts = walk.own_counts().await;
         let now_ms = self.connection.router.node.now().wall_ms;
-        counts.is_some_and(|counts| Population::of(&counts, now_ms).keys <= LISTED_KEYS_MAX)
+        counts.map(|counts| Population::of(&counts, now_ms).keys)
     }
 
     fn scope_of(&self, namespace: NamespaceId, key: &[u8]) -> LaneId {
@@ -689,6 +696,13 @@ impl Execution<'_> {
             self.since = node.uptime();
         }
     }
+}
+
+/// The most keys of a namespace in which this `SCAN` or `RANDOMKEY` runs in a step.
+fn listed_keys_max(arguments: Arguments<'_>) -> u64 {
+    let option = (2..arguments.len()).step_by(2).find(|&at| arguments.is(at, "COUNT"));
+    let count = option.and_then(|at| arguments.integer(at + 1).ok());
+    count.map_or(0, i64::unsigned_abs).clamp(LISTED_KEYS_MIN, LISTED_KEYS_MAX)
 }
 
 /// Returns the replies to a program's commands, or `None` if the program did not run.
