@@ -117,6 +117,21 @@ fn concurrent_cas_and_incr_on_all_nodes_lose_no_update() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn a_pause_holds_writes_and_a_selector_reveals_no_token() -> Result<()> {
+    let cluster = start(1, |server| server.password = Some("pass word".to_owned()))?;
+    cluster.call(1, &["ACL", "SETUSER", "app", "on", ">secret", "%W~*", "+@all", "(+ttl %R~*)"])?;
+    let mut client = connect(&cluster, 1)?;
+    client.expect(&["set auth 0 0 10", "app secret", "ms k 1", "v"], &["STORED", "HD"])?;
+    client.expect(&["ms k 1 MA c", "v"], &["HD c0"])?;
+    let began = std::time::Instant::now();
+    cluster.call(1, &["CLIENT", "PAUSE", "300", "WRITE"])?;
+    client.expect(&["mg k T100"], &["HD"])?;
+    ensure!(began.elapsed().as_millis() >= 300, "the write ran during the pause");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn clients_log_in_and_obey_their_users_rules() -> Result<()> {
     let cluster = start(1, |server| server.password = Some("pass word".to_owned()))?;
     cluster.call(1, &["ACL", "SETUSER", "app", "on", ">secret", "~app:*", "+get", "+set"])?;

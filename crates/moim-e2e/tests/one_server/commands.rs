@@ -185,9 +185,11 @@ fn monitor(cluster: &Cluster) -> Result<()> {
     for (server, database) in [(1, "0"), (2, "0"), (3, "16")] {
         let mut client = cluster.redis(server)?;
         client.expect(&["SELECT", database])?;
+        let info = run(&mut client, "CLIENT INFO")?.to_string();
+        let number = info.split(' ').find_map(|it| it.strip_prefix("db=")).unwrap_or_default();
         client.expect(&["EVAL", "redis.call('get', 'x') redis.call('set', 'y', 1)", "0"])?;
-        let get = format!(r#"[{database} lua] "get" "x""#);
-        for expected in ["SELECT", "EVAL", &get, r#" lua] "set" "y" "1""#] {
+        let get = format!(r#"[{number} lua] "get" "x""#);
+        for expected in ["SELECT", "CLIENT", "EVAL", &get, r#" lua] "set" "y" "1""#] {
             let line = monitor.receive()?.to_string();
             ensure!(line.contains(expected), "{line} lacks {expected}");
         }

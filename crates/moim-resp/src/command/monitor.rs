@@ -18,7 +18,7 @@ use moim_core::{NamespaceId, NodeId};
 use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::connection::{Closing, Connection};
 use super::super::encode::{Protocol, Reply};
-use super::{Call, Command, Decided, Flag, Route, access, client};
+use super::{Call, Command, Decided, Flag, Route, client};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -226,10 +226,12 @@ pub(super) fn monitor(call: &Call<'_>) -> Decided {
 
 fn is_allowed(connection: &Connection) -> bool {
     let permissions = &connection.session.borrow().user.permissions;
-    permissions.covers_all_keys(Rights::READ)
-        && permissions.check_channel(b"*", true).is_ok()
-        && permissions.check_namespace(b"*").is_ok()
-        && access::recheck(connection, OwnedArguments::of(&["monitor"]).borrow()).is_ok()
+    permissions.check_namespace(b"*").is_ok()
+        && permissions.rule_sets().any(|set| {
+            set.check_administrative_command("monitor").is_ok()
+                && set.covers_all_keys(Rights::READ)
+                && set.check_channel(b"*", true).is_ok()
+        })
 }
 
 async fn keep_polling(connection: Weak<Connection>, monitor: Weak<Monitor>) {

@@ -127,11 +127,11 @@ pub(super) fn item(
     // `APPEND` needs no right to read the key either, and the CAS token is a hash of the whole value.
     if matches!(operation.kind, Kind::Append | Kind::Prepend) {
         let session = connection.session.borrow();
-        operation.wants_cas &= session
-            .user
-            .permissions
-            .rule_sets()
-            .any(|set| set.check_key(&key, Rights::READ).is_ok());
+        let append = crate::command_named(redis_name.as_bytes());
+        operation.wants_cas &= session.user.permissions.rule_sets().any(|set| {
+            append.is_some_and(|it| set.check_command(it, &key).is_ok())
+                && set.check_key(&key, Rights::READ).is_ok()
+        });
     }
     match data {
         Data::Block(data) if (key.len() + data.len()) as u64 <= pair_bytes_max => {

@@ -147,7 +147,7 @@ fn set(settings: &mut RespSettings, setting: &str) {
         "password" => settings.password = Some(PasswordDigest::of(value.as_bytes())),
         "has_peer_secret" => settings.has_peer_secret = value.parse().unwrap(),
         "plain_port_mode" if value == "standalone" => {
-            settings.plain_port_mode = PlainPortMode::Standalone
+            settings.plain_port_mode = PlainPortMode::Standalone;
         }
         "clients_max" => settings.clients_max = number(),
         "pipeline_max" => settings.pipeline_max = number(),

@@ -28,7 +28,8 @@ impl Worker {
         let line = self.parser.arguments(&self.input[self.begin..]);
         let verb = Verb::of(line.get(0));
         let demand = demand(verb, if verb.has_many_keys() { (line.len() - 1).max(1) } else { 1 });
-        let Some(load) = self.admit_memcached(demand) else { return false };
+        let touches = matches!(verb, Verb::MetaGet) && line.skip(2).any(|it| it.starts_with(b"T"));
+        let Some(load) = self.admit_memcached(demand, touches) else { return false };
         let number = self.open_command(demand.index, verb.name());
         let input = &self.input[self.begin..];
         let (line, data) = (self.parser.arguments(input), self.parser.memcached_data(input));
@@ -39,7 +40,7 @@ impl Worker {
     fn execute_binary(&mut self) -> bool {
         let frame = self.parser.binary_request(&self.input[self.begin..]).0.frame;
         let demand = demand(frame.verb(), 1);
-        let Some(load) = self.admit_memcached(demand) else { return false };
+        let Some(load) = self.admit_memcached(demand, false) else { return false };
         let number = self.open_command(demand.index, frame.verb().name());
         self.connection.flow.borrow_mut().set_frame(number, frame);
         let (header, head, data) = self.parser.binary_request(&self.input[self.begin..]);
@@ -47,8 +48,9 @@ impl Worker {
         self.finish_command(number, load, route)
     }
 
-    fn admit_memcached(&mut self, demand: Demand) -> Option<Load> {
-        self.pacing.held_until = self.connection.server.pause.holds(|| demand.is_write);
+    /// `touches` says whether a read also changes the expiry.
+    fn admit_memcached(&mut self, demand: Demand, touches: bool) -> Option<Load> {
+        self.pacing.held_until = self.connection.server.pause.holds(|| demand.is_write || touches);
         if self.pacing.held_until.is_some() { None } else { self.admit(demand) }
     }
 

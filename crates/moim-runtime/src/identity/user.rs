@@ -147,17 +147,11 @@ impl User {
         commands: CommandLookup,
     ) -> Result<(), String> {
         let rules = join_selectors(rules.iter().map(Vec::as_slice)).map_err(|first| {
-            let shown = String::from_utf8_lossy(&first[..first.len().min(QUOTED_BYTES_MAX)]);
-            format!("Unmatched parenthesis in acl selector starting at '{shown}'.")
+            format!("Unmatched parenthesis in acl selector starting at '{}'.", quoted(first))
         })?;
         for rule in &rules {
             self.apply_rule(rule, commands).map_err(|why| {
-                let shown = match rule.as_slice() {
-                    [b'<', ..] => "<(hidden)".into(),
-                    [b'(', ..] if rule.iter().any(|it| b"<>".contains(it)) => "(hidden)".into(),
-                    _ => String::from_utf8_lossy(&rule[..rule.len().min(QUOTED_BYTES_MAX)]),
-                };
-                format!("Error in ACL SETUSER modifier '{shown}': {why}")
+                format!("Error in ACL SETUSER modifier '{}': {why}", quoted(rule))
             })?;
         }
         self.is_restricted = !self.permissions.is_unrestricted();
@@ -216,5 +210,14 @@ impl User {
             }
             _ => Err("The password you are trying to remove from the user does not exist"),
         }
+    }
+}
+
+/// A rule for an error message, unless it may contain a password.
+fn quoted(rule: &[u8]) -> std::borrow::Cow<'_, str> {
+    match rule {
+        [b'<', ..] => "<(hidden)".into(),
+        [b'(', ..] if rule.iter().any(|it| b"<>#!".contains(it)) => "(hidden)".into(),
+        _ => String::from_utf8_lossy(&rule[..rule.len().min(QUOTED_BYTES_MAX)]),
     }
 }
