@@ -51,7 +51,7 @@ pub struct LargeCollections {
     delta_bytes_max: u64,
     pub(crate) node: NodeId,
     pub(crate) pager: Arc<Pager>,
-    /// The stored states with tails that this turn has evicted, with their keys.
+    /// The stored states with tails that were evicted since the last batch, with their keys.
     pub(crate) evicted_tails: Vec<(Bytes, Collection)>,
     eviction_mono_ms: u64,
     bugs: Bugs,
@@ -125,9 +125,17 @@ impl LargeCollections {
         self.eviction_mono_ms = mono_ms + EVICTION_MS;
         let mut bytes = excess_bytes + self.page_bytes_max() / EVICTED_PART;
         let round = (moim_core::fingerprint(&(mono_ms ^ self.uses).to_be_bytes()) >> 48) as u16;
+        let mut emptied = Vec::new();
         // The first pass spares the pages that were used since the last eviction.
         for key in self.by_use.values().chain(self.by_use.values()) {
             let Some(entry) = self.entries.get_mut(key).filter(|_| bytes > 0) else { break };
+            // Small collections are many, so later evictions must not have to pass them again.
+            if entry.unstored.is_none()
+                && entry.stored.as_ref().is_some_and(Collection::is_small_and_unloaded)
+            {
+                emptied.push(key.clone());
+                continue;
+            }
             self.bytes -= entry.bytes();
             entry.unstored.take_if(|it| it.is_paged() && entry.is_unstored_old);
             entry.is_unstored_old = true;
@@ -138,6 +146,9 @@ impl LargeCollections {
                 entry.stored = Some(smaller);
             }
             self.bytes += entry.bytes();
+        }
+        for key in emptied {
+            self.evict_entry(&key);
         }
     }
 
@@ -349,17 +360,21 @@ impl LargeCollections {
             > self.bytes_max
             && let Some(oldest) = self.by_use.values().find(|key| *key != spared).cloned()
         {
-            if let Some(Entry { stored, unstored, .. }) = self.entries.get(&oldest) {
-                stored.iter().chain(unstored).for_each(|state| self.lengths.note(state));
-                // An unstored state will probably be written after this version.
-                if let (Some(stored), None) = (stored, unstored)
-                    && stored.base_version().is_some_and(|it| it.position().tail_rows > 0)
-                {
-                    self.evicted_tails.push((oldest.clone(), stored.clone()));
-                }
-            }
-            self.forget(&oldest);
+            self.evict_entry(&oldest);
         }
+    }
+
+    fn evict_entry(&mut self, key: &Bytes) {
+        if let Some(Entry { stored, unstored, .. }) = self.entries.get(key) {
+            stored.iter().chain(unstored).for_each(|state| self.lengths.note(state));
+            // An unstored state will probably be written after this version.
+            if let (Some(stored), None) = (stored, unstored)
+                && stored.base_version().is_some_and(|it| it.position().tail_rows > 0)
+            {
+                self.evicted_tails.push((key.clone(), stored.clone()));
+            }
+        }
+        self.forget(key);
     }
 }
 

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use moim_core::clock::{Actor, Dot, Epoch, Hlc};
-use moim_core::object::paged::{Rebuild, VolumeRows};
+use moim_core::object::paged::{Rebuild, VolumeRows, attempt};
 use moim_core::object::{Author, Content, Contents, Header, Kind, Object, Stamp, Version};
 use moim_core::ring::{PartitionCount, Slot};
 use moim_core::{NamespaceId, NodeId};
@@ -138,6 +138,13 @@ impl Rig {
 
     pub(super) fn tail_rows(&mut self) -> u16 {
         self.open("a").base_version().unwrap().position().tail_rows
+    }
+
+    /// Syncs, and drops all state about volumes.
+    pub(super) fn restart(&mut self) {
+        self.sync();
+        self.store.large.forget(&key("a"));
+        self.store.pages.volumes.clear();
     }
 
     /// Evicts `a` from the cache of large collections.

@@ -27,8 +27,8 @@ use bytes::Bytes;
 use moim_core::maps::SlabMap;
 use moim_core::object::Collection;
 use moim_core::object::paged::{
-    Miss, Opening, PageSource, PageWrites, PagedDraft, PagedVersion, Pager, Position, Shape,
-    Volume, attempt,
+    Allowance, Miss, Name, Opening, PageSource, PageWrites, PagedDraft, PagedVersion, Pager,
+    Position, Shape, Volume,
 };
 use moim_protocol::api::BatchId;
 use moim_protocol::keyspace;
@@ -212,14 +212,21 @@ impl Pages {
     ) -> Result<Collection, Miss> {
         let prefix = prefix_of(key, stub).ok_or(Miss::Unreadable)?;
         let keeps_staged = self.bugs.has(Mutation::StagedPagesKept);
-        let whole = self.replay(&prefix, stub)?;
+        let (whole, has_small_volumes) = (self.replay(&prefix, stub)?, self.replaces_rows());
         let (volume, state) = self.entry(&prefix);
         if *state == State::Unwritten
             && !is_logged(stub)
-            && let Some(position) = whole.base_version().map(PagedVersion::position)
+            && let Some(mut position) = whole.base_version().map(PagedVersion::position)
         {
-            if attempt(|| volume.has_version_after(position))? && !keeps_staged {
+            // The replay may have used up the caller's allowance, and a miss would now lose its result.
+            let mut unlimited = Allowance::blocking(u64::MAX);
+            if unlimited.attempt(|| volume.has_version_after(position))? && !keeps_staged {
                 roll_back(volume, position, writes);
+            }
+            // Small volumes are opened often, and a read must not delete their last list of garbage again.
+            let last_list = Name::Garbage(position.number);
+            if has_small_volumes && unlimited.attempt(|| volume.read(last_list)) == Ok(None) {
+                position.collected = position.number;
             }
             *state = State::Stored(position);
             self.untidy.insert(prefix);

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use moim_core::object::paged::attempt;
 use moim_core::object::{Contents, Kind, Object};
 use moim_protocol::api::DiskRoom;
 use moim_protocol::membership::FeatureLevel;
@@ -204,4 +205,32 @@ fn rows_become_pages_with_their_first_write_at_feature_level_4() {
         assert_eq!(rig.prefix("b").is_some(), level == FeatureLevel::TAILS);
     }
     assert!(rig.survives_a_crash());
+}
+
+#[test]
+fn opening_a_tail_ends_within_any_allowance_and_writes_nothing() {
+    let mut rig = Rig::new(None);
+    rig.write_item(FeatureLevel::TAILS);
+    rig.restart();
+    let (stub, batch) = (rig.stub("a").unwrap(), rig.store.last_batch());
+    let mut open = || Allowance::deferring(1).attempt(|| rig.store.open(&key("a"), &stub));
+    let tries = (0..100).position(|_| matches!(open(), Ok(Ok(_))));
+    assert!(tries.is_some_and(|tries| tries > 1), "{tries:?}");
+    rig.sync();
+    assert_eq!(rig.store.last_batch(), batch);
+}
+
+#[test]
+fn a_small_collection_leaves_the_cache_after_its_pages() {
+    let (mut rig, mut list) = (Rig::new(None), Contents::new(Kind::List));
+    rig.store.pages.set_conditions(FeatureLevel::TAILS, DiskRoom::Enough);
+    list.insert_item(0, "only".into());
+    let write = rig.revised(None, &list);
+    rig.write_group(vec![("b", write)]);
+    // The pages of a reader keep the evictions going.
+    let _reader = rig.open("a");
+    rig.store.large.bytes_max = 0;
+    (0..3).for_each(|_| rig.sync());
+    assert!(rig.store.large.latest(&key("b")).is_none());
+    assert!(rig.store.large.latest(&key("a")).is_some());
 }

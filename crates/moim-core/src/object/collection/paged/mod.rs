@@ -315,6 +315,15 @@ impl Collection {
         (*bytes < before || frees_replaced).then(|| self.with_paged(Paged::of(base)))
     }
 
+    /// Whether it is paged although it is below [`Shape::paged_bytes`], and has no page in memory.
+    pub fn is_small_and_unloaded(&self) -> bool {
+        self.base_version().is_some_and(|base| {
+            !base.volume.pager.shape.is_paged(self.size(), true)
+                && !base.holds_replaced_pages()
+                && !base.trees.all().into_iter().any(Tree::has_loaded_page)
+        })
+    }
+
     fn with_paged(&self, paged: Paged) -> Self {
         let is_reconciled = self.paged().is_some_and(|it| it.is_reconciled);
         self.with_storage(Storage::Paged(Box::new(Paged { is_reconciled, ..paged })))

@@ -330,6 +330,15 @@ impl Tree {
         }
     }
 
+    /// Whether one of its pages is in memory.
+    pub(crate) fn has_loaded_page(&self) -> bool {
+        match (self.page(), self.cell.node.get()) {
+            (Some(_), node) => node.is_some(),
+            (None, Some(Node::Branch(children))) => children.iter().any(Self::has_loaded_page),
+            (None, _) => false,
+        }
+    }
+
     /// Evicts pages that have not been used since the last call passed them, and subtracts their memory from `bytes`.
     /// `round` varies the child at which the search starts.
     pub(crate) fn evict(&mut self, bytes: &mut u64, round: usize) {
