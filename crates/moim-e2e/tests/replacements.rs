@@ -19,7 +19,7 @@ fn check(client: &mut Connection, lines: &str, expected: &str) -> Result<()> {
 
 fn fill(client: &mut Connection, keys: usize) -> Result<()> {
     let pairs: Vec<_> = (0..keys).map(|at| format!("{{{}}}{at} old", at % 20)).collect();
-    check(client, &format!("MSET {}", pairs.join(" ")), "OK")
+    pairs.chunks(1_000).try_for_each(|it| check(client, &format!("MSET {}", it.join(" ")), "OK"))
 }
 
 /// Sends a command on a new connection, which is the only blocked one of its server.
@@ -94,6 +94,7 @@ fn a_swap_survives_restarts_backups_and_the_deletion_of_the_other_namespace() ->
     cluster.cut(3)?;
     cluster.await_connected(&[1], 2)?;
     check(client, "SWAPDB 0 next", "nothing was changed")?;
+    check(client, "MULTI; FLUSHDB; SWAPDB 0 next; FLUSHDB; EXEC", "nothing was changed")?;
     cluster.heal()?;
     cluster.await_all_up(&[1, 2, 3])?;
     check(client, "SWAPDB 0 next", "OK")?;
@@ -120,7 +121,11 @@ fn a_large_flush_deletes_no_single_keys_and_keeps_later_writes() -> Result<()> {
     let (client, other) = (&mut cluster.redis(1)?, &mut cluster.redis(2)?);
     let mut worker = block(&cluster, 3, &["BLPOP", "jobs", "0"])?;
     fill(client, 300)?;
+    check(other, "WATCH brief", "OK")?;
+    let context = client.expect(&["MOIM.PUT", "brief", "1"])?.text().unwrap_or_default();
     at_once(&cluster, || check(client, "FLUSHDB", "OK"))?;
+    check(other, "MULTI; PING; EXEC", "(nil)")?;
+    check(other, &format!("MOIM.PUT brief 2 CONTEXT {context}; DEL brief"), "(integer) 1")?;
     check(other, "SET k 1; KEYS *", "['k']")?;
     check(other, "RPUSH jobs job", "1")?;
     ensure!(worker.receive()?.to_string() == r#"["jobs", "job"]"#);
@@ -129,7 +134,7 @@ fn a_large_flush_deletes_no_single_keys_and_keeps_later_writes() -> Result<()> {
         check(client, "MULTI; SET a 1; FLUSHALL; INCR k; EXEC", "[OK, OK, (integer) 1]")
     })?;
     check(other, "KEYS *", "['k']")?;
-    fill(client, 1_200)?;
+    fill(client, 17_000)?;
     thread::scope(|scope| {
         let flush = scope.spawn(|| {
             check(client, "MULTI; FLUSHDB; SET k 1; DBSIZE; EXEC", "[OK, OK, (integer) 1]")
@@ -168,6 +173,7 @@ fn a_script_flushes_all_databases_only_if_it_takes_effect() -> Result<()> {
             "EVAL redis.call('flushall')redis.call('move','own',1) 0",
             "nothing was changed",
         )?;
+        check(client, "MULTI; EVAL redis.call('flushall') 0; EXEC", "nothing was changed")?;
         check(client, "SELECT 1; KEYS *", "['other']")?;
         check(
             client,

@@ -31,6 +31,7 @@ const TOKEN: HeaderName = HeaderName::from_static("x-moim-token");
 #[derive(Clone, Debug)]
 pub(super) struct NamespacedKey {
     pub(super) namespace: NamespaceId,
+    origin: NamespaceId,
     pub(super) key: Bytes,
     /// Key and value together may have this many bytes.
     pub(super) limit_bytes: u64,
@@ -61,11 +62,13 @@ impl NamespacedKey {
     pub(super) fn find(site: &Site, namespace: &str, key: Bytes) -> Result<Self, Refusal> {
         let policy = site.context.handle.view(|node| {
             let found = node.namespaces().by_name(namespace);
-            found.map(|policy| (policy.id(), policy.pair_bytes_max(), policy.is_consistent()))
+            found.map(|policy| {
+                (policy.id(), policy.origin(), policy.pair_bytes_max(), policy.is_consistent())
+            })
         });
-        let (id, limit_bytes, is_consistent) =
+        let (id, origin, limit_bytes, is_consistent) =
             policy.ok_or_else(|| no_such_namespace(namespace))?;
-        Ok(Self { namespace: id, key, limit_bytes, is_consistent, token: Cell::new(None) })
+        Ok(Self { namespace: id, origin, key, limit_bytes, is_consistent, token: Cell::new(None) })
     }
 
     /// Bytes that are left for the value.
@@ -85,12 +88,12 @@ impl NamespacedKey {
 
     /// A context as this key's clients see it.
     pub(super) fn context_text(&self, context: &Context) -> String {
-        context_text::encode(self.namespace, &self.key, context)
+        context_text::encode(self.origin, &self.key, context)
     }
 
     /// A context that a client sent.
     pub(super) fn context(&self, text: &str) -> Result<Context, Refusal> {
-        context_text::decode(self.namespace, &self.key, text).map_err(|error| {
+        context_text::decode(self.origin, &self.key, text).map_err(|error| {
             Kind::BadContext
                 .because(format!("{error}: send a context of this key exactly as you received it"))
         })

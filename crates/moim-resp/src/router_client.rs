@@ -20,7 +20,9 @@ use moim_router::blocking::Blocked;
 use moim_router::keyspace::Walk;
 use moim_router::{Client, CommandNumber, Fill, LocalFuture, Route, Routing};
 
-use super::command::{Call, Command, access, cluster, flush, function, script_needs, table};
+use super::command::{
+    Call, Command, access, cluster, flush, function, replacement, script_needs, table,
+};
 use super::connection::{Closing, Connection};
 use super::settings::Port;
 
@@ -71,18 +73,28 @@ impl Client for Connection {
         namespace: NamespaceId,
     ) -> LocalFuture<'static, Result<(), Reply>> {
         Box::pin(async move {
+            access::note_script_flush(&self);
             let walk = Walk::new(&self.routed())?;
             flush::flush_others(&self.server, &walk, namespace).await
         })
     }
 
-    fn replace_keys<'a>(&'a self, walk: Walk, fill: Fill<'a>) -> LocalFuture<'a, Option<Reply>> {
+    fn replace_keys<'a>(
+        &'a self,
+        walk: Walk,
+        few_keys: u64,
+        fill: Fill<'a>,
+    ) -> LocalFuture<'a, Option<Reply>> {
         Box::pin(async move {
             let origin = self.routing.origin_of(walk.template.namespace);
-            let reply = flush::replace_keys(&self.server, &walk, origin, fill).await?;
+            let reply = flush::replace_keys(&self.server, &walk, origin, few_keys, fill).await?;
             access::note_flush(self, walk.template.namespace);
             Some(reply)
         })
+    }
+
+    fn check_swap(&self, arguments: Arguments<'_>) -> Result<(), Reply> {
+        replacement::check_swap(self, arguments)
     }
 
     fn function_as_script(

@@ -75,9 +75,19 @@ pub trait Client {
     }
 
     /// Lets `fill` write to an empty generation, which then replaces the keys of the walk's namespace. Returns `None` without
-    /// calling `fill` if the keys should be deleted instead.
-    fn replace_keys<'a>(&'a self, _walk: Walk, _fill: Fill<'a>) -> LocalFuture<'a, Option<Reply>> {
+    /// calling `fill` if that is impossible, or if the namespace has at most `few_keys`.
+    fn replace_keys<'a>(
+        &'a self,
+        _walk: Walk,
+        _few_keys: u64,
+        _fill: Fill<'a>,
+    ) -> LocalFuture<'a, Option<Reply>> {
         Box::pin(async { None })
+    }
+
+    /// Fails if the cluster cannot run this `SWAPDB` now, so that its transaction does not begin.
+    fn check_swap(&self, _arguments: Arguments<'_>) -> Result<(), Reply> {
+        Ok(())
     }
 
     /// Turns `FCALL` into a call of a script. Also returns that script's SHA-1 and text.

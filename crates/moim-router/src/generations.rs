@@ -87,9 +87,12 @@ impl Routing {
         for watched in &mut session.watched {
             let origin = before.origin_of(watched.namespace);
             watched.namespace = self.router.successor(&before, watched.namespace);
-            // As in Redis, the key has changed unless it is missing before and after. No value has the last dot.
+            // As in Redis, a swap changes no key that is missing before and after. A flush may hide a write. No value has the last dot.
             if before.of(origin) != now.of(origin) {
-                watched.seen.live = watched.seen.live.and(Some(Dot::LAST));
+                let is_flushed = before.of(origin).swap == now.of(origin).swap;
+                if is_flushed || watched.seen.live.is_some() {
+                    watched.seen.live = Some(Dot::LAST);
+                }
                 watched.seen.context = None;
             }
         }

@@ -248,7 +248,7 @@ impl Plan {
             && let Err(error) =
                 Rc::clone(&connection.client).flush_others(self.template.namespace).await
         {
-            return error;
+            return crate::failure::done_in_part(&error);
         }
         Shape::Program.reply(outcome, self.template.namespace, &connection.router.node)
     }
@@ -318,6 +318,14 @@ impl Plan {
                         }
                         DatabaseQuestion::SwitchTo(name) => self.switch_to(connection, name)?,
                     }
+                }
+                // The transaction's commands in other databases would not keep their order with the flush.
+                Need::Reply(words)
+                    if self.program.code.is_transaction && words.borrow().is(0, "flushall") =>
+                {
+                    return Err(Reply::error(
+                        "ERR This Redis command is not allowed from script: a script in a transaction cannot call FLUSHALL; nothing was changed. Queue FLUSHALL as a command of its own",
+                    ));
                 }
                 need @ (Need::Reply(_) | Need::Subscribers(_)) => {
                     let client = Rc::clone(&connection.client);

@@ -8,7 +8,7 @@ use moim_core::ring::{Copies, Slot};
 use moim_protocol::api::Action;
 use moim_protocol::membership::FeatureLevel;
 use moim_protocol::namespace::Namespace;
-use moim_protocol::program::Program;
+use moim_protocol::program::{GROUP_BYTES_MAX, GROUP_KEYS_MAX, Program};
 
 use crate::order::LaneId;
 use crate::table::Command;
@@ -54,6 +54,25 @@ impl Connection {
                 && it.w.resolve(copies) > copies / 2
         };
         node.namespaces(|all| all.get(namespace).is_some_and(is_one_group))
+    }
+
+    /// The most keys for which a step on many slots costs about as much as single commands. A larger one locks each slot.
+    pub(crate) fn quick_keys_max(&self, namespace: NamespaceId) -> usize {
+        let node = &self.router.node;
+        let has_fenced_groups = |policy: &Namespace| {
+            let copies = node.record(|record| {
+                Some(record.filter(|it| it.next.is_none())?.ring.copies(policy.n.total()))
+            });
+            copies > Some(1) && !policy.is_consistent() && !is_weak(policy, policy.w)
+        };
+        let may_skip_locks = self.session.borrow().write.is_none() || self.is_one_group(namespace);
+        if may_skip_locks
+            && node.namespaces(|all| all.get(namespace).is_some_and(has_fenced_groups))
+        {
+            self.atomic_keys_max().min(GROUP_KEYS_MAX)
+        } else {
+            ATOMIC_SLOTS_MAX
+        }
     }
 
     /// The most keys of many slots that a command which can be divided takes in one step.
@@ -134,8 +153,15 @@ const ATOMIC_SLOTS_MAX: usize = 1_024;
 fn has_too_many_slots(call: &Call<'_>) -> bool {
     let (mut places, mut slots) =
         (call.command.key_places(call.arguments), std::collections::BTreeSet::new());
+    let fits = |keys: usize| {
+        if call.policy(|it| it.key_by_key) == Some(Some(false)) {
+            return keys <= call.connection.atomic_keys_max();
+        }
+        keys <= call.connection.quick_keys_max(call.connection.session.borrow().namespace)
+            && call.arguments.skip(1).map(<[u8]>::len).sum::<usize>() <= GROUP_BYTES_MAX / 2
+    };
     places.len() > ATOMIC_SLOTS_MAX
-        && places.len() > call.connection.atomic_keys_max()
+        && !fits(places.len())
         && places
             .any(|at| slots.insert(Slot::of_key(call.get(at))) && slots.len() > ATOMIC_SLOTS_MAX)
 }

@@ -102,7 +102,10 @@ impl Node {
         self.turn.peers.part_from_others(|node| record.member(node).is_some(), mono_ms);
         self.know_members();
         // A new user or library must not restart a transfer that has run for hours.
-        if !previous.as_ref().is_some_and(|previous| has_same_owners(previous, &record)) {
+        let alike = previous.as_ref().filter(|previous| has_same_owners(previous, &record));
+        let is_replacement = alike.is_some_and(|it| it.replacements != record.replacements);
+        if alike.is_none() || self.turn.copies.lost.iter().any(|it| record.is_deleted(it.namespace))
+        {
             self.turn.copies.ring_changed(&self.turn.placement);
         }
         self.turn.bookmarks.is_changed = true;
@@ -114,7 +117,11 @@ impl Node {
         }
         self.recovery.record_changed();
         let turn = &mut self.turn;
-        self.stability.ring_changed(before, &gained, turn);
+        if is_replacement {
+            self.stability.write_completeness(turn);
+        } else {
+            self.stability.ring_changed(before, &gained, turn);
+        }
         self.ring_change.record_changed(before, turn);
         self.anti_entropy.ring_changed(turn);
         self.replica.ring_changed(before, dropped, turn);
@@ -286,8 +293,8 @@ fn has_same_owners(previous: &ClusterRecord, later: &ClusterRecord) -> bool {
         && later.gone == previous.gone
         && later.disks == previous.disks
         && later.namespaces == previous.namespaces
-        && later.one_slot == previous.one_slot
-        && later.replacements.spares().eq(previous.replacements.spares())
+// A new generation starts empty, so a transfer treats its keys like any later writes.
+&& later.one_slot.symmetric_difference(&previous.one_slot).all(|id| later.is_deleted(*id) || later.replacements.spares().any(|it| it.1 == *id))
 }
 
 /// Whether the answer to a message depends on the owners of a partition.

@@ -13,7 +13,7 @@ use moim_core::NamespaceId;
 
 use super::settings::policy_values;
 use super::{ClusterRecord, FeatureLevel};
-use crate::namespace::{DELETED_MAX, Namespace, NamespaceEntry, Namespaces};
+use crate::namespace::{Conflict, DELETED_MAX, Namespace, NamespaceEntry, Namespaces};
 
 /// The most replacements that have not ended, and the most spares.
 pub(crate) const REPLACEMENTS_MAX: usize = 2_000;
@@ -202,6 +202,8 @@ impl ClusterRecord {
         let id = policy.id();
         let obstacle = if policy.is_consistent() {
             "is consistent, and the servers cannot switch at the same moment: use RENAME in a transaction"
+        } else if policy.conflict == Conflict::Siblings {
+            "keeps siblings, and a client's old context could cover the new ones: use namespaces with conflict = lww"
         } else if self.backups.restores.contains_key(&id) {
             "is being restored: finish the restore first"
         } else if self.switching.contains(&id)

@@ -237,7 +237,8 @@ impl Stability {
         }
     }
 
-    fn write_completeness(&mut self, turn: &mut Turn) {
+    /// Stores the progress, which is valid only with the current version of the record.
+    pub fn write_completeness(&mut self, turn: &mut Turn) {
         let partitions = turn.copies.progress.iter_mut();
         let reached = partitions.map(|(&at, progress)| (at, progress.keep()));
         let value = keyspace::encode_complete(turn.placement.fingerprint(), reached);

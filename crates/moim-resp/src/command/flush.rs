@@ -84,7 +84,7 @@ async fn flush(
     let ids: Vec<_> = chosen.iter().map(|(_, id)| *id).collect();
     let mut left: Vec<_> = chosen.into_iter().zip(walk.current_counts(&ids).await).collect();
     let large = left.iter().filter(|((origin, _), counts)| {
-        may_replace && is_worth_replacing(server, walk, *origin, counts.as_ref())
+        may_replace && is_worth_replacing(server, walk, *origin, counts.as_ref(), 0)
     });
     let large: Vec<_> = large.map(|((origin, _), _)| *origin).collect();
     let mut has_deleted = false;
@@ -120,10 +120,11 @@ pub(crate) async fn replace_keys(
     server: &RedisServer,
     walk: &Walk,
     origin: NamespaceId,
+    few_keys: u64,
     fill: Fill<'_>,
 ) -> Option<Reply> {
     let counts = walk.own_counts().await;
-    if !is_worth_replacing(server, walk, origin, counts.as_ref()) {
+    if !is_worth_replacing(server, walk, origin, counts.as_ref(), few_keys) {
         return None;
     }
     let prepared = Prepared::new(server, Replace::Flush(vec![origin])).await.ok()?;
@@ -140,6 +141,7 @@ fn is_worth_replacing(
     walk: &Walk,
     origin: NamespaceId,
     counts: Option<&Counts>,
+    few_keys: u64,
 ) -> bool {
     let now_ms = server.node.now().wall_ms;
     server.node.handle().view(|node| {
@@ -150,7 +152,7 @@ fn is_worth_replacing(
             |it| Population::of(it, now_ms).keys,
         );
         let flushes = record.replacements.open.values().filter(|it| !it.spares.is_empty());
-        keys > flushes.fold(FEW_KEYS, |few, _| few.saturating_mul(2))
+        keys > flushes.fold(FEW_KEYS, |few, _| few.saturating_mul(2)).max(few_keys)
             && walk.partitions.len() == usize::from(record.ring.partitions().get())
     })
 }

@@ -32,7 +32,7 @@ mod pubsub;
 mod random_key;
 mod reference;
 mod refused;
-mod replacement;
+pub(super) mod replacement;
 mod rule_names;
 pub(super) mod script_needs;
 mod scripting;

@@ -54,7 +54,11 @@ impl Options {
 
 fn context(call: &Call<'_>, index: usize) -> Result<Context, Reply> {
     let namespace = call.connection.routing.session.borrow().namespace;
-    let context = context_text::decode(namespace, call.get(1), &call.text(index));
+    let context = context_text::decode(
+        call.connection.routing.origin_of(namespace),
+        call.get(1),
+        &call.text(index),
+    );
     context.map_err(|why| Reply::error(format!("ERR {why}")))
 }
 

@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use moim_commands::number;
+use moim_commands::{Arguments, number};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::Input;
 use moim_protocol::membership::{
     Change, Replace, Replacement, ReplacementChange, ReplacementStage,
 };
 
+use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::{Call, Decided, Route};
@@ -57,6 +58,19 @@ pub(super) fn swapdb(call: &Call<'_>) -> Decided {
     })))
 }
 
+/// Checks a queued `SWAPDB`. The command itself reports an invalid index.
+pub(crate) fn check_swap(connection: &Connection, arguments: Arguments<'_>) -> Result<(), Reply> {
+    let routing = &connection.routing;
+    match [1, 2]
+        .map(|at| routing.namespace_named(arguments.get(at)).map(|id| routing.origin_of(id)))
+    {
+        [Ok(one), Ok(other)] if one != other => {
+            Prepared::checked(&connection.server, Replace::Swap([one, other])).map(drop)
+        }
+        _ => Ok(()),
+    }
+}
+
 /// A replacement that all members have prepared. It ends if it is dropped before its commit.
 pub(super) struct Prepared<'a> {
     server: &'a RedisServer,
@@ -68,24 +82,22 @@ pub(super) struct Prepared<'a> {
 impl<'a> Prepared<'a> {
     /// Prepares a replacement. After an error, nothing has changed.
     pub(super) async fn new(server: &'a RedisServer, purpose: Replace) -> Result<Self, Reply> {
-        let this = Self { server, token: server.router.draw(), purpose, may_have_committed: false };
+        let this = Self::checked(server, purpose)?;
         let change = this.change(ReplacementStage::Prepare(this.now_ms() + PREPARED_MS));
-        this.check(&change)?;
-        let mut behind = this.behind(0);
-        if behind.is_empty() {
-            server.node.handle().input(Input::ChangeRing(change));
-            if wait_until(this.patience(), || this.state().is_some()).await {
-                behind = this.await_members(this.patience()).await;
-                if behind.is_empty() {
-                    return Ok(this);
-                }
-            }
+        server.node.handle().input(Input::ChangeRing(change));
+        if !wait_until(this.patience(), || this.state().is_some()).await {
+            return Err(unavailable(&[]));
         }
-        Err(Reply::error(format!(
-            "UNAVAILABLE all servers must take part, and {} did not answer; nothing was changed. Check `moim status`, and \
-             start or remove the servers that are down",
-            describe(&behind)
-        )))
+        let behind = this.await_members(this.patience()).await;
+        if behind.is_empty() { Ok(this) } else { Err(unavailable(&behind)) }
+    }
+
+    /// Fails if this node already knows an obstacle.
+    fn checked(server: &'a RedisServer, purpose: Replace) -> Result<Self, Reply> {
+        let this = Self { server, token: server.router.draw(), purpose, may_have_committed: false };
+        this.check(&this.change(ReplacementStage::Prepare(0)))?;
+        let behind = this.behind(0);
+        if behind.is_empty() { Ok(this) } else { Err(unavailable(&behind)) }
     }
 
     /// The id of a namespace's empty generation.
@@ -186,6 +198,14 @@ impl Drop for Prepared<'_> {
             self.end();
         }
     }
+}
+
+fn unavailable(behind: &[NodeId]) -> Reply {
+    Reply::error(format!(
+        "UNAVAILABLE all servers must take part, and {} did not answer; nothing was changed. Check `moim status`, and \
+         start or remove the servers that are down",
+        describe(behind)
+    ))
 }
 
 fn describe(behind: &[NodeId]) -> String {

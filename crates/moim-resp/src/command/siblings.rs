@@ -24,11 +24,12 @@ struct ContextShape {
 
 impl CustomShape for ContextShape {
     fn reply(&self, outcome: Outcome, namespace: NamespaceId, node: &LocalNode) -> Reply {
+        let origin = node.namespaces(|all| Some(all.get(namespace)?.origin())).unwrap_or(namespace);
         match outcome {
             Outcome::Found(found) if found.collection.is_some() => wrong_type(),
-            Outcome::Found(found) => siblings(namespace, &self.key, &found),
+            Outcome::Found(found) => siblings(origin, &self.key, &found),
             Outcome::Written { context, .. } => {
-                Reply::text(context_text::encode(namespace, &self.key, &context))
+                Reply::text(context_text::encode(origin, &self.key, &context))
             }
             Outcome::Failed(why) => failure::reply(&why, namespace, node),
             _ => mismatch(),

@@ -365,6 +365,9 @@ impl Execution<'_> {
         if denial.is_none() {
             connection.client.track_queued(command.borrow());
         }
+        if row.name == "swapdb" && denial.is_none() {
+            connection.client.check_swap(command.borrow())?;
+        }
         if row.name == "copy" {
             command = route::without_own_database(connection, command.borrow()).unwrap_or(command);
         }
@@ -620,13 +623,21 @@ impl Execution<'_> {
         let item = &self.items[at];
         let is_rejected =
             item.text.is_none() && item.reply.as_ref().is_some_and(oversized::is_rejection);
-        if self.division != Division::BySlot || !is_rejected {
+        // After a swap that Redis would have done, later commands would use the wrong database.
+        let is_failed_swap = item.row.name == "swapdb"
+            && item.reply.as_ref().is_some_and(|it| {
+                it.error_text().is_some_and(|text| !text.windows(8).any(|it| it == b"DB index"))
+            });
+        let must_end = is_failed_swap || (self.division == Division::BySlot && is_rejected);
+        if !must_end {
             return false;
         }
         for later in at + 1..end {
             if self.items[later].reply.is_none() {
-                let error = "ERR this command did not run, because an earlier command of its transaction \
-                             exceeded a limit. See the error of that command";
+                let cause = if is_failed_swap { "failed" } else { "exceeded a limit" };
+                let error = format!(
+                    "ERR this command did not run, because an earlier command of its transaction {cause}. See the error of that command"
+                );
                 self.answer(later, Reply::error(error));
             }
         }

@@ -93,7 +93,13 @@ async fn run_in_new_generation(connection: &Connection, members: &[&Item]) -> Op
         Box::pin(plan.ignoring_limit().run(connection))
     });
     let walk = Walk::of(connection, template.clone()).ok()?;
-    connection.client.replace_keys(walk, fill).await.filter(|it| !is_too_large(connection, it))
+    // A step is preferred, because it takes effect on all servers at the same moment.
+    let few_keys = connection.quick_keys_max(template.namespace) as u64;
+    connection
+        .client
+        .replace_keys(walk, few_keys, fill)
+        .await
+        .filter(|it| !is_too_large(connection, it))
 }
 
 fn is_too_large(connection: &Connection, reply: &Reply) -> bool {

@@ -66,8 +66,8 @@ impl Step {
         let runner = Runner {
             rounds: self.rounds,
             // The group waits for this step, so the other half of the timeout is left for its queue.
-            has_time: turn.now.mono_ms + u64::from(waiter.admitted.waited_ms(turn.now.mono_ms))
-                < waiter.admitted.deadline_mono_ms,
+            has_time: waiter.admitted.waited_ms(turn.now.mono_ms)
+                < turn.options.request_timeout_ms / 2,
             may_use_background: true,
             ..Runner::new(turn.now.wall_ms, Edits::Joined)
         };

@@ -44,6 +44,9 @@ pub(super) struct Header {
     /// The public keys for which the files are encrypted.
     #[serde(default)]
     pub(super) recipients: Vec<String>,
+    /// The last swap of each namespace that has had one.
+    #[serde(default)]
+    pub(super) swaps: Vec<(String, String)>,
     /// The entries that this run has taken over from another run.
     #[serde(default)]
     pub(super) inherited: Vec<Entry>,

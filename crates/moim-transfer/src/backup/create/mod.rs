@@ -116,7 +116,7 @@ pub fn create(
     let shared = is_whole.then(|| read_shared(database)).transpose()?;
     let events = read_events(database, job)?;
     let swaps = last_swaps(database, &policies, options)?;
-    let start = Start::begin(place, scope, options, job)?;
+    let start = Start::begin(place, scope, swaps, options, job)?;
     let mut copier = Copier::new(database, place, options, job, &start);
     let mut manifest = Manifest::new(&start.header, shared);
     let mut finish = || {
@@ -133,6 +133,7 @@ pub fn create(
             } else {
                 (copier.copy(name, policy.is_consistent())?, false)
             };
+            reject_swap(database, policy, options, &start.header.swaps)?;
             let events = events.get(name).cloned();
             let policy = policy.clone();
             manifest.namespaces.push(SavedNamespace { policy, events, is_partial, segments });
@@ -141,7 +142,6 @@ pub fn create(
             shared.scripts = copier.copy(SCRIPTS, false)?;
         }
         reject_restores(database, &policies)?;
-        reject_swaps(&swaps, &last_swaps(database, &policies, options)?, &start.journal)?;
         manifest.lock(&options.recipients)?;
         commit(place, &mut manifest, &start.journal, options, job)
     };
@@ -214,24 +214,31 @@ fn last_swaps(
     database: &dyn Database,
     policies: &[Namespace],
     options: &CreateOptions,
-) -> Result<Vec<Option<String>>> {
-    let saved = policies.iter().filter(|it| !options.caches.excludes(it));
-    saved.map(|it| database.last_swap(&it.name)).collect()
+) -> Result<Vec<(String, String)>> {
+    let mut swaps = Vec::new();
+    for policy in policies.iter().filter(|it| !options.caches.excludes(it)) {
+        swaps.extend(database.last_swap(&policy.name)?.map(|swap| (policy.name.clone(), swap)));
+    }
+    Ok(swaps)
 }
 
-/// Fails after a swap, and removes the journal so that no later run continues from its files.
-fn reject_swaps(
-    before: &[Option<String>],
-    after: &[Option<String>],
-    journal: &Journal<'_>,
+/// Fails if a namespace that has just been copied was swapped since the backup began.
+fn reject_swap(
+    database: &dyn Database,
+    policy: &Namespace,
+    options: &CreateOptions,
+    before: &[(String, String)],
 ) -> Result<()> {
-    if before == after {
+    if last_swaps(database, std::slice::from_ref(policy), options)?
+        .iter()
+        .all(|it| before.contains(it))
+    {
         return Ok(());
     }
-    journal.remove()?;
-    Err(Error::failed(
-        "a client ran SWAPDB during the backup, so it would mix the keys of two databases",
-    ))
+    Err(Error::failed(format!(
+        "a client ran SWAPDB on namespace '{}', so the backup would mix two databases",
+        policy.name
+    )))
 }
 
 fn reject_restores(database: &dyn Database, policies: &[Namespace]) -> Result<()> {

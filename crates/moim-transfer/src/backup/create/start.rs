@@ -20,6 +20,7 @@ impl<'a> Start<'a> {
     pub(super) fn begin(
         place: &'a Place,
         scope: Scope,
+        swaps: Vec<(String, String)>,
         options: &CreateOptions,
         job: &Job,
     ) -> Result<Self> {
@@ -29,6 +30,7 @@ impl<'a> Start<'a> {
         let mut header = Header {
             id: id::after(ids.last().max(runs.last().map(|run| &run.id)), now_us),
             scope,
+            swaps,
             started_ms: now_us / 1_000,
             base: base.as_ref().map(|base| base.id.clone()),
             recipients: options.recipients.names(),
@@ -71,6 +73,7 @@ fn inherit<'r>(
         let fits = |other: &Header| {
             (&other.scope, &other.base, &other.recipients)
                 == (&header.scope, &header.base, &header.recipients)
+                && other.swaps == header.swaps
         };
         if let Some(other) = run.header(place)?.filter(fits)
             && let Some(steps) = run.read(place)?
