@@ -7,10 +7,13 @@
 //! On disk, a block is preceded by a CRC-32 and its uncompressed size (0 if it is not compressed). The checksum also
 //! covers the table's number and the block's position, so a misplaced block is detected as corruption.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use lz4_flex::block::{CompressTable, compress_into_with_table, get_maximum_output_size};
 use lz4rip_decode::decompress_into;
 
+use super::chunked;
 use super::fields::{Fields, length};
 use super::index::compare;
 use super::mutation::Mutation;
@@ -26,7 +29,7 @@ const SAVED_PART: usize = 8;
 /// The most bytes that [`find`] reads at once.
 const SEARCH_BYTES: usize = 8 << 10;
 
-/// Readers keep a block of this size only while they use it.
+/// Writers do not copy a value of this size, and readers keep its block only while they use it.
 pub(super) const HUGE_BYTES: usize = 2 << 20;
 
 /// A table's number and an offset in it.
@@ -276,18 +279,33 @@ impl BlockBuilder {
     }
 }
 
-/// Returns the stored bytes before and after the value of an uncompressed block with one entry.
-pub(super) fn around(key: &[u8], value: &[u8], origin: Origin) -> (Vec<u8>, Vec<u8>) {
+/// Returns a stored block with one entry, in three parts. Only a compressed copy of the value is made.
+pub(super) fn with_huge_value<'value>(
+    key: &[u8],
+    value: &'value [u8],
+    origin: Origin,
+) -> [Cow<'value, [u8]>; 3] {
+    let mut start = Vec::new();
+    put_varint(&mut start, key.len());
+    put_varint(&mut start, value.len() + 1);
+    start.extend_from_slice(key);
+    let mut back = [0, 1].map(u32::to_be_bytes).concat();
+    let bytes = start.len() + value.len() + back.len();
     let mut front = vec![0; HEAD_BYTES];
-    put_varint(&mut front, key.len());
-    put_varint(&mut front, value.len() + 1);
-    front.extend_from_slice(key);
-    let back = [0, 1].map(u32::to_be_bytes).concat();
+    let packed = chunked::compress(&[&start[..], value, &back[..]], bytes - bytes / SAVED_PART);
+    let middle: Cow<'value, [u8]> = if let Some(packed) = packed {
+        front[4..].copy_from_slice(&length(bytes).to_be_bytes());
+        back.clear();
+        Cow::Owned(packed)
+    } else {
+        front.extend(start);
+        Cow::Borrowed(value)
+    };
     let mut hasher = crc32fast::Hasher::new_with_initial(checksum(origin, &front[4..]));
-    hasher.update(value);
+    hasher.update(&middle);
     hasher.update(&back);
     front[..4].copy_from_slice(&hasher.finalize().to_be_bytes());
-    (front, back)
+    [Cow::Owned(front), middle, Cow::Owned(back)]
 }
 
 fn put_varint(out: &mut Vec<u8>, mut number: usize) {
@@ -372,6 +390,13 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_block_that_is_packed_in_chunks_round_trips(parts in vec(value(), 1..4)) {
+            let whole = parts.concat();
+            let stored = with_huge_value(b"key", &whole, ORIGIN).concat();
+            prop_assert_eq!(values_of(&Block::unpack(&stored.into(), ORIGIN).unwrap()), vec![whole]);
+        }
+
         /// Different libraries compress and decompress, and the checksum covers only the compressed bytes.
         #[test]
         fn a_packed_block_round_trips(values in vec(value(), 1..4)) {

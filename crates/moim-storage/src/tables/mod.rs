@@ -22,6 +22,7 @@
 mod block;
 mod cache;
 mod choose;
+mod chunked;
 mod compact;
 mod cursor;
 mod fields;

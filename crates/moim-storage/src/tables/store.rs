@@ -283,8 +283,7 @@ impl<F: Files> Store<F> {
     /// Begins a table.
     pub(super) fn begin_table(&self) -> Result<TableWriter<F>, StorageError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let writer = TableWriter::new(&self.files, number, self.options.block_bytes)?;
-        Ok(writer.for_runs_of(self.options.run_bytes))
+        TableWriter::new(&self.files, number, self.options.block_bytes)
     }
 
     /// Finishes a table. After a failure, its file is removed.

@@ -269,8 +269,6 @@ pub(super) struct TableWriter<F: Files> {
     number: u64,
     file: Arc<F::File>,
     block_bytes: usize,
-    /// A larger value goes straight to the file, because compressing it would take two copies of it.
-    compressed_bytes_max: u64,
     block: BlockBuilder,
     index: BlockIndex,
     keys: Vec<KeyHash>,
@@ -292,7 +290,6 @@ impl<F: Files> TableWriter<F> {
             number,
             file: files.create(&name(number), 0)?,
             block_bytes,
-            compressed_bytes_max: u64::MAX,
             block: BlockBuilder::default(),
             index: BlockIndex::default(),
             keys: Vec::new(),
@@ -304,12 +301,6 @@ impl<F: Files> TableWriter<F> {
             out: Vec::new(),
             written_bytes: 0,
         })
-    }
-
-    /// Limits the memory for compression to about half of a memory table.
-    pub(super) fn for_runs_of(mut self, run_bytes: u64) -> Self {
-        self.compressed_bytes_max = (run_bytes / 4).max(block::HUGE_BYTES as u64);
-        self
     }
 
     pub(super) fn number(&self) -> u64 {
@@ -341,8 +332,8 @@ impl<F: Files> TableWriter<F> {
             self.index.push(&self.before, key, self.written_bytes + self.out.len() as u64);
         }
         match value {
-            Some(value) if value_bytes as u64 > self.compressed_bytes_max => {
-                self.write_uncompressed(key, value)?;
+            Some(value) if value_bytes >= block::HUGE_BYTES => {
+                self.write_huge(key, value)?;
             }
             _ => self.block.add(key, value),
         }
@@ -354,14 +345,14 @@ impl<F: Files> TableWriter<F> {
     }
 
     /// Writes a whole block with one entry.
-    fn write_uncompressed(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        let (front, back) = block::around(key, value, (self.number, self.bytes()));
-        self.out.extend(front);
-        for chunk in value.chunks(WRITE_BYTES) {
+    fn write_huge(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+        let parts = block::with_huge_value(key, value, (self.number, self.bytes()));
+        for chunk in parts.iter().flat_map(|part| part.chunks(WRITE_BYTES)) {
             self.out.extend_from_slice(chunk);
-            self.write_out()?;
+            if self.out.len() >= WRITE_BYTES {
+                self.write_out()?;
+            }
         }
-        self.out.extend(back);
         key.clone_into(&mut self.before);
         Ok(())
     }

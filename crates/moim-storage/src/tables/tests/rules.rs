@@ -442,13 +442,17 @@ fn data_that_compresses_well_does_not_fill_one_table() {
 fn huge_values_survive_lookups_scans_and_compactions() {
     let tables = open(&MemoryFiles::default());
     let mut expected = std::collections::BTreeMap::new();
-    // The second size is compressed, and the third is not.
     let sizes = [9, block::HUGE_BYTES, block::HUGE_BYTES + 1];
     for (run, keys) in (0_u8..).zip([[1, 2, 4], [2, 3, 4], [0, 2, 5], [2, 3, 6]]) {
         let mut writes = Vec::new();
         for (key, &bytes) in keys.into_iter().zip(sizes.iter().cycle().skip(run.into())) {
-            writes.push(put(key, vec![run; bytes]));
-            expected.insert(key.to_be_bytes(), vec![run; bytes]);
+            let value = if bytes == block::HUGE_BYTES {
+                vec![run; bytes]
+            } else {
+                noise(run.into(), bytes)
+            };
+            writes.push(put(key, value.clone()));
+            expected.insert(key.to_be_bytes(), value);
         }
         bring(&tables, &writes).unwrap();
     }
@@ -461,4 +465,11 @@ fn huge_values_survive_lookups_scans_and_compactions() {
         }
         settle(&tables);
     }
+}
+
+#[test]
+fn a_huge_value_is_compressed() {
+    let files = MemoryFiles::default();
+    bring(&open(&files), &[put(1, vec![7; block::HUGE_BYTES])]).unwrap();
+    assert!(files_bytes(&files) < block::HUGE_BYTES / 10);
 }
