@@ -67,7 +67,13 @@ impl Worker {
 }
 
 fn demand(verb: Verb, keys: usize) -> Demand {
-    Demand { index: verb as usize, keys, is_read: verb.returns_values(), is_write: verb.writes() }
+    Demand {
+        index: verb as usize,
+        keys,
+        is_read: verb.returns_values(),
+        is_write: verb.writes(),
+        is_exec: false,
+    }
 }
 
 /// Whether these bytes begin with a Memcached command that deletes a key.

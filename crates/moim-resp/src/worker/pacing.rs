@@ -60,6 +60,7 @@ pub(super) struct Demand {
     pub(super) keys: usize,
     pub(super) is_read: bool,
     pub(super) is_write: bool,
+    pub(super) is_exec: bool,
 }
 
 impl Demand {
@@ -68,7 +69,13 @@ impl Demand {
         // An estimate that needs no knowledge of the command: exact for MSET, half of the keys for MGET and DEL.
         let keys = (arguments / 2).max(1);
         let is_read = found.command.has(Flag::READONLY);
-        Self { index: found.index, keys, is_read, is_write: may_write(found) }
+        Self {
+            index: found.index,
+            keys,
+            is_read,
+            is_write: may_write(found),
+            is_exec: found.command.name == "exec",
+        }
     }
 }
 
@@ -107,7 +114,7 @@ impl Worker {
 
     /// Returns the load of the parsed command if it may start now, and chooses its timeout.
     pub(super) fn admit(&mut self, demand: Demand) -> Option<Load> {
-        let Demand { index, keys, is_read, is_write } = demand;
+        let Demand { index, keys, is_read, is_write, is_exec } = demand;
         let input = &self.input[self.begin..];
         let (bytes, is_last) = (self.parser.command_bytes(), self.parser.is_last(input));
         let server = &self.connection.server;
@@ -126,8 +133,9 @@ impl Worker {
         let reply_bytes = likely.max(guess.min(largest));
         server.router.largest_value_bytes.set(throttle.largest_value());
         let cost = throttle.cost(bytes, keys, reply_bytes);
-        let is_small_and_alone =
-            in_progress == 0 && throttle.may_skip_queue(cost + self.queued_bytes());
+        // A client that waits for each `+QUEUED` fills the buffers slowly, so only its `EXEC` has to wait.
+        let queued_bytes = || if is_exec || !is_last { self.queued_bytes() } else { 0 };
+        let is_small_and_alone = in_progress == 0 && throttle.may_skip_queue(cost + queued_bytes());
         let is_pipelined = in_progress > 0 || !is_last || self.pacing.had_more_input;
 
         let disk_percent = if is_write { server.disk_backlog_percent() } else { 0 };
