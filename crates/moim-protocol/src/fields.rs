@@ -9,6 +9,9 @@ use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::object::Stamp;
 
+/// From this size on, each copy of a message matters for the memory budget.
+pub(crate) const LARGE_BYTES: usize = 1 << 20;
+
 /// Decodes a boolean.
 pub fn flag(reader: &mut Reader) -> Result<bool, DecodeError> {
     Ok(reader.count("flag", 1)? == 1)

@@ -434,7 +434,7 @@ pub(super) fn parts_of_large(message: &FenceMessage) -> Option<Vec<Bytes>> {
     let FenceMessage::Group(group, round, GroupMessage::Accept(accept)) = message else {
         return None;
     };
-    if accept.entry.as_ref()?.bytes_at_most() < super::LARGE_BYTES {
+    if accept.entry.as_ref()?.bytes_at_most() < crate::fields::LARGE_BYTES {
         return None;
     }
     let mut parts = Vec::new();

@@ -98,9 +98,6 @@ pub const FRAME_FRONT_BYTES: usize = LENGTH_BYTES + CHECKSUM_BYTES;
 /// allocation on the receiver. A smaller value is cheaper to copy than to reference.
 pub const SHARED_BYTES_MIN: usize = 1 << 10;
 
-/// From this size on, each copy of a message matters for the memory budget.
-pub(crate) const LARGE_BYTES: usize = 1 << 20;
-
 /// A read reply up to this size carries a digest, an error, or a value so small that copying it
 /// again is free.
 const PASSING_REPLY_BYTES_MAX: usize = 48;

@@ -126,7 +126,11 @@ fn put_program(out: &mut Vec<u8>, program: &Program) {
 /// Reads a key. It is copied if it would keep a large frame in memory.
 fn take_key(reader: &mut Reader) -> Result<Bytes, DecodeError> {
     let key = reader.slice("key")?;
-    Ok(if reader.remaining() < super::LARGE_BYTES { key } else { Bytes::copy_from_slice(&key) })
+    Ok(if reader.remaining() < crate::fields::LARGE_BYTES {
+        key
+    } else {
+        Bytes::copy_from_slice(&key)
+    })
 }
 
 fn program(reader: &mut Reader) -> Result<Program, DecodeError> {

@@ -316,7 +316,7 @@ fn a_peek_ends_in_a_byte_that_older_nodes_ignore() {
 #[test]
 fn the_parts_of_a_large_proposal_share_its_object_and_equal_its_frame() {
     use crate::message::fence::{FenceMessage, GroupMessage};
-    let object = Bytes::from(vec![7; LARGE_BYTES]);
+    let object = Bytes::from(vec![7; crate::fields::LARGE_BYTES]);
     let mut proposals = 0;
     for mut message in feature_samples::messages().into_iter().chain(messages()) {
         assert!(encode_in_parts(&message).is_none());

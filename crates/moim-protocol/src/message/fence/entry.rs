@@ -7,10 +7,9 @@ use moim_core::codec::{DecodeError, Put, Reader};
 
 use crate::consensus::RequestKey;
 use crate::failure::ReplicaError;
-use crate::fields::list;
+use crate::fields::{LARGE_BYTES, list};
 use crate::stored::StoredObject;
 use crate::target::Target;
-use crate::wire::LARGE_BYTES;
 
 /// The writes and replies of one or more steps.
 #[derive(Clone, Debug, PartialEq, Eq)]
