@@ -26,8 +26,8 @@ pub(super) struct Repeats {
     are_owners_stalled: bool,
     /// Whether a superseded write has found an awaited owner silent at its last check.
     was_silent: bool,
-    /// Whether a superseded write has been repeated.
-    pub(super) is_repeated: bool,
+    /// How often a superseded write has been repeated.
+    pub(super) superseded: u32,
 }
 
 /// The reachable peers on other machines.
@@ -82,7 +82,7 @@ impl WriteOp {
         let since_ms =
             turn.now.mono_ms.saturating_sub(2 * u64::from(turn.options.ping_interval_ms));
         let is_silent = peers().any(|owner| turn.peers.is_silent_since(owner, since_ms));
-        let is_overdue = !self.repeats.is_repeated
+        let is_overdue = self.repeats.superseded == 0
             && self.asked_mono_ms + u64::from(turn.options.request_timeout_ms) < turn.now.mono_ms;
         if (self.repeats.was_silent || is_overdue)
             && !is_silent
@@ -92,7 +92,7 @@ impl WriteOp {
             for owner in peers() {
                 self.send_again(id, owner, turn);
             }
-            self.repeats.is_repeated = true;
+            self.repeats.superseded += 1;
         }
         self.repeats.was_silent = is_silent;
     }

@@ -481,7 +481,7 @@ impl Quorums {
         }
         // An owner with a slow disk may reject a repeat after storing the first copy. Its other answer decides.
         if why == ReplicaError::Overloaded
-            && matches!(self.operations.get(id), Some(Operation::Write(op)) if op.repeats.is_repeated)
+            && matches!(self.operations.get(id), Some(Operation::Write(op)) if op.repeats.superseded > 0)
         {
             return;
         }

@@ -104,7 +104,8 @@ mod tests {
                 reply: ":1\r\n".into(),
                 published: messages(),
                 ticket: Some(Box::new(ticket(number))),
-                denied: None,
+                report: None,
+                flushes_all: false,
             });
             let id = RequestKey { origin: (NodeId(2), 1), number };
             let begun = Hlc::from_millis(turn.now.wall_ms - age_ms);

@@ -136,14 +136,14 @@ impl FencedGroup {
         entry: Option<Arc<Entry>>,
         cx: &mut Context<'_>,
     ) -> bool {
-        let (entry, source, step, is_admitted) =
-            match self.candidate.take_if(|it| it.round == round) {
-                Some(it) => (it.entry.clone(), it.source, it.step(), it.is_admitted()),
-                None => {
-                    self.marking_reads.note_gap();
-                    (entry, round.ballot.node, StepId { number: 0, ..round }, false)
-                }
-            };
+        let candidate = self.candidate.take_if(|it| it.round == round);
+        if candidate.is_none() {
+            self.marking_reads.note_gap();
+        }
+        let (entry, source, step, is_admitted) = match candidate {
+            Some(it) => (it.entry.clone(), it.source, it.step(), it.is_admitted()),
+            None => (entry, round.ballot.node, StepId { number: 0, ..round }, false),
+        };
         let has_room = cx.turn.disk_room == DiskRoom::Enough;
         if let Some(entry) =
             entry.filter(|_| is_admitted || (has_room && self.inability(cx).is_none()))

@@ -288,7 +288,6 @@ mod tests {
     use moim_state::fence_tasks::Ticket;
 
     use super::*;
-    use crate::delivery::Delivery;
     use crate::slot::waiter::Task;
 
     #[test]
@@ -297,7 +296,7 @@ mod tests {
         let (namespace, key) = (NamespaceId(0), Bytes::from_static(b"k"));
         let request =
             Request { namespace, key, action: Action::Get, r: None, w: None, timeout_ms: None };
-        let admitted = Delivery::new(1).admit(&request, 0, &mut turn).unwrap();
+        let admitted = Quorums::new(1).admit(&request, 0, 0, &mut turn).unwrap();
         let has_lost = |group: GroupId, record: u64| {
             let ticket = Ticket {
                 group,
