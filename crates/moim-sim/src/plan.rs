@@ -295,8 +295,10 @@ pub struct Plan {
     pub shape: Shape,
     /// The faults.
     pub nemesis: Nemesis,
-    /// Nodes that found the cluster; each on a machine of its own.
+    /// Nodes that found the cluster.
     pub nodes: usize,
+    /// The founders that share each machine id. Only scenarios have more than one.
+    pub shards: usize,
     /// Machines whose nodes join later, and leave again.
     pub spares: usize,
     /// Whether the run ends with a lost majority and a forced recovery.
@@ -595,6 +597,7 @@ impl Plan {
             nodes,
             spares,
             ends_in_recovery: settings.draw_recovery().is_some(),
+            shards: 1,
             level: settings.level.unwrap_or(LevelPlan::Four),
             clients: usize::from(*random.pick(&[6_u8, 7, 9])),
             registers: usize::from(*random.pick(&[3_u8, 5, 8])),
@@ -649,6 +652,7 @@ impl Plan {
     pub fn levels(&self) -> (Level, Level) {
         match self.profile {
             Profile::Centres => (Level::LocalQuorum, Level::LocalQuorum),
+            _ if self.nodes == self.shards => (Level::Quorum, Level::Quorum),
             _ => (Level::Count(self.shape.r), Level::Count(self.shape.w)),
         }
     }

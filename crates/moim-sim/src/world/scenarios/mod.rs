@@ -72,6 +72,7 @@ fn founded_in_shards(seed: u64, servers: usize, shards: usize) -> World {
         Settings { profile, workload, ring_changes: Some(false), ..Settings::of_seed(seed) };
     let plan = Plan {
         nodes,
+        shards,
         spares: 1,
         clocks: vec![(0, 0); nodes + 1],
         idle_copies: None,
