@@ -19,8 +19,16 @@ use super::Store;
 /// A lap rewrites one row for this many bytes of entries, which are about 16 changes.
 const BYTES_PER_ROW: usize = 192;
 
-/// With many cells it rewrites them faster, so that it has about this many bytes. That keeps a restart short.
+/// With many cells it rewrites them faster, so that it has about this part of the cache's size, and at most
+/// `LAP_BYTES_MAX`. A starting node holds two laps in memory.
+const CACHE_PART: u64 = 32;
 const LAP_BYTES_MAX: usize = 32 << 20;
+
+/// Small batches speed a lap up, so that it has at most this many batches, or one for each row that it rewrites.
+const LAP_BATCHES: usize = 16_384;
+
+/// Large values do so too, with this part of their bytes. The engine would otherwise copy the journal whenever it cleans its log.
+const VALUE_PART: u64 = 32;
 
 /// At a higher speed than this, the journal would gain nothing.
 const BYTES_PER_ROW_MIN: usize = 32;
@@ -38,6 +46,9 @@ pub(super) struct Journal {
     end: Option<JournalEnd>,
     /// The bytes that the journal may grow by before the next partition is due.
     allowed_bytes: isize,
+    /// The bytes that one rewritten row adds to that, and the fewest that a batch uses up.
+    row_bytes: usize,
+    batch_bytes_min: usize,
     /// The bytes that this run has added to the lap, and those of the longest lap that each side has on disk.
     lap_bytes: usize,
     side_bytes: [usize; 2],
@@ -75,7 +86,8 @@ impl Store {
             end = self.next_lap(end);
         }
         let cells = self.trees.changes();
-        let mut entries = Vec::with_capacity(24 * (cells.len() + sizes.len()));
+        let changes = cells.len() + sizes.len();
+        let mut entries = Vec::with_capacity(24 * changes);
         keyspace::put_journal_entries(&mut entries, cells, &sizes);
         let emptied = cells.iter().copied().filter(|(_, cell)| cell.is_empty()).collect();
         self.trees.forget_changes();
@@ -83,7 +95,10 @@ impl Store {
         sizes.retain(|(.., size)| *size == Size::default());
         self.write_all(keyspace::size_writes(sizes));
 
-        self.journal.allowed_bytes -= entries.len().cast_signed();
+        let for_values = usize::try_from(self.batch_bytes / VALUE_PART).unwrap_or(usize::MAX);
+        let for_values = for_values.min(changes * self.journal.row_bytes);
+        let used_bytes = entries.len().max(for_values).max(self.journal.batch_bytes_min);
+        self.journal.allowed_bytes -= used_bytes.cast_signed();
         end.partition = self.rewrite_due_rows(end.partition);
         let row = end.write(&entries);
         self.journal.lap_bytes += row.bytes();
@@ -115,9 +130,8 @@ impl Store {
             let cells = self.trees.cells_of(partition);
             let sizes = self.sizes.rows_of(partition);
             let rows = cells.len() + sizes.len();
-            let row_bytes = LAP_BYTES_MAX / self.trees.cells().max(1);
-            self.journal.allowed_bytes +=
-                (rows * row_bytes.clamp(BYTES_PER_ROW_MIN, BYTES_PER_ROW)).cast_signed();
+            self.set_lap_speed();
+            self.journal.allowed_bytes += (rows * self.journal.row_bytes).cast_signed();
             batch_rows += rows;
             if !self.journal.skips_rows {
                 self.write_all(keyspace::cell_writes(cells));
@@ -126,6 +140,15 @@ impl Store {
             next = partition.get() + 1;
         }
         next
+    }
+
+    fn set_lap_speed(&mut self) {
+        let lap_bytes = usize::try_from(self.bytes_max / CACHE_PART).unwrap_or(usize::MAX);
+        let cells = self.trees.cells().max(1);
+        let row_bytes =
+            (lap_bytes.min(LAP_BYTES_MAX) / cells).clamp(BYTES_PER_ROW_MIN, BYTES_PER_ROW);
+        self.journal.row_bytes = row_bytes;
+        self.journal.batch_bytes_min = row_bytes * cells.min(LAP_BATCHES) / LAP_BATCHES;
     }
 
     fn write_all(&mut self, writes: Vec<Write>) {
@@ -210,6 +233,24 @@ mod tests {
         }
         assert!(store.journal.end.unwrap().lap > 4);
         true
+    }
+
+    #[test]
+    fn a_lap_of_single_writes_has_about_one_batch_for_each_cell() {
+        let mut store = Store::new(1, &Options::DEFAULT, BatchId(0));
+        store.start_journal();
+        for number in 0..4 * u64::from(SLOTS) {
+            let partition = u16::try_from(number).ok().and_then(keyspace::partition);
+            let partition = partition.or_else(|| keyspace::partition(0)).unwrap();
+            let key = Target::new(NamespaceId(0), b"key", partition).data_key;
+            if !store.knows(&key) {
+                store.note_loaded(&key, None, true);
+            }
+            let short = StoredObject::decode(stored(number, false).encoded.slice(..60));
+            store.put(key, short.unwrap());
+            store.commit(0, &mut Vec::new(), &mut NodeStats::default());
+            assert!(store.journal.end.unwrap().rows < 2 * u32::from(SLOTS));
+        }
     }
 
     #[test]
