@@ -341,12 +341,15 @@ impl Memtable {
         let given: usize = self.families.iter().map(|table| table.entries.given()).sum();
         let every = (given / ENTRIES_ASKED).max(1);
         let asked = self.families.iter().flat_map(|table| table.entries.every(every));
-        let (shareable, shared) = asked
-            .filter_map(|entry| entry.value.is_shared())
-            .fold((0, 0), |(shareable, shared), is_shared| {
-                (shareable + 1, shared + usize::from(is_shared))
-            });
-        self.bytes - self.shared_bytes / shareable.max(1) * shared
+        // Short values are rarely shared, so each entry counts with its size.
+        let (mut all, mut shared) = (0_u128, 0_u128);
+        for Entry { value, .. } in asked {
+            let bytes = value.block_bytes() as u128;
+            all += bytes;
+            shared += if value.is_shared() == Some(true) { bytes } else { 0 };
+        }
+        let shared_bytes = self.shared_bytes as u128 * shared / all.max(1);
+        self.bytes - usize::try_from(shared_bytes).unwrap_or(self.shared_bytes)
     }
 
     fn table(&self, family: Family) -> &FamilyTable {

@@ -280,3 +280,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn short_unshared_values_do_not_hide_large_shared_ones() {
+    let (mut table, large) = (Memtable::new(1), Bytes::from(vec![7; 8_000]));
+    for number in 0..200_u8 {
+        let value = if number < 100 { large.clone() } else { vec![7; 40].into() };
+        table.apply(&Write::Put { family: Data, key: vec![number].into(), value });
+    }
+    assert!(table.alone_bytes() < table.bytes() / 10);
+}
