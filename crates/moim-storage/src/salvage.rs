@@ -162,8 +162,10 @@ pub fn salvage(
     let mut meta = BTreeMap::new();
     let old = DiskFiles::open(&from.join(LOG_DIRECTORY))?;
     let mut has_bases = true;
+    let mut guesses = Vec::new();
     log::salvage(&old, ending, &mut report, &mut |salvaged| {
         let is_intact = matches!(salvaged, Salvaged::Batch(_));
+        let is_guess = matches!(salvaged, Salvaged::Guess(_));
         let mut batch = match salvaged {
             Salvaged::Batch(batch) | Salvaged::Guess(batch) => batch,
             Salvaged::Gap(damaged) => {
@@ -172,6 +174,7 @@ pub fn salvage(
             }
         };
         has_bases &= patch::expand(&mut batch, |key| engine.get(Family::Data, key))?;
+        guesses.extend(is_guess.then(|| Guess { range: None, writes: batch.clone() }));
         for write in &batch {
             note_meta(&mut meta, write);
         }
@@ -180,6 +183,7 @@ pub fn salvage(
         owner.progress(batch.iter().map(|write| write.bytes() as u64).sum());
         engine.exchange(&mut [batch], Durability::Written)
     })?;
+    report.guesses.extend(guesses);
     if !has_bases {
         report.note_unknown_loss(patch::LOST_BASE.to_owned());
     }

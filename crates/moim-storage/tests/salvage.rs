@@ -213,6 +213,40 @@ fn wider_damage_with_the_checksum_of_one_bit_is_reported_as_a_guess() {
 }
 
 #[test]
+fn a_patch_is_lost_with_its_base_and_reported_whole_as_a_guess() {
+    let original = tempfile::tempdir().unwrap();
+    let engine = disk::open_with(original.path(), options(), None).unwrap();
+    engine.allow_patches(|value| value.get(600..));
+    let refresh = |start| {
+        let value = [value(start), value(70)].concat().into();
+        Write::Put { family: Family::Data, key: "session".into(), value }
+    };
+    for start in [71, 72] {
+        engine.apply(&[vec![refresh(start)]], Durability::Synced).unwrap();
+    }
+    write(&engine, 90..92);
+    let salvaged = |home: &Path| {
+        let new = tempfile::tempdir().unwrap();
+        let sizes = (&TableOptions::default(), options());
+        let (engine, report) =
+            salvage((home, new.path()), sizes, Ending::Unknown, &mut Caller).unwrap();
+        let is_kept = engine.get(Family::Data, b"session").unwrap().is_some();
+        (report, is_kept)
+    };
+
+    let home = disk::copy(original.path());
+    let (path, at) = locate(home.path(), 72);
+    edit(&path, |content| content[at] ^= 1);
+    let (report, is_kept) = salvaged(home.path());
+    assert!(is_kept && report.guesses[0].writes == [refresh(72)], "{report:?}");
+
+    let home = disk::copy(original.path());
+    scribble(home.path(), 70);
+    let (report, is_kept) = salvaged(home.path());
+    assert!(!is_kept && report.has_unknown_loss, "{report:?}");
+}
+
+#[test]
 fn a_lost_segment_header_or_control_file_keeps_all_records() {
     let home = killed();
     edit(&locate(home.path(), 90).0, |content| content[..4_096].fill(0));

@@ -8,7 +8,7 @@ use super::replay::SEGMENT_PREFIX;
 use super::segment::{HEADER_BLOCK_BYTES, Header};
 use crate::files::blocks::BLOCK_BYTES;
 use crate::files::{File, Files};
-use crate::salvage::{Ending, Guess, Report};
+use crate::salvage::{Ending, Report};
 use crate::{Batch, StorageError};
 
 /// The smallest unit that a disk writes whole.
@@ -229,9 +229,6 @@ impl<'a> Records<'a> {
             let batch = if let Some((head, payload)) = self.take_intact() {
                 decode(&head, payload).map(Salvaged::Batch)
             } else if let Some((batch, is_guess)) = self.take_corrected() {
-                report
-                    .guesses
-                    .extend(is_guess.then(|| Guess { range: None, writes: batch.clone() }));
                 report.note_corrected(format!("{name}: record {number} had a flipped bit"));
                 Some(if is_guess { Salvaged::Guess(batch) } else { Salvaged::Batch(batch) })
             } else {
