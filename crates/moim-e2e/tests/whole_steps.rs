@@ -86,18 +86,7 @@ fn no_client_sees_a_part_of_a_large_mset_or_of_a_transaction_with_flushdb() -> R
 #[ignore = "long"]
 fn mset_and_del_of_ten_thousand_keys_are_atomic_across_groups() -> Result<()> {
     let cluster = Cluster::start_with(4, Server::long_timeouts)?;
-    check_set_and_delete(&cluster, 10_000)
-}
-
-#[test]
-#[ignore = "long"]
-fn a_namespace_can_ask_for_atomic_commands_that_lock_thousands_of_slots() -> Result<()> {
-    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
-    cluster.moim(&["namespace", "set", "0", "key_by_key=false"])?.successful()?;
-    check_set_and_delete(&cluster, 3_000)
-}
-
-fn check_set_and_delete(cluster: &Cluster, total: i64) -> Result<()> {
+    let total = 10_000;
     let keys: Vec<_> = (0..total).map(|it| format!("k{it}")).collect();
     let pairs = keys.iter().flat_map(|key| [key.as_str(), "v"]);
     let set: Vec<_> = ["MSET"].into_iter().chain(pairs).collect();

@@ -154,9 +154,6 @@ fn has_too_many_slots(call: &Call<'_>) -> bool {
     let (mut places, mut slots) =
         (call.command.key_places(call.arguments), std::collections::BTreeSet::new());
     let fits = |keys: usize| {
-        if call.policy(|it| it.key_by_key) == Some(Some(false)) {
-            return keys <= call.connection.atomic_keys_max();
-        }
         keys <= call.connection.quick_keys_max(call.connection.session.borrow().namespace)
             && call.arguments.skip(1).map(<[u8]>::len).sum::<usize>() <= GROUP_BYTES_MAX / 2
     };
