@@ -101,7 +101,7 @@ fn a_write_after_an_eviction_keeps_the_used_pages_and_deletes_the_tail() {
     for rule in [Rule::TailListsReplacedPages, Rule::RootDeletesTail] {
         rule.check(|| {
             let (mut cluster, mut disk, state) = with_tail();
-            disk.append(&changed(&mut cluster, 0, &state.unloaded(), |it| put(it, 30, 0)));
+            disk.store(&changed(&mut cluster, 0, &state.unloaded(), |it| put(it, 30, 0)));
             assert_eq!(disk.audited().contents().len(), 60);
         });
     }
