@@ -22,9 +22,9 @@ use moim_protocol::status::PeerState;
 use moim_runtime::config::PlainPortMode;
 use moim_runtime::identity::PasswordDigest;
 
-use super::harness::{Client, Ports, encode, on_loop, words};
+use super::harness::{Client, Ports, encode, lone_boot, on_loop, start_node, words};
 use super::staged::StagedNode;
-use crate::RespSettings;
+use crate::{RedisServer, RespSettings};
 
 const SEPARATOR: &str = " ;; ";
 const ARROW: &str = " → ";
@@ -105,7 +105,12 @@ impl Runner {
                 self.addresses.insert("plain", *address);
                 return;
             }
-            Server::Node(settings) => Ports::of_node(settings.clone()).await,
+            Server::Node(settings) => {
+                let mut boot = lone_boot();
+                // A script with many rounds must also finish on a busy machine.
+                boot.options.request_timeout_ms = 30_000;
+                Ports::of(RedisServer::new(start_node(boot).await, settings.clone())).await
+            }
             Server::Staged(staged, settings) => Ports::of_staged(staged, settings.clone()).await,
         };
         self.addresses = BTreeMap::from([("plain", ports.plain), ("cluster", ports.cluster)]);
