@@ -46,8 +46,8 @@ impl JournalEnd {
     }
 }
 
-/// No slice's end has these first eight bytes, because it is a multiple of 1,024. So a range of rows contains no cell.
-const PREFIX: &[u8] = b"journal";
+/// A slice that ends this late is so wide that the second byte of its end is zero. So a range of rows contains no cell.
+const PREFIX: &[u8] = b"j";
 
 fn key(side: u8, row: u32) -> Bytes {
     [PREFIX, &[b'0' + side], &row.to_be_bytes()].concat().into()

@@ -164,7 +164,7 @@ fn existing_keys_are_counted_while_they_are_written() {
         let disk = &mut act.world.servers[a].disk;
         let rows = disk
             .all(moim_storage::Family::Trees)
-            .filter(|(key, _)| key.len() == 15 || key == "counted" || key.starts_with(b"journal"));
+            .filter(|(key, _)| key.len() == 15 || key == "counted" || key.starts_with(b"j"));
         let mut batch: Vec<_> = rows
             .map(|(key, _)| moim_storage::Write::Delete {
                 family: moim_storage::Family::Trees,
