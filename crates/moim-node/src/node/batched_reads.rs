@@ -22,7 +22,8 @@ impl Node {
     /// Starts the reads that wait for a batch. Returns whether there were any.
     pub(super) fn send_read_batches(&mut self) -> bool {
         let own_copy = |read: &AdmittedRequest, turn: &mut Turn| {
-            let (stored, batch) = turn.store.cached(&read.target.data_key)?;
+            let (stored, batch) =
+                turn.store.cached_in(&mut self.read_buffer, &read.target.data_key)?;
             let header = stored.as_ref().map(|stored| &stored.header);
             if header.is_some_and(|header| header.large().is_some())
                 || !is_free(&read.target, header, batch, &self.fence, &mut self.leases, turn)

@@ -12,7 +12,7 @@ use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_replication::quorums::Origin;
 use moim_state::owners::{Owners, majority};
-use moim_state::turn::key_deadline_ms;
+use moim_state::turn::expires_between;
 
 use super::Node;
 
@@ -148,7 +148,7 @@ impl Node {
         (!is_hidden(key)
             && key.len() as u64 <= policy.pair_bytes_max()
             && placement.is_in_force(partition, policy))
-        .then(|| Target::new_in(&mut self.key_buffer, namespace, key, partition))
+        .then(|| Target::new_in(&mut self.read_buffer, namespace, key, partition))
     }
 
     /// Returns the owners of a key, and the number of promises that a read needs beside this node's copy.
@@ -181,7 +181,7 @@ impl Node {
         may_ask: bool,
     ) -> Option<LocalCopy> {
         let (owners, needed) = self.promises_needed(target, r)?;
-        let (stored, batch) = self.turn.store.cached(&target.data_key)?;
+        let (stored, batch) = self.turn.store.cached_in(&mut self.read_buffer, &target.data_key)?;
         let header = stored.as_ref().map(|stored| &stored.header);
         // An evicted key reads as a tombstone whose time rises without a recall.
         let is_evicted = self.turn.implied(&target.data_key, header).is_some();
@@ -189,12 +189,8 @@ impl Node {
             return None;
         }
         // A step on other owners may be about to extend the life of the key or of a field.
-        let has_expired = header
-            .iter()
-            .flat_map(|it| [key_deadline_ms(it), moim_state::turn::field_deadline_ms(it)])
-            .flatten()
-            .any(|at_ms| at_ms <= now.wall_ms);
-        if needed > 0 && has_expired && self.turn.has_owner_sets() {
+        let has_expired = |it| expires_between(it, 0, now.wall_ms);
+        if needed > 0 && header.is_some_and(has_expired) && self.turn.has_owner_sets() {
             return None;
         }
         if needed > 0 && !self.leases.confirms(target, header, &owners, needed, now, &self.turn) {

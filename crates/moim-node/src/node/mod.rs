@@ -98,8 +98,8 @@ pub struct Node {
     channels: Channels,
     invalidation: Invalidation,
     leases: Leases,
-    /// The buffer in which local reads build their persisted keys.
-    key_buffer: bytes::BytesMut,
+    /// The buffer for the persisted keys and the short values of reads.
+    read_buffer: bytes::BytesMut,
     recovery: Recovery,
     mending: Mending,
     transfers: Transfers,
@@ -137,7 +137,7 @@ impl Node {
             channels: Channels::default(),
             invalidation: Invalidation::default(),
             leases: Leases::default(),
-            key_buffer: bytes::BytesMut::new(),
+            read_buffer: bytes::BytesMut::new(),
             recovery: Recovery::default(),
             mending: Mending::default(),
             transfers: Transfers::default(),

@@ -15,6 +15,9 @@ use super::object::{self, CachedObject};
 /// The longest object that is copied into its entry's block.
 const COPIED_BYTES_MAX: usize = 256;
 
+/// The copies for several reads share a buffer of this size.
+const ROOM_BYTES: usize = 2 << 10;
+
 /// The number of rounds of the hand for which an unused header stays cached without its value. It can stay longer than
 /// a whole object because it takes a tenth of the memory.
 const HEADER_ROUNDS: u8 = 8;
@@ -108,6 +111,15 @@ fn copied(object: &CachedObject, large_bytes: usize) -> Option<&[u8]> {
         }
         CachedObject::Header(..) | CachedObject::Decoded(_) => None,
     }
+}
+
+#[inline]
+fn copy_into(room: &mut BytesMut, bytes: &[u8]) -> Bytes {
+    if room.capacity() < bytes.len() {
+        *room = BytesMut::with_capacity(ROOM_BYTES);
+    }
+    room.extend_from_slice(bytes);
+    room.split().freeze()
 }
 
 impl Form {
@@ -296,14 +308,23 @@ impl CacheEntry {
         }
     }
 
+    /// Like [`Self::stored`], but copies a short string into `room`, which must be empty.
+    #[inline]
+    pub(crate) fn stored_in(&self, room: &mut BytesMut) -> Option<StoredObject> {
+        let bytes = self.encoded();
+        if self.separate().is_some() || self.is_packed() || bytes.is_empty() {
+            return self.stored();
+        }
+        Some(StoredObject { header: object::header(bytes), encoded: copy_into(room, bytes) })
+    }
+
     /// Returns the value of a whole string, which begins at `start`. A short value is copied into `room`, which must be empty.
     #[inline]
     pub fn value(&self, start: usize, room: &mut BytesMut) -> Bytes {
         if let Some(CachedObject::Encoded(encoded)) = self.separate() {
             return encoded.slice(start..);
         }
-        room.extend_from_slice(&self.encoded()[start..]);
-        room.split().freeze()
+        copy_into(room, &self.encoded()[start..])
     }
 
     /// Returns the memory that the entry takes, including its share of the index.

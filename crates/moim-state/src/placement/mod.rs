@@ -369,11 +369,13 @@ impl Placement {
     }
 
     /// Whether this node is an owner of a key.
+    #[inline]
     pub fn owns(&self, target: &Target) -> bool {
         self.owns_place(target.place())
     }
 
     /// Whether this node owns a namespace's keys in a partition.
+    #[inline]
     pub fn owns_place(&self, place: Place) -> bool {
         let owns = self.table_of(place).is_some_and(|table| table.is_own(place.partition));
         debug_assert_eq!(owns, self.is_owner(self.own, place), "the ownership bit is wrong");

@@ -1,6 +1,6 @@
 //! The store's support for read leases and for reads between two turns.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use moim_core::merkle::Place;
 use moim_core::object::Header;
 use moim_protocol::api::BatchId;
@@ -71,10 +71,29 @@ impl Store {
 
     /// Like [`Self::look`], but leaves the statistics to the caller, which may still fall back to a quorum read.
     pub fn cached(&mut self, key: &Bytes) -> Option<(Option<StoredObject>, BatchId)> {
+        self.cached_by(key, CacheEntry::stored)
+    }
+
+    /// Like [`Self::cached`], for an object that is not kept beyond its request. It may share the buffer `room`.
+    #[inline]
+    pub fn cached_in(
+        &mut self,
+        room: &mut BytesMut,
+        key: &Bytes,
+    ) -> Option<(Option<StoredObject>, BatchId)> {
+        self.cached_by(key, |entry| entry.stored_in(room))
+    }
+
+    #[inline]
+    fn cached_by(
+        &mut self,
+        key: &Bytes,
+        take: impl FnOnce(&CacheEntry) -> Option<StoredObject>,
+    ) -> Option<(Option<StoredObject>, BatchId)> {
         let at = self.find(key).filter(|&at| !self.cache.get(at).is_header())?;
         self.cache.note_use(at);
         let entry = self.cache.get(at);
-        let stored = entry.stored();
+        let stored = take(entry);
         self.observed.note_deadlines(key, stored.as_ref().map(|it| &it.header));
         Some((stored, entry.batch()))
     }

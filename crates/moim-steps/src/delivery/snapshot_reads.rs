@@ -95,6 +95,7 @@ fn command_of(program: &Program) -> Arguments<'_> {
 }
 
 /// Whether only a step can read this copy: it joins the blocks of a bitmap, and it publishes the event `expired`.
+#[inline]
 fn needs_step(target: &Target, copy: &Header, turn: &Turn) -> bool {
     matches!(copy, Header::Collection(it) if it.is_bitmap() || it.is_large())
         || turn.may_announce_expiry(target, copy)

@@ -115,6 +115,7 @@ impl Deadlines {
 }
 
 /// The time at which the last value of a key expires, in Unix milliseconds.
+#[inline]
 pub fn key_deadline_ms(header: &Header) -> Option<u64> {
     if let Header::Collection(collection) = header {
         return Some(collection.expires_ms()).filter(|&it| it != 0 && it != u64::MAX);
