@@ -1,8 +1,8 @@
-//! The bytes that commands across slots add to the commit logs of three servers.
+//! The bytes that refreshes and commands across slots add to the commit logs of three servers.
 
 use anyhow::{Result, ensure};
 use moim_e2e::redis::command;
-use moim_e2e::{Cluster, Connection, Reply, Server, step};
+use moim_e2e::{Cluster, Connection, Reply, Server, eventually, step};
 
 use crate::costs::ALL;
 
@@ -79,4 +79,39 @@ fn mset_and_del_of_a_thousand_keys_log_little_for_each() -> Result<()> {
         "bytes logged for each key: {costs:?}"
     );
     Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_refresh_logs_less_than_its_set_and_survives_a_crash() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let value = "v".repeat(2_048);
+    let for_all = |name: &str, rest: &[&str], is_right: &dyn Fn(&Reply) -> bool| -> Result<()> {
+        let mut client = cluster.redis(1)?;
+        let encode = |key: u8| command(&[&[name, key.to_string().as_str()][..], rest].concat());
+        client.send(&(0..100).flat_map(encode).collect::<Vec<_>>())?;
+        for key in 0..100 {
+            let reply = client.receive()?;
+            ensure!(is_right(&reply), "{name} {key} returned {reply}");
+        }
+        Ok(())
+    };
+    let has_value = |reply: &Reply| reply.bytes() == Some(value.as_bytes());
+    let set = logged_by(&cluster, || for_all("SET", &[&value, "EX", "1000"], &Reply::is_ok))?;
+    let refreshes = logged_by(&cluster, || {
+        for_all("EXPIRE", &["2000"], &|it| *it == Reply::Integer(1))?;
+        for_all("GETEX", &["EX", "9000"], &has_value)?;
+        // These reads wait until the owners have stored the refreshes.
+        for_all("GET", &[], &has_value)
+    })?;
+    step!("the SETs have logged {set} bytes, and two refreshes of each {refreshes}");
+    ensure!(refreshes < 2.0 * set, "{refreshes} bytes after {set}");
+    cluster.kill(&ALL)?;
+    cluster.restart(&ALL)?;
+    eventually("the refreshed values are back", || {
+        for_all("GET", &[], &has_value)?;
+        for_all("TTL", &[], &|it| matches!(it, Reply::Integer(2_001..)))?;
+        ensure!(cluster.redis(2)?.expect(&["DBSIZE"])? == Reply::Integer(100));
+        Ok(())
+    })
 }

@@ -7,6 +7,7 @@ mod commands;
 mod competing_pipelines;
 mod damage;
 mod histories;
+mod journal;
 mod large_cluster;
 mod large_groups;
 mod loads;
