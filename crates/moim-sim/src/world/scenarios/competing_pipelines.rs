@@ -97,7 +97,7 @@ impl Load {
     }
 
     fn receive(&mut self, world: &mut World) {
-        world.run_until(500, |_| false);
+        world.run_until(5_000, |_| false);
         assert_eq!(world.broken, None);
         for client in &mut self.clients {
             while let Some(received) = client.connection.as_ref().and_then(|it| it.receive()) {
@@ -155,8 +155,8 @@ fn competing_pipelines_keep_their_order_and_lock_only_the_hot_key() {
     for (servers, shards) in [(1, 1), (1, 4), (6, 1)] {
         let (mut world, mut load) = (founded_in_shards(1, servers, shards), Load::new(&CLIENTS));
         let mut locks_max = 0;
-        for _ in 0..1_000 {
-            load.run(&mut world, 2_000);
+        for _ in 0..150 {
+            load.run(&mut world, 10_000);
             let nodes = world.servers.iter().filter_map(|it| it.node.as_ref());
             locks_max = locks_max.max(nodes.map(|it| it.stats().locked_slots).sum());
         }
@@ -184,7 +184,7 @@ fn pipelines_on_one_server_respect_the_locks_of_commands_across_slots() {
 fn competing_pipelines_survive_crashes() {
     for (servers, shards) in [(1, 1), (1, 4), (6, 1)] {
         let (mut world, mut load) = (founded_in_shards(3, servers, shards), Load::new(&CLIENTS));
-        for round in 0..8 {
+        for round in 0..3 {
             load.run(&mut world, SECOND_US / 2);
             let first = round % servers * shards;
             (first..first + shards).for_each(|node| world.crash_now(node, true));

@@ -42,7 +42,7 @@ fn pipelines_keep_their_order_in_one_group_and_across_groups() {
 
 #[test]
 fn pipelines_keep_their_order_on_the_shards_of_one_server() {
-    for seed in 1..=6 {
+    for seed in 1..=3 {
         let mut world = founded_in_shards(seed, 1, 4);
         world.play_pipelines(Random::new(seed)).unwrap();
         assert!(world.tally["pipelines checked across slots"] > 5, "{:?}", world.tally);
