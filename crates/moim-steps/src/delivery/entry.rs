@@ -110,10 +110,15 @@ impl Delivery {
     /// Whether a request goes to the leader of a fenced group. A node forwards only those that it has found no leader for.
     pub(crate) fn needs_fence(job: &Job, action: &Action, turn: &Turn) -> bool {
         let admitted = &job.admitted;
+        // In the sender's older ring, the key may have had one copy and therefore no leader.
+        let knows_owners = |from| {
+            !turn.has_owner_sets()
+                || turn.placement.is_known_at(turn.peers.record_of(from), admitted.target.partition)
+        };
         action.is_serialised()
             && admitted.has_fenced_steps()
             && !(action.is_read() && admitted.r.is_local() && !admitted.centres.is_empty())
-            && !matches!(job.origin, Origin::Forwarded(..))
+            && !matches!(job.origin, Origin::Forwarded(from, _) if knows_owners(from))
             && turn.keeps(FenceRule::Fence)
     }
 

@@ -215,10 +215,12 @@ impl Step {
         }
     }
 
-    /// Returns the requests to the queue if the cluster record has changed, because the borrowed slots may get different
-    /// owners. The step must not have written yet.
-    pub(super) fn gives_up_loan(&mut self, turn: &Turn) -> bool {
-        if self.loan.as_ref().is_none_or(|it| it.record == turn.placement.version()) {
+    /// Returns the requests to the queue if the cluster record has changed, so that the borrowed slots or the only copy
+    /// may have other owners. The step must not have written yet.
+    pub(super) fn gives_up_slots(&mut self, turn: &Turn) -> bool {
+        if self.loan.as_ref().is_none_or(|it| it.record == turn.placement.version())
+            && !self.ran.iter().any(|it| it.has_outlived_only_copy(turn))
+        {
             return false;
         }
         while let Some(mut waiter) = self.ran.pop() {

@@ -276,7 +276,7 @@ impl Slots {
         if queue.step.is_none() && queue.waiting.is_empty() {
             quorums.step_events().push_back(wake(id));
         }
-        queue.waiting.push_back(Waiter::new(origin, admitted, task, turn.is_stopping()));
+        queue.waiting.push_back(Waiter::new(origin, admitted, task, turn));
         self.requests += 1;
     }
 
@@ -399,6 +399,11 @@ impl Slots {
                 }
                 return None;
             };
+            if first.has_outlived_only_copy(turn) {
+                let waiter = queue.waiting.pop_front()?;
+                self.pass_on(waiter, quorums, turn);
+                continue;
+            }
             // A group's ballot keeps two leaders apart, so it needs no handover.
             let is_held = !self.released
                 && !matches!(id.1, Lane::Group(_))

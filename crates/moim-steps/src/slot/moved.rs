@@ -32,7 +32,7 @@ impl Slots {
         quorums: &mut Quorums,
         turn: &mut Turn,
     ) -> bool {
-        if step.gives_up_loan(turn) {
+        if step.gives_up_slots(turn) {
             return true;
         }
         let needs_owner = step.needs_owner(turn);

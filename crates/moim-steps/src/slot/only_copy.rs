@@ -3,11 +3,13 @@
 //! The owner's index knows every lock of its keys. No new lock appears during a step, because a request that locks a key needs
 //! that key's slot (`borrowing`). So the step asks the index when it starts to read a key.
 
+use moim_protocol::namespace::Conflict;
 use moim_replication::quorums::{Lane, QueueId, Quorums, StepPart};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::turn::Turn;
 
 use super::step::Step;
+use super::waiter::Waiter;
 use super::{Slots, wake};
 
 /// The node with the only copy of a step's keys.
@@ -23,6 +25,22 @@ impl OnlyCopy {
         (turn.placement.has_one_server() && !admitted.is_fenced).then(|| {
             if admitted.owners.first() == Some(&turn.own()) { Self::Here } else { Self::Elsewhere }
         })
+    }
+}
+
+impl Waiter {
+    /// Whether the request was meant for this node's only copy, and a ring change has given its steps to another queue.
+    pub(super) fn has_outlived_only_copy(&self, turn: &Turn) -> bool {
+        let admitted = &self.admitted;
+        self.only_copy.is_some()
+            && !self.origin.is_deadline()
+            && admitted.conflict == Conflict::Lww
+            && (admitted.has_fenced_steps()
+                || (self.only_copy == Some(OnlyCopy::Here)
+                    && admitted
+                        .owners
+                        .first()
+                        .is_some_and(|&it| it != turn.own() && turn.can_ask(it))))
     }
 }
 

@@ -312,7 +312,7 @@ mod tests {
                 needs_more_time: false,
             };
             let (origin, task) = (Origin::Fenced(Box::new(ticket)), Task::Pipeline(Vec::new()));
-            Waiter::new(origin, admitted.clone(), task, false).has_lost_group(&turn)
+            Waiter::new(origin, admitted.clone(), task, &turn).has_lost_group(&turn)
         };
         let (current, version) =
             (turn.placement.group_of(admitted.target.place()), turn.placement.version());

@@ -168,7 +168,9 @@ impl Step {
         while step.pending.len() < requests_max
             && step.parts.len() < keys_max
             && skipped.len() < if is_of_group { STEP_KEYS } else { 1 }
-            && let Some(waiter) = waiting.pop_front_if(|it| !it.is_late && is_covered(it))
+            && let Some(waiter) = waiting.pop_front_if(|it| {
+                !it.is_late && is_covered(it) && !it.has_outlived_only_copy(turn)
+            })
         {
             if terms(&waiter) != first_terms {
                 skipped.push(waiter);

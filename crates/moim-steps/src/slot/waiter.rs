@@ -11,6 +11,7 @@ use moim_state::turn::Turn;
 use moim_state::wanted::Wanted;
 
 use super::loading::WaiterLoads;
+use super::only_copy::OnlyCopy;
 use crate::runner;
 
 /// Logging a reply of this many bytes on all owners takes about as long as another step.
@@ -48,6 +49,8 @@ pub(super) struct Waiter {
     /// Whether the request arrived when this node was already stopping.
     pub(super) is_late: bool,
     pub(super) task: Task,
+    /// Where the only copy of its keys was when the request arrived.
+    pub(super) only_copy: Option<OnlyCopy>,
     /// The results of the request's programs that have run.
     pub(super) results: Vec<Outcome>,
     /// The large collections that the next program has asked for.
@@ -60,17 +63,13 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
-    pub(super) fn new(
-        origin: Origin,
-        admitted: AdmittedRequest,
-        task: Task,
-        is_late: bool,
-    ) -> Self {
+    pub(super) fn new(origin: Origin, admitted: AdmittedRequest, task: Task, turn: &Turn) -> Self {
         let (wanted, loads) = (Wanted::default(), WaiterLoads::default());
         Self {
             origin,
+            only_copy: OnlyCopy::of(&admitted, turn),
             admitted,
-            is_late,
+            is_late: turn.is_stopping(),
             task,
             results: Vec::new(),
             wanted,

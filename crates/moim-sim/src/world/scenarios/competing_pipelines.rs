@@ -196,8 +196,27 @@ fn competing_pipelines_survive_crashes() {
 }
 
 #[test]
-fn competing_pipelines_survive_the_join_of_a_shard_and_of_a_second_server() {
-    for (seed, shards, is_shard) in [(4, 1, true), (5, 1, false), (6, 3, true), (7, 4, false)] {
+fn a_shard_joins_one_node() {
+    join_under_load(1, true);
+}
+
+#[test]
+fn a_shard_joins_three_shards() {
+    join_under_load(3, true);
+}
+
+#[test]
+fn a_server_joins_one_node() {
+    join_under_load(1, false);
+}
+
+#[test]
+fn a_server_joins_four_shards() {
+    join_under_load(4, false);
+}
+
+fn join_under_load(shards: usize, is_shard: bool) {
+    for seed in [4, 5] {
         let (mut world, mut load) = (founded_in_shards(seed, 1, shards), Load::new(&CLIENTS));
         load.run(&mut world, SECOND_US / 4);
         if is_shard {
