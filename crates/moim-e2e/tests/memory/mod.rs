@@ -130,3 +130,24 @@ fn servers_survive_mixed_load_under_a_limit_of_one_and_a_half_budgets() -> Resul
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "long"]
+fn a_small_write_succeeds_while_one_large_value_fills_the_disk_queue() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.set("node.memory_bytes", 64 << 20);
+    })?;
+    cluster.slow_disks("commit=2000ms")?;
+    let value = "v".repeat(5_000_000);
+    std::thread::scope(|scope| {
+        let large = scope.spawn(|| cluster.put(1, "/v1/kv/0/large", &value));
+        moim_e2e::wait_until("the value waits for the disk", || {
+            Ok(large.is_finished() || cluster.metric(2, "moim_unsynced_bytes")? > 5e6)
+        })?;
+        let small = cluster.put(2, "/v1/kv/0/small", "v")?;
+        ensure!(small.status == 204, "{}", small.text());
+        ensure!(large.join().expect("the client does not panic")?.status == 204);
+        Ok(())
+    })
+}

@@ -18,6 +18,15 @@ use smallvec::SmallVec;
 
 use super::{Operation, Quorums};
 
+/// The size of a write's value or commands.
+fn sent_bytes(action: &Action) -> usize {
+    match action {
+        Action::Put { value, .. } => value.value().len(),
+        Action::Update(update) => usize::try_from(update.bytes_at_least()).unwrap_or(usize::MAX),
+        _ => action.programs().iter().map(|it| it.code.weight()).sum(),
+    }
+}
+
 impl Quorums {
     /// Admits a request. `allowed_bytes` is the size limit of the node that the client asked, or 0 for this node's limit.
     /// `elsewhere` is the number of requests that the higher parts hold.
@@ -58,7 +67,7 @@ impl Quorums {
             }
             // The owners of a group do not wait for this node's disk.
             if !policy.is_consistent() {
-                turn.admit_write(deadline_mono_ms)?;
+                turn.admit_write(deadline_mono_ms, || sent_bytes(&request.action))?;
             }
         }
         let unfounded = Failure::NotReady(NotReady::Stopping);

@@ -36,7 +36,7 @@ impl Replica {
     ) -> Result<(), ReplicaError> {
         Self::check_served(&own.target, turn)?;
         if !own.is_admitted {
-            Self::check_behind(until_mono_ms, turn)?;
+            Self::check_behind(until_mono_ms, || own.stored.encoded.len(), turn)?;
         }
         turn.check_ceiling(&own.target, &own.stored.header)?;
         Self::check_object(own.target.namespace, &own.stored, Purpose::Ordinary, turn)
@@ -50,7 +50,7 @@ impl Replica {
         purpose: Purpose,
         turn: &mut Turn,
     ) -> Result<StoredObject, ReplicaError> {
-        Self::check_behind(until_mono_ms, turn)?;
+        Self::check_behind(until_mono_ms, || object.len(), turn)?;
         let incoming =
             StoredObject::decode(object).map_err(|_damaged| ReplicaError::Unsupported)?;
         Self::check_object(namespace, &incoming, purpose, turn)?;
@@ -59,9 +59,13 @@ impl Replica {
 
     /// Rejects a write as overload if the disk is too far behind. A full disk is reported
     /// separately.
-    pub(super) fn check_behind(until_mono_ms: u64, turn: &Turn) -> Result<(), ReplicaError> {
+    pub(super) fn check_behind(
+        until_mono_ms: u64,
+        bytes: impl FnOnce() -> usize,
+        turn: &Turn,
+    ) -> Result<(), ReplicaError> {
         let is_full = turn.disk_room == DiskRoom::Exhausted;
-        let is_behind = turn.store.unsynced_bytes() >= turn.options.unsynced_bytes_max
+        let is_behind = turn.store.is_queue_full(turn.options.unsynced_bytes_max, bytes)
             || turn.sync_outlasts(until_mono_ms);
         if is_behind && !is_full { Err(ReplicaError::Overloaded) } else { Ok(()) }
     }

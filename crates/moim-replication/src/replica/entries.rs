@@ -131,7 +131,8 @@ impl Replica {
         if let Some(deadline_mono_ms) = job.deadline_mono_ms {
             // The leader admitted its steps while its disk kept up.
             if job.vote.round.ballot.node != turn.own() {
-                Self::check_behind(deadline_mono_ms, turn)?;
+                let bytes = || job.writes.iter().map(|it| it.stored.encoded.len()).sum::<usize>();
+                Self::check_behind(deadline_mono_ms, bytes, turn)?;
             }
             if turn.placement.is_switching(namespace) && !job.writes.is_empty() {
                 return Err(ReplicaError::NotReady);

@@ -124,6 +124,8 @@ pub struct Store {
     next_batch: BatchId,
     unsynced: VecDeque<UnsyncedBatch>,
     unsynced_bytes: u64,
+    /// The part of `unsynced_bytes` that is in large batches.
+    unsynced_large_bytes: u64,
     /// Whether the current batch changes the meta family, and the last durable batch that did.
     meta_batches: (bool, BatchId),
     trees: Trees,
@@ -184,6 +186,7 @@ impl Store {
             next_batch: BatchId(stored.0 + 1),
             unsynced: VecDeque::new(),
             unsynced_bytes: 0,
+            unsynced_large_bytes: 0,
             meta_batches: (false, stored),
             trees: Trees::default(),
             journal: journal::Journal::default(),

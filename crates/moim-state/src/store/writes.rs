@@ -18,6 +18,15 @@ use crate::rows::{Rows, StoredRows};
 /// The size of a large object is remembered for about this many smaller ones.
 const RECENT_OBJECTS: usize = 1 << 15;
 
+/// A small write ignores large batches in the disk's queue, up to the size of a few of the largest values.
+const SMALL_WRITE_BYTES: usize = 256 << 10;
+const LARGE_BATCH_BYTES: u64 = 4 << 20;
+const IGNORED_BYTES_MAX: u64 = 48 << 20;
+
+fn if_large(batch_bytes: u64) -> u64 {
+    if batch_bytes >= LARGE_BATCH_BYTES { batch_bytes } else { 0 }
+}
+
 /// An object gets the steps of one more eviction for each this many bytes.
 const BYTES_PER_EVICTION: usize = 4 << 10;
 
@@ -203,6 +212,7 @@ impl Store {
         let changes_meta = std::mem::take(&mut self.meta_batches.0);
         self.unsynced.push_back(UnsyncedBatch { id, bytes, since_mono_ms, changes_meta });
         self.unsynced_bytes += bytes;
+        self.unsynced_large_bytes += if_large(bytes);
         effects.push(Effect::Commit(self.next_batch, batch));
         stats.commits += 1;
         self.next_batch = BatchId(self.next_batch.0 + 1);
@@ -235,6 +245,7 @@ impl Store {
             && let Some(oldest) = self.unsynced.pop_front()
         {
             self.unsynced_bytes -= oldest.bytes;
+            self.unsynced_large_bytes -= if_large(oldest.bytes);
             if oldest.changes_meta {
                 self.meta_batches.1 = oldest.id;
             }
@@ -254,6 +265,15 @@ impl Store {
     #[inline]
     pub fn unsynced_bytes(&self) -> u64 {
         self.unsynced_bytes + self.batch_bytes
+    }
+
+    /// Whether the disk's queue has no room for a write. One large value can fill the queue of a small node, and must not
+    /// make the small writes of other clients fail.
+    #[inline]
+    pub fn is_queue_full(&self, bytes_max: u64, write_bytes: impl FnOnce() -> usize) -> bool {
+        let Some(excess_bytes) = self.unsynced_bytes().checked_sub(bytes_max) else { return false };
+        let large_bytes = self.unsynced_large_bytes + if_large(self.batch_bytes);
+        excess_bytes >= large_bytes.min(IGNORED_BYTES_MAX) || write_bytes() > SMALL_WRITE_BYTES
     }
 
     /// How long the oldest batch has waited for its sync, in milliseconds.

@@ -547,11 +547,15 @@ impl Turn {
     /// Rejects a write that would wait too long for the disk. A full disk does not count as
     /// overload here. In that case another node coordinates the write, or `serve` rejects it with
     /// its own error.
-    pub fn admit_write(&self, deadline_mono_ms: u64) -> Result<(), Failure> {
+    pub fn admit_write(
+        &self,
+        deadline_mono_ms: u64,
+        bytes: impl FnOnce() -> usize,
+    ) -> Result<(), Failure> {
         if self.disk_room == DiskRoom::Exhausted {
             return Ok(());
         }
-        if self.store.unsynced_bytes() >= self.options.unsynced_bytes_max {
+        if self.store.is_queue_full(self.options.unsynced_bytes_max, bytes) {
             let limit = self.options.unsynced_bytes_max;
             return Err(Failure::Overloaded { queue: Queue::UnsyncedBytes, limit });
         }
@@ -564,7 +568,8 @@ impl Turn {
 
     /// The failure of a write, if the disk is so far behind that another owner should lead. That owner gets half a timeout.
     pub fn disk_stall(&self) -> Option<Failure> {
-        self.admit_write(self.now.mono_ms + u64::from(self.options.request_timeout_ms / 2)).err()
+        let deadline_ms = self.now.mono_ms + u64::from(self.options.request_timeout_ms / 2);
+        self.admit_write(deadline_ms, || usize::MAX).err()
     }
 
     /// How close the disk is to having writes refused, in percent. It is 0 if a write with this
