@@ -26,6 +26,9 @@ const QUIET_MS_PER_PEER: u64 = 25;
 /// A request probes a peer after this many times `late_ms`. By then a withdrawal has usually arrived.
 const PATIENCE: u64 = 3;
 
+/// The number of peers that relay a withdrawal.
+const RELAYS: usize = 3;
+
 #[derive(Debug, Default)]
 pub(super) struct Censuses {
     /// `None` if the peer has withdrawn its census.
@@ -118,12 +121,12 @@ impl Censuses {
     }
 }
 
-/// A second copy goes through another peer, because a slow link looks like a stall.
+/// Further copies go through other peers, because a slow link looks like a stall.
 fn withdraw(turn: &mut Turn) {
     let peers = turn.peers.connected();
-    for (&to, &relay) in peers.iter().zip(peers.iter().cycle().skip(1)) {
+    for (at, &to) in peers.iter().enumerate() {
         send(to, ChannelMessage::Census(None), turn);
-        if relay != to {
+        for &relay in peers[at + 1..].iter().chain(&peers[..at]).take(RELAYS) {
             Route { to, relay: Some(relay) }.send(ChannelMessage::Census(None), turn);
         }
     }
