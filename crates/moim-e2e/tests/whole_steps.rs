@@ -84,9 +84,9 @@ fn no_client_sees_a_part_of_a_large_mset_or_of_a_transaction_with_flushdb() -> R
 
 #[test]
 #[ignore = "long"]
-fn mset_and_del_of_ten_thousand_keys_are_atomic_across_groups() -> Result<()> {
+fn mset_and_del_of_four_thousand_keys_are_atomic_across_groups() -> Result<()> {
     let cluster = Cluster::start_with(4, Server::long_timeouts)?;
-    let total = 10_000;
+    let total = 4_000;
     let keys: Vec<_> = (0..total).map(|it| format!("k{it}")).collect();
     let pairs = keys.iter().flat_map(|key| [key.as_str(), "v"]);
     let set: Vec<_> = ["MSET"].into_iter().chain(pairs).collect();

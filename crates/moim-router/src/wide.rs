@@ -69,7 +69,9 @@ impl Connection {
         if may_skip_locks
             && node.namespaces(|all| all.get(namespace).is_some_and(has_fenced_groups))
         {
-            self.atomic_keys_max().min(GROUP_KEYS_MAX)
+            let limit =
+                if self.is_one_group(namespace) { GROUP_KEYS_MAX } else { ACROSS_GROUPS_KEYS_MAX };
+            self.atomic_keys_max().min(limit)
         } else {
             ATOMIC_SLOTS_MAX
         }
@@ -144,6 +146,12 @@ pub(crate) fn goes_key_by_key(call: &Call<'_>) -> bool {
     call.policy(is_separate).unwrap_or(true) || has_too_many_slots(call)
 }
 
+/// The most keys of an atomic write across groups. A conflict can make it lock each slot.
+const ACROSS_GROUPS_KEYS_MAX: usize = 4_096;
+
+/// The most keys of an atomic read in one group. Single reads are much cheaper, above all across groups.
+const READ_KEYS_MAX: usize = 8_192;
+
 /// The memory that a step needs for a key, apart from its name and value.
 const STEP_BYTES_PER_KEY: u64 = 2_048;
 
@@ -154,7 +162,10 @@ fn has_too_many_slots(call: &Call<'_>) -> bool {
     let (mut places, mut slots) =
         (call.command.key_places(call.arguments), std::collections::BTreeSet::new());
     let fits = |keys: usize| {
-        keys <= call.connection.quick_keys_max(call.connection.session.borrow().namespace)
+        let namespace = call.connection.session.borrow().namespace;
+        let is_quick_read = keys <= READ_KEYS_MAX && call.connection.is_one_group(namespace);
+        (call.command.has(Flag::WRITE) || is_quick_read)
+            && keys <= call.connection.quick_keys_max(namespace)
             && call.arguments.skip(1).map(<[u8]>::len).sum::<usize>() <= GROUP_BYTES_MAX / 2
     };
     places.len() > ATOMIC_SLOTS_MAX
