@@ -60,6 +60,10 @@ impl Order {
         (from, to): (&Sought<'_>, &Sought<'_>),
         entries: &Entries,
     ) -> Vec<u32> {
+        // A dropped namespace has thousands of ranges, which must not each search many recent keys.
+        if self.recent.len() > self.recent_max() / RECENT_SHARE {
+            self.sort_in(entries);
+        }
         let is_within = |place: &mut OrderEntry| place.is_within(from, to, entries);
         let recent = self.recent.extract_if(.., is_within).map(|place| place.position);
         let mut gone: Vec<u32> = recent.collect();
