@@ -249,6 +249,11 @@ fn unwritten_pages_survive_a_crash_a_lost_disk_a_split_a_backup_and_a_join() -> 
     cluster.restart(&[3])?;
     cluster.await_all_up(&ALL)?;
     cluster.await_equal_replicas(&[QUEUE, BOARD])?;
+    for probe in [QUEUE, BOARD].map(|key| format!("{{{key}}}probe")) {
+        eventually("the new disk accepts updates", || {
+            cluster.redis_at(3, "ALL")?.expect(&["INCR", &probe])
+        })?;
+    }
     expected.rotate(&mut cluster.redis_at(3, "ALL")?, 3)?;
 
     step!("one side of a split removes elements, and the other adds some");

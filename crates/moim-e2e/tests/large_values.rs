@@ -152,9 +152,13 @@ fn a_large_sorted_set_is_changed_renamed_and_trimmed_with_small_writes() -> Resu
     }
     cluster.await_equal_replicas(&["{z}new"])?;
     let add = |it| format!("ZADD {{z}}new {0} member:{0:012}+", it * 7_919 % 140_000);
-    ensure!(logged_bytes(&cluster, 200, add)? < 16_000.0);
+    let added = logged_bytes(&cluster, 200, add)?;
     cluster.await_equal_replicas(&["{z}new"])?;
-    ensure!(logged_bytes(&cluster, 1, |_| "RENAME {z}new {z}live".into())? < 200_000.0);
+    // The first rename stores the pages that those writes have left in the tail.
+    let deferred = logged_bytes(&cluster, 1, |_| "RENAME {z}new {z}next".into())?;
+    ensure!(added + deferred / 200.0 < 16_000.0);
+    cluster.await_equal_replicas(&["{z}next"])?;
+    ensure!(logged_bytes(&cluster, 1, |_| "RENAME {z}next {z}live".into())? < 200_000.0);
     cluster.await_equal_replicas(&["{z}live"])?;
     cluster.kill(&[1, 2, 3])?;
     cluster.restart(&[1, 2, 3])?;
