@@ -46,6 +46,14 @@ fn fill(cluster: &Cluster, disks: &[SmallDisk], percent: u64) -> Result<()> {
     })
 }
 
+/// Lets the founders finish the compactions that a low disk starts. Those can need a server's reserve, which the ballast then
+/// takes. Each server holds its reserve again afterwards.
+fn compact(cluster: &Cluster, disks: &[SmallDisk]) -> Result<()> {
+    fill(cluster, disks, 92)?;
+    disks.iter().try_for_each(SmallDisk::empty)?;
+    await_room(cluster, &OLD)
+}
+
 fn await_room(cluster: &Cluster, servers: &[u16]) -> Result<()> {
     eventually(&format!("servers {servers:?} have room again"), || {
         for &server in servers {
@@ -156,6 +164,7 @@ fn deleting_keys_frees_a_disk_that_is_completely_full() -> Result<()> {
     let (cluster, disks) = start(3, 1)?;
     let kept = Writer::fill(&cluster, &OLD, Workload { prefix: "kept", ..Workload::default() })?;
     let deleted = Writer::fill(&cluster, &OLD, values())?;
+    compact(&cluster, &disks)?;
     fill(&cluster, &disks, 92)?;
     disks.iter().try_for_each(|disk| disk.fill(0))?;
     for key in deleted.keys() {
@@ -176,6 +185,7 @@ fn full_servers_restart_remove_a_dead_one_and_drop_a_namespace() -> Result<()> {
         OLD.into_iter().try_for_each(|server| cluster.call(server, &["SELECT", "bulk"]).map(drop))
     })?;
     Writer::fill(&cluster, &OLD, Workload { namespace: "bulk", ..values() })?;
+    compact(&cluster, &disks)?;
     // Server 1 misses these writes.
     fill(&cluster, &disks[..1], 92)?;
     let kept = Writer::fill(&cluster, &OLD, Workload { keys: 100, ..Workload::default() })?;

@@ -25,6 +25,9 @@ const RELEASE_PART: u64 = 4;
 /// The reserve is taken only if this many times its size is free.
 const TAKE_FACTOR: u64 = 2;
 
+/// With this many times its size free, the reserve is taken even on a low disk. It then hardly changes the share in use.
+const AMPLE_FACTOR: u64 = 32;
+
 /// The reserve of one node.
 #[derive(Debug)]
 pub(super) struct Reserve {
@@ -69,11 +72,12 @@ fn total_bytes(space: Space) -> u64 {
     (space.size_bytes / PART).min(BYTES_MAX)
 }
 
-/// Whether the disk would still be well below its limit with the reserve taken.
+/// Whether the disk would still have ample space, or be well below its limit, with the reserve taken.
 fn can_spare(space: Space, limit_percent: u8) -> bool {
     let bytes = total_bytes(space);
     let left = Space { available_bytes: space.available_bytes.saturating_sub(bytes), ..space };
-    bytes > 0 && space.available_bytes >= TAKE_FACTOR * bytes && !left.is_low(limit_percent, true)
+    let factor = if left.is_low(limit_percent, true) { AMPLE_FACTOR } else { TAKE_FACTOR };
+    bytes > 0 && space.available_bytes >= factor * bytes
 }
 
 fn allocate(directory: &Path, bytes: u64) -> io::Result<OwnedFd> {
@@ -91,7 +95,14 @@ mod tests {
     }
 
     #[test]
-    fn taking_the_reserve_never_makes_the_disk_low() {
+    fn a_large_disk_gets_its_reserve_while_it_is_low() {
+        let free = |available_bytes| Space { size_bytes: 1 << 40, available_bytes };
+        assert!(can_spare(free(1 << 30), 90));
+        assert!(!can_spare(free(1 << 29), 90));
+    }
+
+    #[test]
+    fn taking_the_reserve_never_makes_a_small_disk_low() {
         assert!(can_spare(used(81), 90));
         assert!(!can_spare(used(82), 90));
         assert!(can_spare(used(87), 100));
