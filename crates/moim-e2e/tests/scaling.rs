@@ -19,14 +19,16 @@ const RESIZE_TIMEOUT: Duration = Duration::from_mins(10);
 /// Runs `change` while clients write through servers 1 and 2 and read each write back. No request
 /// may fail, no read may be stale, and all servers must return every write afterwards.
 fn under_load(cluster: &Cluster, change: impl FnOnce() -> Result<()>) -> Result<()> {
-    let workload =
-        Workload { prefix: "checked", keys: 100, read_back: true, ..Workload::default() };
-    let writer = Writer::start(cluster, &[1, 2], workload);
+    let writer = Writer::start(cluster, &[1, 2], checked_load());
     writer.await_writes(100)?;
     change()?;
     let written = writer.finish()?;
     written.ensure_no_errors()?;
     written.verify(cluster, &cluster.running())
+}
+
+fn checked_load() -> Workload {
+    Workload { prefix: "checked", keys: 100, read_back: true, ..Workload::default() }
 }
 
 #[test]
@@ -127,6 +129,8 @@ fn double_the_servers(founders: u16, keys: u64) -> Result<()> {
         server.set("node.log_rest_ms", 2_000);
     })?;
     cluster.fill(keys)?;
+    // The keys of the load must count in the quota too.
+    Writer::fill(&cluster, &[1, 2], checked_load())?;
     let mut last = 0;
     let total = eventually("the tables stop changing", || {
         thread::sleep(Duration::from_secs(10));
@@ -154,7 +158,7 @@ fn double_the_servers(founders: u16, keys: u64) -> Result<()> {
 #[test]
 #[ignore = "long, idle"]
 fn doubling_three_servers_halves_the_disk_use_of_each() -> Result<()> {
-    double_the_servers(3, 10_000)
+    double_the_servers(3, 30_000)
 }
 
 #[test]
