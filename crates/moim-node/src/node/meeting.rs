@@ -11,6 +11,7 @@ use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::{keyspace, wire};
 use moim_replication::stability::Stability;
+use moim_state::completeness::RejoinCheck;
 use moim_state::founding::FoundingStep;
 use moim_state::turn::{KeptRecord, Timer, Turn};
 use moim_storage::{Family, Write};
@@ -244,8 +245,15 @@ impl Node {
         let batch = self.turn.store.write(Write::Put { family: Family::Meta, key, value });
         // This node had no record, but the running cluster lists it as an owner. It has lost its
         // disk. Only the first record can come from a founding that is still in progress.
-        let is_running = (record.version > 1 && self.turn.keeps(Safeguard::WipedRecord))
+        let mut is_running = (record.version > 1 && self.turn.keeps(Safeguard::WipedRecord))
             || self.turn.peers.has_member_of(record.cluster);
+        if is_running && self.is_new_founder && record.version == 1 {
+            // The founding was interrupted. Founders that all refilled would wait for each other forever. Like any disk, this
+            // one can be an old copy.
+            is_running = false;
+            self.turn.copies.rejoin_check =
+                RejoinCheck::new(self.turn.own(), Some(&record), self.turn.now.mono_ms);
+        }
         let was_member = record.is_in_force(self.turn.own()) && is_running;
         // A node that knows that it was a member does not try to found a cluster.
         let is_disk_lost = self.turn.joins() && !self.turn.options.is_volatile;
@@ -315,6 +323,7 @@ impl Node {
         }
         self.turn.store.continue_above(heard);
         debug_assert!(self.turn.store.last_batch() >= heard, "the batch number was not advanced");
+        self.is_new_founder = false;
         // Without a record, the node is still joining, and will be refilled if it turns out to be a
         // member.
         if self.turn.placement.record().is_none() || self.turn.copies.has_begun_refill {
@@ -399,6 +408,10 @@ mod tests {
     fn meet(stored: Option<&ClusterRecord>, protocol: u16) -> Node {
         let stored_record = stored.map(wire::encode_record);
         let boot = Boot { stored_record, founding_members: 0, ..Boot::on_empty_disk(info(1)) };
+        meet_after(boot, protocol)
+    }
+
+    fn meet_after(boot: Boot, protocol: u16) -> Node {
         let mut node = Node::new(Now { mono_ms: 1, wall_ms: 1 << 40 }, boot).unwrap();
         let (cluster, info) = (Some(7), info(2));
         node.on_peer_up(&Hello {
@@ -416,6 +429,19 @@ mod tests {
         let remedy = if level == 4 { "upgrade that node" } else { "`moim upgrade finish`" };
         let mut effects = node.turn.effects.iter();
         effects.any(|it| matches!(it, Effect::Disconnect(_, why) if why.contains(remedy)))
+    }
+
+    #[test]
+    fn a_new_founder_that_missed_the_first_record_does_not_refill() {
+        for (is_new, founding_members, version, refills) in
+            [(true, 2, 1, false), (false, 2, 1, true), (true, 0, 1, true), (true, 2, 2, true)]
+        {
+            let boot = Boot { is_new, founding_members, ..Boot::on_empty_disk(info(1)) };
+            let mut node = meet_after(boot, PROTOCOL);
+            node.on_record(NodeId(2), ClusterRecord { version, ..record(4) });
+            assert_eq!(node.turn.copies.has_begun_refill, refills);
+            assert_eq!(node.turn.copies.rejoin_check.is_some(), !refills);
+        }
     }
 
     #[test]
