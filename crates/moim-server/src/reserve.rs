@@ -77,7 +77,8 @@ fn can_spare(space: Space, limit_percent: u8) -> bool {
     let bytes = total_bytes(space);
     let left = Space { available_bytes: space.available_bytes.saturating_sub(bytes), ..space };
     let factor = if left.is_low(limit_percent, true) { AMPLE_FACTOR } else { TAKE_FACTOR };
-    bytes > 0 && space.available_bytes >= factor * bytes
+    let crosses_limit = left.is_low(limit_percent, false) && !space.is_low(limit_percent, false);
+    bytes > 0 && !crosses_limit && space.available_bytes >= factor * bytes
 }
 
 fn allocate(directory: &Path, bytes: u64) -> io::Result<OwnedFd> {
@@ -99,6 +100,7 @@ mod tests {
         let free = |available_bytes| Space { size_bytes: 1 << 40, available_bytes };
         assert!(can_spare(free(1 << 30), 90));
         assert!(!can_spare(free(1 << 29), 90));
+        assert!(!can_spare(free((1 << 40) / 10 + BYTES_MAX / 2), 90), "the disk would become low");
     }
 
     #[test]
