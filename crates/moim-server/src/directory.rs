@@ -159,10 +159,10 @@ impl Directory {
                 Identity::draw(path, machine, id_prefix)?
             }
         };
-        let is_restored = is_emptied && Format::read(path)?.is_none();
+        let is_restored = is_emptied && Format::read(path)?.is_none_or(|it| it.is_restored);
         if Format::read(path)?.is_none() {
             let disk_format = if has_data { FIRST_DISK_FORMAT } else { BASE_DISK_FORMAT };
-            Format { disk_format, ..Format::default() }.write(path)?;
+            Format { disk_format, is_restored, ..Format::default() }.write(path)?;
         }
         Ok(Self {
             path: path.to_owned(),
@@ -346,11 +346,18 @@ struct Format {
     has_others: bool,
     /// Whether the node has been a member of a cluster with other servers.
     was_member: bool,
+    /// Whether the directory began with a restored identity. An interrupted first start must not forget that.
+    is_restored: bool,
 }
 
 impl Default for Format {
     fn default() -> Self {
-        Self { disk_format: BASE_DISK_FORMAT, has_others: false, was_member: false }
+        Self {
+            disk_format: BASE_DISK_FORMAT,
+            has_others: false,
+            was_member: false,
+            is_restored: false,
+        }
     }
 }
 
@@ -384,6 +391,7 @@ impl Format {
             disk_format,
             has_others: flag("has_others"),
             was_member: flag("was_member"),
+            is_restored: flag("is_restored"),
         }))
     }
 
@@ -397,7 +405,7 @@ impl Format {
     }
 
     fn write(self, directory: &Path) -> Result<(), ServerError> {
-        let Self { disk_format, has_others, was_member } = self;
+        let Self { disk_format, has_others, was_member, is_restored } = self;
         let mut text = format!(
             "# The format of the directory `data`. Moim writes this file; never edit it.\n\
              disk_format = {disk_format}\n"
@@ -407,6 +415,9 @@ impl Format {
         }
         if was_member {
             text.push_str("was_member = true\n");
+        }
+        if is_restored {
+            text.push_str("is_restored = true\n");
         }
         write(directory, FORMAT_FILE, &text)
     }
@@ -465,6 +476,15 @@ mod tests {
 
     fn refused(path: &Path) -> String {
         Directory::open(path).expect_err("must be refused").to_string()
+    }
+
+    #[test]
+    fn a_restored_identity_is_recognised_after_an_interrupted_start() {
+        let root = tempfile::tempdir().unwrap();
+        let is_restored = || Directory::open(root.path()).unwrap().is_restored;
+        assert_eq!([is_restored(), is_restored()], [false; 2]);
+        std::fs::remove_file(root.path().join(FORMAT_FILE)).unwrap();
+        assert_eq!([is_restored(), is_restored()], [true; 2]);
     }
 
     #[test]
