@@ -41,6 +41,19 @@ impl AtomicWrites {
         }
     }
 
+    /// Returns all keys of this coordinator's waiting writes that include `key`, each with the number of its write.
+    pub(super) fn targets_beside(
+        &self,
+        from: NodeId,
+        key: &Bytes,
+    ) -> impl Iterator<Item = (u64, &Target)> {
+        let including = self.waiting.iter().filter(move |(_, atomic)| {
+            matches!(atomic.writes, Writes::Sent { sender: Sender::Coordinator { node, .. }, .. } if node == from)
+                && atomic.writes.targets().any(|it| it.data_key == *key)
+        });
+        including.flat_map(|(&number, atomic)| atomic.writes.targets().map(move |it| (number, it)))
+    }
+
     /// When the oldest atomic write arrived.
     pub(super) fn oldest(&self) -> Option<Hlc> {
         self.waiting.first_key_value().map(|(_, atomic)| atomic.arrived)

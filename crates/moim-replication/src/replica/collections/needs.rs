@@ -89,7 +89,7 @@ impl Replica {
         if let Work::Read { asker, target, .. } = &work
             && asker.node == turn.own()
             && held.and_then(Header::large).is_none_or(|it| !it.is_paged())
-            && self.has_waiting_write_of(asker.node, &target.data_key)
+            && let Some(target) = self.target_of_waiting_write(asker.node, target)
         {
             let (target, limits) = (target.apart(), (asker.until_mono_ms, 0));
             self.await_elements(&target, (Need::Own, Waiter::Work(Box::new(work))), limits, turn);
@@ -118,12 +118,24 @@ impl Replica {
         None
     }
 
-    /// Whether a write of this coordinator waits until its pages are built.
-    fn has_waiting_write_of(&self, node: NodeId, key: &Bytes) -> bool {
-        let mut jobs = self.catch_ups.keys.get(key).into_iter().flat_map(|it| &it.jobs);
-        jobs.any(|job| {
-            matches!((&job.need, &job.waiter), (Need::Join(_), Waiter::Work(work))
-                if matches!(**work, Work::Join { asker, .. } if asker.node == node))
+    /// If this coordinator's write of `read` waits until pages are built, returns the key of those pages.
+    fn target_of_waiting_write<'a>(&'a self, node: NodeId, read: &'a Target) -> Option<&'a Target> {
+        if self.catch_ups.keys.is_empty() {
+            return None;
+        }
+        let waiters = |target: &Target| {
+            let jobs =
+                self.catch_ups.keys.get(&target.data_key).into_iter().flat_map(|it| &it.jobs);
+            jobs.filter(|job| matches!(job.need, Need::Join(_))).map(|job| &job.waiter)
+        };
+        let is_own_write = |waiter: &Waiter| matches!(waiter, Waiter::Work(work) if matches!(**work, Work::Join { asker, .. } if asker.node == node));
+        if waiters(read).any(is_own_write) {
+            return Some(read);
+        }
+        self.atomic_writes.targets_beside(node, &read.data_key).find_map(|(number, target)| {
+            waiters(target)
+                .any(|it| matches!(it, Waiter::Atomic(of, _) if *of == number))
+                .then_some(target)
         })
     }
 
