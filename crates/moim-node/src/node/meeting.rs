@@ -153,6 +153,7 @@ impl Node {
             self.coordinator.delivery_mut().give_up_on(node, &mut self.turn);
             self.channels.give_up_on(node, &mut self.turn);
         }
+        self.fence.send_deferred_wake_ups(&mut self.turn);
         self.channels.on_tick(&mut self.turn);
         self.invalidation.on_tick(&mut self.turn);
         self.turn.peers.judge_majority(&self.turn.info.member.dc);

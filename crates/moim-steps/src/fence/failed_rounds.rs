@@ -18,6 +18,29 @@ use super::round::{Batch, Phase, Refusal, decide};
 /// A deposed leader wakes blocked clients at most once in this many milliseconds, because their retries can depose its successor.
 const RENEWAL_MS: u64 = 500;
 
+/// The wake-up of the blocked clients that a deposed leader owes.
+#[derive(Debug, Default)]
+pub(super) struct Renewal {
+    is_due: bool,
+    earliest_mono_ms: u64,
+}
+
+impl Renewal {
+    pub(super) fn advance(&mut self, turn: &mut Turn) {
+        if self.take(turn.now.mono_ms) {
+            turn.queue_fence(FenceTask::RenewWakeUps);
+        }
+    }
+
+    fn take(&mut self, mono_ms: u64) -> bool {
+        let is_ready = self.is_due && self.earliest_mono_ms <= mono_ms;
+        if is_ready {
+            *self = Self { is_due: false, earliest_mono_ms: mono_ms + RENEWAL_MS };
+        }
+        is_ready
+    }
+}
+
 /// A leader resigns if a round outlasts its steps by this many request timeouts.
 pub(super) const ROUND_TIMEOUTS_MAX: u64 = 2;
 
@@ -253,12 +276,9 @@ impl FencedGroup {
         let current = lead.phase.batch().into_iter().flat_map(|batch| batch.steps.iter().copied());
         let steps: Vec<OpId> = current.chain(lead.proposals.iter().map(|step| step.op)).collect();
         decide(&steps, &deposed(), cx.turn);
-        if failure.is_none()
-            && lead.since_mono_ms.is_some()
-            && cx.shared.renewal_mono_ms <= cx.turn.now.mono_ms
-        {
-            cx.shared.renewal_mono_ms = cx.turn.now.mono_ms + RENEWAL_MS;
-            cx.turn.queue_fence(FenceTask::RenewWakeUps);
+        if failure.is_none() && lead.since_mono_ms.is_some() {
+            cx.shared.renewal.is_due = true;
+            cx.shared.renewal.advance(cx.turn);
         }
     }
 }
@@ -266,4 +286,20 @@ impl FencedGroup {
 /// The fate of a step whose ballot has ended. No client sees it, because the leader has answered them all.
 pub(super) fn deposed() -> Decision {
     Decision::Failed(Outcome::Failed(Failure::NotReady(NotReady::Stopping)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_wake_up_is_delayed_and_not_dropped() {
+        let mut renewal = Renewal { is_due: true, ..Renewal::default() };
+        assert!(renewal.take(0));
+        renewal.is_due = true;
+        assert_eq!(
+            [1, RENEWAL_MS, 9 * RENEWAL_MS].map(|at| renewal.take(at)),
+            [false, true, false]
+        );
+    }
 }

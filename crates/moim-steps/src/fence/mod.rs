@@ -107,8 +107,7 @@ struct Shared {
     highest_round: u64,
     /// The serial number of the last vote or recovery.
     last_serial: u64,
-    /// The earliest time at which a deposed leader wakes the blocked clients again.
-    renewal_mono_ms: u64,
+    renewal: failed_rounds::Renewal,
     /// The groups whose leaders may start a round at the end of the turn.
     ready: Vec<GroupId>,
     /// The groups with a vote that reads must wait for.
@@ -239,6 +238,11 @@ impl Fence {
     pub fn on_tick(&mut self, turn: &mut Turn) {
         self.tick_mono_ms.take_if(|at_ms| *at_ms <= turn.now.mono_ms);
         self.watch_groups(turn);
+    }
+
+    /// Wakes the blocked clients if a deposed leader has had to put that off.
+    pub fn send_deferred_wake_ups(&mut self, turn: &mut Turn) {
+        self.shared.renewal.advance(turn);
     }
 
     /// Continues the groups that wait for an answer or for a time. Also called when a peer is lost.
