@@ -14,7 +14,7 @@ about 10 %, while throughput can vary by a factor of two.
     make bench ARGS="--document"                   write the figures into docs/performance.md
     make bench ARGS="--beside PROGRAM"             instead: beside another program of Moim, such as the last release
     make bench ARGS="--failures"                   instead: one server fails, beside Valkey and Cassandra: 15 minutes, as root
-    make bench ARGS="--regions"                    instead: sessions in two data centres: two minutes
+    make bench ARGS="--regions"                    instead: sessions in two data centres: five minutes
     make bench ARGS="--ycsb"                       instead: YCSB beside Cassandra, Kvrocks and Valkey: 15 minutes
     make bench ARGS="--sessions"                   instead: disk writes of sessions, and a check of `moim plan`: five minutes
     make bench ARGS="--misses"                     instead: GETs of more data than the object cache holds

@@ -1,4 +1,5 @@
 """Two data centres of three servers, with one namespace for each configuration."""
+import json
 import os
 import subprocess
 from typing import Any
@@ -31,6 +32,7 @@ class Cluster:
         self.child = processes.start([binary, "dev", "--data", self.data, "--dcs", "2", f"--delay={ROUND_TRIP_MS}ms",
                                       f"--base-port={self.base_port}"], self.data + ".log")
         self.await_ready()
+        self.dev("wait")
         for name, level in LEVELS.items():
             self.run("namespace", "create", name, "--for", "sessions", f"r={level}", f"w={level}",
                      "--addr", self.http(1))
@@ -48,10 +50,14 @@ class Cluster:
     def dev(self, *arguments: object) -> None:
         self.run("dev", *map(str, arguments), "--data", self.data)
 
+    def is_ready(self, node: int) -> bool:
+        fetch(f"http://{self.http(node)}/readyz")
+        members = json.loads(fetch(f"http://{self.http(node)}/v1/nodes"))["nodes"]
+        return [member["state"] for member in members] == ["up"] * len(NODES)
+
     def await_ready(self) -> None:
-        until("all servers ready", lambda: all(fetch(f"http://{self.http(node)}/readyz") is not None for node in NODES),
-              [self.child])
-        self.dev("wait")
+        """Waits until all servers are connected. They may still be repairing each other."""
+        until("all servers ready", lambda: all(map(self.is_ready, NODES)), [self.child])
 
     def client(self, namespace: str, node: int) -> Any:
         """Returns a connected redis-py client that does not retry."""

@@ -1,6 +1,6 @@
 """Measures sessions in two data centres that are 100 ms apart: at local levels, and with a majority across both.
 
-The run takes about two minutes. The result of each stage is saved, so an interrupted run resumes.
+The run takes about five minutes. The result of each stage is saved, so an interrupted run resumes.
 """
 import statistics
 import sys
@@ -45,6 +45,8 @@ def column(stages: dict[str, dict[str, Any]]) -> dict[str, str]:
         found = stages[stage]
         cells[f"{label}: later saves that fail in B"] = f"{found['failed']} of {found['later']}"
         cells[f"{label}: its sessions that B lacks"] = f"{found['missing']} of {found['acknowledged']}"
+        repair = f"over {outage.REPAIR_S}" if found["repair_s"] is None else f"{found['repair_s']:.0f}"
+        cells[f"{label}: time until B has them after A returns, s"] = repair
         cells[f"{label}: lost after A returns"] = str(found["lost"])
     return cells
 

@@ -1,4 +1,5 @@
 """Kills the first data centre while clients save sessions in both, and looks for the acknowledged sessions."""
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -11,6 +12,7 @@ from regions.healthy import SESSION, TTL_S
 INTERVAL_S = 0.03
 BEFORE_S, CUT_S, AFTER_S = 2, 3, 6
 BATCH_KEYS = 100
+REPAIR_S, POLL_S = 1200, 5
 
 
 @dataclass
@@ -48,6 +50,17 @@ def missing(cluster: Cluster, namespace: str, keys: list[str], level: str) -> in
     return len(keys)
 
 
+def repair_s(cluster: Cluster, namespace: str, keys: list[str]) -> float | None:
+    """Returns the time until the second data centre has all sessions by itself, or None after `REPAIR_S`."""
+    began_s = time.monotonic()
+    while (waited_s := time.monotonic() - began_s) < REPAIR_S:
+        if not (count := missing(cluster, namespace, keys, "LOCAL_QUORUM")):
+            return waited_s
+        print(f"bench: {waited_s:.0f} s: the repair has {count} sessions left", file=sys.stderr)
+        time.sleep(POLL_S)
+    return None
+
+
 def measure(cluster: Cluster, is_cut_first: bool) -> dict[str, dict[str, Any]]:
     stop = threading.Event()
     with ThreadPoolExecutor(len(LEVELS) * len(NODES)) as pool:
@@ -63,7 +76,7 @@ def measure(cluster: Cluster, is_cut_first: bool) -> dict[str, dict[str, Any]]:
             time.sleep(AFTER_S)
         finally:
             stop.set()
-    found = {}
+    found: dict[str, dict[str, Any]] = {}
     keys = {}
     for namespace in LEVELS:
         keys[namespace] = [it.key for node in FIRST for it in running[namespace, node].result() if it.is_acknowledged]
@@ -75,5 +88,6 @@ def measure(cluster: Cluster, is_cut_first: bool) -> dict[str, dict[str, Any]]:
     cluster.dev("start", *FIRST)
     cluster.await_ready()
     for namespace in LEVELS:
+        found[namespace]["repair_s"] = repair_s(cluster, namespace, keys[namespace])
         found[namespace]["lost"] = missing(cluster, namespace, keys[namespace], "ALL")
     return found

@@ -2,7 +2,7 @@
 //!
 //! The wait is over when all of this holds for every running node:
 //!
-//! - It has started, and has no request in progress.
+//! - It has started, and has no request or repair in progress.
 //! - It is connected to exactly the nodes that it can reach.
 //! - It regards those nodes as alive, and the nodes whose heartbeats cannot arrive as down.
 //! - It holds no hint and no write retry for a node that it can reach.
@@ -67,7 +67,7 @@ fn check(home: &Home, network: &Network, number: u16) -> Result<(), String> {
     let status: document::Status = node.get("/v1/status").map_err(failed)?;
     let locals = status.shards.iter().map(|shard| &shard.local).chain([&status.local]);
     if locals.map(|local| local.operations).sum::<u64>() > 0 {
-        return Err(format!("node {number} has requests in progress"));
+        return Err(format!("node {number} has requests or repairs in progress"));
     }
     let Nodes { nodes } = node.get("/v1/nodes").map_err(failed)?;
     let heard = network.heard_by(number);
