@@ -274,15 +274,25 @@ impl FailureFlags {
 fn too_much(model: &Model, resource: Resource) -> Trouble {
     let log = amount::show_bytes(model.usage(model.servers_max()).log_bytes);
     let remedy = match resource {
-        Resource::Processors => "take machines with more cores (--cores), or several clusters: a cluster has at most 1,000 nodes, and \
-                each node uses one core".to_owned(),
+        Resource::Processors => {
+            let limit = "a cluster has at most 1,000 nodes, and each node uses one core";
+            if let Some((clusters, servers)) = model.divided() {
+                return Trouble::failed(format!(
+                    "{} servers are needed, but {limit}: divide the keys among {clusters} clusters of {servers} servers",
+                    clusters * servers
+                ));
+            }
+            format!("raise --cores-used, or plan for a part of the load; {limit}")
+        }
         Resource::Memory => {
             "take machines with more memory (--memory), or hold less in it (--in-memory)".to_owned()
         }
         Resource::Disk => {
             format!("take larger disks (--disk); the commit log alone takes {log} on each")
         }
-        Resource::DiskWrites => "take disks that can write more (--disk, --disk-wear, --disk-speed)".to_owned(),
+        Resource::DiskWrites => {
+            "take disks that can write more (--disk, --disk-wear, --disk-speed)".to_owned()
+        }
         Resource::Copies => "take fewer copies (--copies)".to_owned(),
     };
     Trouble::failed(format!("{} of these machines are not enough: {remedy}", model.servers_max()))
@@ -352,6 +362,16 @@ mod tests {
                 assert!((1.7..2.2).contains(&ratio), "{ratio} with {disk}{kind}");
             }
         }
+    }
+
+    #[test]
+    fn a_load_that_exceeds_one_cluster_is_divided() {
+        let load = |millions| plan(&format!("--keys {millions}M --reads {millions}M --cores 16"));
+        let largest = (1..100).take_while(|&it| load(it).is_ok()).last().unwrap();
+        let servers = load(largest).unwrap().servers_needed;
+        let error = load(2 * largest).unwrap_err();
+        assert!(error.starts_with(&format!("{} servers are needed", 2 * servers)), "{error}");
+        assert!(error.ends_with(&format!("2 clusters of {servers} servers")), "{error}");
     }
 
     #[test]

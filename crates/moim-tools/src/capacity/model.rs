@@ -17,6 +17,9 @@ pub(super) const SERVERS_MAX: u32 = 1_000;
 const SHARDS_MAX: f64 = 100.0;
 const NODES_MAX: u32 = 1_000;
 
+/// The most clusters among which the planner divides a load.
+const CLUSTERS_MAX: u32 = 100;
+
 /// The disk overhead of a copy, for its header, index and filter. Tables with 20,000 incompressible pairs of 2,068
 /// bytes took 2,178 bytes per pair (`moim_storage_tables_bytes`).
 pub(super) const DISK_BYTES_BESIDES: f64 = 110.0;
@@ -194,6 +197,19 @@ impl Model {
             }
         }
         Err(lacking)
+    }
+
+    /// Returns the fewest equal clusters that can share the keys and the load, and the servers of each.
+    pub(super) fn divided(&self) -> Option<(u32, u32)> {
+        (2..=CLUSTERS_MAX).find_map(|clusters| {
+            let mut part = self.clone();
+            let Workload { reads_per_second, writes_per_second, data, .. } = &mut part.workload;
+            let (Data::Keys(size) | Data::UsedBytes(size)) = data;
+            for amount in [reads_per_second, writes_per_second, size, &mut part.grows_by_bytes] {
+                *amount /= f64::from(clusters);
+            }
+            Some((clusters, part.least().ok()?.0))
+        })
     }
 
     /// Returns the resource usage with this number of servers in each data centre.
