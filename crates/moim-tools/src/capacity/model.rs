@@ -199,9 +199,9 @@ impl Model {
         Err(lacking)
     }
 
-    /// Returns the fewest equal clusters that can share the keys and the load, and the servers of each.
+    /// Divides the keys and the load among a few equal clusters. Returns their number, and the servers of each.
     pub(super) fn divided(&self) -> Option<(u32, u32)> {
-        (2..=CLUSTERS_MAX).find_map(|clusters| {
+        let divisions = (2..=CLUSTERS_MAX).filter_map(|clusters| {
             let mut part = self.clone();
             let Workload { reads_per_second, writes_per_second, data, .. } = &mut part.workload;
             let (Data::Keys(size) | Data::UsedBytes(size)) = data;
@@ -209,7 +209,9 @@ impl Model {
                 *amount /= f64::from(clusters);
             }
             Some((clusters, part.least().ok()?.0))
-        })
+        });
+        // The first division can be so near the limit on nodes that many cores stay unused.
+        divisions.take(2).min_by_key(|&(clusters, servers)| clusters * servers)
     }
 
     /// Returns the resource usage with this number of servers in each data centre.

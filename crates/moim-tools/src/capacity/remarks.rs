@@ -18,6 +18,9 @@ const NODES_TESTED_MAX: f64 = 300.0;
 /// The largest cluster among the loads to which the prices are fitted.
 const NODES_MEASURED_MAX: f64 = 9.0;
 
+/// The prices are those of small values, and say little above this size.
+const PAIR_BYTES_PRICED_MAX: f64 = 10_000.0;
+
 /// Whether a planned node has at most the work of a simulated one.
 pub(super) fn is_like(simulated: &Simulated, model: &Model, usage: &Usage) -> bool {
     let workload = &model.workload;
@@ -137,6 +140,20 @@ impl Answer {
             "calculated",
             "everything else, from these figures and the assumed failures".to_owned(),
         ));
+        if self.usage.cores < self.model.machine.cores
+            && let Some((clusters, servers)) = self.model.divided()
+            && clusters * servers < self.servers_needed
+        {
+            let text = format!(
+                "the limit of 1,000 nodes leaves cores unused; {clusters} clusters of {servers} servers are enough"
+            );
+            rows.push(("calculated", text));
+        }
+        if rate > 0.0 && workload.pair_bytes > PAIR_BYTES_PRICED_MAX {
+            let text =
+                "values of this size; the plan ignores the limits of the network and of disk reads";
+            rows.push(("untested", text.to_owned()));
+        }
         if self.usage.cores > 2.0 {
             rows.push((
                 "untested",
