@@ -207,7 +207,7 @@ def details(costs: Costs) -> str:
 
 
 def documented(costs: Costs) -> Costs:
-    """Omits the loads that other tables of the page have. `moim plan` takes its prices for hashes from the remaining rows."""
+    """Omits the loads that other tables of the page have."""
     return {(name, store): rounds for (name, store), rounds in costs.items() if name in ("HSET", "HGETALL") or "large" in name}
 
 

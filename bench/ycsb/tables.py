@@ -32,8 +32,9 @@ def cpu_us(run: dict[str, Any] | None) -> str:
 def cells(runs: Runs, name: str, store: str) -> list[str]:
     run = runs[name, store]
     ratio = "" if store == "moim" else report.ratio(cpu_us(runs.get((name, "moim"))), cpu_us(run))
-    return [cpu_us(run), ratio, report.number(run["succeeded"] / run["seconds"], 0), report.number(run["p99_ms"]),
-            report.number(run["failed"], 0)]
+    # A last request that waits for its timeout prolongs the run, but no client sends during that time.
+    rate = run["succeeded"] / run["shape"]["seconds"]
+    return [cpu_us(run), ratio, report.number(rate, 0), report.number(run["p99_ms"]), report.number(run["failed"], 0)]
 
 
 def compiler_note(runs: Runs, names: list[str]) -> str:

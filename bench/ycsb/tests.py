@@ -24,7 +24,7 @@ def record(store: str, cpu_s: float, **changed: object) -> dict[str, Any]:
 
 class Accounting(unittest.TestCase):
     def test_a_ratio_follows_from_its_rows_and_failures_are_not_throughput(self) -> None:
-        runs = tables.latest([record("moim", 0.1004), record("valkey", 0.0196, failed=500)], SHAPE)
+        runs = tables.latest([record("moim", 0.1004), record("valkey", 0.0196, failed=500, seconds=12)], SHAPE)
         self.assertEqual(tables.cells(runs, "A", "valkey"), ["20", "5.00", "500", "3.0", "500"])
 
     def test_a_store_can_be_reported_without_moim(self) -> None:
