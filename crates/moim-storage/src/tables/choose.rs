@@ -45,7 +45,7 @@ const DOWN_FACTOR_IDLE: u64 = 64;
 const ERASED_PART: u64 = 8;
 
 /// The fraction while writers are idle. No other compaction then frees the partitions that a joining node has taken.
-const ERASED_PART_IDLE: u64 = 32;
+const ERASED_PART_IDLE: u64 = 64;
 
 /// The fraction while the disk is short of space.
 const ERASED_PART_SHORT: u64 = 64;
