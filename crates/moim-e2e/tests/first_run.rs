@@ -164,7 +164,9 @@ fn a_fresh_clone_builds_passes_and_installs_without_a_cpp_compiler() -> Result<(
     in_clone("target/dev-release/moim dev stop")?;
     in_clone("make test")?;
     in_clone("cargo install --locked --root ../a --path crates/moim && ../a/bin/moim version")?;
-    in_clone("cargo install --locked --root ../b --git file://$PWD moim && ../b/bin/moim version")?;
+    // Both installations use the same compiled dependencies.
+    in_clone("cargo install --locked --root ../b --target-dir target --git file://$PWD moim")?;
+    in_clone("../b/bin/moim version")?;
     Ok(())
 }
 

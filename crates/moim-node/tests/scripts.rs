@@ -250,7 +250,6 @@ impl World {
             stored_leftovers: stored(moim_protocol::keyspace::META_LEFTOVERS),
             stored_former_record: stored(moim_protocol::keyspace::META_FORMER_RECORD),
             founding_members,
-            is_new: false,
             partitions: PartitionCount::new(256).expect("a power of two"),
             namespaces: machine.namespaces.clone(),
             options: self.options.clone(),

@@ -51,8 +51,6 @@ pub struct Boot {
     /// Without a stored record, the number of founders including this node, or 0 to join an
     /// existing cluster.
     pub founding_members: usize,
-    /// Whether the server knows that this node has never stored a record. A missing record is then no sign of a lost disk.
-    pub is_new: bool,
     /// The number of partitions to use if this node founds a cluster.
     pub partitions: PartitionCount,
     /// The configured namespace policies.
@@ -88,7 +86,6 @@ impl Boot {
             pages: Arc::new(VolumeRows::default()),
             stored_former_record: None,
             founding_members: 1,
-            is_new: false,
             partitions: PartitionCount::DEFAULT,
             namespaces: Namespaces::default(),
             options: Options::default(),

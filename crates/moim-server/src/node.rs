@@ -203,11 +203,6 @@ fn boot(
         stored_leftovers: engine.get(Family::Meta, keyspace::META_LEFTOVERS)?,
         stored_former_record: engine.get(Family::Meta, keyspace::META_FORMER_RECORD)?,
         founding_members: if may_found { config.node.founding_members() } else { 0 },
-        // A single server never notes its membership. Without synced writes, a record can be lost before that note.
-        is_new: may_found
-            && config.node.has_others()
-            && config.node.engine == EngineKind::Lsm
-            && config.node.durability == DurabilityKind::Sync,
         partitions,
         namespaces,
         options: Options { max_clock_skew_ms, ..options(config) },

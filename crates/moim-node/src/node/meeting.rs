@@ -11,7 +11,6 @@ use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::{keyspace, wire};
 use moim_replication::stability::Stability;
-use moim_state::completeness::RejoinCheck;
 use moim_state::founding::FoundingStep;
 use moim_state::turn::{KeptRecord, Timer, Turn};
 use moim_storage::{Family, Write};
@@ -246,15 +245,8 @@ impl Node {
         let batch = self.turn.store.write(Write::Put { family: Family::Meta, key, value });
         // This node had no record, but the running cluster lists it as an owner. It has lost its
         // disk. Only the first record can come from a founding that is still in progress.
-        let mut is_running = (record.version > 1 && self.turn.keeps(Safeguard::WipedRecord))
+        let is_running = (record.version > 1 && self.turn.keeps(Safeguard::WipedRecord))
             || self.turn.peers.has_member_of(record.cluster);
-        if is_running && self.is_new_founder && record.version == 1 {
-            // The founding was interrupted. Founders that all refilled would wait for each other forever. Like any disk, this
-            // one can be an old copy.
-            is_running = false;
-            self.turn.copies.rejoin_check =
-                RejoinCheck::new(self.turn.own(), Some(&record), self.turn.now.mono_ms);
-        }
         let was_member = record.is_in_force(self.turn.own()) && is_running;
         // A node that knows that it was a member does not try to found a cluster.
         let is_disk_lost = self.turn.joins() && !self.turn.options.is_volatile;
@@ -324,7 +316,6 @@ impl Node {
         }
         self.turn.store.continue_above(heard);
         debug_assert!(self.turn.store.last_batch() >= heard, "the batch number was not advanced");
-        self.is_new_founder = false;
         // Without a record, the node is still joining, and will be refilled if it turns out to be a
         // member.
         if self.turn.placement.record().is_none() || self.turn.copies.has_begun_refill {
@@ -432,17 +423,13 @@ mod tests {
         effects.any(|it| matches!(it, Effect::Disconnect(_, why) if why.contains(remedy)))
     }
 
+    /// The founder's disk can be a snapshot from before the founding, and the cluster can still have its first record.
     #[test]
-    fn a_new_founder_that_missed_the_first_record_does_not_refill() {
-        for (is_new, founding_members, version, refills) in
-            [(true, 2, 1, false), (false, 2, 1, true), (true, 0, 1, true), (true, 2, 2, true)]
-        {
-            let boot = Boot { is_new, founding_members, ..Boot::on_empty_disk(info(1)) };
-            let mut node = meet_after(boot, PROTOCOL);
-            node.on_record(NodeId(2), ClusterRecord { version, ..record(4) });
-            assert_eq!(node.turn.copies.has_begun_refill, refills);
-            assert_eq!(node.turn.copies.rejoin_check.is_some(), !refills);
-        }
+    fn a_founder_that_gets_the_first_record_from_a_running_member_refills() {
+        let boot = Boot { founding_members: 2, ..Boot::on_empty_disk(info(1)) };
+        let mut node = meet_after(boot, PROTOCOL);
+        node.on_record(NodeId(2), ClusterRecord { version: 1, ..record(4) });
+        assert!(node.turn.copies.has_begun_refill);
     }
 
     #[test]

@@ -114,8 +114,6 @@ pub struct Node {
     early: Vec<(NodeId, Message)>,
     /// Members whose addresses changed while a newer record was being written to disk.
     moved_early: Vec<MemberInfo>,
-    /// Whether this node is a founder that has never had a record, and so cannot have lost any write or vote.
-    is_new_founder: bool,
     /// Whether this turn may have lost or found a peer.
     may_have_other_links: bool,
 }
@@ -149,7 +147,6 @@ impl Node {
             kept_level: FeatureLevel::BASE,
             early: Vec::new(),
             moved_early: Vec::new(),
-            is_new_founder: boot.is_new && boot.founding_members > 0,
             may_have_other_links: false,
             turn: Turn::new(now, boot)?,
         };

@@ -172,7 +172,6 @@ impl Cluster {
             stored_leftovers: meta(META_LEFTOVERS),
             stored_former_record: None,
             founding_members: NODES,
-            is_new: false,
             partitions: PartitionCount::new(256).expect("a power of two"),
             namespaces,
             options: Options::default(),

@@ -330,7 +330,6 @@ impl Server {
             stored_leftovers: self.disk.get(Family::Meta, META_LEFTOVERS),
             stored_former_record: self.disk.get(Family::Meta, META_FORMER_RECORD),
             founding_members: if self.part == Part::Founder { common.nodes } else { 0 },
-            is_new: self.starts == 1,
             partitions: common.partitions(),
             namespaces: common.namespaces.clone(),
             options: common.options_of(self.id()),

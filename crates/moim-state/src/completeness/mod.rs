@@ -39,7 +39,7 @@ pub(crate) use comparisons::Comparisons;
 use inherited::Inherited;
 pub use progress::{Progress, Track};
 pub use refill::Refill;
-pub use rejoin::RejoinCheck;
+pub(crate) use rejoin::RejoinCheck;
 
 use moim_protocol::exchange::RUN_PARTITIONS;
 use moim_protocol::keyspace;

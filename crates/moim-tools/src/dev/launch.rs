@@ -11,7 +11,7 @@ use moim_api::document::Problem;
 
 use super::plan::Plan;
 use super::process::{Process, Seen};
-use super::state::Home;
+use super::state::{Home, State};
 use crate::client::node::{Call, Node};
 use crate::ending::Trouble;
 use crate::print::{self, Progress};
@@ -21,6 +21,9 @@ const LOOK: Duration = Duration::from_millis(100);
 
 /// The timeout of that request.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
+
+/// How long a stop waits for a founding to end.
+const FOUNDING_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Lines of a log that are shown when a node ends.
 const TAIL_LINES: usize = 12;
@@ -135,6 +138,26 @@ pub(super) fn wait_until_ready(
         if began.elapsed() > patience {
             return Err(late(home, *number, reason, patience));
         }
+        std::thread::sleep(LOOK);
+    }
+}
+
+/// Lets a running founding end before the nodes are stopped, unless `hurry` returns true.
+///
+/// A founder that stops without the first record looks like a member with an old disk. Two such founders would need a forced
+/// recovery at the next start.
+pub(super) fn wait_for_founding(state: &State, mut hurry: impl FnMut() -> bool) {
+    let may_be_founding = |number| match ask(&state.plan, number) {
+        Answer::Silent => true,
+        Answer::Waits(reason) => reason.contains("founding members"),
+        Answer::Ready | Answer::CutOff(_) => false,
+    };
+    let began = Instant::now();
+    while state.plan.numbers().all(|number| state.look(number) == Seen::Running)
+        && state.plan.numbers().any(may_be_founding)
+        && began.elapsed() < FOUNDING_PATIENCE
+        && !hurry()
+    {
         std::thread::sleep(LOOK);
     }
 }

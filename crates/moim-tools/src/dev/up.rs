@@ -9,7 +9,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use super::Wishes;
-use super::launch::{Launched, launch, wait_until_ready};
+use super::launch::{Launched, launch, wait_for_founding, wait_until_ready};
 use super::members;
 use super::plan::Plan;
 use super::process::Seen;
@@ -215,6 +215,7 @@ pub(super) fn stop(home: &Home, hurry: impl FnMut() -> bool) -> Ended {
 
 /// Sends SIGTERM to all processes, and kills those that do not exit. Returns the killed nodes.
 fn stop_processes(state: &State, mut hurry: impl FnMut() -> bool) -> Result<Vec<u16>, Trouble> {
+    wait_for_founding(state, &mut hurry);
     for process in state.processes.values() {
         process.send(Signal::TERM)?;
         // A paused process handles the signal only after it resumes.
