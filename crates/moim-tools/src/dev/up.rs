@@ -215,6 +215,12 @@ pub(super) fn stop(home: &Home, hurry: impl FnMut() -> bool) -> Ended {
 
 /// Sends SIGTERM to all processes, and kills those that do not exit. Returns the killed nodes.
 fn stop_processes(state: &State, mut hurry: impl FnMut() -> bool) -> Result<Vec<u16>, Trouble> {
+    // A signal is reported only once, but ends both waits.
+    let mut is_hurried = false;
+    let mut hurry = || {
+        is_hurried = is_hurried || hurry();
+        is_hurried
+    };
     wait_for_founding(state, &mut hurry);
     for process in state.processes.values() {
         process.send(Signal::TERM)?;
