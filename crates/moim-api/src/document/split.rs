@@ -48,7 +48,7 @@ impl InSplit {
     pub fn explanation(self) -> &'static str {
         match self {
             Self::BothSides => {
-                "both sides keep writing, and merge later. A job or a lock can then be given out twice."
+                "both sides keep writing if they have enough servers, by default two. They merge later. A job or a lock can then be given out twice."
             }
             Self::EachDataCentre => {
                 "each data centre keeps writing. They always merge, so a job or a lock can be given out twice even without a split."
