@@ -40,6 +40,32 @@ fn each_preset_serves_and_explains_its_guarantees() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn only_one_of_two_concurrent_creations_succeeds() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    for (server, rival) in [(1, "cache"), (2, "cache"), (1, "queue"), (2, "queue")] {
+        let (name, address) = (format!("{rival}{server}"), cluster.addresses(server).http);
+        let script = format!(
+            "moim namespace create {name} --for sessions && echo first-has-won &
+             moim namespace create {name} --for {rival} --addr {address} && echo rival-has-won
+             wait"
+        );
+        let output = cluster.shell(1, &script)?.output();
+        ensure!(output.matches("has-won").count() == 1, "{output}");
+        ensure!(output.contains("already exists"), "{output}");
+        // A creation that is still queued would be decided with these changes.
+        for server in [1, 2] {
+            cluster
+                .shell(server, &format!("moim namespace create {name}-{server}"))?
+                .successful()?;
+        }
+        let policy = cluster.json(3, &format!("/v1/namespaces/{name}"))?;
+        ensure!(policy["sloppy"] == output.contains("first-has-won"), "{policy}: {output}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn only_one_data_centre_gives_out_a_job_or_a_lock() -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();

@@ -4,7 +4,7 @@ use std::slice;
 
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
-use hyper::{Method, StatusCode};
+use hyper::{Method, StatusCode, header};
 use moim_commands::database_number;
 use moim_protocol::NodeApi;
 use moim_protocol::api::Intent;
@@ -23,8 +23,8 @@ use super::operation::{no_such_namespace, unexpected};
 use super::percent::{self, Plus};
 use super::problem::{Kind, Refusal};
 use super::query::Query;
-use super::reply::{self, HttpResult};
-use super::ring_change::agree_on;
+use super::reply::{self, HttpReply, HttpResult};
+use super::ring_change::{agree_on, has_begun, propose_until};
 use super::site::Site;
 use super::value::bad_path;
 use super::{body, document};
@@ -74,7 +74,8 @@ pub(super) async fn one(
     let known: &[&str] = if is_change { &["dry_run", "force"] } else { &[] };
     let mode = Mode::of(&Query::parse(request.uri.query(), known)?)?;
     if request.method == Method::PUT {
-        return put(site, &name, mode, body).await;
+        let only_creates = request.headers.get(header::IF_NONE_MATCH).is_some_and(|it| it == "*");
+        return put(site, &name, mode, only_creates, body).await;
     }
     let found = site.context.handle.view(|node| node.namespaces().by_name(&name).cloned());
     let found = found.ok_or_else(|| no_such_namespace(&name))?;
@@ -91,9 +92,47 @@ pub(super) async fn one(
 }
 
 /// Creates or changes a namespace. Settings that the request omits keep their values.
-async fn put(site: &Site, name: &str, mode: Mode, body: &mut Incoming) -> HttpResult {
+async fn put(
+    site: &Site,
+    name: &str,
+    mode: Mode,
+    only_creates: bool,
+    body: &mut Incoming,
+) -> HttpResult {
     check_name(name).map_err(|what| Kind::BadRequest.because(what))?;
-    let mut settings = settings(site, name, body).await?;
+    let settings = settings(site, name, body).await?;
+    loop {
+        if only_creates && site.context.handle.view(|node| exists(node, name)) {
+            return Err(Kind::ConditionFailed.because(format!(
+                "namespace '{name}' already exists: change it with `moim namespace set`"
+            )));
+        }
+        if let Some(reply) = define(site, name, mode, settings.clone()).await? {
+            return Ok(reply);
+        }
+    }
+}
+
+fn exists(node: &dyn NodeApi, name: &str) -> bool {
+    node.namespaces().by_name(name).is_some()
+}
+
+/// Returns false if another request has created the namespace first.
+async fn create(site: &Site, name: &str, define: &Change) -> Result<bool, Refusal> {
+    if site.context.handle.view(|node| exists(node, name)) {
+        return Ok(false);
+    }
+    propose_until(site, define, Kind::NamespaceRefused, |node| exists(node, name)).await?;
+    Ok(site.context.handle.view(|node| has_begun(node, define)))
+}
+
+/// Applies the settings. Returns `None` if another request has created the namespace in the meantime.
+async fn define(
+    site: &Site,
+    name: &str,
+    mode: Mode,
+    mut settings: toml::Table,
+) -> Result<Option<HttpReply>, Refusal> {
     let client_eviction = settings.remove("client_eviction").map(parse_eviction).transpose()?;
     let (known, policy, usual) = site.context.handle.view(|node| {
         let version = node.record().map_or(0, |record| record.version) + 1;
@@ -129,7 +168,7 @@ async fn put(site: &Site, name: &str, mode: Mode, body: &mut Incoming) -> HttpRe
         check(site, slice::from_ref(&define), mode.force, Kind::NamespaceRefused).await?
     };
     if mode.dry_run {
-        return Ok(reply::json(&plan));
+        return Ok(Some(reply::json(&plan)));
     }
     let switches =
         known.as_ref().is_some_and(|it| (it.slots, wanted.slots) == (Slots::ByKey, Slots::One));
@@ -139,7 +178,11 @@ async fn put(site: &Site, name: &str, mode: Mode, body: &mut Incoming) -> HttpRe
     let is_done = |known: &Namespace| {
         *known == wanted || (switches && Namespace { slots: Slots::One, ..known.clone() } == wanted)
     };
-    if !known.as_ref().is_some_and(is_done) {
+    if known.is_none() {
+        if !create(site, name, &define).await? {
+            return Ok(None);
+        }
+    } else if !known.as_ref().is_some_and(is_done) {
         agree_on(site, define, Kind::NamespaceRefused).await?;
     }
     if settings.contains_key("when_full") && !wanted.evicts() {
@@ -150,7 +193,8 @@ async fn put(site: &Site, name: &str, mode: Mode, body: &mut Incoming) -> HttpRe
     let id = wanted.id();
     let defined = site.context.handle.view(|node| node.namespaces().get(id).map(describe));
     let namespace = defined.unwrap_or_else(|| describe(&wanted));
-    Ok(reply::json_with(status, &document::ChangedNamespace { namespace, warnings: plan.warnings }))
+    let changed = document::ChangedNamespace { namespace, warnings: plan.warnings };
+    Ok(Some(reply::json_with(status, &changed)))
 }
 
 /// Rejects a new name that would make the database number of another namespace ambiguous.

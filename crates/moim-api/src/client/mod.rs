@@ -75,6 +75,8 @@ pub struct Call<'a> {
     pub has_deadline: bool,
     /// Whether to send the header [`PARTS_HEADER`](crate::record::PARTS_HEADER).
     pub accepts_parts: bool,
+    /// Whether to send `If-None-Match: *`.
+    pub only_creates: bool,
     /// The body.
     pub body: Vec<u8>,
 }
@@ -175,6 +177,9 @@ impl Client {
         }
         if let Some(context) = call.context {
             request = request.header("X-Moim-Context", context);
+        }
+        if call.only_creates {
+            request = request.header("If-None-Match", "*");
         }
         let extra = EXTRA_PER_MIB * u32::try_from(call.body.len() >> 20).unwrap_or(u32::MAX);
         let timeout = self.agent.config().timeouts().global.map(|it| it.saturating_add(extra));

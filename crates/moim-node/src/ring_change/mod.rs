@@ -107,6 +107,8 @@ pub(crate) struct RingChange {
     round: u64,
     /// The queued changes: requested from this node, but not in the record yet.
     asked: Vec<Change>,
+    /// The origins of the namespaces that queued changes create.
+    creations: Vec<NamespaceId>,
     asked_mono_ms: u64,
     /// When the last change that expires after [`POLICY_MS`] was queued.
     policy_mono_ms: u64,
@@ -142,6 +144,7 @@ impl RingChange {
             attempt: None,
             round: 0,
             asked: Vec::new(),
+            creations: Vec::new(),
             asked_mono_ms: 0,
             policy_mono_ms: 0,
             progress: VecMap::new(),
@@ -169,6 +172,15 @@ impl RingChange {
     pub(crate) fn ask(&mut self, change: Change, turn: &Turn) {
         if self.asked.contains(&change) || self.asked.len() >= ASKED_MAX {
             return;
+        }
+        if let Change::Define(policy) = &change
+            && policy.made > 0
+            && turn.record().is_some_and(|it| !it.namespaces.contains_key(&policy.origin()))
+        {
+            if self.asked.iter().any(|it| defines(it, policy.origin())) {
+                return;
+            }
+            self.creations.push(policy.origin());
         }
         if self.asked.is_empty() {
             self.asked_mono_ms = turn.now.mono_ms;
@@ -434,6 +446,14 @@ impl RingChange {
         let can_be = |change: &Change| plan::check(record, configured, change).is_ok();
         let queued_mono_ms = self.asked_mono_ms;
         self.asked.retain(|it| is_wanted(it) && can_be(it) && still_asks(it, queued_mono_ms, turn));
+        // A creation that has lost a race must not replace the winner's settings.
+        let asked = &mut self.asked;
+        self.creations.retain(|origin| {
+            if record.namespaces.contains_key(origin) {
+                asked.retain(|it| !defines(it, *origin));
+            }
+            asked.iter().any(|it| defines(it, *origin))
+        });
     }
 
     /// Resets the state after the node has adopted a later record than the version `before`.
@@ -495,6 +515,10 @@ fn dead_joiners(record: &ClusterRecord, turn: &Turn) -> Vec<NodeId> {
 fn moves_members(change: &Change) -> bool {
     use Change::{Disk, Join, Leave, Remove, Weight};
     matches!(change, Join(_) | Leave(_) | Remove(_) | Weight(..) | Disk(..))
+}
+
+fn defines(change: &Change, origin: NamespaceId) -> bool {
+    matches!(change, Change::Define(policy) if policy.origin() == origin)
 }
 
 /// Whether the reason for a queued change still holds.

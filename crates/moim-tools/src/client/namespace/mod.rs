@@ -146,13 +146,13 @@ impl Change {
             (404, true) => {
                 format!("there is no namespace '{name}': create it with `moim namespace create`")
             }
-            (200 | 404, _) => return self.put(&node, preset),
+            (200 | 404, _) => return self.put(&node, preset, !exists),
             _ => return Err(node.refused(&known)),
         };
         Err(node.as_asked(Trouble::failed(problem)))
     }
 
-    fn put(&self, node: &Node, preset: Option<Preset>) -> Ended {
+    fn put(&self, node: &Node, preset: Option<Preset>, only_creates: bool) -> Ended {
         let mut settings = Map::new();
         if let Some(preset) = preset {
             let model: document::Namespace = node.get("/v1/namespaces/0")?;
@@ -164,7 +164,8 @@ impl Change {
         settings.extend(self.settings.iter().cloned());
         let path = self.checks.path(&self.name);
         let body = Value::Object(settings).to_string().into_bytes();
-        let reply = node.call(Call { method: Method::PUT, path, body, ..Call::default() })?;
+        let reply =
+            node.call(Call { method: Method::PUT, path, body, only_creates, ..Call::default() })?;
         if self.checks.dry_run {
             return show_plan(node, &node.document(&reply)?);
         }
