@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 /// The purpose of a new namespace.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(super) enum Preset {
-    /// Each side of a split with two servers keeps writing, and the last write wins.
+    /// In a split, each side with at least two servers keeps writing, and the last write wins.
     Sessions,
     /// Evicts old keys above 1 GiB, or above `max_bytes`.
     Cache,
@@ -16,7 +16,7 @@ pub(super) enum Preset {
     Queue,
     /// No lock is granted twice.
     Locks,
-    /// Each side of a split with two servers keeps writing, and a client merges their values.
+    /// In a split, each side with at least two servers keeps writing, and a client merges their values.
     Carts,
 }
 
