@@ -427,7 +427,8 @@ mod tests {
             ),
             "{line}"
         );
-        assert!(line.contains("--set node.disk_used_percent_max=100"), "{line}");
+        let has_no_limit = line.contains("--set node.disk_used_percent_max=100");
+        assert_eq!(has_no_limit, std::env::var_os(DISK_LIMIT_VARIABLE).is_none(), "{line}");
         assert!(line.contains("--namespace carts:conflict=siblings,sloppy=false"), "{line}");
     }
 
