@@ -222,8 +222,8 @@ impl Node {
             _ => Trouble::new(
                 Ending::Unavailable,
                 format!(
-                    "no answer from {address}: {error}; is that the HTTP address of a node, as `moim dev status` or \
-                     node.listen_http tell it?"
+                    "no answer from {address}: {error}. The node may have stopped. Otherwise check that this is the \
+                     HTTP address of a node, as `moim dev status` or node.listen_http show it"
                 ),
             ),
         }
