@@ -66,6 +66,32 @@ fn only_one_of_two_concurrent_creations_succeeds() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn concurrent_changes_of_different_settings_all_take_effect() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    create(&cluster, "cache")?;
+    for round in 1..=6 {
+        let server = round % 2 + 1;
+        let (address, value) = (cluster.addresses(server).http, u64::from(round) * 1_000_000);
+        let mut client = cluster.redis(server)?;
+        client.expect(&["SELECT", "cache"])?;
+        let limit = std::thread::spawn(move || {
+            client.expect(&["CONFIG", "SET", "maxmemory", &(value * 2).to_string()])
+        });
+        let script = format!(
+            "moim namespace set cache ttl_ms={value} &
+             moim namespace set cache max_pair_bytes={value} --addr {address} && wait $!"
+        );
+        cluster.shell(1, &script)?.successful()?;
+        limit.join().expect("the client does not panic")?;
+        let policy = cluster.json(3, "/v1/namespaces/cache")?;
+        ensure!(policy["ttl_ms"] == value && policy["max_pair_bytes"] == value, "{policy}");
+        ensure!(policy["max_bytes"] == value * 2, "{policy}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn only_one_data_centre_gives_out_a_job_or_a_lock() -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();

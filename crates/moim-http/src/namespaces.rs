@@ -1,17 +1,19 @@
 //! `/v1/namespaces`: lists, creates, changes and deletes namespaces while the cluster serves.
 
+use std::cell::Cell;
 use std::slice;
+use std::time::Instant;
 
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, header};
 use moim_commands::database_number;
-use moim_protocol::NodeApi;
 use moim_protocol::api::Intent;
 use moim_protocol::limits::{NamespaceUsage, Traffic};
-use moim_protocol::membership::{Change, FeatureLevel};
+use moim_protocol::membership::{Change, Definition, FeatureLevel};
 use moim_protocol::namespace::{ClientEviction, Namespace, NamespaceOrder, Slots, WhenFull};
-use moim_runtime::agreement::await_end_of_eviction;
+use moim_protocol::{Input, NodeApi};
+use moim_runtime::agreement::{CONTENDED, CONTENTION_WAIT, await_end_of_eviction};
 use moim_runtime::config::{check_name, with_settings};
 use moim_runtime::metrics::used_namespaces;
 use moim_runtime::one_slot::{self, NotSwitched};
@@ -101,8 +103,15 @@ async fn put(
 ) -> HttpResult {
     check_name(name).map_err(|what| Kind::BadRequest.because(what))?;
     let settings = settings(site, name, body).await?;
-    loop {
-        if only_creates && site.context.handle.view(|node| exists(node, name)) {
+    let existed = site.context.handle.view(|node| exists(node, name));
+    let deadline = Instant::now() + CONTENTION_WAIT;
+    while Instant::now() < deadline {
+        let exists = site.context.handle.view(|node| exists(node, name));
+        // A retry must not create a namespace that another request has just deleted.
+        if existed && !exists {
+            return Err(no_such_namespace(name));
+        }
+        if only_creates && exists {
             return Err(Kind::ConditionFailed.because(format!(
                 "namespace '{name}' already exists: change it with `moim namespace set`"
             )));
@@ -111,22 +120,35 @@ async fn put(
             return Ok(reply);
         }
     }
+    Err(Kind::Timeout.because(CONTENDED))
+}
+
+fn is_outdated(node: &dyn NodeApi, definition: &Definition) -> bool {
+    !definition.applies_to(node.namespaces().by_name(&definition.after.name))
 }
 
 fn exists(node: &dyn NodeApi, name: &str) -> bool {
     node.namespaces().by_name(name).is_some()
 }
 
-/// Returns false if another request has created the namespace first.
-async fn create(site: &Site, name: &str, define: &Change) -> Result<bool, Refusal> {
-    if site.context.handle.view(|node| exists(node, name)) {
-        return Ok(false);
+/// Returns false if another request has created or changed the namespace first.
+async fn propose(site: &Site, definition: &Definition) -> Result<bool, Refusal> {
+    let change = definition.change();
+    let is_outdated = |node: &dyn NodeApi| is_outdated(node, definition);
+    // A later request may replace the policy before all members have it.
+    let has_won = Cell::new(false);
+    if !site.context.handle.view(is_outdated) {
+        let request = Input::Define(Box::new(definition.clone()));
+        let is_decided = |node: &dyn NodeApi| {
+            has_won.set(has_won.get() || has_begun(node, &change));
+            has_won.get() || is_outdated(node)
+        };
+        propose_until(site, &change, request, Kind::NamespaceRefused, is_decided).await?;
     }
-    propose_until(site, define, Kind::NamespaceRefused, |node| exists(node, name)).await?;
-    Ok(site.context.handle.view(|node| has_begun(node, define)))
+    Ok(has_won.get())
 }
 
-/// Applies the settings. Returns `None` if another request has created the namespace in the meantime.
+/// Applies the settings. Returns `None` if another request has created or changed the namespace in the meantime.
 async fn define(
     site: &Site,
     name: &str,
@@ -158,14 +180,20 @@ async fn define(
     {
         wanted.client_eviction = client_eviction.or(wanted.client_eviction);
     }
-    let define = Change::Define(Box::new(wanted.clone()));
+    let definition = Definition { before: known.clone(), after: wanted.clone() };
+    let define = definition.change();
     let plan = if known.as_ref() == Some(&wanted) {
         let warnings = vec![format!(
             "the request changes nothing, because namespace '{name}' already has these settings"
         )];
         document::RingPlan { warnings, ..document::RingPlan::default() }
     } else {
-        check(site, slice::from_ref(&define), mode.force, Kind::NamespaceRefused).await?
+        let checked =
+            check(site, slice::from_ref(&define), mode.force, Kind::NamespaceRefused).await;
+        if site.context.handle.view(|node| is_outdated(node, &definition)) {
+            return Ok(None);
+        }
+        checked?
     };
     if mode.dry_run {
         return Ok(Some(reply::json(&plan)));
@@ -178,20 +206,17 @@ async fn define(
     let is_done = |known: &Namespace| {
         *known == wanted || (switches && Namespace { slots: Slots::One, ..known.clone() } == wanted)
     };
-    if known.is_none() {
-        if !create(site, name, &define).await? {
-            return Ok(None);
-        }
-    } else if !known.as_ref().is_some_and(is_done) {
-        agree_on(site, define, Kind::NamespaceRefused).await?;
+    if !known.as_ref().is_some_and(is_done) && !propose(site, &definition).await? {
+        return Ok(None);
     }
     if settings.contains_key("when_full") && !wanted.evicts() {
-        let ended = await_end_of_eviction(&site.context.handle, wanted.id()).await;
+        let ended = await_end_of_eviction(&site.context.handle, wanted.origin()).await;
         ended.map_err(|why| Kind::Timeout.because(why))?;
     }
     let status = if known.is_some() { StatusCode::OK } else { StatusCode::CREATED };
-    let id = wanted.id();
-    let defined = site.context.handle.view(|node| node.namespaces().get(id).map(describe));
+    let origin = wanted.origin();
+    let defined =
+        site.context.handle.view(|node| node.namespaces().by_origin(origin).map(describe));
     let namespace = defined.unwrap_or_else(|| describe(&wanted));
     let changed = document::ChangedNamespace { namespace, warnings: plan.warnings };
     Ok(Some(reply::json_with(status, &changed)))

@@ -166,20 +166,22 @@ async fn await_node_for(
 /// Proposes a change, and waits until all reachable members have adopted it. An invalid change is
 /// refused as a problem of the given kind.
 pub(super) async fn agree_on(site: &Site, change: Change, kind: Kind) -> Result<(), Refusal> {
-    propose_until(site, &change, kind, |node| has_begun(node, &change)).await
+    let request = Input::ChangeRing(change.clone());
+    propose_until(site, &change, request, kind, |node| has_begun(node, &change)).await
 }
 
 /// Like [`agree_on`], for a change that another change can make obsolete.
 pub(super) async fn propose_until(
     site: &Site,
     change: &Change,
+    request: Input,
     kind: Kind,
     is_decided: impl Fn(&dyn NodeApi) -> bool,
 ) -> Result<(), Refusal> {
     let handle = &site.context.handle;
     site.check_serving(Intent::Write)?;
     handle.view(|node| node.check_change(change)).map_err(|why| kind.because(why))?;
-    handle.input(Input::ChangeRing(change.clone()));
+    handle.input(request);
     if await_node(site, |node| is_decided(node) && node.is_record_everywhere()).await {
         return Ok(());
     }

@@ -1,11 +1,12 @@
 //! Changes a setting in the cluster record on behalf of a client.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_protocol::api::{Action, ReplicaError};
-use moim_protocol::membership::Change;
+use moim_protocol::membership::{Change, Definition};
 use moim_protocol::namespace::Namespace;
 use moim_protocol::status::changes::Survey;
 use moim_protocol::{Input, NodeApi, Outcome, Request};
@@ -24,6 +25,13 @@ const ENDING_WAIT: Duration = Duration::from_secs(20);
 
 /// How long members have to answer one request for their reports.
 const REPORT_TIMEOUT_MS: u32 = 2_000;
+
+/// How long a request is retried while other requests change the same namespace.
+pub const CONTENTION_WAIT: Duration = Duration::from_secs(30);
+
+/// The error after [`CONTENTION_WAIT`].
+pub const CONTENDED: &str =
+    "other requests keep changing this namespace: try again when they have finished";
 
 /// The age that the figures of a namespace can have.
 pub const FIGURES_AGE: Duration = Duration::from_millis(1_500);
@@ -56,9 +64,34 @@ pub async fn agree(
     change: &Change,
     is_decided: impl Fn(&dyn NodeApi) -> bool,
 ) -> Result<(), NotAgreed> {
-    let deadline = Instant::now() + AGREEMENT_WAIT;
     handle.view(|node| node.check_change(change)).map_err(NotAgreed::Refused)?;
     handle.input(Input::ChangeRing(change.clone()));
+    await_decision(handle, is_decided).await
+}
+
+/// Like [`agree`], for a policy. Returns false if another request has changed the namespace first.
+pub async fn agree_on_definition(
+    handle: &NodeHandle,
+    definition: &Definition,
+    is_applied: impl Fn(&Namespace) -> bool,
+) -> Result<bool, NotAgreed> {
+    handle.view(|node| node.check_change(&definition.change())).map_err(NotAgreed::Refused)?;
+    handle.input(Input::Define(Box::new(definition.clone())));
+    let has_won = Cell::new(false);
+    let is_decided = |node: &dyn NodeApi| {
+        let current = node.namespaces().by_origin(definition.after.origin());
+        has_won.set(has_won.get() || current.is_some_and(&is_applied));
+        has_won.get() || !definition.applies_to(current)
+    };
+    await_decision(handle, is_decided).await?;
+    Ok(has_won.get())
+}
+
+async fn await_decision(
+    handle: &NodeHandle,
+    is_decided: impl Fn(&dyn NodeApi) -> bool,
+) -> Result<(), NotAgreed> {
+    let deadline = Instant::now() + AGREEMENT_WAIT;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let is_late = Instant::now() >= deadline;
@@ -74,12 +107,12 @@ pub async fn agree(
 /// Waits until a namespace that was switched to `reject` can lose no more keys.
 pub fn await_end_of_eviction(
     handle: &NodeHandle,
-    id: NamespaceId,
+    origin: NamespaceId,
 ) -> LocalFuture<'_, Result<(), String>> {
     Box::pin(async move {
         let deadline = Instant::now() + ENDING_WAIT;
         let holds = |test: fn(&Namespace) -> bool| {
-            handle.view(|node| node.namespaces().get(id).is_some_and(test))
+            handle.view(|node| node.namespaces().by_origin(origin).is_some_and(test))
         };
         while holds(Namespace::is_ending_eviction) {
             if Instant::now() >= deadline {

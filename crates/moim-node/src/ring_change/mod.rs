@@ -47,7 +47,7 @@ use moim_core::maps::VecMap;
 use moim_core::ring::Ring;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{DiskRoom, ListedPage, ReadId};
-use moim_protocol::membership::{Change, ClusterRecord, FeatureLevel};
+use moim_protocol::membership::{Change, ClusterRecord, Definition, FeatureLevel};
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::Safeguard;
@@ -107,8 +107,8 @@ pub(crate) struct RingChange {
     round: u64,
     /// The queued changes: requested from this node, but not in the record yet.
     asked: Vec<Change>,
-    /// The origins of the namespaces that queued changes create.
-    creations: Vec<NamespaceId>,
+    /// The conditions of the queued changes of namespaces.
+    definitions: Vec<Definition>,
     asked_mono_ms: u64,
     /// When the last change that expires after [`POLICY_MS`] was queued.
     policy_mono_ms: u64,
@@ -144,7 +144,7 @@ impl RingChange {
             attempt: None,
             round: 0,
             asked: Vec::new(),
-            creations: Vec::new(),
+            definitions: Vec::new(),
             asked_mono_ms: 0,
             policy_mono_ms: 0,
             progress: VecMap::new(),
@@ -168,19 +168,20 @@ impl RingChange {
         }
     }
 
+    /// Queues a definition, unless it is outdated.
+    pub(crate) fn define(&mut self, definition: Definition, turn: &Turn) {
+        if turn.record().is_some_and(|record| applies(&definition, record, turn)) {
+            self.ask(definition.change(), turn);
+            if !self.definitions.contains(&definition) {
+                self.definitions.push(definition);
+            }
+        }
+    }
+
     /// Queues a change.
     pub(crate) fn ask(&mut self, change: Change, turn: &Turn) {
         if self.asked.contains(&change) || self.asked.len() >= ASKED_MAX {
             return;
-        }
-        if let Change::Define(policy) = &change
-            && policy.made > 0
-            && turn.record().is_some_and(|it| !it.namespaces.contains_key(&policy.origin()))
-        {
-            if self.asked.iter().any(|it| defines(it, policy.origin())) {
-                return;
-            }
-            self.creations.push(policy.origin());
         }
         if self.asked.is_empty() {
             self.asked_mono_ms = turn.now.mono_ms;
@@ -446,13 +447,14 @@ impl RingChange {
         let can_be = |change: &Change| plan::check(record, configured, change).is_ok();
         let queued_mono_ms = self.asked_mono_ms;
         self.asked.retain(|it| is_wanted(it) && can_be(it) && still_asks(it, queued_mono_ms, turn));
-        // A creation that has lost a race must not replace the winner's settings.
+        // A definition that has lost a race must not replace the winner's settings.
         let asked = &mut self.asked;
-        self.creations.retain(|origin| {
-            if record.namespaces.contains_key(origin) {
-                asked.retain(|it| !defines(it, *origin));
+        self.definitions.retain(|definition| {
+            let change = definition.change();
+            if !applies(definition, record, turn) {
+                asked.retain(|it| *it != change);
             }
-            asked.iter().any(|it| defines(it, *origin))
+            asked.contains(&change)
         });
     }
 
@@ -517,8 +519,9 @@ fn moves_members(change: &Change) -> bool {
     matches!(change, Join(_) | Leave(_) | Remove(_) | Weight(..) | Disk(..))
 }
 
-fn defines(change: &Change, origin: NamespaceId) -> bool {
-    matches!(change, Change::Define(policy) if policy.origin() == origin)
+fn applies(definition: &Definition, record: &ClusterRecord, turn: &Turn) -> bool {
+    let origin = definition.after.origin();
+    definition.applies_to(plan::namespace(record, turn.placement.configured(), origin))
 }
 
 /// Whether the reason for a queued change still holds.

@@ -112,7 +112,7 @@ fn is_current(record: &ClusterRecord, configured: &Namespaces, id: NamespaceId) 
 }
 
 /// The policy of the namespace with this origin.
-fn namespace<'policy>(
+pub(super) fn namespace<'policy>(
     record: &'policy ClusterRecord,
     configured: &'policy Namespaces,
     id: NamespaceId,
@@ -265,7 +265,11 @@ pub(super) fn begun(
             Change::Disk(node, disk) => {
                 next.disks.insert(*node, *disk);
             }
-            Change::Define(policy) if is_taken(&next.namespaces, configured, policy) => {}
+            // A policy must not undo an earlier change of its namespace in the same record.
+            Change::Define(policy)
+                if is_taken(&next.namespaces, configured, policy)
+                    || next.namespaces.get(&policy.origin())
+                        != record.namespaces.get(&policy.origin()) => {}
             Change::Define(policy) => {
                 let is_new = namespace(&next, configured, policy.origin()).is_none();
                 if is_new && policy.slots == Slots::One {
@@ -634,6 +638,15 @@ mod tests {
         let again = begun(&gone, &[Change::Define(Box::new(carts(4)))]).unwrap();
         assert_ne!(carts(2).id(), carts(4).id());
         assert_eq!(again.namespaces.len(), 2);
+    }
+
+    #[test]
+    fn a_policy_does_not_undo_an_earlier_change_in_the_same_record() {
+        let with_ttl = |ms| Change::Define(Box::new(Namespace { ttl_ms: Some(ms), ..carts(2) }));
+        let made = begun(&record(1..=3), &[with_ttl(1)]).unwrap();
+        for first in [with_ttl(2), Change::Delete(carts(2).id())] {
+            assert_eq!(begun(&made, &[first.clone(), with_ttl(3)]), begun(&made, &[first]));
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use moim_core::ring::{Member, Ring};
 use moim_core::{NamespaceId, NodeId};
 use moim_node::Node;
 use moim_protocol::api::Input;
-use moim_protocol::membership::{Change, FeatureLevel};
+use moim_protocol::membership::{Change, Definition, FeatureLevel};
 use moim_protocol::namespace::{Namespace, Slots};
 
 use crate::World;
@@ -73,9 +73,13 @@ impl World {
 
     /// Asks a node to change the ring.
     fn change(&mut self, node: u64, change: Change) {
-        match self.machines[&node].node.as_ref().expect("up").check_change(&change) {
-            Ok(()) => self.input(node, Input::ChangeRing(change)),
-            Err(why) => writeln!(self.out, "refused: {why}").unwrap(),
+        match (self.node(node).check_change(&change), change) {
+            (Ok(()), Change::Define(after)) => {
+                let before = self.node(node).namespaces().by_name(&after.name).cloned();
+                self.input(node, Input::Define(Box::new(Definition { before, after: *after })));
+            }
+            (Ok(()), change) => self.input(node, Input::ChangeRing(change)),
+            (Err(why), _) => writeln!(self.out, "refused: {why}").unwrap(),
         }
     }
 

@@ -14,7 +14,7 @@ pub use crate::disk::{DiskRoom, ListedPage};
 pub use crate::failure::{Failure, Intent, NotReady, Queue, ReplicaError};
 pub use crate::found::Found;
 pub use crate::ids::{BatchId, ReadId, RequestId};
-use crate::membership::{Change, ClusterRecord, Hello, Settings};
+use crate::membership::{Change, ClusterRecord, Definition, Hello, Settings};
 use crate::message::Message;
 pub use crate::outcome::{CountsPage, Inspection, KeysPage, Outcome, PartitionValues, ReplicaCopy};
 pub use crate::request::{Action, Request};
@@ -63,6 +63,8 @@ pub enum Input {
     Repair(crate::exchange::Repair),
     /// Requests a ring change. The caller has validated it with [`NodeApi::check_change`].
     ChangeRing(Change),
+    /// Requests a validated policy. The node drops it if the namespace gets another policy first.
+    Define(Box<Definition>),
     /// Requests a forced recovery. [`NodeApi::recovery_outcome`] returns the result.
     Recover(crate::recovery::RecoveryRequest),
     /// The free space on the disk has changed.

@@ -4,6 +4,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `backups` | the last backup, and the restores in progress |
+//! | `definition` | a conditional change of a namespace's policy |
 //! | `duplicate` | the error for two processes with one node id |
 //! | `generations` | replacing all keys of a namespace at once |
 //! | `level` | the feature level |
@@ -19,6 +20,7 @@
 //! record.
 
 mod backups;
+mod definition;
 mod duplicate;
 mod generations;
 mod level;
@@ -32,6 +34,7 @@ mod users;
 
 pub use self::servers::SHARED_WEIGHT;
 pub use backups::{BACKUP_ID_BYTES_MAX, BackupChange, Backups, RestoreMark};
+pub use definition::Definition;
 pub use duplicate::Duplicate;
 pub(crate) use generations::REPLACEMENTS_MAX;
 pub use generations::{

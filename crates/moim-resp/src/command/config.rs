@@ -257,7 +257,7 @@ pub(super) fn set(call: &Call<'_>) -> Decided {
     }
     Ok(Route::Task(Box::pin(async move {
         if let Some(policy) = policy
-            && let Err(why) = maxmemory::define(&server, policy).await
+            && let Err(why) = maxmemory::define(&server, policy, &changes).await
         {
             return failed(maxmemory::LIMIT, &why);
         }

@@ -1,14 +1,18 @@
 //! Redis's settings `maxmemory` and `maxmemory-policy`, which are `max_bytes` and `when_full` of the selected namespace.
 
 use std::slice;
+use std::time::Instant;
 
 use moim_core::NamespaceId;
 use moim_protocol::NodeApi;
 use moim_protocol::limits::NamespaceUsage;
-use moim_protocol::membership::{Change, FeatureLevel};
+use moim_protocol::membership::{Change, Definition, FeatureLevel};
 use moim_protocol::namespace::{ClientEviction, Namespace, WhenFull};
 use moim_protocol::status::changes::Survey;
-use moim_runtime::agreement::{FIGURES_AGE, agree, await_end_of_eviction, is_size_unknown, survey};
+use moim_runtime::agreement::{
+    CONTENDED, CONTENTION_WAIT, FIGURES_AGE, agree_on_definition, await_end_of_eviction,
+    is_size_unknown, survey,
+};
 use moim_runtime::config::{parse_size, with_settings};
 use toml::Table;
 
@@ -79,7 +83,7 @@ pub(super) fn changed_policy(
     server: &RedisServer,
     id: NamespaceId,
     changes: &[(&'static str, String)],
-) -> Result<Option<Namespace>, (&'static str, String)> {
+) -> Result<Option<Definition>, (&'static str, String)> {
     let Some(known) = server.node.namespaces(|all| all.get(id).map(Namespace::wanted)) else {
         return Ok(None);
     };
@@ -108,7 +112,7 @@ pub(super) fn changed_policy(
     }
     let is_ending = change_of(POLICY).is_some()
         && server.node.namespaces(|all| all.get(id).is_some_and(Namespace::is_ending_eviction));
-    Ok((wanted != known || is_ending).then_some(wanted))
+    Ok((wanted != known || is_ending).then_some(Definition { before: Some(known), after: wanted }))
 }
 
 /// Records that a client has asked for the evicting policy `wanted`. As in Redis, eviction without a limit has no effect.
@@ -125,21 +129,37 @@ fn with_client_eviction(known: &Namespace, wanted: Namespace, name: Option<&str>
 }
 
 /// Changes the policy for the cluster, and waits until all connected members have it.
-pub(super) async fn define(server: &RedisServer, policy: Namespace) -> Result<(), String> {
-    check(server, &policy).await?;
-    let (id, bound) = (policy.id(), (policy.max_bytes, policy.when_full, policy.client_eviction));
-    let is_decided = |node: &dyn NodeApi| {
-        node.namespaces()
-            .get(id)
-            .is_some_and(|it| (it.max_bytes, it.when_full, it.client_eviction) == bound)
-    };
-    agree(server.node.handle(), &Change::Define(Box::new(policy)), is_decided)
-        .await
-        .map_err(|error| error.to_string())?;
-    if bound.1 == WhenFull::Reject {
-        await_end_of_eviction(server.node.handle(), id).await?;
+///
+/// If another request changes the namespace first, the `changes` are applied to its result.
+pub(super) async fn define(
+    server: &RedisServer,
+    mut definition: Definition,
+    changes: &[(&'static str, String)],
+) -> Result<(), String> {
+    let (handle, origin) = (server.node.handle(), definition.after.origin());
+    let bound = |it: &Namespace| (it.max_bytes, it.when_full, it.client_eviction);
+    let deadline = Instant::now() + CONTENTION_WAIT;
+    while Instant::now() < deadline {
+        let policy = &definition.after;
+        let checked = check(server, policy).await;
+        if server.node.namespaces(|all| definition.applies_to(all.by_origin(origin))) {
+            checked?;
+            let agreed = agree_on_definition(handle, &definition, |it| bound(it) == bound(policy));
+            if agreed.await.map_err(|error| error.to_string())? {
+                if !policy.evicts() && changes.iter().any(|(name, _)| *name == POLICY) {
+                    await_end_of_eviction(handle, origin).await?;
+                }
+                return Ok(());
+            }
+        }
+        let id = server.node.namespaces(|all| all.by_origin(origin).map(Namespace::id));
+        let id = id.ok_or("another request has deleted the namespace")?;
+        match changed_policy(server, id, changes).map_err(|(_, why)| why)? {
+            Some(next) => definition = next,
+            None => return Ok(()),
+        }
     }
-    Ok(())
+    Err(CONTENDED.to_owned())
 }
 
 /// Checks a policy as `moim namespace set` does, and protects the keys that are stored already.
