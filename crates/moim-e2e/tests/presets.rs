@@ -92,6 +92,37 @@ fn concurrent_changes_of_different_settings_all_take_effect() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn a_change_that_meets_a_rival_or_a_split_explains_its_result() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let address = cluster.addresses(2).http;
+    let race = |name: &str, rival: &str| {
+        let script = format!(
+            "moim namespace create {name} > /dev/null
+             moim namespace {rival} --addr {address} > /dev/null 2>&1 &
+             moim namespace set {name} slots=one ttl_ms=900000
+             wait"
+        );
+        cluster.shell(1, &script).map(|it| it.output())
+    };
+    for round in 0..3 {
+        let name = format!("changed{round}");
+        let output = race(&name, &format!("set {name} max_ttl_ms=5000"))?;
+        let policy = cluster.json(1, &format!("/v1/namespaces/{name}"))?;
+        let is_partial = policy["slots"] == "one" && policy["ttl_ms"] != 900_000;
+        ensure!(output.contains("has switched to slots=one") == is_partial, "{policy}: {output}");
+        let name = format!("deleted{round}");
+        let output = race(&name, &format!("delete {name} --yes"))?;
+        ensure!(!output.contains("may still get one slot"), "{output}");
+    }
+    cluster.cut(3)?;
+    cluster.await_connected(&[3], 1)?;
+    let output = cluster.shell(3, "moim namespace set changed0 n=3")?.output();
+    ensure!(output.contains("may be outdated"), "{output}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn only_one_data_centre_gives_out_a_job_or_a_lock() -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();

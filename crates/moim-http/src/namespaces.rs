@@ -12,6 +12,7 @@ use moim_protocol::api::Intent;
 use moim_protocol::limits::{NamespaceUsage, Traffic};
 use moim_protocol::membership::{Change, Definition, FeatureLevel};
 use moim_protocol::namespace::{ClientEviction, Namespace, NamespaceOrder, Slots, WhenFull};
+use moim_protocol::status::PeerState;
 use moim_protocol::{Input, NodeApi};
 use moim_runtime::agreement::{CONTENDED, CONTENTION_WAIT, await_end_of_eviction};
 use moim_runtime::config::{check_name, with_settings};
@@ -103,12 +104,20 @@ async fn put(
 ) -> HttpResult {
     check_name(name).map_err(|what| Kind::BadRequest.because(what))?;
     let settings = settings(site, name, body).await?;
-    let existed = site.context.handle.view(|node| exists(node, name));
+    let slots = || site.context.handle.view(|node| Some(node.namespaces().by_name(name)?.slots));
+    let slots_before = slots();
+    // A switch to one slot precedes the other settings, and a retry may reject them.
+    let name_switch = |mut refusal: Refusal| {
+        if (slots_before, slots()) == (Some(Slots::ByKey), Some(Slots::One)) {
+            refusal.detail += ". The namespace has switched to slots=one in the meantime";
+        }
+        refusal
+    };
     let deadline = Instant::now() + CONTENTION_WAIT;
     while Instant::now() < deadline {
-        let exists = site.context.handle.view(|node| exists(node, name));
+        let exists = slots().is_some();
         // A retry must not create a namespace that another request has just deleted.
-        if existed && !exists {
+        if slots_before.is_some() && !exists {
             return Err(no_such_namespace(name));
         }
         if only_creates && exists {
@@ -116,19 +125,17 @@ async fn put(
                 "namespace '{name}' already exists: change it with `moim namespace set`"
             )));
         }
-        if let Some(reply) = define(site, name, mode, settings.clone()).await? {
+        if let Some(reply) =
+            define(site, name, mode, settings.clone()).await.map_err(name_switch)?
+        {
             return Ok(reply);
         }
     }
-    Err(Kind::Timeout.because(CONTENDED))
+    Err(name_switch(Kind::Timeout.because(CONTENDED)))
 }
 
 fn is_outdated(node: &dyn NodeApi, definition: &Definition) -> bool {
     !definition.applies_to(node.namespaces().by_name(&definition.after.name))
-}
-
-fn exists(node: &dyn NodeApi, name: &str) -> bool {
-    node.namespaces().by_name(name).is_some()
 }
 
 /// Returns false if another request has created or changed the namespace first.
@@ -183,10 +190,7 @@ async fn define(
     let definition = Definition { before: known.clone(), after: wanted.clone() };
     let define = definition.change();
     let plan = if known.as_ref() == Some(&wanted) {
-        let warnings = vec![format!(
-            "the request changes nothing, because namespace '{name}' already has these settings"
-        )];
-        document::RingPlan { warnings, ..document::RingPlan::default() }
+        plan_without_change(site, name)
     } else {
         let checked =
             check(site, slice::from_ref(&define), mode.force, Kind::NamespaceRefused).await;
@@ -222,6 +226,18 @@ async fn define(
     Ok(Some(reply::json_with(status, &changed)))
 }
 
+fn plan_without_change(site: &Site, name: &str) -> document::RingPlan {
+    let mut warnings = vec![format!(
+        "the request changes nothing, because namespace '{name}' already has these settings"
+    )];
+    if site.context.handle.view(|node| node.peers().iter().any(|it| it.state != PeerState::Up)) {
+        let warning = "this node does not reach all members. If it is cut off, its settings may be outdated: \
+                       repeat the request on a node of the majority";
+        warnings.push(warning.to_owned());
+    }
+    document::RingPlan { warnings, ..document::RingPlan::default() }
+}
+
 /// Rejects a new name that would make the database number of another namespace ambiguous.
 fn check_number(site: &Site, name: &str) -> Result<(), Refusal> {
     let number = database_number::of(name).map_or_else(|| name.to_owned(), |it| it.to_string());
@@ -249,7 +265,7 @@ fn can_await_limit(policy: &Namespace) -> bool {
 }
 
 /// Switches a namespace to one slot. It is checked first that the other settings of the request can
-/// follow, so that a refusal changes nothing.
+/// follow, so that only a concurrent change can prevent them.
 async fn give_one_slot(site: &Site, policy: &Namespace, then: &Change) -> Result<(), Refusal> {
     let handle = &site.context.handle;
     site.check_serving(Intent::Write)?;

@@ -68,6 +68,11 @@ async fn attempt(handle: &NodeHandle, policy: &Namespace) -> Result<(), NotSwitc
     };
     while Instant::now() < deadline {
         sleep(LOOK).await;
+        if handle.view(|node| node.namespaces().get(id).is_none()) {
+            let name = &policy.name;
+            let why = format!("another request has just deleted or flushed namespace '{name}'");
+            return Err(NotSwitched::Refused(why));
+        }
         if handle.view(|node| has_one_slot(node, id) && node.is_record_everywhere()) {
             return Ok(());
         }
