@@ -117,6 +117,9 @@ fn a_slow_script_does_not_replace_a_newer_value() -> Result<()> {
         editor.expect(&["SET", &page, "new"])?;
         if receive_flag(renderer)? == Some(true) {
             (duration, rendered) = (began.elapsed(), rendered + 1);
+        } else {
+            // The editor came first, so the script is slower than assumed.
+            duration += duration / 8;
         }
         let value = editor.expect(&["GET", &page])?;
         Ok((value != "new".into()).then(|| format!("{page} is {value}")))

@@ -145,6 +145,7 @@ fn double_the_servers(founders: u16, keys: u64) -> Result<()> {
             let used: Vec<u64> =
                 table_bytes(&cluster)?.iter().map(|it| it * 1_000 / quota).collect();
             ensure!(used.iter().all(|it| it.abs_diff(percent * 10) <= 20), "per mille: {used:?}");
+            step!("per mille of the quota: {used:?}");
             Ok(())
         })
     };
@@ -156,9 +157,11 @@ fn double_the_servers(founders: u16, keys: u64) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, idle"]
+#[ignore = "long"]
 fn doubling_three_servers_halves_the_disk_use_of_each() -> Result<()> {
-    double_the_servers(3, 30_000)
+    // A founder keeps over 1 MB that a join does not halve, such as its manifest and the journal of its trees.
+    // With fewer keys, that exceeds the tolerance.
+    double_the_servers(3, 100_000)
 }
 
 #[test]
