@@ -20,6 +20,9 @@ const BUCKETS: usize = 1 << 13;
 /// A search scans the marks of a step unless they are more than this.
 const SCANNED_MAX: usize = 2_048;
 
+/// The most keys that [`Woken`] lists. With more, all requests run again.
+const WOKEN_MAX: usize = 64;
+
 /// Why keys are marked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
@@ -67,6 +70,31 @@ struct GroupMarks {
     is_overdue: bool,
 }
 
+/// The keys whose waiting requests must run again.
+///
+/// A restarted owner repairs thousands of keys one by one. The end of one repair must not run the requests of all others.
+#[derive(Debug, Default)]
+pub struct Woken {
+    is_all: bool,
+    hashes: Vec<u32>,
+}
+
+impl Woken {
+    /// Adds the key with this hash.
+    pub fn add(&mut self, hash: u32) {
+        self.is_all |= self.hashes.len() == WOKEN_MAX;
+        if !self.is_all {
+            self.hashes.push(hash);
+        }
+    }
+
+    /// Whether the requests for the key with this hash must run again.
+    #[inline]
+    pub fn has(&self, hash: u32) -> bool {
+        self.is_all || self.hashes.contains(&hash)
+    }
+}
+
 /// The marks of all groups.
 #[derive(Debug, Default)]
 pub struct Marks {
@@ -76,6 +104,8 @@ pub struct Marks {
     restarted: usize,
     /// The number of requests that wait in the replica.
     pub waiting: usize,
+    /// The replica takes this when it runs the waiting requests.
+    pub woken: Woken,
     /// When the last [`Reason::Restart`] has ended, as long as earlier writes may still arrive.
     pub recovered: Option<Hlc>,
 }
@@ -133,8 +163,14 @@ impl Marks {
         let Some(marks) = self.groups.get_mut(&group) else { return false };
         let mut has_ended = marks.restarted.take_if(|_| ends(Reason::Restart)).is_some();
         self.restarted -= usize::from(has_ended);
+        self.woken.is_all |= has_ended;
         for set in marks.sets.extract_if(.., |set| ends(set.reason)) {
             set.keys.iter().for_each(|&mark| self.counts[bucket(mark)] -= 1);
+            if let Reason::Repair(_) = set.reason {
+                set.keys.iter().for_each(|&(_, hash)| self.woken.add(hash));
+            } else {
+                self.woken.is_all = true;
+            }
             has_ended = true;
         }
         if marks.sets.is_empty() && marks.restarted.is_none() {
@@ -151,7 +187,10 @@ impl Marks {
     /// Records whether a group's marks are overdue. Returns whether they have just become so.
     pub fn set_overdue(&mut self, group: GroupId, is_overdue: bool) -> bool {
         let marks = self.groups.get_mut(&group);
-        marks.is_some_and(|it| !std::mem::replace(&mut it.is_overdue, is_overdue) && is_overdue)
+        let is_new = marks
+            .is_some_and(|it| !std::mem::replace(&mut it.is_overdue, is_overdue) && is_overdue);
+        self.woken.is_all |= is_new;
+        is_new
     }
 
     /// The reasons of a group's marks on single keys, each with the time at which it began.
@@ -248,6 +287,29 @@ mod tests {
         assert!(marks.remove(group, |it| it == Reason::Repair(1)) && is_held(&marks, &key));
         assert!(marks.remove(group, |it| it == Reason::Repair(2)) && marks.is_empty());
         assert!(marks.counts.iter().all(|&count| count == 0));
+    }
+
+    #[test]
+    fn the_end_of_a_small_repair_wakes_only_its_keys() {
+        let keys: Vec<_> = (0..2 * WOKEN_MAX).map(|at| target(0, &at.to_string())).collect();
+        let (mut marks, group) = (Marks::default(), GroupId::of_one(keys[0].place()));
+        let woken = |marks: &mut Marks| {
+            let woken = std::mem::take(&mut marks.woken);
+            keys.iter().take_while(|key| woken.has(key.hash())).count()
+        };
+        let step = Reason::Step(StepId::default());
+        marks.add((group, Reason::Repair(1)), keys[..2].iter(), 0);
+        marks.add((group, Reason::Repair(2)), keys.iter(), 0);
+        marks.add((group, step), keys.iter(), 0);
+        marks.add_all(group, Scope::new(&[keys[0].partition]));
+        marks.remove(group, |it| it == Reason::Repair(1));
+        assert_eq!(woken(&mut marks), 2);
+        marks.set_overdue(group, true);
+        assert_eq!(woken(&mut marks), keys.len());
+        for reason in [Reason::Repair(2), step, Reason::Restart] {
+            marks.remove(group, |it| it == reason);
+            assert_eq!(woken(&mut marks), keys.len(), "{reason:?}");
+        }
     }
 
     #[test]

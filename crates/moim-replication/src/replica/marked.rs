@@ -99,10 +99,21 @@ impl Replica {
         turn.marks.waiting = self.marked.0.len();
     }
 
-    /// Runs the waiting work again, because some marks have ended.
+    /// Runs the waiting work again, except the writes whose marks have not changed.
     pub fn on_unmarked(&mut self, turn: &mut Turn) {
         let (waiting, held) = (std::mem::take(&mut self.marked.0), turn.stats.requests_held);
+        let woken = std::mem::take(&mut turn.marks.woken);
+        self.marked.0.reserve(waiting.len());
         for (arrived, work) in waiting {
+            if let Work::Join { target, .. } | Work::Merge { target, .. } = &work
+                && !woken.has(target.hash())
+                && work.until_mono_ms() > turn.now.mono_ms
+                // A write follows an earlier read of its key to the disk, so that it stays behind that read.
+                && !self.loads.has(&target.data_key)
+            {
+                self.marked.0.push((arrived, work));
+                continue;
+            }
             let before = self.marked.0.len();
             self.work(work, turn);
             self.marked.0[before..].iter_mut().for_each(|again| again.0 = arrived);

@@ -106,7 +106,7 @@ impl Work {
     }
 
     /// The work's deadline, on the monotonic clock.
-    fn until_mono_ms(&self) -> u64 {
+    pub(super) fn until_mono_ms(&self) -> u64 {
         match self {
             Self::Join { asker, .. }
             | Self::Confirm { asker, .. }

@@ -62,6 +62,9 @@ impl Recovery {
 impl Fence {
     /// Holds and repairs keys that this owner may have marked before its restart.
     pub fn repair_early(&mut self, keys: Vec<Target>, turn: &mut Turn) {
+        for key in &keys {
+            turn.marks.woken.add(key.hash());
+        }
         let mut by_group = BTreeMap::<GroupId, Vec<Target>>::new();
         for key in keys.into_iter().filter(|it| turn.placement.owns(it)) {
             by_group.entry(turn.placement.group_of(key.place())).or_default().push(key);
