@@ -20,7 +20,7 @@ const BUCKETS: usize = 1 << 13;
 /// A search scans the marks of a step unless they are more than this.
 const SCANNED_MAX: usize = 2_048;
 
-/// The most keys that [`Woken`] lists. With more, all requests run again.
+/// The most keys that [`Woken`] lists. With more, all writes run again.
 const WOKEN_MAX: usize = 64;
 
 /// Why keys are marked.
@@ -70,9 +70,9 @@ struct GroupMarks {
     is_overdue: bool,
 }
 
-/// The keys whose waiting requests must run again.
+/// The keys whose waiting writes must run again.
 ///
-/// A restarted owner repairs thousands of keys one by one. The end of one repair must not run the requests of all others.
+/// A restarted owner repairs thousands of keys one by one. The end of one repair must not run the writes of all others.
 #[derive(Debug, Default)]
 pub struct Woken {
     is_all: bool,
@@ -88,7 +88,7 @@ impl Woken {
         }
     }
 
-    /// Whether the requests for the key with this hash must run again.
+    /// Whether the writes of the key with this hash must run again.
     #[inline]
     pub fn has(&self, hash: u32) -> bool {
         self.is_all || self.hashes.contains(&hash)
