@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 use moim_core::NodeId;
 use moim_core::maps::VecMap;
+use moim_protocol::message::fence::ClockReading;
 use moim_protocol::pubsub::{ChannelMessage, Publisher};
 use moim_state::turn::{Timer, Turn};
 
@@ -67,11 +68,18 @@ fn role_of_node(turn: &Turn) -> Role {
 }
 
 /// Whether further batches of a publisher can be expected.
-fn is_running((node, run): Publisher, turn: &Turn) -> bool {
+fn is_running((node, run): Publisher, streams: &Streams, turn: &Turn) -> bool {
     if node == turn.own() {
         return run == turn.run;
     }
-    Route::find(node, turn).is_some() && turn.clock_of(node).0.run == run
+    let (heard, _) = turn.clock_of(node);
+    Route::find(node, turn).is_some_and(|route| match route.relay {
+        _ if heard.run == run => true,
+        // A peer can publish before its first pulse has arrived.
+        None => heard == ClockReading::default(),
+        // A relay passes on no pulses, so only the batches show a new run.
+        Some(_) => streams.expected((node, run)) > 0,
+    })
 }
 
 impl Sequence {
@@ -129,7 +137,7 @@ impl Sequence {
     ) -> Option<Publisher> {
         while let Some(&(from, end)) = self.announced.front()
             && (held.released(from, streams) >= end
-                || (streams.expected(from) < end && !is_running(from, turn)))
+                || (streams.expected(from) < end && !is_running(from, streams, turn)))
         {
             self.announced.pop_front();
         }
@@ -143,11 +151,12 @@ impl Sequence {
             .ready(streams, turn)
             .map(|(from, it)| (from, may_pass(from, it), it.mono_ms))
             .min_by_key(|&(_, is_due, mono_ms)| (!is_due, mono_ms))?;
-        (is_due || !has_subscribers || !self.keeps_waiting(arrived_mono_ms, turn)).then_some(from)
+        (is_due || !has_subscribers || !self.keeps_waiting(arrived_mono_ms, streams, turn))
+            .then_some(from)
     }
 
     /// Whether a batch that arrived at this time should still wait for its place in the order.
-    fn keeps_waiting(&mut self, arrived_mono_ms: u64, turn: &mut Turn) -> bool {
+    fn keeps_waiting(&mut self, arrived_mono_ms: u64, streams: &Streams, turn: &mut Turn) -> bool {
         let now_ms = turn.now.mono_ms;
         let Role::Follower(sequencer) = self.role else { return false };
         if now_ms < self.ignored_until_mono_ms {
@@ -157,7 +166,7 @@ impl Sequence {
         let patience_ms = PATIENCE * u64::from(turn.options.late_ms);
         let limit_ms = u64::from(turn.options.silence_ms.min(turn.options.request_timeout_ms));
         if waited_ms >= limit_ms || (waited_ms >= patience_ms && turn.is_late(sequencer)) {
-            self.abandoned.retain(|&from, _| is_running(from, turn));
+            self.abandoned.retain(|&from, _| is_running(from, streams, turn));
             for (from, end) in self.announced.drain(..) {
                 self.abandoned.insert(from, end);
             }
@@ -173,5 +182,37 @@ impl Sequence {
             turn.timers.set(self.timer_mono_ms, Timer::Channels);
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_protocol::pubsub::{Batch, Item, Publication};
+
+    use super::*;
+
+    #[test]
+    fn a_follower_waits_for_an_announced_batch_unless_its_publisher_has_restarted() {
+        let (late, early) = ((NodeId(3), 1), (NodeId(2), 1));
+        for (heard_run, released) in [(None, None), (Some(1), None), (Some(2), Some(early))] {
+            let (mut turn, mut held) = (Turn::first_of_three(), Held::default());
+            if let Some(run) = heard_run {
+                turn.hear_clock(late.0, ClockReading { run, mono_ms: 1 });
+            }
+            let message =
+                Publication { is_sharded: false, channel: "a".into(), payload: "b".into() };
+            let batch =
+                Batch { run: 1, first: 0, after: vec![], items: vec![Item::Plain(message)] };
+            held.push(early, Arrival { batch, detour: None, mono_ms: turn.now.mono_ms });
+            let mut streams = Streams::default();
+            streams.of(early).expected = 1;
+            let mut sequence = Sequence { role: Role::Follower(early.0), ..Sequence::default() };
+            sequence.on_order(vec![(late, 1), (early, 1)]);
+            assert_eq!(
+                sequence.choose(&held, &streams, true, &mut turn),
+                released,
+                "{heard_run:?}"
+            );
+        }
     }
 }
