@@ -13,7 +13,7 @@ use anyhow::{Result, anyhow};
 
 use crate::process::run;
 use crate::wait::TIMEOUT;
-use crate::{checkout_root, input, profile_directory, step};
+use crate::{Cluster, checkout_root, input, moim_binary, profile_directory, step};
 
 const INSTALL_TIMEOUT: Duration = Duration::from_mins(15);
 
@@ -36,6 +36,20 @@ pub fn root() -> Result<()> {
 pub fn program(name: &str) -> Result<()> {
     let found = run(Command::new("sh").args(["-c", "command -v \"$0\"", name]), TIMEOUT)?;
     if found.status.success() { Ok(()) } else { Err(missing(&format!("the program {name}"))) }
+}
+
+/// Compiles `clients/NAME.c` for `LD_PRELOAD`, and returns the library. Skips the scenario if the program is static.
+pub fn preloaded_library(cluster: &Cluster, name: &str) -> Result<PathBuf> {
+    program("cc")?;
+    let linked = run(Command::new("ldd").arg(moim_binary()?), TIMEOUT)?;
+    if !linked.stdout.contains("libc.") {
+        return Err(missing("a dynamically linked program for LD_PRELOAD: run it without MOIM"));
+    }
+    let library = cluster.root().join(format!("{name}.so"));
+    let mut compiler = Command::new("cc");
+    compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(client_file(&format!("{name}.c")));
+    run(&mut compiler, TIMEOUT)?.successful()?;
+    Ok(library)
 }
 
 /// The binary of an earlier release, which the variable `RELEASE_n` names.

@@ -96,13 +96,11 @@ fn a_scrub_starts_when_it_is_due_and_is_remembered_after_a_restart() -> Result<(
 #[test]
 #[ignore = "long"]
 fn a_scrub_repairs_an_unreadable_sector_and_continues() -> Result<()> {
-    needs::program("cc")?;
     let cluster = Cluster::new(3)?;
-    let source = needs::client_file("bad_sector.c");
-    cluster.shell(1, &format!("cc -shared -fPIC -o bad.so {}", source.display()))?.successful()?;
+    let library = needs::preloaded_library(&cluster, "bad_sector")?;
     let link = cluster.root().join("bad-table");
     cluster.configure(3, |server| {
-        server.env("LD_PRELOAD", cluster.root().join("bad.so").display());
+        server.env("LD_PRELOAD", library.display());
         server.set("node.disk_timeout_ms", 10_000);
         server.env("BAD_SECTOR_LINK", link.display());
     });

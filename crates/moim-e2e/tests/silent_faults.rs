@@ -10,11 +10,9 @@ const MARKER: &str = "hang";
 
 /// Makes a server's disk hang while the file [`MARKER`] exists.
 fn preload(cluster: &Cluster, server: u16) -> Result<()> {
-    needs::program("cc")?;
-    let source = needs::client_file("hung_disk.c");
-    cluster.shell(1, &format!("cc -shared -fPIC -o hung.so {}", source.display()))?.successful()?;
+    let library = needs::preloaded_library(cluster, "hung_disk")?;
     cluster.configure(server, |server| {
-        server.env("LD_PRELOAD", cluster.root().join("hung.so").display());
+        server.env("LD_PRELOAD", library.display());
         server.env("HUNG_DISK_MARKER", cluster.root().join(MARKER).display());
     });
     Ok(())
@@ -188,14 +186,12 @@ fn a_start_names_the_owner_of_a_file_that_root_has_left() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_server_reports_a_name_lookup_that_hangs_and_still_stops() -> Result<()> {
-    needs::program("cc")?;
     let cluster = Cluster::new(2)?;
-    let source = needs::client_file("hung_lookup.c");
-    cluster.shell(1, &format!("cc -shared -fPIC -o hung.so {}", source.display()))?.successful()?;
+    let library = needs::preloaded_library(&cluster, "hung_lookup")?;
     let port = cluster.addresses(2).peer.port();
     cluster.launch_shell(
         1,
-        &format!("env LD_PRELOAD=./hung.so moim server --join localhost:{port}"),
+        &format!("env LD_PRELOAD={} moim server --join localhost:{port}", library.display()),
     )?;
     wait_until("the log names the lookup", || Ok(cluster.log(1).contains("host name is slow")))?;
     ensure!(cluster.get(1, "/readyz")?.status == 503);

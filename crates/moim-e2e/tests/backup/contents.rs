@@ -137,12 +137,11 @@ fn a_backup_with_a_key_in_parts_needs_release_4() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn the_list_shows_the_real_start_of_a_backup_after_one_with_a_fast_clock() -> Result<()> {
-    needs::program("cc")?;
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
-    let source = needs::client_file("fast_clock.c");
-    cluster.shell(1, &format!("cc -shared -fPIC -o fast.so {}", source.display()))?.successful()?;
+    let library = needs::preloaded_library(&cluster, "fast_clock")?;
     run(&cluster, "0", "SET key value EX 86400")?;
-    cluster.shell(1, "env LD_PRELOAD=./fast.so moim backup create --to saved")?.successful()?;
+    let create = format!("env LD_PRELOAD={} moim backup create --to saved", library.display());
+    cluster.shell(1, &create)?.successful()?;
     let backup = back_up(&cluster, &[])?;
     ensure!(backup["keys"] == 1, "{backup}");
     let id = backup["id"].as_str().unwrap_or_default();
