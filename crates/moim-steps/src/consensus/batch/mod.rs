@@ -34,7 +34,7 @@ pub(super) use self::conversion::Conversion;
 use self::expiry::Sweep;
 use self::keys::Key;
 pub(super) use self::proposal::Proposal;
-use moim_protocol::api::Outcome;
+use moim_protocol::api::{BatchId, Outcome};
 use moim_protocol::consensus::{Answer, LoggedChange, RequestKey, RowWrite, State};
 use moim_protocol::consistent::STAMP_STEP;
 use moim_protocol::pubsub::Publication;
@@ -60,7 +60,7 @@ const BYTES_MAX: u64 = 1 << 20;
 pub(super) enum Progress {
     /// The batch waits for the disk.
     Waits,
-    /// The batch waits for another thread, which computes a large removal.
+    /// The batch waits for another thread, which computes a large removal or commits earlier writes.
     Computes,
     /// The batch has run its requests, or as many as fit.
     Ended,
@@ -101,6 +101,8 @@ pub(super) struct Batch {
     is_out_of_memory: bool,
     /// Whether another thread computes a removal for the current request.
     is_computing: bool,
+    /// The commit that a script's preview needs. A batch waits for at most one.
+    previewed_commit: Option<BatchId>,
     /// The changed keys whose pages another thread computes. No command may run meanwhile.
     unprepared: Vec<Bytes>,
     answers: Vec<(Waiter, Answer)>,
@@ -139,6 +141,7 @@ impl Batch {
             wanted: Wanted::default(),
             is_out_of_memory: false,
             is_computing: false,
+            previewed_commit: None,
             unprepared: Vec::new(),
             answers: Vec::new(),
             watchers: Vec::new(),
@@ -205,7 +208,13 @@ impl Batch {
             if self.has_failed {
                 return Progress::Failed;
             }
-            if std::mem::take(&mut self.is_computing) || !self.unprepared.is_empty() {
+            let awaits_commit = self
+                .previewed_commit
+                .is_some_and(|it| it > cx.turn.durable() && !cx.turn.has_slow_disk());
+            if std::mem::take(&mut self.is_computing)
+                || !self.unprepared.is_empty()
+                || awaits_commit
+            {
                 return Progress::Computes;
             }
             if self.awaited > 0 {

@@ -461,9 +461,24 @@ impl Batch {
                     return refusal.map(outcome_of);
                 }
                 Run::Omitted => return Some(outcome_of(Refusal::Omitted)),
+                Run::Rejected(_) if round >= runner::ROUNDS_MAX && self.await_commit(cx.turn) => {
+                    return None;
+                }
                 Run::Rejected(outcome) => return Some(outcome),
             }
         }
+    }
+
+    /// Lets a script that has run out of rounds wait for the latest writes, because its preview reads only the disk.
+    /// Returns whether the script runs again.
+    fn await_commit(&mut self, turn: &mut Turn) -> bool {
+        let last = turn.store.last_batch();
+        let waits = !self.is_local && self.previewed_commit.is_none() && last > turn.durable();
+        if waits {
+            turn.store.hurry(last);
+            self.previewed_commit = Some(last);
+        }
+        waits
     }
 
     /// Runs a command once. `round` counts the command's earlier runs.
