@@ -21,6 +21,16 @@ fn a_script_follows_a_chain_in_which_each_value_names_the_next_key() -> Result<(
         connection.expect(&["EVAL", build, "0"])?;
         let end = connection.expect(&["EVAL", follow, "0"])?;
         ensure!(end == Reply::Integer(601), "{end} in {namespace}");
+        // A short chain and its reader often share a step or a batch, so the chain is not stored yet.
+        for number in 0..12 {
+            let prefix = format!("{{c}}{number}:");
+            let scripts = [&build.replace("600", "60"), follow].map(|script| {
+                moim_e2e::resp::command(&["EVAL", &script.replace("{c}", &prefix), "1", "{c}"])
+            });
+            connection.send(&scripts.concat())?;
+            let (built, end) = (connection.receive()?, connection.receive()?);
+            ensure!(end == Reply::Integer(61), "{end} after {built} in {namespace}");
+        }
     }
     Ok(())
 }

@@ -1,10 +1,12 @@
-//! Shows a script the values on this node's disk, so that it finds a long chain of keys in a few rounds.
+//! Shows a script the values that this node holds, so that it finds a long chain of keys in a few rounds.
 //!
 //! These values only name the keys to read next. The script's result comes from the ordinary reads of its step.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use bytes::Bytes;
 use moim_commands::{Held, Keys, Preview};
 use moim_core::NamespaceId;
 use moim_core::object::paged::Pager;
@@ -13,12 +15,13 @@ use moim_protocol::api::Found;
 use moim_protocol::keyspace::data_key;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::stored::StoredObject;
+use moim_state::store::{CacheLookup, SharedCache};
 use moim_state::turn::Turn;
 
 /// A script gets a preview after this many rounds of reading. A preview can wait for the disk within a turn.
 const ROUNDS_MIN: u32 = 8;
 
-/// The most keys that are read from the disk in one round.
+/// The most keys that are previewed in one round.
 const READS_MAX: u32 = 512;
 
 /// Which of a step's keys this node stores.
@@ -28,9 +31,15 @@ pub(crate) enum Stored {
     SomeKeys,
 }
 
+/// The values that a consistent batch has written but not stored yet. A large collection is `None`.
+pub(crate) type Unstored = Arc<BTreeMap<Bytes, Option<Held>>>;
+
 #[derive(Debug)]
-struct OwnDisk {
-    pager: Arc<Pager>,
+struct OwnCopies {
+    unstored: Unstored,
+    cache: SharedCache,
+    /// `None` while the disk is slow.
+    disk: Option<Arc<Pager>>,
     reads: AtomicU32,
     namespace: NamespaceId,
     only_slot: Option<Slot>,
@@ -45,12 +54,15 @@ pub(crate) fn offer(
     rounds: u32,
     namespace: NamespaceId,
     stored: Stored,
+    unstored: impl FnOnce() -> Unstored,
     turn: &Turn,
 ) {
-    if rounds >= ROUNDS_MIN && !turn.has_slow_disk() {
-        // The disk may lack recent keys, so every other round guesses the values of missing keys.
-        keys.set_preview(Arc::new(OwnDisk {
-            pager: Arc::clone(&turn.store.pages.pager),
+    if rounds >= ROUNDS_MIN {
+        // This node may lack recent keys, so every other round guesses the values of missing keys.
+        keys.set_preview(Arc::new(OwnCopies {
+            unstored: unstored(),
+            cache: turn.store.shared_cache(),
+            disk: (!turn.has_slow_disk()).then(|| Arc::clone(&turn.store.pages.pager)),
             reads: AtomicU32::new(0),
             namespace,
             only_slot: turn.placement.policy(namespace).and_then(Namespace::only_slot),
@@ -60,17 +72,33 @@ pub(crate) fn offer(
     }
 }
 
-impl Preview for OwnDisk {
+impl Preview for OwnCopies {
     fn value(&self, key: &[u8], now_ms: u64) -> Option<Held> {
         if self.reads.fetch_add(1, Ordering::Relaxed) >= READS_MAX {
             return None;
         }
+        if let Some(held) = self.unstored.get(key) {
+            return held.clone();
+        }
         let partition = self.partitions.of(self.only_slot.unwrap_or_else(|| Slot::of_key(key)));
-        let Some(row) = self.pager.row(&data_key(partition, self.namespace, key)) else {
-            return (self.stored == Stored::AllKeys).then_some(Held::Missing);
+        let key = data_key(partition, self.namespace, key);
+        let object = match self.cache.peek(&key) {
+            CacheLookup::Ready(object, _) => object,
+            CacheLookup::Absent => {
+                self.disk.as_ref()?.row(&key).map(StoredObject::decode).transpose().ok()?
+            }
         };
-        let object = StoredObject::decode(row).ok().filter(|it| it.header.large().is_none())?;
-        let collection = object.header.collection(now_ms).filter(|it| !it.is_counter()).cloned();
-        Some(Found { collection, versions: object.live(now_ms), ..Found::default() }.held())
+        match object {
+            Some(object) => value_of(&object, now_ms),
+            None => (self.stored == Stored::AllKeys).then_some(Held::Missing),
+        }
     }
+}
+
+/// The value that a preview shows for an object. A large collection has none, because its elements are stored apart.
+pub(crate) fn value_of(object: &StoredObject, now_ms: u64) -> Option<Held> {
+    object.header.large().is_none().then(|| {
+        let collection = object.header.collection(now_ms).filter(|it| !it.is_counter()).cloned();
+        Found { collection, versions: object.live(now_ms), ..Found::default() }.held()
+    })
 }

@@ -134,8 +134,13 @@ impl Runner {
         if self.may_use_background {
             pages = wanted.allow_background(pages);
         }
-        let run = self.run_within(pages, run, (keys, wanted), turn);
-        wanted.note_computations(computations, pager);
+        let outcome = if keys.has_preview() {
+            turn.store.with_shared_cache(|| self.attempt(pages, run, (keys, wanted)))
+        } else {
+            self.attempt(pages, run, (keys, wanted))
+        };
+        let run = self.end(outcome, (keys, wanted), turn);
+        wanted.note_computations(computations, &turn.store.pages.pager);
         if let Run::Done(_) | Run::Rejected(_) = run {
             turn.store.observed.note_script_reads(keys);
         }
@@ -146,23 +151,36 @@ impl Runner {
     pub(crate) fn run_unlimited(
         self,
         run: impl FnOnce(&mut Keys) -> Outcome,
-        keys: (&mut Keys, &mut Wanted),
+        (keys, wanted): (&mut Keys, &mut Wanted),
         turn: &Turn,
     ) -> Run {
         let allow = if self.may_defer { Allowance::deferring } else { Allowance::blocking };
-        self.run_within(allow(u64::MAX), run, keys, turn)
+        let outcome = self.attempt(allow(u64::MAX), run, (keys, wanted));
+        self.end(outcome, (keys, wanted), turn)
     }
 
-    fn run_within(
+    /// Returns `None` if the work stops early.
+    #[inline]
+    fn attempt(
         self,
         mut pages: Allowance,
         run: impl FnOnce(&mut Keys) -> Outcome,
         (keys, wanted): (&mut Keys, &mut Wanted),
-        turn: &Turn,
-    ) -> Run {
+    ) -> Option<Outcome> {
         keys.begin(self.now_ms);
         let outcome = pages.attempt(|| keys.attempt(run).ok()).ok().flatten();
         wanted.page_bytes = pages.loaded_bytes;
+        outcome
+    }
+
+    /// Decides whether an attempt counts.
+    #[inline]
+    fn end(
+        self,
+        outcome: Option<Outcome>,
+        (keys, wanted): (&mut Keys, &mut Wanted),
+        turn: &Turn,
+    ) -> Run {
         let unread = match keys.end() {
             Err(_) if keys.has_met_lock() => return Run::Locked,
             Ok(()) if self.edits == Edits::Replacing => keys.unloaded(),

@@ -1,7 +1,7 @@
 //! Finds further keys of a script that has stopped because an unread key looked empty.
 //!
 //! A loop over the values of many keys fails or ends at its first unread key, so each run would find only one key. Such a
-//! script runs once more on a copy of the keys. There an unread key gets its value on this node's disk, or else that of a key with a similar
+//! script runs once more on a copy of the keys. There an unread key gets its value on this node, or else that of a key with a similar
 //! name. Only the names of the unread keys are kept from that run, so a wrong guess costs reads and never changes a result.
 
 use std::collections::BTreeMap;
@@ -66,6 +66,12 @@ impl Keys {
     /// Sets the source of probable values for the programs that follow.
     pub fn set_preview(&mut self, preview: Arc<dyn Preview>) {
         self.preview = Some(preview);
+    }
+
+    /// Whether the programs have a source of probable values.
+    #[inline]
+    pub fn has_preview(&self) -> bool {
+        self.preview.is_some()
     }
 
     /// Whether the run has met about as many unread keys as one pass of a loop uses.

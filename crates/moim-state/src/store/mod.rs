@@ -19,6 +19,7 @@ mod leased;
 mod logged;
 mod observed;
 mod paged;
+mod shared_cache;
 mod sizes;
 mod snapshots;
 mod votes;
@@ -54,6 +55,7 @@ use crate::rows::Rows;
 pub use footprint::Footprint;
 pub use logged::ChangedRows;
 pub use observed::{Observation, Observed};
+pub use shared_cache::SharedCache;
 pub use sizes::NamespaceSizes;
 
 /// The maximum number of entries examined for eviction per insertion. It keeps turns short.
@@ -107,6 +109,7 @@ const PURGED_PER_TURN: usize = 16;
 #[derive(Debug)]
 pub struct Store {
     cache: Cache,
+    shared_cache: SharedCache,
     /// The decoded elements of collections that are stored whole, and of large ones. Both count towards `bytes_max`.
     pub indexed: IndexedCollections,
     pub large: LargeCollections,
@@ -173,6 +176,7 @@ impl Store {
         let pages = Pages::new(Arc::new(VolumeRows::default()), options);
         Self {
             cache: Cache::new(seed, options.cached_value_large_bytes),
+            shared_cache: SharedCache::new(),
             indexed: IndexedCollections::new(options.cache_bytes - large_bytes),
             large: LargeCollections::new(options, large_bytes, Arc::clone(&pages.pager)),
             pages,

@@ -16,7 +16,7 @@ use super::memory::Loading;
 use super::step::Step;
 use super::waiter::{Task, Waiter};
 use super::{Budget, Slots, watch};
-use crate::preview::{self, Stored};
+use crate::preview::{self, Stored, Unstored};
 use crate::runner::{self, Edits, Run, Runner, Work};
 
 /// A step runs no further program once its writes or its replies reach this many bytes.
@@ -151,6 +151,7 @@ impl Step {
                         self.rounds,
                         self.queue.0,
                         Stored::AllKeys,
+                        Unstored::default,
                         turn,
                     );
                     return Some(Stop::Read);

@@ -26,7 +26,7 @@ use super::Wide;
 use super::queue::{Mode, Work};
 use super::step::{Phase, STEP_BYTES, Step};
 use crate::delivery::Delivery;
-use crate::preview::{self, Stored};
+use crate::preview::{self, Stored, Unstored};
 use crate::runner::{self, Edits, Run, Runner};
 use crate::slot::is_unchanged;
 
@@ -92,7 +92,14 @@ impl Step {
         if self.rounds <= ROUNDS_FACTOR * runner::ROUNDS_MAX || self.has_time_for_rounds(turn) {
             keys = keys.for_trial();
         }
-        preview::offer(&mut keys, self.rounds, self.terms.namespace, Stored::SomeKeys, turn);
+        preview::offer(
+            &mut keys,
+            self.rounds,
+            self.terms.namespace,
+            Stored::SomeKeys,
+            Unstored::default,
+            turn,
+        );
         for (key, read) in &self.keys {
             keys.load(key.clone(), read.held.clone());
         }

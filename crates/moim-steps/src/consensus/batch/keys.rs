@@ -22,6 +22,7 @@ use super::proposal::ENTRY_BYTES_MAX;
 use crate::consensus::loading::Lack;
 use crate::consensus::requests::Waiter;
 use crate::consensus::shared::{Context, Read};
+use crate::preview::{self, Unstored};
 
 /// The approximate bytes that a change takes in an entry besides its key and value.
 const CHANGE_BYTES: u64 = 64;
@@ -229,6 +230,18 @@ impl Batch {
                 turn.options.kept_bytes_max_of(key),
             ),
         }
+    }
+
+    /// The values that the batch has written so far, for a preview. A call adds only the new changes.
+    pub(super) fn unstored(&mut self) -> Unstored {
+        let (seen, values) = self.previewed.get_or_insert_default();
+        for LoggedChange { key, .. } in &self.changes[*seen..] {
+            let current = self.keys.get(key).and_then(|slot| slot.current.as_ref());
+            let value = current.map_or(Some(Held::Missing), |it| preview::value_of(it, 0));
+            Unstored::make_mut(values).insert(key.clone(), value);
+        }
+        *seen = self.changes.len();
+        Unstored::clone(values)
     }
 
     /// Records the edits of one command. They all get the same stamp.

@@ -34,7 +34,7 @@ pub(super) use self::conversion::Conversion;
 use self::expiry::Sweep;
 use self::keys::Key;
 pub(super) use self::proposal::Proposal;
-use moim_protocol::api::{BatchId, Outcome};
+use moim_protocol::api::Outcome;
 use moim_protocol::consensus::{Answer, LoggedChange, RequestKey, RowWrite, State};
 use moim_protocol::consistent::STAMP_STEP;
 use moim_protocol::pubsub::Publication;
@@ -48,6 +48,7 @@ use super::log::Log;
 use super::requests::Waiter;
 use super::shared::Context;
 use super::voters::Voters;
+use crate::preview::Unstored;
 
 /// A batch takes no further request once it has this many requests or keys.
 const KEYS_MAX: usize = 1_024;
@@ -60,7 +61,7 @@ const BYTES_MAX: u64 = 1 << 20;
 pub(super) enum Progress {
     /// The batch waits for the disk.
     Waits,
-    /// The batch waits for another thread, which computes a large removal or commits earlier writes.
+    /// The batch waits for another thread, which computes a large removal.
     Computes,
     /// The batch has run its requests, or as many as fit.
     Ended,
@@ -101,8 +102,6 @@ pub(super) struct Batch {
     is_out_of_memory: bool,
     /// Whether another thread computes a removal for the current request.
     is_computing: bool,
-    /// The commit that a script's preview needs. A batch waits for at most one.
-    previewed_commit: Option<BatchId>,
     /// The changed keys whose pages another thread computes. No command may run meanwhile.
     unprepared: Vec<Bytes>,
     answers: Vec<(Waiter, Answer)>,
@@ -111,6 +110,8 @@ pub(super) struct Batch {
     clock: Hlc,
     time: Hlc,
     changes: Vec<LoggedChange>,
+    /// The number of changes that previews have seen, and their values. `None` until a script needs a preview.
+    previewed: Option<(usize, Unstored)>,
     /// The writes of background work. They precede the rows of the changed keys.
     rows: Vec<RowWrite>,
     replies: BTreeMap<RequestKey, Bytes>,
@@ -141,13 +142,13 @@ impl Batch {
             wanted: Wanted::default(),
             is_out_of_memory: false,
             is_computing: false,
-            previewed_commit: None,
             unprepared: Vec::new(),
             answers: Vec::new(),
             watchers: Vec::new(),
             clock: Hlc::ZERO,
             time: base.time,
             changes: Vec::new(),
+            previewed: None,
             rows: Vec::new(),
             replies: BTreeMap::new(),
             messages: Vec::new(),
@@ -208,13 +209,7 @@ impl Batch {
             if self.has_failed {
                 return Progress::Failed;
             }
-            let awaits_commit = self
-                .previewed_commit
-                .is_some_and(|it| it > cx.turn.durable() && !cx.turn.has_slow_disk());
-            if std::mem::take(&mut self.is_computing)
-                || !self.unprepared.is_empty()
-                || awaits_commit
-            {
+            if std::mem::take(&mut self.is_computing) || !self.unprepared.is_empty() {
                 return Progress::Computes;
             }
             if self.awaited > 0 {

@@ -461,24 +461,9 @@ impl Batch {
                     return refusal.map(outcome_of);
                 }
                 Run::Omitted => return Some(outcome_of(Refusal::Omitted)),
-                Run::Rejected(_) if round >= runner::ROUNDS_MAX && self.await_commit(cx.turn) => {
-                    return None;
-                }
                 Run::Rejected(outcome) => return Some(outcome),
             }
         }
-    }
-
-    /// Lets a script that has run out of rounds wait for the latest writes, because its preview reads only the disk.
-    /// Returns whether the script runs again.
-    fn await_commit(&mut self, turn: &mut Turn) -> bool {
-        let last = turn.store.last_batch();
-        let waits = !self.is_local && self.previewed_commit.is_none() && last > turn.durable();
-        if waits {
-            turn.store.hurry(last);
-            self.previewed_commit = Some(last);
-        }
-        waits
     }
 
     /// Runs a command once. `round` counts the command's earlier runs.
@@ -499,11 +484,19 @@ impl Batch {
             return self.run_lock_request(&request, key, keys, may_defer, cx);
         }
         let turn = &*cx.turn;
-        preview::offer(keys, self.rounds.max(round), self.place.namespace, Stored::AllKeys, turn);
+        let rounds = self.rounds.max(round);
+        preview::offer(
+            keys,
+            rounds,
+            self.place.namespace,
+            Stored::AllKeys,
+            || self.unstored(),
+            turn,
+        );
         keys.set_locked(self.locked_near(key, turn));
         keys.set_fencing_number(fencing_number(self.next_stamp(turn)));
         let runner = Runner {
-            rounds: self.rounds.max(round),
+            rounds,
             may_defer,
             may_use_background: !self.is_local,
             ..Runner::new(self.now_ms(), Edits::Replacing)
