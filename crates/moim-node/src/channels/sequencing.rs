@@ -187,6 +187,7 @@ impl Sequence {
 
 #[cfg(test)]
 mod tests {
+    use moim_protocol::membership::{ClusterRecord, FeatureLevel};
     use moim_protocol::pubsub::{Batch, Item, Publication};
 
     use super::*;
@@ -214,5 +215,21 @@ mod tests {
                 "{heard_run:?}"
             );
         }
+    }
+
+    #[test]
+    fn behind_a_relay_the_batches_show_which_run_of_a_publisher_is_running() {
+        let (mut turn, node) = (Turn::first_of_three(), NodeId(3));
+        let mut record = ClusterRecord::clone(turn.record().unwrap());
+        record.version += 1;
+        record.level = FeatureLevel::OWNER_SETS;
+        turn.placement.set_record(record);
+        turn.peers.down(node, turn.now.mono_ms, &turn.options);
+        assert_eq!(Route::find(node, &turn).unwrap().relay, Some(NodeId(2)));
+        let mut streams = Streams::default();
+        assert!(!is_running((node, 1), &streams, &turn));
+        turn.hear_clock(node, ClockReading { run: 1, mono_ms: 1 });
+        streams.of((node, 2)).expected = 1;
+        assert!(is_running((node, 2), &streams, &turn));
     }
 }
