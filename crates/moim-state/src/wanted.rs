@@ -41,6 +41,8 @@ pub struct Wanted {
     pub awaited_computations: usize,
     /// The number of runs that have started such a computation.
     computations: u32,
+    /// The undeclared keys that those runs have found. A consistent batch keeps them here while the program waits.
+    pub undeclared: Vec<Bytes>,
 }
 
 impl Wanted {

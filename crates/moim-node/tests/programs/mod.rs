@@ -3,6 +3,8 @@
 //! `add NODE KEY…` increments each key in one transaction. `exec NODE COMMAND…` runs any commands, with commas between
 //! the words of a command. `pipeline NODE COMMAND…` sends them as separate programs of one request.
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 use moim_commands::program::{Code, ScriptCall, ScriptEngine};
 use moim_commands::{Keys, OwnedArguments, Reply, number, split_array, strings};
@@ -10,11 +12,14 @@ use moim_protocol::api::Action;
 use moim_protocol::program::{Program, Watched};
 
 /// Runs scripts whose text is a number: the script increments its key and claims to have taken that many milliseconds.
-/// Any other text is a key that the script sets without declaring it.
+/// The text `follow` runs [`follow`]. Any other text is a key that the script sets without declaring it.
 pub(crate) struct SlowScripts;
 
 impl ScriptEngine for SlowScripts {
     fn run(&mut self, call: &ScriptCall<'_>, keys: &mut Keys, _seed: u64) -> Reply {
+        if call.script == b"follow" {
+            return follow(call.keys().next().expect("a key"), keys);
+        }
         let Some(took_ms) = number::integer(call.script) else {
             let set = OwnedArguments::gather([&b"set"[..], call.script, b"script"].into_iter());
             return moim_commands::table::find(set.borrow()).unwrap().call(keys, set.borrow());
@@ -23,6 +28,21 @@ impl ScriptEngine for SlowScripts {
         let key = call.keys().next().expect("a key");
         strings::add(keys, key, 1).map_or_else(|error| error, Reply::Integer)
     }
+}
+
+/// Follows a chain of lists, each of which begins with the key of the next. Returns the number of lists and of runs so far.
+fn follow(first: &[u8], keys: &mut Keys) -> Reply {
+    thread_local!(static RUNS: Cell<i64> = const { Cell::new(0) });
+    RUNS.set(RUNS.get() + 1);
+    let next = |key: &Bytes| {
+        let read = OwnedArguments::gather([&b"lindex"[..], key, b"0"].into_iter());
+        match moim_commands::table::find(read.borrow()).unwrap().call(keys, read.borrow()) {
+            Reply::Bulk(next) => Some(next),
+            _ => None,
+        }
+    };
+    let lists = std::iter::successors(Some(Bytes::copy_from_slice(first)), next).count() - 1;
+    Reply::Bulk(format!("{lists} lists in {} runs", RUNS.get()).into())
 }
 
 pub(crate) fn parse(verb: &str, words: &[&str], watched: Option<(Bytes, Watched)>) -> Program {

@@ -80,7 +80,7 @@ impl Batch {
         while let Some(key) = self.sweep.due.get(self.sweep.examined).cloned() {
             if !self.expire(&key, cx) {
                 self.lack.is_for_sweep = true;
-                self.leave_to_load(None);
+                self.leave_to_load(None, cx.turn);
             }
             self.sweep.examined += 1;
         }

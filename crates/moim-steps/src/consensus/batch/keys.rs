@@ -197,7 +197,8 @@ impl Batch {
     }
 
     /// Leaves the lacking elements to the group, with the request that waits for them.
-    pub(super) fn leave_to_load(&mut self, waiter: Option<Waiter>) {
+    pub(super) fn leave_to_load(&mut self, waiter: Option<Waiter>, turn: &Turn) {
+        self.limit_undeclared(turn);
         let wanted = std::mem::take(&mut self.wanted);
         let waiter = waiter.map(|waiter| Waiter { wanted, ..waiter });
         self.lacks.push(Lack { waiter, ..std::mem::take(&mut self.lack) });

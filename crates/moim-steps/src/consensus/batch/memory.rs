@@ -6,11 +6,15 @@
 use bytes::Bytes;
 use moim_commands::{Keys, Refusal, Want};
 use moim_core::object::Header;
+use moim_state::turn::Turn;
 use moim_state::wanted::{self, PREFETCHED_BYTES_MAX};
 
 use super::Batch;
 use super::keys::Key;
 use crate::consensus::shared::Context;
+
+/// The undeclared keys that a request carries into another batch may take this part of a program's keys and bytes.
+const CARRIED_PART: u16 = 16;
 
 impl Key {
     /// The memory that the key's large collection takes when it is loaded.
@@ -36,6 +40,20 @@ impl Key {
 }
 
 impl Batch {
+    /// Limits the undeclared keys of a request that leaves the batch. After other clients' writes, its program may use different
+    /// keys, so the old ones must leave room.
+    pub(super) fn limit_undeclared(&mut self, turn: &Turn) {
+        let mut room_bytes = turn.options.kept_bytes_max() / u64::from(CARRIED_PART);
+        self.wanted.undeclared.retain(|key| {
+            let Some(slot) = self.keys.get(key).filter(|it| !it.is_omitted()) else { return false };
+            let encoded_bytes = slot.current.as_ref().map_or(0, |it| it.encoded.len() as u64);
+            let left_bytes = room_bytes.checked_sub(encoded_bytes + slot.large_bytes());
+            room_bytes = left_bytes.unwrap_or(room_bytes);
+            left_bytes.is_some()
+        });
+        self.wanted.undeclared.truncate(moim_commands::KEYS_MAX / usize::from(CARRIED_PART));
+    }
+
     /// Starts to load the collections that the last run on `keys` has lacked. That run's other values took `kept_bytes`.
     /// Returns the refusal if the collections can never fit.
     pub(super) fn load_wanted(

@@ -90,7 +90,7 @@ impl Batch {
                 return self.park(waiter, cx.turn);
             }
             if self.lacks_elements() {
-                return self.leave_to_load(Some(waiter));
+                return self.leave_to_load(Some(waiter), cx.turn);
             }
             return self.pending.push_front(waiter);
         };
@@ -199,7 +199,7 @@ impl Batch {
                     if outcome.is_none() && !self.results.is_empty() {
                         // The client's node sends the other programs again.
                         if self.lacks_elements() {
-                            self.leave_to_load(None);
+                            self.leave_to_load(None, cx.turn);
                             break;
                         } else if std::mem::take(&mut self.locks.is_met) || self.is_out_of_memory {
                             break;
@@ -405,10 +405,9 @@ impl Batch {
         scripts: &mut dyn ScriptEngine,
         cx: &mut Context<'_>,
     ) -> Option<Outcome> {
-        let (mut used, mut round) = (named.to_vec(), 0);
+        let mut used = [named, &self.wanted.undeclared].concat();
         loop {
             if !self.prepare_keys(&used, cx) {
-                self.rounds += 1;
                 return None;
             }
             let mut keys =
@@ -419,7 +418,7 @@ impl Batch {
                     keys.load(key.clone(), self.held(key, &mut kept_bytes, cx.turn));
                 }
             }
-            match self.run_once(work, &mut keys, scope, round, scripts, cx) {
+            match self.run_once(work, &mut keys, scope, scripts, cx) {
                 Run::Locked => {
                     self.locks.note_met(work, &keys);
                     return None;
@@ -447,8 +446,9 @@ impl Batch {
                 }
                 Run::Load(unread) => {
                     cx.shared.spend(keys.spent_ns());
+                    self.wanted.undeclared.extend_from_slice(&unread);
                     used.extend(unread);
-                    round += 1;
+                    self.rounds += 1;
                 }
                 Run::Omitted if self.wanted.add_run(&keys) => {
                     let refusal = self.load_wanted(&keys, kept_bytes, cx);
@@ -466,13 +466,12 @@ impl Batch {
         }
     }
 
-    /// Runs a command once. `round` counts the command's earlier runs.
+    /// Runs a command once.
     fn run_once(
         &mut self,
         work: Work<'_>,
         keys: &mut Keys,
         scope: &Scope<'_>,
-        round: u32,
         scripts: &mut dyn ScriptEngine,
         cx: &mut Context<'_>,
     ) -> Run {
@@ -484,10 +483,9 @@ impl Batch {
             return self.run_lock_request(&request, key, keys, may_defer, cx);
         }
         let turn = &*cx.turn;
-        let rounds = self.rounds.max(round);
         preview::offer(
             keys,
-            rounds,
+            self.rounds,
             self.place.namespace,
             Stored::AllKeys,
             || self.unstored(),
@@ -496,7 +494,7 @@ impl Batch {
         keys.set_locked(self.locked_near(key, turn));
         keys.set_fencing_number(fencing_number(self.next_stamp(turn)));
         let runner = Runner {
-            rounds,
+            rounds: self.rounds,
             may_defer,
             may_use_background: !self.is_local,
             ..Runner::new(self.now_ms(), Edits::Replacing)
