@@ -1,6 +1,6 @@
 # The image of Moim: the program, its libraries, root certificates and licence notices. It has no shell, and does not run as root.
 #
-#   docker build -t moim:0.5.0 .
+#   docker build -t moim:0.6.0 .
 #
 # BUILD_IMAGE needs Rust, a C compiler and Debian's layout. BASE_IMAGE can also be an image with the same or a later glibc, such as
 # debian:bookworm-slim if you want a shell.

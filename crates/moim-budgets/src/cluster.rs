@@ -251,6 +251,6 @@ mod tests {
         let layout = Layout { servers: 3, shards: 1 };
         let mut cluster = Cluster::founded(layout, FeatureLevel::BASE, &Namespace::new("0"));
         cluster.raise_level();
-        assert!(cluster.has_level(FeatureLevel::OWNER_SETS));
+        assert!(cluster.has_level(FeatureLevel::LATEST));
     }
 }

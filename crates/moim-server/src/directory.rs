@@ -34,7 +34,7 @@ const IDENTITY_FORMAT: i64 = 1;
 
 /// The format version of the engine's files, keys and values (`docs/internals/disk-format.md`).
 /// Raise it if a program that knows only the previous version cannot read the new data.
-pub const DISK_FORMAT: u32 = RAISED_DISK_FORMAT;
+pub const DISK_FORMAT: u32 = 6;
 
 /// The version of what a node writes at feature level 3.
 const BASE_DISK_FORMAT: u32 = 4;
@@ -48,7 +48,11 @@ pub(super) const CONVERTED_DISK_FORMAT: u32 = 2;
 
 /// The version of a directory whose node runs under a record of this level.
 fn disk_format_of(level: FeatureLevel) -> u32 {
-    if level == FeatureLevel::BASE { BASE_DISK_FORMAT } else { RAISED_DISK_FORMAT }
+    match level {
+        FeatureLevel::BASE => BASE_DISK_FORMAT,
+        FeatureLevel::LATEST => DISK_FORMAT,
+        _ => RAISED_DISK_FORMAT,
+    }
 }
 
 /// Held while a format file is read and written again: the node's loop and its chores both do that.
@@ -516,8 +520,8 @@ mod tests {
         assert!(text.ends_with("disk_format = 4\n"), "{text}");
         for (text, error) in [
             (
-                "disk_format = 6",
-                "the data has disk format 6, and this version of Moim reads 1 to 5",
+                "disk_format = 7",
+                "the data has disk format 7, and this version of Moim reads 1 to 6",
             ),
             ("disk_format = 0", "the data has disk format 0"),
             ("", "has no disk_format"),
@@ -539,7 +543,8 @@ mod tests {
 
     #[test]
     fn the_disk_format_follows_the_feature_level_and_never_goes_down() {
-        for level in [FeatureLevel::new(2).unwrap(), FeatureLevel::OWNER_SETS] {
+        for (level, format) in [(2, 5), (4, 5), (5, 6)] {
+            let level = FeatureLevel::new(level).unwrap();
             let parent = tempfile::tempdir().unwrap();
             let directory = Directory::open(parent.path()).unwrap();
             directory.notes().has_level(FeatureLevel::BASE).unwrap();
@@ -551,7 +556,7 @@ mod tests {
             directory.note(true).unwrap();
             drop(directory);
             let directory = Directory::open(parent.path()).unwrap();
-            assert_eq!(directory.disk_format().unwrap(), 5, "level {level}");
+            assert_eq!(directory.disk_format().unwrap(), format, "level {level}");
             assert!(directory.notes().is_raised().unwrap());
         }
     }

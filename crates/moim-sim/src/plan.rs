@@ -69,7 +69,7 @@ const REMOVALS: u32 = 500;
 
 /// The weights of the feature levels of runs.
 const LEVELS: [(u32, LevelPlan); 3] =
-    [(75, LevelPlan::Four), (20, LevelPlan::Upgrade), (5, LevelPlan::Three)];
+    [(75, LevelPlan::Five), (20, LevelPlan::Upgrade), (5, LevelPlan::Three)];
 
 /// The names of the data centres. Nodes are assigned to them alternately.
 const CENTRE_NAMES: [&str; CENTRES] = ["dc0", "dc1"];
@@ -182,9 +182,9 @@ impl FromStr for Workload {
 pub enum LevelPlan {
     /// The cluster stays at level 3, because its upgrade is not finished.
     Three,
-    /// The cluster is founded at level 4.
-    Four,
-    /// The cluster is founded at level 3. It is raised to 4 during the faults, or when a fixed scenario asks for that.
+    /// The cluster is founded at level 5.
+    Five,
+    /// The cluster is founded at level 3. It is raised to 5 during the faults, or when a fixed scenario asks for that.
     Upgrade,
 }
 
@@ -193,7 +193,7 @@ impl LevelPlan {
     pub fn name(self) -> &'static str {
         match self {
             Self::Three => "3",
-            Self::Four => "4",
+            Self::Five => "5",
             Self::Upgrade => "upgrade",
         }
     }
@@ -204,7 +204,7 @@ impl FromStr for LevelPlan {
 
     fn from_str(name: &str) -> Result<Self, String> {
         let found = LEVELS.into_iter().map(|(_, level)| level).find(|it| it.name() == name);
-        found.ok_or_else(|| format!("unknown level '{name}': use 3, 4 or upgrade"))
+        found.ok_or_else(|| format!("unknown level '{name}': use 3, 5 or upgrade"))
     }
 }
 
@@ -223,7 +223,7 @@ pub struct Settings {
     pub ring_changes: Option<bool>,
     /// Whether the run ends with a lost majority and a forced recovery; drawn from the seed if `None`.
     pub recovery: Option<bool>,
-    /// The feature level. If `None`, a random run draws it from the seed, and a fixed scenario has level 4.
+    /// The feature level. If `None`, a random run draws it from the seed, and a fixed scenario has level 5.
     pub level: Option<LevelPlan>,
     /// Whether collections of a few elements are stored in tiny pages.
     pub pages: bool,
@@ -598,7 +598,7 @@ impl Plan {
             spares,
             ends_in_recovery: settings.draw_recovery().is_some(),
             shards: 1,
-            level: settings.level.unwrap_or(LevelPlan::Four),
+            level: settings.level.unwrap_or(LevelPlan::Five),
             clients: usize::from(*random.pick(&[6_u8, 7, 9])),
             registers: usize::from(*random.pick(&[3_u8, 5, 8])),
             carts: usize::from(*random.pick(&[2_u8, 3, 5])),

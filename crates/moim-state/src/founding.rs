@@ -262,7 +262,7 @@ mod tests {
         let new = founding.compute_record().unwrap();
         assert_eq!(
             (new.level, new.one_slot),
-            (FeatureLevel::OWNER_SETS, [1, 2].map(NamespaceId).into())
+            (FeatureLevel::LATEST, [1, 2].map(NamespaceId).into())
         );
         assert_eq!(founding.announced(NodeId(2), old.cluster), FoundingStep::Wait);
         assert!(matches!(founding.announced(NodeId(2), new.cluster), FoundingStep::Adopt(_)));

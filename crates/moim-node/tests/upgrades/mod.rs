@@ -2,7 +2,7 @@
 //!
 //! | command | effect |
 //! |---|---|
-//! | `nodes 3 level=3` | founds a cluster at level 3, whose nodes all support level 4 |
+//! | `nodes 3 level=3` | founds a cluster at level 3, whose nodes all support the latest level |
 //! | `nodes 3 old` | founds a cluster of nodes that report the peer protocol of version 0.4.0 |
 //! | `upgrade NODE`, `roll-back NODE` | restarts a node with the current or the older protocol |
 //! | `raise NODE` | asks a node to raise the level, which takes up to a second of `pass` |

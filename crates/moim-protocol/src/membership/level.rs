@@ -18,7 +18,7 @@ pub struct FeatureLevel(u8);
 
 /// The oldest peer protocol that a member may speak under a record of each level, starting with level 1. Version 0.4.0 (0x0107)
 /// would obey a retired level, so it must not meet nodes that treat that level as 3.
-const PROTOCOLS: [u16; 4] = [0x0108, 0x0108, PROTOCOL_MIN, 0x0108];
+const PROTOCOLS: [u16; 5] = [0x0108, 0x0108, PROTOCOL_MIN, 0x0108, 0x0109];
 
 const _: () =
     assert!(FeatureLevel::LATEST.protocol() <= PROTOCOL, "the latest level needs a newer protocol");
@@ -42,8 +42,11 @@ impl FeatureLevel {
     /// The level from which a namespace can change its generation.
     pub const GENERATIONS: Self = Self(4);
 
+    /// The level of the formats and messages that version 0.5.0 cannot read.
+    pub const FIVE: Self = Self(5);
+
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::OWNER_SETS;
+    pub const LATEST: Self = Self::FIVE;
 
     /// The layout of the rings that a cluster makes at this level.
     pub fn layout(self) -> Layout {

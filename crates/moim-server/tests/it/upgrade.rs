@@ -68,7 +68,7 @@ fn an_old_cluster_starts_at_level_3_and_marks_its_directory() {
         http::call(at, "GET", "/v1/namespaces/7", b"").unwrap().text().contains(r#""slots":"one""#)
     });
     let finished = http::call(at, "POST", "/v1/upgrade/finish", b"").unwrap();
-    assert!(finished.status == 200 && finished.text().contains(r#""level":4"#));
+    assert!(finished.status == 200 && finished.text().contains(r#""level":5"#));
     running.stop(Stop::Gently).unwrap();
 }
 

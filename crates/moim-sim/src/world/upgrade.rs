@@ -1,4 +1,4 @@
-//! Founds a cluster at feature level 3, and raises it to level 4 as `moim upgrade finish` does.
+//! Founds a cluster at feature level 3, and raises it to the latest level as `moim upgrade finish` does.
 //!
 //! Every node runs the same code. The founders only report the peer protocol of version 0.4.0 in their first hellos.
 
@@ -24,7 +24,7 @@ pub(super) enum Upgrade {
     NotPlanned,
     /// The founders' connections have the older protocol.
     Founding,
-    /// All nodes support level 4.
+    /// All nodes support the latest level.
     Possible,
     /// The operator raises the level after this many requests, or when the faults end.
     DueAfter(u64),
@@ -43,7 +43,7 @@ impl World {
         let hello = server.node.as_ref()?.hello();
         let is_founding =
             server.part == Part::Founder && server.starts == 1 && hello.cluster.is_none();
-        let is_old = is_founding && self.plan.level != LevelPlan::Four;
+        let is_old = is_founding && self.plan.level != LevelPlan::Five;
         Some(if is_old {
             Hello { protocol: FeatureLevel::BASE.protocol(), ..hello }
         } else {
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn a_scenario_is_founded_at_its_level_and_raised_only_on_request() {
         for (level, founded) in [
-            (None, FeatureLevel::OWNER_SETS),
+            (None, FeatureLevel::LATEST),
             (Some(LevelPlan::Three), FeatureLevel::BASE),
             (Some(LevelPlan::Upgrade), FeatureLevel::BASE),
         ] {

@@ -42,7 +42,7 @@ Options:
                     the others for every eighth or sixteenth seed].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
-  --level LEVEL     The feature level: 3, 4, or upgrade (raised from 3 to 4 during the faults)
+  --level LEVEL     The feature level: 3, 5, or upgrade (raised from 3 to 5 during the faults)
                     [default: chosen by the seed; 4 in three runs of four, upgrade in one of five].
   --paged           Store collections of a few elements in tiny pages [default: in a sweep, every third seed of
                     the workloads that have collections].

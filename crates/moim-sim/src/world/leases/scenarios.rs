@@ -84,7 +84,7 @@ fn play<const N: usize>(
 
 #[track_caller]
 fn check<const N: usize>(rules: &[LeaseRule], scenario: Scenario<N>) {
-    check_at(LevelPlan::Four, rules, scenario);
+    check_at(LevelPlan::Five, rules, scenario);
 }
 
 #[track_caller]
@@ -420,7 +420,7 @@ fn a_holder_with_an_old_record_gets_no_lease() {
 #[test]
 fn a_fallback_does_not_replace_a_grantor_that_waits_for_its_holder() {
     let first_wrong = |writer, levels, without| {
-        let (mut world, mut nodes) = founded::<4>(1, without, (LevelPlan::Four, true));
+        let (mut world, mut nodes) = founded::<4>(1, without, (LevelPlan::Five, true));
         nodes.rotate_left(writer);
         world.common.options.stand_in_after_ms = 20;
         let mut act = Act::new(&mut world);
@@ -509,7 +509,7 @@ fn a_holder_that_hears_no_recall_loses_its_lease() {
 
 #[test]
 fn the_first_request_for_a_lease_needs_the_current_time() {
-    let (world, [grantor, holder, _]) = founded(1, None, (LevelPlan::Four, true));
+    let (world, [grantor, holder, _]) = founded(1, None, (LevelPlan::Five, true));
     let ask = Ask { record: 1, applied: None, renewal: None, keys: Vec::new() };
     let needs_time = |message| {
         let inputs = [Input::Peer(world.servers[holder].id(), message)];

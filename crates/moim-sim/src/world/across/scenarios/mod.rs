@@ -52,7 +52,7 @@ type Verdict = Result<(), String>;
 type Scenario = fn(&mut Scene<'_>, [usize; 5]) -> Verdict;
 
 fn play(scenario: Scenario, is_consistent: bool, without: Option<WideRule>) -> Verdict {
-    play_at(LevelPlan::Four, scenario, is_consistent, without)
+    play_at(LevelPlan::Five, scenario, is_consistent, without)
 }
 
 fn play_at(

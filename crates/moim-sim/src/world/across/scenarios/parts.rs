@@ -15,7 +15,7 @@ use super::{
 
 #[track_caller]
 pub(super) fn check(scenario: Scenario, rules: &[WideRule]) {
-    let play = |without| play_with(None, LevelPlan::Four, scenario, false, without);
+    let play = |without| play_with(None, LevelPlan::Five, scenario, false, without);
     assert_eq!(play(None), Ok(()));
     for &rule in rules {
         assert!(play(Some(rule)).is_err(), "{rule:?} went unnoticed");

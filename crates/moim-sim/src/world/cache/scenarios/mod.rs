@@ -22,7 +22,7 @@ const LIMIT: u64 = 14_000;
 type Scenario = fn(&mut Act<'_>, [usize; 3]) -> Verdict;
 
 fn play(scenario: Scenario, mutation: Option<Mutation>) -> Verdict {
-    play_at(LevelPlan::Four, scenario, mutation)
+    play_at(LevelPlan::Five, scenario, mutation)
 }
 
 fn play_at(level: LevelPlan, scenario: Scenario, mutation: Option<Mutation>) -> Verdict {

@@ -108,7 +108,7 @@ fn check_safeguard(scenario: Scenario, safeguard: Safeguard) {
 
 #[track_caller]
 fn check_mutations(scenario: Scenario, mutations: &[Mutation]) {
-    check_at(LevelPlan::Four, scenario, mutations);
+    check_at(LevelPlan::Five, scenario, mutations);
 }
 
 #[track_caller]
