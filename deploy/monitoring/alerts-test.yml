@@ -228,14 +228,22 @@ tests:
     input_series:
       - {series: 'moim_clock_skew_refused_total{job="moim", instance="a"}', values: 0x4 1x25}
       - {series: 'moim_clock_skew_refused_total{job="moim", instance="b"}', values: 7x30}
+      - {series: 'moim_clock_correction_seconds{job="moim", instance="b"}', values: 0x19 60x10}
     alert_rule_test:
       - {alertname: MoimClockSkew, eval_time: 4m, exp_alerts: []}
+      - alertname: MoimClockSkew
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {job: moim, instance: b, severity: warning}
+            exp_annotations:
+              summary: "b and another server disagree about the time."
+              runbook_url: docs/runbooks/alerts.md#moimclockskew
       - alertname: MoimClockSkew
         eval_time: 6m
         exp_alerts:
           - exp_labels: {job: moim, instance: a, severity: warning}
             exp_annotations:
-              summary: "a rejects messages because its clock is behind another server's."
+              summary: "a and another server disagree about the time."
               runbook_url: docs/runbooks/alerts.md#moimclockskew
   - interval: 1m
     input_series:

@@ -130,10 +130,12 @@ groups:
           summary: "{{ $labels.job }} cannot reclaim the space of deleted and expired keys."
           runbook_url: docs/runbooks/alerts.md#moimtombstonesnotreclaimed
       - alert: MoimClockSkew
-        expr: sum by (job, instance) (increase(moim_clock_skew_refused_total[10m])) > 0
+        expr: >-
+          max by (job, instance) (min_over_time(moim_clock_correction_seconds[1m])) > 0
+          or sum by (job, instance) (increase(moim_clock_skew_refused_total[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} rejects messages because its clock is behind another server's."
+          summary: "{{ $labels.instance }} and another server disagree about the time."
           runbook_url: docs/runbooks/alerts.md#moimclockskew
       - alert: MoimDuplicateNode
         expr: sum by (job, instance) (increase(moim_rival_words_total[10m])) > 0

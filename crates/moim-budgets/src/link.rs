@@ -109,6 +109,7 @@ fn is_periodic(message: &Message) -> bool {
     match message {
         Message::Ping
         | Message::Pong
+        | Message::Clock(_)
         | Message::Gossip(_)
         | Message::Limits(_)
         | Message::Complete { .. }

@@ -154,107 +154,53 @@ fn the_doctor_reports_a_disk_before_and_after_it_is_full() -> Result<()> {
     await_findings(&cluster, &[], 1, &["critical disk 1", "note copies"])
 }
 
-/// Makes the clock of server 3 wrong, and follows the runbook up to its third step.
+/// Makes the clock of server 3 wrong under load, and follows the runbook.
 ///
 /// The machine's clock cannot be changed for one process, so `/v1/dev/clock` shifts the server's.
 /// The runbook's `sudo chronyc makestep` runs a script that takes the shift back.
-fn break_and_correct_clock(
-    cluster: &Cluster,
-    shift: &str,
-    during: impl FnOnce() -> Result<()>,
-) -> Result<Runbook> {
+fn follow_the_runbook_for_a_clock(shift: &str) -> Result<()> {
     needs::program("curl")?;
+    let cluster = start_cluster(|_| Ok(()))?;
     let correct = format!(
         "#!/bin/sh\n[ \"$*\" = 'chronyc makestep' ] &&\n\
          exec curl -fsS --noproxy '*' -X POST -u 'default:{PASSWORD}' http://{}/v1/dev/clock\n",
         cluster.addresses(3).http
     );
     fs::set_permissions(cluster.write_file("bin/sudo", correct)?, Permissions::from_mode(0o755))?;
-
+    let writer = Writer::start(&cluster, &[1, 2, 3], Workload::default());
+    writer.await_writes(100)?;
     ensure!(cluster.post(3, &format!("/v1/dev/clock?{shift}"))?.status == 204);
-    eventually("server 3 is not ready because of its clock", || {
-        let response = cluster.get(3, "/readyz")?;
-        ensure!(response.status == 503 && response.text().contains("clock"), "{}", response.text());
-        Ok(())
-    })?;
-    cluster.await_ready(1)?;
-    cluster.await_ready(2)?;
-    during()?;
+    writer.await_writes(100)?;
+    cluster.await_ready(3)?;
 
     let mut runbook = Runbook::open("wrong-clock")?;
-    let report = runbook.try_next(cluster)?.exited_with(1)?.stdout;
+    let report = runbook.try_next(&cluster)?.exited_with(1)?.stdout;
     ensure!(
         report.starts_with(&format!("CRITICAL [clock] {}", cluster.addresses(3).http)),
         "{report}"
     );
-    runbook.run_next(cluster)?;
-    cluster.await_ready(3)?;
-    Ok(runbook)
-}
-
-/// Follows the runbook from its sixth step to its end.
-fn repair_and_confirm(cluster: &Cluster, mut runbook: Runbook) -> Result<()> {
-    runbook.run_next(cluster)?;
+    runbook.run_next(&cluster)?;
     let confirm = runbook.take_next()?;
     eventually("the runbook confirms the result", || {
         let output = cluster.shell(1, &confirm)?.successful()?.stdout;
-        let is_healthy = output.contains("No problems found") && output.contains(" 0 lack a copy");
-        ensure!(is_healthy, "{output}");
+        ensure!(output.contains("No problems found"), "{output}");
         Ok(())
     })?;
-    runbook.finish()
-}
+    runbook.finish()?;
 
-#[test]
-#[ignore = "long, idle"]
-fn runbook_for_a_clock_that_is_ahead() -> Result<()> {
-    let cluster = start_cluster(|_| Ok(()))?;
-    let writer = Writer::start(&cluster, &[1, 2], Workload::default());
-    writer.await_writes(100)?;
-    let mut runbook = break_and_correct_clock(&cluster, "ahead=1h", || {
-        let reply = cluster.redis(3)?.call(&["SET", "rejected", "from the future"])?;
-        ensure!(reply.error_code() == Some("UNAVAILABLE"), "{reply:?}");
-        writer.await_writes(100)
-    })?;
-    let report = runbook.try_next(&cluster)?.exited_with(1)?.stdout;
-    ensure!(report.contains("WARNING [clock]"), "{report}");
-
-    let founders: Vec<_> = cluster.server(3).found.iter().map(ToString::to_string).collect();
-    runbook.substitute("SERVER_PID", cluster.pid(3)?);
-    runbook.substitute("DATA_DIR", cluster.directory(3).display());
-    runbook.substitute("FOUNDERS", founders.join(","));
-    let password_file = cluster.write_file("password", PASSWORD)?;
-    cluster.configure(3, |server| server.env("MOIM_NODE_PASSWORD_FILE", password_file.display()));
-    runbook.run_next(&cluster)?;
-    cluster.await_exit(3)?;
-    runbook.run_next(&cluster)?;
-    runbook.launch_next(&cluster, 3)?;
-    cluster.await_ready(3)?;
-    repair_and_confirm(&cluster, runbook)?;
-
-    // The rejected write is gone from every replica, and the ring can change.
-    let owners = cluster.json(1, "/v1/ring/key/0/rejected")?;
-    let replicas = owners["replicas"].as_array().context("no replicas")?;
-    ensure!(replicas.iter().all(|replica| replica["state"] == "missing"), "{owners}");
+    // No timestamp is ahead, so the ring can change.
     cluster.join(&[4])?;
     writer.stop()?.verify(&cluster, &[1, 2, 3, 4])
 }
 
 #[test]
 #[ignore = "long, idle"]
+fn runbook_for_a_clock_that_is_ahead() -> Result<()> {
+    follow_the_runbook_for_a_clock("ahead=1h")
+}
+
+#[test]
+#[ignore = "long, idle"]
 fn runbook_for_a_clock_that_is_behind() -> Result<()> {
-    let cluster = start_cluster(|_| Ok(()))?;
-    let writer = Writer::start(&cluster, &[1, 2], Workload::default());
-    writer.await_writes(100)?;
-    let mut runbook = break_and_correct_clock(&cluster, "behind=1h", || writer.await_writes(100))?;
-    let written = writer.stop()?;
-    let report = runbook.try_next(&cluster)?.stdout;
-    ensure!(!report.contains("[clock]"), "{report}");
-    // Step 3 says to skip the three commands of steps 4 and 5.
-    for _ in 0..3 {
-        runbook.take_next()?;
-    }
-    repair_and_confirm(&cluster, runbook)?;
-    cluster.kill(&[1, 2])?;
-    written.verify_at(&cluster, &[3], "ONE")
+    follow_the_runbook_for_a_clock("behind=1h")
 }

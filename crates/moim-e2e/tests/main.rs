@@ -7,6 +7,7 @@ mod bad_input;
 mod blocking_pops;
 mod caching;
 mod client_libraries;
+mod clocks;
 mod cluster_clients;
 mod collections;
 mod command_limits;

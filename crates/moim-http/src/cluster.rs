@@ -100,7 +100,7 @@ async fn server(site: &Site) -> Result<document::Server, Refusal> {
     let (handle, settings) = (&site.context.handle, &site.context.settings);
     Ok(document::Server {
         peer_protocol: protocol(PROTOCOL),
-        time_ms: handle.now().wall_ms,
+        time_ms: moim_runtime::clock::machine_ms(),
         max_clock_skew_ms: handle.view(|node| node.options().max_clock_skew_ms),
         disk_used_percent_max: handle.view(|node| node.options().disk_used_percent_max),
         files_open,

@@ -252,6 +252,8 @@ pub enum NotReady {
     Joining,
     /// The namespace is being switched to one slot, and briefly rejects writes.
     Switching,
+    /// The node has corrected its time since the write arrived, so its deadline may be wrong.
+    ClockCorrected,
     /// A backup is being restored into the namespace.
     Restoring,
     /// This node has just started, and is catching up in consistent namespaces. It coordinates requests meanwhile.

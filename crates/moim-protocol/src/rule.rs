@@ -383,6 +383,20 @@ rules! {
     RepeatWriteBacks "guard-repeat-write-backs",
     /// A link counts as changed when the peer reports that it has lost or found this node.
     ReportedCuts "guard-reported-cuts",
+    /// A node whose clock is far from the majority's uses the majority's time.
+    MajorityTime "guard-majority-time",
+    /// A node keeps its former time after a jump of its clock, until a peer confirms the new one.
+    FormerTime "guard-former-time",
+    /// A node holds its work while its time is in question.
+    AwaitTime "guard-await-time",
+    /// Two restarted nodes whose clocks disagree wait for a third.
+    ThirdClock "guard-third-clock",
+    /// A node rejects the writes that it has held, if its time was wrong when they arrived.
+    StaleDeadlines "guard-stale-deadlines",
+    /// A node that has not compared its clock since its start issues no needless timestamp.
+    LoneStamps "guard-lone-stamps",
+    /// A jump of the clock ends a node's read leases, because the machine may have been suspended.
+    JumpEndsLeases "guard-jump-ends-leases",
     /// A node announces the end of its yield.
     EndOfYield "guard-end-of-yield",
     /// A node that yields tells a peer again if that peer still chooses it as the leader.

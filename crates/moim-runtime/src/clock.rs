@@ -1,10 +1,10 @@
-//! Reads the wall clock and the monotonic clock to give a node its [`Now`], once per turn.
+//! Reads the machine's clocks for a node's turn, and gives the front ends the node's corrected time.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use moim_protocol::Now;
+use moim_protocol::api::{Correction, Now};
 use tokio::time::Instant;
 
 /// Both clocks of a node. The monotonic one counts from the server's start.
@@ -19,9 +19,30 @@ impl Clock {
         Self { origin: Instant::now() }
     }
 
-    /// Reads both clocks.
+    /// Reads both clocks of the machine.
     pub fn now(self) -> Now {
-        Now { mono_ms: millis(self.origin.elapsed()), wall_ms: wall_ms() }
+        Now { mono_ms: millis(self.origin.elapsed()), wall_ms: machine_ms() }
+    }
+
+    /// The time of the node that runs on this thread.
+    pub(crate) fn node_now(self) -> Now {
+        let machine = self.now();
+        NODE.get().map_or(machine, |(_, correction)| correction.apply(machine))
+    }
+
+    /// Stores the correction of the node that runs on this thread, after a turn.
+    pub(crate) fn set_correction(self, correction: Correction) {
+        let before_ms = NODE.replace(Some((self, correction))).map_or(0, |(_, it)| it.offset_ms);
+        match (before_ms, correction.offset_ms) {
+            (0, 0) => {}
+            (0, offset_ms) => tracing::warn!(
+                ahead_ms = offset_ms.saturating_neg(),
+                "this machine's clock is wrong or has jumped, so the node uses the time of the \
+                 other servers; see docs/runbooks/wrong-clock.md"
+            ),
+            (_, 0) => tracing::info!("the node uses this machine's clock again"),
+            _ => {}
+        }
     }
 
     /// The monotonic clock at its full resolution.
@@ -44,6 +65,8 @@ static SHIFT_MS: AtomicI64 = AtomicI64::new(0);
 thread_local! {
     /// The time that the wall clock shows on this thread, if a test has stopped it.
     static STOPPED_AT_MS: Cell<Option<u64>> = const { Cell::new(None) };
+    /// The clock and the correction of the node on this thread.
+    static NODE: Cell<Option<(Clock, Correction)>> = const { Cell::new(None) };
 }
 
 /// Stops this thread's wall clock at a Unix time, for a test. `None` lets the clock run again.
@@ -56,14 +79,22 @@ pub fn shift(by_ms: i64) {
     SHIFT_MS.store(by_ms, Ordering::Relaxed);
 }
 
-/// The wall clock in Unix milliseconds. It is 0 for a clock set before 1970, which the node then
-/// does not trust.
-pub fn wall_ms() -> u64 {
-    wall_micros() / 1_000
+/// The time of the node that runs on this thread, in Unix microseconds.
+pub fn wall_micros() -> u64 {
+    let micros = machine_micros();
+    let offset_ms = NODE.get().map_or(0, |(clock, correction)| {
+        let mono_ms = millis(clock.uptime());
+        correction.offset_ms_at(Now { mono_ms, wall_ms: micros / 1_000 })
+    });
+    micros.saturating_add_signed(offset_ms.saturating_mul(1_000))
 }
 
-/// The same in microseconds.
-pub fn wall_micros() -> u64 {
+/// The machine's wall clock, in Unix milliseconds. It is 0 for a clock set before 1970.
+pub fn machine_ms() -> u64 {
+    machine_micros() / 1_000
+}
+
+fn machine_micros() -> u64 {
     if let Some(wall_ms) = STOPPED_AT_MS.get() {
         return wall_ms * 1_000;
     }

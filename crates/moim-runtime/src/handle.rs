@@ -196,7 +196,8 @@ impl NodeHandle {
     /// Answers a read without a turn, if the node needs no other owner for it.
     #[inline]
     pub(crate) fn read_locally(&self, read: LocalRead, key: &[u8]) -> Option<Found> {
-        let mut found = self.shared.node.borrow_mut().read_locally(read, key, &|| self.now())?;
+        let clock = || self.shared.clock.now();
+        let mut found = self.shared.node.borrow_mut().read_locally(read, key, &clock)?;
         self.finish_local_read(&mut found);
         Some(found)
     }
@@ -288,9 +289,9 @@ impl NodeHandle {
         &self.shared.scripts
     }
 
-    /// Reads both clocks.
+    /// The node's time, which the majority of machines corrects.
     pub fn now(&self) -> Now {
-        self.shared.clock.now()
+        self.shared.clock.node_now()
     }
 
     /// Queues an input other than a request for the next turn. The links and the disk use this.

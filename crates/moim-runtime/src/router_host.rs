@@ -79,8 +79,8 @@ impl Host for NodeHandle {
         read: LocalRead,
         keys: &mut dyn Iterator<Item = &[u8]>,
     ) -> Option<Vec<Found>> {
-        let mut all =
-            self.shared().node.borrow_mut().read_all_locally(read, keys, Self::now(self))?;
+        let shared = self.shared();
+        let mut all = shared.node.borrow_mut().read_all_locally(read, keys, shared.clock.now())?;
         for found in &mut all {
             self.finish_local_read(found);
         }

@@ -230,6 +230,7 @@ impl TurnTask {
                 &mut handle.scripts(),
             );
             assert!(self.inputs.is_empty(), "a turn takes all inputs");
+            shared.clock.set_correction(handle.view(NodeApi::correction));
             if let Some(mark) = &mut self.level_mark {
                 mark.raise(handle.view(NodeApi::stored_level), self.now.mono_ms);
                 if mark.written >= Some(FeatureLevel::OWNER_SETS) {

@@ -35,7 +35,7 @@ pub(super) fn replace(
     has_others: bool,
 ) -> Result<(), ServerError> {
     let (error, data) = (StorageError::Corruption(what).to_string(), directory.engine());
-    let now_s = clock::wall_ms() / 1_000;
+    let now_s = clock::machine_ms() / 1_000;
     let recently = |second: &&u64| now_s.saturating_sub(**second) < OFTEN.as_secs();
     let times = directory.set_aside().iter().filter(recently).count();
     if times >= SET_ASIDE_MAX {

@@ -19,6 +19,7 @@
 //! | `founding` | agreeing on the first cluster record |
 //! | `gossip` | which members are alive |
 //! | `peers` | which members are reachable |
+//! | `time` | which time the node uses if the clocks disagree |
 //! | `drain` | telling peers that the server is stopping |
 //! | `heat` | the node's load, and its hottest keys and partitions |
 //! | `overload` | shedding load |
@@ -51,5 +52,6 @@ pub mod placement;
 pub mod rate_limiter;
 pub mod rows;
 pub mod store;
+pub mod time;
 pub mod turn;
 pub mod wanted;

@@ -138,9 +138,13 @@ fn a_backup_with_a_key_in_parts_needs_release_4() -> Result<()> {
 #[ignore = "long"]
 fn the_list_shows_the_real_start_of_a_backup_after_one_with_a_fast_clock() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
-    let library = needs::preloaded_library(&cluster, "fast_clock")?;
+    let library = needs::preloaded_library(&cluster, "shifted_clock")?;
     run(&cluster, "0", "SET key value EX 86400")?;
-    let create = format!("env LD_PRELOAD={} moim backup create --to saved", library.display());
+    let create = format!(
+        "env LD_PRELOAD={} CLOCK_SHIFT_S={} moim backup create --to saved",
+        library.display(),
+        400 * 86_400
+    );
     cluster.shell(1, &create)?.successful()?;
     let backup = back_up(&cluster, &[])?;
     ensure!(backup["keys"] == 1, "{backup}");

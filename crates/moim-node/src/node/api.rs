@@ -269,6 +269,10 @@ impl NodeApi for Node {
         Self::timestamps_ahead_ms(self)
     }
 
+    fn correction(&self) -> moim_protocol::api::Correction {
+        Self::correction(self)
+    }
+
     fn write_retries(&self, limit: usize) -> Vec<WriteRetryView> {
         Self::write_retries(self, limit)
     }

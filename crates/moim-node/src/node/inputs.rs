@@ -200,6 +200,7 @@ impl Node {
             Message::WriteBack { op, write } => {
                 self.replica.on_write_back(turn.asker(from, op, write.budget_ms), *write, turn);
             }
+            Message::Clock(message) => turn.on_clock_message(from, message),
             Message::DiskFull(is_full) => turn.on_disk_full(from, is_full),
             Message::Relay { op, write } => self.on_relay(op, *write),
             Message::Hint { op, namespace, key, owner, object, budget_ms } => {
@@ -524,7 +525,7 @@ impl Node {
         let turn = &mut self.turn;
         let next = turn.now.mono_ms + u64::from(turn.options.stability_tick_ms);
         turn.timers.set(next, Timer::Stability);
-        if turn.readiness().is_err() {
+        if turn.readiness().is_err() || turn.avoids_stamps() {
             return;
         }
         // Advance the clock, so that the low watermark and the stable time advance even when there

@@ -24,7 +24,7 @@ struct LocalCopy {
 
 impl Node {
     /// Returns the result of a read between two turns, if this node can answer it alone. `clock` is called at most once,
-    /// and must return the current time. The caller must keep the read in order with its own requests for the key.
+    /// and must read the machine's clocks. The caller must keep the read in order with its own requests for the key.
     #[inline]
     pub fn read_locally(
         &mut self,
@@ -33,7 +33,7 @@ impl Node {
         clock: impl FnOnce() -> Now,
     ) -> Option<Found> {
         let r = self.local_level(read)?;
-        self.read_one(read, r, key, clock())
+        self.read_one(read, r, key, self.certain_time(clock())?)
     }
 
     fn read_one(&mut self, read: LocalRead, r: Level, key: &[u8], now: Now) -> Option<Found> {
@@ -55,8 +55,9 @@ impl Node {
         &mut self,
         read: LocalRead,
         keys: &mut dyn Iterator<Item = &[u8]>,
-        now: Now,
+        machine: Now,
     ) -> Option<Vec<Found>> {
+        let now = self.certain_time(machine)?;
         let r = self.local_level(read).filter(|_| self.turn.has_leases(read.namespace))?;
         let n = self.turn.placement.policy(read.namespace)?.n.total();
         let r = if r.is_local() || r.resolve(n) < majority(n) { Level::Quorum } else { r };

@@ -25,6 +25,7 @@
 //! | `recovery` | forced recovery, and excluding the lost members |
 //! | `changes` | checking a ring change before it starts, cancelling it, and explaining why it waits |
 //! | `gossip` | sending heartbeats and acting on gossip |
+//! | `time` | holding the inputs while the time is in question |
 //! | `transfers` | tracking the progress of data transfers |
 //! | `status` | read-only views of the node's state |
 //! | `salvage` | repairing a disk that has lost some records, before the node starts |
@@ -50,6 +51,7 @@ pub mod salvage;
 mod settings;
 mod shards;
 mod status;
+mod time;
 mod transfers;
 
 use std::collections::BTreeSet;
@@ -114,6 +116,8 @@ pub struct Node {
     early: Vec<(NodeId, Message)>,
     /// Members whose addresses changed while a newer record was being written to disk.
     moved_early: Vec<MemberInfo>,
+    /// The inputs that wait while the time is in question.
+    held: Option<Box<time::HeldInputs>>,
     /// Whether this turn may have lost or found a peer.
     may_have_other_links: bool,
 }
@@ -147,6 +151,7 @@ impl Node {
             kept_level: FeatureLevel::BASE,
             early: Vec::new(),
             moved_early: Vec::new(),
+            held: None,
             may_have_other_links: false,
             turn: Turn::new(now, boot)?,
         };
@@ -155,6 +160,7 @@ impl Node {
         node.replica.resume_removal(former, &node.turn);
         node.keep_generation();
         node.know_members();
+        node.turn.follow_time_sources();
         node.turn.store.locks = moim_state::locks::LockIndex::restore(&mut fences);
         node.fence.restore(fences, &mut node.turn);
         node.replica.read_hints(&mut node.turn);
@@ -186,9 +192,10 @@ impl Node {
         self.begin_turn(now, inputs);
         for input in inputs.drain(..) {
             self.turn.prefetch_next();
-            self.on_input(input);
+            self.take_input(input);
             self.run_local();
         }
+        self.follow_time();
         for timer in self.turn.timers.due(now.mono_ms) {
             self.on_timer(timer);
             self.run_local();
@@ -274,7 +281,10 @@ impl Node {
         self.turn.addressed.clear();
         self.turn.rate_limiter.pass(now.mono_ms);
         self.notice_lost_batches();
-        self.end_rejoin_check();
+        // The peers' reports on this node's disk may be among the held messages.
+        if self.held.is_none() {
+            self.end_rejoin_check();
+        }
         self.follow_groups();
         self.run_tasks();
         self.coordinator.begin_turn(&mut self.turn);
@@ -403,6 +413,7 @@ impl Node {
         }
         self.turn.drop_held();
         self.turn.halted = Some(reason.clone());
+        self.reject_held_requests();
         self.coordinator.end_all(&mut self.turn);
         self.fence.end_all(&mut self.turn);
         self.replica.end_all(&mut self.turn);

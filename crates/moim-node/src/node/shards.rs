@@ -12,7 +12,8 @@ impl Node {
         let (turn, namespace) = (&self.turn, request.namespace);
         let placement = &turn.placement;
         let is_write = match request.action {
-            _ if placement.other_shards().is_empty() => return None,
+            // The other shard could not tell that a deadline comes from a wrong time.
+            _ if placement.other_shards().is_empty() || turn.lacks_time() => return None,
             Action::Get | Action::Peek => false,
             Action::Put { .. } | Action::Delete { .. } => true,
             _ => return None,

@@ -226,6 +226,7 @@ impl Node {
             unsynced_bytes: store.unsynced_bytes(),
             operations: self.operations() as u64,
             settled_lag_ms: self.stability.lag_ms(&self.turn),
+            clock_correction_ms: self.correction().offset_ms.unsigned_abs(),
             tree_cells: store.trees().cells() as u64,
             tree_bytes: store.trees().bytes() as u64,
             unfilled_partitions: refill.map_or(0, |view| view.partitions - view.filled),
@@ -237,6 +238,7 @@ impl Node {
 
     /// The number of requests and other operations that are waiting for a reply.
     pub(super) fn operations(&self) -> usize {
-        self.coordinator.load() + self.replica.load() + self.anti_entropy.load()
+        let held = self.held.as_ref().map_or(0, |held| held.requests());
+        self.coordinator.load() + self.replica.load() + self.anti_entropy.load() + held
     }
 }

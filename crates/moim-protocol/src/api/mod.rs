@@ -20,7 +20,7 @@ pub use crate::outcome::{CountsPage, Inspection, KeysPage, Outcome, PartitionVal
 pub use crate::request::{Action, Request};
 pub use crate::status::heat::HeatAnswer;
 use crate::status::heat::Usage;
-pub use crate::time::Now;
+pub use crate::time::{Correction, Now};
 
 /// An event that has happened since the last turn.
 #[derive(Debug)]

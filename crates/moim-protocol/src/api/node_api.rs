@@ -8,7 +8,7 @@ use moim_commands::program::ScriptEngine;
 use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 
-use super::{DiskRoom, Effect, Failure, Found, Input, Now, Request};
+use super::{Correction, DiskRoom, Effect, Failure, Found, Input, Now, Request};
 use crate::consistent::{Divergence, GroupsView};
 use crate::lease::LocalRead;
 use crate::limits::NamespaceUsage;
@@ -129,7 +129,7 @@ pub trait NodeApi: 'static {
     fn stored_keys(&self) -> Option<u64>;
 
     /// Returns the result of a read between two turns, if this node can answer it alone. `clock` is called at most once,
-    /// and must return the current time. The caller must keep the read in order with its own requests for the key.
+    /// and must read the machine's clocks. The caller must keep the read in order with its own requests for the key.
     fn read_locally(
         &mut self,
         read: LocalRead,
@@ -232,6 +232,9 @@ pub trait NodeApi: 'static {
     /// How far this node's timestamps are ahead of its clock, in milliseconds. They stay ahead
     /// after a clock that was too fast has been corrected, because timestamps never go back.
     fn timestamps_ahead_ms(&self) -> u64;
+
+    /// Turns the machine's clocks into this node's time, until the next turn.
+    fn correction(&self) -> Correction;
 
     /// The oldest `limit` write retries, oldest first.
     fn write_retries(&self, limit: usize) -> Vec<WriteRetryView>;

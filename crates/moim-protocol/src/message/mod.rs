@@ -5,6 +5,7 @@
 //! harmless because replicas join objects, and a reply with an unknown id is dropped.
 
 mod catch_up;
+pub mod clock;
 pub mod fence;
 pub mod gossip;
 mod membership;
@@ -91,6 +92,8 @@ pub enum Message {
     Ping,
     /// The reply to a [`Message::Ping`].
     Pong,
+    /// A message about the time.
+    Clock(clock::ClockMessage),
     /// Asks a replica to join an object into its copy.
     Write {
         /// The id to reply with.
@@ -320,6 +323,7 @@ impl Message {
         match self {
             Self::Ping
             | Self::Pong
+            | Self::Clock(_)
             | Self::Gossip(_)
             | Self::Membership(
                 MembershipMessage::Founding { .. }

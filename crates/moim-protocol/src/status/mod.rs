@@ -310,6 +310,8 @@ pub struct NodeStats {
     pub sloppy_reads: u64,
     /// Messages rejected because their timestamp was too far in the future.
     pub clock_skew_refused: u64,
+    /// How far the node's time is from its machine's clock, in milliseconds.
+    pub clock_correction_ms: u64,
     /// Objects without a value that were forgotten because the versions they replaced can no longer
     /// come back.
     pub forgotten: u64,

@@ -1,4 +1,4 @@
-//! Sample messages of pub/sub, client-side caching, size limits, leases, snapshot reads, catch-ups and wide steps.
+//! Sample messages of pub/sub, client-side caching, size limits, leases, snapshot reads, catch-ups, wide steps and clocks.
 //! Each of them becomes invalid if it is cut short.
 
 use moim_core::clock::Hlc;
@@ -14,6 +14,7 @@ use crate::digests::{SnapshotDigest, SnapshotKeys};
 use crate::keyspace;
 use crate::lease::{Ask, Grant, LeaseMessage};
 use crate::limits::{EvictedPage, EvictionTime, LimitMessage, Traffic, UsageReport};
+use crate::message::clock::{ClockMessage, ClockQuestion, ClockReport, Trust};
 use crate::message::fence::{ClockReading, FenceMessage};
 use crate::message::wide::{Delegation, WideMessage};
 use crate::message::{
@@ -35,6 +36,10 @@ pub(super) fn messages() -> Vec<Message> {
     all.extend([None, Some(SnapshotDigest(5))].map(|it| Message::Snapshot(OpId(9), it)));
     all.extend(catch_ups().into_iter().map(|it| Message::CatchUp(Box::new(it))));
     all.extend(wide_steps().into_iter().map(|it| Message::Fence(Box::new(FenceMessage::Wide(it)))));
+    let question = ClockQuestion { mono_ms: 7_000, jumps: 2 };
+    let report = ClockReport { machine_ms: 1 << 41, node_ms: 1 << 40, trust: Trust::Corrected };
+    all.push(Message::Clock(ClockMessage::Question(question)));
+    all.push(Message::Clock(ClockMessage::Answer(question, report)));
     all
 }
 

@@ -21,6 +21,7 @@ mod atomic_write;
 pub mod bundle;
 mod catch_up;
 mod channels;
+mod clock;
 mod cluster;
 mod codec;
 mod common;
@@ -161,6 +162,7 @@ mod kind {
     pub(super) const CONSENSUS: u8 = 0xa4;
     pub(super) const FENCE: u8 = 0xa5;
     pub(super) const RECOVERY: u8 = 0xb0;
+    pub(super) const CLOCK: u8 = 0xb7;
     pub(super) const DISK_FULL: u8 = 0xc0;
     pub(super) const CHANNELS: u8 = 0xd0;
     pub(super) const TRACKING: u8 = 0xd4;
@@ -316,6 +318,7 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
     match kind {
         kind::PING => Ok(Message::Ping),
         kind::PONG => Ok(Message::Pong),
+        kind::CLOCK => Ok(Message::Clock(Field::take(&mut reader, "clock")?)),
         kind::DISK_FULL => Ok(Message::DiskFull(reader.u8("is full")? == 1)),
         kind::GOSSIP => Ok(Message::Gossip(gossip::Entries::take(&mut reader, "gossip")?)),
         kind::COMPLETE => Ok(Message::Complete { until: Hlc::from_u64(reader.u64("time")?) }),

@@ -198,6 +198,7 @@ fn put_not_ready(out: &mut Vec<u8>, why: NotReady) {
         NotReady::Stopping => out.put_u8(7),
         NotReady::Joining => out.put_u8(22),
         NotReady::Switching => out.put_u8(30),
+        NotReady::ClockCorrected => out.put_u8(57),
         NotReady::Restoring => out.put_u8(35),
         NotReady::Rejoining { awaited } => {
             out.put_u8(21);
@@ -265,6 +266,7 @@ pub(super) fn failure(reader: &mut Reader) -> Result<Failure, DecodeError> {
         22 => Failure::NotReady(NotReady::Joining),
         30 => Failure::NotReady(NotReady::Switching),
         35 => Failure::NotReady(NotReady::Restoring),
+        57 => Failure::NotReady(NotReady::ClockCorrected),
         8 => Failure::Stopped(reader.text("reason")?),
         9 => Failure::NoSuchNamespace,
         10 => Failure::BadContext,

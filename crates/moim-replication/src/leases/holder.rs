@@ -8,7 +8,7 @@ use moim_core::object::Header;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::Now;
 use moim_protocol::lease::{Ask, Grant, LEASE_MS, LeaseMessage};
-use moim_protocol::rule::LeaseRule;
+use moim_protocol::rule::{LeaseRule, Safeguard};
 use moim_protocol::target::Target;
 use moim_state::owners::Owners;
 use moim_state::turn::Turn;
@@ -70,7 +70,9 @@ impl Lease {
         let is_over = |now_ms: u64, asked_ms, rule| {
             now_ms.saturating_sub(asked_ms) >= LEASE_MS && turn.keeps(rule)
         };
+        // The node's time ignores a large jump until a peer has confirmed it.
         self.record == turn.placement.version()
+            && !(turn.time.has_jumped() && turn.keeps(Safeguard::JumpEndsLeases))
             && self.renewed.is_some_and(|asked| {
                 !is_over(now.mono_ms, asked.mono_ms, LeaseRule::Expiry)
                     && !is_over(now.wall_ms, asked.wall_ms, LeaseRule::WallClock)

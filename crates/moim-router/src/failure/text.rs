@@ -239,6 +239,9 @@ fn not_ready(reason: NotReady) -> String {
         NotReady::Joining => "joining the cluster at node.join (--join); if this takes more than \
                               a few seconds, this node's log gives the reason"
             .to_owned(),
+        NotReady::ClockCorrected => "this node has just corrected its time by the other servers' \
+                                     clocks, and has not executed the command; send it again"
+            .to_owned(),
         NotReady::Switching => {
             "the namespace is being switched to one slot and briefly rejects writes".to_owned()
         }

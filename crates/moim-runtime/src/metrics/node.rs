@@ -48,6 +48,7 @@ node_metrics! {
     lww_discarded => counter("moim_lww_discarded_total", "Acknowledged last-write-wins writes that a concurrent write superseded.");
     restamped => counter("moim_restamped_total", "Writes that got a new timestamp because a replica held a later version.");
     clock_skew_refused => counter("moim_clock_skew_refused_total", "Messages rejected because their timestamp was too far ahead of this node's clock.");
+    clock_correction_ms => thousandths("moim_clock_correction_seconds", "How far the machine's clock is from the majority's time, which this node uses instead. 0 while the node uses the machine's clock.");
     read_mismatches => counter("moim_read_mismatches_total", "Reads whose replicas disagreed.");
     read_repairs => counter("moim_read_repairs_total", "Replicas that read repair brought up to date.");
     reads_shared => counter("moim_reads_shared_total", "Reads that shared the quorum read of another request.");

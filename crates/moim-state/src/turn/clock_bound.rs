@@ -31,6 +31,7 @@ impl Turn {
     /// it.
     pub fn stamp(&mut self) -> Hlc {
         let written = self.clock.tick(self.now.wall_ms);
+        self.latest_wall_ms = self.latest_wall_ms.max(self.now.wall_ms);
         self.extend_clock_bound(written);
         let bound = self.clock_bounds.last();
         let is_covered = bound.is_some_and(|bound| written.millis() < bound.until_ms);

@@ -12,7 +12,8 @@
 //! | `lease_gate` | passing replies and votes to the read leases |
 //! | `bookmarks` | the persisted positions of long jobs |
 //! | `clock_bound` | the persisted upper bound of the clock |
-//! | `peer_clocks` | how far this node's clock is ahead of the majority |
+//! | `time` | asking other machines for their clocks |
+//! | `peer_clocks` | the peers' clocks below feature level 5 |
 //! | `deadlines` | the index of keys by the time at which they or their fields expire |
 //! | `disk_room` | which requests are rejected while the disk is full |
 //! | `late` | finding stalled peers, and moving leaders away from them |
@@ -52,6 +53,7 @@ mod prefetch;
 mod pulses;
 mod slow_disk;
 mod task;
+mod time;
 mod timer;
 pub mod wake_ups;
 
@@ -102,6 +104,7 @@ use crate::peers::{Peers, Recipients};
 use crate::placement::Placement;
 use crate::rate_limiter::RateLimiter;
 use crate::store::Store;
+use crate::time::NodeTime;
 use bookmarks::Bookmarks;
 use clock_bound::ClockBound;
 use gate::Gate;
@@ -112,6 +115,7 @@ use timer::Timers;
 /// The state that all parts of a node share.
 #[derive(Debug)]
 pub struct Turn {
+    /// The node's time, which is the machine's unless the majority of machines disagrees.
     pub now: Now,
     started_mono_ms: u64,
     /// How long the oldest input of this turn had been waiting, in milliseconds.
@@ -157,6 +161,8 @@ pub struct Turn {
     /// The highest wall-clock time seen so far, in Unix milliseconds. The clock may have been set
     /// back since.
     latest_wall_ms: u64,
+    pub time: NodeTime,
+    time_sources: time::TimeSources,
     peer_clocks: PeerClocks,
     /// The clock bounds that are still in use, in order.
     clock_bounds: Vec<ClockBound>,
@@ -224,6 +230,8 @@ impl Turn {
         Ok(Self {
             clock: HlcClock::starting_above(Hlc::from_millis(bound_ms)),
             latest_wall_ms: bound_ms,
+            time: NodeTime::new(now, bound_ms),
+            time_sources: time::TimeSources::default(),
             peer_clocks: PeerClocks::new(now, boot.options.max_clock_skew_ms),
             clock_bounds: vec![ClockBound::stored(bound_ms)],
             had_clock_bound,
@@ -498,36 +506,6 @@ impl Turn {
     /// there are none.
     pub fn is_ahead(&self) -> bool {
         self.is_beyond(self.clock.last(), self.options.max_clock_skew_ms)
-    }
-
-    /// Sets the time of a new turn.
-    #[inline]
-    pub fn begin_at(&mut self, now: Now) {
-        self.now = now;
-        self.latest_wall_ms = self.latest_wall_ms.max(now.wall_ms);
-        self.peer_clocks.pass(now);
-    }
-
-    /// How far this node's clock is ahead of a peer's, in milliseconds, if that is known.
-    pub fn clock_lead_ms(&self, peer: NodeId) -> Option<u64> {
-        self.peer_clocks.lead_ms(peer)
-    }
-
-    /// Forgets the times of all other peers, because this node no longer compares with them.
-    pub fn keep_times_of(&mut self, peers: &[NodeId]) {
-        self.peer_clocks.keep(peers);
-    }
-
-    /// Records the time that a peer reported.
-    pub fn hear_time(&mut self, peer: NodeId, time: Hlc) {
-        self.peer_clocks.hear(peer, time);
-    }
-
-    /// The time that most clocks have reached, in Unix milliseconds. A value may be reclaimed only
-    /// if it expired before this time, with a further margin for clock skew.
-    pub fn passed_ms(&self) -> u64 {
-        let is_alone = self.record().is_none_or(|record| record.members.len() < 2);
-        self.peer_clocks.passed_ms(is_alone)
     }
 
     /// Whether the disk is so far behind that a new write is unlikely to be durable by

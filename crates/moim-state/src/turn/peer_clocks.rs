@@ -1,21 +1,24 @@
-//! Estimates the time on most of the cluster's clocks, so that a node with a fast clock does not
-//! reclaim live values.
+//! Learns the peers' clocks from the messages of version 0.5.0, while the cluster is below feature
+//! level 5. That version answers no question about its clock, so the node cannot correct its time.
 //!
-//! A machine's clock can be hours ahead, for example because of a wrong time zone. Values that have
-//! expired by that clock are still alive on all other nodes, and if one owner reclaims a value,
-//! anti-entropy removes it from the others too. A node whose clock is far ahead of the majority
-//! therefore uses the majority's time. After a start or a clock jump, it reclaims nothing until a
-//! peer has reported its time.
+//! Two mistakes are still prevented. A node whose clock is far ahead reclaims values only by the
+//! majority's timestamps, which anti-entropy reports. The leader of a consistent group uses the
+//! majority's time, which the votes report.
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
 use moim_protocol::api::Now;
+use moim_protocol::consensus::Round;
+
+use super::Turn;
 
 #[derive(Debug)]
 pub(super) struct PeerClocks {
     /// How many milliseconds each peer's clock is behind this node's. Negative if it is ahead.
     behind_ms: VecMap<NodeId, i64>,
+    /// Each voter's wall clock, and this node's monotonic clock at the same moment.
+    votes: VecMap<NodeId, (u64, u64)>,
     /// The time of the latest turn.
     last: Now,
     /// The largest tolerated difference between clocks.
@@ -24,7 +27,7 @@ pub(super) struct PeerClocks {
 
 impl PeerClocks {
     pub(super) fn new(now: Now, skew_ms: u64) -> Self {
-        Self { behind_ms: VecMap::new(), last: now, skew_ms }
+        Self { behind_ms: VecMap::new(), votes: VecMap::new(), last: now, skew_ms }
     }
 
     /// Advances to the time of a new turn, and forgets the peers' times if the clock has jumped.
@@ -36,21 +39,19 @@ impl PeerClocks {
         self.last = now;
     }
 
-    /// Records the time that a peer reported.
-    pub(super) fn hear(&mut self, peer: NodeId, time: Hlc) {
+    fn hear(&mut self, peer: NodeId, time: Hlc) {
         let difference = i128::from(self.last.wall_ms) - i128::from(time.millis());
         self.behind_ms.insert(peer, i64::try_from(difference).unwrap_or(i64::MAX));
     }
 
-    /// Forgets the times of the peers that no longer report.
-    pub(super) fn keep(&mut self, peers: &[NodeId]) {
-        self.behind_ms.retain(|peer, _| peers.contains(peer));
-    }
-
-    /// How far this node's clock was ahead of a peer's when that last reported its time, in
-    /// milliseconds.
-    pub(super) fn lead_ms(&self, peer: NodeId) -> Option<u64> {
-        self.behind_ms.get(&peer).map(|&behind_ms| u64::try_from(behind_ms).unwrap_or(0))
+    /// This node's time, unless it is far from the time that most voters have reached.
+    pub(super) fn voted_ms(&self) -> u64 {
+        let Now { mono_ms, wall_ms } = self.last;
+        let voted = self.votes.values().map(|(voted_ms, at_ms)| voted_ms + (mono_ms - at_ms));
+        let mut clocks: Vec<u64> = voted.chain([wall_ms]).collect();
+        clocks.sort_unstable();
+        let reached_ms = clocks[(clocks.len() - 1) / 2];
+        if reached_ms.abs_diff(wall_ms) > self.skew_ms { reached_ms } else { wall_ms }
     }
 
     /// The time that most clocks have reached, in Unix milliseconds, or 0 if that is unknown.
@@ -62,6 +63,34 @@ impl PeerClocks {
         behind.sort_unstable();
         let most = u64::try_from(behind[behind.len() / 2]).unwrap_or(0);
         self.last.wall_ms.saturating_sub(if most > self.skew_ms { most } else { 0 })
+    }
+}
+
+impl Turn {
+    /// Records the timestamp with which a peer has begun a comparison.
+    pub fn hear_time(&mut self, peer: NodeId, time: Hlc) {
+        self.peer_clocks.hear(peer, time);
+    }
+
+    /// Records the clock in a vote, unless the vote took so long that the reading says little.
+    pub fn hear_voter_time(&mut self, voter: NodeId, round: &Round, wall_ms: u64) {
+        let trip_ms = self.now.mono_ms.saturating_sub(round.sent_mono_ms);
+        let is_fresh = round.ballot.run == self.run && trip_ms <= self.peer_clocks.skew_ms / 2;
+        if is_fresh && voter != self.own() {
+            self.peer_clocks.votes.insert(voter, (wall_ms, self.now.mono_ms));
+        }
+    }
+
+    /// Forgets the times of all other peers, because this node no longer compares with them.
+    pub fn keep_times_of(&mut self, peers: &[NodeId]) {
+        self.peer_clocks.behind_ms.retain(|peer, _| peers.contains(peer));
+        self.peer_clocks.votes.retain(|peer, _| peers.contains(peer));
+    }
+
+    /// How far this node's time was ahead of a peer's last timestamp, in milliseconds.
+    pub fn clock_lead_ms(&self, peer: NodeId) -> Option<u64> {
+        let behind_ms = self.peer_clocks.behind_ms.get(&peer)?;
+        Some(u64::try_from(*behind_ms).unwrap_or(0))
     }
 }
 
@@ -94,6 +123,25 @@ mod tests {
             (&[2 * HOUR_MS, 2 * HOUR_MS], HOUR_MS),
         ] {
             assert_eq!(clocks(others).passed_ms(false), at(0, right).wall_ms, "{others:?}");
+        }
+    }
+
+    #[test]
+    fn a_leader_far_from_its_voters_uses_their_time() {
+        for (own_ms, voters, used_ms) in [
+            (105, &[100, 900][..], 105),
+            (105, &[100, 1], 105),
+            (105, &[], 105),
+            (900, &[100, 101], 101),
+            (1, &[100, 101], 100),
+            (900, &[100], 100),
+            (100, &[900], 100),
+        ] {
+            let mut clocks = PeerClocks::new(Now { mono_ms: 0, wall_ms: own_ms }, 10);
+            for (node, &wall_ms) in (2..).zip(voters) {
+                clocks.votes.insert(NodeId(node), (wall_ms, 0));
+            }
+            assert_eq!(clocks.voted_ms(), used_ms, "{own_ms} {voters:?}");
         }
     }
 

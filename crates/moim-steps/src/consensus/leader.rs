@@ -117,13 +117,13 @@ impl Group {
             if let Some(key) = lead.conversion.key() {
                 batch.want(key, cx);
             }
-            batch.serve(std::mem::take(&mut self.wants), &lead.voters, cx);
+            batch.serve(std::mem::take(&mut self.wants), cx);
             (lead.phase, lead.since_mono_ms) =
                 (Phase::Running(Box::new(batch)), cx.turn.now.mono_ms);
         }
         let Some(lead) = &mut self.lead else { return };
         let Phase::Running(batch) = &mut lead.phase else { return };
-        let now_ms = cx.shared.clocks.now_ms(&lead.voters, cx.turn);
+        let now_ms = cx.turn.leader_time_ms();
         let progress = batch.run((&self.log, &lead.voters), now_ms, scripts, cx);
         batch.take_lacks().into_iter().for_each(|lack| self.load(lack, cx));
         if progress == Progress::Computes {

@@ -26,14 +26,13 @@
 //! | `ownership` | loading the groups, and following the cluster record and this node's disk |
 //! | `salvage` | keys that were salvaged from a damaged disk |
 //! | `upkeep` | periodic work: comparing progress, expiry, and asking for entries |
-//! | `shared`, `clock` | the state that all groups share, and the leader's clock |
+//! | `shared` | the state that all groups share |
 //! | `views` | counts of keys, and the status |
 
 mod acceptor;
 mod archive;
 mod batch;
 mod catch_up;
-mod clock;
 mod copy;
 mod garbage;
 mod group;
@@ -110,7 +109,7 @@ impl Consensus {
         self.with_group(place, turn, |group, cx| match message {
             GroupMessage::Prepare(round) => group.on_prepare(round, cx),
             GroupMessage::Promise(round, wall_ms, promise) => {
-                cx.shared.clocks.note(from, &round, wall_ms, cx.turn);
+                cx.turn.hear_voter_time(from, &round, wall_ms);
                 group.compare_history(from, promise.applied, cx);
                 if !promise.is_copying {
                     group.note_applied_by(from, promise.applied.index, cx.turn);
@@ -125,7 +124,7 @@ impl Consensus {
                 group.on_accept(round, entry, cx);
             }
             GroupMessage::Accepted(round, wall_ms) => {
-                cx.shared.clocks.note(from, &round, wall_ms, cx.turn);
+                cx.turn.hear_voter_time(from, &round, wall_ms);
                 group.on_accepted(from, &round, cx);
             }
             GroupMessage::Reject(ballot, promised) => group.on_reject(ballot, promised, cx),

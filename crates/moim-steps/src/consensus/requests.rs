@@ -185,7 +185,7 @@ impl Group {
     ) {
         let Some(mut local) = self.local.take() else { return };
         let voters = self.voters(cx.turn);
-        let now_ms = cx.shared.clocks.now_ms(&voters, cx.turn);
+        let now_ms = cx.turn.leader_time_ms();
         let progress = local.run((&self.log, &voters), now_ms, scripts, cx);
         local.take_lacks().into_iter().for_each(|lack| self.load(lack, cx));
         for (waiter, answer) in local.take_answers() {

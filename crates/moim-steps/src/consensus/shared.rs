@@ -16,7 +16,6 @@ use moim_state::turn::{NOTHING, Timer, Turn};
 use moim_storage::Family;
 
 use super::catch_up::Slots;
-use super::clock::Clocks;
 use super::copy::ChunkRead;
 use super::histories::Divergences;
 use super::loading::LoadedKeys;
@@ -56,7 +55,6 @@ pub(super) struct Shared {
     pub(super) logged: VecDeque<(u64, Place, u64)>,
     /// The group that converts a collection to pages holds a clone of this.
     pub(super) conversion_permit: Arc<()>,
-    pub(super) clocks: Clocks,
     pub(super) divergences: Divergences,
     pub(super) wake_ups: WakeUps,
     /// The millisecond of the last turn, and the processor time that requests have taken in it.

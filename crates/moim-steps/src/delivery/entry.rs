@@ -74,6 +74,9 @@ impl Delivery {
                 return self.quorums.refer(Referral::Wide(Job { origin, admitted }, request), turn);
             }
         }
+        if turn.avoids_stamps() && !request.action.is_read() && admitted.needs_w() > 1 {
+            return self.quorums.finish(origin, without_peers(&admitted, turn), turn);
+        }
         let job = Job { origin, admitted };
         if turn.placement.is_consistent(request.namespace) && request.action.needs_leader() {
             // Only a node with another policy forwards such a request, and it could not decode the outcome.
@@ -227,6 +230,13 @@ impl Delivery {
             );
         }
     }
+}
+
+/// The outcome of a write on a node that has had no answer from another machine since its start.
+fn without_peers(admitted: &AdmittedRequest, turn: &Turn) -> Outcome {
+    let others = admitted.owners.iter().copied().filter(|&owner| owner != turn.own());
+    let missing = others.map(|owner| (owner, turn.why_not(owner)));
+    unavailable(Intent::Write, admitted.w, (admitted.needs_w(), 0), missing)
 }
 
 /// Counts the keys of a pipeline's later programs towards the hot keys.

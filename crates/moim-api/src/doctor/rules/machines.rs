@@ -139,8 +139,8 @@ pub(super) fn clocks(survey: &Survey) -> Vec<Finding> {
 fn wrong_clock(ahead_ms: i64, certain_ms: u64, settings: &document::Server) -> Option<Finding> {
     let limit_ms = settings.max_clock_skew_ms;
     let problem = format!(
-        "The server's clock is {} the clocks of the other servers. Writes fail when clocks \
-         differ by more than {} (cluster.max_clock_skew_ms).",
+        "The server's clock is {} the clocks of the other servers. Clocks may differ by {} \
+         (cluster.max_clock_skew_ms). Beyond that, the server depends on the others for its time.",
         difference(ahead_ms),
         print_ms(limit_ms)
     );

@@ -8,7 +8,6 @@ use moim_core::ring::Copies;
 use moim_protocol::membership::Change;
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::pubsub::{ChannelEvent, ChannelRequest, Kind, Publication, SubscriberId};
-use moim_protocol::status::Outage;
 use moim_protocol::{Input, RequestId};
 
 use super::{costs, founded, layout};
@@ -57,12 +56,14 @@ fn every_node_notices_a_pause_within_two_seconds() {
 }
 
 #[test]
-fn a_node_with_few_co_owners_notices_that_its_clock_is_ahead() {
+fn a_node_with_few_co_owners_corrects_a_clock_that_is_ahead() {
     let mut cluster = founded(6, 2);
     cluster.shards[0].ahead_ms = 60_000;
     cluster.run_for(15 * SECOND);
-    assert!(matches!(cluster.shards[0].node.outage(), Some(Outage::ClockAhead { .. })));
-    assert!(cluster.shards[1..].iter().all(|shard| shard.node.outage().is_none()));
+    let offset_ms = |at: usize| cluster.shards[at].node.correction().offset_ms;
+    assert!(offset_ms(0).abs_diff(-60_000) < 100, "{}", offset_ms(0));
+    assert!((1..cluster.shards.len()).all(|at| offset_ms(at) == 0));
+    assert!(cluster.shards.iter().all(|shard| shard.node.outage().is_none()));
 }
 
 #[test]

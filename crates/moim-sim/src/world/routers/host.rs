@@ -155,7 +155,8 @@ impl Host for SimulatedHost {
     }
 
     fn now(&self) -> Now {
-        self.borrow_lent().1
+        let (node, machine) = &*self.borrow_lent();
+        node.correction().apply(*machine)
     }
 
     fn uptime(&self) -> Duration {

@@ -187,10 +187,10 @@ impl Batch {
     }
 
     /// Adds the work that owners have asked for.
-    pub(super) fn serve(&mut self, wants: Wants, voters: &Voters, cx: &mut Context<'_>) {
+    pub(super) fn serve(&mut self, wants: Wants, cx: &mut Context<'_>) {
         self.needs_entry = wants.entry;
         if wants.sweep {
-            self.clock = Hlc::from_millis(cx.shared.clocks.now_ms(voters, cx.turn));
+            self.clock = Hlc::from_millis(cx.turn.leader_time_ms());
             self.begin_sweep(cx);
         }
     }
