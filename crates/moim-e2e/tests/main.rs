@@ -1,5 +1,6 @@
 //! All scenarios, linked as one program. Each module is one subject.
 
+mod abandoned_requests;
 mod across_slots;
 mod applications;
 mod backup;

@@ -119,6 +119,7 @@ async fn collect(
             return Err(BodyRefused::TooLarge(whole.len() as u64));
         }
     }
+    super::presence::check_not_abandoned().map_err(BodyRefused::Other)?;
     Ok(whole.freeze())
 }
 

@@ -130,6 +130,7 @@ async fn authorized(
     path: &[&str],
     body: &mut Incoming,
 ) -> HttpResult {
+    super::presence::check_not_abandoned()?;
     caller.check_route(site, route, &request.method)?;
     let admin_request = AdminRequest::of(site, caller, route.page, request);
     let result = handle(site, caller, route, request, path, body).await;

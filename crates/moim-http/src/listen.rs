@@ -1,8 +1,12 @@
 //! Serves HTTP connections, limits their idle time, and closes them at shutdown.
 
+use std::cell::Cell;
 use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::rc::Rc;
-use std::time::Duration;
+use std::task::ready;
+use std::time::{Duration, Instant};
 
 use hyper::Request;
 use hyper::body::Incoming;
@@ -12,7 +16,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use moim_api::record::DEADLINE_HEADER;
 use moim_router::LocalFuture;
 use moim_runtime::net::{
-    Admission, Protocol, Rejection, Service, SharedStream, Stream, accept_forever,
+    Admission, Protocol, Rejection, Service, SharedStream, Stream, accept_clients, liveness,
 };
 use moim_runtime::shards::ShardTask;
 use tokio::net::TcpListener;
@@ -67,8 +71,8 @@ pub fn serve(
         let accept = async {
             match listener {
                 Some(listener) => {
-                    accept_forever(listener, Protocol::Http, |socket| admission.admit(socket))
-                        .await;
+                    let admit = |socket, since| admission.admit(socket, since);
+                    accept_clients(listener, Protocol::Http, admit).await;
                 }
                 None => std::future::pending().await,
             }
@@ -128,6 +132,7 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
     let Ok(from) = stream.socket().peer_addr() else { return };
     let plain = (!stream.is_encrypted()).then(|| Plain::new(from));
     let stream = SharedStream::new(stream);
+    let is_answering = Cell::new(false);
     let service = service_fn(|mut request: Request<Incoming>| {
         if request.headers().contains_key(DEADLINE_HEADER)
             && let Ok(presence) = Presence::of(&stream.get())
@@ -135,10 +140,13 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
             request.extensions_mut().insert(presence);
         }
         async {
-            Ok::<_, Infallible>(match &plain {
+            is_answering.set(true);
+            let reply = match &plain {
                 Some(plain) => plain.answer(site, request).await,
                 None => dispatch::answer(site, from.ip(), request).await,
-            })
+            };
+            is_answering.set(false);
+            Ok::<_, Infallible>(reply)
         }
     });
     let io = TokioIo::new(Patient::new(stream.clone(), settings.send_patience));
@@ -152,16 +160,31 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
         .serve_connection(io, service);
     let mut connection = std::pin::pin!(connection);
     let ended = tokio::select! {
-        ended = &mut connection => ended,
+        ended = for_client(&stream, &is_answering, connection.as_mut()) => ended,
         () = async { drop(stopped.wait_for(|is_stopping| *is_stopping).await) } => {
             connection.as_mut().graceful_shutdown();
-            connection.await
+            for_client(&stream, &is_answering, connection).await
         }
     };
     if let Err(error) = ended {
         // Clients often disconnect, stall or send invalid requests, so this is only a debug message.
         tracing::debug!(%error, "an HTTP connection failed");
     }
+}
+
+/// Runs a connection on behalf of its client. After an interruption, it waits until the server
+/// knows whether the client has left.
+async fn for_client<F: Future>(
+    stream: &SharedStream,
+    is_answering: &Cell<bool>,
+    mut connection: Pin<&mut F>,
+) -> F::Output {
+    poll_fn(|context| {
+        ready!(stream.get().poll_liveness(context, Instant::now(), !is_answering.get()));
+        let client = stream.get().liveness();
+        liveness::on_behalf_of(client, || connection.as_mut().poll(context))
+    })
+    .await
 }
 
 #[cfg(test)]

@@ -1,11 +1,18 @@
-//! Tells a long request whether its client is still connected.
+//! Tells a request whether its client is still connected.
 
 use std::io::{self, ErrorKind};
 use std::net::TcpStream;
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 
-use moim_runtime::net::Stream;
+use moim_runtime::net::{Stream, liveness};
+
+use super::problem::{Kind, Refusal};
+
+/// Rejects a request whose client has left during an interruption of this server.
+pub(super) fn check_not_abandoned() -> Result<(), Refusal> {
+    if liveness::has_left() { Err(Kind::NotReady.because(liveness::ABANDONED)) } else { Ok(()) }
+}
 
 /// A second handle of a client's socket, which travels in the extensions of a request.
 #[derive(Clone, Debug)]

@@ -17,7 +17,7 @@
 //! | `redis_server` | state that all connections share |
 //! | `connection`, `worker` | one connection's shared state, and its task |
 //! | `router_client` | the services that the router needs from a connection |
-//! | `referrals`, `interruptions` | recognising the connections of Sentinel clients; the times at which clients may have failed over |
+//! | `referrals` | recognising the connections of Sentinel clients |
 //! | `flow`, `retry_codes` | the order of replies; the codes that make clients retry |
 //! | `window`, `throttle`, `reply_sizes` | limits on the work in progress, for one connection and for all |
 //! | `client_ids` | the ids of connections, which are unique in the cluster |
@@ -39,7 +39,6 @@ mod command_log;
 mod connection;
 mod encode;
 mod flow;
-mod interruptions;
 mod keyspace_lines;
 mod memcached;
 mod node;

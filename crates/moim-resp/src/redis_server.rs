@@ -14,7 +14,7 @@ use moim_runtime::audit::Audit;
 use moim_runtime::handle::NodeHandle;
 use moim_runtime::identity::Identity;
 use moim_runtime::memory::Ledger;
-use moim_runtime::net::{Stream, turn_away};
+use moim_runtime::net::{Stream, interruptions, turn_away};
 use moim_runtime::shards::Shard;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
@@ -25,7 +25,6 @@ use super::command::{self, CommandFeed, Configuration, Sentinel};
 use super::command_log::CommandLogs;
 use super::connection::{Closing, Connection};
 use super::encode::Reply;
-use super::interruptions::Interruptions;
 use super::keyspace_lines::KeyspaceLines;
 use super::node::ServerNode;
 use super::peer_calls::PeerCalls;
@@ -116,7 +115,6 @@ pub struct RedisServer {
     pub(crate) pause: command::ClientPause,
     pub(crate) peer_calls: PeerCalls,
     pub(crate) sentinel: Sentinel,
-    pub(crate) interruptions: Interruptions,
     /// The time of the last attempt to reclaim buffers, and whether it succeeded.
     reclaimed: Cell<Option<(Instant, bool)>>,
 }
@@ -168,7 +166,6 @@ impl RedisServer {
             pause: command::ClientPause::default(),
             peer_calls: PeerCalls::default(),
             sentinel: Sentinel::default(),
-            interruptions: Interruptions::default(),
             reclaimed: Cell::default(),
         });
         let listener = Rc::downgrade(&server);
@@ -261,7 +258,7 @@ impl RedisServer {
     /// Updates the slot table, and tells Sentinel clients about new masters. It must be called regularly.
     pub fn look_at_peers(&self) {
         self.slot_table();
-        self.interruptions.check(self.is_cut_off(), Instant::now());
+        interruptions::check(self.is_cut_off());
         self.announce_new_masters();
         self.mark_referred_clients();
     }

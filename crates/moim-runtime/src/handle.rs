@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use crate::clock::Clock;
 use crate::inbox::{Inbox, Mailbox};
 use crate::links::{Links, Trust};
+use crate::net::liveness::{self, Liveness};
 use crate::stats::LoopStats;
 
 /// The callback for a request's outcome.
@@ -319,6 +320,8 @@ pub(crate) struct Waiter {
     pub(crate) reply: ReplyCallback,
     pub(crate) since: Instant,
     pub(crate) token: Option<Token>,
+    /// The client that has caused the request, if there is one.
+    pub(crate) client: Option<Rc<Liveness>>,
 }
 
 impl std::fmt::Debug for Waiting {
@@ -342,7 +345,7 @@ impl Waiting {
         let place = &mut self.places[at as usize];
         assert!(place.waiter.is_none(), "a free place holds no callback");
         place.uses = place.uses.wrapping_add(1);
-        place.waiter = Some(Waiter { reply, since, token: None });
+        place.waiter = Some(Waiter { reply, since, token: None, client: liveness::current() });
         RequestId(u64::from(place.uses) << 32 | u64::from(at))
     }
 
@@ -352,6 +355,13 @@ impl Waiting {
         let place =
             self.places.get_mut(at as usize).filter(|place| u64::from(place.uses) == id.0 >> 32)?;
         Some((at, &mut place.waiter))
+    }
+
+    /// The client of a waiting request.
+    pub(crate) fn client(&self, id: RequestId) -> Option<&Liveness> {
+        let place = self.places.get(usize::try_from(id.0 & u64::from(u32::MAX)).ok()?)?;
+        let client = place.waiter.as_ref()?.client.as_deref()?;
+        (u64::from(place.uses) == id.0 >> 32).then_some(client)
     }
 
     /// Whether a request still waits for its outcome.

@@ -17,6 +17,7 @@
 //! | [`one_slot`] | switches a namespace to one slot |
 //! | [`memory`] | the memory that each part uses, and its budget |
 //! | [`turn`] | the node's loop |
+//! | `abandoned` | fails the requests of clients that left during an interruption |
 //! | `hand_over` | hands plain requests to the shard that owns their keys |
 //! | [`handle`] | [`NodeHandle`](handle::NodeHandle), through which tasks reach the node |
 //! | [`disk`] | commits and reads on other threads |
@@ -38,6 +39,7 @@
 //! | [`platform`] | the calls that differ between operating systems |
 //! | [`commit`] | the commit that the program was built from |
 
+mod abandoned;
 pub mod agreement;
 mod allowance;
 mod alone;

@@ -9,6 +9,7 @@
 
 use std::rc::Rc;
 
+use moim_protocol::api::Failure;
 use moim_protocol::lease::LocalRead;
 use moim_protocol::membership::{FeatureLevel, Settings};
 use moim_protocol::pubsub::ChannelEvent;
@@ -17,11 +18,13 @@ use moim_router::LocalFuture;
 use tokio::time::Instant;
 use tracing::{error, warn};
 
+use crate::abandoned::AbandonedGate;
 use crate::disk::Disk;
 use crate::hand_over::HandOver;
-use crate::handle::{NodeHandle, ReplyCallback};
+use crate::handle::{NodeHandle, Waiter};
 use crate::links::{BusyPings, Links, ResumeGate};
 use crate::log_limit::LogLimit;
+use crate::net::{interruptions, liveness};
 use crate::shards::Shard;
 
 /// The most turns in one pass. Effects that complete at once, such as reads from memory, cause
@@ -39,6 +42,7 @@ pub struct TurnTask {
     links: Rc<Links>,
     busy_pings: Rc<BusyPings>,
     resume_gate: ResumeGate,
+    abandoned_gate: AbandonedGate,
     /// The time of this pass.
     now: Now,
     inputs: Vec<Input>,
@@ -101,7 +105,7 @@ impl std::fmt::Debug for LevelMark {
     }
 }
 
-struct Ended(ReplyCallback, Outcome, Option<moim_protocol::consistent::Token>);
+struct Ended(Waiter, Outcome);
 
 impl std::fmt::Debug for Ended {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -123,6 +127,7 @@ impl TurnTask {
             links,
             busy_pings,
             resume_gate: ResumeGate::default(),
+            abandoned_gate: AbandonedGate::default(),
             now,
             inputs,
             effects,
@@ -195,8 +200,10 @@ impl TurnTask {
     fn due(&self) -> Option<Instant> {
         let shared = self.handle.shared();
         let check_mono_ms = self.hand_over.as_ref().and_then(HandOver::wake_mono_ms);
+        let gate_mono_ms = self.abandoned_gate.wake_mono_ms(self.now.mono_ms);
+        let node_mono_ms = shared.node.borrow().wake_mono_ms();
         let wake_mono_ms =
-            shared.node.borrow().wake_mono_ms().into_iter().chain(check_mono_ms).min()?;
+            [node_mono_ms, check_mono_ms, gate_mono_ms].into_iter().flatten().min()?;
         Some(shared.clock.instant(wake_mono_ms.max(self.now.mono_ms + 1)))
     }
 
@@ -205,6 +212,7 @@ impl TurnTask {
         let shared = handle.shared();
         self.now = shared.clock.now();
         let began = Instant::now();
+        interruptions::count_stalls(began.into_std());
         self.busy_pings.begin_pass(began.into_std());
         self.links.allow_quiet(handle.view(NodeApi::extra_quiet_ms));
         let waited_ms = shared.inbox.waited(began).as_millis();
@@ -222,6 +230,7 @@ impl TurnTask {
                 self.now = shared.clock.now();
             }
             self.resume_gate.filter(&mut self.inputs, self.now.mono_ms);
+            self.reject_abandoned();
             shared.stats.turned(self.inputs.len());
             shared.node.borrow_mut().turn(
                 self.now,
@@ -248,9 +257,9 @@ impl TurnTask {
         }
         // Peers first: their answers take longest.
         self.links.flush();
-        for Ended(reply, outcome, token) in self.ended.drain(..) {
+        for Ended(Waiter { reply, token, client, .. }, outcome) in self.ended.drain(..) {
             shared.reply_token.set(token);
-            reply(outcome);
+            liveness::on_behalf_of(client, || reply(outcome));
         }
         shared.reply_token.set(None);
         self.hand_over.iter().for_each(HandOver::send_outcomes);
@@ -261,8 +270,25 @@ impl TurnTask {
         shared.inbox.end_pass();
     }
 
+    /// Holds or fails the requests whose clients may have left during an interruption.
+    ///
+    /// The failure is a timeout, because earlier requests of the same command may have run.
+    fn reject_abandoned(&mut self) {
+        let mut waiting = self.handle.shared().waiting.borrow_mut();
+        for id in self.abandoned_gate.filter(&mut self.inputs, &waiting) {
+            let Some(waiter) = waiting.remove(id) else { continue };
+            let node = self.handle.view(NodeApi::hello).info.member.node;
+            let waited_ms = u32::try_from(waiter.since.elapsed().as_millis()).unwrap_or(u32::MAX);
+            self.ended.push(Ended(waiter, Outcome::Failed(Failure::Timeout { node, waited_ms })));
+        }
+    }
+
     /// Hands requests to the shards that own their keys, and takes the requests and outcomes of those shards.
     fn exchange_requests(&mut self) {
+        // Another shard cannot check this shard's clients.
+        if self.hand_over.is_some() {
+            self.reject_abandoned();
+        }
         let Self { hand_over: Some(hand_over), handle, inputs, ended, now, .. } = self else {
             return;
         };
@@ -271,7 +297,7 @@ impl TurnTask {
             .view(|node| hand_over.send_requests(inputs, |it| node.owning_shard(it), now.mono_ms));
         hand_over.check(inputs, |id| waiting.borrow_mut().has(id), now.mono_ms);
         for (id, outcome) in hand_over.take_outcomes() {
-            ended.extend(waiting.borrow_mut().remove(id).map(|it| Ended(it.reply, outcome, None)));
+            ended.extend(waiting.borrow_mut().remove(id).map(|it| Ended(it, outcome)));
         }
         // The other half of the node's operations remains for its own clients.
         let limit =
@@ -337,7 +363,7 @@ impl TurnTask {
                     let Some(waiter) = shared.waiting.borrow_mut().remove(id) else { continue };
                     let now = *now.get_or_insert_with(std::time::Instant::now);
                     shared.stats.observe(&outcome, now.saturating_duration_since(waiter.since));
-                    self.ended.push(Ended(waiter.reply, outcome, waiter.token));
+                    self.ended.push(Ended(waiter, outcome));
                 }
                 Effect::Channels(event) => self.channel_events.push(*event),
                 Effect::Warning(text) => warn!("{text}"),

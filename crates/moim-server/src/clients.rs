@@ -35,7 +35,7 @@ use super::listeners::{Ports, again};
 use super::session::NodeSession;
 
 /// Takes over a socket that a listener has accepted.
-type Acceptor = Box<dyn Fn(TcpStream)>;
+type Acceptor = Box<dyn Fn(TcpStream, Instant)>;
 
 /// How often to check whether all clients have disconnected.
 const LOOK: Duration = Duration::from_millis(5);
@@ -71,7 +71,7 @@ pub(super) struct Clients {
 
 /// Receives the work that the first node hands over.
 pub(super) struct ShardInbox {
-    clients: mpsc::Receiver<(Protocol, std::net::TcpStream)>,
+    clients: mpsc::Receiver<(Protocol, std::net::TcpStream, Instant)>,
     tasks: mpsc::Receiver<ShardTask>,
 }
 
@@ -108,7 +108,7 @@ impl Clients {
             let (transport, limit) = (Rc::clone(&session.transport), Rc::clone(&limit));
             let service = RedisService { server: Rc::clone(&server), port };
             let admission = Rc::new(Admission { protocol, transport, limit, service });
-            move |socket| admission.admit(socket)
+            move |socket, since| admission.admit(socket, since)
         };
         let shared = SHARED_PORTS.map(|(protocol, port)| (protocol, admit(protocol, port)));
         let shard = session.shard.clone();
@@ -234,32 +234,39 @@ async fn rejoined(handle: NodeHandle) {
 
 /// Distributes connections round-robin among the serving nodes of this server. A connection that cannot be handed over
 /// is served here. The TLS handshake happens afterwards, on the node that serves the connection.
-fn dealt_out(shard: Shard, protocol: Protocol, serve: impl Fn(TcpStream)) -> impl Fn(TcpStream) {
+fn dealt_out(
+    shard: Shard,
+    protocol: Protocol,
+    serve: impl Fn(TcpStream, Instant),
+) -> impl Fn(TcpStream, Instant) {
     let next = Cell::new(shard.number());
-    move |stream| {
+    move |stream, since| {
         let to = shard.next_serving(next.get());
         next.set((to + 1) % shard.count());
         if to == shard.number() {
-            return serve(stream);
+            return serve(stream, since);
         }
-        let kept =
-            stream.into_std().and_then(|stream| match shard.hand_over(to, protocol, stream) {
+        let kept = stream.into_std().and_then(|stream| {
+            match shard.hand_over(to, protocol, stream, since) {
                 Ok(()) => Ok(None),
                 Err(stream) => TcpStream::from_std(stream).map(Some),
-            });
+            }
+        });
         // If the event loop cannot register the connection, it is dropped.
-        kept.ok().flatten().into_iter().for_each(&serve);
+        if let Ok(Some(stream)) = kept {
+            serve(stream, since);
+        }
     }
 }
 
 /// Serves the work that the first node hands over, and never returns.
 async fn receive(
-    mut clients: mpsc::Receiver<(Protocol, std::net::TcpStream)>,
-    services: [(Protocol, impl Fn(TcpStream)); SHARED_PORTS.len()],
+    mut clients: mpsc::Receiver<(Protocol, std::net::TcpStream, Instant)>,
+    services: [(Protocol, impl Fn(TcpStream, Instant)); SHARED_PORTS.len()],
 ) {
-    while let Some((protocol, client)) = clients.recv().await {
+    while let Some((protocol, client, since)) = clients.recv().await {
         if let Some((_, serve)) = services.iter().find(|(known, _)| *known == protocol) {
-            TcpStream::from_std(client).into_iter().for_each(serve);
+            TcpStream::from_std(client).into_iter().for_each(|client| serve(client, since));
         }
     }
 }

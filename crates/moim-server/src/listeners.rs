@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 
 use moim_protocol::membership::MemberInfo;
 use moim_runtime::config::NodeConfig;
-use moim_runtime::net::Protocol;
+use moim_runtime::net::{Protocol, note_ports_opened};
 use socket2::SockRef;
 use tokio::net::TcpSocket;
 
@@ -65,6 +65,7 @@ impl Listeners {
             ports.push(own);
             addresses.push(bound);
         }
+        note_ports_opened();
         Ok(Self { ports, addresses })
     }
 

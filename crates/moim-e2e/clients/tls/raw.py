@@ -1,5 +1,6 @@
 """Clients for tests/tls that use only Python's own OpenSSL. Usage: raw.py MODE CA_FILE ARGUMENT..."""
 
+import contextlib
 import os
 import resource
 import select
@@ -129,5 +130,22 @@ def stranger(port: str, name: str) -> None:
             print(b"".join(iter(connection.makefile("rb").readline, b"\r\n")).decode(), flush=True)
 
 
-MODES: list[Callable[..., None]] = [load, ping, metrics, peer, crowd, stranger]
+def abandon(*requests: str) -> None:
+    """Connects for each PORT:FILE. After a line of input, sends each file and closes its connection."""
+    targets = [request.split(":") for request in requests]
+    connections = [connect(port, context()) for port, _ in targets]
+    # The server's session tickets must be read, or the close would reset the connection.
+    for connection in connections:
+        connection.settimeout(0.1)
+        with contextlib.suppress(TimeoutError):
+            connection.recv(1)
+        connection.settimeout(TIMEOUT_S)
+    print("connected", flush=True)
+    sys.stdin.readline()
+    for connection, (_, path) in zip(connections, targets, strict=True):
+        with connection, open(path, "rb") as file:
+            connection.sendall(file.read())
+
+
+MODES: list[Callable[..., None]] = [load, ping, metrics, peer, crowd, stranger, abandon]
 {mode.__name__: mode for mode in MODES}[sys.argv[1]](*sys.argv[3:])

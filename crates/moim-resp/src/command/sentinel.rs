@@ -276,11 +276,6 @@ impl RedisServer {
             || matches!(self.node.outage(), Some(Outage::TooFewMembers { .. }))
     }
 
-    pub(crate) fn has_other_servers(&self) -> bool {
-        let own = self.node.own();
-        members(self).iter().any(|info| info.redis_address != own.redis_address)
-    }
-
     /// Whether the Sentinels now send this node's clients elsewhere, because of its network or its disk.
     pub(crate) fn is_unfit_as_master(&self) -> bool {
         self.node.is_stuck(self.node.own().member.node) || self.is_cut_off()

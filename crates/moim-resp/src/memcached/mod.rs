@@ -28,6 +28,7 @@ pub(crate) use login::assumed_user;
 pub(crate) use reply::{error_line, send};
 pub(crate) use request::{Data, Verb};
 pub(crate) use stats::MemcachedStats;
+pub(crate) use text::is_noreply;
 
 /// The version of memcached whose behaviour is followed, and that clients are told.
 const MEMCACHED_VERSION: &str = "1.6.18";

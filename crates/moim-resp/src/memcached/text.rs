@@ -29,7 +29,7 @@ fn token_counts(verb: Verb) -> RangeInclusive<usize> {
 }
 
 /// Whether the client wants no reply, not even an error.
-pub(super) fn is_noreply(verb: Verb, line: Arguments<'_>) -> bool {
+pub(crate) fn is_noreply(verb: Verb, line: Arguments<'_>) -> bool {
     let counts = token_counts(verb);
     // `delete noreply` deletes the key with that name.
     let is_key = verb == Verb::Delete && line.len() == 2;

@@ -1,21 +1,14 @@
 //! Helps clients that fail over by themselves: those of a Sentinel, and those of the cluster port.
 //!
-//! - Such a client times out on a server that has stalled, closes its connection, and continues on another server. Its
-//!   abandoned commands could then overwrite its later writes. So the server discards them when it resumes.
 //! - A Sentinel client asks for another master only after it has lost its connection. So a server that is unfit to be a master
 //!   closes the connection when a command fails. It omits the error if the client can safely send its commands again.
 //! - A cluster client reloads its slot table if it loses a connection during a command. A server that is cut off causes that too.
 
-use std::pin::pin;
-use std::task::{Context, Poll};
-
-use tokio::io::Interest;
+use moim_runtime::net::interruptions::STALL;
 
 use super::Worker;
 use crate::arguments::Arguments;
 use crate::command::{Flag, Found};
-use crate::connection::Closing;
-use crate::interruptions::STALL;
 use crate::settings::Port;
 
 /// The errors that another server might not return.
@@ -42,32 +35,6 @@ impl Worker {
     /// A new connection does not count. It may be that of a tool such as netcat, or of a client that has found no other server.
     fn is_cluster_client(&self) -> bool {
         self.connection.port == Port::Cluster && self.connection.created + STALL <= self.now
-    }
-
-    /// Closes the connection if its client may have given up on the input that has just been read.
-    pub(super) fn discard_abandoned_input(&self, context: &mut Context<'_>) {
-        let (connection, server) = (&self.connection, &self.connection.server);
-        if !server.interruptions.may_have_delayed(connection.seen.active.get(), self.now) {
-            return;
-        }
-        if !self.is_cluster_client() && !server.is_sentinel_client(connection) {
-            return;
-        }
-        // The end of the input may be behind more commands than one read returns.
-        let ready = pin!(self.stream.socket().ready(Interest::READABLE)).poll(context);
-        let has_left = self.ended || matches!(ready, Poll::Ready(Ok(it)) if it.is_read_closed());
-        if has_left && server.has_other_servers() {
-            tracing::info!(client = %connection.peer, "discarded the commands of a client that left during an interruption");
-            connection.close(Closing::Now);
-        }
-    }
-
-    /// Whether a Sentinel client's next command waits for a fault of this server, so that the client may give up on it.
-    pub(super) fn is_holding_sentinel_client(&self) -> bool {
-        let server = &self.connection.server;
-        self.pacing.is_paused
-            && server.is_sentinel_client(&self.connection)
-            && server.is_unfit_as_master()
     }
 
     /// Makes the client leave if this server has caused the error. Returns whether to omit the error.

@@ -3,7 +3,7 @@
 use super::Worker;
 use super::pacing::Demand;
 use crate::encode::{Reply, Syntax};
-use crate::flow::Load;
+use crate::flow::{CommandNumber, Load};
 use crate::memcached::binary::{self, Frame};
 use crate::memcached::{self, Verb};
 use crate::parse::{ParseLimits, Progress, ProtocolError};
@@ -46,6 +46,24 @@ impl Worker {
         let (header, head, data) = self.parser.binary_request(&self.input[self.begin..]);
         let route = binary::execute(&self.connection, header, head, data);
         self.finish_command(number, load, route)
+    }
+
+    /// Reserves the place for the error of a command that will not run.
+    pub(super) fn open_abandoned_memcached(&self) -> CommandNumber {
+        let input = &self.input[self.begin..];
+        if self.is_binary == Some(true) {
+            let frame = self.parser.binary_request(input).0.frame;
+            let number = self.open_command(frame.verb() as usize, frame.verb().name());
+            self.connection.flow.borrow_mut().set_frame(number, frame);
+            return number;
+        }
+        let line = self.parser.arguments(input);
+        let verb = Verb::of(line.get(0));
+        let number = self.open_command(verb as usize, verb.name());
+        if memcached::is_noreply(verb, line) {
+            self.connection.flow.borrow_mut().mute(number);
+        }
+        number
     }
 
     /// `touches` says whether a read also changes the expiry.

@@ -15,6 +15,7 @@
 //! During such a wait, the task reads from the socket only if the client is not taking its replies. That client may be
 //! writing its whole pipeline first (`backlog`).
 
+mod abandoned;
 mod backlog;
 mod ending;
 mod failover;
@@ -36,7 +37,7 @@ use ending::LingeringClose;
 use intake::Intake;
 use moim_router::failure;
 use moim_router::{Started, Task, route};
-use moim_runtime::net::Stream;
+use moim_runtime::net::{Stream, liveness};
 use moim_runtime::out::Out;
 use pacing::{Demand, Pacing};
 use tokio::io::AsyncWrite;
@@ -67,7 +68,7 @@ pub(crate) async fn run(connection: &Rc<Connection>, stream: Stream) {
     let mut worker = Worker::new(connection, stream);
     poll_fn(|context| {
         worker.begin_pacing();
-        let poll = worker.poll(context);
+        let poll = liveness::on_behalf_of(worker.stream.liveness(), || worker.poll(context));
         worker.end_pacing();
         poll
     })
@@ -104,6 +105,8 @@ struct Worker {
     /// Whether all complete commands in the input have been executed.
     starved: bool,
     ended: bool,
+    /// Whether the client has left during an interruption, so that no further command may run.
+    has_left: bool,
     /// Whether all commands since the connection was last idle can safely run twice.
     is_repeatable: bool,
     /// Whether the FIN is sent together with the last reply.
@@ -146,6 +149,7 @@ impl Worker {
             crammed: false,
             starved: true,
             ended: false,
+            has_left: false,
             is_repeatable: true,
             corked: false,
             lingering: None,
@@ -203,7 +207,7 @@ impl Worker {
     /// Polls the running task and executes commands, until neither makes progress.
     fn advance(&mut self, context: &mut Context<'_>) {
         self.collect();
-        if self.needs_input() {
+        if !self.has_checked_client(context) || self.needs_input() {
             return;
         }
         self.routed.gather();
@@ -213,9 +217,10 @@ impl Worker {
                 break;
             }
         }
-        if self.pacing.held_until.is_some() || self.is_holding_sentinel_client() {
+        if self.pacing.held_until.is_some() {
             self.watch_blocked_client(context);
         }
+        self.doubt_held_client();
         self.routed.send_gathered();
         self.collect();
     }
@@ -324,6 +329,9 @@ impl Worker {
     fn execute_next(&mut self) -> bool {
         if !self.may_execute() || !self.has_command() {
             return false;
+        }
+        if self.has_left {
+            return self.reject_abandoned();
         }
         if self.connection.port == Port::Memcached {
             return self.execute_memcached();

@@ -63,9 +63,6 @@ impl Worker {
             }
         }
         let count = self.input.len() - before;
-        if count > 0 {
-            self.discard_abandoned_input(context);
-        }
         self.heard(count);
         count > 0 || self.ended
     }

@@ -7,11 +7,13 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
 use moim_core::NodeId;
 use moim_protocol::api::Failure;
 use moim_protocol::{Input, Outcome, Request, RequestId};
 
+use crate::net::interruptions::STALL;
 use crate::shards::{Shard, Ticket};
 
 /// The sender takes a request back after one to two times this many milliseconds.
@@ -102,6 +104,7 @@ impl HandOver {
             owner.set(number.filter(|&it| shard.tray(it).is_open.load(Relaxed)));
             owner.get().is_some()
         };
+        let mut now = None;
         for input in inputs.extract_if(.., has_owner) {
             let (Input::Request(id, request), Some(to)) = (input, owner.get()) else {
                 unreachable!("only a request with an owner is extracted")
@@ -109,7 +112,9 @@ impl HandOver {
             let timeout_ms = request.timeout_ms.unwrap_or(self.default_timeout_ms);
             let owner = (to, shard.tray(to).run.load(Relaxed));
             self.sent.push(Sent { id, owner, mono_ms, timeout_ms });
-            let ticket = Ticket { shard: shard.number(), run: self.run, id, sent_mono_ms: mono_ms };
+            let sent = *now.get_or_insert_with(Instant::now);
+            let ticket =
+                Ticket { shard: shard.number(), run: self.run, id, sent_mono_ms: mono_ms, sent };
             self.requests[to].push((ticket, request));
         }
         for (to, requests) in self.requests.iter_mut().enumerate().filter(|it| !it.1.is_empty()) {
@@ -119,13 +124,17 @@ impl HandOver {
     }
 
     /// Returns at most `room` requests of other shards. Their senders take the rest back.
+    ///
+    /// Requests from before a stall stay in the tray, because only their sender can check their clients.
     pub(crate) fn take_requests(&self, room: usize) -> Vec<(Ticket, Request)> {
         let tray = self.shard.tray(self.shard.number());
         tray.is_open.store(room > 0, Relaxed);
         tray.turns.fetch_add(1, Relaxed);
         let mut requests = tray.requests.lock();
-        let taken = room.min(requests.len());
-        requests.drain(..taken).collect()
+        let mut now = None;
+        let is_recent =
+            |it: &mut (Ticket, Request)| *now.get_or_insert_with(Instant::now) < it.0.sent + STALL;
+        requests.extract_if(.., is_recent).take(room).collect()
     }
 
     /// Returns this pass's outcomes to their shards.
@@ -185,7 +194,8 @@ impl HandOver {
         for Sent { id, owner, mono_ms: sent_mono_ms, .. } in self.sent.extract_if(.., is_lost) {
             let waited_ms = u32::try_from(mono_ms - sent_mono_ms).unwrap_or(u32::MAX);
             let failure = Failure::Timeout { node: shard.node(owner.0), waited_ms };
-            let ticket = Ticket { shard: own, run: self.run, id, sent_mono_ms };
+            let ticket =
+                Ticket { shard: own, run: self.run, id, sent_mono_ms, sent: Instant::now() };
             shard.tray(own).outcomes.lock().push((ticket, Outcome::Failed(failure)));
         }
     }

@@ -83,3 +83,11 @@ fn an_owner_takes_only_the_requests_that_fit() {
     assert!(owner.take_requests(0).is_empty() && !send(&mut sender));
     assert_eq!(check(&mut sender, TAKE_BACK_MS), (1, 0));
 }
+
+#[test]
+fn a_request_from_before_a_stall_returns_to_its_sender() {
+    let (mut sender, owner) = with_request();
+    owner.shard.tray(1).requests.lock()[0].0.sent -= STALL;
+    assert!(owner.take_requests(1).is_empty());
+    assert_eq!(check(&mut sender, TAKE_BACK_MS), (1, 0));
+}

@@ -2,19 +2,31 @@
 
 use std::io::ErrorKind;
 use std::net::Shutdown;
-use std::time::Duration;
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tracing::warn;
 
+use super::interruptions;
 use super::protocol::Protocol;
 use crate::log_limit::LogLimit;
 
 /// The delay after the system lacked resources for a connection. A retry helps only after others
 /// have closed.
 const NO_ROOM_WAIT: Duration = Duration::from_millis(100);
+
+/// The most connections that one look at the kernel's queue takes. It exceeds the listen backlog.
+const QUEUED_MAX: usize = 2_048;
+
+static PORTS_OPENED: OnceLock<Instant> = OnceLock::new();
+
+/// Records that the kernel accepts connections from now on, although the server has yet to start.
+pub fn note_ports_opened() {
+    PORTS_OPENED.get_or_init(Instant::now);
+}
 
 /// A port on which a task accepts connections.
 #[derive(Debug)]
@@ -26,17 +38,17 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Passes every connection to `serve`, starting when `is_ready` completes.
+    /// Runs [`accept_clients`], starting when `is_ready` completes.
     pub fn start(
         protocol: Protocol,
         socket: std::net::TcpListener,
         is_ready: impl Future<Output = ()> + 'static,
-        serve: impl FnMut(TcpStream) + 'static,
+        serve: impl FnMut(TcpStream, Instant) + 'static,
     ) -> std::io::Result<Self> {
         let registered = TcpListener::from_std(socket.try_clone()?)?;
         let accepting = tokio::task::spawn_local(async move {
             is_ready.await;
-            accept_forever(registered, protocol, serve).await;
+            accept_clients(registered, protocol, serve).await;
         });
         Ok(Self { protocol, socket, accepting: accepting.abort_handle() })
     }
@@ -50,21 +62,74 @@ impl Listener {
     }
 }
 
-/// Passes every connection to `serve`, and never returns. If file descriptors run out, it keeps the listener and
-/// retries.
+/// Passes every connection to `serve`, and never returns.
 pub async fn accept_forever(
     listener: TcpListener,
     protocol: Protocol,
     mut serve: impl FnMut(TcpStream),
 ) {
-    let (port, mut log) = (protocol.name(), LogLimit::default());
+    let mut log = LogLimit::default();
+    loop {
+        serve(accept(&listener, protocol, &mut log).await);
+    }
+}
+
+/// Like [`accept_forever`], but also tells `serve` the earliest time at which the client can have
+/// connected. The kernel accepts connections while the server starts or stalls.
+pub async fn accept_clients(
+    listener: TcpListener,
+    protocol: Protocol,
+    mut serve: impl FnMut(TcpStream, Instant),
+) {
+    let mut log = LogLimit::default();
+    let mut since = PORTS_OPENED.get().copied();
+    loop {
+        let stalls = interruptions::count_stalls(Instant::now());
+        for stream in std::iter::from_fn(|| take_queued(&listener)).take(QUEUED_MAX) {
+            serve(stream, since.unwrap_or_else(Instant::now));
+        }
+        loop {
+            let stream = tokio::select! {
+                biased;
+                () = interruptions::next_stall(stalls) => break,
+                stream = accept(&listener, protocol, &mut log) => stream,
+            };
+            let now = Instant::now();
+            let has_stalled = interruptions::count_stalls(now) != stalls;
+            let began = if has_stalled { interruptions::stall_began() } else { None };
+            serve(stream, began.unwrap_or(now));
+        }
+        since = interruptions::stall_began();
+    }
+}
+
+/// Takes a connection from the kernel's queue, even if the runtime has not seen it yet.
+fn take_queued(listener: &TcpListener) -> Option<TcpStream> {
+    loop {
+        let socket = match SockRef::from(listener).accept() {
+            Ok((socket, _address)) => socket,
+            Err(error) if is_clients_own(error.kind()) => continue,
+            Err(_) => return None,
+        };
+        // These calls fail if the client has already disconnected.
+        if socket.set_nonblocking(true).is_ok()
+            && socket.set_tcp_nodelay(true).is_ok()
+            && let Ok(stream) = TcpStream::from_std(socket.into())
+        {
+            return Some(stream);
+        }
+    }
+}
+
+/// Waits for the next connection. If file descriptors run out, it keeps the listener and retries.
+async fn accept(listener: &TcpListener, protocol: Protocol, log: &mut LogLimit) -> TcpStream {
+    let port = protocol.name();
     loop {
         match listener.accept().await {
             Ok((stream, _address)) => {
-                match stream.set_nodelay(true) {
-                    Ok(()) => serve(stream),
-                    // The client has already disconnected.
-                    Err(_closed) => {}
+                // This fails if the client has already disconnected.
+                if stream.set_nodelay(true).is_ok() {
+                    return stream;
                 }
             }
             // The client went away while it waited in the queue.

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use moim_tls::Mode;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -14,6 +14,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::handshake::{self, TLS_FIRST_BYTE};
+use super::interruptions::{self, STALL};
+use super::lookahead::Lookahead;
 use super::protocol::Protocol;
 use super::stream::Stream;
 use super::transport::Transport;
@@ -62,6 +64,17 @@ struct Place {
     is_within: bool,
 }
 
+/// The circumstances in which a connection was admitted.
+struct Arrival {
+    from: SocketAddr,
+    /// The earliest time at which the client can have sent a request.
+    since: Instant,
+    /// How often this thread had stalled.
+    stalls: u64,
+    /// Whether the connection may have waited for a stalled or starting server.
+    is_delayed: bool,
+}
+
 /// Admits the clients of one port on one node.
 pub struct Admission<S> {
     /// The protocol that the port serves.
@@ -106,8 +119,9 @@ impl Drop for Place {
 }
 
 impl<S: Service> Admission<S> {
-    /// Serves or rejects a new connection in a task of its own.
-    pub fn admit(self: &Rc<Self>, socket: TcpStream) {
+    /// Serves or rejects a new connection in a task of its own. The client may have waited since
+    /// `since`.
+    pub fn admit(self: &Rc<Self>, socket: TcpStream, since: Instant) {
         // Without an address, the client has gone again.
         let Ok(from) = socket.peer_addr() else { return };
         let place = self.limit.enter(from);
@@ -115,13 +129,17 @@ impl<S: Service> Admission<S> {
         let error = (!is_within).then(|| self.service.reject(Rejection::TooManyConnections));
         let Some(place) = place else { return };
         let admission = Rc::clone(self);
+        let now = Instant::now();
+        let stalls = interruptions::count_stalls(now);
+        let arrival = Arrival { from, since, stalls, is_delayed: now >= since + STALL };
         tokio::task::spawn_local(async move {
-            admission.run(socket.into(), from, error).await;
+            admission.run(socket.into(), arrival, error).await;
             drop(place);
         });
     }
 
-    async fn run(&self, mut stream: Stream, from: SocketAddr, error: Option<Vec<u8>>) {
+    async fn run(&self, mut stream: Stream, mut arrival: Arrival, error: Option<Vec<u8>>) {
+        let from = arrival.from;
         let (transport, protocol) = (&self.transport, self.protocol);
         let first_byte_wait = if error.is_some() { LINGER } else { handshake::TIMEOUT };
         if transport.mode() != Mode::Off {
@@ -130,6 +148,10 @@ impl<S: Service> Admission<S> {
                     if let Err(why) = transport.accept(&mut stream, protocol).await {
                         transport.log_rejection(protocol, Some(from), &why);
                         return turn_away(stream, b"").await;
+                    }
+                    // The client was present during the handshake, and sent no request before it.
+                    if std::mem::take(&mut arrival.is_delayed) {
+                        arrival.since = Instant::now();
                     }
                 }
                 // A health check or a port scan.
@@ -148,6 +170,8 @@ impl<S: Service> Admission<S> {
             return turn_away(stream, &self.service.reject(Rejection::TlsRequired)).await;
         }
         let _counted = is_plain.then(|| transport.count_plain(protocol, Some(from)));
+        let confirmed_stalls = (!arrival.is_delayed).then_some(arrival.stalls);
+        stream.watch_client(Lookahead::new(arrival.since, confirmed_stalls));
         self.service.serve(stream).await;
     }
 }

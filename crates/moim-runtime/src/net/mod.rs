@@ -15,12 +15,18 @@
 //! | `certificates` | the server's certificate, and its reloading |
 //! | `handshake` | TLS handshakes, limited in number, time and size |
 //! | `stream` | a plain or encrypted connection |
+//! | `lookahead` | checks after an interruption whether a client has left |
+//! | [`liveness`] | the result of that check, which the client's requests share |
+//! | [`interruptions`] | the stalls of this thread, and the cuts of its node |
 //! | `session` | encrypts and decrypts the bytes of a connection |
 
 mod accept;
 mod admission;
 mod certificates;
 mod handshake;
+pub mod interruptions;
+pub mod liveness;
+mod lookahead;
 mod protocol;
 mod session;
 mod stream;
@@ -28,7 +34,7 @@ mod stream;
 pub(crate) mod tests;
 mod transport;
 
-pub use self::accept::{Listener, accept_forever};
+pub use self::accept::{Listener, accept_clients, accept_forever, note_ports_opened};
 pub use self::admission::{Admission, ConnectionLimit, Rejection, Service, turn_away};
 pub use self::certificates::Certificates;
 pub(crate) use self::handshake::{HandshakeError, TLS_FIRST_BYTE};

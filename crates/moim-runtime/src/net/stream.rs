@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 
 use moim_tls::rustls::pki_types::ServerName;
 use moim_tls::rustls::{ClientConfig, ClientConnection};
@@ -15,6 +16,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use super::handshake::Handshakes;
+use super::liveness::Liveness;
+use super::lookahead::{Lookahead, Source};
 use super::session::{NonBlocking, Session};
 
 /// The label of the channel binding (RFC 9266).
@@ -28,6 +31,8 @@ const BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
 pub struct Stream {
     socket: TcpStream,
     tls: Option<Box<Session>>,
+    /// Only the connections of clients have one.
+    lookahead: Option<Lookahead>,
 }
 
 /// A stream that one task reads while others write.
@@ -36,7 +41,7 @@ pub struct SharedStream(Rc<RefCell<Stream>>);
 
 impl From<TcpStream> for Stream {
     fn from(socket: TcpStream) -> Self {
-        Self { socket, tls: None }
+        Self { socket, tls: None, lookahead: None }
     }
 }
 
@@ -60,6 +65,44 @@ impl Stream {
     pub(super) fn encrypt(&mut self, session: Session) {
         assert!(self.tls.is_none(), "a connection has one handshake");
         self.tls = Some(Box::new(session));
+    }
+
+    /// Checks after each later interruption whether the client has left.
+    pub(super) fn watch_client(&mut self, lookahead: Lookahead) {
+        self.lookahead = Some(lookahead);
+    }
+
+    /// The liveness of the client, for [`on_behalf_of`](super::liveness::on_behalf_of).
+    pub fn liveness(&self) -> Option<Rc<Liveness>> {
+        self.lookahead.as_ref().map(|it| Rc::clone(&it.liveness))
+    }
+
+    /// Waits until the server knows whether the client has left during an interruption. The
+    /// connection's task must call this in each poll, before it starts or continues a request.
+    /// `is_idle` says that the task has no request or reply of this client.
+    #[inline]
+    pub fn poll_liveness(
+        &mut self,
+        context: &mut Context<'_>,
+        now: Instant,
+        is_idle: bool,
+    ) -> Poll<()> {
+        let (mut source, Some(lookahead)) = self.split() else { return Poll::Ready(()) };
+        lookahead.liveness.register(context.waker());
+        lookahead.poll_check(&mut source, context, now, is_idle)
+    }
+
+    /// Asks for another check of the client, because a fault of this server holds up its requests.
+    pub fn doubt_liveness(&self) {
+        if let Some(lookahead) = &self.lookahead {
+            lookahead.liveness.confirmed_stalls.set(None);
+        }
+    }
+
+    #[inline]
+    fn split(&mut self) -> (Source<'_>, Option<&mut Lookahead>) {
+        let source = Source { socket: &mut self.socket, tls: self.tls.as_deref_mut() };
+        (source, self.lookahead.as_mut())
     }
 
     /// The socket, for its addresses and options.
@@ -92,14 +135,10 @@ impl Stream {
 
     /// Waits until there is something to read, and returns false if the connection ends instead.
     pub fn poll_has_unread(&mut self, context: &mut Context<'_>) -> Poll<bool> {
-        let peeked = match &mut self.tls {
-            None => self
-                .socket
-                .poll_peek(context, &mut ReadBuf::new(&mut [0]))
-                .map_ok(|count| count > 0),
-            Some(session) => session.poll_fill(&mut self.socket, context),
-        };
-        peeked.map(|has_unread| has_unread.unwrap_or(false))
+        match self.split() {
+            (_, Some(lookahead)) if lookahead.has_input() => Poll::Ready(true),
+            (mut source, _) => source.poll_has_unread(context),
+        }
     }
 
     /// Writes without waiting.
@@ -160,10 +199,9 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { socket, tls } = self.get_mut();
-        match tls {
-            None => Pin::new(socket).poll_read(context, buffer),
-            Some(session) => session.poll_read(socket, context, buffer),
+        match self.get_mut().split() {
+            (mut source, Some(lookahead)) => lookahead.poll_read(&mut source, context, buffer),
+            (mut source, None) => source.poll_read(context, buffer),
         }
     }
 }
@@ -174,7 +212,7 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Self { socket, tls } = self.get_mut();
+        let Self { socket, tls, .. } = self.get_mut();
         match tls {
             None => Pin::new(socket).poll_write(context, bytes),
             Some(session) => {
@@ -189,7 +227,7 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let Self { socket, tls } = self.get_mut();
+        let Self { socket, tls, .. } = self.get_mut();
         match tls {
             None if let [only] = parts => Pin::new(socket).poll_write(context, only),
             None => Pin::new(socket).poll_write_vectored(context, parts),
@@ -206,7 +244,7 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { socket, tls } = self.get_mut();
+        let Self { socket, tls, .. } = self.get_mut();
         if let Some(session) = tls {
             session.connection.send_close_notify();
             ready!(poll_retry(socket, context, || session.try_flush(socket)))?;

@@ -68,7 +68,8 @@ async fn listen(transport: &Rc<Transport>, connections_max: usize) -> SocketAddr
     let (transport, limit) = (Rc::clone(transport), ConnectionLimit::new(connections_max, 0));
     let admission =
         Rc::new(Admission { protocol: Protocol::Redis, transport, limit, service: Echo });
-    spawn_local(accept_forever(listener, Protocol::Redis, move |socket| admission.admit(socket)));
+    let admit = move |socket, since| admission.admit(socket, since);
+    spawn_local(accept_clients(listener, Protocol::Redis, admit));
     address
 }
 

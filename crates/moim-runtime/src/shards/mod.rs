@@ -66,7 +66,7 @@ pub struct ShardHandle {
     /// Receives inputs for the shard's node.
     pub mailbox: Arc<Mailbox>,
     /// Takes connections of Redis and Memcached clients.
-    pub clients: mpsc::Sender<(Protocol, std::net::TcpStream)>,
+    pub clients: mpsc::Sender<(Protocol, std::net::TcpStream, std::time::Instant)>,
     /// Receives tasks from the first node.
     pub tasks: mpsc::Sender<ShardTask>,
 }
@@ -292,15 +292,16 @@ impl Shard {
     }
 
     /// Passes a client's connection to another node. Returns it if that node is absent or its queue
-    /// is full.
+    /// is full. The client may have waited since `since`.
     pub fn hand_over(
         &self,
         other: usize,
         protocol: Protocol,
         client: std::net::TcpStream,
+        since: std::time::Instant,
     ) -> Result<(), std::net::TcpStream> {
         let Some(handle) = self.shards.handle(other) else { return Err(client) };
-        handle.clients.try_send((protocol, client)).map_err(|refused| refused.into_inner().1)
+        handle.clients.try_send((protocol, client, since)).map_err(|refused| refused.into_inner().1)
     }
 
     /// Sends a task to another node. Returns whether it was queued.

@@ -180,8 +180,15 @@ fn a_retired_node_has_no_links_until_it_restarts() {
 fn an_item_that_cannot_be_handed_over_is_returned() {
     let mut nodes = server(2);
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let now = std::time::Instant::now();
     let connect = || std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    assert!(nodes[0].shard.hand_over(1, Protocol::Redis, connect()).is_err(), "nobody receives");
+    assert!(
+        nodes[0].shard.hand_over(1, Protocol::Redis, connect(), now).is_err(),
+        "nobody receives"
+    );
     nodes[1].present = None;
-    assert!(nodes[0].shard.hand_over(1, Protocol::Redis, connect()).is_err(), "it does not run");
+    assert!(
+        nodes[0].shard.hand_over(1, Protocol::Redis, connect(), now).is_err(),
+        "it does not run"
+    );
 }

@@ -1,6 +1,7 @@
 //! [`Tray`]: the requests and outcomes that wait for one node of a server.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Instant;
 
 use moim_protocol::{Outcome, Request, RequestId};
 use parking_lot::Mutex;
@@ -25,4 +26,6 @@ pub(crate) struct Ticket {
     pub(crate) run: u64,
     pub(crate) id: RequestId,
     pub(crate) sent_mono_ms: u64,
+    /// The same time for the owner, whose monotonic clock has another origin.
+    pub(crate) sent: Instant,
 }

@@ -1,0 +1,310 @@
+//! A server that resumes from a stall runs no request whose client has left meanwhile.
+
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use moim_e2e::process::Background;
+use moim_e2e::resp::{command, connect};
+use moim_e2e::{Cluster, Reply, Server, TIMEOUT, eventually, needs, wait_until};
+
+/// The line that a server logs for each connection whose requests it rejects.
+const REJECTED: &str = "rejected the requests of a client that left";
+
+/// More than a server's socket buffer takes, so the close waits in the client's kernel.
+const LARGE_BYTES: usize = 900_000;
+
+/// A request that replaces or deletes the value of `key`.
+struct Write {
+    key: String,
+    address: SocketAddr,
+    bytes: Vec<u8>,
+    /// The start of the error for each of its commands.
+    error: &'static str,
+    commands: usize,
+}
+
+fn configure(server: &mut Server) {
+    server.set("node.request_timeout_ms", 10_000);
+    server.serve_memcached();
+    server.set("node.memcached_namespace", "0");
+}
+
+/// Returns a write of each kind for each port of server 1. Their keys start with `prefix`.
+fn writes(cluster: &Cluster, prefix: &str) -> Vec<Write> {
+    let at = cluster.addresses(1);
+    let large = "x".repeat(LARGE_BYTES);
+    let large_set = format!("*3\r\n$3\r\nSET\r\n$8\r\nKEY\r\n${LARGE_BYTES}\r\n{large}\r\n");
+    let put = |value: &str| {
+        let length = value.len();
+        format!("PUT /v1/kv/0/KEY HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n{value}")
+    };
+    let binary_delete = format!("\u{1}\u{4}\0\u{8}\0\0\0\0\0\0\0\u{8}{}KEY", "\0".repeat(12));
+    let (redis, memcached, http) = ("-NOTREADY ", "SERVER_ERROR NOTREADY ", "HTTP/1.1 503 ");
+    let table = [
+        (at.redis, "SET KEY old\r\n".to_owned(), redis, 1),
+        (at.redis, "DEL KEY\r\n".to_owned(), redis, 1),
+        (at.redis, "MULTI\r\nSET KEY old\r\nEXEC\r\n".to_owned(), redis, 3),
+        (at.redis, "EVAL \"redis.call('del', ARGV[1])\" 1 KEY KEY\r\n".to_owned(), redis, 1),
+        (at.redis, "SET KEY old\r\n".repeat(30_000), redis, 30_000),
+        (at.redis, large_set, redis, 1),
+        (at.cluster, "SET KEY old\r\n".to_owned(), "-CLUSTERDOWN NOTREADY ", 1),
+        (at.memcached(), "set KEY 0 0 3\r\nold\r\n".to_owned(), memcached, 1),
+        (at.memcached(), format!("set KEY 0 0 {LARGE_BYTES}\r\n{large}\r\n"), memcached, 1),
+        (at.memcached(), binary_delete, "NOTREADY ", 1),
+        (at.http, put("old"), http, 1),
+        (at.http, "DELETE /v1/kv/0/KEY HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(), http, 1),
+        (at.http, put(&large), http, 1),
+        (at.http, put("old") + &put(&large), http, 2),
+    ];
+    let write = |(number, (address, text, error, commands)): (usize, (_, String, _, _))| {
+        let key = format!("{prefix:-<6}{number:02}");
+        let mut bytes = text.replace("KEY", &key).into_bytes();
+        // The magic byte of a binary request is not valid in a string.
+        if bytes[0] == 1 {
+            bytes[0] = 0x80;
+        }
+        Write { key, address, bytes, error, commands }
+    };
+    table.into_iter().enumerate().map(write).collect()
+}
+
+fn open_all(writes: &[Write]) -> Result<Vec<TcpStream>> {
+    Ok(writes.iter().map(|write| connect(write.address)).collect::<Result<_, _>>()?)
+}
+
+fn send_all(writes: &[Write], connections: &mut [TcpStream]) -> Result<()> {
+    for (write, connection) in writes.iter().zip(connections) {
+        connection.write_all(&write.bytes)?;
+    }
+    Ok(())
+}
+
+/// Pauses server 1 for longer than the shortest stall.
+fn stall(cluster: &Cluster) -> Result<()> {
+    cluster.pause(1)?;
+    sleep(Duration::from_secs(1));
+    Ok(())
+}
+
+fn set_all<'a>(cluster: &Cluster, mut writes: impl Iterator<Item = &'a Write>) -> Result<()> {
+    let server = *cluster.founders().last().expect("a cluster has a server");
+    writes.try_for_each(|write| {
+        eventually("the write succeeds", || cluster.call(server, &["SET", &write.key, "new"]))
+            .map(drop)
+    })
+}
+
+fn ensure_kept<'a>(cluster: &Cluster, writes: impl Iterator<Item = &'a Write>) -> Result<()> {
+    for Write { key, address, .. } in writes {
+        let value = eventually("server 1 serves", || cluster.call(1, &["GET", key]))?;
+        ensure!(value == Reply::from("new"), "{key} at {address} is {:.20}", value.to_string());
+    }
+    Ok(())
+}
+
+fn await_rejections(cluster: &Cluster, count: usize) -> Result<()> {
+    wait_until("server 1 has looked at all connections", || {
+        Ok(cluster.log(1).matches(REJECTED).count() >= count)
+    })
+}
+
+/// Abandons each write on an older connection, on a new one, and on one that is only half closed.
+fn abandon_writes(cluster: &Cluster) -> Result<()> {
+    let [older, newer, half] = ["older", "newer", "half"].map(|it| writes(cluster, it));
+    let all = || older.iter().chain(&newer).chain(&half);
+    let mut connections = open_all(&older)?;
+    set_all(cluster, all())?;
+    stall(cluster)?;
+    send_all(&older, &mut connections)?;
+    drop(connections);
+    send_all(&newer, &mut open_all(&newer)?)?;
+    let mut half_closed = open_all(&half)?;
+    send_all(&half, &mut half_closed)?;
+    half_closed.iter().try_for_each(|it| it.shutdown(Shutdown::Write))?;
+    if cluster.founders().len() > 1 {
+        set_all(cluster, all())?;
+    }
+    cluster.resume(1)?;
+    let mut replies = Vec::new();
+    for mut connection in half_closed {
+        let mut bytes = Vec::new();
+        connection.read_to_end(&mut bytes)?;
+        replies.push(String::from_utf8_lossy(&bytes).into_owned());
+    }
+    ensure_kept(cluster, all())?;
+    for (write, replies) in half.iter().zip(replies) {
+        let counts = [write.error, "was not executed"].map(|it| replies.matches(it).count());
+        ensure!(counts == [write.commands; 2], "{} got {replies:.300}", write.key);
+    }
+    await_rejections(cluster, all().count())?;
+    ensure_kept(cluster, all())
+}
+
+#[test]
+fn an_abandoned_write_replaces_no_newer_value() -> Result<()> {
+    abandon_writes(&Cluster::start_with(3, configure)?)
+}
+
+#[test]
+#[ignore = "long"]
+fn one_server_with_shards_rejects_abandoned_writes() -> Result<()> {
+    let cluster = Cluster::with_shards(1, 3)?;
+    cluster.configure_all(configure);
+    cluster.start_founders()?;
+    abandon_writes(&cluster)
+}
+
+#[test]
+#[ignore = "long"]
+fn abandoned_writes_are_rejected_over_tls() -> Result<()> {
+    let cluster = Cluster::new(1)?;
+    cluster.shell(1, "moim certificate --dir tls --host 127.0.0.1")?.successful()?;
+    cluster.configure_all(|server| {
+        configure(server);
+        server.set("node.tls", "optional");
+        server.set("node.tls_cert_file", "tls/node.pem");
+        server.set("node.tls_key_file", "tls/node.key");
+        server.set("node.tls_ca_file", "tls/ca.pem");
+    });
+    cluster.restart(&[1])?;
+    let writes = writes(&cluster, "tls");
+    set_all(&cluster, writes.iter())?;
+    let mut python = cluster.command("python3");
+    python.arg(needs::client_file("tls/raw.py")).args(["abandon", "tls/ca.pem"]);
+    for write in &writes {
+        cluster.write_file(&write.key, &write.bytes)?;
+        python.arg(format!("{}:{}", write.address.port(), write.key));
+    }
+    let mut clients = Background::start(&mut python)?;
+    wait_until("the clients have connected", || {
+        clients.ensure_running()?;
+        Ok(clients.stdout()?.contains("connected"))
+    })?;
+    stall(&cluster)?;
+    clients.send(b"\n")?;
+    clients.wait(TIMEOUT)?.successful()?;
+    cluster.resume(1)?;
+    await_rejections(&cluster, writes.len())?;
+    ensure_kept(&cluster, writes.iter())?;
+    // Plain connections share the ports with TLS.
+    abandon_writes(&cluster)
+}
+
+#[test]
+#[ignore = "long"]
+fn an_abandoned_pop_takes_no_job() -> Result<()> {
+    let cluster = Cluster::start_with(3, configure)?;
+    cluster.moim(&["namespace", "create", "jobs", "--for", "queue"])?.successful()?;
+    let open = |server| {
+        eventually("the server has the namespace", || {
+            let mut connection = cluster.redis(server)?;
+            connection.expect(&["SELECT", "jobs"])?;
+            Ok(connection)
+        })
+    };
+    let [mut blocked, mut popping, mut blocking, mut transaction] =
+        [open(1)?, open(1)?, open(1)?, open(1)?];
+    blocked.send(&command(&["BLPOP", "q", "0"]))?;
+    transaction.expect(&["MULTI"])?;
+    transaction.expect(&["LPOP", "q"])?;
+    let is_blocked = || {
+        let info = cluster.call(1, &["INFO", "clients"])?.text().unwrap_or_default();
+        Ok(info.contains("blocked_clients:1"))
+    };
+    wait_until("a client is blocked", is_blocked)?;
+    stall(&cluster)?;
+    popping.send(&command(&["LPOP", "q"]))?;
+    blocking.send(&command(&["BLMOVE", "q", "taken", "LEFT", "LEFT", "0"]))?;
+    transaction.send(&command(&["EXEC"]))?;
+    drop((blocked, popping, blocking, transaction));
+    let mut producer = open(2)?;
+    producer.expect(&["RPUSH", "q", "a", "b", "c", "d"])?;
+    cluster.resume(1)?;
+    await_rejections(&cluster, 3)?;
+    wait_until("no client is blocked", || Ok(!is_blocked()?))?;
+    let jobs = eventually("server 1 serves", || open(1)?.expect(&["LLEN", "q"]))?;
+    ensure!(jobs == Reply::Integer(4), "{jobs} jobs are left");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_write_that_waited_behind_another_one_is_abandoned_too() -> Result<()> {
+    let cluster = Cluster::start_with(3, configure)?;
+    cluster.slow_disks("commit=300ms")?;
+    let mut client = cluster.redis(1)?;
+    client.send(b"SET k first\r\nSET k old\r\n")?;
+    // The first write is in progress when the server stalls.
+    sleep(Duration::from_millis(100));
+    stall(&cluster)?;
+    drop(client);
+    for server in [2, 3] {
+        cluster.slow_disk(server, "")?;
+    }
+    eventually("the write succeeds", || cluster.call(2, &["SET", "k", "new"]))?;
+    cluster.resume(1)?;
+    wait_until("server 1 has closed the connection", || {
+        Ok(cluster.metric(1, "moim_redis_connections")? < 1.0)
+    })?;
+    // This write takes as long as the abandoned one would.
+    eventually("server 1 serves", || cluster.redis_at(1, "ALL")?.expect(&["SET", "other", "v"]))?;
+    let value = cluster.redis_at(2, "ALL")?.expect(&["GET", "k"])?;
+    ensure!(value == Reply::from("new"), "the value is {value}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_starting_server_rejects_the_writes_that_were_abandoned_meanwhile() -> Result<()> {
+    let cluster = Cluster::start_with(3, configure)?;
+    let writes = writes(&cluster, "start");
+    cluster.stop(1)?;
+    cluster.launch(1)?;
+    // A server opens its ports before it reads its disk. The pause stands for a long recovery.
+    while TcpStream::connect(cluster.addresses(1).memcached()).is_err() {
+        ensure!(cluster.is_running(1), "server 1 has exited");
+    }
+    stall(&cluster)?;
+    send_all(&writes, &mut open_all(&writes)?)?;
+    set_all(&cluster, writes.iter())?;
+    cluster.resume(1)?;
+    await_rejections(&cluster, writes.len())?;
+    ensure_kept(&cluster, writes.iter())
+}
+
+#[test]
+#[ignore = "long"]
+fn clients_that_stay_or_come_later_are_served() -> Result<()> {
+    let cluster = Cluster::start_with(1, configure)?;
+    let is_changed =
+        |write: &Write| Ok(cluster.call(1, &["GET", &write.key])? != Reply::from("new"));
+    let write_and_close = |prefix| {
+        for write in writes(&cluster, prefix) {
+            set_all(&cluster, [&write].into_iter())?;
+            // A busy machine can stall the server by itself. Only then does the client retry.
+            let mut rejections = None;
+            wait_until(&format!("{} is written", write.key), || {
+                let count = Some(cluster.log(1).matches(REJECTED).count());
+                if std::mem::replace(&mut rejections, count) != count {
+                    connect(write.address)?.write_all(&write.bytes)?;
+                }
+                is_changed(&write)
+            })?;
+        }
+        anyhow::Ok(())
+    };
+    write_and_close("before")?;
+    let writes = writes(&cluster, "stays");
+    set_all(&cluster, writes.iter())?;
+    stall(&cluster)?;
+    let mut connections = open_all(&writes)?;
+    send_all(&writes, &mut connections)?;
+    cluster.resume(1)?;
+    for write in &writes {
+        wait_until(&format!("{} is written", write.key), || is_changed(write))?;
+    }
+    write_and_close("after")
+}

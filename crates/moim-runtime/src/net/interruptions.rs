@@ -1,0 +1,169 @@
+//! Remembers when this thread last stalled, and when its node was last cut off. Clients may have
+//! timed out and moved to another server then.
+//!
+//! The thread has stalled if it has not reported the time for [`STALL`]. The node's loop and the
+//! connections report it before they act, so the first task that runs after a stall detects it.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+
+/// The shortest gap that counts as a stall. An idle server calls [`check`] four times a second.
+pub const STALL: Duration = Duration::from_millis(450);
+
+/// TCP may deliver old input for this long after a cut.
+const AFTER_CUT: Duration = Duration::from_secs(30);
+
+/// If the whole machine has stalled, TCP retransmits within about the length of the stall. This is
+/// the least time to allow.
+const AFTER_STALL_MIN: Duration = Duration::from_secs(1);
+
+thread_local! {
+    static INTERRUPTIONS: Interruptions = const { Interruptions::new() };
+    static RESUMED: Rc<Notify> = Rc::default();
+}
+
+#[derive(Debug)]
+struct Interruptions {
+    /// The thread has stalled if it has not reported the time by then. It is `None` before the
+    /// first check.
+    deadline: Cell<Option<Instant>>,
+    /// The latest check that found a cut.
+    cut: Cell<Option<Instant>>,
+    stall: Cell<Option<Stall>>,
+    stalls: Cell<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Stall {
+    began: Instant,
+    ended: Instant,
+    /// Old input may arrive until this time.
+    delays_until: Instant,
+}
+
+/// Records whether the node is cut off. The first call starts the detection of stalls on this
+/// thread. Later calls must follow at intervals well below [`STALL`].
+pub fn check(is_cut_off: bool) {
+    INTERRUPTIONS.with(|it| it.check(is_cut_off, Instant::now()));
+}
+
+/// Reports that this thread runs, and returns how often it has stalled.
+#[inline]
+pub(crate) fn count_stalls(now: Instant) -> u64 {
+    INTERRUPTIONS.with(|it| it.count_stalls(now))
+}
+
+/// Waits until this thread has stalled more than `known` times.
+pub(super) async fn next_stall(known: u64) {
+    let resumed = RESUMED.with(Rc::clone);
+    while count_stalls(Instant::now()) == known {
+        resumed.notified().await;
+    }
+}
+
+/// The beginning of the latest stall.
+pub(super) fn stall_began() -> Option<Instant> {
+    INTERRUPTIONS.with(|it| Some(it.stall.get()?.began))
+}
+
+/// Whether input from the time of the latest stall may still arrive.
+pub(super) fn is_after_stall(now: Instant) -> bool {
+    INTERRUPTIONS.with(|it| it.stall.get().is_some_and(|stall| now <= stall.delays_until))
+}
+
+/// Whether an interruption may have delayed the input of a client that was last heard at this time.
+#[inline]
+pub(super) fn may_have_delayed(heard: Instant, now: Instant) -> bool {
+    INTERRUPTIONS.with(|it| it.may_have_delayed(heard, now))
+}
+
+impl Interruptions {
+    const fn new() -> Self {
+        Self {
+            deadline: Cell::new(None),
+            cut: Cell::new(None),
+            stall: Cell::new(None),
+            stalls: Cell::new(0),
+        }
+    }
+
+    fn check(&self, is_cut_off: bool, now: Instant) {
+        if is_cut_off {
+            self.cut.set(Some(now));
+        }
+        self.count_stalls(now);
+        self.deadline.set(Some(now + STALL));
+    }
+
+    #[inline]
+    fn count_stalls(&self, now: Instant) -> u64 {
+        if let Some(deadline) = self.deadline.get() {
+            if now >= deadline {
+                self.note_stall(deadline, now);
+            }
+            self.deadline.set(Some(deadline.max(now + STALL)));
+        }
+        self.stalls.get()
+    }
+
+    #[cold]
+    fn note_stall(&self, deadline: Instant, now: Instant) {
+        let began = deadline.checked_sub(STALL).unwrap_or(deadline);
+        let until = now + (now - began).clamp(AFTER_STALL_MIN, AFTER_CUT);
+        let delays_until = self.stall.get().map_or(until, |last| last.delays_until.max(until));
+        self.stall.set(Some(Stall { began, ended: now, delays_until }));
+        self.stalls.update(|count| count + 1);
+        RESUMED.with(|resumed| resumed.notify_waiters());
+    }
+
+    #[inline]
+    fn may_have_delayed(&self, heard: Instant, now: Instant) -> bool {
+        let follows_stall = |stall: Stall| heard < stall.ended && now <= stall.delays_until;
+        // A cut does not delay a client on the node's side, which keeps sending.
+        let follows_cut = |cut| heard <= cut && now <= cut + AFTER_CUT && now >= heard + STALL;
+        self.stall.get().is_some_and(follows_stall) || self.cut.get().is_some_and(follows_cut)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_input_after_a_stall_or_a_cut_may_be_delayed() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let interruptions = Interruptions::new();
+        let is_delayed = |heard, now| {
+            interruptions.count_stalls(at(now));
+            interruptions.may_have_delayed(at(heard), at(now))
+        };
+        interruptions.check(false, at(0));
+        assert_eq!([is_delayed(0, 300), is_delayed(0, 900)], [false, true]);
+        assert_eq!([is_delayed(0, 950), is_delayed(950, 990)], [true, false]);
+        (4..=8).for_each(|quarter| interruptions.check(false, at(250 * quarter)));
+        assert!(!is_delayed(0, 2_000));
+        for quarter in 9..=160 {
+            interruptions.check(quarter == 9, at(250 * quarter));
+            assert_eq!(is_delayed(0, 250 * quarter), quarter <= 129);
+        }
+        for quarter in 192..=240 {
+            interruptions.check(false, at(250 * quarter));
+            assert_eq!(is_delayed(0, 250 * quarter), quarter <= 224, "after a stall of 8 s");
+        }
+        assert_eq!(interruptions.stalls.get(), 2);
+    }
+
+    #[test]
+    fn a_cut_does_not_delay_a_client_that_keeps_sending() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let interruptions = Interruptions::new();
+        interruptions.check(true, at(100));
+        assert!(!interruptions.may_have_delayed(at(0), at(200)));
+        assert!(interruptions.may_have_delayed(at(0), at(500)));
+    }
+}

@@ -1,0 +1,94 @@
+//! [`Liveness`]: whether the client of a connection still waits for its replies.
+//!
+//! A client that closes its side of the connection is normally still served. After an interruption,
+//! the close means that the client may have given up and written newer values elsewhere. The server
+//! then runs none of its requests.
+//!
+//! Each request to the node remembers the liveness of the client that caused it. The task of a
+//! connection names that client with [`on_behalf_of`], so no handler has to pass it on.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::task::Waker;
+
+/// The explanation for a client whose request is rejected because the client has left.
+pub const ABANDONED: &str = "the server was interrupted, and the client closed its side of the \
+    connection meanwhile; the request was not executed, send it again";
+
+thread_local! {
+    static CURRENT: RefCell<Option<Rc<Liveness>>> = const { RefCell::new(None) };
+}
+
+/// The part of a connection that its requests share.
+#[derive(Debug, Default)]
+pub struct Liveness {
+    /// The number of stalls after which the client was found present. `None` asks for a new check.
+    pub(super) confirmed_stalls: Cell<Option<u64>>,
+    pub(super) has_left: Cell<bool>,
+    /// Whether the connection has been dropped, so that no check can follow.
+    pub(super) is_closed: Cell<bool>,
+    waker: RefCell<Option<Waker>>,
+}
+
+/// What the server knows about a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClientState {
+    /// The client's requests may run.
+    Present,
+    /// The connection must be checked first.
+    Unknown,
+    /// The client has left during an interruption.
+    Left,
+}
+
+impl Liveness {
+    /// The client's state, given how often this thread has stalled.
+    #[inline]
+    pub(crate) fn state(&self, stalls: u64) -> ClientState {
+        if self.has_left.get() {
+            ClientState::Left
+        } else if self.confirmed_stalls.get() == Some(stalls) {
+            ClientState::Present
+        } else if self.is_closed.get() {
+            ClientState::Left
+        } else {
+            ClientState::Unknown
+        }
+    }
+
+    /// Wakes the connection's task, which then checks the connection.
+    pub(crate) fn request_check(&self) {
+        if let Some(waker) = &*self.waker.borrow() {
+            waker.wake_by_ref();
+        }
+    }
+
+    #[inline]
+    pub(super) fn register(&self, waker: &Waker) {
+        let mut kept = self.waker.borrow_mut();
+        if !kept.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
+            *kept = Some(waker.clone());
+        }
+    }
+}
+
+/// Runs `work`, and attributes the requests that it submits to this client.
+#[inline]
+pub fn on_behalf_of<T>(client: Option<Rc<Liveness>>, work: impl FnOnce() -> T) -> T {
+    let outer = CURRENT.replace(client);
+    let result = work();
+    CURRENT.set(outer);
+    result
+}
+
+/// The client for which this thread works now.
+#[inline]
+pub(crate) fn current() -> Option<Rc<Liveness>> {
+    CURRENT.with_borrow(Clone::clone)
+}
+
+/// Whether the client for which this thread works has left during an interruption.
+#[inline]
+pub fn has_left() -> bool {
+    CURRENT.with_borrow(|client| client.as_ref().is_some_and(|it| it.has_left.get()))
+}
