@@ -1,8 +1,9 @@
 //! `SWAPDB`, and flushes that replace all keys of a database at once.
 
 use std::thread;
+use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use moim_e2e::redis::command;
 use moim_e2e::{Cluster, Connection, Reply, Server, eventually, step, wait_until};
 
@@ -243,4 +244,82 @@ fn a_crash_during_swapdb_or_flushdb_leaves_whole_databases() -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Fills database 0, and returns the syncs on server 1 that a flush takes.
+fn syncs_of_flush(cluster: &Cluster, keys: usize, flush: &str) -> Result<f64> {
+    let client = &mut cluster.redis(1)?;
+    let pairs: Vec<_> = (0..keys).map(|at| format!("key:{at} old")).collect();
+    for chunk in pairs.chunks(500) {
+        let sets = chunk.iter().map(|pair| format!("SET {pair}\r\n"));
+        client.send(sets.collect::<String>().as_bytes())?;
+        chunk.iter().try_for_each(|_| client.receive().map(drop))?;
+    }
+    check(client, "DBSIZE", &keys.to_string())?;
+    let syncs = || cluster.metric(1, "moim_storage_log_syncs_total");
+    let before = syncs()?;
+    let began = Instant::now();
+    check(client, flush, "OK")?;
+    let (took, synced) = (began.elapsed(), syncs()? - before);
+    step!("{flush} of {keys} keys on servers {:?}: {synced} syncs, {took:.0?}", cluster.running());
+    check(&mut cluster.redis(2)?, "DBSIZE", "(integer) 0")?;
+    Ok(synced)
+}
+
+fn flush_with_a_server_down(keys: usize) -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let healthy = syncs_of_flush(&cluster, keys, "FLUSHDB")?;
+    check(&mut cluster.redis(3)?, "SET key:0 stale", "OK")?;
+    cluster.kill(&[3])?;
+    cluster.await_connected(&[1, 2], 2)?;
+    for flush in ["FLUSHDB", "FLUSHALL"] {
+        // Background work syncs too, so the best of three attempts counts.
+        let mut attempts = (0..3).map(|_| syncs_of_flush(&cluster, keys, flush));
+        let cheap = attempts.find(|synced| !synced.as_ref().is_ok_and(|it| *it > 2.0 * healthy));
+        cheap.with_context(|| format!("{flush} takes more than twice {healthy} syncs"))??;
+    }
+    check(&mut cluster.redis(1)?, "SET k 1; SWAPDB 0 1", "nothing was changed")?;
+    cluster.restart(&[3])?;
+    eventually("the server is back", || check(&mut cluster.redis_at(3, "ALL")?, "KEYS *", "['k']"))
+}
+
+#[test]
+#[ignore = "long"]
+fn a_flush_with_a_server_down_takes_at_most_twice_the_syncs() -> Result<()> {
+    flush_with_a_server_down(1_000)
+}
+
+#[test]
+#[ignore = "release"]
+fn a_flush_of_100_000_keys_with_a_server_down_takes_at_most_twice_the_syncs() -> Result<()> {
+    flush_with_a_server_down(100_000)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_flush_that_deletes_each_key_shares_its_syncs() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    // A server that is cut off could write alone, so the namespace keeps its generation.
+    cluster.moim(&["namespace", "set", "0", "w=ONE", "r=QUORUM", "--force"])?.successful()?;
+    cluster.kill(&[3])?;
+    cluster.await_connected(&[1, 2], 2)?;
+    let version = || cluster.metric(1, "moim_cluster_record_version");
+    let before = version()?;
+    let synced = syncs_of_flush(&cluster, 3_000, "FLUSHDB")?;
+    ensure!(synced < 300.0 && version()? <= before, "{synced} syncs");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_server_that_misses_a_flush_acknowledges_no_write_to_the_old_keys() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    let (client, cut_off) = (&mut cluster.redis(1)?, &mut cluster.redis(3)?);
+    eventually("the keys are written", || fill(client, 400))?;
+    cluster.cut(3)?;
+    cluster.await_connected(&[1, 2], 2)?;
+    at_once(&cluster, || check(client, "FLUSHDB; SET k 1", "OK"))?;
+    check(cut_off, "SET lost 1", "(error)")?;
+    cluster.heal()?;
+    eventually("the server is back", || check(cut_off, "KEYS *", "['k']"))
 }

@@ -1,7 +1,7 @@
 //! `FLUSHDB` and `FLUSHALL`. A large database gets a new generation if it can (`replacement`). Otherwise they delete the keys
 //! that they find while they walk through the partitions, so a key that is written meanwhile may stay.
 //!
-//! A walk over many keys takes minutes. Once it has finished a page, a failed request does not end it: it waits, and
+//! A walk over many keys takes minutes. Once it has made progress, a failed request does not end it: it waits, and
 //! resumes at the page that has failed.
 
 use std::ops::ControlFlow;
@@ -26,6 +26,9 @@ use super::{Call, Decided, Route};
 
 /// The pauses before the retries of one page, in milliseconds. A flush fails when they are used up.
 const RETRY_PAUSES_MS: [u64; 8] = [50, 100, 250, 500, 1_000, 2_000, 3_000, 3_000];
+
+/// A walk deletes the keys of several partitions together, once it has this many. They then share their syncs.
+const BATCH_KEYS: usize = 1_000;
 
 /// Deleting this many keys costs about as much as a new generation. The number doubles with each flush whose old generations
 /// are still stored, which limits the rate of new ones.
@@ -144,7 +147,7 @@ fn is_worth_replacing(
     few_keys: u64,
 ) -> bool {
     let now_ms = server.node.now().wall_ms;
-    server.node.handle().view(|node| {
+    let is_large = server.node.handle().view(|node| {
         let Some(record) = node.record() else { return false };
         let Ok(policy) = record.replaceable(origin, node.namespaces()) else { return false };
         let keys = counts.map_or_else(
@@ -154,7 +157,8 @@ fn is_worth_replacing(
         let flushes = record.replacements.open.values().filter(|it| !it.spares.is_empty());
         keys > flushes.fold(FEW_KEYS, |few, _| few.saturating_mul(2)).max(few_keys)
             && walk.partitions.len() == usize::from(record.ring.partitions().get())
-    })
+    });
+    is_large && Prepared::checked(server, Replace::Flush(vec![origin])).is_ok()
 }
 
 pub(super) async fn delete_all(server: &RedisServer, walk: &Walk) -> Result<(), Reply> {
@@ -167,15 +171,25 @@ async fn delete(server: &RedisServer, walk: &Walk, has_deleted: &mut bool) -> Re
     let (mut position, mut pauses_ms) = (walk.start(), [].iter());
     let id = walk.template.namespace;
     let is_dropped = || server.node.record(|record| record.is_some_and(|it| it.is_deleted(id)));
+    let mut batch = Batch::default();
     let result = loop {
         let pages_before = position.pages;
-        let visit = async |keys| delete_page(walk, keys, has_deleted).await;
-        let Err(error) = walk.resume(&mut position, visit).await else { break Ok(()) };
+        let successes_before = batch.successes;
+        let visit = async |keys| {
+            batch.add(walk, keys, has_deleted).await.map(|()| ControlFlow::Continue(()))
+        };
+        let result = match walk.resume(&mut position, visit).await {
+            Ok(()) => batch.delete(walk, has_deleted).await,
+            failed => failed,
+        };
+        let Err(error) = result else { break Ok(()) };
         // Another flush may have replaced the generation meanwhile.
         if position.pages > 0 && is_dropped() {
             break Ok(());
         }
-        if position.pages > pages_before {
+        if batch.successes > successes_before
+            || (position.pages > pages_before && batch.keys.is_empty())
+        {
             pauses_ms = RETRY_PAUSES_MS.iter();
         }
         let may_pass = failure::is_transient(&error) || failure::is_in_doubt(&error);
@@ -193,23 +207,51 @@ async fn delete(server: &RedisServer, walk: &Walk, has_deleted: &mut bool) -> Re
     }
 }
 
-async fn delete_page(
-    walk: &Walk,
+/// The keys that a walk has listed and not yet deleted.
+#[derive(Default)]
+struct Batch {
     keys: Vec<Bytes>,
-    has_deleted: &mut bool,
-) -> Result<ControlFlow<()>, Reply> {
-    let (namespace, node) = (walk.template.namespace, &walk.router.node);
-    let delete =
-        |key| Request { key, action: Action::Delete { context: None }, ..walk.template.clone() };
-    let mut first_error = None;
-    for outcome in node.all_silently(keys.into_iter().map(delete).collect()).await {
-        let Outcome::Failed(failure) = outcome else {
-            *has_deleted = true;
-            continue;
-        };
-        let error = failure::reply(&failure, namespace, node);
-        *has_deleted |= failure::is_in_doubt(&error);
-        first_error.get_or_insert(error);
+    /// How often an attempt has deleted some keys.
+    successes: u64,
+}
+
+impl Batch {
+    /// Adds the keys of a page, after it has deleted a full batch. After an error, the walk lists the page again.
+    async fn add(
+        &mut self,
+        walk: &Walk,
+        keys: Vec<Bytes>,
+        has_deleted: &mut bool,
+    ) -> Result<(), Reply> {
+        if self.keys.len() >= BATCH_KEYS {
+            self.delete(walk, has_deleted).await?;
+        }
+        self.keys.extend(keys);
+        Ok(())
     }
-    first_error.map_or(Ok(ControlFlow::Continue(())), Err)
+
+    /// Deletes the keys. After an error, the batch keeps those whose deletion has failed.
+    async fn delete(&mut self, walk: &Walk, has_deleted: &mut bool) -> Result<(), Reply> {
+        let (namespace, node) = (walk.template.namespace, &walk.router.node);
+        let delete = |key: &Bytes| Request {
+            key: key.clone(),
+            action: Action::Delete { context: None },
+            ..walk.template.clone()
+        };
+        let outcomes = node.all_silently(self.keys.iter().map(delete).collect()).await;
+        let mut first_error = None;
+        let count = outcomes.len();
+        for (key, outcome) in std::mem::take(&mut self.keys).into_iter().zip(outcomes) {
+            let Outcome::Failed(failure) = outcome else {
+                *has_deleted = true;
+                continue;
+            };
+            let error = failure::reply(&failure, namespace, node);
+            *has_deleted |= failure::is_in_doubt(&error);
+            first_error.get_or_insert(error);
+            self.keys.push(key);
+        }
+        self.successes += u64::from(self.keys.len() < count);
+        first_error.map_or(Ok(()), Err)
+    }
 }

@@ -2,6 +2,9 @@
 //!
 //! A server with an older record would use the wrong keys. So a replacement commits only after all members have stored its
 //! preparation, and returns only after they have stored its commit.
+//!
+//! A flush can do without one failed server, if that server cannot write alone. The others then drop the old keys before the
+//! reply, so the failed server finds no quorum in them.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -11,7 +14,7 @@ use moim_commands::{Arguments, number};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::Input;
 use moim_protocol::membership::{
-    Change, Replace, Replacement, ReplacementChange, ReplacementStage,
+    Change, ClusterRecord, Replace, Replacement, ReplacementChange, ReplacementStage,
 };
 
 use super::super::connection::Connection;
@@ -27,6 +30,9 @@ const STAGE_WAIT: Duration = Duration::from_secs(9);
 
 /// How long a flush waits for all members before it goes on without them.
 const FLUSH_WAIT: Duration = Duration::from_secs(2);
+
+/// The time that running requests have to finish in a flushed generation if a server has failed. The client waits for it.
+const FINISH_WAIT: Duration = Duration::from_millis(200);
 
 /// The time that a transaction has to fill a spare, in milliseconds.
 const PREPARED_MS: u64 = 90_000;
@@ -71,33 +77,62 @@ pub(crate) fn check_swap(connection: &Connection, arguments: Arguments<'_>) -> R
     }
 }
 
-/// A replacement that all members have prepared. It ends if it is dropped before its commit.
+/// A replacement that the members have prepared. It ends if it is dropped before its commit.
 pub(super) struct Prepared<'a> {
     server: &'a RedisServer,
     token: u64,
     purpose: Replace,
+    /// The nodes of the failed server for which a flush does not wait.
+    failed: Vec<NodeId>,
     may_have_committed: bool,
 }
 
 impl<'a> Prepared<'a> {
     /// Prepares a replacement. After an error, nothing has changed.
     pub(super) async fn new(server: &'a RedisServer, purpose: Replace) -> Result<Self, Reply> {
-        let this = Self::checked(server, purpose)?;
+        let mut this = Self::checked(server, purpose)?;
         let change = this.change(ReplacementStage::Prepare(this.now_ms() + PREPARED_MS));
         server.node.handle().input(Input::ChangeRing(change));
         if !wait_until(this.patience(), || this.state().is_some()).await {
             return Err(unavailable(&[]));
         }
-        let behind = this.await_members(this.patience()).await;
-        if behind.is_empty() { Ok(this) } else { Err(unavailable(&behind)) }
+        this.failed = this.await_members(this.patience()).await;
+        this.check_failed()?;
+        Ok(this)
     }
 
     /// Fails if this node already knows an obstacle.
-    fn checked(server: &'a RedisServer, purpose: Replace) -> Result<Self, Reply> {
-        let this = Self { server, token: server.router.draw(), purpose, may_have_committed: false };
+    pub(super) fn checked(server: &'a RedisServer, purpose: Replace) -> Result<Self, Reply> {
+        let token = server.router.draw();
+        let mut this =
+            Self { server, token, purpose, failed: Vec::new(), may_have_committed: false };
         this.check(&this.change(ReplacementStage::Prepare(0)))?;
-        let behind = this.behind(0);
-        if behind.is_empty() { Ok(this) } else { Err(unavailable(&behind)) }
+        this.failed = this.behind(0);
+        this.check_failed()?;
+        Ok(this)
+    }
+
+    fn check_failed(&self) -> Result<(), Reply> {
+        if self.can_do_without(&self.failed) { Ok(()) } else { Err(unavailable(&self.failed)) }
+    }
+
+    /// Whether these nodes may miss the replacement. They must be on one machine, which can neither write nor block a vote.
+    fn can_do_without(&self, behind: &[NodeId]) -> bool {
+        let Replace::Flush(origins) = &self.purpose else { return behind.is_empty() };
+        let node = &self.server.node;
+        let machine = |&id: &NodeId| node.record(|it| Some(it?.member(id)?.member.machine));
+        let needs_two = |&origin: &NamespaceId| {
+            node.namespaces(|all| {
+                all.by_origin(origin)
+                    .is_none_or(|it| !it.w.is_local() && it.w.resolve(it.n.total()) > 1)
+            })
+        };
+        let voters = node.record(|record| record.map(ClusterRecord::voters).unwrap_or_default());
+        let missing_votes = voters.iter().filter(|it| behind.contains(it)).count();
+        behind.is_empty()
+            || (behind.iter().map(machine).collect::<BTreeSet<_>>().len() == 1
+                && origins.iter().all(needs_two)
+                && 2 * missing_votes < voters.len())
     }
 
     /// The id of a namespace's empty generation.
@@ -129,31 +164,30 @@ impl<'a> Prepared<'a> {
         )))
     }
 
-    /// Drops the flushed generations at once. Returns whether at most one server has missed that, and can reach no quorum in them.
+    /// Drops the flushed generations early. Returns whether at most one server has missed that, and can reach no quorum in them.
     async fn exclude_failed_server(&self) -> bool {
-        let Replace::Flush(origins) = &self.purpose else { return false };
-        let node = &self.server.node;
-        self.end();
-        if !wait_until(STAGE_WAIT, || self.state().is_none()).await {
+        if !matches!(self.purpose, Replace::Flush(_)) {
             return false;
         }
-        let behind = self.await_members(FLUSH_WAIT).await;
-        let machine = |&id: &NodeId| node.record(|it| Some(it?.member(id)?.member.machine));
-        let needs_two = |&origin: &NamespaceId| {
-            node.namespaces(|all| {
-                all.by_origin(origin)
-                    .is_none_or(|it| !it.w.is_local() && it.w.resolve(it.n.total()) > 1)
-            })
-        };
-        behind.iter().map(machine).collect::<BTreeSet<_>>().len()
-            <= usize::from(origins.iter().all(needs_two))
+        let version = self.version();
+        if wait_until(FINISH_WAIT, || self.behind(version).is_empty()).await {
+            return true;
+        }
+        self.end();
+        wait_until(STAGE_WAIT, || self.state().is_none()).await
+            && self.can_do_without(&self.await_members(FLUSH_WAIT).await)
     }
 
-    /// Waits until all members have this node's record. Returns those that do not have it in time.
+    /// Waits until all members except the failed ones have this node's record. Returns all members that lack it.
     async fn await_members(&self, patience: Duration) -> Vec<NodeId> {
-        let version = self.server.node.record(|record| record.map_or(0, |it| it.version));
-        wait_until(patience, || self.behind(version).is_empty()).await;
+        let version = self.version();
+        let is_failed = |node: &NodeId| self.failed.contains(node);
+        wait_until(patience, || self.behind(version).iter().all(is_failed)).await;
         self.behind(version)
+    }
+
+    fn version(&self) -> u64 {
+        self.server.node.record(|record| record.map_or(0, |it| it.version))
     }
 
     fn behind(&self, version: u64) -> Vec<NodeId> {
