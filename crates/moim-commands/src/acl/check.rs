@@ -1,6 +1,7 @@
 //! Decides whether [`Permissions`] allow a command.
 
 use bytes::Bytes;
+use moim_core::NamespaceId;
 
 use super::{ALL, Permissions, Rights};
 use crate::database_number;
@@ -10,6 +11,10 @@ use crate::{Arguments, Flag, MoreKeys, glob, sort};
 
 /// A denial keeps this many bytes of the key, channel or namespace.
 const OBJECT_BYTES_MAX: usize = 256;
+
+/// The settings of `CONFIG SET` that belong to the selected namespace.
+pub const NAMESPACE_SETTINGS: [&str; 3] =
+    ["maxmemory", "maxmemory-policy", "notify-keyspace-events"];
 
 /// The part of a request that the user's rules forbid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,10 +159,25 @@ impl Permissions {
         require(self.has_all_channels() || self.channels.iter().any(allows), Reason::Channel, name)
     }
 
-    /// Checks a namespace by its name.
+    /// Checks a namespace by its name. A rule may have its name or its number.
     pub fn check_namespace(&self, name: &[u8]) -> Result<(), Denial> {
-        let is_listed = |names: &Vec<String>| names.iter().any(|it| it.as_bytes() == name);
-        require(self.namespaces.as_ref().is_none_or(is_listed), Reason::Namespace, name)
+        let has_number =
+            |number| str::from_utf8(name).ok().and_then(database_number::of) == Some(number);
+        let is_meant = |listed: &String| {
+            listed.as_bytes() == name
+                || database_number::parse(listed.as_bytes()).is_some_and(has_number)
+        };
+        let is_allowed = self.namespaces.as_ref().is_none_or(|names| names.iter().any(is_meant));
+        require(is_allowed, Reason::Namespace, name)
+    }
+
+    /// Checks a change of the `notify-keyspace-events` of this origin. The numbered namespaces share that setting.
+    pub fn check_shared_events(&self, origin: NamespaceId) -> Result<(), Denial> {
+        if origin.0 >= NamespaceId::NUMBERED {
+            return Ok(());
+        }
+        (0..NamespaceId::NUMBERED)
+            .try_for_each(|it| self.check_namespace(it.to_string().as_bytes()))
     }
 
     /// Checks an argument that has the name or the number of a namespace.
@@ -238,13 +258,20 @@ fn inspects_key<F>(command: &Command<F>, arguments: Arguments<'_>) -> bool {
     command.name == "moim.ring" && arguments.len() > 1
 }
 
-/// Whether a command reads, lists or writes keys of the connection's namespace.
+/// Whether this is a `CONFIG SET` of a setting of the selected namespace.
+fn configures_namespace<F>(command: &Command<F>, arguments: Arguments<'_>) -> bool {
+    let is_of_namespace = |at| NAMESPACE_SETTINGS.iter().any(|name| arguments.is(at, name));
+    command.name == "config|set" && (2..arguments.len()).step_by(2).any(is_of_namespace)
+}
+
+/// Whether a command uses the keys of the connection's namespace, or changes its settings.
 fn uses_selected_namespace<F>(command: &Command<F>, arguments: Arguments<'_>) -> bool {
     (command.has_keys() && !command.has(Flag::PUBSUB))
         || command.has(Flag::ON_KEYSPACE)
         || (command.group == Group::Generic && command.has(Flag::READONLY))
         || matches!(command.name, "cluster|countkeysinslot" | "cluster|getkeysinslot")
         || inspects_key(command, arguments)
+        || configures_namespace(command, arguments)
 }
 
 /// Returns the flags of Redis's key specification, such as `RW`, for the command's key at index `number`.

@@ -22,7 +22,7 @@ mod tests;
 use bytes::Bytes;
 
 pub use action::Action;
-pub use check::{Denial, Reason, key_uses};
+pub use check::{Denial, NAMESPACE_SETTINGS, Reason, key_uses};
 pub use rule::{CATEGORIES, CommandKind, Rights, RuleError};
 use rule::{CommandRule, KeyPattern, Rule};
 pub(crate) use script::Guard;

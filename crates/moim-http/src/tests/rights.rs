@@ -141,6 +141,44 @@ fn every_route_needs_exactly_the_rights_in_its_entry() {
     }
 }
 
+/// The requests that change something other than a namespace: users, libraries, members or the whole cluster.
+const OF_THE_CLUSTER: [&str; 11] = [
+    "/v1/backup/users",
+    "/v1/backup/last",
+    "/v1/functions",
+    "/v1/users/",
+    "/v1/nodes/",
+    "/v1/ring/change/cancel",
+    "/v1/cluster/recover",
+    "/v1/upgrade/finish",
+    "/v1/repair",
+    "/v1/scrub",
+    "/v1/dev/",
+];
+
+#[test]
+fn no_route_changes_the_namespace_of_another_user() {
+    with_password(|server| async move {
+        set_rules(&server, "~* &* +@all db=1").await;
+        for (line, _) in NEEDS.iter().filter(|(line, _)| !line.starts_with("GET")) {
+            let is_of_cluster = OF_THE_CLUSTER.iter().any(|path| line.contains(path));
+            if !is_of_cluster && *line != "POST /v1/batch" {
+                assert!(is_forbidden(&server, line).await, "{line} ignores db=");
+            }
+        }
+        for operation in [r#""op": "put", "value": "v""#, r#""op": "delete""#] {
+            let batch = format!(r#"{{"operations": [{{{operation}, "key": "k"}}]}}"#);
+            let results = ask(&server, "app:pw", "POST /v1/batch", &batch).await.json();
+            assert_eq!(results["results"][0]["status"], 403, "{results}");
+        }
+        // The databases 0 to 15 share this setting.
+        let events = "POST /v1/backup/events/1?classes=Ex";
+        assert!(is_forbidden(&server, events).await);
+        assert_eq!(ask(&server, ADMIN, events, "").await.status, 204);
+        assert!(!is_forbidden(&server, events).await);
+    });
+}
+
 #[test]
 fn rules_that_are_common_for_redis_forbid_the_administrative_routes() {
     with_password(|server| async move {

@@ -31,7 +31,7 @@ macro_rules! verbs {
 
         impl Verb {
             /// The names in the order of the variants.
-            pub(super) const NAMES: &[&str] = &["unknown", $($name),*];
+            pub(crate) const NAMES: &[&str] = &["unknown", $($name),*];
 
             /// The verb with this name. As in memcached, names are case-sensitive.
             pub(crate) fn of(name: &[u8]) -> Self {

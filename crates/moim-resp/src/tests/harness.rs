@@ -72,7 +72,7 @@ impl Ports {
     }
 }
 
-async fn listen(server: &Rc<RedisServer>, port: Port) -> SocketAddr {
+pub(super) async fn listen(server: &Rc<RedisServer>, port: Port) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let server = Rc::clone(server);

@@ -7,6 +7,7 @@ mod consistent;
 mod conversation;
 mod current_redis;
 mod harness;
+mod memcached_rights;
 mod order;
 mod pacing;
 mod patience;
