@@ -116,8 +116,7 @@ fn a_change_that_meets_a_rival_or_a_split_explains_its_result() -> Result<()> {
     }
     cluster.cut(3)?;
     cluster.await_connected(&[3], 1)?;
-    let output = cluster.shell(3, "moim namespace set changed0 n=3")?.output();
-    ensure!(output.contains("may be outdated"), "{output}");
+    cluster.shell(3, "moim namespace set changed0 n=3")?.exited_with(5)?;
     Ok(())
 }
 

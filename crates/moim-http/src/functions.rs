@@ -50,7 +50,7 @@ fn refusal(error: FunctionError) -> Refusal {
         FunctionError::Invalid(why) | FunctionError::NotAgreed(NotAgreed::Refused(why)) => {
             Kind::BadRequest.because(why)
         }
-        FunctionError::NotAgreed(late @ NotAgreed::Timeout) => {
+        FunctionError::NotAgreed(late @ (NotAgreed::Timeout | NotAgreed::Unconfirmed)) => {
             Kind::Timeout.because(late.to_string())
         }
     }

@@ -12,7 +12,6 @@ use moim_protocol::api::Intent;
 use moim_protocol::limits::{NamespaceUsage, Traffic};
 use moim_protocol::membership::{Change, Definition, FeatureLevel};
 use moim_protocol::namespace::{ClientEviction, Namespace, NamespaceOrder, Slots, WhenFull};
-use moim_protocol::status::PeerState;
 use moim_protocol::{Input, NodeApi};
 use moim_runtime::agreement::{CONTENDED, CONTENTION_WAIT, await_end_of_eviction};
 use moim_runtime::config::{check_name, with_settings};
@@ -27,7 +26,7 @@ use super::percent::{self, Plus};
 use super::problem::{Kind, Refusal};
 use super::query::Query;
 use super::reply::{self, HttpReply, HttpResult};
-use super::ring_change::{agree_on, has_begun, propose_until};
+use super::ring_change::{agree_on, confirm_record, has_begun, propose_until};
 use super::site::Site;
 use super::value::bad_path;
 use super::{body, document};
@@ -190,7 +189,15 @@ async fn define(
     let definition = Definition { before: known.clone(), after: wanted.clone() };
     let define = definition.change();
     let plan = if known.as_ref() == Some(&wanted) {
-        plan_without_change(site, name)
+        if !mode.dry_run {
+            confirm_record(site).await?;
+        }
+        if site.context.handle.view(|node| node.namespaces().by_name(name).map(Namespace::wanted))
+            != known
+        {
+            return Ok(None);
+        }
+        plan_without_change(name)
     } else {
         let checked =
             check(site, slice::from_ref(&define), mode.force, Kind::NamespaceRefused).await;
@@ -226,15 +233,10 @@ async fn define(
     Ok(Some(reply::json_with(status, &changed)))
 }
 
-fn plan_without_change(site: &Site, name: &str) -> document::RingPlan {
-    let mut warnings = vec![format!(
+fn plan_without_change(name: &str) -> document::RingPlan {
+    let warnings = vec![format!(
         "the request changes nothing, because namespace '{name}' already has these settings"
     )];
-    if site.context.handle.view(|node| node.peers().iter().any(|it| it.state != PeerState::Up)) {
-        let warning = "this node does not reach all members. If it is cut off, its settings may be outdated: \
-                       repeat the request on a node of the majority";
-        warnings.push(warning.to_owned());
-    }
     document::RingPlan { warnings, ..document::RingPlan::default() }
 }
 

@@ -93,8 +93,14 @@ pub(super) async fn ask(
             _ => weigh(&server, weight),
         }
     })??;
+    // A queued change is only in this node's memory. A decided one is on the disks of a majority.
+    let is_decided = |node: &dyn NodeApi| changes.iter().all(|change| has_begun(node, change));
+    // A member that has left cannot ask the others, so only a weight is confirmed.
+    if page == Page::Weight && !mode.dry_run && site.context.handle.view(is_decided) {
+        confirm_record(site).await?;
+    }
     let mut plan = check(site, &changes, mode.force, Kind::RingRefused).await?;
-    if site.context.handle.view(|node| changes.iter().all(|change| has_begun(node, change))) {
+    if site.context.handle.view(is_decided) {
         plan.warnings.push(
             "the request changes nothing, because this change is already done or running"
                 .to_owned(),
@@ -105,8 +111,6 @@ pub(super) async fn ask(
     }
     begin(site, &changes).await?;
     let mut accepted = RingChange { warnings: plan.warnings, ..describe(site)? };
-    // A queued change is only in this node's memory. A decided one is on the disks of a majority.
-    let is_decided = |node: &dyn NodeApi| changes.iter().all(|change| has_begun(node, change));
     let patience = if mode.force { AGREEMENT_WAIT } else { DECISION_WAIT };
     let is_dropped = |node: &dyn NodeApi| !is_taken(node, &changes);
     await_node_for(site, patience, |node| is_decided(node) || is_dropped(node)).await;
@@ -163,9 +167,18 @@ async fn await_node_for(
     true
 }
 
+/// Waits until this node has the latest record, for a request that seems to change nothing.
+pub(super) async fn confirm_record(site: &Site) -> Result<(), Refusal> {
+    let confirmed = moim_runtime::agreement::confirm_record(&site.context.handle).await;
+    confirmed.map_err(|why| Kind::Timeout.because(why.to_string()))
+}
+
 /// Proposes a change, and waits until all reachable members have adopted it. An invalid change is
 /// refused as a problem of the given kind.
 pub(super) async fn agree_on(site: &Site, change: Change, kind: Kind) -> Result<(), Refusal> {
+    if site.context.handle.view(|node| has_begun(node, &change)) {
+        confirm_record(site).await?;
+    }
     let request = Input::ChangeRing(change.clone());
     propose_until(site, &change, request, kind, |node| has_begun(node, &change)).await
 }

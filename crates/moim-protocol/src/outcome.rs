@@ -53,6 +53,8 @@ pub enum Outcome {
     Heat(Vec<(NodeId, HeatAnswer)>),
     /// The writes that a watcher has asked for.
     Changes(Changes),
+    /// The result of an [`Input::ConfirmRecord`](crate::Input::ConfirmRecord).
+    Confirmed,
     /// The request failed, or its outcome is unknown.
     Failed(Failure),
 }

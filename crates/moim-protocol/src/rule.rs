@@ -375,6 +375,10 @@ rules! {
     DeafOwnersLast "guard-deaf-owners-last",
     /// A member that has skipped records does not repeat a ring change that they may have cancelled.
     SkippedRecords "guard-skipped-records",
+    /// A setting that seems unchanged succeeds only after the voters have confirmed the record.
+    ConfirmedRecord "guard-confirmed-record",
+    /// A voter that has accepted a later record does not count towards that confirmation.
+    OpenVotes "guard-open-votes",
     /// An owner settles a vote that a later round has replaced without a takeover.
     QuietSettling "guard-quiet-settling",
     /// A fenced step repeats an unanswered read early.

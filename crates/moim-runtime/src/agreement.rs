@@ -56,6 +56,24 @@ pub enum NotAgreed {
         AGREEMENT_WAIT.as_secs()
     )]
     Timeout,
+    /// This node's record may be outdated.
+    #[error(
+        "a majority of the members must confirm the current settings, and has not within {} s; nothing was changed. \
+         Check `moim status`, and try again on a server of the majority",
+        AGREEMENT_WAIT.as_secs()
+    )]
+    Unconfirmed,
+}
+
+/// Waits until this node has a record with every change that was acknowledged before the call.
+///
+/// A request that seems to change nothing must call this, and then look at the record again. A
+/// node that is cut off would otherwise acknowledge a value that the majority has replaced.
+pub async fn confirm_record(handle: &NodeHandle) -> Result<(), NotAgreed> {
+    match tokio::time::timeout(AGREEMENT_WAIT, handle.confirm_record()).await {
+        Ok(true) => Ok(()),
+        Ok(false) | Err(_) => Err(NotAgreed::Unconfirmed),
+    }
 }
 
 /// Asks for a change, and waits until it is decided and all connected members have the new record.

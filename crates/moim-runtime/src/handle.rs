@@ -266,6 +266,15 @@ impl NodeHandle {
         async { receiver.await.unwrap_or(Outcome::Failed(Failure::NotReady(NotReady::Stopping))) }
     }
 
+    /// Asks the node whether its cluster record is the latest one. Returns whether the voters have confirmed that.
+    pub(crate) async fn confirm_record(&self) -> bool {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let reply = Box::new(move |outcome| drop(sender.send(outcome)));
+        let id = self.shared.waiting.borrow_mut().insert(reply, Instant::now());
+        self.shared.inbox.push(Input::ConfirmRecord(id));
+        matches!(receiver.await, Ok(Outcome::Confirmed))
+    }
+
     /// The number of requests that clients have submitted. Backups and imports slow down while it grows.
     pub fn client_requests(&self) -> u64 {
         self.shared.client_requests.get()

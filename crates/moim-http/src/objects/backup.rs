@@ -24,7 +24,7 @@ use crate::percent::{self, Plus};
 use crate::problem::{Kind, Refusal};
 use crate::query::Query;
 use crate::reply::{self, HttpResult};
-use crate::ring_change::agree_on;
+use crate::ring_change::{agree_on, confirm_record, has_begun};
 use crate::site::Site;
 use crate::{body, namespaces, users};
 
@@ -103,12 +103,23 @@ pub(super) fn source(site: &Site, request: &Parts) -> HttpResult {
 }
 
 /// Answers a request to set a namespace's `notify-keyspace-events`.
-pub(super) async fn events(site: &Site, scope: &Scope, request: &Parts) -> HttpResult {
+pub(super) async fn events(
+    site: &Site,
+    caller: &Caller,
+    scope: &Scope,
+    request: &Parts,
+) -> HttpResult {
     let query = Query::parse(request.uri.query(), &["classes"])?;
     match query.text("classes")?.and_then(Classes::parse) {
         Some(classes) if scope.id != SCRIPTS => {
             let change = Change::Events(ClusterRecord::events_entry(scope.origin), classes);
-            agree_on(site, change, Kind::NamespaceRefused).await?;
+            confirm_record(site).await?;
+            if !site.context.handle.view(|node| has_begun(node, &change)) {
+                caller.check(site, "a change of notifications", |it| {
+                    it.check_shared_events(scope.origin)
+                })?;
+                agree_on(site, change, Kind::NamespaceRefused).await?;
+            }
             Ok(reply::empty(StatusCode::NO_CONTENT))
         }
         _ => Err(Kind::BadRequest.because(
@@ -135,6 +146,9 @@ pub(super) async fn restore(
         }
         begin_restore(site, scope, wanted).await?;
     } else if request.method == Method::DELETE {
+        if mark(site, scope).is_none() {
+            confirm_record(site).await?;
+        }
         if let Some(RestoreMark { backup, .. }) = mark(site, scope) {
             check_owner(site, scope, request)?;
             change(site, BackupChange::EndRestore(scope.id, backup)).await?;

@@ -104,7 +104,7 @@ pub(super) async fn answer(
     }
     match page {
         Page::Restore => backup::restore(site, &scope, request, body).await,
-        Page::SavedEvents => backup::events(site, &scope, request).await,
+        Page::SavedEvents => backup::events(site, caller, &scope, request).await,
         Page::Deltas => deltas::answer(site, caller, (&scope, request), body).await,
         Page::Fingerprint => read::fingerprint(site, &scope, request).await,
         _ if request.method == Method::POST => {

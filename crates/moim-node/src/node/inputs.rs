@@ -61,6 +61,7 @@ impl Node {
             Input::Usage(usage) => turn.set_usage(usage),
             Input::ChangeRing(change) => self.ring_change.on_request(change, turn),
             Input::Define(definition) => self.ring_change.define(*definition, turn),
+            Input::ConfirmRecord(id) => self.ring_change.confirm(id, turn),
             Input::Recover(request) => self.recovery.begin(request, turn),
             Input::Repair(repair) => self.anti_entropy.on_repair(repair, turn),
             Input::Evict(namespace, key, age_ms) => self.evict_key(namespace, key, age_ms),

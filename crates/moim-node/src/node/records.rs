@@ -123,6 +123,7 @@ impl Node {
             self.stability.ring_changed(before, &gained, turn);
         }
         self.ring_change.record_changed(before, turn);
+        self.ring_change.confirm_again(turn);
         self.anti_entropy.ring_changed(turn);
         self.replica.ring_changed(before, dropped, turn);
         self.coordinator.delivery_mut().ring_changed(before, turn);

@@ -21,6 +21,7 @@
 //! |---|---|
 //! | `assess` | checks a change before it starts: votes, copies, zones, data centres and disk space |
 //! | `plan`, `vote` | compute the next record, and agree on it |
+//! | `confirmation` | confirms that the record is the latest one, for a setting that seems unchanged |
 //! | `ranks` | the order in which members propose a change that all of them know |
 //! | `join` | a node without a cluster asks to be added |
 //! | `cancel` | takes back running and queued changes |
@@ -32,6 +33,7 @@
 
 mod assess;
 mod cancel;
+mod confirmation;
 mod forced;
 mod join;
 mod level;
@@ -46,6 +48,7 @@ mod waiting;
 use moim_core::maps::VecMap;
 use moim_core::ring::Ring;
 use moim_core::{NamespaceId, NodeId};
+use moim_protocol::RequestId;
 use moim_protocol::api::{DiskRoom, ListedPage, ReadId};
 use moim_protocol::membership::{Change, ClusterRecord, Definition, FeatureLevel};
 use moim_protocol::message::{MembershipMessage, Message};
@@ -57,6 +60,7 @@ use moim_state::completeness::Refill;
 use moim_state::peers::Rotation;
 use moim_state::turn::{Timer, Turn};
 
+use confirmation::Confirmations;
 use join::JoinState;
 use one_slot::Switches;
 use vote::Attempt;
@@ -103,6 +107,7 @@ pub(crate) struct RingChange {
     joining: Option<JoinState>,
     votes: StoredVotes,
     attempt: Option<Attempt>,
+    confirmations: Confirmations,
     /// The highest ballot round that this node has seen.
     round: u64,
     /// The queued changes: requested from this node, but not in the record yet.
@@ -142,6 +147,7 @@ impl RingChange {
             joiners: VecMap::new(),
             votes,
             attempt: None,
+            confirmations: Confirmations::default(),
             round: 0,
             asked: Vec::new(),
             definitions: Vec::new(),
@@ -166,6 +172,16 @@ impl RingChange {
             }
             change => self.ask(change, turn),
         }
+    }
+
+    /// Asks the voters whether this node's record is the latest one.
+    pub(crate) fn confirm(&mut self, id: RequestId, turn: &mut Turn) {
+        self.confirmations.begin(id, turn);
+    }
+
+    /// Restarts the confirmations after the node has adopted a later record.
+    pub(crate) fn confirm_again(&mut self, turn: &mut Turn) {
+        self.confirmations.record_changed(turn);
     }
 
     /// Queues a definition, unless it is outdated.
@@ -283,6 +299,7 @@ impl RingChange {
             self.asked.retain(moves_members);
         }
         self.watch_progress(turn);
+        self.confirmations.on_tick(turn);
         let Some(record) = turn.placement.shared_record().filter(|_| turn.adopted) else {
             return self.ask_to_join(turn);
         };
@@ -340,6 +357,10 @@ impl RingChange {
             // Otherwise a stream of swaps could keep the expired ones from ending.
             begun.end_expired_replacements(turn.passed_ms());
             return Some(begun);
+        }
+        // Any proposal finishes an open vote, because a record that was accepted takes its place.
+        if self.confirmations.awaits_open_vote(now) {
+            return Some(ClusterRecord { version: record.version + 1, ..record.clone() });
         }
         let has_moved = |progress: &MoveProgress| progress.left == 0;
         let moved = self.progress.iter().filter(|(_, progress)| has_moved(progress));

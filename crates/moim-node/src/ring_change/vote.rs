@@ -16,6 +16,7 @@ use moim_protocol::{keyspace, wire};
 use moim_state::turn::{NOTHING, Turn};
 use moim_storage::{Family, Write};
 
+use super::confirmation::QUERY_ROUND;
 use super::{RingChange, level};
 
 /// The timeout of an attempt, in milliseconds.
@@ -87,6 +88,10 @@ impl RingChange {
         vote: Vote,
         turn: &mut Turn,
     ) -> Option<Bytes> {
+        if ballot.round == QUERY_ROUND {
+            self.on_query(from, (version, ballot), &vote, turn);
+            return None;
+        }
         self.round = self.round.max(ballot.round);
         match vote {
             Vote::Prepare => {
@@ -139,6 +144,22 @@ impl RingChange {
             }
         }
         None
+    }
+
+    /// Handles the query of a confirmation, or its answer. A query changes no vote.
+    fn on_query(
+        &mut self,
+        from: NodeId,
+        (version, ballot): (u64, Ballot),
+        vote: &Vote,
+        turn: &mut Turn,
+    ) {
+        if *vote == Vote::Prepare {
+            let state = self.vote_on(version, turn, |it| Ok(Vote::Promise(it.accepted.clone())));
+            self.answer(from, version, ballot, state, turn);
+        } else if version == turn.placement.version() + 1 {
+            self.confirmations.on_answer(from, ballot, vote, turn);
+        }
     }
 
     fn attempt_of(&mut self, version: u64, ballot: Ballot) -> Option<&mut Attempt> {
@@ -201,8 +222,8 @@ impl RingChange {
             return turn
                 .send_plain(to, Message::Membership(MembershipMessage::Adopted { version }));
         };
-        let reveals =
-            if matches!(vote, Vote::Refused(_)) { NOTHING } else { self.keep_votes(turn) };
+        let is_unchanged = matches!(vote, Vote::Refused(_)) || ballot.round == QUERY_ROUND;
+        let reveals = if is_unchanged { NOTHING } else { self.keep_votes(turn) };
         let vote = Box::new(vote);
         let message = MembershipMessage::Vote { version, ballot, vote };
         turn.send(to, reveals, Message::Membership(message));

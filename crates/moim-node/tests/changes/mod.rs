@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use moim_core::ring::{Member, Ring};
 use moim_core::{NamespaceId, NodeId};
 use moim_node::Node;
+use moim_protocol::RequestId;
 use moim_protocol::api::Input;
 use moim_protocol::membership::{Change, Definition, FeatureLevel};
 use moim_protocol::namespace::{Namespace, Slots};
@@ -12,9 +13,14 @@ use moim_protocol::namespace::{Namespace, Slots};
 use crate::World;
 
 impl World {
-    /// Asks a node to change the record. Returns `false` if the command is not such a change.
+    /// Asks a node to change or confirm the record. Returns `false` for any other command.
     pub(crate) fn change_record(&mut self, words: &[&str]) -> bool {
         let node = |at: usize| words[at].parse::<u64>().expect("a node");
+        if words[0] == "confirm" {
+            self.next_request += 1;
+            self.input(node(1), Input::ConfirmRecord(RequestId(self.next_request)));
+            return true;
+        }
         let change = match words[0] {
             "leave" => Change::Leave(NodeId(node(2))),
             "give-up" => Change::Remove(NodeId(node(2))),

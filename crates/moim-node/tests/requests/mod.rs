@@ -121,6 +121,7 @@ impl World {
                 format!("{values} in {} partitions, {disputed} disputed", page.partitions.len())
             }
             Outcome::Objects(objects) => format!("{objects:?}"),
+            Outcome::Confirmed => "confirmed".to_owned(),
             Outcome::Heat(members) => heat(members),
             Outcome::Failed(Failure::Unavailable { level, needed, got, missing, .. }) => {
                 let missing: Vec<_> =

@@ -65,6 +65,9 @@ pub enum Input {
     ChangeRing(Change),
     /// Requests a validated policy. The node drops it if the namespace gets another policy first.
     Define(Box<Definition>),
+    /// Asks whether this node's cluster record is the latest one. The node replies
+    /// `Outcome::Confirmed` once it has a record that was the latest after this input.
+    ConfirmRecord(RequestId),
     /// Requests a forced recovery. [`NodeApi::recovery_outcome`] returns the result.
     Recover(crate::recovery::RecoveryRequest),
     /// The free space on the disk has changed.

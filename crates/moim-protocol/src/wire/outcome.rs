@@ -51,6 +51,7 @@ pub(super) fn put(out: &mut Vec<u8>, outcome: &Outcome) {
         | Outcome::Counts(_)
         | Outcome::Objects(_)
         | Outcome::Changes(_)
+        | Outcome::Confirmed
         | Outcome::Heat(_) => {
             unreachable!("forwarded requests do not have this outcome")
         }

@@ -6,11 +6,16 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use moim_commands::acl::NAMESPACE_SETTINGS;
 use moim_commands::encoding::Thresholds;
 use moim_commands::events::Classes;
+use moim_core::NamespaceId;
+use moim_protocol::namespace::Namespace;
+use moim_runtime::agreement::confirm_record;
 
 use super::super::arguments::Arguments;
 use super::super::command_log::{CommandLogs, ENTRIES_MAX};
+use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::super::glob::Glob;
 use super::super::number;
@@ -242,33 +247,69 @@ fn lower(text: &[u8]) -> String {
 pub(super) fn set(call: &Call<'_>) -> Decided {
     let changes = parse_changes(call.server(), call.arguments)?;
     let mut broadcast = Broadcast::of(call);
-    if changes.iter().all(|(name, _)| [EVENTS, maxmemory::LIMIT, maxmemory::POLICY].contains(name))
-    {
+    let is_in_record = |(name, _): &(&str, String)| NAMESPACE_SETTINGS.contains(name);
+    if !changes.iter().any(is_in_record) {
+        return Ok(broadcast.into_step(apply(call.server(), changes), Gathered::confirmed));
+    }
+    if changes.iter().all(is_in_record) {
         broadcast.peers.clear();
     }
-    let (server, namespace) = (Rc::clone(call.server()), call.connection.namespace());
-    let events = changes.iter().find(|(name, _)| *name == EVENTS);
-    let classes = events.and_then(|(_, letters)| Classes::parse(letters));
-    let classes = classes.filter(|it| *it != server.node.events_of(namespace));
-    let policy = maxmemory::changed_policy(&server, namespace, &changes)
+    let connection = Rc::clone(call.connection);
+    let namespace = connection.namespace();
+    maxmemory::changed_policy(call.server(), namespace, &changes)
         .map_err(|(name, why)| failed(name, &why))?;
-    if classes.is_none() && policy.is_none() {
-        return Ok(broadcast.into_step(apply(&server, changes), Gathered::confirmed));
-    }
+    let origin = connection.routing.origin_of(namespace);
     Ok(Route::Task(Box::pin(async move {
-        if let Some(policy) = policy
-            && let Err(why) = maxmemory::define(&server, policy, &changes).await
-        {
-            return failed(maxmemory::LIMIT, &why);
+        if let Err(error) = set_in_record(&connection, origin, &changes).await {
+            return error;
         }
-        if let Some(classes) = classes
-            && let Err(why) = super::events::set(server.node.handle(), namespace, classes).await
-        {
-            return failed(EVENTS, &why);
-        }
-        apply(&server, changes);
+        apply(&connection.server, changes);
         broadcast.confirm().await
     })))
+}
+
+/// Changes the settings of the namespace with this origin.
+async fn set_in_record(
+    connection: &Connection,
+    origin: NamespaceId,
+    changes: &[(&'static str, String)],
+) -> Result<(), Reply> {
+    let server = &connection.server;
+    let events = changes.iter().find(|(name, _)| *name == EVENTS);
+    // A setting that seems unchanged may differ in a later record.
+    let blamed = if events.is_some() { EVENTS } else { maxmemory::LIMIT };
+    confirm_record(server.node.handle()).await.map_err(|why| failed(blamed, &why.to_string()))?;
+    let namespace =
+        server.node.namespaces(|all| all.by_origin(origin).map_or(origin, Namespace::id));
+    let classes = events.and_then(|(_, letters)| Classes::parse(letters));
+    let classes = classes.filter(|it| *it != server.node.events_of(namespace));
+    if classes.is_some() {
+        check_shared_events(connection, origin)?;
+    }
+    let policy = maxmemory::changed_policy(server, namespace, changes)
+        .map_err(|(name, why)| failed(name, &why))?;
+    if let Some(policy) = policy {
+        maxmemory::define(server, policy, changes)
+            .await
+            .map_err(|why| failed(maxmemory::LIMIT, &why))?;
+    }
+    if let Some(classes) = classes {
+        let set = super::events::set(server.node.handle(), namespace, classes);
+        set.await.map_err(|why| failed(EVENTS, &why))?;
+    }
+    Ok(())
+}
+
+fn check_shared_events(connection: &Connection, origin: NamespaceId) -> Result<(), Reply> {
+    let checked = connection.session.borrow().user.permissions.check_shared_events(origin);
+    checked.map_err(|denial| {
+        connection.note_denial("toplevel", "config|set", &denial);
+        Reply::error(format!(
+            "{}: the databases 0 to 15 share {EVENTS}, so only a user of all of them may change it. Ask an \
+             administrator, or use a named namespace",
+            denial.error()
+        ))
+    })
 }
 
 pub(super) fn set_here(server: &RedisServer, arguments: Arguments<'_>) -> Result<Reply, Reply> {
@@ -368,6 +409,13 @@ pub(super) fn rewrite(call: &Call<'_>) -> Decided {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_rights_know_every_setting_of_a_namespace() {
+        let of_namespace =
+            SETTINGS.iter().filter(|it| matches!(it.1, Kind::OfNamespace | Kind::EventClasses));
+        assert_eq!(of_namespace.map(|it| it.0).collect::<Vec<_>>(), NAMESPACE_SETTINGS);
+    }
 
     #[test]
     fn settings_are_sorted_and_can_be_set_to_themselves() {

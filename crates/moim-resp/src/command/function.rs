@@ -82,7 +82,7 @@ fn changing(
     server.node.admission().map_err(|why| failure::reply(&why, namespace, &server.node))?;
     Ok(Route::Task(Box::pin(async move {
         change(server.node.handle()).await.unwrap_or_else(|error| match error {
-            FunctionError::NotAgreed(NotAgreed::Timeout) => {
+            FunctionError::NotAgreed(NotAgreed::Timeout | NotAgreed::Unconfirmed) => {
                 Reply::error(format!("TIMEOUT {error}"))
             }
             _ => Reply::error(format!("ERR {error}")),

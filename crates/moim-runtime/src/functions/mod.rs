@@ -17,7 +17,7 @@ use moim_router::LocalFuture;
 use moim_script::Library;
 
 pub use self::catalog::{Catalog, Entry, Existing};
-use crate::agreement::{NotAgreed, agree};
+use crate::agreement::{NotAgreed, agree, confirm_record};
 use crate::handle::NodeHandle;
 
 /// How often a change is computed again because other nodes changed the libraries first.
@@ -106,7 +106,11 @@ pub async fn change(
         edit(&mut catalog, may_be_done)?;
         let next = before.followed_by(catalog.encode());
         if next.encoded == before.encoded {
-            return Ok(());
+            confirm_record(handle).await?;
+            if handle.view(stored).revision == before.revision {
+                return Ok(());
+            }
+            continue;
         }
         let has_changed = |node: &dyn NodeApi| stored(node).revision != before.revision;
         agree(handle, &Change::Libraries(next.clone()), has_changed).await?;

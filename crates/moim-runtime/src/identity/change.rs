@@ -16,6 +16,7 @@ use tracing::warn;
 
 use super::user::CommandLookup;
 use super::{Identity, Passwords, User, is_short};
+use crate::agreement::confirm_record;
 use crate::audit::{Actor, Audit};
 use crate::handle::NodeHandle;
 
@@ -96,6 +97,7 @@ impl Editor<'_> {
     ) -> LocalFuture<'a, Result<Changed, ChangeError>> {
         Box::pin(async move {
             let deadline = Instant::now() + TIMEOUT;
+            let mut is_confirmed = false;
             loop {
                 match self.handle.readiness() {
                     // Users do not depend on consistent namespaces.
@@ -110,6 +112,10 @@ impl Editor<'_> {
                         continue;
                     }
                     self.warn(&changed, edit);
+                } else if !std::mem::replace(&mut is_confirmed, true) {
+                    let confirmed = confirm_record(self.handle).await;
+                    confirmed.map_err(|why| ChangeError::Timeout(why.to_string()))?;
+                    continue;
                 }
                 let is_everywhere = |node: &dyn NodeApi| Ok(node.is_record_everywhere());
                 let late =

@@ -538,6 +538,7 @@ fn answer_of(outcome: Outcome) -> Answer {
         | Outcome::Counts(_)
         | Outcome::Objects(_)
         | Outcome::Changes(_)
+        | Outcome::Confirmed
         | Outcome::Heat(_)) => Answer::Unknown(format!("not what was asked: {unasked:?}")),
     }
 }
