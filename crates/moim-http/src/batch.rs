@@ -12,6 +12,7 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{StatusCode, header};
 use moim_protocol::api::{Action, Found};
+use moim_runtime::net::liveness::for_current_client;
 use tokio::task::JoinSet;
 
 use super::access::Caller;
@@ -125,7 +126,8 @@ async fn run_all(
         while running.len() < RUNNING_MAX {
             let Some((at, operation)) = waiting.next() else { break };
             let run = Rc::clone(run);
-            running.spawn_local(async move { (at, one(&run, operation).await) });
+            running
+                .spawn_local(for_current_client(async move { (at, one(&run, operation).await) }));
         }
         match running.join_next().await {
             None => return Ok(results),

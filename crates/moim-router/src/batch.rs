@@ -88,7 +88,7 @@ impl Connection {
             return self.advance_lane(lane);
         }
         let connection = self.clone();
-        self.router.node.spawn(Box::pin(async move {
+        self.router.node.spawn_for_client(Box::pin(async move {
             connection.router.node.sleep(BLOCKED_CLIENTS_PAUSE).await;
             connection.advance_lane(lane);
         }));
@@ -98,7 +98,7 @@ impl Connection {
     fn retry_separately(&self, lane: LaneId, batch: Vec<Queued>, failure: Failure, sent: Duration) {
         let connection = self.clone();
         let deadline = sent + Duration::from_millis(self.router.settings.long_timeout_ms.into());
-        self.router.node.spawn(Box::pin(async move {
+        self.router.node.spawn_for_client(Box::pin(async move {
             for Queued { job, to } in batch {
                 let role = job.role;
                 let has_time = connection.router.node.uptime() < deadline;

@@ -398,7 +398,7 @@ impl Connection {
             // The job keeps its lane until it has been sent again.
             Shape::Plan(plan) if plan.continues_after(&outcome) => {
                 let connection = self.clone();
-                self.router.node.spawn(Box::pin(async move {
+                self.router.node.spawn_for_client(Box::pin(async move {
                     let reply = plan.resume(&connection, outcome).await;
                     connection.deliver(role, to, reply);
                     connection.advance_lane(lane);

@@ -59,6 +59,12 @@ pub trait Host {
     /// Runs a task until it ends or the node stops.
     fn spawn(&self, task: LocalFuture<'static, ()>);
 
+    /// Like [`Self::spawn`], for a task that continues a client's commands. Its requests fail if that client leaves
+    /// during a stall of the server.
+    fn spawn_for_client(&self, task: LocalFuture<'static, ()>) {
+        self.spawn(task);
+    }
+
     /// Checks that a script compiles.
     fn compile(&self, script: &[u8]) -> Result<(), Reply>;
 

@@ -16,6 +16,7 @@ use moim_router::{Callback, Host, LocalFuture};
 
 use crate::buffer_pool;
 use crate::handle::NodeHandle;
+use crate::net::liveness;
 
 impl Host for NodeHandle {
     fn submit(&self, request: Request, reply: Callback) {
@@ -60,6 +61,10 @@ impl Host for NodeHandle {
 
     fn spawn(&self, task: LocalFuture<'static, ()>) {
         tokio::task::spawn_local(task);
+    }
+
+    fn spawn_for_client(&self, task: LocalFuture<'static, ()>) {
+        tokio::task::spawn_local(liveness::for_current_client(task));
     }
 
     fn compile(&self, script: &[u8]) -> Result<(), Reply> {

@@ -21,6 +21,7 @@ use moim_api::record::{
 use moim_commands::Expiry;
 use moim_commands::acl::{self, Rights};
 use moim_protocol::namespace::{Namespace, SCRIPTS};
+use moim_runtime::net::liveness::for_current_client;
 use tokio::task::JoinSet;
 
 use super::Scope;
@@ -261,11 +262,11 @@ impl<'a> Writer<'a> {
             return false;
         }
         let (places, scope) = (Places::take(self.site, places), Rc::clone(&self.scope));
-        self.running.spawn_local(async move {
+        self.running.spawn_local(for_current_client(async move {
             // The whole guard moves into the task, so that it holds the places until the write ends.
             let places = places;
             (index, effect, replace(&places.0, &scope, &record).await)
-        });
+        }));
         true
     }
 

@@ -8,6 +8,8 @@
 //! connection names that client with [`on_behalf_of`], so no handler has to pass it on.
 
 use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
 use std::task::Waker;
 
@@ -79,6 +81,15 @@ pub fn on_behalf_of<T>(client: Option<Rc<Liveness>>, work: impl FnOnce() -> T) -
     let result = work();
     CURRENT.set(outer);
     result
+}
+
+/// Lets a task that is about to be spawned work for the same client as its caller.
+pub fn for_current_client<F: Future>(task: F) -> impl Future<Output = F::Output> {
+    let client = current();
+    async move {
+        let mut task = pin!(task);
+        poll_fn(|context| on_behalf_of(client.clone(), || task.as_mut().poll(context))).await
+    }
 }
 
 /// The client for which this thread works now.
