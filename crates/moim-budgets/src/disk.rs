@@ -9,7 +9,7 @@ use moim_alloc::Counting;
 use moim_core::object::paged::{Miss, Name, PageSource};
 use moim_protocol::Input;
 use moim_protocol::api::{BatchId, ListedPage, ReadId};
-use moim_protocol::keyspace::{self, META_BATCH, META_CLOCK_BOUND, META_COMPLETE};
+use moim_protocol::keyspace::{self, META_BATCH, META_CLOCK_BOUND, META_COMPLETE, META_SEEN_RUNS};
 use moim_storage::memory::MemoryEngine;
 use moim_storage::patch::patch_for;
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, Write};
@@ -20,7 +20,7 @@ use crate::counts::Totals;
 const WRITE_HEAD_BYTES: usize = 10;
 
 /// The records that a node also writes without requests.
-const PERIODIC: [&[u8]; 3] = [META_BATCH, META_CLOCK_BOUND, META_COMPLETE];
+const PERIODIC: [&[u8]; 4] = [META_BATCH, META_CLOCK_BOUND, META_COMPLETE, META_SEEN_RUNS];
 
 struct Pages(MemoryEngine);
 

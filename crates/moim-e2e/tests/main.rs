@@ -47,6 +47,7 @@ mod merges;
 mod message_order;
 mod network_faults;
 mod notifications;
+mod old_disk;
 mod one_server;
 mod oversized;
 mod paused_server;

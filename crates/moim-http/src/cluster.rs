@@ -151,6 +151,9 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         blocked_partitions: site.context.handle.view(NodeApi::blocked_partitions),
         lost_cluster_record: site.context.is_former_member
             && site.context.handle.view(|node| node.record().is_none()),
+        old_disks: Some(stats.old_disks),
+        old_disks_served: Some(stats.old_disks_served),
+        old_disk_merges: Some(stats.old_disk_merges),
         disk_available_bytes,
         disk_size_bytes,
         disk_room: site.context.handle.view(NodeApi::disk_room).to_string(),

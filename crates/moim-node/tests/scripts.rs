@@ -247,6 +247,8 @@ impl World {
             stored_complete: stored(moim_protocol::keyspace::META_COMPLETE),
             stored_trees,
             stored_generation: stored(moim_protocol::keyspace::META_GENERATION),
+            stored_runs: stored(moim_protocol::keyspace::META_RUNS),
+            stored_seen_runs: stored(moim_protocol::keyspace::META_SEEN_RUNS),
             stored_batch: stored(moim_protocol::keyspace::META_BATCH),
             stored_votes: stored(moim_protocol::keyspace::META_VOTES),
             stored_bookmarks: stored(moim_protocol::keyspace::META_BOOKMARKS),

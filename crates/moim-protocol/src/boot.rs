@@ -8,7 +8,7 @@ use moim_core::ring::PartitionCount;
 
 use crate::api::BatchId;
 use crate::keyspace::StoredTrees;
-use crate::membership::{ClusterRecord, MemberInfo};
+use crate::membership::{ClusterRecord, MemberInfo, SeenRuns, StoredRuns};
 use crate::namespace::Namespaces;
 use crate::options::Options;
 use crate::wire::{self, StoredVotes};
@@ -38,6 +38,10 @@ pub struct Boot {
     pub stored_batch: Option<Bytes>,
     /// The value of [`crate::keyspace::META_VOTES`] on disk.
     pub stored_votes: Option<Bytes>,
+    /// The value of [`crate::keyspace::META_RUNS`] on disk.
+    pub stored_runs: Option<Bytes>,
+    /// The value of [`crate::keyspace::META_SEEN_RUNS`] on disk.
+    pub stored_seen_runs: Option<Bytes>,
     /// The value of [`crate::keyspace::META_LEFTOVERS`] on disk.
     pub stored_leftovers: Option<Bytes>,
     /// The value of [`crate::keyspace::META_BOOKMARKS`] on disk.
@@ -80,6 +84,8 @@ impl Boot {
             stored_generation: None,
             stored_batch: None,
             stored_votes: None,
+            stored_runs: None,
+            stored_seen_runs: None,
             stored_leftovers: None,
             stored_bookmarks: None,
             stored_fences: Vec::new(),
@@ -129,6 +135,20 @@ impl Boot {
         let votes = votes
             .map_err(|error| BootError(format!("the stored votes cannot be read: {error}")))?;
         Ok(votes.unwrap_or_default())
+    }
+
+    /// The runs that have written the disk, if it lists them.
+    pub fn runs(&self) -> Result<Option<StoredRuns>, BootError> {
+        let runs = self.stored_runs.clone().map(StoredRuns::decode).transpose();
+        runs.map_err(|error| BootError(format!("the stored runs cannot be read: {error}")))
+    }
+
+    /// The stored runs of the co-owners.
+    pub fn seen_runs(&self) -> Result<SeenRuns, BootError> {
+        let Some(bytes) = self.stored_seen_runs.clone() else { return Ok(SeenRuns::default()) };
+        SeenRuns::decode(bytes).map_err(|error| {
+            BootError(format!("the stored runs of the other nodes cannot be read: {error}"))
+        })
     }
 
     /// The stored upper bound of the node's clock in Unix milliseconds, or 0 if there is none.

@@ -224,6 +224,9 @@ pub struct Standing {
     /// Its refill, if that cannot finish without a recovery. Otherwise, the partitions whose groups are being mended.
     /// It has no partitions if only lost places need the recovery.
     pub blocked_refill: Option<BlockedRefill>,
+    /// Whether a recovery needs no operator as far as this member is concerned. Its disk is then
+    /// current or an intact old copy, or it keeps nothing on disk. It is false below feature level 5.
+    pub may_merge: bool,
 }
 
 /// A refill that cannot finish, because other owners have lost data too.

@@ -143,6 +143,12 @@ rules! {
     Missed "fence-missed",
     /// A takeover waits for the other owners if a lost disk may have had a later vote.
     Forgetful "fence-forgetful",
+    /// Such a takeover also waits for the owners that are unreachable.
+    AbsentVoters "fence-absent-voters",
+    /// A node's lost votes matter for as long as a co-owner has a vote from before the loss.
+    EarlierVotes "fence-earlier-votes",
+    /// After that, the node counts like any other in a takeover.
+    LossEnds "fence-loss-ends",
     /// An owner gives no promise in a group while it has a vote in a former group with one of its partitions.
     FormerVotes "fence-former-votes",
     /// A promise or a vote in one group counts in every group that overlaps it.
@@ -427,6 +433,14 @@ rules! {
     KeyPriority "guard-key-priority",
     /// A node distrusts the pulses that waited while it was paused.
     CrediblePulses "guard-credible-pulses",
+    /// A node still knows the runs and durable batches of its co-owners after a restart.
+    SeenRuns "guard-seen-runs",
+    /// A disk is old if it lacks a run that a peer has seen, even if its batch number has caught up.
+    ListedRuns "guard-listed-runs",
+    /// The members merge their copies if too many disks are old for a refill or a vote.
+    MergeCopies "guard-merge-copies",
+    /// The members merge no copies by themselves if one of them has an empty or damaged disk.
+    MergeOnlyCopies "guard-merge-only-copies",
     /// A write that a read may have returned is not restamped after an eviction.
     EvictedRestamp "guard-evicted-restamp",
     /// A restarted owner of a cache is no source of a ring change before its rejoin check ends.

@@ -192,6 +192,8 @@ fn boot(
         stored_complete: engine.get(Family::Meta, keyspace::META_COMPLETE)?,
         stored_trees: trees(engine)?,
         stored_generation: engine.get(Family::Meta, keyspace::META_GENERATION)?,
+        stored_runs: engine.get(Family::Meta, keyspace::META_RUNS)?,
+        stored_seen_runs: engine.get(Family::Meta, keyspace::META_SEEN_RUNS)?,
         stored_batch: engine.get(Family::Meta, keyspace::META_BATCH)?,
         stored_votes: engine.get(Family::Meta, keyspace::META_VOTES)?,
         stored_bookmarks: engine.get(Family::Meta, keyspace::META_BOOKMARKS)?,

@@ -244,6 +244,7 @@ mod tests {
             record: 0,
             joins: false,
             challenge: None,
+            seen: moim_protocol::membership::SeenRuns::default(),
             one_slot: BTreeSet::new(),
         }
     }

@@ -308,6 +308,12 @@ pub struct Local {
     pub blocked_partitions: u64,
     /// Whether it has lost its data, and no other member has sent it the cluster record yet.
     pub lost_cluster_record: bool,
+    /// The times since its start that it has found its disk to be an old copy. Versions before 0.6.0 omit it.
+    pub old_disks: Option<u64>,
+    /// Those of them in which it had already served with that disk. Versions before 0.6.0 omit it.
+    pub old_disks_served: Option<u64>,
+    /// The merges of disks from different moments that it has led since its start. Versions before 0.6.0 omit it.
+    pub old_disk_merges: Option<u64>,
     /// Bytes of objects in memory.
     pub cache_bytes: u64,
     /// Reads coordinated here per second, over the last ten seconds.

@@ -50,6 +50,8 @@ impl Node {
             }
             FenceMessage::Wide(message) => self.coordinator.on_wide_message(from, message, turn),
             FenceMessage::Finished(rounds) => self.fence.on_finished(rounds, turn),
+            FenceMessage::VotesLost(loss) => self.fence.on_votes_lost(from, loss, turn),
+            FenceMessage::NoEarlierVotes(loss) => self.fence.on_no_earlier_votes(from, loss, turn),
         }
     }
 

@@ -70,6 +70,7 @@ impl Node {
             let Some(known) = self.turn.peers.connected_info(entry.member) else { continue };
             entry.profile.take_if(|profile| profile.take_addresses(known));
         }
+        self.hear_of_disks(from, &entries);
         let news = self.turn.gossip.hear(&entries, self.turn.now.mono_ms);
         if news.raised {
             self.turn.stats.rival_words += 1;
@@ -122,6 +123,7 @@ impl Node {
     /// for a timeout.
     pub(crate) fn on_stop(&mut self) {
         self.turn.drain.begin();
+        self.turn.copies.peer_disks.hurry();
         self.beat();
     }
 

@@ -10,7 +10,6 @@ use moim_protocol::membership::{
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::{keyspace, wire};
-use moim_replication::stability::Stability;
 use moim_state::founding::FoundingStep;
 use moim_state::turn::{KeptRecord, Timer, Turn};
 use moim_storage::{Family, Write};
@@ -39,6 +38,7 @@ impl Node {
             self.turn.effects.push(Effect::Disconnect(node, refused.to_string()));
             return;
         }
+        self.check_own_disk(hello);
         if self.turn.peers.is_connected(node) {
             // Requests sent on the connection that this one replaces may never be answered.
             self.give_up_on(node);
@@ -301,11 +301,6 @@ impl Node {
     /// Detects that peers remember durable batches of this node that its disk does not have, which
     /// means that the disk was lost or is an old copy. The node then answers *not ready* until it
     /// is refilled. Called at the start of each turn.
-    ///
-    /// The node keeps its data, because it may have accepted and acknowledged writes before it
-    /// found out. Anti-entropy removes the values that were deleted in the meantime, even if the
-    /// deletions are forgotten (`stability`). If the copy was made during a refill, all partitions
-    /// are refilled again, because even the finished ones lack later writes.
     pub(super) fn notice_lost_batches(&mut self) {
         let heard = self.turn.gossip.heard_durable(self.turn.own());
         let Some(heard) = heard.filter(|&heard| heard > self.turn.store.last_batch()) else {
@@ -321,10 +316,7 @@ impl Node {
         if self.turn.placement.record().is_none() || self.turn.copies.has_begun_refill {
             return;
         }
-        self.stability = Stability::default();
-        self.forget_votes();
-        let begun = self.turn.copies.begin_anew(&self.turn.placement);
-        self.turn.stats.fillings += u64::from(begun);
+        self.refill_old_disk(None);
     }
 
     /// Ends the rejoin check once all peers have reported or it has timed out. Called at the start

@@ -19,6 +19,7 @@
 //! | `batched_reads` | taking the copies for a batch of reads or a snapshot read from the cache |
 //! | `shards` | choosing the shard of this server that coordinates a plain request |
 //! | `meeting` | admitting peers, founding a cluster, and persisting the record |
+//! | `old_disk` | noticing that the disk is an old copy, and remembering the disks of peers |
 //! | `settings` | comparing cluster settings with peers, and adopting them when joining |
 //! | `records` | reacting to a new cluster record |
 //! | `record_spread` | sending and fetching the record |
@@ -43,6 +44,7 @@ mod leases;
 mod limits;
 mod local_reads;
 mod meeting;
+mod old_disk;
 mod record_spread;
 mod records;
 mod recovery;
@@ -61,6 +63,7 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_protocol::api::{Effect, Failure, Input, NotReady, Now};
 use moim_protocol::boot::{Boot, BootError};
+use moim_protocol::membership::RunMark;
 use moim_protocol::membership::{ClusterRecord, FeatureLevel, Hello, MemberInfo, PROTOCOL};
 use moim_protocol::message::Message;
 use moim_protocol::pubsub::Subscriptions;
@@ -111,6 +114,12 @@ pub struct Node {
     kept_record: u64,
     /// The feature level of that record.
     kept_level: FeatureLevel,
+    /// Whether the disk had a cluster record when this node started.
+    has_started_with_record: bool,
+    /// Whether a co-owner has sent gossip to this run.
+    has_heard_co_owner: bool,
+    /// A state of this node's disk that a peer has seen and the disk lacks, until the node has acted.
+    lost_state: Option<RunMark>,
     /// Requests from peers that have a newer record than this node, held until it has that record
     /// too.
     early: Vec<(NodeId, Message)>,
@@ -149,6 +158,9 @@ impl Node {
             record_fetch: record_spread::RecordFetch::default(),
             kept_record: 0,
             kept_level: FeatureLevel::BASE,
+            has_started_with_record: boot.stored_record.is_some(),
+            has_heard_co_owner: false,
+            lost_state: None,
             early: Vec::new(),
             moved_early: Vec::new(),
             held: None,
@@ -159,6 +171,7 @@ impl Node {
         node.kept_level = node.turn.placement.record().map_or(FeatureLevel::BASE, |it| it.level);
         node.replica.resume_removal(former, &node.turn);
         node.keep_generation();
+        node.keep_disk_history();
         node.know_members();
         node.turn.follow_time_sources();
         node.turn.store.locks = moim_state::locks::LockIndex::restore(&mut fences);
@@ -236,6 +249,7 @@ impl Node {
         self.replica.drop_leftovers(&mut self.turn);
         self.turn.keep_refill();
         self.turn.keep_bookmarks();
+        self.keep_disk_history();
         if !self.turn.store.is_delayed(now.mono_ms) {
             self.turn.end_batch();
         }
@@ -281,10 +295,12 @@ impl Node {
         self.turn.addressed.clear();
         self.turn.rate_limiter.pass(now.mono_ms);
         self.notice_lost_batches();
+        self.notice_lost_state();
         // The peers' reports on this node's disk may be among the held messages.
         if self.held.is_none() {
             self.end_rejoin_check();
         }
+        self.note_service();
         self.follow_groups();
         self.run_tasks();
         self.coordinator.begin_turn(&mut self.turn);
@@ -320,6 +336,7 @@ impl Node {
                 Some(_) => self.turn.placement.configured().one_slot(),
                 None => BTreeSet::new(),
             },
+            seen: self.turn.copies.peer_disks.seen().clone(),
         }
     }
 

@@ -272,6 +272,8 @@ impl Node {
         self.replica.continue_removal(&mut self.turn);
         self.decide_recovery();
         self.recovery.ask_again(&mut self.turn);
+        self.advance_restore();
+        self.fence.ask_for_earlier_votes(&mut self.turn);
         // No acknowledgement depends on a write retry, so a leaving node does not wait until a full
         // owner accepts one.
         let blocked: u64 = self.turn.full_peers().map(|peer| self.replica.owed_to(peer).0).sum();

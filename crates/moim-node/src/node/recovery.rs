@@ -98,6 +98,7 @@ impl Node {
             && named == self.ring_change.disk()
         {
             self.turn.copies.accept_loss(&self.turn.placement);
+            self.turn.copies.history.set_restored(false);
             // The decision must be durable together with the record.
             self.turn.keep_refill();
         }

@@ -15,18 +15,23 @@
 //! A hold is kept in memory. It ends when the leader gives up, or by itself, so a refused recovery
 //! leaves no trace. A dry run holds no member. [`moim_protocol::membership::recoveries`] explains how the
 //! forced record excludes the lost members.
+//!
+//! A *merge* is a recovery without an operator. It lets a cluster continue whose servers were restored
+//! from copies of different moments. A node with an old disk leads it. Every member must answer, and
+//! none may have an empty or damaged disk. So a merge excludes no member, and uses every copy that exists.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use moim_core::NodeId;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
-use moim_protocol::membership::{ClusterRecord, recovered_version};
+use moim_protocol::membership::{ClusterRecord, FeatureLevel, recovered_version};
 use moim_protocol::message::{MembershipMessage, Message, OpId};
 use moim_protocol::recovery::{
     BlockedRefill, LOST_AFTER_MS, RecoveryMessage, RecoveryOutcome, RecoveryRefused,
     RecoveryRequest, Standing,
 };
+use moim_protocol::rule::Safeguard;
 use moim_protocol::status::PeerState;
 use moim_state::turn::Turn;
 
@@ -40,6 +45,10 @@ const HOLD_MS: u64 = 8_000;
 
 const _: () = assert!(2 * ATTEMPT_MS < HOLD_MS, "the forced record arrives during the hold");
 
+/// The shortest pause between two proposals of a merge, in milliseconds. Each pause is up to twice
+/// as long, so that two leaders do not collide again.
+const MERGE_PAUSE_MS: u64 = 1_000;
+
 /// The most outcomes that are kept for callers to collect.
 const OUTCOMES_MAX: usize = 16;
 
@@ -49,6 +58,8 @@ pub(crate) struct Recovery {
     attempt: Option<Attempt>,
     hold: Option<Hold>,
     outcomes: VecDeque<(u64, RecoveryOutcome)>,
+    /// When this node may propose a merge again.
+    merge_mono_ms: u64,
 }
 
 /// A leader's claim that this node stays at its version of the record.
@@ -63,6 +74,8 @@ struct Hold {
 #[derive(Debug)]
 struct Attempt {
     request: RecoveryRequest,
+    /// Whether this node has begun it by itself. No caller then waits for the outcome.
+    is_merge: bool,
     op: OpId,
     survey: Survey,
     until_mono_ms: u64,
@@ -74,18 +87,43 @@ impl Recovery {
         let own = turn.own();
         let is_member =
             |record: &&ClusterRecord| !record.is_outsider(own) && !record.gone.contains(&own);
-        let Some(record) = turn.record().filter(is_member).filter(|_| turn.admission().is_ok())
-        else {
+        if turn.record().filter(is_member).is_none() || turn.admission().is_err() {
             return self.end(request.id, Err(RecoveryRefused::NotMember));
-        };
+        }
+        self.attempt.take_if(|it| it.is_merge && it.request.is_dry_run);
         if self.attempt.is_some() {
             return self.end(request.id, Err(RecoveryRefused::Busy(own)));
         }
-        let members = record.members.iter().map(|info| info.member.node);
-        let connected = members.filter(|&node| node == own || turn.peers.is_connected(node));
+        self.start(request, false, turn);
+    }
+
+    /// Checks whether the members need a merge and may make it, if all of them are reachable. The
+    /// check is a dry run, because a hold would delay the ordinary vote on a new disk.
+    pub(crate) fn propose_merge(&mut self, turn: &mut Turn) {
+        let Some(record) = turn.record() else { return };
+        let mut members = record.members.iter().map(|info| info.member.node);
+        let is_due = self.attempt.is_none()
+            && turn.now.mono_ms >= self.merge_mono_ms
+            && turn.feature_level() >= FeatureLevel::FIVE
+            && turn.keeps(Safeguard::MergeCopies)
+            && record.member(turn.own()).is_some()
+            && members.all(|node| turn.can_ask(node) || record.gone.contains(&node));
+        if is_due {
+            let request = RecoveryRequest { id: 0, is_dry_run: true, lost: Some(BTreeSet::new()) };
+            self.start(request, true, turn);
+            let random = random_of(turn.last_op(), turn);
+            self.merge_mono_ms = turn.now.mono_ms + MERGE_PAUSE_MS + random % MERGE_PAUSE_MS;
+        }
+    }
+
+    fn start(&mut self, request: RecoveryRequest, is_merge: bool, turn: &mut Turn) {
+        let members = turn.record().into_iter().flat_map(|record| &record.members);
+        let members = members.map(|info| info.member.node);
+        let connected = members.filter(|&node| node == turn.own() || turn.peers.is_connected(node));
         let survey = Survey { awaited: connected.collect(), ..Survey::default() };
         let until_mono_ms = turn.now.mono_ms + ATTEMPT_MS;
-        self.attempt = Some(Attempt { request, op: turn.next_op(), survey, until_mono_ms });
+        self.attempt =
+            Some(Attempt { request, is_merge, op: turn.next_op(), survey, until_mono_ms });
         self.ask_again(turn);
     }
 
@@ -123,13 +161,16 @@ impl Recovery {
         }
         let in_contact = in_contact(record, turn);
         // The leader would otherwise report that those groups have no copy.
-        let mending = (!unmended.is_empty())
-            .then_some(BlockedRefill { partitions: unmended, is_salvaged: true });
+        let is_mending = !unmended.is_empty();
+        let mending =
+            is_mending.then_some(BlockedRefill { partitions: unmended, is_salvaged: true });
         // Lost places are listed one by one, because their partitions are intact in other namespaces.
         without_vote.extend(&turn.copies.lost);
         let lost = (!turn.copies.lost.is_empty())
             .then(|| BlockedRefill { partitions: BTreeSet::new(), is_salvaged: false });
         let blocked_refill = blocked_refill(turn).or(mending).or(lost);
+        let is_named = record.disks.get(&turn.own()).copied().unwrap_or(0) == disk;
+        let may_merge = !is_mending && may_merge(is_named && without_vote.is_empty(), turn);
         let standing = Standing {
             version: record.version,
             disk,
@@ -137,6 +178,7 @@ impl Recovery {
             in_contact,
             without_vote,
             blocked_refill,
+            may_merge,
         };
         turn.send_plain(
             leader,
@@ -163,22 +205,40 @@ impl Recovery {
     pub(crate) fn decide(&mut self, turn: &mut Turn) -> Option<ClusterRecord> {
         let is_over =
             |it: &mut Attempt| it.survey.awaited.is_empty() || it.until_mono_ms <= turn.now.mono_ms;
-        let Attempt { request, op, survey, .. } = self.attempt.take_if(is_over)?;
+        let Attempt { request, is_merge, op, survey, .. } = self.attempt.take_if(is_over)?;
         let (record, namespaces) = (turn.record()?, turn.placement.namespaces());
-        if let Err(refused) = survey.check(record, namespaces, request.lost.as_ref()) {
+        let objector = survey.standings.iter().find(|(_, standing)| !standing.may_merge);
+        let checked = match objector {
+            Some((&node, _)) if is_merge => Err(RecoveryRefused::Busy(node)),
+            _ => survey.check(record, namespaces, request.lost.as_ref()),
+        };
+        if let Err(refused) = checked {
             let asked = survey.standings.keys().chain(&survey.awaited);
             for &node in asked.filter(|_| !request.is_dry_run) {
                 let message =
                     MembershipMessage::Recovery(Box::new(RecoveryMessage::Release { op }));
                 turn.send_plain(node, Message::Membership(message));
             }
-            self.end(request.id, Err(refused));
+            if !is_merge {
+                self.end(request.id, Err(refused));
+            }
             return None;
         }
-        let random = moim_core::fingerprint(format!("{} {}", turn.own(), op.0).as_bytes());
-        let version = recovered_version(record.version, random);
-        self.end(request.id, Ok(survey.plan(record, namespaces, version)));
-        (!request.is_dry_run).then(|| survey.forced(record, namespaces, version))
+        if is_merge && request.is_dry_run {
+            self.start(RecoveryRequest { is_dry_run: false, ..request }, true, turn);
+            return None;
+        }
+        let version = recovered_version(record.version, random_of(op, turn));
+        let plan = survey.plan(record, namespaces, version);
+        let forced = (!request.is_dry_run).then(|| survey.forced(record, namespaces, version));
+        if !is_merge {
+            self.end(request.id, Ok(plan));
+        } else if turn.copies.history.is_restored() {
+            let may_lose =
+                plan.namespaces.iter().any(|it| it.without_copy + it.may_lack_writes > 0);
+            turn.stats.old_disk_merges += u64::from(may_lose);
+        }
+        forced
     }
 
     /// Ends the hold of a refused attempt, so that another survivor can lead the next one.
@@ -206,6 +266,23 @@ impl Recovery {
     pub(crate) fn record_changed(&mut self) {
         self.hold = None;
     }
+}
+
+/// Returns a number that differs between nodes and between attempts.
+fn random_of(op: OpId, turn: &Turn) -> u64 {
+    moim_core::fingerprint(format!("{} {}", turn.own(), op.0).as_bytes())
+}
+
+/// Whether this node agrees to a merge. `has_votes` says whether it has all its votes and places.
+fn may_merge(has_votes: bool, turn: &Turn) -> bool {
+    let terms = turn.copies.refill.as_ref().map(|refill| refill.terms);
+    let is_current = has_votes && terms.is_none_or(|it| it.accepts_loss);
+    // The memory engine loses its data at every restart, but a consistent group must not.
+    let is_volatile = turn.options.is_volatile && !turn.placement.has_groups();
+    let is_intact = terms.is_none_or(|it| !it.is_salvaged)
+        && (is_current || is_volatile || turn.copies.history.is_restored());
+    turn.feature_level() >= FeatureLevel::FIVE
+        && (is_intact || !turn.keeps(Safeguard::MergeOnlyCopies))
 }
 
 fn blocked_refill(turn: &Turn) -> Option<BlockedRefill> {

@@ -182,7 +182,7 @@ impl RingChange {
     }
 
     /// Whether the record names the disk that this node has now.
-    pub(super) fn is_disk_named(&self, record: &ClusterRecord, own: NodeId) -> bool {
+    pub(crate) fn is_disk_named(&self, record: &ClusterRecord, own: NodeId) -> bool {
         record.disks.get(&own).copied().unwrap_or(0) == self.votes.disk
     }
 

@@ -69,7 +69,8 @@ impl World {
                     };
                 }
             }
-            "present" | "ready" | "serves" | "copies" | "forgotten" | "settled" | "tasks" => {
+            "present" | "ready" | "serves" | "copies" | "forgotten" | "settled" | "tasks"
+            | "old-disks" => {
                 return self.state(node, words[0]);
             }
             _ => return self.ask(words, option),
@@ -106,6 +107,10 @@ impl World {
                 };
                 node.copy_counts().iter().map(describe).collect::<Vec<_>>().join("; ")
             }
+            "old-disks" => format!(
+                "{} found, {} after serving, {} merges",
+                stats.old_disks, stats.old_disks_served, stats.old_disk_merges
+            ),
             "forgotten" => format!(
                 "{} forgotten, {} refused, {} pairs pruned",
                 stats.forgotten, stats.forgotten_refused, stats.clock_pairs_pruned

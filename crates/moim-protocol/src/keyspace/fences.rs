@@ -6,8 +6,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use moim_core::merkle::Place;
 
-use super::META_BATCH;
 use super::groups::place_bytes;
+use super::{META_BATCH, META_SEEN_RUNS};
 
 /// The start of the key of a group's promise.
 pub const META_FENCE_PROMISE: &[u8] = b"fence/p";
@@ -31,10 +31,12 @@ pub fn fence_key(kind: &[u8], (first, scope): (Place, u64)) -> Bytes {
 }
 
 /// Whether a write of this meta key is synced whatever `node.durability` says. The batch number only says how much has
-/// survived, and a vote need not be more durable than the objects that it stands for.
+/// survived, and a vote need not be more durable than the objects that it stands for. The seen runs join
+/// the batches of requests, which must not get a sync because of them.
 #[inline]
 pub fn is_always_synced(meta_key: &[u8]) -> bool {
     meta_key != META_BATCH
+        && meta_key != META_SEEN_RUNS
         && !meta_key.starts_with(META_FENCE_VOTE)
         && !meta_key.starts_with(META_FENCE_LOCKS)
 }

@@ -97,6 +97,12 @@ pub const DEADLINES_INCOMPLETE: &[u8] = &TREES_END;
 /// The meta key of the generation of this node's latest start.
 pub const META_GENERATION: &[u8] = b"generation";
 
+/// The meta key of the runs that have written this disk.
+pub const META_RUNS: &[u8] = b"runs";
+
+/// The meta key of the latest run and durable batch that this node has heard of each co-owner.
+pub const META_SEEN_RUNS: &[u8] = b"seen-runs";
+
 /// The meta key of the latest batch's number, which every batch updates.
 pub const META_BATCH: &[u8] = b"batch";
 

@@ -10,6 +10,7 @@
 //! | `level` | the feature level |
 //! | `lineage` | how a forced recovery shows in the record |
 //! | `loss` | partitions whose only copies are on removed nodes |
+//! | `runs` | the runs by which a node finds out that its disk is an old copy |
 //! | `settings` | the settings that all members must share |
 //! | `servers` | the shards of one server, and their weights |
 //! | `succession` | spreading the slots of a failed node over two successors |
@@ -27,6 +28,7 @@ mod level;
 mod libraries;
 mod lineage;
 mod loss;
+mod runs;
 mod servers;
 mod settings;
 mod succession;
@@ -47,6 +49,7 @@ pub use lineage::recoveries;
 pub use lineage::{are_recovered_apart, recovered_version};
 pub use loss::{Damage, LOSSES_MAX};
 pub use loss::{LOSS_WAIT_MS, Loss};
+pub use runs::{RUNS_MAX, RunMark, SEEN_RUNS_MAX, SeenRuns, StoredRun, StoredRuns};
 pub use settings::{Difference, Settings};
 pub use users::{USERS_BYTES_MAX, USERS_MAX, UserChange, UserEntry, Users};
 
@@ -276,6 +279,9 @@ pub struct Hello {
     pub challenge: Option<[u8; 32]>,
     /// While the sender founds a cluster, the namespaces that its configuration gives one slot.
     pub one_slot: BTreeSet<NamespaceId>,
+    /// The latest states of its co-owners' disks that the sender has heard of. It has none below
+    /// feature level 5.
+    pub seen: SeenRuns,
 }
 
 /// The answer to a hello with a challenge.

@@ -290,6 +290,12 @@ pub struct NodeStats {
     pub tree_bytes: u64,
     /// The number of times since startup that this node found it had lost its data.
     pub fillings: u64,
+    /// The number of times since startup that this node found its disk to be an old copy.
+    pub old_disks: u64,
+    /// Those of them in which it may already have counted towards quorums with that disk.
+    pub old_disks_served: u64,
+    /// The merges of old copies that this node has led, and that may have lost acknowledged writes.
+    pub old_disk_merges: u64,
     /// Partitions that still have to be refilled.
     pub unfilled_partitions: u64,
     /// Hints currently stored for owners that are away.

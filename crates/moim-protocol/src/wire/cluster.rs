@@ -11,7 +11,8 @@ use super::layout::{enums, structs};
 use super::namespace::{self, ByNamespace};
 use crate::membership::{
     ClusterRecord, FeatureLevel, Generation, Generations, Hello, LOSSES_MAX, Libraries, MemberInfo,
-    Proof, REPLACEMENTS_MAX, Replacement, Replacements, SECRETS_MAX, USERS_MAX, UserEntry, Users,
+    Proof, REPLACEMENTS_MAX, Replacement, Replacements, SECRETS_MAX, SeenRuns, USERS_MAX,
+    UserEntry, Users,
 };
 
 /// The format of a record that has never changed. Release 1 knows no other.
@@ -89,7 +90,21 @@ pub(super) fn hello(reader: &mut Reader) -> Result<Hello, DecodeError> {
     } else {
         BTreeSet::new()
     };
-    Ok(Hello { protocol, cluster, settings, agreed, run, info, record, joins, challenge, one_slot })
+    // The seen runs follow the offer of TLS, so the caller decodes them.
+    let seen = SeenRuns::default();
+    Ok(Hello {
+        protocol,
+        cluster,
+        settings,
+        agreed,
+        run,
+        info,
+        record,
+        joins,
+        challenge,
+        one_slot,
+        seen,
+    })
 }
 
 pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {

@@ -13,7 +13,7 @@ use crate::fields::{flag, list, option, put_list, put_option, time};
 use crate::message::fence::{
     Accept, Answer, Attempt, CALLS_MAX, Call, CallBody, Check, CheckedRead, ClockReading,
     DiskReport, Doubt, Entry, FenceMessage, GroupMessage, GroupRef, LateMessage, Pass, Previous,
-    Promise, Recollection, RoundId,
+    Promise, Recollection, RoundId, VoteLoss,
 };
 use crate::message::{Message, OpId};
 use crate::scope::{GroupId, Scope};
@@ -60,6 +60,8 @@ pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
             out.put_u8(48);
             super::wide::put(out, message);
         }
+        FenceMessage::VotesLost(loss) => put_loss(out, 56, *loss),
+        FenceMessage::NoEarlierVotes(loss) => put_loss(out, 57, *loss),
         FenceMessage::Busy(busy_ms) => {
             out.put_u8(4);
             out.put_u32(*busy_ms);
@@ -78,6 +80,19 @@ pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
             });
         }
     }
+}
+
+fn put_loss(out: &mut Vec<u8>, tag: u8, loss: VoteLoss) {
+    out.put_u8(tag);
+    out.put_varint(loss.before);
+    out.put_varint(loss.record);
+}
+
+fn loss(reader: &mut Reader) -> Result<VoteLoss, DecodeError> {
+    Ok(VoteLoss {
+        before: reader.varint("record version")?,
+        record: reader.varint("record version")?,
+    })
 }
 
 /// Encodes the kind of a group's message, and the group. A group of one partition has the encoding of feature level 3.
@@ -154,6 +169,8 @@ pub(super) fn take(reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
         })),
         32 => FenceMessage::Calls(calls(reader)?),
         48 => FenceMessage::Wide(super::wide::take(reader)?),
+        56 => FenceMessage::VotesLost(loss(reader)?),
+        57 => FenceMessage::NoEarlierVotes(loss(reader)?),
         _ => return Err(DecodeError::Invalid("fence message")),
     })
 }

@@ -12,7 +12,7 @@ use crate::keyspace;
 use crate::message::fence::{
     Accept, Answer, Attempt, Call, CallBody, Check, CheckedRead, ClockReading, DiskReport, Doubt,
     Entry, EntryWrite, FenceMessage, GroupMessage, GroupRef, LateMessage, Pass, Previous, Promise,
-    Recollection, RoundId,
+    Recollection, RoundId, VoteLoss,
 };
 use crate::message::wide::marked;
 use crate::message::{Message, OpId, ReadPart, WriteResult};
@@ -47,6 +47,8 @@ pub(super) fn messages() -> Vec<Message> {
         FenceMessage::Late(LateMessage::OtherYields(NodeId(2), 5_000)),
         FenceMessage::Late(LateMessage::Disk(DiskReport { commit_ms: 300, yields: true })),
         FenceMessage::Finished(vec![(single, ROUND)]),
+        FenceMessage::VotesLost(VoteLoss { before: 3, record: 4 }),
+        FenceMessage::NoEarlierVotes(VoteLoss { before: 3, record: 4 }),
     ];
     let groups =
         group_messages().into_iter().map(|it| FenceMessage::Group(single.into(), ROUND, it));

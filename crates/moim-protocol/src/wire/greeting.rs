@@ -3,8 +3,11 @@
 use bytes::{BufMut as _, Bytes};
 use moim_core::codec::{DecodeError, Reader};
 
-use super::{CHECKSUM_BYTES, checked_with, cluster, framed, hello_checksum, kind};
+use super::{CHECKSUM_BYTES, checked_with, cluster, framed, hello_checksum, kind, runs};
 use crate::membership::Hello;
+
+/// The size of an encoded [`TlsOffer`].
+pub(super) const OFFER_BYTES: usize = 2;
 
 /// The first frame of the accepting side.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +45,7 @@ pub fn encode_greeting(greeting: &Greeting, frame: &mut Vec<u8>) {
             out.put_u8(kind::HELLO);
             cluster::put_hello(out, hello);
             out.put_slice(&[offer.has_certificate.into(), offer.throwaway as u8]);
+            runs::put_seen(out, &hello.seen);
         }
         Greeting::TlsRequired => out.put_u8(kind::TLS_REQUIRED),
     });
@@ -53,7 +57,7 @@ pub fn decode_greeting(body: &Bytes) -> Result<Greeting, DecodeError> {
     let mut reader = Reader::new(body.slice(CHECKSUM_BYTES..));
     match reader.u8("kind")? {
         kind::HELLO => {
-            let hello = Box::new(cluster::hello(&mut reader)?);
+            let mut hello = Box::new(cluster::hello(&mut reader)?);
             let mut next = || if reader.remaining() > 0 { reader.u8("TLS") } else { Ok(0) };
             let has_certificate = next()? != 0;
             let throwaway = match next()? {
@@ -61,6 +65,7 @@ pub fn decode_greeting(body: &Bytes) -> Result<Greeting, DecodeError> {
                 1 => Throwaway::Available,
                 _ => Throwaway::Wanted,
             };
+            hello.seen = runs::seen(&mut reader)?;
             Ok(Greeting::Hello(hello, TlsOffer { has_certificate, throwaway }))
         }
         kind::TLS_REQUIRED => Ok(Greeting::TlsRequired),

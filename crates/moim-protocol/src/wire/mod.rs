@@ -51,6 +51,7 @@ mod recovery;
 mod relay;
 pub mod report;
 mod request;
+mod runs;
 #[cfg(test)]
 mod samples;
 pub mod submission;
@@ -358,6 +359,10 @@ pub fn encode_hello(hello: &Hello, frame: &mut Vec<u8>) {
     framed(frame, hello_checksum, |out| {
         out.put_u8(kind::HELLO);
         cluster::put_hello(out, hello);
+        if !hello.seen.marks.is_empty() {
+            out.put_slice(&[0; greeting::OFFER_BYTES]);
+        }
+        runs::put_seen(out, &hello.seen);
     });
 }
 
@@ -366,7 +371,11 @@ pub fn decode_hello(body: &Bytes) -> Result<Hello, DecodeError> {
     checked_with(body, hello_checksum)?;
     let mut reader = Reader::new(body.slice(CHECKSUM_BYTES..));
     match reader.u8("kind")? {
-        kind::HELLO => cluster::hello(&mut reader),
+        kind::HELLO => {
+            let hello = cluster::hello(&mut reader)?;
+            reader.take("TLS", reader.remaining().min(greeting::OFFER_BYTES))?;
+            Ok(Hello { seen: runs::seen(&mut reader)?, ..hello })
+        }
         _ => Err(DecodeError::Invalid("first frame (not a hello)")),
     }
 }

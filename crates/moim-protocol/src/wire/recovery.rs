@@ -44,7 +44,12 @@ pub(super) fn put(out: &mut Vec<u8>, message: &RecoveryMessage) {
         }
         RecoveryMessage::Answer { op, standing } => {
             op.put(out);
-            out.push(if standing.blocked_refill.is_some() { 4 } else { 2 });
+            out.push(match (standing.blocked_refill.is_some(), standing.may_merge) {
+                (false, false) => 2,
+                (true, false) => 4,
+                (false, true) => 7,
+                (true, true) => 8,
+            });
             standing.version.put(out);
             standing.disk.put(out);
             standing.is_busy.put(out);
@@ -75,14 +80,17 @@ pub(super) fn take(reader: &mut Reader) -> Result<RecoveryMessage, DecodeError> 
     let op = Field::take(reader, "attempt")?;
     match reader.u8("recovery step")? {
         step @ (0 | 1) => Ok(RecoveryMessage::Ask { op, holds: step == 1 }),
-        step @ (2 | 4) => {
+        step @ (2 | 4 | 7 | 8) => {
             let standing = Standing {
                 version: reader.u64("version")?,
                 disk: reader.u64("disk")?,
                 is_busy: Nonzero::take(reader, "busy")?,
                 in_contact: Nodes::take(reader, "nodes")?,
                 without_vote: <List>::take(reader, "groups")?,
-                blocked_refill: (step == 4).then(|| Field::take(reader, "refill")).transpose()?,
+                blocked_refill: matches!(step, 4 | 8)
+                    .then(|| Field::take(reader, "refill"))
+                    .transpose()?,
+                may_merge: step >= 7,
             };
             Ok(RecoveryMessage::Answer { op, standing })
         }

@@ -305,7 +305,7 @@ fn of_backups(op: OpId, last: Partition) -> Vec<Message> {
     questions.chain(replies).collect()
 }
 
-fn recovery(op: OpId) -> [Message; 13] {
+fn recovery(op: OpId) -> [Message; 15] {
     let place =
         Place { partition: crate::keyspace::partition(9).unwrap(), namespace: NamespaceId(8) };
     let (in_contact, without_vote) = ([NodeId(7)].into(), [place].into());
@@ -316,9 +316,11 @@ fn recovery(op: OpId) -> [Message; 13] {
         in_contact,
         without_vote,
         blocked_refill: None,
+        may_merge: false,
     };
     let blocked_refill =
         Some(BlockedRefill { partitions: [place.partition].into(), is_salvaged: true });
+    let merging = Standing { may_merge: true, ..standing.clone() };
     let ask = |holds| RecoveryMessage::Ask { op, holds };
     let read =
         |records| RecoveryMessage::Read(op, RawRead { records, from: "a".into(), to: "b".into() });
@@ -337,6 +339,11 @@ fn recovery(op: OpId) -> [Message; 13] {
         chunk(None),
         ask(false),
         ask(true),
+        RecoveryMessage::Answer {
+            op,
+            standing: Standing { blocked_refill: blocked_refill.clone(), ..merging.clone() },
+        },
+        RecoveryMessage::Answer { op, standing: merging },
         RecoveryMessage::Answer { op, standing: Standing { blocked_refill, ..standing.clone() } },
         RecoveryMessage::Answer { op, standing },
         RecoveryMessage::Release { op },
@@ -394,6 +401,7 @@ pub(super) fn hellos() -> [Hello; 4] {
             joins,
             challenge: agreed.filter(|_| cluster.is_none()).map(|_| [9; 32]),
             one_slot: agreed.map(|_| NamespaceId(7)).into_iter().collect(),
+            seen: crate::membership::SeenRuns::default(),
         }
     })
 }

@@ -96,6 +96,9 @@ node_metrics! {
     tree_cells => gauge("moim_tree_cells", "Cells of the Merkle trees in memory.");
     tree_bytes => gauge("moim_tree_bytes", "Estimated bytes of the Merkle trees in memory.");
     fillings => counter("moim_fillings_total", "Refills that this node started after it had lost its data.");
+    old_disks => counter("moim_old_disks_total", "Times that this node has found its disk to be an old copy.");
+    old_disks_served => counter("moim_old_disks_served_total", "Times that this node has found its disk to be an old copy only after it had served with it. Acknowledged writes may be lost.");
+    old_disk_merges => counter("moim_old_disk_merges_total", "Merges of disks from different moments that this node has led. Writes that no disk had are lost.");
     unfilled_partitions => gauge("moim_unfilled_partitions", "Partitions that this node does not serve until they are refilled from other replicas.");
 
     // Expiry, tombstones and vector clocks.

@@ -164,6 +164,8 @@ impl Cluster {
             stored_complete: meta(META_COMPLETE),
             stored_trees,
             stored_generation: meta(META_GENERATION),
+            stored_runs: meta(moim_protocol::keyspace::META_RUNS),
+            stored_seen_runs: meta(moim_protocol::keyspace::META_SEEN_RUNS),
             stored_batch: meta(META_BATCH),
             stored_votes: meta(META_VOTES),
             pages: std::sync::Arc::new(moim_core::object::paged::VolumeRows::default()),

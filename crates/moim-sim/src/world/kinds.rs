@@ -106,7 +106,9 @@ impl Kind {
                     return false;
                 }
                 FenceMessage::Passing(..) => Self::Plain,
-                FenceMessage::Unsettled(_) => return false,
+                FenceMessage::Unsettled(_)
+                | FenceMessage::VotesLost(_)
+                | FenceMessage::NoEarlierVotes(_) => return false,
                 _ if self == Self::Consensus => return true,
                 FenceMessage::Call(call) => Self::of_call(&call.body),
                 FenceMessage::Calls(calls) => {

@@ -322,6 +322,8 @@ impl Server {
             stored_complete: self.disk.get(Family::Meta, META_COMPLETE),
             stored_trees,
             stored_generation: self.disk.get(Family::Meta, META_GENERATION),
+            stored_runs: self.disk.get(Family::Meta, moim_protocol::keyspace::META_RUNS),
+            stored_seen_runs: self.disk.get(Family::Meta, moim_protocol::keyspace::META_SEEN_RUNS),
             stored_batch: self.disk.get(Family::Meta, META_BATCH),
             stored_votes: self.disk.get(Family::Meta, META_VOTES),
             stored_bookmarks: self.disk.get(Family::Meta, META_BOOKMARKS),

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `bulk_cursors` | how far the bulk transfers of a refill or a move have come |
 //! | `comparisons` | when each peer was last found equal |
+//! | `disk_history` | whether the disk is an old copy, by the runs that peers have seen |
 //! | `full_disks` | which comparisons a ring change can skip while disks are full |
 //! | `inherited` | the completeness of the owners that filled a partition |
 //! | `losses` | partitions that other owners have lost too, and places that had no other copy |
@@ -17,6 +18,7 @@
 
 mod bulk_cursors;
 mod comparisons;
+mod disk_history;
 mod full_disks;
 mod inherited;
 mod losses;
@@ -36,6 +38,7 @@ use moim_core::ring::{Partition, SLOTS};
 pub(crate) use bulk_cursors::BulkCursors;
 pub use bulk_cursors::ScanNeed;
 pub(crate) use comparisons::Comparisons;
+pub use disk_history::{DiskHistory, PeerDisks};
 use inherited::Inherited;
 pub use progress::{Progress, Track};
 pub use refill::Refill;
@@ -72,6 +75,8 @@ pub struct Copies {
     pub has_begun_refill: bool,
     /// The peers that have yet to confirm that this node's disk is current, or `None` once the check is over.
     pub rejoin_check: Option<RejoinCheck>,
+    pub history: DiskHistory,
+    pub peer_disks: PeerDisks,
 }
 
 impl Copies {

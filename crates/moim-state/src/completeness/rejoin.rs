@@ -1,14 +1,13 @@
 //! The check at startup for an outdated disk, such as a restored backup or a machine snapshot.
 //!
-//! A node cannot tell by itself that its disk is an old copy. Its peers remember the highest batch that it reported as
-//! durable, and include that in the first gossip message on each connection.
+//! A node cannot tell by itself that its disk is an old copy. Its co-owners send the last state that they have seen in
+//! their hellos (`disk_history`). Every peer also has the node's highest durable batch in memory, and includes it in the
+//! first gossip message on each connection. Below feature level 5, that is the only evidence.
 //!
 //! Until all peers have reported, the node answers *not ready* for its own replicas, because its answers or votes could
 //! contradict acknowledged writes (INV-6). Meanwhile it stores incoming writes and coordinates requests, but does not
 //! serialise updates. It waits at most [`REJOIN_CHECK_MS`] for unreachable members, so that a lone survivor can serve.
-//! When a whole cluster starts together, the nodes connect at once and have nothing to report.
-//!
-//! The check does not detect a cluster in which every disk is old, since that is a deliberate restore.
+//! A peer that connects later is still heard before the two count towards a quorum.
 
 use moim_core::NodeId;
 use moim_core::maps::VecSet;

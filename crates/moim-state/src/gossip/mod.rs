@@ -47,7 +47,7 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::maps::{VecMap, VecSet};
 use moim_protocol::api::BatchId;
-use moim_protocol::membership::{Duplicate, MemberInfo};
+use moim_protocol::membership::{Duplicate, MemberInfo, RunMark};
 use moim_protocol::message::gossip::{GossipEntry, Heartbeat, PublishedState};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::options::Options;
@@ -268,6 +268,11 @@ impl Gossip {
             mono_ms + FROZEN_PERIODS_MAX * period_ms
         };
         self.frozen_until_mono_ms = self.thaws_by_mono_ms.min(mono_ms + period_ms);
+    }
+
+    /// Returns this run and its last published batch, as peers remember them.
+    pub(crate) fn own_mark(&self) -> RunMark {
+        RunMark::of(&self.own_entry(false))
     }
 
     /// Returns the heartbeat that this node last published.

@@ -161,7 +161,7 @@ impl Gossip {
         entries
     }
 
-    fn own_entry(&self, with_profile: bool) -> GossipEntry {
+    pub(super) fn own_entry(&self, with_profile: bool) -> GossipEntry {
         GossipEntry {
             member: self.info.member.node,
             published: self.published.clone(),

@@ -42,6 +42,7 @@ impl Turn {
                 record: 1,
                 joins: false,
                 challenge: None,
+                seen: moim_protocol::membership::SeenRuns::default(),
                 one_slot: [].into(),
             };
             turn.peers.up(&hello, 5_000, &turn.options);

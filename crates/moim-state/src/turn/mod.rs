@@ -91,7 +91,7 @@ use moim_protocol::rule::Safeguard;
 use moim_protocol::status::{NodeStats, PeerState};
 use moim_protocol::target::{Asker, Passage, Target};
 
-use crate::completeness::{Copies, Refill, RejoinCheck};
+use crate::completeness::{Copies, DiskHistory, PeerDisks, Refill, RejoinCheck};
 use crate::drain::Drain;
 use crate::epochs::Epochs;
 use crate::fence_tasks::FenceTask;
@@ -210,7 +210,10 @@ impl Turn {
         let (own, record) = (boot.info.member.node, record_with_own_addresses(&boot)?);
         let (bound_ms, stored_batch) = (boot.clock_bound_ms()?, boot.batch()?);
         let (last_generation, adopted) = (boot.generation()?, record.is_some());
-        let generation = first_generation(last_generation, now.wall_ms);
+        let mut history = DiskHistory::restore(&boot)?;
+        let peer_disks = PeerDisks::restore(&boot)?;
+        let generation =
+            first_generation(last_generation.max(history.unlisted_generation()), now.wall_ms);
         let gossip = Gossip::new(boot.info.clone(), generation, boot.run, boot.seed, &boot.options)
             .with_durable(stored_batch);
         let rejoin_check = RejoinCheck::new(own, record.as_ref(), now.mono_ms);
@@ -223,6 +226,9 @@ impl Turn {
         let refill = Refill::stored(boot.stored_refill.as_ref());
         let had_clock_bound = bound_ms > 0 && refill.is_none();
         let mut copies = Copies::new(refill, rejoin_check, &placement);
+        history.begin_run(gossip.own_mark());
+        copies.history = history;
+        copies.peer_disks = peer_disks;
         copies.lost = moim_protocol::keyspace::decode_lost_places(boot.stored_refill.as_deref());
         copies.resume(boot.stored_complete.as_ref(), &placement);
         let bookmarks =

@@ -345,6 +345,7 @@ mod tests {
             record: 1,
             joins: false,
             challenge: None,
+            seen: moim_protocol::membership::SeenRuns::default(),
             one_slot: [].into(),
         };
         turn.peers.up(&hello, turn.now.mono_ms, &turn.options);

@@ -60,6 +60,7 @@ fn turn_of(count: u64, namespaces: Namespaces) -> Turn {
             record: 1,
             joins: false,
             challenge: None,
+            seen: moim_protocol::membership::SeenRuns::default(),
             one_slot: [].into(),
         };
         turn.peers.up(&hello, now.mono_ms, &turn.options);

@@ -83,7 +83,7 @@ impl FencedGroup {
     /// An owner that has lost its disk votes again when it has its first partition back. Its sources have then settled the
     /// entries that it may have voted for (`barrier`). The replica refuses the entries with keys that it still lacks.
     pub(super) fn inability(&self, cx: &Context<'_>) -> Option<ReplicaError> {
-        let is_barred = || !cx.shared.ownership.may_vote(cx.turn);
+        let is_barred = || !cx.shared.ownership.may_vote(&self.voters, cx.turn);
         self.replica_inability(cx.turn).or_else(|| is_barred().then_some(ReplicaError::NotReady))
     }
 

@@ -56,6 +56,7 @@ impl Ownership {
     /// Records that this node has lost the votes that it gave before this version of the record.
     pub(super) fn lose_votes_before(&mut self, version: u64, turn: &mut Turn) {
         if std::mem::replace(&mut self.lost_before, version) != version {
+            self.settled_on.clear();
             let (key, value) = (META_FENCE_LOST.into(), version.to_be_bytes().to_vec().into());
             turn.store.write(Write::Put { family: Family::Meta, key, value });
         }

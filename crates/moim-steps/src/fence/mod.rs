@@ -39,6 +39,7 @@
 //! | `publications` | the order of published messages at a takeover |
 //! | `recall`, `memory` | finding out whether an earlier attempt of a request has run |
 //! | `ownership` | following the cluster record and this node's disk |
+//! | `lost_votes` | finding out that the votes on a lost disk no longer matter |
 //! | `overlaps` | groups that a ring change has divided or merged |
 
 mod acceptor;
@@ -50,6 +51,7 @@ mod group;
 mod hard_state;
 mod held_reads;
 mod leader;
+mod lost_votes;
 mod marking_reads;
 mod marks;
 mod memory;

@@ -2,9 +2,11 @@
 //!
 //! A ballot is valid only under its record, so every leader takes over again after a new one. A node that has lost its disk
 //! has forgotten its promises. It does not vote until a record names its new disk, because that ends all ballots.
+//! A group of two owners need not wait, because the other owner has given every promise too.
 
-use moim_core::NamespaceId;
+use moim_core::maps::VecSet;
 use moim_core::merkle::Place;
+use moim_core::{NamespaceId, NodeId};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::{GroupId, Scope};
 use moim_state::turn::Turn;
@@ -16,25 +18,23 @@ use super::storing::Occasion;
 use super::voters::Voters;
 use super::{Context, Fence};
 
-/// A node votes after this many milliseconds even if no record names its disk. The members may have lost the majority that
-/// a record needs, and an available namespace must not wait for an operator.
-const UNNAMED_MS_MAX: u64 = 5_000;
-
 /// The record and the disk that the groups follow.
 #[derive(Debug, Default)]
 pub(super) struct Ownership {
     /// The record's version and the disk's name when they were last looked at.
     followed: Option<(u64, u64)>,
     was_rejoining: bool,
-    /// When this node noticed that the record does not name its disk.
-    unnamed_mono_ms: Option<u64>,
+    /// Whether the record names another disk than the one that this node has.
+    pub(super) is_unnamed: bool,
     /// This node has lost the votes that it gave under earlier versions of the record than this.
     pub(super) lost_before: u64,
+    /// The co-owners that have no vote from before that version.
+    pub(super) settled_on: VecSet<NodeId>,
 }
 
 impl Ownership {
-    pub(super) fn may_vote(&self, turn: &Turn) -> bool {
-        self.unnamed_mono_ms.is_none_or(|since_ms| turn.now.mono_ms >= since_ms + UNNAMED_MS_MAX)
+    pub(super) fn may_vote(&self, voters: &Voters, turn: &Turn) -> bool {
+        !self.is_unnamed || !voters.is_majority(|owner| owner != turn.own())
     }
 }
 
@@ -73,11 +73,11 @@ impl Fence {
     fn follow_record(&mut self, disk: u64, turn: &mut Turn) {
         let (Some(record), ownership) = (turn.record(), &mut self.shared.ownership) else { return };
         let is_named = record.disks.get(&turn.own()).copied().unwrap_or(0) == disk;
-        let has_lost_votes = !is_named && ownership.unnamed_mono_ms.is_none();
+        let was_unnamed = std::mem::replace(&mut ownership.is_unnamed, !is_named);
+        let has_lost_votes = !is_named && !was_unnamed;
         if !is_named {
-            ownership.unnamed_mono_ms.get_or_insert(turn.now.mono_ms);
             ownership.lose_votes_before(record.version + 1, turn);
-        } else if ownership.unnamed_mono_ms.take().is_some() {
+        } else if was_unnamed {
             ownership.lose_votes_before(record.version, turn);
         }
         if has_lost_votes {
@@ -120,14 +120,11 @@ impl Fence {
         self.groups.values_mut().for_each(|group| group.resign(None, cx));
     }
 
-    /// The number of votes that keep a ring change from ending. The next owners may not know their entries. That includes
-    /// an entry from before the change that a takeover has proposed again.
+    /// The number of votes that keep a ring change from ending. The next owners may not know their entries.
     pub fn votes_before_move(&self, turn: &Turn) -> u64 {
         let is_late = |group: &&FencedGroup| {
-            group.vote.is_some()
-                && group.voters.are_moving()
-                && (group.voted.ballot.record < turn.placement.version()
-                    || group.voted.number <= TAKEOVER_ROUNDS)
+            group.voters.are_moving()
+                && group.has_vote_before(turn.placement.version())
                 && turn.keeps(FenceRule::MoveWaits)
         };
         self.busy_groups().filter(is_late).count() as u64
@@ -140,6 +137,13 @@ impl Fence {
 }
 
 impl FencedGroup {
+    /// Whether this owner has a vote for an entry from before a version of the record. That includes an entry that a
+    /// takeover has proposed again.
+    pub(super) fn has_vote_before(&self, version: u64) -> bool {
+        self.vote.is_some()
+            && (self.voted.ballot.record < version || self.voted.number <= TAKEOVER_ROUNDS)
+    }
+
     fn follow_record(&mut self, cx: &mut Context<'_>) {
         self.is_current = cx.turn.placement.group_of(self.id.place()) == self.id;
         self.voters = Voters::of(self.id, &self.scope, cx.turn);
@@ -164,6 +168,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_node_with_an_unnamed_disk_gets_no_vote_by_waiting() {
+        let (mut fence, mut turn) = (Fence::default(), Turn::first_of_three());
+        turn.copies.rejoin_check = None;
+        let partition = PartitionCount::DEFAULT.of(Slot::of_key(b"k"));
+        let id = turn.placement.group_of(Place { partition, namespace: NamespaceId(0) });
+        let may_vote = [0, 1].map(|disk| {
+            fence.follow(disk, &mut turn);
+            turn.now.mono_ms += 3_600_000;
+            fence.open_group(id.into(), &turn);
+            fence.with_group(id, &mut turn, |group, cx| group.inability(cx).is_none()).unwrap()
+        });
+        assert_eq!(may_vote, [true, false]);
+    }
+
+    #[test]
     fn a_leader_that_has_lost_its_votes_takes_a_higher_ballot() {
         let partition = PartitionCount::DEFAULT.of(Slot::of_key(b"k"));
         let (mut fence, mut turn) = (Fence::default(), Turn::first_of_three());
@@ -171,7 +190,6 @@ mod tests {
         let [before, after] = [0, 1].map(|disk| {
             turn.now.mono_ms += 10;
             fence.follow(disk, &mut turn);
-            turn.now.mono_ms += UNNAMED_MS_MAX;
             fence.open_group(id.into(), &turn);
             fence
                 .with_group(id, &mut turn, |group, cx| group.lead_or_take_over(cx).ballot())

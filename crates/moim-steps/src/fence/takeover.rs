@@ -12,6 +12,7 @@ use moim_state::turn::Turn;
 use super::Context;
 use super::group::FencedGroup;
 use super::leader::Lead;
+use super::lost_votes::{SETTLED, can_settle_loss};
 use super::round::Phase;
 use super::voters::Voters;
 
@@ -64,7 +65,13 @@ impl FencedGroup {
         let unfinished = match find_unfinished(promises, &self.voters, may_wait, turn) {
             Found::TooFewPromises => return,
             Found::Entry(entry) => Some(entry).filter(|_| turn.keeps(FenceRule::Recover)),
-            Found::Nothing if may_be_forgotten(lead, promises, &self.voters, turn) => return,
+            Found::Nothing if may_be_forgotten(lead, promises, &self.voters, turn) => {
+                // Without the unreachable owners, the group has no majority that remembers.
+                if !self.voters.all().any(|it| turn.is_linked(it) && may_promise(lead, it)) {
+                    self.judge_refusals(cx);
+                }
+                return;
+            }
             Found::Nothing => None,
         };
         turn.stats.fence_takeovers += 1;
@@ -101,17 +108,23 @@ fn may_be_forgotten(
     voters: &Voters,
     turn: &Turn,
 ) -> bool {
-    let record = promises.iter().map(|it| it.1.voted.ballot.record).max().unwrap_or(0);
+    let record = promises.iter().map(|it| it.1.voted.ballot.record).fold(SETTLED, u64::max);
     let remembers = |owner| promises.iter().any(|it| it.0 == owner && it.1.lost_before <= record);
+    let awaits_absent = can_settle_loss(turn) && turn.keeps(FenceRule::AbsentVoters);
     let may_answer = |owner| {
-        turn.is_linked(owner)
-            && !lead.round.agreed.contains(&owner)
-            && lead.round.refusal_of(owner) != Some(&ReplicaError::DiskFull)
+        may_promise(lead, owner)
+            && (turn.is_linked(owner) || (awaits_absent && !turn.placement.is_gone(owner)))
     };
     turn.has_owner_sets()
         && turn.keeps(FenceRule::Forgetful)
         && !voters.is_majority(remembers)
         && voters.all().any(may_answer)
+}
+
+/// Whether an owner has not promised yet, and could.
+fn may_promise(lead: &Lead, owner: NodeId) -> bool {
+    !lead.round.agreed.contains(&owner)
+        && lead.round.refusal_of(owner) != Some(&ReplicaError::DiskFull)
 }
 
 enum Found {

@@ -18,6 +18,7 @@ mod data;
 mod groups;
 mod links;
 mod machines;
+mod old_disks;
 mod servers;
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     machines::cores,
     data::copies,
     data::losses,
+    old_disks::noticed,
     data::restores,
     data::unlimited_caches,
     data::zones,

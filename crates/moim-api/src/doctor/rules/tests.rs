@@ -297,6 +297,19 @@ fn the_consequences_of_a_split_follow_it_and_blame_no_server() {
 }
 
 #[test]
+fn an_old_disk_is_critical_only_if_the_server_has_served_with_it() {
+    let mut survey = healthy(3);
+    local(&mut survey, 1).old_disks = Some(1);
+    assert_findings(&survey, &[(Severity::Note, Check::Copies, "an old copy of its disk")]);
+    local(&mut survey, 1).old_disk_merges = Some(1);
+    assert_findings(&survey, &[(Warning, Check::Copies, "different moments")]);
+    local(&mut survey, 1).old_disks_served = Some(1);
+    let expected =
+        [(Critical, Check::Copies, "may be lost"), (Warning, Check::Copies, "different moments")];
+    assert_findings(&survey, &expected);
+}
+
+#[test]
 fn one_broken_link_is_no_split() {
     let mut survey = healthy(3);
     answer(&mut survey, 0).nodes[1].state = "unreachable".to_owned();

@@ -49,6 +49,19 @@ pub enum FenceMessage {
     Unsettled(Box<Message>),
     /// A message about wide steps.
     Wide(crate::message::wide::WideMessage),
+    /// The sender has lost its votes. Only from feature level 5.
+    VotesLost(VoteLoss),
+    /// Answers [`Self::VotesLost`] if the sender has no vote that is as old as the lost ones.
+    NoEarlierVotes(VoteLoss),
+}
+
+/// The votes that a node has lost with its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VoteLoss {
+    /// It gave them under earlier versions of the record than this.
+    pub before: u64,
+    /// The version of the record that it has now.
+    pub record: u64,
 }
 
 impl FenceMessage {

@@ -54,6 +54,7 @@ fn hello(id: u64, run: u64) -> Hello {
         record: 0,
         joins: false,
         challenge: None,
+        seen: moim_protocol::membership::SeenRuns::default(),
         one_slot: [].into(),
     }
 }

@@ -119,6 +119,19 @@ export const SENTENCES = {
     "{1} 노드가 내려가 있어 삭제된 키를 {0} 동안 정리하지 못했습니다.",
   "Bring that node back, or remove it if it is gone for good.": "그 노드를 다시 시작하고, 되살릴 수 없다면 제거하세요.",
 
+  // Old disks
+  "The server has served with an old copy of its disk before a peer could tell it so.":
+    "다른 서버가 알려 주기 전까지, 이 서버가 디스크의 예전 사본으로 요청을 처리했습니다.",
+  "Acknowledged writes may be lost.": "응답받은 쓰기가 유실되었을 수 있습니다.",
+  "The servers were restored from copies of different moments, and have merged them.":
+    "서버들이 서로 다른 시점의 사본에서 복원되어, 그 사본들을 병합했습니다.",
+  "Writes that no copy had are lost.": "어느 사본에도 없던 쓰기는 유실되었습니다.",
+  "Check the latest writes of your applications, and then restart the server.":
+    "애플리케이션의 최근 쓰기를 확인한 뒤 서버를 재시작하세요.",
+  "The server has started on an old copy of its disk, and has noticed that in time.":
+    "이 서버는 디스크의 예전 사본으로 시작했으며, 그 사실을 제때 알아챘습니다.",
+  "Keep all other servers running until it is refilled.": "이 서버가 다시 채워질 때까지 다른 서버를 모두 실행해 두세요.",
+
   // Consistent namespaces
   "The server has found that the owners of {} of consistent namespaces had different histories.":
     "일관성 네임스페이스의 {0}에서 담당 노드들의 이력이 서로 달랐습니다.",

@@ -1,0 +1,123 @@
+//! Acts on the evidence that this node's disk is an old copy: the node drops its votes and refills.
+//!
+//! `moim_state::completeness` explains how the marks of peers prove that. If so many disks are old
+//! that the refill or a vote is impossible, `ring_change/recovery` merges the copies.
+
+use moim_core::NodeId;
+use moim_protocol::membership::{FeatureLevel, Hello, RunMark};
+use moim_protocol::message::gossip::GossipEntry;
+use moim_protocol::rule::Safeguard;
+use moim_replication::stability::Stability;
+use moim_state::turn::Turn;
+
+use super::Node;
+
+impl Node {
+    /// Compares this node's disk with the mark in the hello of a peer that it has just admitted.
+    pub(super) fn check_own_disk(&mut self, hello: &Hello) {
+        let Some(mark) = hello.seen.of(self.turn.own()) else { return };
+        let last_batch = self.turn.store.last_batch();
+        let is_lacking = if self.turn.keeps(Safeguard::ListedRuns) {
+            self.turn.copies.history.lacks(mark, last_batch)
+        } else {
+            mark.batch > last_batch.0
+        };
+        if is_lacking {
+            let marks = self.lost_state.into_iter().chain([mark]);
+            self.lost_state = marks.max_by_key(|it| it.generation);
+            self.notice_lost_state();
+            self.follow_groups();
+            self.run_tasks();
+        }
+    }
+
+    /// Acts on a mark that the disk lacks, as soon as the node has a record.
+    pub(super) fn notice_lost_state(&mut self) {
+        let Some(record) = self.turn.placement.record() else { return };
+        let Some(lost) = self.lost_state.take() else { return };
+        // A joining node that has lost its disk copies its partitions again anyway.
+        let has_lost_data = self.has_started_with_record || record.is_in_force(self.turn.own());
+        if has_lost_data && !self.turn.copies.has_begun_refill {
+            self.refill_old_disk(Some(lost));
+        }
+        self.turn.copies.history.note_refill(Some(lost));
+        // The peer drops its mark at this node's next gossip, which waits for the generation.
+        self.turn.keep_refill();
+        self.keep_disk_history();
+        self.keep_generation();
+    }
+
+    /// Drops the node's votes and refills all its partitions, because its disk is an old copy.
+    ///
+    /// The node keeps its data, because it may have acknowledged writes before it found out.
+    /// Anti-entropy removes the values that were deleted in the meantime, even if the deletions are
+    /// forgotten (`stability`). If the copy was made during a refill, all partitions are refilled
+    /// again, because even the finished ones lack later writes.
+    pub(super) fn refill_old_disk(&mut self, lost: Option<RunMark>) {
+        let Turn { copies, stats, .. } = &mut self.turn;
+        let terms = copies.refill.as_ref().map(|refill| refill.terms);
+        // A salvage also loses batches, and has its own report.
+        if self.has_started_with_record && terms.is_none_or(|it| !it.is_salvaged) {
+            stats.old_disks += 1;
+            stats.old_disks_served += u64::from(copies.history.has_served_since(lost));
+            // A copy that was made during a refill may be nearly empty.
+            if terms.is_none_or(|it| it.accepts_loss) {
+                copies.history.set_restored(true);
+            }
+        }
+        self.stability = Stability::default();
+        self.forget_votes();
+        let begun = self.turn.copies.begin_anew(&self.turn.placement);
+        self.turn.stats.fillings += u64::from(begun);
+    }
+
+    /// Notes the runs and durable batches of the co-owners in a peer's gossip.
+    pub(super) fn hear_of_disks(&mut self, from: NodeId, entries: &[GossipEntry]) {
+        let has_level = self.turn.feature_level() >= FeatureLevel::FIVE;
+        let Turn { copies, placement, .. } = &mut self.turn;
+        self.has_heard_co_owner |= placement.co_owners().contains(&from);
+        if !has_level {
+            return;
+        }
+        for entry in entries.iter().filter(|it| placement.co_owners().contains(&it.member)) {
+            copies.peer_disks.hear(entry, entry.member == from);
+        }
+    }
+
+    /// Records that the node can count towards a quorum with a peer. Called at the start of each
+    /// turn, after the checks for an old disk.
+    pub(super) fn note_service(&mut self) {
+        if self.has_heard_co_owner && !self.turn.copies.is_rejoining() {
+            self.turn.copies.history.note_service();
+        }
+    }
+
+    /// Stores the runs of this disk and of the co-owners, if they have changed.
+    pub(super) fn keep_disk_history(&mut self) {
+        let Turn { copies, placement, store, now, .. } = &mut self.turn;
+        if copies.has_begun_refill {
+            copies.history.note_refill(None);
+        }
+        copies.history.keep(self.kept_level >= FeatureLevel::FIVE, store);
+        copies.peer_disks.keep(placement.co_owners(), now.mono_ms, store);
+    }
+
+    /// Proposes a merge while this node may be unable to get its data or its votes back otherwise.
+    pub(super) fn advance_restore(&mut self) {
+        let Some(record) = self.turn.record() else { return };
+        let is_named = self.ring_change.is_disk_named(record, self.turn.own());
+        let is_restored = self.turn.copies.history.is_restored();
+        let may_be_stuck = if is_restored {
+            !is_named
+                || !self.turn.blocked_partitions().is_empty()
+                || self.consensus.without_vote(&self.turn).next().is_some()
+        } else {
+            !is_named && self.turn.options.is_volatile
+        };
+        if may_be_stuck {
+            self.recovery.propose_merge(&mut self.turn);
+        } else if self.turn.copies.refill.is_none() {
+            self.turn.copies.history.set_restored(false);
+        }
+    }
+}
