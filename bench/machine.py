@@ -1,5 +1,5 @@
 """Where and with what it was measured."""
-import hashlib, os, platform, re, subprocess
+import glob, hashlib, os, platform, re, subprocess
 
 from processes import Trouble
 
@@ -17,10 +17,22 @@ def facts(options, programs):
         "processor": f"{os.cpu_count()} x {processor()}",
         "memory": f"{os.sysconf('SC_PHYS_PAGES') * os.sysconf('SC_PAGE_SIZE') / 2**30:.0f} GiB",
         "system": f"{system()}, Linux {platform.release()}",
-        "disk": " ".join(said("df", "--output=source,fstype", options.directory or "/tmp").split()[-2:]),
+        "disk": disk(options.directory or "/tmp"),
         "peers": ", ".join(filter(None, map(version, sorted(programs)))) or "none",
         "rounds": f"{options.rounds} of {options.seconds:g} s, medians",
     }
+
+
+def disk(directory: str) -> str:
+    """Returns the device and its file system. For ext4 it says whether there is a journal, which changes the cost of a sync."""
+    device, kind = said("df", "--output=source,fstype", directory).split()[-2:]
+    if kind != "ext4":
+        return f"{device} {kind}"
+    # The kernel names a journal after its own name of the device, such as dm-0-8.
+    number = os.stat(directory).st_dev
+    name = os.path.basename(os.path.realpath(f"/sys/dev/block/{os.major(number)}:{os.minor(number)}"))
+    has_journal = bool(glob.glob(f"/proc/fs/jbd2/{name}-*"))
+    return f"{device} ext4 {'with' if has_journal else 'without'} a journal"
 
 
 def program(binary: str) -> str:

@@ -39,6 +39,7 @@ mod large_collections;
 mod large_values;
 mod larger_than_memory;
 mod limits;
+mod log_syncs;
 mod long_transfers;
 mod lost_disk;
 mod memcached;

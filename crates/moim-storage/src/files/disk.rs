@@ -171,12 +171,15 @@ impl DiskFile {
     }
 }
 
+/// Opens a file for writes that are durable when they return.
+///
+/// `O_DSYNC` also syncs the metadata that a read needs: a larger size, and the state of blocks that
+/// were preallocated. `O_SYNC` would add the modification time, which costs a commit of the file
+/// system's journal. The flags come from `libc`, because rustix defines `DSYNC` as `O_SYNC`.
 #[cfg(target_os = "linux")]
 fn open_direct(path: &Path) -> Option<fs::File> {
     use std::os::unix::fs::OpenOptionsExt as _;
-    let flags = rustix::fs::OFlags::DIRECT | rustix::fs::OFlags::DSYNC;
-    let flags = i32::try_from(flags.bits()).ok()?;
-    OpenOptions::new().write(true).custom_flags(flags).open(path).ok()
+    OpenOptions::new().write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(path).ok()
 }
 
 /// Other systems write through the page cache and then sync.
@@ -319,6 +322,21 @@ mod tests {
         drop(DiskFiles::open(&tables).unwrap());
         assert_eq!(unnamed(&tables), [&*tables]);
         assert_eq!(unnamed(Path::new("no such/place")).len(), 2);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_synchronous_write_does_not_sync_the_modification_time() {
+        let flags_of =
+            |file: &fs::File| rustix::fs::fcntl_getfl(file).unwrap().bits().cast_signed();
+        // The temporary directory may be a tmpfs, which has no direct writes before Linux 6.6.
+        let program = std::env::current_exe().unwrap();
+        let home = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
+        let file = DiskFiles::open(home.path()).unwrap().create("segment", 4_096).unwrap();
+        // `O_SYNC` consists of the bit of `O_DSYNC` and one more.
+        let examined = libc::O_DIRECT | libc::O_SYNC | libc::O_NOATIME;
+        assert_eq!(flags_of(file.through().unwrap()) & examined, libc::O_DIRECT | libc::O_DSYNC);
+        assert_eq!(flags_of(&file.file) & examined, libc::O_NOATIME);
     }
 
     #[test]
