@@ -61,9 +61,9 @@ pub fn release(number: u32) -> Result<PathBuf> {
     Ok(fs::canonicalize(input(checkout_root().join(path)))?)
 }
 
-/// The binary of the release that can share a cluster with this version.
+/// The binary of the release before this version.
 pub fn previous_release() -> Result<PathBuf> {
-    release(4)
+    release(5)
 }
 
 /// The path of a client program in this crate's `clients` directory.

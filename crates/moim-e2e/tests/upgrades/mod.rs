@@ -1,8 +1,8 @@
-//! Upgrades from earlier releases. The variables `RELEASE_1` to `RELEASE_4` name the binaries of those releases.
+//! Upgrades from earlier releases. The variables `RELEASE_1` to `RELEASE_5` name the binaries of those releases.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `previous_release` | clusters that this version shares with the release before it |
+//! | `previous_release` | clusters that this version shares with the two releases before it |
 //! | `stopped_clusters` | the stopped cluster of each earlier release |
 //! | `load` | clients that write during an upgrade |
 
@@ -11,12 +11,30 @@ mod previous_release;
 mod stopped_clusters;
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use moim_e2e::{Cluster, eventually};
+use moim_e2e::{Cluster, eventually, needs};
 
 const ALL: [u16; 3] = [1, 2, 3];
+
+/// This version's highest feature level, and the disk format of that level.
+const LATEST_LEVEL: u8 = 5;
+const LATEST_FORMAT: u32 = 6;
+
+/// A release that can share a cluster with this version.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Release {
+    pub(crate) program: fn() -> Result<PathBuf>,
+    /// Its highest feature level, and the disk format of that level.
+    pub(crate) level: u8,
+    pub(crate) format: u32,
+}
+
+pub(crate) const RELEASE_4: Release =
+    Release { program: || needs::release(4), level: 3, format: 4 };
+pub(crate) const RELEASE_5: Release =
+    Release { program: needs::previous_release, level: 4, format: 5 };
 
 fn set_program(cluster: &Cluster, servers: &[u16], program: &Path) {
     for &server in servers {
@@ -42,12 +60,13 @@ fn ensure_level(cluster: &Cluster, level: u8) -> Result<()> {
     Ok(())
 }
 
-/// Raises a cluster of three servers from level 3 to 4, and waits until all of them have marked their directories.
-pub(crate) fn finish(cluster: &Cluster) -> Result<()> {
-    ensure_level(cluster, 3)?;
+/// Raises a cluster of three servers from `level` to the latest one, and waits until all of them
+/// have marked their directories.
+pub(crate) fn finish(cluster: &Cluster, level: u8) -> Result<()> {
+    ensure_level(cluster, level)?;
     cluster.moim(&["upgrade", "finish"])?.successful()?;
-    ensure_level(cluster, 4)?;
-    eventually("all directories are marked", || ensure_disk_format(cluster, &ALL, 5))
+    ensure_level(cluster, LATEST_LEVEL)?;
+    eventually("all directories are marked", || ensure_disk_format(cluster, &ALL, LATEST_FORMAT))
 }
 
 /// Starts an older program on the directory of a stopped server. The program must exit and name the disk format.
@@ -57,6 +76,6 @@ pub(crate) fn ensure_refused(cluster: &Cluster, server: u16, program: &Path) -> 
     cluster.launch(server)?;
     ensure!(!cluster.await_exit(server)?.success(), "{} has started", program.display());
     let log = cluster.log(server);
-    ensure!(log[logged..].contains("disk format 5"), "{}", &log[logged..]);
+    ensure!(log[logged..].contains(&format!("disk format {LATEST_FORMAT}")), "{}", &log[logged..]);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! This version beside the previous release. They share a cluster only at feature level 3.
+//! This version beside release 5 at feature level 3 or 4, and beside release 4 at level 3.
 
 use std::path::{Path, PathBuf};
 
@@ -7,12 +7,58 @@ use moim_e2e::libraries::restart_in_turn;
 use moim_e2e::{Cluster, Reply, eventually, moim_binary, needs, step, wait_until};
 
 use super::load::under_load;
-use super::{ALL, ensure_disk_format, ensure_level, finish, set_program, stop};
+use super::{
+    ALL, LATEST_FORMAT, LATEST_LEVEL, RELEASE_4, RELEASE_5, Release, ensure_disk_format,
+    ensure_level, finish, set_program, stop,
+};
 
 const REMEDY: &str = "`moim upgrade finish`";
 
-fn programs() -> Result<(PathBuf, PathBuf)> {
-    Ok((needs::previous_release()?, moim_binary()?))
+macro_rules! releases {
+    ($($name:ident: $release:ident,)*) => {$(
+        mod $name {
+            use anyhow::Result;
+
+            #[test]
+            #[ignore = "long"]
+            fn a_cluster_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<()> {
+                super::upgrade_under_load(super::$release, super::$release)
+            }
+
+            #[test]
+            #[ignore = "long, timed"]
+            fn no_command_of_a_client_library_fails_in_a_rolling_upgrade() -> Result<()> {
+                super::upgrade_beside_libraries(super::$release)
+            }
+
+            #[test]
+            #[ignore = "long"]
+            fn both_versions_found_a_cluster_join_it_and_move_keys() -> Result<()> {
+                super::found_and_join_together(super::$release)
+            }
+
+            #[test]
+            #[ignore = "long"]
+            fn a_cluster_at_the_latest_level_rejects_a_new_server() -> Result<()> {
+                super::reject_a_joiner(super::$release)
+            }
+        }
+    )*};
+}
+
+releases! {
+    release_4: RELEASE_4,
+    release_5: RELEASE_5,
+}
+
+#[test]
+#[ignore = "long"]
+fn release_5_is_upgraded_and_goes_back_at_level_3() -> Result<()> {
+    upgrade_under_load(RELEASE_4, RELEASE_5)
+}
+
+fn programs(release: Release) -> Result<(PathBuf, PathBuf)> {
+    Ok(((release.program)()?, moim_binary()?))
 }
 
 /// Restarts a server with another program.
@@ -23,15 +69,18 @@ fn replace(cluster: &Cluster, server: u16, program: &Path) -> Result<()> {
     cluster.await_all_up(&ALL)
 }
 
-#[test]
-#[ignore = "long"]
-fn a_cluster_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<()> {
-    let (old, new) = programs()?;
+/// The cluster has the feature level of `founder`, and runs `release` before the upgrade.
+fn upgrade_under_load(founder: Release, release: Release) -> Result<()> {
+    let (old, new) = programs(release)?;
+    let first = (founder.program)()?;
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();
-        server.program.clone_from(&old);
+        server.program.clone_from(&first);
         server.password = Some("a password that is long".to_owned());
     })?;
+    if first != old {
+        ALL.into_iter().try_for_each(|server| replace(&cluster, server, &old))?;
+    }
     under_load(&cluster, |load| {
         load.await_progress()?;
         for program in [&new, &old, &new] {
@@ -39,17 +88,15 @@ fn a_cluster_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<
                 replace(&cluster, server, program)?;
                 load.await_progress()?;
             }
-            ensure_disk_format(&cluster, &ALL, 4)?;
+            ensure_disk_format(&cluster, &ALL, founder.format)?;
         }
-        finish(&cluster)?;
+        finish(&cluster, founder.level)?;
         load.await_progress()
     })
 }
 
-#[test]
-#[ignore = "long, timed"]
-fn no_command_of_a_client_library_fails_in_a_rolling_upgrade() -> Result<()> {
-    let (old, new) = programs()?;
+fn upgrade_beside_libraries(release: Release) -> Result<()> {
+    let (old, new) = programs(release)?;
     let cluster = Cluster::start_with(3, |server| {
         server.program.clone_from(&old);
         server.flag("--namespace", "carts:conflict=siblings");
@@ -57,17 +104,15 @@ fn no_command_of_a_client_library_fails_in_a_rolling_upgrade() -> Result<()> {
     restart_in_turn(&cluster, |server| server.program.clone_from(&new))
 }
 
-#[test]
-#[ignore = "long"]
-fn both_versions_found_a_cluster_join_it_and_move_keys() -> Result<()> {
-    let (old, new) = programs()?;
+fn found_and_join_together(release: Release) -> Result<()> {
+    let (old, new) = programs(release)?;
     let cluster = Cluster::new(3)?;
     cluster.configure_all(|server| {
         server.long_timeouts();
         server.program.clone_from(if server.number % 2 == 0 { &old } else { &new });
     });
     cluster.start_founders()?;
-    ensure_level(&cluster, 3)?;
+    ensure_level(&cluster, release.level)?;
     // The versions send different requests for `MOVE`, and each must run those of the other.
     for (number, server) in [1, 2].into_iter().cycle().take(40).enumerate() {
         let key = format!("key-{number}");
@@ -76,7 +121,7 @@ fn both_versions_found_a_cluster_join_it_and_move_keys() -> Result<()> {
     }
     cluster.join(&[4, 5])?;
     let status = cluster.moim(&["upgrade", "status", "--json"])?.json()?;
-    ensure!(status["can_finish"] == false, "older servers do not block level 4: {status}");
+    ensure!(status["can_finish"] == false, "older servers do not block the next level: {status}");
     for server in [4, 5] {
         let mut connection = cluster.redis(server)?;
         connection.expect(&["SELECT", "1"])?;
@@ -88,15 +133,13 @@ fn both_versions_found_a_cluster_join_it_and_move_keys() -> Result<()> {
     Ok(())
 }
 
-#[test]
-#[ignore = "long"]
-fn a_cluster_at_level_4_rejects_a_new_server_of_the_previous_release() -> Result<()> {
+fn reject_a_joiner(release: Release) -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();
     })?;
-    ensure_level(&cluster, 4)?;
-    ensure_disk_format(&cluster, &ALL, 5)?;
-    set_program(&cluster, &[4], &needs::previous_release()?);
+    ensure_level(&cluster, LATEST_LEVEL)?;
+    ensure_disk_format(&cluster, &ALL, LATEST_FORMAT)?;
+    set_program(&cluster, &[4], &(release.program)()?);
     cluster.launch(4)?;
     let names_remedy = |server| cluster.log(server).contains("upgrade that node");
     wait_until("a member's log names the remedy", || Ok(ALL.into_iter().any(names_remedy)))?;
@@ -104,7 +147,7 @@ fn a_cluster_at_level_4_rejects_a_new_server_of_the_previous_release() -> Result
     Ok(())
 }
 
-/// Returns a stopped cluster at feature level 2, whose servers are set to run the previous release.
+/// Returns a stopped cluster at feature level 2, whose servers are set to run `old`.
 fn unfinished_upgrade(old: &Path) -> Result<Cluster> {
     let founder = needs::release(3)?;
     let cluster = Cluster::start_with(3, |server| {
@@ -127,7 +170,7 @@ fn ensure_key(cluster: &Cluster) -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_server_that_is_upgraded_too_early_names_a_remedy_that_works() -> Result<()> {
-    let (old, new) = programs()?;
+    let (old, new) = programs(RELEASE_4)?;
     let cluster = unfinished_upgrade(&old)?;
     cluster.start_founders()?;
 
@@ -158,7 +201,7 @@ fn a_server_that_is_upgraded_too_early_names_a_remedy_that_works() -> Result<()>
 #[test]
 #[ignore = "long"]
 fn a_member_of_a_cluster_below_level_3_is_rejected_until_it_is_upgraded() -> Result<()> {
-    let (old, new) = programs()?;
+    let (old, new) = programs(RELEASE_4)?;
     let cluster = unfinished_upgrade(&old)?;
     set_program(&cluster, &[1], &new);
     cluster.launch(1)?;

@@ -1,4 +1,4 @@
-//! This version opens the stopped cluster of every earlier release, and runs it at feature level 3 without a vote.
+//! This version opens the stopped cluster of every earlier release, and runs it at feature level 3 or 4 without a vote.
 
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Reply, eventually, moim_binary, needs, step};
@@ -30,19 +30,25 @@ releases! {
     release_2: 2,
     release_3: 3,
     release_4: 4,
+    release_5: 5,
+}
+
+/// The level at which this version runs the cluster of a release.
+fn level_of(release: u32) -> u8 {
+    if release >= 5 { 4 } else { 3 }
 }
 
 fn open_whole(release: u32) -> Result<()> {
     let cluster = stopped_cluster(release)?;
     cluster.start_founders()?;
     ALL.into_iter().try_for_each(|server| ensure_data(&cluster, server, release))?;
-    ensure_level(&cluster, 3)?;
+    ensure_level(&cluster, level_of(release))?;
     use_level_3(&cluster)?;
     ensure_disk_format(&cluster, &ALL, if release == 4 { 4 } else { 5 })?;
 
-    step!("the data is still whole at level 4");
+    step!("the data is still whole at the latest level");
     cluster.await_all_up(&ALL)?;
-    finish(&cluster)?;
+    finish(&cluster, level_of(release))?;
     ALL.into_iter().try_for_each(|server| ensure_data(&cluster, server, release))?;
     ensure!(cluster.call(3, &["INCR", "counter"])? == Reply::Integer(KEYS + 1));
 
@@ -54,9 +60,9 @@ fn open_whole(release: u32) -> Result<()> {
 
 fn open_one_by_one(release: u32) -> Result<()> {
     let cluster = stopped_cluster(release)?;
-    step!("one member runs at level 3, although it has no majority");
+    step!("one member runs at its level, although it has no majority");
     cluster.launch(1)?;
-    eventually("server 1 runs at level 3", || ensure_level(&cluster, 3))?;
+    eventually("server 1 reports its level", || ensure_level(&cluster, level_of(release)))?;
 
     step!("two members serve all data, and change the cluster record");
     cluster.restart(&[2])?;
