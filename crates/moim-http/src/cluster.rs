@@ -50,6 +50,7 @@ pub(super) async fn describe_status(site: &Rc<Site>) -> Result<Status, Refusal> 
     let own = site.context.shard.number();
     let reason = reason_of_server(&shards, own);
     Ok(Status {
+        cluster_name: Some(site.context.settings.cluster_name.clone()),
         ready: reason.is_none(),
         reason,
         uptime_ms: u64::try_from(site.context.started.elapsed().as_millis()).unwrap_or(u64::MAX),

@@ -7,6 +7,8 @@ use moim_runtime::identity::PasswordDigest;
 /// Settings of the HTTP server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
+    /// The setting `cluster.name`. It is only reported.
+    pub cluster_name: String,
     /// The password of the user `default`. Every request except for `/healthz` and `/readyz` needs it, or the name and
     /// password of another user. With `None`, a request without credentials belongs to `default`.
     pub password: Option<PasswordDigest>,
@@ -54,6 +56,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
+            cluster_name: "moim".to_owned(),
             password: None,
             has_peer_secret: false,
             recovers_access: false,

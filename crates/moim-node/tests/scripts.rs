@@ -242,6 +242,7 @@ impl World {
             run: id * 0x10 + machine.starts,
             seed: id,
             stored_record: stored(moim_protocol::keyspace::META_RECORD),
+            stored_founding: stored(moim_protocol::keyspace::META_FOUNDING),
             stored_clock_bound: stored(moim_protocol::keyspace::META_CLOCK_BOUND),
             stored_refill: stored(moim_protocol::keyspace::META_REFILL),
             stored_complete: stored(moim_protocol::keyspace::META_COMPLETE),

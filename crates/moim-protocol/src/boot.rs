@@ -24,6 +24,8 @@ pub struct Boot {
     pub seed: u64,
     /// The value of [`crate::keyspace::META_RECORD`] on disk.
     pub stored_record: Option<Bytes>,
+    /// The value of [`crate::keyspace::META_FOUNDING`] on disk.
+    pub stored_founding: Option<Bytes>,
     /// The value of [`crate::keyspace::META_CLOCK_BOUND`] on disk.
     pub stored_clock_bound: Option<Bytes>,
     /// The value of [`crate::keyspace::META_REFILL`] on disk.
@@ -77,6 +79,7 @@ impl Boot {
             run: 1,
             seed: 1,
             stored_record: None,
+            stored_founding: None,
             stored_clock_bound: None,
             stored_refill: None,
             stored_complete: None,

@@ -250,6 +250,10 @@ pub enum NotReady {
     Stopping,
     /// This node has no cluster yet and is asking to join one.
     Joining,
+    /// All founders have connected, but so has a member of an existing cluster.
+    ClusterExists,
+    /// This server has founded a cluster alone, and its configuration names servers of another one.
+    OtherCluster,
     /// The namespace is being switched to one slot, and briefly rejects writes.
     Switching,
     /// The node has corrected its time since the write arrived, so its deadline may be wrong.

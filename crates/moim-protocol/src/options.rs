@@ -107,6 +107,9 @@ pub struct Options {
     pub syncs_every_batch: bool,
     /// Whether every restart loses all data. A refill then accepts that other owners have lost theirs too.
     pub is_volatile: bool,
+    /// How long a founder waits after its start, in milliseconds. Meanwhile the members of an
+    /// existing cluster can connect to it, which prevents the founding.
+    pub founding_wait_ms: u32,
     /// The maximum size of the writes waiting for a sync, in bytes. Further writes are rejected as
     /// overload.
     pub unsynced_bytes_max: u64,
@@ -276,6 +279,7 @@ impl Options {
         checks_join_room: false,
         syncs_every_batch: true,
         is_volatile: false,
+        founding_wait_ms: 0,
         unsynced_bytes_max: 64 << 20,
         operations_max: 100_000,
         turn_delay_target_ms: 100,

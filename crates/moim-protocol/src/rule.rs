@@ -375,6 +375,12 @@ rules! {
     RescueContinues "guard-rescue-continues",
     /// A node notices that it has lost its disk even if it gets the record from another such node.
     WipedRecord "guard-wiped-record",
+    /// A founder that has announced a cluster's digest adopts its record without a refill.
+    AnnouncedDigest "guard-announced-digest",
+    /// A founder announces a digest only after it is durable.
+    DurableDigest "guard-durable-digest",
+    /// A founder does not found a cluster after a member of an existing one has connected to it.
+    ExistingCluster "guard-existing-cluster",
     /// A write whose namespace was deleted while it waited leaves no hint.
     NoAbandonedHint "guard-no-abandoned-hint",
     /// A read asks an owner last if that owner does not hear the coordinator.

@@ -14,6 +14,8 @@ pub(crate) fn known_word(text: &[u8], port: Port, node: &ServerNode) -> Option<&
             Err(Failure::NotReady(
                 NotReady::Founding { .. }
                     | NotReady::Joining
+                    | NotReady::ClusterExists
+                    | NotReady::OtherCluster
                     | NotReady::Rejoining { .. }
                     | NotReady::Refilling { .. }
             ))

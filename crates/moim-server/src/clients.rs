@@ -354,6 +354,7 @@ fn http_context(
         is_former_member: session.is_former_member,
         started: Instant::now(),
         settings: moim_http::Settings {
+            cluster_name: session.config.cluster.name.clone(),
             password: (!node.password.is_empty())
                 .then(|| moim_runtime::identity::PasswordDigest::of(node.password.as_bytes())),
             has_peer_secret: node.has_own_peer_secret(),

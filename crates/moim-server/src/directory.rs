@@ -5,6 +5,7 @@
 //! - the version of the disk format;
 //! - the storage engine's directory;
 //! - a marker while the node runs (`run_marker`);
+//! - the cluster's name and the node's address at its last start (`clones`);
 //! - damaged engine directories that were set aside, which only the operator deletes.
 //!
 //! Invariant: an identity is synced to disk before any peer learns of it. If it were lost later,

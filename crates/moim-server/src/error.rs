@@ -4,9 +4,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use moim_protocol::BootError;
-use moim_protocol::membership::Duplicate;
 use moim_runtime::config::ConfigError;
 use moim_storage::StorageError;
+
+use super::clones::{MARKER_FILE, Start};
+
+const SEPARATE_CLUSTER: &str = "To make a separate cluster, start its servers with empty directories and a new secret, and \
+     restore a backup (docs/operations/backups.md#make-a-staging-cluster)";
 
 /// The reason why a server failed to start, or stopped. Each message names the cause and the
 /// remedy.
@@ -92,13 +96,35 @@ pub enum ServerError {
         /// What happened to the node, and which data it keeps.
         kept: String,
     },
-    /// The data directory is a copy, and the original node is running.
-    #[error("{data}: {duplicate}")]
+    /// The data directory is a copy, and has been marked as one.
+    #[error(
+        "{data}: {evidence}. This directory is marked as a copy, and does not start. To add a server, start it with an \
+         empty data directory and --join. {SEPARATE_CLUSTER}. If this directory is the one that should serve, stop any \
+         other copy, name a running member in node.found or node.join, and delete {data}/{MARKER_FILE}"
+    )]
     Copy {
         /// The data directory.
         data: PathBuf,
-        /// The process that runs the original.
-        duplicate: Duplicate,
+        /// The reason why it counts as a copy.
+        evidence: String,
+    },
+    /// Both the cluster's name and the server's address have changed, as in a copy for staging.
+    #[error(
+        "{data} last ran in the cluster '{}' at {}, and is now configured for the cluster '{}' at {}. It is probably a \
+         copy, and would join the original cluster. {SEPARATE_CLUSTER}. If this is the original server, change only \
+         its address at this start, and cluster.name at the next one",
+        .last.cluster_name,
+        .last.peer_address,
+        .now.cluster_name,
+        .now.peer_address
+    )]
+    Renamed {
+        /// The data directory.
+        data: PathBuf,
+        /// The settings of the last start.
+        last: Box<Start>,
+        /// The current settings.
+        now: Box<Start>,
     },
     /// The data on disk was damaged repeatedly.
     #[error(

@@ -11,6 +11,7 @@
 mod added_shards;
 mod chores;
 mod clients;
+mod clones;
 mod copies;
 mod data_loss_log;
 mod descriptors;
@@ -27,6 +28,7 @@ mod log;
 mod log_queue;
 mod node;
 mod ownership;
+mod probe;
 mod process_size;
 mod removal;
 mod reserve;
@@ -42,6 +44,7 @@ mod stopping;
 mod transfer_log;
 mod upgrade;
 mod usage;
+mod wrong_cluster;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -55,6 +58,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tracing::{error, info, warn};
 
+pub use self::clones::Start;
 pub use self::directory::DISK_FORMAT;
 pub use self::disk_watch::limit_shutdown;
 pub use self::error::ServerError;
@@ -209,6 +213,7 @@ impl Server {
     pub fn with_listeners(config: Config, listeners: Listeners) -> Result<Self, ServerError> {
         let certificates = Certificates::load(&config.node)?;
         let (mut home, server) = (Home::open(&config.node)?, config.node.clone());
+        clones::check_marker(&server.data_dir)?;
         let mut directories = std::mem::take(&mut home.directories).into_iter();
         let mut nodes = Vec::<ShardServer>::new();
         for (mut config, (ports, addresses)) in config.into_shards().zip(listeners.into_nodes()) {

@@ -27,7 +27,7 @@ use super::engine::PassedTime;
 use super::error::ServerError;
 use super::listeners::{Addresses, Ports};
 use super::stopping::{Stop, Stopping};
-use super::{copies, engine, run_marker, session, settings};
+use super::{clones, copies, engine, run_marker, session, settings};
 
 /// The number of Merkle tree sums in one read at startup, which is about a megabyte.
 const TREES_PAGE_ENTRIES: usize = 16_384;
@@ -35,6 +35,10 @@ const TREES_PAGE_ENTRIES: usize = 16_384;
 /// How long a stopping node waits for blocking system calls. A hung network file system may never
 /// answer.
 const SYSTEM_CALLS: Duration = Duration::from_secs(1);
+
+/// How long a founder waits for the members of an existing cluster. They dial the address of a
+/// missing member at least once a second.
+const FOUNDING_WAIT_MS: u32 = 1_200;
 
 /// A node whose ports and data are open, and which does not serve yet.
 pub(super) struct ShardServer {
@@ -61,6 +65,7 @@ impl ShardServer {
         addresses: Addresses,
         certificates: Option<Arc<Certificates>>,
     ) -> Result<Self, ServerError> {
+        clones::check_name(&config, &directory, addresses.announced_peer(&config.node))?;
         let passed = PassedTime::default();
         let engine = engine::open(&config, &mut directory, &passed)?;
         if config.node.engine == EngineKind::Lsm {
@@ -187,6 +192,7 @@ fn boot(
         run: random()?,
         seed: random()?,
         stored_record: engine.get(Family::Meta, keyspace::META_RECORD)?,
+        stored_founding: engine.get(Family::Meta, keyspace::META_FOUNDING)?,
         stored_clock_bound: engine.get(Family::Meta, keyspace::META_CLOCK_BOUND)?,
         stored_refill: engine.get(Family::Meta, keyspace::META_REFILL)?,
         stored_complete: engine.get(Family::Meta, keyspace::META_COMPLETE)?,
@@ -257,7 +263,10 @@ fn options(config: &Config) -> Options {
         (memory.owed_bytes, Options::default().exchange_interval_ms)
     };
     let collection_bytes_max = Options::large_cache_bytes(memory.working_bytes);
+    // A lone server that has a peer secret expects others to join it.
+    let may_have_peers = node.has_others() || node.has_own_peer_secret();
     Options {
+        founding_wait_ms: if may_have_peers { FOUNDING_WAIT_MS } else { 0 },
         late_ms: Options::late_ms_for(node.options.silence_ms),
         log_bytes_max: Some(memory.working_bytes / 4),
         cache_bytes: memory.objects_bytes,

@@ -38,7 +38,7 @@ use super::listeners::Ports;
 use super::scrub::Scrubber;
 use super::space::{self, SpaceReading};
 use super::stopping::{Stop, Stopping};
-use super::{chores, removal, settings, usage};
+use super::{chores, clones, removal, settings, usage, wrong_cluster};
 
 /// How long a node that has left waits for idle clients. Peers serve its forwarded requests for
 /// five seconds.
@@ -55,6 +55,8 @@ const DRAIN_WAIT: Duration = Duration::from_secs(1);
 
 /// Time for the last answers to leave through the clients' sockets.
 const LAST_WORDS: Duration = Duration::from_millis(50);
+
+const CHECKED: &str = "checked when the configuration was read";
 
 /// A node's dependencies.
 pub(super) struct Parts {
@@ -133,8 +135,7 @@ pub(super) async fn serve(
     (session.set_aside, session.is_former_member) = (set_aside, is_former_member);
     session.disk_watch = disk_watch;
     session.open_peers(ports.take(Protocol::Peer).expect("every node has a peer port"))?;
-    session.meet(may_found);
-    session.check_move(former_address).await?;
+    session.enter_cluster(former_address, may_found, was_member).await?;
     let (inbox, shard) =
         ShardInbox::new(session.handle.view(NodeApi::hello), session.handle.mailbox());
     let mut clients = Clients::open(&session, ports, inbox)?;
@@ -245,7 +246,7 @@ impl NodeSession {
     }
 
     /// The data directory of the whole server.
-    fn server_directory(&self) -> PathBuf {
+    pub(super) fn server_directory(&self) -> PathBuf {
         let own = &self.config.node.data_dir;
         let above = own
             .parent()
@@ -273,14 +274,47 @@ impl NodeSession {
         Ok(())
     }
 
-    /// Starts dialing the founders, the members to join through, and the members in the record.
-    fn meet(&self, may_found: bool) {
-        const CHECKED: &str = "checked when the configuration was read";
+    /// Dials the peers, and checks that this node is in the cluster that its operator meant.
+    /// `former_address` is set if the node has moved.
+    async fn enter_cluster(
+        &self,
+        former_address: Option<String>,
+        may_found: bool,
+        was_member: bool,
+    ) -> Result<(), ServerError> {
+        if former_address.is_some() {
+            clones::check_unnamed(self).await?;
+        }
+        self.meet(may_found);
+        if let Some(former) = former_address {
+            clones::check_move(self, &former).await?;
+        }
+        clones::record_start(&self.config, self.peer_address());
+        spawn_local(clones::watch(self.handle.clone(), self.server_directory()));
+        if !was_member {
+            wrong_cluster::watch(self).await;
+        }
+        Ok(())
+    }
+
+    fn peer_address(&self) -> String {
+        self.handle.view(|node| node.info().peer_address.clone())
+    }
+
+    /// The addresses in `node.found` and `node.join`, except for this node's.
+    pub(super) fn configured_peers(&self) -> Vec<String> {
         let found = self.config.node.founders().expect(CHECKED);
         let hosts = self.config.node.hosts().expect(CHECKED);
-        let own = self.handle.view(|node| node.info().peer_address.clone());
-        let others = found.iter().chain(&hosts).filter(|&address| *address != own);
-        self.links.dial_configured(others.cloned().collect());
+        let own = self.peer_address();
+        found.into_iter().chain(hosts).filter(|address| *address != own).collect()
+    }
+
+    /// Starts dialing the founders, the members to join through, and the members in the record.
+    fn meet(&self, may_found: bool) {
+        let found = self.config.node.founders().expect(CHECKED);
+        let hosts = self.config.node.hosts().expect(CHECKED);
+        let own = self.peer_address();
+        self.links.dial_configured(self.configured_peers());
         if let Some(record) = self.handle.view(|node| node.record().cloned()) {
             return self.links.adopt(&record);
         }
@@ -311,16 +345,6 @@ impl NodeSession {
         } else if self.config.node.has_others() {
             info!(nodes = found.len(), "waiting for all founding nodes");
         }
-    }
-
-    /// Fails if this node has started at a new address while its original is still running.
-    async fn check_move(&self, former_address: Option<String>) -> Result<(), ServerError> {
-        let Some(former) = former_address else { return Ok(()) };
-        // A copy of a cluster of one server is a cluster of its own, unless it is told to join.
-        let members = self.handle.view(|node| node.record().map_or(0, |it| it.members.len()));
-        let original = (members > self.shard.count()).then_some(former.as_str());
-        let checked = self.links.check_move(original).await;
-        checked.map_err(|duplicate| ServerError::Copy { data: self.server_directory(), duplicate })
     }
 
     /// Keeps the data directory's note about other servers current, if the node has a directory.

@@ -373,9 +373,13 @@ impl Stage {
 
     /// The nodes find each other and agree on the first ring.
     pub(crate) fn found(&mut self) -> Option<()> {
+        self.world.interrupt_founding(FOUNDING_US_MAX);
         let founded = self.world.run_until(FOUNDING_US_MAX, World::is_ready);
         if !founded {
-            self.fail(Property::NodesRun, "the nodes did not found a cluster in time".to_owned());
+            let what = format!("the nodes did not found a cluster: {}", self.world.unready());
+            self.fail(Property::NodesRun, what);
+        } else if self.world.nodes().any(|node| node.stats().fillings > 0) {
+            self.fail(Property::NodesRun, "a founder has refilled an intact disk".to_owned());
         }
         founded.then_some(())
     }

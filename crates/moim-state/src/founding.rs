@@ -6,17 +6,80 @@
 //! another founder adopt a ring that includes it, and founders that left it out would create a
 //! different ring. A founder is forgotten only when another node listens at its address, which
 //! happens when a server restarts with an empty directory.
+//!
+//! Founders with empty directories may be members whose volumes are not mounted. The other members
+//! then keep dialing their addresses. So a founder first waits for such connections, and founds
+//! nothing once a member of an existing cluster has connected.
+//!
+//! A founder stores each digest before it announces it ([`AnnouncedDigests`]). A crash during the
+//! founding therefore needs only a restart.
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use moim_core::maps::VecMap;
-use moim_core::ring::{PartitionCount, Ring, RingError};
+use moim_core::ring::{MEMBERS_MAX, PartitionCount, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
+use moim_protocol::api::{BatchId, NotReady};
+use moim_protocol::keyspace::META_FOUNDING;
 use moim_protocol::membership::{
     ClusterRecord, FeatureLevel, Hello, MemberInfo, SMALL_CLUSTER_NODES_MAX,
 };
+use moim_storage::{Family, Write};
 
 use crate::peers::Rotation;
+use crate::store::Store;
+
+/// The number of announced digests that a founder keeps. Its digest changes only when a founder
+/// returns with other addresses or another version.
+const DIGESTS_MAX: usize = 64;
+
+/// The digests that this node has announced as a founder, oldest first.
+///
+/// The node's first record replaces them in one batch. So a disk that has a cluster's digest took
+/// part in the founding and has served nothing since, and the node needs no refill. A snapshot from
+/// before the founding lacks the digest.
+#[derive(Debug, Default)]
+pub struct AnnouncedDigests {
+    digests: Vec<u64>,
+    /// The batch that stores the latest digest.
+    batch: BatchId,
+}
+
+impl AnnouncedDigests {
+    /// Reads the value of [`META_FOUNDING`].
+    pub fn restore(stored: Option<&Bytes>) -> Self {
+        let chunks = stored.into_iter().flat_map(|bytes| bytes.as_chunks::<8>().0);
+        Self { digests: chunks.copied().map(u64::from_be_bytes).collect(), ..Self::default() }
+    }
+
+    /// Whether this node has announced the digest.
+    pub fn contains(&self, digest: u64) -> bool {
+        self.digests.contains(&digest)
+    }
+
+    /// Stores a digest. Returns the batch that must be durable before the digest is announced.
+    pub fn store(&mut self, digest: u64, store: &mut Store) -> BatchId {
+        if !self.contains(digest) {
+            if self.digests.len() >= DIGESTS_MAX {
+                self.digests.remove(0);
+            }
+            self.digests.push(digest);
+            let key = Bytes::from_static(META_FOUNDING);
+            let value = self.digests.iter().flat_map(|digest| digest.to_be_bytes()).collect();
+            self.batch = store.write(Write::Put { family: Family::Meta, key, value });
+        }
+        self.batch
+    }
+
+    /// Deletes all digests.
+    pub fn clear(&mut self, store: &mut Store) {
+        if !std::mem::take(&mut self.digests).is_empty() {
+            let key = Bytes::from_static(META_FOUNDING);
+            store.write(Write::Delete { family: Family::Meta, key });
+        }
+    }
+}
 
 /// A founder's progress towards the first record.
 #[derive(Clone, Debug)]
@@ -36,6 +99,11 @@ pub struct Founding {
     /// In a large cluster, the peers that were sent the current digest on their current connection.
     told: BTreeSet<NodeId>,
     reminders: Rotation,
+    /// The uptime until which members of an existing cluster may still connect, or 0 once it has
+    /// passed.
+    wait_ms: u32,
+    /// The peer addresses of the members of existing clusters that have connected.
+    existing_members: BTreeSet<String>,
 }
 
 /// The feature level that a founder supports, and the namespaces for which it requests one slot.
@@ -50,7 +118,7 @@ struct Terms {
 /// A founder's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FoundingStep {
-    /// Wait, because not all founders have connected.
+    /// Wait, because not all founders have connected, or a cluster may exist already.
     Wait,
     /// All founders have connected. Announce this digest to them.
     Announce(u64),
@@ -84,6 +152,8 @@ impl Founding {
             record: None,
             told,
             reminders,
+            wait_ms: 0,
+            existing_members: BTreeSet::new(),
         }
     }
 
@@ -94,14 +164,39 @@ impl Founding {
         self
     }
 
-    /// The number of founders met so far, including this node.
-    pub(crate) fn met(&self) -> usize {
-        self.met.len()
+    /// Delays the founding until the node has run for `wait_ms`.
+    #[must_use]
+    pub(crate) fn with_wait(self, wait_ms: u32) -> Self {
+        Self { wait_ms, ..self }
     }
 
-    /// The total number of founders.
-    pub(crate) fn expected(&self) -> usize {
-        self.expected
+    /// Ends that delay if it is over.
+    pub fn note_uptime(&mut self, uptime_ms: u64) {
+        if uptime_ms >= u64::from(self.wait_ms) {
+            self.wait_ms = 0;
+        }
+    }
+
+    /// The reason why the founding has not ended.
+    pub(crate) fn not_ready(&self) -> NotReady {
+        if self.met.len() >= self.expected && !self.existing_members.is_empty() {
+            return NotReady::ClusterExists;
+        }
+        let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        NotReady::Founding { met: count(self.met.len()), expected: count(self.expected) }
+    }
+
+    /// Records whether a peer belongs to an existing cluster. It still counts after its connection
+    /// has closed, until a node without a cluster has its address.
+    pub fn note_cluster_of(&mut self, hello: &Hello) {
+        let address = &hello.info.peer_address;
+        // A fellow founder has a cluster as soon as it has adopted the first record.
+        let is_founder = self.met.contains_key(&hello.info.member.node);
+        if hello.cluster.is_none() {
+            self.existing_members.remove(address);
+        } else if !is_founder && self.existing_members.len() < MEMBERS_MAX {
+            self.existing_members.insert(address.clone());
+        }
     }
 
     /// Records a founder's hello. A founder may connect again with other addresses or another
@@ -170,7 +265,8 @@ impl Founding {
     /// Decides the next step. Called after every change and on a timer, since announcing twice is
     /// harmless.
     pub fn step(&mut self) -> FoundingStep {
-        if self.met.len() < self.expected {
+        let may_exist = self.wait_ms > 0 || !self.existing_members.is_empty();
+        if self.met.len() < self.expected || may_exist {
             return FoundingStep::Wait;
         }
         let record = self.record.take().map_or_else(|| self.compute_record(), Ok);
@@ -292,6 +388,22 @@ mod tests {
         assert_eq!(founding.recipients(peers()), [4, 9].map(NodeId), "node 9 has reconnected");
         founding.meet(&hello(9, "another address"));
         assert_eq!(founding.recipients(peers()), peers(), "the digest has changed");
+    }
+
+    #[test]
+    fn a_founder_first_waits_for_the_members_of_an_existing_cluster() {
+        let mut founding =
+            Founding::new(info(1, "a"), 2, PartitionCount::DEFAULT, 3).with_wait(900);
+        founding.note_uptime(899);
+        assert_eq!(founding.meet(&hello(2, "b")), FoundingStep::Wait);
+        founding.note_cluster_of(&Hello { cluster: Some(7), ..hello(3, "c") });
+        founding.note_uptime(900);
+        assert_eq!(founding.step(), FoundingStep::Wait);
+        assert_eq!(founding.not_ready(), NotReady::ClusterExists);
+
+        // The member is started again with an empty directory.
+        founding.note_cluster_of(&hello(4, "c"));
+        assert!(matches!(founding.step(), FoundingStep::Announce(_)));
     }
 
     #[test]

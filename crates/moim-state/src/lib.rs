@@ -5,6 +5,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `turn` | time, limits, timers, the durability gate, and the tasks that parts queue for each other |
+//! | `founding` | agreeing on the first cluster record |
 //! | `store` | cached objects, and writes that are not durable yet |
 //! | `cache` | the objects in memory |
 //! | `pages` | staging and deleting the pages of collections |
@@ -16,7 +17,6 @@
 //! | `epochs` | the epochs under which this node writes siblings and collections |
 //! | `marks` | the keys that running steps have read |
 //! | `placement` | which nodes own which partitions |
-//! | `founding` | agreeing on the first cluster record |
 //! | `gossip` | which members are alive |
 //! | `peers` | which members are reachable |
 //! | `time` | which time the node uses if the clocks disagree |

@@ -189,6 +189,8 @@ pub struct Status {
     pub node: String,
     /// The cluster's id, once it is founded.
     pub cluster: Option<String>,
+    /// This server's setting `cluster.name`. Versions before 0.6.0 omit it.
+    pub cluster_name: Option<String>,
     /// Whether all nodes of this server can serve. `/readyz` gives the same answer.
     pub ready: bool,
     /// The reason why they cannot.

@@ -89,6 +89,8 @@ pub struct Outsider {
     pub peer_address: String,
     /// Whether it belongs to a cluster, and has closed a connection while the server had no cluster.
     pub has_rejected: bool,
+    /// Whether it has connected within the last 15 seconds as a member of another cluster than the server's.
+    pub is_of_other_cluster: bool,
 }
 
 /// The weak points of a server's passwords and users.

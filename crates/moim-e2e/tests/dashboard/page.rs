@@ -59,6 +59,7 @@ fn a_restricted_user_sees_the_cluster_but_no_keys() -> Result<()> {
     browser.open(&format!("http://viewer:look@{}/?lang=en", cluster.addresses(1).http))?;
     browser.await_text("#verdict", &["Healthy"])?;
     browser.await_text("#tile-nodes", &["3 of 3"])?;
+    browser.await_text("#cluster-name", &["moim"])?;
     show(&browser, "namespaces")?;
     browser.await_text("#hot", &["Your user may not see this."])?;
     show(&browser, "key/0/secret")?;

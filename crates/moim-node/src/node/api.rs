@@ -265,6 +265,10 @@ impl NodeApi for Node {
         Self::outage(self)
     }
 
+    fn duplicate(&self) -> Option<moim_protocol::membership::Duplicate> {
+        self.duplicate.clone()
+    }
+
     fn timestamps_ahead_ms(&self) -> u64 {
         Self::timestamps_ahead_ms(self)
     }

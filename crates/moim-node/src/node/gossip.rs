@@ -83,14 +83,18 @@ impl Node {
             self.members_moved(&news.moved);
         }
         if let Some(duplicate) = news.duplicate {
-            self.halt(duplicate.to_string());
+            self.give_way_to(duplicate);
         }
     }
 
     /// Stops serving, because a peer is connected to an earlier process with this node's id.
     pub(super) fn on_duplicate(&mut self, peer_address: String) {
-        let duplicate = Duplicate { node: self.turn.own(), peer_address: Some(peer_address) };
+        self.give_way_to(Duplicate { node: self.turn.own(), peer_address: Some(peer_address) });
+    }
+
+    fn give_way_to(&mut self, duplicate: Duplicate) {
         self.halt(duplicate.to_string());
+        self.duplicate = Some(duplicate);
     }
 
     /// Corrects the addresses in a record that came from another node, which may have had stale

@@ -65,6 +65,7 @@ impl Node {
             Input::Recover(request) => self.recovery.begin(request, turn),
             Input::Repair(repair) => self.anti_entropy.on_repair(repair, turn),
             Input::Evict(namespace, key, age_ms) => self.evict_key(namespace, key, age_ms),
+            Input::OtherCluster(is_named) => turn.is_in_wrong_cluster = is_named,
             Input::ClosedToClients => self.on_closed_to_clients(),
             Input::Stop => {
                 self.on_stop();

@@ -10,8 +10,9 @@ use moim_protocol::membership::{
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::{keyspace, wire};
+use moim_state::completeness::RejoinCheck;
 use moim_state::founding::FoundingStep;
-use moim_state::turn::{KeptRecord, Timer, Turn};
+use moim_state::turn::{KeptRecord, NOTHING, Timer, Turn};
 use moim_storage::{Family, Write};
 
 use super::Node;
@@ -20,6 +21,11 @@ impl Node {
     pub(crate) fn on_peer_up(&mut self, hello: &Hello) {
         let node = hello.info.member.node;
         self.note_settings_of(hello);
+        if self.turn.keeps(Safeguard::ExistingCluster)
+            && let Some(founding) = &mut self.turn.founding
+        {
+            founding.note_cluster_of(hello);
+        }
         if let Err(refused) = self.check_lineage(hello).and_then(|()| self.check_hello(hello)) {
             if matches!(refused, HelloRejection::Settings(_)) {
                 // The peer sends its settings too. Both sides disconnect when they can name the
@@ -76,8 +82,10 @@ impl Node {
     }
 
     fn go_on_founding(&mut self) {
+        let uptime_ms = self.turn.uptime_ms();
         let Turn { founding, peers, .. } = &mut self.turn;
         if let Some(founding) = founding {
+            founding.note_uptime(uptime_ms);
             founding.forget_replaced(|node| peers.is_connected(node));
             let step = founding.step();
             self.founding_step(step);
@@ -170,11 +178,12 @@ impl Node {
             let step = founding.announced(from, digest);
             return self.founding_step(step);
         }
-        // The peer has not learnt yet that all founders agree.
+        // The peer has not learnt yet that all founders agree. The record counts as this node's
+        // announcement, so it must be durable.
         if self.waits_for_fetches() {
             return;
         }
-        let record = self.turn.placement.record().filter(|record| record.member(from).is_some());
+        let record = self.turn.record().filter(|record| record.member(from).is_some());
         if let Some(record) = record.cloned() {
             let message = MembershipMessage::Record(Box::new(record));
             self.turn.send_plain(from, Message::Membership(message));
@@ -186,23 +195,28 @@ impl Node {
             FoundingStep::Wait => {}
             FoundingStep::Announce(digest) => {
                 let Some(founding) = &mut self.turn.founding else { return };
-                for node in founding.recipients(self.turn.peers.connected()) {
-                    let message = MembershipMessage::Founding { digest };
-                    self.turn.send_plain(node, Message::Membership(message));
-                }
+                let recipients = founding.recipients(self.turn.peers.connected());
+                self.announce_digest(digest, recipients);
             }
             FoundingStep::Adopt(record) => {
                 // The others may have missed this node's announcement, and from now on it replies
                 // with the record.
-                for node in self.turn.peers.connected() {
-                    let message = MembershipMessage::Founding { digest: record.cluster };
-                    self.turn.send_plain(node, Message::Membership(message));
-                }
+                self.announce_digest(record.cluster, self.turn.peers.connected());
                 self.keep_record(*record);
             }
             FoundingStep::Impossible(error) => {
                 self.halt(format!("this cluster cannot be founded: {error}"));
             }
+        }
+    }
+
+    /// Announces a digest once it is durable, because another founder may then adopt the record.
+    fn announce_digest(&mut self, digest: u64, recipients: Vec<NodeId>) {
+        let stored = self.announced.store(digest, &mut self.turn.store);
+        let reveals = if self.turn.keeps(Safeguard::DurableDigest) { stored } else { NOTHING };
+        for node in recipients {
+            let message = MembershipMessage::Founding { digest };
+            self.turn.send(node, reveals, Message::Membership(message));
         }
     }
 
@@ -243,11 +257,16 @@ impl Node {
         let (key, value) =
             (Bytes::from_static(keyspace::META_RECORD), wire::encode_record(&record));
         let batch = self.turn.store.write(Write::Put { family: Family::Meta, key, value });
-        // This node had no record, but the running cluster lists it as an owner. It has lost its
-        // disk. Only the first record can come from a founding that is still in progress.
+        // If a running cluster lists this node as an owner, the node has lost its disk. The exception
+        // is a founder that has announced the cluster's digest. Only the first record can come from a
+        // founding that is still in progress.
+        let is_founder =
+            self.announced.contains(record.cluster) && self.turn.keeps(Safeguard::AnnouncedDigest);
+        self.announced.clear(&mut self.turn.store);
         let is_running = (record.version > 1 && self.turn.keeps(Safeguard::WipedRecord))
             || self.turn.peers.has_member_of(record.cluster);
-        let was_member = record.is_in_force(self.turn.own()) && is_running;
+        let may_have_served = is_running && !is_founder;
+        let was_member = record.is_in_force(self.turn.own()) && may_have_served;
         // A node that knows that it was a member does not try to found a cluster.
         let is_disk_lost = self.turn.joins() && !self.turn.options.is_volatile;
         (self.kept_record, self.kept_level) = (record.version, record.level);
@@ -257,8 +276,14 @@ impl Node {
             self.begin_refill(is_disk_lost);
         }
         // A joining node cannot tell whether it has already voted in groups with a disk that it has lost since.
-        if was_member || (is_running && self.turn.placement.has_groups()) {
+        if was_member || (may_have_served && self.turn.placement.has_groups()) {
             self.forget_votes();
+        }
+        if is_running && is_founder {
+            // The disk may be a snapshot that was taken during the founding.
+            let Turn { copies, placement, info, now, .. } = &mut self.turn;
+            copies.rejoin_check =
+                RejoinCheck::new(info.member.node, placement.record(), now.mono_ms);
         }
         self.turn.copies.ring_changed(&self.turn.placement);
         self.know_members();
@@ -312,7 +337,8 @@ impl Node {
         self.turn.store.continue_above(heard);
         debug_assert!(self.turn.store.last_batch() >= heard, "the batch number was not advanced");
         // Without a record, the node is still joining, and will be refilled if it turns out to be a
-        // member.
+        // member. The digests of an old disk must not prevent that.
+        self.announced.clear(&mut self.turn.store);
         if self.turn.placement.record().is_none() || self.turn.copies.has_begun_refill {
             return;
         }

@@ -63,8 +63,9 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_protocol::api::{Effect, Failure, Input, NotReady, Now};
 use moim_protocol::boot::{Boot, BootError};
-use moim_protocol::membership::RunMark;
-use moim_protocol::membership::{ClusterRecord, FeatureLevel, Hello, MemberInfo, PROTOCOL};
+use moim_protocol::membership::{
+    ClusterRecord, Duplicate, FeatureLevel, Hello, MemberInfo, PROTOCOL, RunMark,
+};
 use moim_protocol::message::Message;
 use moim_protocol::pubsub::Subscriptions;
 use moim_replication::anti_entropy::AntiEntropy;
@@ -74,6 +75,7 @@ use moim_replication::metering::Metering;
 use moim_replication::replica::Replica;
 use moim_replication::stability::Stability;
 use moim_state::completeness::Refill;
+use moim_state::founding::AnnouncedDigests;
 use moim_state::turn::{Timer, Turn};
 use moim_steps::consensus::Consensus;
 use moim_steps::coordinator::Coordinator;
@@ -129,6 +131,9 @@ pub struct Node {
     held: Option<Box<time::HeldInputs>>,
     /// Whether this turn may have lost or found a peer.
     may_have_other_links: bool,
+    announced: AnnouncedDigests,
+    /// The other process with this node's id, if this node has halted because of it.
+    duplicate: Option<Duplicate>,
 }
 
 impl Node {
@@ -165,6 +170,8 @@ impl Node {
             moved_early: Vec::new(),
             held: None,
             may_have_other_links: false,
+            announced: AnnouncedDigests::restore(boot.stored_founding.as_ref()),
+            duplicate: None,
             turn: Turn::new(now, boot)?,
         };
         node.kept_record = node.turn.placement.version();

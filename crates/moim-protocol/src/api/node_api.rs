@@ -229,6 +229,9 @@ pub trait NodeApi: 'static {
     /// there is one.
     fn outage(&self) -> Option<Outage>;
 
+    /// The other process with this node's id, if the node has halted because of it.
+    fn duplicate(&self) -> Option<crate::membership::Duplicate>;
+
     /// How far this node's timestamps are ahead of its clock, in milliseconds. They stay ahead
     /// after a clock that was too fast has been corrected, because timestamps never go back.
     fn timestamps_ahead_ms(&self) -> u64;

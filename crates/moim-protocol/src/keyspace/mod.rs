@@ -62,6 +62,9 @@ pub const META_RECORD: &[u8] = b"record";
 /// while the node may hold data that the cluster lacks.
 pub const META_FORMER_RECORD: &[u8] = b"former-record";
 
+/// The meta key of the digests that a founder has announced. The first cluster record replaces it.
+pub const META_FOUNDING: &[u8] = b"founding";
+
 /// The meta key of the upper bound on the timestamps that this node's clock may have issued.
 pub const META_CLOCK_BOUND: &[u8] = b"clock-bound";
 

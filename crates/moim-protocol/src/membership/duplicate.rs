@@ -17,8 +17,6 @@ impl std::fmt::Display for Duplicate {
         if let Some(address) = &self.peer_address {
             write!(f, " at {address}")?;
         }
-        f.write_str(
-            ": a data directory was copied. To add a server, start it with an empty data directory and --join",
-        )
+        f.write_str(": a data directory was copied")
     }
 }

@@ -197,7 +197,8 @@ fn put_not_ready(out: &mut Vec<u8>, why: NotReady) {
             out.put_u32(expected);
         }
         NotReady::Stopping => out.put_u8(7),
-        NotReady::Joining => out.put_u8(22),
+        // A peer only needs to know that the node is not in its cluster yet.
+        NotReady::Joining | NotReady::ClusterExists | NotReady::OtherCluster => out.put_u8(22),
         NotReady::Switching => out.put_u8(30),
         NotReady::ClockCorrected => out.put_u8(57),
         NotReady::Restoring => out.put_u8(35),

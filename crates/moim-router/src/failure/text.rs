@@ -242,6 +242,14 @@ fn not_ready(reason: NotReady) -> String {
         NotReady::ClockCorrected => "this node has just corrected its time by the other servers' \
                                      clocks, and has not executed the command; send it again"
             .to_owned(),
+        NotReady::ClusterExists => "a member of an existing cluster has connected, so this server does not found a new \
+                                    one; check that its data volume is mounted, or replace node.found with node.join; \
+                                    to found a new cluster, stop the servers of the old one and restart this server"
+            .to_owned(),
+        NotReady::OtherCluster => "this server has founded a cluster alone, and node.join or node.found names servers of \
+                                   another cluster; to join them, start it with an empty data directory; to keep its \
+                                   data, remove that setting"
+            .to_owned(),
         NotReady::Switching => {
             "the namespace is being switched to one slot and briefly rejects writes".to_owned()
         }

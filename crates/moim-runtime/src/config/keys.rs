@@ -100,7 +100,10 @@ macro_rules! key {
 
 /// The keys of `[cluster]` and `[node]`, in the order in which they are printed.
 pub(super) const KEYS: &[Key<Config>] = &[
-    key!(cluster.name, "The name of the cluster, as the log shows it. Nodes do not compare it."),
+    key!(
+        cluster.name,
+        "The name of the cluster, as the log, the status and the dashboard show it. Nodes do not compare it."
+    ),
     key!(
         cluster.partitions,
         "The number of partitions into which the hash slots are divided: a power of two from 256 to 16384. It is fixed when the cluster is founded."

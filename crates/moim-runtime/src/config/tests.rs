@@ -41,7 +41,7 @@ fn the_print_begins_like_this() {
 
 # Must be the same on all founders. A server that joins adopts these settings from the cluster.
 [cluster]
-# The name of the cluster, as the log shows it. Nodes do not compare it.
+# The name of the cluster, as the log, the status and the dashboard show it. Nodes do not compare it.
 name = "moim"
 # The number of partitions into which the hash slots are divided: a power of two from 256 to 16384. It
 # is fixed when the cluster is founded.

@@ -276,6 +276,7 @@ impl Links {
             );
             return Ok(Attempt::Reported);
         }
+        self.forget_refusal_before(&theirs.hello);
         if !self.is_linked(node) && self.refused_until(node).is_none() {
             let owed = self.introduce(&mut stream, &theirs)?;
             let admitted = self.admit(stream, owed, theirs.hello, Dialed::Here);

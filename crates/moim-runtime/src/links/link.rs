@@ -51,8 +51,8 @@ pub(super) struct Link {
     pub(super) dialed: Dialed,
     /// Whether the peer is in another data centre.
     pub(super) is_far: bool,
-    /// Whether the peer is in a cluster, by its hello.
-    pub(super) has_cluster: bool,
+    /// The peer's cluster, by its hello.
+    pub(super) cluster: Option<u64>,
     /// The hash of the peer's cluster settings.
     pub(super) agreed: Option<u64>,
     /// The peer address in the peer's hello.
@@ -114,7 +114,7 @@ impl Link {
             run: hello.run,
             dialed,
             is_far,
-            has_cluster: hello.cluster.is_some(),
+            cluster: hello.cluster,
             agreed: hello.agreed,
             advertised: hello.info.peer_address.clone(),
             opened: Instant::now(),

@@ -119,7 +119,7 @@ pub struct Links {
     last_write: RefCell<LastWrite>,
     /// Wakes dialers: a link is gone.
     lost: Notify,
-    refused: RefCell<BTreeMap<NodeId, Instant>>,
+    refused: RefCell<BTreeMap<NodeId, Refusal>>,
     /// The configured addresses of the founders, or of the members to join through.
     configured: RefCell<Vec<String>>,
     /// Members by the last record, and their addresses.
@@ -177,6 +177,15 @@ fn duplicate_id(hello: &Hello) -> String {
     format!(
         "the process at {address} has the id of running node {node}: a data directory was copied"
     )
+}
+
+/// The rejection of a peer.
+#[derive(Clone, Copy, Debug)]
+struct Refusal {
+    /// The peer is not dialed before this time.
+    until: Instant,
+    /// The process that was rejected, if it is known.
+    run: Option<u64>,
 }
 
 /// The side that opened a connection.
@@ -439,21 +448,33 @@ impl Links {
     fn refuse(&self, peer: NodeId) {
         let now = Instant::now();
         let mut refused = self.refused.borrow_mut();
-        refused.retain(|_, until| *until + REFUSED_WAIT > now);
+        refused.retain(|_, refusal| refusal.until + REFUSED_WAIT > now);
         if refused.len() < REFUSED_MAX {
-            refused.insert(peer, now + REFUSED_WAIT);
+            let run = self.peers.borrow().get(&peer).map(|link| link.run);
+            refused.insert(peer, Refusal { until: now + REFUSED_WAIT, run });
+        }
+    }
+
+    /// Forgets the rejection of a peer that has restarted since. A founder must hear from an existing
+    /// cluster right after each start.
+    fn forget_refusal_before(&self, hello: &Hello) {
+        let peer = hello.info.member.node;
+        let mut refused = self.refused.borrow_mut();
+        if refused.get(&peer).and_then(|refusal| refusal.run).is_some_and(|run| run != hello.run) {
+            refused.remove(&peer);
         }
     }
 
     /// Returns the time until which a rejected peer must not be dialed.
     fn refused_until(&self, peer: NodeId) -> Option<Instant> {
-        self.refused.borrow().get(&peer).copied().filter(|&until| until > Instant::now())
+        let until = self.refused.borrow().get(&peer)?.until;
+        (until > Instant::now()).then_some(until)
     }
 
     /// Whether a peer was rejected recently, and so will probably be rejected again.
     fn was_refused(&self, peer: NodeId) -> bool {
         let refused = self.refused.borrow();
-        refused.get(&peer).is_some_and(|&until| until + REFUSED_WAIT > Instant::now())
+        refused.get(&peer).is_some_and(|refusal| refusal.until + REFUSED_WAIT > Instant::now())
     }
 
     /// Whether there is an established or pending link to a peer.

@@ -73,7 +73,7 @@ impl Links {
     /// This reports the likely one.
     pub(super) fn explain_rejection(&self, link: &Link) {
         let own = (self.hello)();
-        if !link.has_cluster || own.cluster.is_some() {
+        if link.cluster.is_none() || own.cluster.is_some() {
             return;
         }
         self.note_rejection(link);

@@ -173,6 +173,7 @@ impl Cluster {
             stored_bookmarks: meta(META_BOOKMARKS),
             stored_leftovers: meta(META_LEFTOVERS),
             stored_former_record: None,
+            stored_founding: None,
             founding_members: NODES,
             partitions: PartitionCount::new(256).expect("a power of two"),
             namespaces,

@@ -249,6 +249,7 @@ struct Chance {
     faults: Random,
     clients: Random,
     rooms: Random,
+    founding: Random,
     upgrade: Random,
 }
 
@@ -261,6 +262,7 @@ impl Chance {
             faults: random.fork("faults"),
             clients: random.fork("clients"),
             rooms: random.fork("rooms"),
+            founding: random.fork("founding"),
             upgrade: random.fork("upgrade"),
         }
     }

@@ -317,6 +317,7 @@ impl Server {
             run: self.run,
             seed: self.random.bits(),
             stored_record: self.disk.get(Family::Meta, META_RECORD),
+            stored_founding: self.disk.get(Family::Meta, moim_protocol::keyspace::META_FOUNDING),
             stored_clock_bound: self.disk.get(Family::Meta, META_CLOCK_BOUND),
             stored_refill: self.disk.get(Family::Meta, META_REFILL),
             stored_complete: self.disk.get(Family::Meta, META_COMPLETE),

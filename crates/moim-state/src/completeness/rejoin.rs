@@ -25,7 +25,7 @@ pub struct RejoinCheck {
 
 impl RejoinCheck {
     /// Starts the check. Returns `None` if the node has no peers.
-    pub(crate) fn new(own: NodeId, record: Option<&ClusterRecord>, mono_ms: u64) -> Option<Self> {
+    pub fn new(own: NodeId, record: Option<&ClusterRecord>, mono_ms: u64) -> Option<Self> {
         let members = record?.members.iter().map(|info| info.member.node);
         let awaited: VecSet<_> = members.filter(|&node| node != own).collect();
         (!awaited.is_empty()).then_some(Self { awaited, until_mono_ms: mono_ms + REJOIN_CHECK_MS })

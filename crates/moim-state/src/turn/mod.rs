@@ -132,6 +132,8 @@ pub struct Turn {
     /// Whether the cluster record is durable, so that the node serves requests.
     pub adopted: bool,
     pub founding: Option<Founding>,
+    /// Whether this server has founded a cluster alone, but is meant to be in another one.
+    pub is_in_wrong_cluster: bool,
     pub peers: Peers,
     pulses: Pulses,
     pub late: late::LatePeers,
@@ -222,6 +224,7 @@ impl Turn {
             let (members, copies) = (boot.founding_members, placement.copies_max());
             Founding::new(boot.info.clone(), members, boot.partitions, copies)
                 .with_one_slot(placement.configured().one_slot())
+                .with_wait(boot.options.founding_wait_ms)
         });
         let refill = Refill::stored(boot.stored_refill.as_ref());
         let had_clock_bound = bound_ms > 0 && refill.is_none();
@@ -285,6 +288,7 @@ impl Turn {
             placement,
             adopted,
             founding,
+            is_in_wrong_cluster: false,
             gossip,
             copies,
             bookmarks,
@@ -364,18 +368,18 @@ impl Turn {
         if self.is_stopping() || self.record().is_some_and(|it| it.is_excluded(self.own())) {
             return Err(Failure::NotReady(NotReady::Stopping));
         }
+        if self.is_in_wrong_cluster {
+            return Err(Failure::NotReady(NotReady::OtherCluster));
+        }
         if self.adopted {
             return Ok(());
         }
         if self.joins() {
             return Err(Failure::NotReady(NotReady::Joining));
         }
-        let count = |of: fn(&Founding) -> usize| {
-            let count = self.founding.as_ref().map_or(0, of);
-            u32::try_from(count).unwrap_or(u32::MAX)
-        };
-        let (met, expected) = (count(Founding::met), count(Founding::expected));
-        Err(Failure::NotReady(NotReady::Founding { met, expected }))
+        // Without a founding, the first record is on its way to the disk.
+        let storing = NotReady::Founding { met: 0, expected: 0 };
+        Err(Failure::NotReady(self.founding.as_ref().map_or(storing, Founding::not_ready)))
     }
 
     /// Whether a client's request would use keys of a namespace that is being restored.

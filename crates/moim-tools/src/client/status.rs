@@ -196,7 +196,9 @@ fn summary(status: &document::Status, members: &[Member]) -> String {
         rate(|local| local.writes_per_second),
         rate(|local| local.failures_per_second),
     );
-    let mut rows = vec![("state", state_in_words(status)), ("nodes", nodes_in_words(status))];
+    let mut rows = vec![("state", state_in_words(status))];
+    rows.extend(status.cluster_name.iter().map(|it| ("cluster", print::visible(it.as_bytes()))));
+    rows.push(("nodes", nodes_in_words(status)));
     rows.extend(copies_in_words(status).into_iter().map(|words| ("copies", words)));
     rows.extend(status.losses.iter().map(|loss| ("lost", copies::describe_loss(loss))));
     rows.extend(status.restores.iter().map(|(name, mark)| {

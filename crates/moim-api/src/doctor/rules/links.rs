@@ -1,5 +1,7 @@
 //! Rules about running servers that are not connected to each other.
 
+use std::collections::BTreeSet;
+
 use super::list;
 use super::servers::{address_remedy, has_hung_disk, is_halted};
 use crate::doctor::survey::{Answer, Server, Survey};
@@ -28,6 +30,27 @@ pub(super) fn broken(survey: &Survey) -> Vec<Finding> {
     }
     findings.extend(sides.into_iter().flat_map(within_side));
     findings
+}
+
+/// Reports servers that have this cluster's secret, but belong to another cluster.
+pub(super) fn other_clusters(survey: &Survey) -> Vec<Finding> {
+    let servers = survey.answers().filter_map(|(_, answer)| answer.status.server.as_ref());
+    let outsiders = servers.flat_map(|server| &server.outsiders);
+    let addresses: BTreeSet<_> =
+        outsiders.filter(|it| it.is_of_other_cluster).map(|it| &it.peer_address).collect();
+    if addresses.is_empty() {
+        return Vec::new();
+    }
+    vec![Finding::warning(
+        Check::Address,
+        format!(
+            "These servers have this cluster's secret and keep connecting, but belong to another \
+             cluster: {}. The two clusters share no data.",
+            list(addresses)
+        ),
+        "Check the data volumes, node.found and node.join on both sides. A server needs an empty \
+         data directory to join another cluster.",
+    )]
 }
 
 fn are_linked(one: Running<'_>, other: Running<'_>) -> bool {

@@ -3,7 +3,7 @@
 //! | file | checks |
 //! |---|---|
 //! | `servers` | servers that are down, halted or not ready, passwords, and advertised addresses |
-//! | `links` | splits and broken links |
+//! | `links` | splits, broken links, and peers of another cluster |
 //! | `access` | short passwords and secrets, and a missing administrator |
 //! | `certificates` | TLS certificates that expire, cannot be reloaded, or are rejected by other servers |
 //! | `machines` | disks, clocks, cores and the limit of open files |
@@ -35,6 +35,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     servers::silent,
     servers::not_serving,
     servers::client_addresses,
+    links::other_clusters,
     access::access,
     certificates::certificates,
     certificates::mutual_trust,

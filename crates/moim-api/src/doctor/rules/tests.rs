@@ -172,6 +172,21 @@ fn a_healthy_cluster_has_no_findings() {
 }
 
 #[test]
+fn a_peer_of_another_cluster_is_reported_once() {
+    let mut survey = healthy(3);
+    let outsider = |address: &str, is_of_other_cluster| document::Outsider {
+        peer_address: address.to_owned(),
+        is_of_other_cluster,
+        ..Default::default()
+    };
+    for server in &mut survey.servers {
+        let process = server.answer.as_mut().unwrap().status.server.as_mut().unwrap();
+        process.outsiders = vec![outsider("joiner:1", false), outsider("lone:1", true)];
+    }
+    assert_findings(&survey, &[(Warning, Check::Address, "another cluster: lone:1.")]);
+}
+
+#[test]
 fn a_dead_server_is_reported_with_the_copies_that_it_holds() {
     let mut survey = healthy(3);
     kill(&mut survey, 2);

@@ -22,6 +22,7 @@ interface Overview {
 }
 
 interface Status {
+  cluster_name: string | null;
   commit: string | null;
   version: string;
   node: string;

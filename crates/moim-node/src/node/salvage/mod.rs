@@ -186,7 +186,9 @@ impl<'a> Salvage<'a> {
             let votes = StoredVotes { disk: disk.max(1), ..StoredVotes::default() };
             batch.push(put_meta(keyspace::META_VOTES, votes.encode()));
             batch.push(put_meta(keyspace::META_GROUPS, Bytes::new()));
-            batch.extend([keyspace::META_COMPLETE, keyspace::META_LEFTOVERS].map(delete_meta));
+            let stale =
+                [keyspace::META_COMPLETE, keyspace::META_LEFTOVERS, keyspace::META_FOUNDING];
+            batch.extend(stale.map(delete_meta));
         }
         engine.apply(&[batch], Durability::Synced)?;
         Ok(Some(Repaired { objects: pass.objects, has_lost_votes, has_record: record.is_some() }))

@@ -14,10 +14,12 @@
 //! | `ring` | nodes that join, leave or change their weight |
 //! | `namespaces` | namespaces that are created, deleted or changed |
 //! | `repairs` | repairs on demand |
+//! | `founding` | crashes while the cluster is founded |
 
 mod clocks;
 pub(super) mod damage;
 mod disks;
+mod founding;
 mod links;
 mod machines;
 mod namespaces;

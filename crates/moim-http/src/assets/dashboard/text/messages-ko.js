@@ -252,6 +252,13 @@ export const SENTENCES = {
   "This machine cannot connect to the advertised {} address {}: {}.":
     "이 장비에서 공개된 {0} 주소({1})에 연결할 수 없습니다: {2}.",
   "Other machines cannot use the advertised {} address {}.": "공개된 {0} 주소({1})는 다른 장비에서 쓸 수 없습니다.",
+  "These servers have this cluster's secret and keep connecting, but belong to another cluster: {}.":
+    "다음 서버는 이 클러스터의 시크릿으로 계속 접속하지만 다른 클러스터에 속해 있습니다: {0}.",
+  "The two clusters share no data.": "두 클러스터는 데이터를 공유하지 않습니다.",
+  "Check the data volumes, node.found and node.join on both sides.":
+    "양쪽의 데이터 볼륨과 node.found, node.join을 확인하세요.",
+  "A server needs an empty data directory to join another cluster.":
+    "다른 클러스터에 합류하려면 데이터 디렉터리가 비어 있어야 합니다.",
   "The network is split.": "네트워크가 분단되었습니다.",
   "These sides run, but have no peer connection to each other: {}.":
     "다음 분단 영역은 동작하지만 서로 피어 연결이 없습니다: {0}.",
@@ -282,6 +289,16 @@ export const PHRASES = {
   "if this takes more than a few seconds, check that each reaches all others and has the same --found":
     "몇 초 넘게 걸리면 모든 서버가 서로 연결되는지, --found가 같은지 확인하세요",
   "start the others, or check --found on each": "나머지를 시작하거나 각 서버의 --found를 확인하세요",
+  "a member of an existing cluster has connected, so this server does not found a new one":
+    "기존 클러스터의 노드가 접속했으므로 이 서버는 새 클러스터를 만들지 않습니다",
+  "check that its data volume is mounted, or replace node.found with node.join":
+    "데이터 볼륨이 마운트되었는지 확인하거나 node.found 대신 node.join을 쓰세요",
+  "to found a new cluster, stop the servers of the old one and restart this server":
+    "새 클러스터를 만들려면 기존 클러스터의 서버를 멈추고 이 서버를 재시작하세요",
+  "this server has founded a cluster alone, and node.join or node.found names servers of another cluster":
+    "이 서버는 혼자 클러스터를 만들었는데, node.join이나 node.found에는 다른 클러스터의 서버가 적혀 있습니다",
+  "to join them, start it with an empty data directory": "그 클러스터에 합류하려면 빈 데이터 디렉터리로 시작하세요",
+  "to keep its data, remove that setting": "이 서버의 데이터를 유지하려면 그 설정을 지우세요",
   "refilling from other replicas after data loss: {#} of {#} partitions done":
     "잃은 데이터를 다른 복제본에서 채우는 중입니다(파티션 {1}개 중 {0}개 완료)",
   "starting: waiting for {#} {} to confirm that this node's data is current":

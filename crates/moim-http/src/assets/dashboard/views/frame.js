@@ -19,10 +19,11 @@ export function header(current) {
     h("a", { href: `#/${view}`, "aria-current": view === current && "page" }, text().views[view]),
   );
   const logo = svg("svg", { viewBox: "0 0 16 16", "aria-hidden": "true" }, svg("circle", { cx: 8, cy: 8, r: 5.5 }));
+  const name = live.overview?.status.cluster_name;
   return h(
     "header",
     {},
-    h("span.brand", {}, logo, "Moim"),
+    h("span.brand", {}, logo, "Moim", name && h("small", { id: "cluster-name", title: name }, name)),
     h("nav", { "aria-label": text().frame.navigation }, links),
     h("div.tools", {}, h("span", { id: "verdict", role: "status" }, verdict()), languageButton(), themeButton()),
   );
