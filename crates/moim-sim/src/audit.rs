@@ -66,7 +66,7 @@ impl Stage {
     fn read_collections(&mut self) -> Option<()> {
         let used = by_key(&self.world.history).into_keys();
         let keys: Vec<Key> = used.filter(|key| key.usage.layout().is_some()).cloned().collect();
-        let r = Some(Level::Count(self.world.plan.shape.n));
+        let r = Some(self.world.plan.all_copies());
         for (key, node) in keys.into_iter().zip(self.world.members().into_iter().cycle()) {
             self.must_succeed(&Intention {
                 r,
@@ -161,11 +161,10 @@ impl Stage {
 
     /// Reads every key at all copies through every node.
     pub(crate) fn read_everything(&mut self) -> Option<()> {
-        let n = self.world.plan.shape.n;
         for key in self.keys.clone() {
             for node in self.world.members() {
                 let mut intention = Intention::new(key.clone(), node, Call::Read);
-                intention.r = Some(Level::Count(n));
+                intention.r = Some(self.world.plan.all_copies());
                 self.must_succeed(&intention)?;
             }
         }
@@ -179,7 +178,8 @@ impl Stage {
         for key in self.keys.clone() {
             let rest = self.world.copies_least(&key) - 1;
             let r = (rest < self.world.plan.shape.r).then_some(Level::Count(rest));
-            for node in self.world.members().into_iter().filter(|&node| node != wrong) {
+            let wrong = self.world.shards_of(wrong);
+            for node in self.world.members().into_iter().filter(|node| !wrong.contains(node)) {
                 self.must_succeed(&Intention {
                     r,
                     ..Intention::new(key.clone(), node, Call::Read)
@@ -292,7 +292,7 @@ impl Stage {
             let value = Value(1_000_000 + node as u64);
             let put = Call::Put { value, expires_ms: 0, covers: None };
             let mut intention = Intention::new(probe.key.clone(), node, put);
-            intention.w = Some(Level::Count(self.world.plan.shape.n));
+            intention.w = Some(self.world.plan.all_copies());
             self.must_succeed(&intention)?;
             let reader = (node + 1) % self.world.plan.nodes;
             self.must_succeed(&Intention::new(probe.key, reader, Call::Read))?;
@@ -322,7 +322,7 @@ impl Stage {
         for (at, key) in self.keys.clone().into_iter().enumerate() {
             let node = at % self.world.plan.nodes;
             let mut intention = Intention::new(key.clone(), node, Call::Read);
-            intention.r = Some(Level::Count(self.world.plan.shape.n));
+            intention.r = Some(self.world.plan.all_copies());
             let read = self.must_succeed(&intention)?;
             let is_live = matches!(read.answer, Answer::Read { seen, .. } if !seen.is_empty());
             self.check_listing(node, &key, is_live)?;

@@ -69,7 +69,7 @@ impl Groups {
         let is_calm = plan.profile == Profile::Calm;
         plan.groups = Some(Self {
             has_one_slot: random.chance(ONE_SLOT),
-            owners: if plan.shape.n >= 5 || (plan.nodes >= 5 && random.chance(300)) {
+            owners: if plan.shape.n >= 5 || (plan.servers() >= 5 && random.chance(300)) {
                 5
             } else {
                 3

@@ -9,6 +9,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`profile`], [`plan`], [`nemesis`] | the kinds of runs, the parameters of one run, and its faults |
+//! | [`layout`] | the servers and shards of a run |
 //! | [`groups`] | the parameters of a run on a consistent namespace |
 //! | `world` | machines, network, clients and faults, driven by one event queue |
 //! | `workload` | the requests that clients send |
@@ -41,6 +42,7 @@ pub mod gossip;
 pub mod groups;
 pub mod history;
 pub mod large;
+pub mod layout;
 pub mod nemesis;
 pub mod plan;
 pub mod profile;

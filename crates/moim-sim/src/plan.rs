@@ -7,11 +7,13 @@ use std::str::FromStr;
 use moim_core::object::paged::Shape as PageShape;
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::options::Options;
 
 use crate::groups::{self, Groups};
 use crate::history::{CENTRES, Needed};
+use crate::layout::{self, Layout};
 use crate::nemesis::{Fault, Nemesis};
 use crate::profile::{Profile, Shape};
 use crate::random::Random;
@@ -68,8 +70,19 @@ const COPIES_CHANGE: u32 = 400;
 const REMOVALS: u32 = 500;
 
 /// The weights of the feature levels of runs.
-const LEVELS: [(u32, LevelPlan); 3] =
-    [(75, LevelPlan::Five), (20, LevelPlan::Upgrade), (5, LevelPlan::Three)];
+const LEVELS: [(u32, LevelPlan); 5] = [
+    (70, LevelPlan::Five),
+    (8, LevelPlan::Four),
+    (14, LevelPlan::Upgrade),
+    (4, LevelPlan::UpgradeFromThree),
+    (4, LevelPlan::Three),
+];
+
+/// The runs per thousand that store large collections as rows. A default server uses pages.
+const ROWS: u32 = 100;
+
+/// The copies of a default namespace.
+const DEFAULT_COPIES: u8 = 3;
 
 /// The names of the data centres. Nodes are assigned to them alternately.
 const CENTRE_NAMES: [&str; CENTRES] = ["dc0", "dc1"];
@@ -130,6 +143,19 @@ pub enum Workload {
 }
 
 impl Workload {
+    /// Every workload.
+    pub const ALL: [Self; 9] = [
+        Self::Usual,
+        Self::Rivals,
+        Self::Steps,
+        Self::Collections,
+        Self::Consistent,
+        Self::Fenced,
+        Self::Cache,
+        Self::Across,
+        Self::Leases,
+    ];
+
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
         match self {
@@ -156,19 +182,7 @@ impl FromStr for Workload {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        let found = [
-            Self::Usual,
-            Self::Rivals,
-            Self::Steps,
-            Self::Collections,
-            Self::Consistent,
-            Self::Fenced,
-            Self::Cache,
-            Self::Across,
-            Self::Leases,
-        ]
-        .into_iter()
-        .find(|of| of.name() == name);
+        let found = Self::ALL.into_iter().find(|of| of.name() == name);
         found.ok_or_else(|| {
             format!(
                 "unknown workload '{name}': use usual, rivals, steps, collections, consistent, fenced, across, cache or leases"
@@ -182,19 +196,40 @@ impl FromStr for Workload {
 pub enum LevelPlan {
     /// The cluster stays at level 3, because its upgrade is not finished.
     Three,
+    /// The cluster stays at level 4, because its upgrade from version 0.5.0 is not finished.
+    Four,
     /// The cluster is founded at level 5.
     Five,
-    /// The cluster is founded at level 3. It is raised to 5 during the faults, or when a fixed scenario asks for that.
+    /// The cluster is founded at level 4. It is raised to 5 during the faults, or when a fixed
+    /// scenario asks for that.
     Upgrade,
+    /// The same from level 3.
+    UpgradeFromThree,
 }
 
 impl LevelPlan {
+    /// The level at which the cluster is founded.
+    pub fn founded(self) -> FeatureLevel {
+        match self {
+            Self::Three | Self::UpgradeFromThree => FeatureLevel::BASE,
+            Self::Four | Self::Upgrade => FeatureLevel::OWNER_SETS,
+            Self::Five => FeatureLevel::FIVE,
+        }
+    }
+
+    /// Whether the level is raised during the run.
+    pub fn is_upgrade(self) -> bool {
+        matches!(self, Self::Upgrade | Self::UpgradeFromThree)
+    }
+
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Three => "3",
+            Self::Four => "4",
             Self::Five => "5",
             Self::Upgrade => "upgrade",
+            Self::UpgradeFromThree => "upgrade-from-3",
         }
     }
 }
@@ -204,7 +239,9 @@ impl FromStr for LevelPlan {
 
     fn from_str(name: &str) -> Result<Self, String> {
         let found = LEVELS.into_iter().map(|(_, level)| level).find(|it| it.name() == name);
-        found.ok_or_else(|| format!("unknown level '{name}': use 3, 5 or upgrade"))
+        found.ok_or_else(|| {
+            format!("unknown level '{name}': use 3, 4, 5, upgrade or upgrade-from-3")
+        })
     }
 }
 
@@ -225,6 +262,12 @@ pub struct Settings {
     pub recovery: Option<bool>,
     /// The feature level. If `None`, a random run draws it from the seed, and a fixed scenario has level 5.
     pub level: Option<LevelPlan>,
+    /// The servers and shards. If `None`, a random run draws them from the seed, and a fixed
+    /// scenario has [`Layout::UNSHARDED`].
+    pub layout: Option<Layout>,
+    /// Whether large collections are stored as rows. If `None`, a random run draws that from the
+    /// seed, and a fixed scenario uses pages.
+    pub keeps_rows: Option<bool>,
     /// Whether collections of a few elements are stored in tiny pages.
     pub pages: bool,
     /// Whether the `lww` namespaces have read leases, whatever the workload.
@@ -244,14 +287,30 @@ impl Settings {
         self.recovery.unwrap_or(is_drawn).then_some(random)
     }
 
-    /// Returns the feature level of a random run.
-    pub(crate) fn draw_level(&self) -> LevelPlan {
-        self.level.unwrap_or_else(|| Random::new(self.seed).fork("feature level").weighted(&LEVELS))
+    /// Draws the settings that a random run leaves open, and for which a scenario has defaults.
+    pub(crate) fn with_all_drawn(self) -> Self {
+        let random = Random::new(self.seed);
+        Self {
+            level: self.level.or_else(|| Some(random.fork("feature level").weighted(&LEVELS))),
+            layout: self.layout.or_else(|| Some(Layout::draw(&mut random.fork("layout")))),
+            keeps_rows: self.keeps_rows.or_else(|| Some(random.fork("rows").chance(ROWS))),
+            ..self
+        }
+    }
+
+    fn layout(&self) -> Layout {
+        self.layout.unwrap_or(Layout::UNSHARDED)
+    }
+
+    /// Returns the named profile, or else a drawn one that fits the layout.
+    fn profile_or(&self, drawn: Profile) -> Profile {
+        self.profile.unwrap_or_else(|| self.layout().fit_profile(drawn, self.seed))
     }
 
     /// The options of `moim-sim` that make this run.
     pub fn options(&self) -> String {
         let ring = |changes| if changes { "--ring changes" } else { "--ring fixed" }.to_owned();
+        let form = |rows| format!("--collections {}", if rows { "rows" } else { "pages" });
         let flag = |is_set: bool, name: &str| is_set.then(|| name.to_owned());
         let options = [
             Some(format!("--seed {} --operations {}", self.seed, self.operations)),
@@ -260,6 +319,8 @@ impl Settings {
             self.ring_changes.map(ring),
             flag(self.recovery == Some(true), "--recovery"),
             self.level.map(|level| format!("--level {}", level.name())),
+            self.layout.map(|layout| format!("--layout {layout}")),
+            self.keeps_rows.map(form),
             flag(self.pages, "--paged"),
             flag(self.leases, "--leases"),
             self.mutation.map(|mutation| format!("--mutation {}", mutation_name(mutation))),
@@ -277,6 +338,8 @@ impl Settings {
             ring_changes: None,
             recovery: None,
             level: None,
+            layout: None,
+            keeps_rows: None,
             pages: false,
             leases: false,
             mutation: None,
@@ -297,9 +360,9 @@ pub struct Plan {
     pub nemesis: Nemesis,
     /// Nodes that found the cluster.
     pub nodes: usize,
-    /// The founders that share each machine id. Only scenarios have more than one.
+    /// The nodes of each server.
     pub shards: usize,
-    /// Machines whose nodes join later, and leave again.
+    /// Nodes that join later, and leave again.
     pub spares: usize,
     /// Whether the run ends with a lost majority and a forced recovery.
     pub ends_in_recovery: bool,
@@ -345,6 +408,8 @@ pub struct Plan {
     pub clock_pairs_max: usize,
     /// Whether a real storage engine mirrors each disk. It must recover the same data after every crash.
     pub logged: bool,
+    /// Whether a large collection below the size for pages is stored as rows.
+    pub keeps_rows: bool,
     /// The sizes of pages, if they are so small that the clients reach them.
     pub pages: Option<PageShape>,
     /// A removal of this many elements from a paged collection runs as a background job.
@@ -412,9 +477,33 @@ fn draw_shape(profile: Profile, workload: Workload, rivals: &mut Random, random:
     }
 }
 
+/// Chooses the faults of a run, and the number of servers that join during it.
+fn draw_faults(
+    settings: &Settings,
+    profile: Profile,
+    shape: &Shape,
+    changes: &mut Random,
+    random: &Random,
+) -> (Nemesis, usize) {
+    let mut nemesis = Nemesis::draw(profile, shape, &mut random.fork("nemesis"));
+    if profile == Profile::OneCopy && random.fork("lost copies").chance(LOST_COPIES) {
+        nemesis.faults.push((2, Fault::LostDisk));
+    }
+    if shape.nodes == [1] {
+        layout::spare_the_only_copy(&mut nemesis);
+    }
+    let drawn = changes.chance(RING_CHANGES);
+    if !settings.ring_changes.unwrap_or_else(|| drawn || needs_changes(profile)) {
+        return (nemesis, 0);
+    }
+    add_changes(&mut nemesis, profile, shape, random);
+    (nemesis, usize::from(*changes.pick(&[1_u8, 2, 3])))
+}
+
 /// Chooses the number of copies in each data centre. Returns zeros if copies are not counted by data centre.
-fn draw_centres(shape: &Shape, random: &Random) -> [u8; CENTRES] {
+fn draw_centres(shape: &Shape, shards: usize, random: &Random) -> [u8; CENTRES] {
     match shape.n {
+        _ if shards > 1 => [0; CENTRES],
         6 => [3, 3],
         3 if random.fork("data centres").chance(RUNS_BY_CENTRE) => [2, 1],
         _ => [0; CENTRES],
@@ -484,7 +573,7 @@ impl Plan {
             () if !is_fenced && of_groups.chance(DAMAGED_GROUPS) => Profile::DamagedDisks,
             () => drawn,
         };
-        let profile = settings.profile.unwrap_or(drawn);
+        let profile = settings.profile_or(drawn);
         let has_changes = of_groups.chance(groups::RING_CHANGES) || needs_changes(profile);
         let ring_changes = settings.ring_changes.or(Some(has_changes && !is_one_fault));
         let settings = Settings { profile: Some(profile), ring_changes, ..*settings };
@@ -501,7 +590,7 @@ impl Plan {
     fn draw_cache(settings: &Settings, random: &mut Random) -> Self {
         let of_cache = &mut random.fork("cache");
         let drawn = Some(Groups::draw_profile(of_cache)).filter(|&it| it != Profile::HourOff);
-        let profile = settings.profile.or(drawn).unwrap_or(Profile::Lossy);
+        let profile = settings.profile_or(drawn.unwrap_or(Profile::Lossy));
         let pages = settings.pages || of_cache.chance(PAGED_CACHES);
         let mut plan =
             Self::draw_cluster(&Settings { profile: Some(profile), pages, ..*settings }, random);
@@ -539,7 +628,7 @@ impl Plan {
         let of_leases = &mut random.fork("leases");
         let drawn = *of_leases.pick(&LEASE_PROFILES);
         let settings = Settings {
-            profile: settings.profile.or(Some(drawn)),
+            profile: Some(settings.profile_or(drawn)),
             ring_changes: settings.ring_changes.or_else(|| Some(of_leases.chance(400))),
             leases: true,
             ..*settings
@@ -565,40 +654,39 @@ impl Plan {
 
     fn draw_cluster(settings: &Settings, random: &mut Random) -> Self {
         // Always draw a profile, so that naming the seed's own profile does not change its run.
-        let drawn = Profile::draw(random);
-        let profile = settings.profile.unwrap_or(drawn);
+        let profile = settings.profile_or(Profile::draw(random));
         let rivals = &mut random.fork("rivals");
         let workload = draw_workload(profile, settings.workload, rivals, random);
-        let shape = draw_shape(profile, workload, rivals, random);
+        let mut shape = draw_shape(profile, workload, rivals, random);
+        if let Some(servers) = settings.layout().few_servers(profile) {
+            shape = layout::shape_on(servers, shape);
+        }
         let requests_per_text = usize::from(*rivals.pick(&[12_u8, 25, 60]));
         let texts_max = *rivals.pick(&[4, 12, usize::MAX]);
         let texts = settings.operations.div_ceil(requests_per_text).clamp(1, texts_max);
         let lull = draw_lull(workload, settings.operations, rivals);
-        let mut nemesis = Nemesis::draw(profile, &shape, &mut random.fork("nemesis"));
-        if profile == Profile::OneCopy && random.fork("lost copies").chance(LOST_COPIES) {
-            nemesis.faults.push((2, Fault::LostDisk));
-        }
         let changes = &mut random.fork("ring changes");
-        let drawn = changes.chance(RING_CHANGES);
-        let has_changes = settings.ring_changes.unwrap_or_else(|| drawn || needs_changes(profile));
-        let spares = if has_changes { usize::from(*changes.pick(&[1_u8, 2, 3])) } else { 0 };
-        if has_changes {
-            add_changes(&mut nemesis, profile, &shape, random);
-        }
+        let (nemesis, spares) = draw_faults(settings, profile, &shape, changes, random);
         let (think_least_ms, think_most_ms) = nemesis.pace.think_ms;
         let spaces = profile.draw_spaces(&mut random.fork("spaces"));
-        let nodes = *random.pick(shape.nodes);
-        let idle_copies = u8::try_from(nodes).ok().filter(|&copies| copies > shape.n);
+        let servers = *random.pick(shape.nodes);
+        let shards = settings.layout().shards_on(servers, profile);
+        let spares = layout::spare_servers(spares, servers * shards, shards);
+        let idle_copies = u8::try_from(servers).ok().filter(|&copies| copies > shape.n);
         let clock = |random: &mut Random| {
             (random.around_zero(shape.clock_reach_ms), random.around_zero(200))
         };
         Self {
             profile,
-            nodes,
-            spares,
-            ends_in_recovery: settings.draw_recovery().is_some(),
-            shards: 1,
-            level: settings.level.unwrap_or(LevelPlan::Five),
+            nodes: servers * shards,
+            spares: spares * shards,
+            ends_in_recovery: servers > 1 && settings.draw_recovery().is_some(),
+            shards,
+            // A lone founder meets no peer that could report an older protocol.
+            level: match settings.level {
+                Some(level) if servers * shards > 1 => level,
+                _ => LevelPlan::Five,
+            },
             clients: usize::from(*random.pick(&[6_u8, 7, 9])),
             registers: usize::from(*random.pick(&[3_u8, 5, 8])),
             carts: usize::from(*random.pick(&[2_u8, 3, 5])),
@@ -613,8 +701,9 @@ impl Plan {
             think_us: random.between(think_least_ms * 1_000, think_most_ms * 1_000)
                 * spaces.len() as u64,
             clocks: {
-                let founders: Vec<_> = (0..nodes).map(|_| clock(random)).collect();
-                founders.into_iter().chain((0..spares).map(|_| clock(changes))).collect()
+                let founders: Vec<_> = (0..servers).map(|_| clock(random)).collect();
+                let all = founders.into_iter().chain((0..spares).map(|_| clock(changes)));
+                all.flat_map(|clock| std::iter::repeat_n(clock, shards)).collect()
             },
             latency_us: *random.pick(&LATENCIES_US),
             sync_us: *random.pick(&[(150, 2_000), (500, 10_000), (5_000, 100_000)]),
@@ -624,7 +713,8 @@ impl Plan {
             clock_pairs_max: *random.fork("clocks").pick(&[4, 8, 32, 32]),
             logged: random.fork("logged").chance(LOGGED),
             tight: profile != Profile::Calm && random.chance(150),
-            by_centre: draw_centres(&shape, random),
+            by_centre: draw_centres(&shape, shards, random),
+            keeps_rows: settings.keeps_rows == Some(true),
             pages: settings.pages.then(|| draw_pages(random)),
             background_removals_min: *random.fork("background removals").pick(&[1, 1, 2, 1_024]),
             leases: settings.leases,
@@ -634,8 +724,40 @@ impl Plan {
         }
     }
 
+    /// The number of servers that found the cluster.
+    pub fn servers(&self) -> usize {
+        self.nodes / self.shards
+    }
+
+    /// Whether there are too few founders for the three copies of a default namespace.
+    pub fn is_small(&self) -> bool {
+        self.servers() < usize::from(DEFAULT_COPIES)
+    }
+
+    /// Whether joins add copies. [`Self::shape`] has the numbers for the founders. They give the
+    /// same promises later, provided that all requests ask for a majority or for all copies.
+    pub fn gains_copies(&self) -> bool {
+        self.is_small() && self.spares > 0
+    }
+
+    /// The level that asks for every copy.
+    pub fn all_copies(&self) -> Level {
+        if self.is_small() { Level::All } else { Level::Count(self.shape.n) }
+    }
+
+    /// Returns the owners that a recorded level requires, if its key has so many `owners` by now.
+    pub fn needed_among(&self, recorded: Needed, owners: usize) -> Needed {
+        if self.gains_copies() {
+            return u8::try_from(owners / 2 + 1).unwrap_or(u8::MAX).into();
+        }
+        recorded
+    }
+
     /// How many copies there are of everything, and where.
     pub fn copies(&self) -> Copies {
+        if self.is_small() {
+            return DEFAULT_COPIES.into();
+        }
         if !self.counts_by_centre() {
             return self.shape.n.into();
         }
@@ -652,7 +774,7 @@ impl Plan {
     pub fn levels(&self) -> (Level, Level) {
         match self.profile {
             Profile::Centres => (Level::LocalQuorum, Level::LocalQuorum),
-            _ if self.nodes == self.shards => (Level::Quorum, Level::Quorum),
+            _ if self.is_small() => (Level::Quorum, Level::Quorum),
             _ => (Level::Count(self.shape.r), Level::Count(self.shape.w)),
         }
     }
@@ -682,10 +804,14 @@ impl Plan {
     }
 
     /// Whether all steps at the usual levels of a strict namespace are fenced, and no owner votes with an outdated disk.
+    /// A single server counts as fenced, because its steps must be as isolated.
     pub fn is_fenced_throughout(&self) -> bool {
         let unfences = [Fault::Copies, Fault::Namespace, Fault::OldDisk, Fault::DamagedDisks];
         let Shape { n, w, .. } = self.shape;
-        n > 1 && 2 * w > n && self.profile != Profile::Centres && !self.nemesis.has_any(&unfences)
+        (n > 1 || self.is_small())
+            && 2 * w > n
+            && self.profile != Profile::Centres
+            && !self.nemesis.has_any(&unfences)
     }
 
     /// Whether nodes keep their write retries, because the run has no crash and no lost disk.
@@ -735,8 +861,7 @@ impl Plan {
         if self.pages.is_some() {
             options.collection_writers_max = 1;
         }
-        // As in a server, a raised threshold keeps rows.
-        options.keeps_rows = options.pages.paged_bytes > PageShape::TINY.paged_bytes;
+        options.keeps_rows = self.keeps_rows;
         if let Some(groups) = self.groups {
             groups.limit(&mut options);
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use crate::check::{Conditions, Findings, Levels, Property, Violation, judge};
 use crate::history::Key;
 use crate::nemesis::Fault;
-use crate::plan::{LevelPlan, Settings, Workload};
+use crate::plan::{Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::workload::Client;
@@ -53,8 +53,10 @@ pub struct Report {
     pub settings: Settings,
     /// Its profile.
     pub profile: Profile,
-    /// Nodes, and requests made.
-    pub nodes: usize,
+    /// The servers that founded the cluster.
+    pub servers: usize,
+    /// The shards of each server.
+    pub shards: usize,
     /// Requests that clients made.
     pub operations: usize,
     /// Requests that were acknowledged.
@@ -163,7 +165,7 @@ pub fn mutation_name(mutation: moim_protocol::mutations::Mutation) -> &'static s
 
 /// Makes a run. A panic of the node's is a violation like any other.
 pub fn run(settings: Settings) -> Report {
-    let mut stage = Stage::new(&Settings { level: Some(settings.draw_level()), ..settings });
+    let mut stage = Stage::new(&settings.with_all_drawn());
     let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         match stage.world.plan.workload {
             Workload::Leases => stage.play_leases(&settings),
@@ -241,7 +243,7 @@ impl Stage {
         let mut of_expiry = Random::new(settings.seed).fork("expiry");
         let mut of_backups = Random::new(settings.seed).fork("backups");
         let mut of_pipelines = Random::new(settings.seed).fork("pipelines");
-        let played = match settings.draw_recovery() {
+        let played = match self.draw_recovery(settings) {
             _ if !self.findings.violations.is_empty() => return,
             Some(random) => self.world.play_disaster(random).map(drop),
             None if of_pubsub.chance(PUBSUB_RUNS) => self.world.play_pubsub(of_pubsub),
@@ -254,6 +256,11 @@ impl Stage {
             None => return,
         };
         self.note_end(played);
+    }
+
+    /// Returns the random numbers for the final forced recovery, if the plan has one.
+    fn draw_recovery(&self, settings: &Settings) -> Option<Random> {
+        if self.world.plan.ends_in_recovery { settings.draw_recovery() } else { None }
     }
 
     /// Plays a whole run of reads under leases.
@@ -271,10 +278,11 @@ impl Stage {
         if self.found().is_none() {
             return;
         }
+        let recovery = self.draw_recovery(settings);
         let mut act = GroupsAct::new(&mut self.world, Random::new(settings.seed).fork("requests"));
         let mut played = act.play();
         self.requests_in_groups = act.requests();
-        if let (Ok(()), Some(random)) = (&played, settings.draw_recovery()) {
+        if let (Ok(()), Some(random)) = (&played, recovery) {
             played = act.recover(random);
         }
         self.note_end(played);
@@ -318,7 +326,7 @@ impl Stage {
     /// Checks that a planned upgrade has ended, unless the run has lost a majority since.
     fn check_upgrade(&mut self) {
         let plan = &self.world.plan;
-        let is_due = plan.level == LevelPlan::Upgrade && !plan.ends_in_recovery;
+        let is_due = plan.level.is_upgrade() && !plan.ends_in_recovery;
         if is_due && self.findings.violations.is_empty() && !self.world.raise_level() {
             let what = format!("the feature level was not raised: {}", self.world.unready());
             self.note_end(Err((Property::NodesRun, what)));
@@ -473,7 +481,8 @@ impl Stage {
         Report {
             settings,
             profile: world.plan.profile,
-            nodes: world.plan.nodes,
+            servers: world.plan.servers(),
+            shards: world.plan.shards,
             operations: sent + history.len(),
             acknowledged: answered + history.len()
                 - history.iter().filter(|operation| operation.has_failed()).count(),

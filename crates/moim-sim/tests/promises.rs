@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use moim_sim::check::Property;
+use moim_sim::layout::Layout;
 use moim_sim::plan::{LevelPlan, Settings, Workload};
 use moim_sim::profile::{PROFILES, Profile};
 use moim_sim::run::{Report, run};
@@ -10,7 +11,8 @@ use moim_sim::run::{Report, run};
 fn short(seed: u64, profile: Profile) -> Settings {
     let (profile, workload) = (Some(profile), Some(Workload::Usual));
     let ring_changes = Some(false);
-    Settings { operations: 400, profile, workload, ring_changes, ..Settings::of_seed(seed) }
+    let layout = Some(Layout::UNSHARDED);
+    Settings { operations: 400, profile, workload, ring_changes, layout, ..Settings::of_seed(seed) }
 }
 
 #[test]
@@ -43,6 +45,7 @@ fn paged_queues_keep_their_wake_ups_and_ids() {
         let report = run(Settings {
             operations: 100,
             workload,
+            layout: Some(Layout::UNSHARDED),
             pages: true,
             leases,
             ..Settings::of_seed(seed)

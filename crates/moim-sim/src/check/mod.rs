@@ -23,6 +23,7 @@
 //! The guarantees depend on the levels of the requests involved ([`Levels`]). If the quorums of a
 //! read and a write do not overlap, nothing is promised about them. An exception to a property that
 //! was not promised is counted rather than reported, and the `levels` command shows those counts.
+//! `single_server` has the one excuse that depends on the number of servers.
 
 pub mod appends;
 pub mod bank;
@@ -42,6 +43,7 @@ pub mod queues;
 pub mod races;
 pub mod register;
 pub mod serial;
+pub(crate) mod single_server;
 pub mod text;
 pub mod visits;
 
@@ -295,7 +297,7 @@ impl Conditions {
             |of: &&Operation| of.end.is_some_and(|end| end.at_us - of.start.at_us < patience_us);
         let owners_alone = self.owners_stay && operations.iter().all(is_quick);
         let agreed = if sloppy { owners_alone } else { self.owners_stay || self.undisturbed };
-        agreed && r + w > n && 2 * w > n && r > 1
+        agreed && r + w > n && 2 * w > n && (r > 1 || n == 1)
     }
 }
 

@@ -183,8 +183,9 @@ impl Client {
                 plan.profile,
                 Profile::Calm | Profile::Restarts | Profile::Lossy | Profile::Contention
             );
-        let (n, own_levels) =
-            (plan.shape.n, if is_linearizable { 0 } else { plan.shape.own_levels });
+        let n = plan.shape.n;
+        let own_levels =
+            if is_linearizable || plan.gains_copies() { 0 } else { plan.shape.own_levels };
         let own_timeouts = if plan.profile == Profile::Calm { 0 } else { 50 };
         let is_local = plan.has_local_levels() && index % 2 == 0 && !is_linearizable;
         let local_levels = is_local.then(|| random.fork("local levels"));

@@ -50,7 +50,8 @@ impl World {
         let owners: Vec<usize> = owners.collect();
         let is_reached = |owner: &&usize| side.contains(owner);
         let reached: Vec<usize> = owners.iter().filter(is_reached).copied().collect();
-        let is_met = |needed: crate::history::Needed| {
+        let is_met = |recorded| {
+            let needed = self.plan.needed_among(recorded, owners.len());
             let of_centre =
                 |centre: usize| reached.iter().filter(move |&&owner| owner % CENTRES == centre);
             let mut centres = (0..CENTRES).zip(needed.by_centre);
@@ -58,7 +59,11 @@ impl World {
             // centre.
             let has_fallbacks = self.plan.by_centre == [0; CENTRES] && entry.key.sloppy;
             // Fallbacks count only if at least one owner is reachable.
-            let all = if has_fallbacks && !reached.is_empty() { side.len() } else { reached.len() };
+            let all = if has_fallbacks && !reached.is_empty() {
+                self.count_servers(&side)
+            } else {
+                reached.len()
+            };
             all.min(owners.len()) >= usize::from(needed.all)
                 && centres.all(|(centre, of)| of_centre(centre).count() >= usize::from(of))
         };

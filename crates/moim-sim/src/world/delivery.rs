@@ -129,7 +129,7 @@ impl World {
             Effect::Commit(id, batch) => {
                 self.note_dropped_keys(node, &batch);
                 self.check_written_bytes(node, &batch);
-                let paged = self.plan.pages.map(|_| batch.clone());
+                let paged = self.plan.large_collection_bytes.map(|_| batch.clone());
                 self.servers[node].disk.commit(id, batch);
                 self.check_pages(node, &paged.unwrap_or_default());
             }

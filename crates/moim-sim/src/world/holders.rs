@@ -27,7 +27,6 @@ impl World {
         if self.disk_lost_us.is_some_and(|lost_us| lost_us >= entry.start.at_us) {
             return;
         }
-        let needed = entry.w.all;
         let of_key = &entry.key;
         let earlier = self.history.iter().filter(|operation| operation.key == *of_key);
         let pairs_max = self.common.options.clock_pairs_max;
@@ -83,8 +82,12 @@ impl World {
         let next = latest.next.as_ref().filter(|_| is_known);
         let next = next.map(|ring| (ring, next_n));
         let rings = [Some((&latest.ring, &policy.n)), next].into_iter().flatten();
-        let held = rings.map(held_among).min().unwrap_or(0);
-        if held < needed {
+        let count = |(ring, n): (&Ring, &Copies)| {
+            let needed = self.plan.needed_among(entry.w, ring.holders_of(partition, n).count());
+            (held_among((ring, n)), needed.all)
+        };
+        let too_few = rings.map(count).find(|(held, needed)| held < needed);
+        if let Some((held, needed)) = too_few {
             self.unheld.push((operation, held, needed));
         }
     }

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `queue` | the event queue |
 //! | `server` | a machine and its node |
+//! | `shards` | the nodes that share a machine, and the faults that strike them together |
 //! | `disk`, `clock`, `network` | the simulated hardware and its failures |
 //! | `kinds` | the kinds of messages that a link can lose selectively |
 //! | `logged` | running the real storage engine alongside a disk |
@@ -17,7 +18,7 @@
 //! | `commands` | translating requests into programs of Redis commands |
 //! | `routers` | connections that take Redis commands and return Redis replies |
 //! | `faults` | injecting and healing faults |
-//! | `upgrade` | founding a cluster at feature level 3, and raising the level |
+//! | `upgrade` | founding a cluster at feature level 3 or 4, and raising the level |
 //! | `disaster` | losing a majority and forcing a recovery |
 //! | `message_order` | the order of the messages that concurrent scripts publish |
 //! | `pubsub` | subscribing and publishing during faults |
@@ -76,6 +77,7 @@ mod rows;
 #[cfg(test)]
 mod scenarios;
 mod server;
+mod shards;
 mod trees;
 mod upgrade;
 mod watch;
@@ -360,6 +362,7 @@ impl World {
     fn begin(&mut self) {
         self.trace.line(0, format_args!("{:?}", self.plan));
         for node in 0..self.servers.len() {
+            self.share_machine(node);
             let at_us = self.chance.faults.between(0, self.plan.starts_us);
             self.queue.plan(at_us, Event::Sequel(Sequel::Start(node)));
             self.first_start_us.push(at_us);

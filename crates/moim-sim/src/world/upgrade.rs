@@ -1,6 +1,7 @@
-//! Founds a cluster at feature level 3, and raises it to the latest level as `moim upgrade finish` does.
+//! Founds a cluster at feature level 3 or 4, and raises it to the latest level as `moim upgrade finish` does.
 //!
-//! Every node runs the same code. The founders only report the peer protocol of version 0.4.0 in their first hellos.
+//! Every node runs the same code. The founders only report the peer protocol of version 0.4.0
+//! or 0.5.0 in their first hellos.
 
 use moim_node::Node;
 use moim_protocol::Input;
@@ -32,7 +33,7 @@ pub(super) enum Upgrade {
 
 impl Upgrade {
     pub(super) fn of(level: LevelPlan) -> Self {
-        if level == LevelPlan::Upgrade { Self::Founding } else { Self::NotPlanned }
+        if level.is_upgrade() { Self::Founding } else { Self::NotPlanned }
     }
 }
 
@@ -45,7 +46,7 @@ impl World {
             server.part == Part::Founder && server.starts == 1 && hello.cluster.is_none();
         let is_old = is_founding && self.plan.level != LevelPlan::Five;
         Some(if is_old {
-            Hello { protocol: FeatureLevel::BASE.protocol(), ..hello }
+            Hello { protocol: self.plan.level.founded().protocol(), ..hello }
         } else {
             hello
         })
@@ -113,7 +114,7 @@ impl World {
 
     /// Raises the level now. Returns whether all running members adopt it in time.
     pub(crate) fn raise_level(&mut self) -> bool {
-        assert_eq!(self.plan.level, LevelPlan::Upgrade, "the run has no upgrade");
+        assert!(self.plan.level.is_upgrade(), "the run has no upgrade");
         self.queue.plan(self.now_us, Event::Upgrade);
         self.upgrade = Upgrade::DueAfter(0);
         let is_member = |node: &&Node| node.record().is_some() && !node.has_left();
@@ -138,7 +139,9 @@ mod tests {
         for (level, founded) in [
             (None, FeatureLevel::LATEST),
             (Some(LevelPlan::Three), FeatureLevel::BASE),
-            (Some(LevelPlan::Upgrade), FeatureLevel::BASE),
+            (Some(LevelPlan::Four), FeatureLevel::OWNER_SETS),
+            (Some(LevelPlan::Upgrade), FeatureLevel::OWNER_SETS),
+            (Some(LevelPlan::UpgradeFromThree), FeatureLevel::BASE),
         ] {
             let (profile, ring_changes) = (Some(Profile::Calm), Some(false));
             let mut world =
@@ -146,7 +149,7 @@ mod tests {
             assert!(world.run_until(20_000_000, World::is_ready));
             world.run_until(3_000_000, |_| false);
             assert!(world.nodes().all(|node| node.feature_level() == founded), "{level:?}");
-            if level == Some(LevelPlan::Upgrade) {
+            if level.is_some_and(LevelPlan::is_upgrade) {
                 assert!(world.raise_level() && world.nodes().all(is_raised));
             }
         }

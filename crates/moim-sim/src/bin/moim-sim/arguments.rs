@@ -3,6 +3,7 @@
 
 use moim_core::ring::MEMBERS_MAX;
 use moim_protocol::mutations::Mutation;
+use moim_sim::layout::Layout;
 use moim_sim::plan::{LevelPlan, Settings, Workload};
 use moim_sim::profile::Profile;
 use moim_sim::run::mutation_name;
@@ -42,8 +43,11 @@ Options:
                     the others for every eighth or sixteenth seed].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
-  --level LEVEL     The feature level: 3, 5, or upgrade (raised from 3 to 5 during the faults)
-                    [default: chosen by the seed; 4 in three runs of four, upgrade in one of five].
+  --level LEVEL     The feature level: 3, 4, 5, upgrade (raised from 4 to 5 during the faults) or
+                    upgrade-from-3 [default: chosen by the seed; 5 in seven runs of ten].
+  --layout SxS      The servers and the shards of each, such as 1x4, 2x1 or Nx2. N is the profile's
+                    number, which is three or more [default: chosen by the seed].
+  --collections HOW Store large collections as rows or pages [default: rows in one run of ten].
   --paged           Store collections of a few elements in tiny pages [default: in a sweep, every third seed of
                     the workloads that have collections].
   --leases          Turn read leases on [default: in a sweep, every seventh seed].
@@ -94,6 +98,8 @@ pub(crate) struct Arguments {
     pub(crate) ring_changes: Option<bool>,
     pub(crate) recovery: Option<bool>,
     pub(crate) level: Option<LevelPlan>,
+    pub(crate) layout: Option<Layout>,
+    pub(crate) keeps_rows: Option<bool>,
     pub(crate) pages: bool,
     pub(crate) leases: bool,
     pub(crate) mutation: Option<Mutation>,
@@ -119,6 +125,8 @@ impl Arguments {
             ring_changes: None,
             recovery: None,
             level: None,
+            layout: None,
+            keeps_rows: None,
             pages: false,
             leases: false,
             mutation: None,
@@ -162,6 +170,8 @@ impl Arguments {
             "--workload" => self.workload = Some(value()?.parse()?),
             "--recovery" => self.recovery = Some(true),
             "--level" => self.level = Some(value()?.parse()?),
+            "--layout" => self.layout = Some(value()?.parse()?),
+            "--collections" => self.keeps_rows = Some(keeps_rows(&value()?)?),
             "--paged" => self.pages = true,
             "--leases" => self.leases = true,
             "--ring" => self.ring_changes = Some(ring(&value()?)?),
@@ -188,6 +198,8 @@ impl Arguments {
             ring_changes,
             recovery,
             level: self.level,
+            layout: self.layout,
+            keeps_rows: self.keeps_rows,
             pages: self.pages,
             leases: self.leases,
             mutation,
@@ -241,6 +253,14 @@ fn ring(kind: &str) -> Result<bool, String> {
     }
 }
 
+fn keeps_rows(form: &str) -> Result<bool, String> {
+    match form {
+        "rows" => Ok(true),
+        "pages" => Ok(false),
+        _ => Err(format!("--collections takes rows or pages, not '{form}'")),
+    }
+}
+
 pub(crate) fn mutation(name: &str) -> Result<Mutation, String> {
     Mutation::all().find(|&mutation| mutation_name(mutation) == name).ok_or_else(|| {
         let names = Mutation::all().map(mutation_name).collect::<Vec<_>>().join(", ");
@@ -266,7 +286,8 @@ mod tests {
         assert_eq!(one.mutation, Some(Mutation::ReuseEpoch));
         let sweep = parse("sweep --from 7 --seeds 9").unwrap();
         assert_eq!((sweep.command, sweep.from, sweep.seeds), (Command::Sweep, 7, Some(9)));
-        let upgrade = parse("--seed 1 --level upgrade").unwrap().settings(1);
+        let upgrade = parse("--seed 1 --level upgrade --layout 2x3 --collections rows");
+        let upgrade = upgrade.unwrap().settings(1);
         assert_eq!(upgrade.level, Some(LevelPlan::Upgrade));
         assert_eq!(parse(&upgrade.options()).unwrap().settings(1), upgrade);
         assert_eq!(parse("--help").unwrap().command, Command::Help);
@@ -281,6 +302,8 @@ mod tests {
             ("--seed 1 --profile wet", "unknown profile"),
             ("sweep --mutation none", "unknown mutation"),
             ("sweep --level 2", "unknown level"),
+            ("sweep --layout 1x5", "unknown layout"),
+            ("sweep --collections both", "takes rows or pages"),
             ("sweep --fast", "unknown command or option"),
             ("gossip --nodes 3,x", "takes a number"),
             ("gossip --nodes 3,1", "takes sizes"),

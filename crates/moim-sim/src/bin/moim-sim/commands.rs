@@ -50,10 +50,11 @@ pub(crate) fn one(arguments: &Arguments) -> bool {
 
 pub(crate) fn tell(report: &Report) {
     say!(
-        "seed {}: {}, {} nodes, {} requests, {} succeeded, {} s simulated, {} violations",
+        "seed {}: {}, {}x{} nodes, {} requests, {} succeeded, {} s simulated, {} violations",
         report.settings.seed,
         report.profile,
-        report.nodes,
+        report.servers,
+        report.shards,
         report.operations,
         report.acknowledged,
         report.simulated_us / 1_000_000,

@@ -124,6 +124,8 @@ impl Sums {
         } else {
             self.failed.insert(seed);
         }
+        let servers = if report.servers < 3 { report.servers.to_string() } else { "N".to_owned() };
+        *self.faults.entry(format!("runs on {servers}x{} nodes", report.shards)).or_default() += 1;
         self.requests += report.operations as u64;
         self.acknowledged += report.acknowledged as u64;
         self.simulated_us += report.simulated_us;

@@ -127,7 +127,8 @@ impl Disaster<'_> {
     /// Takes away at least half of the voters, also if a joiner becomes one. A founder survives, or
     /// founders with empty disks would found a new cluster.
     fn strike(&mut self, members: &[usize]) {
-        let joins = members.len() > 2 && self.random.chance(300) && self.has_spare();
+        let shards = self.world.plan.shards;
+        let joins = members.len() >= 3 * shards && self.random.chance(300) && self.has_spare();
         if joins {
             self.world.join();
         } else if self.random.chance(300) {
@@ -135,12 +136,14 @@ impl Disaster<'_> {
         }
         let delay_us = self.random.between(0, 3 * SECOND_US);
         self.wait(delay_us);
-        let spared = self.random.index(self.world.plan.nodes);
-        let mut others: Vec<_> = members.iter().copied().filter(|&it| it != spared).collect();
-        let least = (members.len() + usize::from(joins)).div_ceil(2);
+        let spared = self.world.shards_of(self.random.index(self.world.plan.nodes));
+        let mut others: Vec<_> =
+            members.iter().copied().filter(|it| !spared.contains(it)).collect();
+        let least = (members.len() + usize::from(joins) * shards).div_ceil(2);
         let count = least + self.random.index(others.len() - least + 1) / 2;
         while self.struck.len() < count {
-            self.struck.insert(others.swap_remove(self.random.index(others.len())));
+            let server = self.world.shards_of(others.swap_remove(self.random.index(others.len())));
+            self.struck.extend(server.filter(|shard| members.contains(shard)));
         }
         if self.kind == Kind::DisksDamaged && self.random.chance(500) {
             self.struck.extend(members);

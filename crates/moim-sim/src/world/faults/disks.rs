@@ -6,7 +6,6 @@ use moim_node::Node;
 use moim_protocol::Input;
 
 use super::Sequel;
-use crate::plan::LevelPlan;
 use crate::world::World;
 use crate::world::disk::Disk;
 use crate::world::server::{Doom, Server};
@@ -201,7 +200,7 @@ impl World {
         let mut failed = self.failed_copies.clone();
         failed.retain(|&failed| !is_back(failed));
         failed.insert(node);
-        let is_borne = failed.len() <= self.disks_lost_max();
+        let is_borne = self.count_servers(&failed) <= self.disks_lost_max();
         if !is_borne {
             failed.remove(&node);
         }
@@ -217,8 +216,9 @@ impl World {
         let tolerated = if self.plan.groups.is_some() { tolerated.min(1) } else { tolerated };
         let needs_votes = self.plan.spares > 0
             || self.plan.ends_in_recovery
-            || self.plan.level == LevelPlan::Upgrade;
-        if needs_votes { tolerated.min((self.plan.nodes - 1) / 2) } else { tolerated }
+            || self.plan.groups.is_some()
+            || self.plan.level.is_upgrade();
+        if needs_votes { tolerated.min((self.plan.servers() - 1) / 2) } else { tolerated }
     }
 
     /// Copies a disk now and then, to have an old copy of it.

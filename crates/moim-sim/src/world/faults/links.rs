@@ -25,7 +25,10 @@ impl World {
     pub(super) fn bridge(&mut self, node: usize, lasts_us: u64) {
         self.count_fault("bridges");
         let sides = self.draw_sides();
-        let apart = |&(from, to): &Link| from != node && to != node && sides[from] != sides[to];
+        let bridge = self.shards_of(node);
+        let apart = |(from, to): &Link| {
+            !bridge.contains(from) && !bridge.contains(to) && sides[*from] != sides[*to]
+        };
         let links: Vec<Link> = self.all_links().into_iter().filter(apart).collect();
         self.cut(links, lasts_us);
     }
@@ -55,7 +58,8 @@ impl World {
     }
 
     fn draw_sides(&mut self) -> Vec<bool> {
-        self.servers.iter().map(|_| self.chance.faults.chance(400)).collect()
+        let sides: Vec<_> = self.servers.iter().map(|_| self.chance.faults.chance(400)).collect();
+        (0..sides.len()).map(|node| sides[self.shards_of(node).start]).collect()
     }
 
     /// Cuts one direction of one link, or all incoming or all outgoing links of a node.
@@ -83,7 +87,7 @@ impl World {
         let manner = *self.chance.faults.pick(&[Cut::Hold, Cut::Lose]);
         let breaks = self.chance.faults.chance(600);
         let mut cut = Vec::new();
-        for link in links {
+        for link in self.between_servers(links) {
             if !self.network.cut(link, manner) {
                 continue;
             }

@@ -7,6 +7,9 @@ use crate::profile::Profile;
 use crate::world::World;
 use crate::world::server::{Doom, LongTurn};
 
+/// The pauses per thousand that stop one shard instead of its whole server.
+const ONE_SHARD_PAUSES: u32 = 300;
+
 impl World {
     pub(in crate::world) fn start(&mut self, node: usize) {
         if !self.servers[node].is_startable() || self.broken.is_some() {
@@ -33,18 +36,26 @@ impl World {
     }
 
     pub(super) fn crash(&mut self, node: usize, lasts_us: u64) {
-        if self.servers[node].is_up() {
-            let vanish = self.chance.faults.chance(500);
-            self.crash_now(node, vanish);
-            self.plan_sequel(lasts_us, Sequel::Start(node));
+        let shards = self.running_shards(node);
+        let vanish = !shards.is_empty() && self.chance.faults.chance(500);
+        for shard in shards {
+            self.crash_now(shard, vanish);
+            self.plan_sequel(lasts_us, Sequel::Start(shard));
         }
+    }
+
+    /// Returns the running shards of a node's server.
+    fn running_shards(&self, node: usize) -> Vec<usize> {
+        self.shards_of(node).filter(|&shard| self.servers[shard].is_up()).collect()
     }
 
     /// Makes two nodes unavailable at once. Each one crashes, pauses or is cut off.
     pub(super) fn take_two_away(&mut self, node: usize, lasts_us: u64) {
         self.count_fault("two nodes away");
         let nodes = self.servers.len();
-        let other = (node + 1 + self.chance.faults.index(nodes - 1)) % nodes;
+        let distance = self.plan.shards
+            + self.chance.faults.index(nodes.saturating_sub(2 * self.plan.shards) + 1);
+        let other = (node + distance) % nodes;
         for away in [node, other] {
             match self.chance.faults.index(3) {
                 0 => self.crash(away, lasts_us),
@@ -124,10 +135,14 @@ impl World {
     }
 
     pub(super) fn pause(&mut self, node: usize, lasts_us: u64) {
-        if self.servers[node].is_up() {
+        let mut shards = self.running_shards(node);
+        if shards.len() > 1 && self.chance.faults.chance(ONE_SHARD_PAUSES) {
+            shards.retain(|&shard| shard == node);
+        }
+        for shard in shards {
             self.count_fault("pauses");
-            self.servers[node].paused = true;
-            self.plan_sequel(lasts_us, Sequel::Resume(node));
+            self.servers[shard].paused = true;
+            self.plan_sequel(lasts_us, Sequel::Resume(shard));
         }
     }
 
@@ -147,15 +162,17 @@ impl World {
         }
     }
 
-    /// Stops a node gracefully, as an operator does. In a run without other faults, all other nodes
+    /// Stops a server gracefully, as an operator does. In a run without other faults, all other nodes
     /// must be serving.
     pub(super) fn restart(&mut self, node: usize, lasts_us: u64) {
-        let may_stop = self.plan.profile != Profile::Restarts || self.is_ready();
-        if self.servers[node].is_up() && may_stop {
+        if self.plan.profile == Profile::Restarts && !self.is_ready() {
+            return;
+        }
+        for shard in self.running_shards(node) {
             self.count_fault("restarts");
-            self.servers[node].doom = Some(Doom::Stopping);
-            self.hand(node, Input::Stop);
-            self.plan_sequel(lasts_us, Sequel::Replace(node));
+            self.servers[shard].doom = Some(Doom::Stopping);
+            self.hand(shard, Input::Stop);
+            self.plan_sequel(lasts_us, Sequel::Replace(shard));
         }
     }
 }

@@ -26,6 +26,8 @@ mod namespaces;
 mod repairs;
 mod ring;
 
+use std::ops::Range;
+
 use super::network::Link;
 use super::{Event, World};
 use crate::nemesis::Fault;
@@ -81,8 +83,8 @@ impl World {
         self.plan_upgrade();
     }
 
-    /// Lets a node or one of its links fail. Returns whether it is the node.
-    pub(super) fn fail_node_or_link(&mut self, node: usize, lasts_us: u64) -> bool {
+    /// Lets a node or one of its links fail. Returns the nodes whose clients may get errors.
+    pub(super) fn fail_node_or_link(&mut self, node: usize, lasts_us: u64) -> Range<usize> {
         let kind = self.chance.faults.index(7);
         self.trace.line(self.now_us, format_args!("fault: kind {kind} n{node} for {lasts_us} us"));
         match kind {
@@ -92,9 +94,14 @@ impl World {
             3 => self.pause(node, lasts_us),
             4 => self.cut_off(node, lasts_us),
             5 => self.restart(node, lasts_us),
-            _ => self.lose_disk(node, lasts_us, false),
+            _ => self.shards_of(node).for_each(|shard| self.lose_disk(shard, lasts_us, false)),
         }
-        kind > 0
+        match (self.plan.servers(), kind) {
+            // Each request needs both servers.
+            (2, _) => 0..self.servers.len(),
+            (_, 0) | (1, 1 | 4) => 0..0,
+            _ => self.shards_of(node),
+        }
     }
 
     fn plan_fault(&mut self) {
@@ -116,6 +123,13 @@ impl World {
         let (least_ms, most_ms) = self.plan.nemesis.pace.lasts_ms;
         let lasts_us = self.chance.faults.between(least_ms * 1_000, most_ms * 1_000);
         self.trace.line(self.now_us, format_args!("fault: {fault:?} n{node} for {lasts_us} us"));
+        for target in self.targets_of(fault, node) {
+            self.inject(fault, target, lasts_us);
+        }
+        self.share_clocks();
+    }
+
+    fn inject(&mut self, fault: Fault, node: usize, lasts_us: u64) {
         match fault {
             Fault::Split => self.split(lasts_us),
             Fault::Bridge => self.bridge(node, lasts_us),
@@ -194,6 +208,7 @@ impl World {
             Sequel::Left(node) => self.left(node),
             Sequel::OneSlot(name) => self.switch_to_one_slot(name),
         }
+        self.share_clocks();
     }
 
     /// Ends all faults and their consequences.
@@ -218,6 +233,7 @@ impl World {
             self.steady_clock(node);
             self.set_clock_near(node);
         }
+        self.share_clocks();
         self.plan.sync_us = (150, 2_000);
         self.plan.shape.read_errors = 0;
     }

@@ -21,22 +21,28 @@ const ENDS_US: u64 = 1_200_000;
 const NOTICED_US: u64 = 700_000;
 
 impl World {
-    /// A node is started with an empty disk and the addresses of the others.
+    /// A server is started with an empty disk and the addresses of the others.
     pub(in crate::world) fn join(&mut self) {
         let is_spare = |server: &Server| server.part == Part::Spare;
         let Some(spare) = self.servers.iter().position(is_spare) else { return };
         self.count_fault("joins");
-        self.servers[spare].part = Part::Joiner;
-        self.start(spare);
-        if self.now_us < self.first_start_us[spare] {
-            self.begin_dialling(spare, self.now_us);
+        for shard in self.shards_of(spare) {
+            if !is_spare(&self.servers[shard]) {
+                continue;
+            }
+            self.share_machine(shard);
+            self.servers[shard].part = Part::Joiner;
+            self.start(shard);
+            if self.now_us < self.first_start_us[shard] {
+                self.begin_dialling(shard, self.now_us);
+            }
         }
     }
 
-    /// An operator asks for a node that has joined to leave.
+    /// An operator asks for a server that has joined to leave.
     pub(super) fn ask_to_leave(&mut self) {
         if let Some(leaver) = self.pick_joiner() {
-            self.ask_for_change("leaves", Change::Leave(self.servers[leaver].id()));
+            self.ask_for_shards("leaves", leaver, Change::Leave);
         }
     }
 
@@ -55,11 +61,15 @@ impl World {
             return;
         };
         self.count_fault("members lost");
-        self.crash_now(lost, true);
-        self.note_lost_keys(lost);
-        self.servers[lost].part = Part::Lost;
         self.disk_lost_us = Some(self.now_us);
-        self.plan_sequel(NOTICED_US, Sequel::Remove(lost));
+        for shard in self.shards_of(lost) {
+            if self.servers[shard].part == Part::Joiner && self.may_lose_disk(shard) {
+                self.crash_now(shard, true);
+                self.note_lost_keys(shard);
+                self.servers[shard].part = Part::Lost;
+                self.plan_sequel(NOTICED_US, Sequel::Remove(shard));
+            }
+        }
     }
 
     /// An operator removes a lost member, and repeats the request until it is done.
@@ -73,11 +83,10 @@ impl World {
         self.plan_sequel(NOTICED_US, Sequel::Remove(lost));
     }
 
-    /// An operator changes a member's weight.
+    /// An operator changes a server's weight.
     pub(in crate::world) fn weigh(&mut self, node: usize) {
         let weight = *self.chance.faults.pick(&[50, 100, 200]);
-        let id: NodeId = self.servers[node].id();
-        self.ask_for_change("weights", Change::Weight(id, weight));
+        self.ask_for_shards("weights", node, |id| Change::Weight(id, weight));
     }
 
     /// An operator asks a member to cancel the running change and all queued ones.
@@ -107,6 +116,23 @@ impl World {
 
     pub(super) fn ask_for_change(&mut self, kind: &'static str, change: Change) {
         let asked = self.chance.faults.index(self.servers.len());
+        self.ask_node(asked, kind, change);
+    }
+
+    /// Asks one node for the same change of each shard of a server.
+    fn ask_for_shards(
+        &mut self,
+        kind: &'static str,
+        node: usize,
+        change: impl Fn(NodeId) -> Change,
+    ) {
+        let asked = self.chance.faults.index(self.servers.len());
+        for shard in self.shards_of(node) {
+            self.ask_node(asked, kind, change(self.servers[shard].id()));
+        }
+    }
+
+    fn ask_node(&mut self, asked: usize, kind: &'static str, change: Change) {
         let Some(node) = &self.servers[asked].node else { return };
         if node.check_change(&change).is_ok() {
             self.count_fault(kind);

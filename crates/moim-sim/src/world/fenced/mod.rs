@@ -140,8 +140,8 @@ impl<'world> Act<'world> {
         };
         let lasts_us = self.random.between(50 * MS, 3_000 * MS);
         self.next_fault_us = now_us + lasts_us + CALM_US;
-        if self.world.fail_node_or_link(node, lasts_us) {
-            self.faulty_until_us.insert(node, self.next_fault_us);
+        for faulty in self.world.fail_node_or_link(node, lasts_us) {
+            self.faulty_until_us.insert(faulty, self.next_fault_us);
         }
     }
 

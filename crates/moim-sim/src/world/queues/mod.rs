@@ -10,7 +10,6 @@ mod requests;
 use std::rc::Rc;
 
 use moim_core::object::{Collection, Object};
-use moim_core::quorum::Level;
 
 use self::requests::{COUNTER, GROUPS, LIST, Request, STREAM};
 use super::World;
@@ -196,7 +195,7 @@ impl Act<'_> {
         let mut outcome = None;
         for _ in 0..ATTEMPTS_MAX {
             if let Some(connection) = self.connect() {
-                connection.set_level(Level::Count(self.world.plan.shape.n));
+                connection.set_level(self.world.plan.all_copies());
                 outcome = self.world.call(&connection, &[request.line()]).pop();
                 self.world.hang_up(&connection);
             }

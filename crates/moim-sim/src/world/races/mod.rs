@@ -29,6 +29,7 @@ use super::World;
 use super::clients::is_definite;
 use crate::check::Property;
 use crate::check::races::{self, Command, End, Faults, Form, KEYS, NIL, Request};
+use crate::check::single_server;
 use crate::history::Moment;
 use crate::nemesis::Fault;
 use crate::random::Random;
@@ -62,6 +63,9 @@ impl World {
     /// Whether the steps that begin from now on are ordered with plain writes and expiry. That needs feature level 4 on
     /// every node.
     pub(super) fn orders_plain_writes(&mut self) -> bool {
+        if single_server::excuses_plain_writes(&self.plan) {
+            return false;
+        }
         let has_level = |node: Option<&moim_node::Node>| {
             node.and_then(moim_node::Node::record)
                 .is_some_and(|record| record.level >= FeatureLevel::OWNER_SETS)

@@ -85,9 +85,6 @@ fn founded_in_shards(seed: u64, servers: usize, shards: usize) -> World {
         ..Plan::draw(&settings, &mut crate::random::Random::new(seed))
     };
     let mut world = World::with_plan(&settings, plan);
-    for at in 0..nodes {
-        world.servers[at].info.member.machine = world.servers[at - at % shards].info.member.machine;
-    }
     assert!(poll(&mut world, 60, World::is_ready), "{}", world.unready());
     world
 }

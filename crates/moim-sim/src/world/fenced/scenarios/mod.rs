@@ -234,7 +234,7 @@ fn a_step_of_level_3_that_only_its_leader_has_stored_is_finished_at_level_4() {
         act.ask(b, Call::Write);
         act.command(c, "get counter").is_some_and(|it| it == "3")
     };
-    check_at(LevelPlan::Upgrade, scenario, &[]);
+    check_at(LevelPlan::UpgradeFromThree, scenario, &[]);
 }
 
 /// Leaves a vote on A alone. Its client gets a timeout, and another client then sees that the step has not run.
