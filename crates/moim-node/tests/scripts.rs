@@ -478,7 +478,7 @@ impl World {
             "found" => self.add(node(1), self.founders, words.contains(&"unconfigured")),
             "store-level" => self.store_level(node(1), words[2]),
             "upgrade" | "roll-back" => self.replace_version(node(1), words[0] == "roll-back"),
-            "paged-bytes" => self.options.pages.paged_bytes = node(1),
+            "paged-bytes" => set_paged_bytes(&mut self.options, node(1)),
             "submit" => self.collects = false,
             "reads" => self.machines.get_mut(&node(1)).expect("known").steer_reads(words[2]),
             "crash" => self.crash(node(1)),
@@ -548,6 +548,12 @@ impl World {
     }
 }
 
+/// Sets the size above which a collection is paged. As in a server, a raised size keeps rows.
+fn set_paged_bytes(options: &mut Options, bytes: u64) {
+    options.pages.paged_bytes = bytes;
+    options.keeps_rows = bytes > Shape::DEFAULT.paged_bytes;
+}
+
 fn run(script: &str, mutation: Option<Mutation>) -> String {
     let mut world = None;
     let mut out = String::new();
@@ -562,7 +568,7 @@ fn run(script: &str, mutation: Option<Mutation>) -> String {
         if let Some(count) = command.strip_prefix("nodes ") {
             let words: Vec<&str> = count.split(' ').collect();
             let (count, how) = (words[0], &words[1..]);
-            let mut options = Options { mutation, keeps_rows: true, ..Options::default() };
+            let mut options = Options { mutation, ..Options::default() };
             for &word in how {
                 match word.split_once('=').map(|(name, bytes)| (name, bytes.parse())) {
                     Some(("hints_bytes_max", Ok(bytes))) => options.hints_bytes_max = bytes,
@@ -579,7 +585,7 @@ fn run(script: &str, mutation: Option<Mutation>) -> String {
                     Some(("sweep_page_keys", Ok(keys))) => {
                         options.sweep_page_keys = keys.try_into().unwrap();
                     }
-                    None if word == "unpaged" => options.pages.paged_bytes = 1 << 40,
+                    None if word == "unpaged" => set_paged_bytes(&mut options, 1 << 40),
                     _ => assert!(
                         ["apart", "old", "level=3", "level=4"].contains(&word),
                         "no limit is {word}"
