@@ -1,7 +1,7 @@
 //! The routes across slots that take several requests. Only each request is atomic.
 //!
 //! They serve where a wide step cannot: in `siblings` namespaces, between namespaces, and beyond the
-//! limits of one program. The simulator does not run them.
+//! limits of one program. The simulator runs them only without faults.
 //!
 //! | module | commands |
 //! |---|---|

@@ -6,6 +6,7 @@ mod bulk;
 mod collections;
 mod commands;
 mod competing_pipelines;
+mod configurations;
 mod damage;
 mod histories;
 mod journal;
