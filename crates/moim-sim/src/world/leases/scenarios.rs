@@ -17,6 +17,7 @@ use moim_protocol::rule::LeaseRule;
 use moim_protocol::status::NodeStats;
 
 use super::{Act, Call, MS, Open};
+use crate::layout::Layout;
 use crate::plan::{LevelPlan, Plan, Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
@@ -75,6 +76,9 @@ fn play<const N: usize>(
     // The last node leads the steps.
     while act.stats(nodes[N - 1]).fence_takeovers == 0 {
         nodes.rotate_left(1);
+    }
+    if !act.world.leaders_of(super::NAMESPACE, Act::key(0).as_bytes()).contains(&nodes[0]) {
+        nodes.swap(0, 1);
     }
     assert!(act.reads_alone(nodes[0]));
     scenario(&mut act, nodes);
@@ -284,29 +288,35 @@ fn delay_of_entry_us(message: &Message) -> u64 {
     }
 }
 
+fn read_during_steps_across_slots(act: &mut Act<'_>, holder: usize, other: usize) {
+    act.world.network.delay_by(delay_of_entry_us);
+    // The keys decide which slot is written first.
+    for (value, key) in (2..).zip(["a", "b", "c", "d"]) {
+        assert!(act.reads_alone(holder));
+        let filter = act.lose(Kind::Chosen, holder);
+        act.registers[0].written = value;
+        let line = format!("mset {key} {value} {} {value}", Act::key(0));
+        let command = OwnedArguments::gather(line.split(' ').map(str::as_bytes));
+        let program = Program::of(Code { may_span: true, ..Code::transaction(vec![command]) }, []);
+        let open = |call| Open { node: other, register: 0, call, floor: 0 };
+        act.send(open(Call::SetInStep), key.to_owned(), Action::Run(Box::new(program)));
+        act.wait(4 * MOMENT_US);
+        act.send(open(Call::Get), key.to_owned(), Action::Get);
+        act.ask_for_promise(holder);
+        act.start(holder, Call::Get);
+        act.world.network.unfilter(filter);
+        act.wait(2_000 * MS);
+    }
+}
+
 #[test]
 fn a_holder_does_not_see_a_part_of_a_step_across_slots() {
-    // At level 4, three nodes take no locks.
     check_at(LevelPlan::Three, &[LeaseRule::Locks], |act, [holder, _, other]| {
-        act.world.network.delay_by(delay_of_entry_us);
-        // The keys decide which slot is written first.
-        for (value, key) in (2..).zip(["a", "b", "c", "d"]) {
-            assert!(act.reads_alone(holder));
-            let filter = act.lose(Kind::Chosen, holder);
-            act.registers[0].written = value;
-            let line = format!("mset {key} {value} {} {value}", Act::key(0));
-            let command = OwnedArguments::gather(line.split(' ').map(str::as_bytes));
-            let program =
-                Program::of(Code { may_span: true, ..Code::transaction(vec![command]) }, []);
-            let open = |call| Open { node: other, register: 0, call, floor: 0 };
-            act.send(open(Call::SetInStep), key.to_owned(), Action::Run(Box::new(program)));
-            act.wait(4 * MOMENT_US);
-            act.send(open(Call::Get), key.to_owned(), Action::Get);
-            act.ask_for_promise(holder);
-            act.start(holder, Call::Get);
-            act.world.network.unfilter(filter);
-            act.wait(2_000 * MS);
-        }
+        read_during_steps_across_slots(act, holder, other);
+    });
+    // From level 4 on, three nodes form one group and take no locks.
+    check(&[LeaseRule::Locks], |act, [holder, _, _, other]| {
+        read_during_steps_across_slots(act, holder, other);
     });
 }
 
@@ -574,7 +584,8 @@ fn a_step_of_level_3_reads_an_unchanged_key_under_a_lease() {
 #[test]
 fn random_runs_answer_many_reads_alone_and_none_wrongly() {
     let leased_reads = |seed| {
-        let report = run(Settings { workload: Some(Workload::Leases), ..Settings::of_seed(seed) });
+        let (workload, layout) = (Some(Workload::Leases), Some(Layout::UNSHARDED));
+        let report = run(Settings { workload, layout, ..Settings::of_seed(seed) });
         assert!(report.violations.is_empty(), "{}: {}", report.reproduce(), report.violations[0]);
         assert!(report.tally.contains_key(super::LEASED_PAIRS), "seed {seed}");
         report.tally.get(LEASED_READS).copied().unwrap_or(0)

@@ -133,6 +133,7 @@ impl Scene {
             workload,
             ring_changes: Some(false),
             pages: true,
+            keeps_rows: Some(seed.is_multiple_of(3)),
             ..Settings::of_seed(seed)
         };
         let plan = Plan {

@@ -1,10 +1,9 @@
 //! Writes that arrive late, and locks or records that are lost.
 
 use moim_core::object::Draft;
-use moim_core::quorum::Level;
 use moim_protocol::Input;
 use moim_protocol::api::{Action, Expiry};
-use moim_protocol::namespace::Namespace;
+use moim_protocol::message::Message;
 use moim_protocol::recovery::RecoveryRequest;
 use moim_protocol::rule::WideRule;
 
@@ -141,11 +140,40 @@ fn a_plain_write_from_a_slow_clock_replaces_a_committed_write() {
     );
 }
 
+/// A merging step sets no marks, so the plain write does not wait for the delivery.
+#[test]
+fn a_plain_write_from_a_slow_clock_replaces_a_committed_write_of_a_merging_step() {
+    let scenario: Scenario = |it, [a, _, c, d, e]| {
+        it.let_steps_merge();
+        for node in [c, d] {
+            it.act.world.servers[node].clock.set(it.act.world.now_us, 2_000);
+        }
+        it.begin(c, "mset HOME 1 SECOND 1");
+        it.await_lock(d, "SECOND");
+        it.act.world.network.delay_by(|message| match message {
+            Message::AtomicWrite(write) if format!("{write:?}").contains("{s") => 300 * MS,
+            _ => 0,
+        });
+        it.wait(MOMENT_US);
+        it.expect(a, "get HOME", "1")?;
+        let writer = it.nodes.into_iter().rfind(|node| ![c, d, e].contains(node)).unwrap();
+        let filter = it.lose(Kind::Write, &[(writer, d)]);
+        let put = Action::Put { value: Draft::new(b"7"), expiry: Expiry::Never, context: None };
+        let set = it.plain(writer, "SECOND", put);
+        it.wait(5 * MOMENT_US);
+        it.restore(filter);
+        it.ends_as(set, "")?;
+        it.act.world.network.delay_by(|_| 0);
+        it.ends_with("1;7")
+    };
+    check_available(scenario, &[WideRule::SetAgain]);
+}
+
 #[test]
 fn a_merging_step_arrives_whole_although_its_executor_and_a_lock_are_lost() {
     let scenario: Scenario = |it, [a, b, c, d, e]| {
         it.act.w = None;
-        it.define(Namespace { w: Level::Count(1), ..Namespace::new("1") });
+        it.let_steps_merge();
         it.expect(a, "mset HOME 5 SECOND 5", "OK")?;
         it.wait(NOTICE_US);
         // Only D gets the lock.
@@ -160,7 +188,7 @@ fn a_merging_step_arrives_whole_although_its_executor_and_a_lock_are_lost() {
         it.act.world.servers[d].disk.replace(crate::world::disk::Disk::default());
         it.ends_with("6;6")
     };
-    super::check_both_levels(scenario, WideRule::Redeliver);
+    check_available(scenario, &[WideRule::Redeliver]);
 }
 
 #[test]

@@ -124,7 +124,8 @@ fn check_available(scenario: Scenario, rules: &[WideRule]) {
     }
 }
 
-/// For a scenario that shows the missing rule only at level 3. It must pass at level 4 too.
+/// For a scenario that shows the missing rule only at level 3. It must pass at the latest level
+/// too, where another scenario shows that rule.
 #[track_caller]
 fn check_both_levels(scenario: Scenario, rule: WideRule) {
     check_available(scenario, &[]);
@@ -149,6 +150,21 @@ fn ensure(holds: bool) -> Verdict {
 impl Scene<'_> {
     fn owners(&self, key: &str) -> Vec<usize> {
         self.act.world.leaders_of(self.act.namespace, key.as_bytes())
+    }
+
+    /// The owners of a key, in the order in which they run its merging steps.
+    fn holders(&self, key: &str) -> Vec<usize> {
+        let (world, namespace) = (&*self.act.world, self.act.namespace);
+        let record = world.latest_record().unwrap();
+        let owners = record.ring.owners_of(record.partition_of(namespace, key.as_bytes()), 3);
+        owners.filter_map(|owner| world.index_of(owner)).collect()
+    }
+
+    /// Goes on in a namespace whose steps merge. D runs those of `SECOND`.
+    fn let_steps_merge(&mut self) {
+        self.define(Namespace { w: Level::Count(1), ..Namespace::new("1") });
+        let mut tags = (0..999).map(|it| format!("s{it}"));
+        self.second = tags.find(|tag| self.holders(tag)[0] == self.nodes[3]).unwrap();
     }
 
     fn named(&self, text: &str) -> String {

@@ -54,10 +54,8 @@ fn play_at(level: LevelPlan, scenario: Scenario, mutation: Option<Mutation>) -> 
     act.variant = Variant::Full;
     act.create(Namespace { slots: Slots::One, max_bytes: Some(LIMIT), ..act.policy.clone() })?;
     act.wait(2_500 * MS);
-    let record = act.world.latest_record().unwrap();
-    let owners = record.ring.holders_of(record.partition_of(act.policy.id(), b""), &act.policy.n);
-    let owners: Vec<_> = owners.filter_map(|it| act.world.index_of(it)).collect();
-    scenario(&mut act, owners.try_into().unwrap())?;
+    let owners = act.owners();
+    scenario(&mut act, owners)?;
     act.world.network.delay_by(|_| 0);
     act.world.network.calm();
     act.judge()
@@ -73,7 +71,7 @@ fn check(rules: &[EvictionRule], scenario: Scenario) {
     }
 }
 
-/// The same, for a scenario in which the marks of level 4 also prevent the fault.
+/// The same, for a scenario in which the checked steps of level 4 also prevent the fault.
 #[track_caller]
 fn check_without_marks(rule: EvictionRule, scenario: Scenario) {
     check(&[], scenario);
@@ -96,6 +94,15 @@ impl Act<'_> {
         let made = self.world.latest_record().unwrap().version + 1;
         self.policy = Namespace { name: format!("bounded{made}"), made, ..policy };
         self.define()
+    }
+
+    /// The owners of a cache with one slot, in order of preference.
+    fn owners(&self) -> [usize; 3] {
+        let record = self.world.latest_record().unwrap();
+        let partition = record.partition_of(self.policy.id(), b"");
+        let owners = record.ring.holders_of(partition, &self.policy.n);
+        let owners: Vec<_> = owners.filter_map(|it| self.world.index_of(it)).collect();
+        owners.try_into().unwrap()
     }
 
     fn evict_at(&mut self, nodes: &[usize], key: usize, age_ms: u32) {

@@ -5,6 +5,7 @@ use moim_protocol::Input;
 use moim_protocol::exchange::{Answer, Repair};
 use moim_protocol::membership::Change;
 use moim_protocol::message::Message;
+use moim_protocol::namespace::Namespace;
 use moim_protocol::rule::{EvictionRule as Rule, Safeguard};
 
 use super::{check, check_safeguard};
@@ -293,20 +294,34 @@ fn keys_that_are_read_survive_the_return_of_an_owner() {
     check(&[Rule::Behind], |act, [a, _, c]| come_back(act, c, a));
 }
 
+/// Fills the cache beyond its limit while the votes on a step that creates a key are slow.
+fn evict_during_step(act: &mut Act<'_>, [a, ..]: [usize; 3]) -> Verdict {
+    let [first, second] = [(); 2].map(|()| act.new_key(Type::Counter));
+    act.ask(a, first, Revise)?;
+    while act.usage(a).stored_bytes + 300 < super::LIMIT {
+        act.flood_values(a, 1);
+    }
+    act.world.network.delay_by(slow_votes);
+    act.begin(a, second, Revise);
+    act.wait(30 * MS);
+    act.flood_values(a, 2);
+    act.wait(1_000 * MS);
+    assert!(act.usage(a).own.evictions > 0);
+    act.expect_hit(a, second)
+}
+
 #[test]
 fn the_hand_waits_for_a_step_that_creates_a_key() {
-    super::check_without_marks(Rule::Steps, |act, [a, ..]| {
-        let [first, second] = [(); 2].map(|()| act.new_key(Type::Counter));
-        act.ask(a, first, Revise)?;
-        while act.usage(a).stored_bytes + 300 < super::LIMIT {
-            act.flood_values(a, 1);
-        }
-        act.world.network.delay_by(slow_votes);
-        act.begin(a, second, Revise);
-        act.wait(30 * MS);
-        act.flood_values(a, 2);
-        act.wait(1_000 * MS);
-        assert!(act.usage(a).own.evictions > 0);
-        act.expect_hit(a, second)
+    super::check_without_marks(Rule::Steps, evict_during_step);
+}
+
+/// The owners do not compare the reads of such a step when they vote, so they miss the eviction.
+#[test]
+fn the_hand_waits_for_a_step_that_reads_all_copies() {
+    check(&[Rule::Steps], |act, _| {
+        act.create(Namespace { r: Level::All, ..act.policy.clone() })?;
+        act.wait(2_500 * MS);
+        let owners = act.owners();
+        evict_during_step(act, owners)
     });
 }

@@ -3,6 +3,7 @@
 //!
 //! A, B and C own the slot, in this order. D and E do not. A leads the slot's group when a scenario begins.
 
+mod five_owners;
 mod plain_writes;
 mod slow_disks;
 
@@ -16,7 +17,7 @@ use super::{Act, MS, PATIENCE_US, replies};
 use crate::check::Property;
 use crate::check::serial::Call;
 use crate::plan::{LevelPlan, Plan, Settings, Workload};
-use crate::profile::Profile;
+use crate::profile::{Profile, Shape};
 use crate::random::Random;
 use crate::step::text_of;
 use crate::world::World;
@@ -30,10 +31,10 @@ const NOTICE_US: u64 = 700 * MS;
 const MOMENT_US: u64 = 30 * MS;
 
 /// Returns whether the replies that the scenario judges itself are right.
-type Scenario = fn(&mut Act<'_>, [usize; 5]) -> bool;
+type Scenario<const NODES: usize = 5> = fn(&mut Act<'_>, [usize; NODES]) -> bool;
 
-fn play(
-    scenario: Scenario,
+fn play<const NODES: usize>(
+    scenario: Scenario<NODES>,
     level: LevelPlan,
     seed: u64,
     mutation: Option<Mutation>,
@@ -41,10 +42,11 @@ fn play(
     play_on(|_| {}, scenario, level, seed, mutation)
 }
 
-/// Plays a scenario on a cluster that `prepare` has changed before its founding.
-fn play_on(
+/// Plays a scenario on a cluster that `prepare` has changed before its founding. All nodes but
+/// two own each key.
+fn play_on<const NODES: usize>(
     prepare: fn(&mut World),
-    scenario: Scenario,
+    scenario: Scenario<NODES>,
     level: LevelPlan,
     seed: u64,
     mutation: Option<Mutation>,
@@ -57,9 +59,11 @@ fn play_on(
         mutation,
         ..Settings::of_seed(seed)
     };
+    let n = u8::try_from(NODES - 2).unwrap();
     let plan = Plan {
-        nodes: 5,
-        clocks: vec![(0, 0); 5],
+        nodes: NODES,
+        shape: Shape { n, r: n / 2 + 1, w: n / 2 + 1, ..Profile::Calm.shape() },
+        clocks: vec![(0, 0); NODES],
         idle_copies: None,
         by_centre: [0, 0],
         latency_us: (200, 500),
@@ -73,7 +77,7 @@ fn play_on(
     let mut act = Act::new(&mut world, Random::new(seed));
     act.slots.push(Vec::new());
     let mut nodes = act.owners();
-    nodes.extend((0..5).filter(|it| !act.owners().contains(it)));
+    nodes.extend((0..NODES).filter(|it| !act.owners().contains(it)));
     act.wait(2_000 * MS);
     act.ask(nodes[0], Call::Write);
     act.wait(NOTICE_US);
@@ -93,7 +97,8 @@ fn check(scenario: Scenario, rules: &[FenceRule]) {
     check_mutations(scenario, &rules.iter().copied().map(Mutation::Unfenced).collect::<Vec<_>>());
 }
 
-/// For a scenario that needs the separate rounds of level 3 to show a missing rule. It must pass at level 4 too.
+/// For a scenario that needs the separate rounds of level 3 to show a missing rule. It must pass at
+/// the latest level too, where another scenario shows that rule.
 #[track_caller]
 fn check_with_rounds(scenario: Scenario, rules: &[FenceRule]) {
     let mutations: Vec<_> = rules.iter().copied().map(Mutation::Unfenced).collect();
@@ -112,7 +117,11 @@ fn check_mutations(scenario: Scenario, mutations: &[Mutation]) {
 }
 
 #[track_caller]
-fn check_at(level: LevelPlan, scenario: Scenario, mutations: &[Mutation]) {
+fn check_at<const NODES: usize>(
+    level: LevelPlan,
+    scenario: Scenario<NODES>,
+    mutations: &[Mutation],
+) {
     for seed in 1..=2 {
         assert_eq!(play(scenario, level, seed, None), Ok(()), "seed {seed}");
         for &mutation in mutations {
@@ -219,6 +228,53 @@ fn a_step_that_only_its_leader_has_stored_is_finished_by_the_next() {
         act.needless_error.is_none()
     };
     check_with_rounds(scenario, &[FenceRule::Recover, FenceRule::Recall]);
+}
+
+#[test]
+fn a_retry_does_not_repeat_a_step_whose_reply_was_lost_with_its_leader() {
+    let scenario: Scenario = |act, [a, _, _, d, _]| {
+        act.lose(Kind::Answer, vec![(a, d)]);
+        let look = act.begin(d, Call::Write);
+        act.wait(MOMENT_US);
+        act.world.crash_now(a, true);
+        act.await_end(look);
+        act.needless_error.is_none()
+    };
+    check(scenario, &[FenceRule::Recall]);
+}
+
+#[test]
+fn a_step_that_is_acknowledged_before_the_other_owners_store_it_survives_its_leader() {
+    let scenario: Scenario = |act, [a, b, c, d, _]| {
+        act.lose(Kind::Consensus, between(&[a], &[c]));
+        act.lose(Kind::Chosen, between(&[a], &[b]));
+        act.ask(a, Call::Write);
+        act.world.crash_now(a, true);
+        act.ask(d, Call::GetCounter);
+        act.ask(d, Call::Write);
+        true
+    };
+    check(scenario, &[FenceRule::Recover, FenceRule::Hold]);
+}
+
+#[test]
+fn a_deposed_leader_does_not_replace_the_vote_for_an_acknowledged_step() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        // B acknowledges a step for which C has only voted. A has not heard of B's ballot.
+        let links = between(&[a], &[b, c, d, e]);
+        act.cut(&links, Cut::Lose);
+        act.wait(NOTICE_US);
+        act.lose(Kind::Chosen, between(&[b], &[c]));
+        act.ask(b, Call::Write);
+        act.world.crash_now(b, true);
+        act.lose(Kind::Prepare, vec![(c, a)]);
+        act.lose(Kind::Entries, vec![(c, a)]);
+        act.heal(&links);
+        act.wait(NOTICE_US);
+        act.ask(a, Call::Write);
+        true
+    };
+    check(scenario, &[FenceRule::Promise]);
 }
 
 #[test]
