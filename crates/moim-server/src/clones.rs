@@ -11,6 +11,7 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use moim_protocol::NodeApi;
 use moim_protocol::membership::Hello;
 use moim_runtime::config::{ClusterConfig, Config, EngineKind};
 use moim_runtime::handle::NodeHandle;
+use moim_runtime::links::Links;
 use tokio::time::{sleep, timeout};
 use toml::Table;
 use tracing::warn;
@@ -197,13 +199,23 @@ pub(super) fn record_start(config: &Config, peer_address: String) {
 }
 
 /// Marks the server's directory if the node halts because another process has its id.
-pub(super) async fn watch(handle: NodeHandle, data: PathBuf) {
-    loop {
+pub(super) async fn watch(handle: NodeHandle, links: Rc<Links>, data: PathBuf) {
+    let duplicate = loop {
         if let Some(duplicate) = handle.view(NodeApi::duplicate) {
-            return warn!("{}", mark(data, duplicate.to_string()));
+            break duplicate;
         }
         sleep(POLL_INTERVAL).await;
+    };
+    let own = handle.view(NodeApi::hello);
+    // After a restart, a peer can mistake delayed messages of the previous run for another process.
+    if duplicate.peer_address.as_ref() == Some(&own.info.peer_address) {
+        let hellos = probe::hellos(&links, vec![own.info.peer_address]).await;
+        if !hellos.iter().any(|(_, it)| it.info.member.node == duplicate.node && it.run != own.run)
+        {
+            return;
+        }
     }
+    warn!("{}", mark(data, duplicate.to_string()));
 }
 
 #[cfg(test)]

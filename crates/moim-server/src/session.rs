@@ -290,7 +290,11 @@ impl NodeSession {
             clones::check_move(self, &former).await?;
         }
         clones::record_start(&self.config, self.peer_address());
-        spawn_local(clones::watch(self.handle.clone(), self.server_directory()));
+        spawn_local(clones::watch(
+            self.handle.clone(),
+            Rc::clone(&self.links),
+            self.server_directory(),
+        ));
         if !was_member {
             wrong_cluster::watch(self).await;
         }
