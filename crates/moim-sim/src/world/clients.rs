@@ -269,7 +269,7 @@ impl World {
 
     fn clocks_during(&self, entry: &Operation) -> Clocks {
         let (from_us, to_us) = (entry.start.at_us, self.now_us);
-        let own = self.servers[entry.coordinator].clock.wall_range_ms(from_us, to_us);
+        let own = self.time_range_ms(entry.coordinator, from_us, to_us);
         let any = self.any_clock_ms(from_us, to_us);
         let usual = self.clocks_ms(from_us, to_us, |node| !self.is_hour_off(node));
         Clocks { own, any, usual, reclaimed_ms: self.reclaimed_ms }
@@ -281,8 +281,8 @@ impl World {
     }
 
     fn clocks_ms(&self, from_us: u64, to_us: u64, of: impl Fn(usize) -> bool) -> (u64, u64) {
-        let clocks = self.servers.iter().enumerate().filter(|&(node, _)| of(node));
-        let ranges = clocks.map(|(_, server)| server.clock.wall_range_ms(from_us, to_us));
+        let nodes = (0..self.servers.len()).filter(|&node| of(node));
+        let ranges = nodes.map(|node| self.time_range_ms(node, from_us, to_us));
         ranges.fold((u64::MAX, 0), |(least, most), (low, high)| (least.min(low), most.max(high)))
     }
 

@@ -10,6 +10,18 @@ pub(crate) struct Clock {
     stretches: Vec<Stretch>,
     /// The time that all clocks have skipped together, in milliseconds. It does not count as skew.
     passed_ms: i64,
+    /// An error that the node must correct, in milliseconds. Only the node sees it, so the checkers
+    /// judge the run as if the clock were right.
+    pub(crate) error_ms: i64,
+}
+
+/// The times that a node has used instead of its machine's clock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Corrected {
+    /// The least and the most that they were ahead of true time, in milliseconds.
+    pub(crate) offsets_ms: (i64, i64),
+    /// When the node last used such a time.
+    pub(crate) until_us: u64,
 }
 
 /// A period in which a clock runs at a constant speed.
@@ -34,7 +46,11 @@ impl Clock {
     /// A clock that is `offset_ms` ahead.
     pub(crate) fn new(offset_ms: i64, drift_ppm: i64) -> Self {
         let shows_us = (BEGIN_MS + offset_ms) * 1_000;
-        Self { stretches: vec![Stretch { from_us: 0, shows_us, drift_ppm }], passed_ms: 0 }
+        Self {
+            stretches: vec![Stretch { from_us: 0, shows_us, drift_ppm }],
+            passed_ms: 0,
+            error_ms: 0,
+        }
     }
 
     /// Sets the clock: at `at_us` it is `offset_ms` ahead, and drifts from there as before.
@@ -68,10 +84,20 @@ impl Clock {
     /// How far ahead the clock is at `at_us`, in milliseconds.
     pub(crate) fn offset_ms(&self, at_us: u64) -> i64 {
         let shown_ms = i64::try_from(self.wall_ms(at_us)).unwrap_or(i64::MAX);
-        shown_ms - true_us(at_us) / 1_000 - self.passed_ms
+        shown_ms - self.true_ms(at_us)
     }
 
-    /// Unix milliseconds that this clock shows at `at_us`.
+    /// True time at `at_us`, in Unix milliseconds.
+    pub(crate) fn true_ms(&self, at_us: u64) -> i64 {
+        true_us(at_us) / 1_000 + self.passed_ms
+    }
+
+    /// Unix milliseconds that the node reads at `at_us`.
+    pub(crate) fn read_ms(&self, at_us: u64) -> u64 {
+        self.wall_ms(at_us).saturating_add_signed(self.error_ms)
+    }
+
+    /// Unix milliseconds that this clock shows at `at_us`, without `error_ms`.
     pub(crate) fn wall_ms(&self, at_us: u64) -> u64 {
         let begun = self.stretches.partition_point(|stretch| stretch.from_us <= at_us).max(1);
         self.stretches[begun - 1].wall_ms(at_us)

@@ -228,6 +228,8 @@ pub(crate) struct World {
     stirred_us: u64,
     /// The machine whose clock is an hour off now and then, if one was.
     pub(crate) hour_off: Option<usize>,
+    /// The node whose clock has had an error that the nodes must hide.
+    wrong_clock: Option<usize>,
     /// When a disk was lost last.
     disk_lost_us: Option<u64>,
     /// A failure of the simulation itself, such as a node that does not boot.
@@ -335,6 +337,7 @@ impl World {
             unserved: Vec::new(),
             stirred_us: 0,
             hour_off: None,
+            wrong_clock: None,
             disk_lost_us: None,
             broken: None,
             oversized: None,
@@ -368,6 +371,7 @@ impl World {
             self.first_start_us.push(at_us);
             self.begin_dialling(node, at_us);
         }
+        self.draw_wrong_clock();
         self.queue.plan(1_000_000, Event::Compact);
     }
 

@@ -17,7 +17,7 @@ use moim_protocol::options::Options;
 use moim_protocol::{Boot, BootError, Input, Now};
 use moim_storage::Family;
 
-use super::clock::Clock;
+use super::clock::{Clock, Corrected};
 use super::disk::Disk;
 use super::fallbacks::FallbackCount;
 use super::network::Connection;
@@ -28,6 +28,7 @@ use crate::random::Random;
 pub(crate) struct Server {
     pub(crate) info: MemberInfo,
     pub(crate) clock: Clock,
+    pub(crate) corrected: Option<Corrected>,
     pub(crate) disk: Disk,
     /// `None` while it is down.
     pub(crate) node: Option<Node>,
@@ -182,6 +183,7 @@ impl Server {
             adopted_us: 0,
             part,
             clock,
+            corrected: None,
             disk: Disk::default(),
             node: None,
             starts: 0,
@@ -284,7 +286,7 @@ impl Server {
     /// The time as this node knows it.
     pub(crate) fn now(&self, now_us: u64) -> Now {
         let mono_ms = self.mono_zero_ms + (now_us - self.started_us) * self.mono_percent / 100_000;
-        Now { mono_ms, wall_ms: self.clock.wall_ms(now_us) }
+        Now { mono_ms, wall_ms: self.clock.read_ms(now_us) }
     }
 
     /// True time at which the monotonic clock shows `mono_ms`.

@@ -1,9 +1,21 @@
 //! Injects clock faults: clocks that jump or run at the wrong speed.
 
 use super::Sequel;
+use crate::nemesis::Fault;
+use crate::plan::LevelPlan;
 use crate::world::World;
+use crate::world::clock::Corrected;
 
 const HOUR_MS: i64 = 3_600_000;
+
+/// The errors of a wrong clock: a minute, an hour and a year.
+const ERRORS_MS: [i64; 3] = [60_000, HOUR_MS, 365 * 24 * HOUR_MS];
+
+/// The runs per thousand, of those with a wrong clock, whose cluster is founded with it.
+const WRONG_FROM_START: u32 = 300;
+
+/// A corrected time can be off by the round trip of an answer, which has this limit, in milliseconds.
+const TRIP_MS_MAX: i64 = 1_000;
 
 impl World {
     pub(super) fn set_clock(&mut self, node: usize, reach_ms: i64) {
@@ -20,8 +32,80 @@ impl World {
         self.plan_sequel(lasts_us, Sequel::ClockRight(node));
     }
 
-    /// Imitates a machine with the wrong time zone. It is always the same machine.
+    /// Whether one wrong clock is a single fault that the nodes must hide.
+    pub(in crate::world) fn corrects_clocks(&self) -> bool {
+        self.plan.level == LevelPlan::Five && self.plan.servers() >= 3
+    }
+
+    /// Sometimes makes a clock wrong before the first start.
+    pub(in crate::world) fn draw_wrong_clock(&mut self) {
+        if self.corrects_clocks()
+            && self.plan.nemesis.has_any(&[Fault::ClockHourOff])
+            && self.chance.faults.chance(WRONG_FROM_START)
+        {
+            let node = self.chance.faults.index(self.plan.nodes);
+            self.make_clock_wrong(self.shards_of(node).start);
+            self.share_clocks();
+        }
+    }
+
+    /// Makes a clock wrong, and returns its node. It is always the same machine.
+    fn make_clock_wrong(&mut self, node: usize) -> usize {
+        let node = *self.wrong_clock.get_or_insert(node);
+        self.count_fault("clocks an hour off");
+        let sign = *self.chance.faults.pick(&[-1, 1]);
+        self.servers[node].clock.error_ms = sign * *self.chance.faults.pick(&ERRORS_MS);
+        node
+    }
+
+    /// Records the time of a node that does not use its machine's clock. While one clock is wrong,
+    /// only a time near the right clocks counts. The checkers then report the effects of any other.
+    pub(in crate::world) fn watch_time(&mut self, node: usize) {
+        let server = &mut self.servers[node];
+        let Some(correction) = server.node.as_ref().map(moim_node::Node::correction) else {
+            return;
+        };
+        if correction.offset_ms == 0 {
+            return;
+        }
+        let used_ms = correction.apply(server.now(self.now_us)).wall_ms.cast_signed();
+        let offset_ms = used_ms - server.clock.true_ms(self.now_us);
+        let is_right = offset_ms.abs() <= self.plan.shape.clock_reach_ms + TRIP_MS_MAX;
+        if is_right || self.wrong_clock.is_none() {
+            let (least_ms, most_ms) =
+                server.corrected.map_or((offset_ms, offset_ms), |it| it.offsets_ms);
+            let offsets_ms = (least_ms.min(offset_ms), most_ms.max(offset_ms));
+            server.corrected = Some(Corrected { offsets_ms, until_us: self.now_us });
+        }
+    }
+
+    /// The least and the most that a node may have taken for the time from `from_us` to `to_us`.
+    pub(in crate::world) fn time_range_ms(
+        &self,
+        node: usize,
+        from_us: u64,
+        to_us: u64,
+    ) -> (u64, u64) {
+        let server = &self.servers[node];
+        let (least_ms, most_ms) = server.clock.wall_range_ms(from_us, to_us);
+        let is_corrected = server.node.as_ref().is_some_and(|it| it.correction().offset_ms != 0);
+        let Some(corrected) = server.corrected.filter(|it| is_corrected || it.until_us >= from_us)
+        else {
+            return (least_ms, most_ms);
+        };
+        // The margin is for the drift and the rounding between two turns.
+        let earliest_ms = server.clock.true_ms(from_us) + corrected.offsets_ms.0 - 2;
+        let latest_ms = server.clock.true_ms(to_us) + corrected.offsets_ms.1 + 2;
+        (least_ms.min(earliest_ms.cast_unsigned()), most_ms.max(latest_ms.cast_unsigned()))
+    }
+
+    /// Gives one machine a clock that is far off. Where the nodes cannot correct it, it is an hour
+    /// off, and the checkers allow for that.
     pub(super) fn set_clock_hour_off(&mut self, node: usize, lasts_us: u64) {
+        if self.corrects_clocks() {
+            let node = self.make_clock_wrong(node);
+            return self.plan_sequel(lasts_us, Sequel::ClockCorrected(node));
+        }
         let node = *self.hour_off.get_or_insert(node);
         self.count_fault("clocks an hour off");
         let offset_ms = *self.chance.faults.pick(&[-HOUR_MS, HOUR_MS]);
@@ -55,6 +139,7 @@ impl World {
     }
 
     pub(super) fn set_clock_near(&mut self, node: usize) {
+        self.servers[node].clock.error_ms = 0;
         let reach_ms = self.plan.shape.clock_reach_ms;
         if self.servers[node].clock.offset_ms(self.now_us).abs() > reach_ms {
             self.set_clock(node, reach_ms);

@@ -59,6 +59,8 @@ pub(super) enum Sequel {
     DiskReads(usize),
     /// A clock is set back to within the tolerated skew.
     ClockRight(usize),
+    /// A clock loses the error that the nodes had to hide.
+    ClockCorrected(usize),
     /// A clock goes at its usual speed again.
     ClockSteady(usize),
     /// A machine crashes, and restarts after this many microseconds.
@@ -83,9 +85,9 @@ impl World {
         self.plan_upgrade();
     }
 
-    /// Lets a node or one of its links fail. Returns the nodes whose clients may get errors.
+    /// Lets a node, its clock or one of its links fail. Returns the nodes whose clients may get errors.
     pub(super) fn fail_node_or_link(&mut self, node: usize, lasts_us: u64) -> Range<usize> {
-        let kind = self.chance.faults.index(7);
+        let kind = self.chance.faults.index(if self.corrects_clocks() { 8 } else { 7 });
         self.trace.line(self.now_us, format_args!("fault: kind {kind} n{node} for {lasts_us} us"));
         match kind {
             0 => self.duel(node, lasts_us),
@@ -94,12 +96,17 @@ impl World {
             3 => self.pause(node, lasts_us),
             4 => self.cut_off(node, lasts_us),
             5 => self.restart(node, lasts_us),
+            7 => {
+                self.wrong_clock = None;
+                self.set_clock_hour_off(self.shards_of(node).start, lasts_us);
+                self.share_clocks();
+            }
             _ => self.shards_of(node).for_each(|shard| self.lose_disk(shard, lasts_us, false)),
         }
         match (self.plan.servers(), kind) {
             // Each request needs both servers.
             (2, _) => 0..self.servers.len(),
-            (_, 0) | (1, 1 | 4) => 0..0,
+            (_, 0 | 7) | (1, 1 | 4) => 0..0,
             _ => self.shards_of(node),
         }
     }
@@ -192,6 +199,7 @@ impl World {
             Sequel::DiskExhausted(node) if self.servers[node].room.low => self.exhaust_disk(node),
             Sequel::DiskRoom(node) => self.make_room(node),
             Sequel::DiskReads(node) => self.servers[node].read_errors = 0,
+            Sequel::ClockCorrected(node) => self.servers[node].clock.error_ms = 0,
             Sequel::ClockRight(node) => self.set_clock(node, self.plan.shape.clock_reach_ms),
             Sequel::ClockSteady(node) => self.steady_clock(node),
             Sequel::Crash(node, lasts_us) if self.faults_on => self.crash(node, lasts_us),

@@ -13,7 +13,7 @@ use moim_protocol::message::Message;
 use moim_protocol::message::fence::{FenceMessage, GroupMessage};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::program::Program;
-use moim_protocol::rule::LeaseRule;
+use moim_protocol::rule::{LeaseRule, Safeguard};
 use moim_protocol::status::NodeStats;
 
 use super::{Act, Call, MS, Open};
@@ -34,7 +34,7 @@ type Scenario<const N: usize> = fn(&mut Act<'_>, [usize; N]);
 /// Founds a cluster without faults, and returns it with its nodes in the order of their ids.
 pub(super) fn founded<const N: usize>(
     seed: u64,
-    without: Option<LeaseRule>,
+    mutation: Option<Mutation>,
     (level, leases): (LevelPlan, bool),
 ) -> (World, [usize; N]) {
     let settings = Settings {
@@ -42,7 +42,7 @@ pub(super) fn founded<const N: usize>(
         workload: Some(Workload::Leases),
         ring_changes: Some(false),
         level: Some(level),
-        mutation: without.map(Mutation::Lease),
+        mutation,
         ..Settings::of_seed(seed)
     };
     let plan = Plan {
@@ -67,9 +67,9 @@ pub(super) fn founded<const N: usize>(
 fn play<const N: usize>(
     scenario: Scenario<N>,
     (level, seed): (LevelPlan, u64),
-    without: Option<LeaseRule>,
+    mutation: Option<Mutation>,
 ) -> Option<String> {
-    let (mut world, mut nodes) = founded(seed, without, (level, true));
+    let (mut world, mut nodes) = founded(seed, mutation, (level, true));
     let mut act = Act::new(&mut world);
     act.wait(1_500 * MS);
     act.ask(nodes[0], Call::SetInStep);
@@ -98,7 +98,8 @@ fn check_at<const N: usize>(level: LevelPlan, rules: &[LeaseRule], scenario: Sce
     }
     for &rule in rules {
         assert!(
-            (1..=3).any(|seed| play(scenario, (level, seed), Some(rule)).is_some()),
+            (1..=3)
+                .any(|seed| play(scenario, (level, seed), Some(Mutation::Lease(rule))).is_some()),
             "{rule:?} went unnoticed"
         );
     }
@@ -366,6 +367,24 @@ fn a_lease_ends_in_a_suspended_machine() {
     });
 }
 
+/// The node's time ignores the jump, because no peer confirms it.
+#[test]
+fn a_lease_ends_in_a_machine_that_was_suspended_for_long() {
+    let scenario: Scenario<3> = |act, [holder, _, other]| {
+        let now_us = act.world.now_us;
+        act.stop_wall_clock(holder);
+        act.world.servers[holder].set_mono_speed(now_us, 1);
+        act.world.servers[holder].clock.set(now_us, 3_600_000);
+        for peer in (0..3).filter(|&peer| peer != holder) {
+            act.world.network.cut((peer, holder), Cut::Hold);
+        }
+        act.write_then_read(other, holder);
+    };
+    check(&[], scenario);
+    let mutation = Some(Mutation::Unguarded(Safeguard::JumpEndsLeases));
+    assert!((1..=3).any(|seed| play(scenario, (LevelPlan::Five, seed), mutation).is_some()));
+}
+
 #[test]
 fn a_late_renewal_does_not_extend_a_lease() {
     check(&[LeaseRule::FromAsking], |act, [holder, grantor, other]| {
@@ -429,8 +448,9 @@ fn a_holder_with_an_old_record_gets_no_lease() {
 
 #[test]
 fn a_fallback_does_not_replace_a_grantor_that_waits_for_its_holder() {
-    let first_wrong = |writer, levels, without| {
-        let (mut world, mut nodes) = founded::<4>(1, without, (LevelPlan::Five, true));
+    let first_wrong = |writer, levels, without: Option<LeaseRule>| {
+        let (mut world, mut nodes) =
+            founded::<4>(1, without.map(Mutation::Lease), (LevelPlan::Five, true));
         nodes.rotate_left(writer);
         world.common.options.stand_in_after_ms = 20;
         let mut act = Act::new(&mut world);
