@@ -113,8 +113,12 @@ fn is_periodic(message: &Message) -> bool {
         | Message::Gossip(_)
         | Message::Limits(_)
         | Message::Complete { .. }
+        | Message::Membership(moim_protocol::message::MembershipMessage::Lifetimes(_))
         | Message::Exchange { .. }
         | Message::ExchangeReply { .. } => true,
+        Message::Channels(message) => {
+            matches!(**message, moim_protocol::pubsub::ChannelMessage::Expiries(_))
+        }
         Message::Fence(message) => matches!(**message, FenceMessage::Pulse(..)),
         _ => false,
     }

@@ -40,6 +40,7 @@ mod large_cluster;
 mod large_collections;
 mod large_values;
 mod larger_than_memory;
+mod lifetimes;
 mod limits;
 mod log_syncs;
 mod long_transfers;

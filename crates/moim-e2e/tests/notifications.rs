@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use moim_e2e::{Cluster, Connection, Reply, Server, step, wait_until};
 
 const ALL: [u16; 3] = [1, 2, 3];
@@ -219,4 +219,74 @@ fn a_hash_disappears_with_its_last_field() -> Result<()> {
     ensure_reply(&cluster, 2, "TYPE hash", &["none"])?;
     ensure_reply(&cluster, 3, "KEYS *", &[])?;
     ensure_reply(&cluster, 3, "DBSIZE", &["0"])
+}
+
+/// Writes keys whose deadlines begin after `first_ms` and are 20 ms apart. Returns the keys and the
+/// first deadline.
+fn write_expiring(
+    cluster: &Cluster,
+    name: &str,
+    first_ms: u128,
+) -> Result<(BTreeSet<String>, u128)> {
+    let first_ms = now_ms()? + first_ms;
+    let mut writer = cluster.redis(1)?;
+    let mut keys = BTreeSet::new();
+    for number in 0..100 {
+        let key = format!("{name}-{number}");
+        writer.expect(&["SET", &key, "value", "PXAT", &(first_ms + number * 20).to_string()])?;
+        keys.insert(key);
+    }
+    Ok((keys, first_ms))
+}
+
+/// Waits until each key has been announced at least once.
+fn await_expiries(subscriber: &mut Connection, mut keys: BTreeSet<String>) -> Result<()> {
+    while !keys.is_empty() {
+        let missing = || format!("{} keys were not announced", keys.len());
+        let (_, key) = next_message(subscriber).with_context(missing)?;
+        keys.remove(&key);
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn no_expiry_is_lost_when_a_server_stalls_fails_or_joins() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    switch_on(&cluster, "Ex")?;
+    // Each server takes its turn, so one of them is the leader.
+    for (server, observer) in [(1, 2), (2, 3), (3, 1)] {
+        step!("server {server} stalls, and is then killed");
+        let mut subscriber = subscribe(&cluster, observer, "__keyevent@0__:expired")?;
+        let (keys, first_ms) = write_expiring(&cluster, &format!("stall{server}"), 2_000)?;
+        wait_until("the deadlines are near", || Ok(now_ms()? + 100 > first_ms))?;
+        cluster.pause(server)?;
+        await_expiries(&mut subscriber, keys)?;
+        cluster.kill(&[server])?;
+        cluster.restart(&[server])?;
+        cluster.await_all_up(&ALL)?;
+    }
+    step!("a server joins");
+    let mut subscriber = subscribe(&cluster, 1, "__keyevent@0__:expired")?;
+    let (mut keys, _) = write_expiring(&cluster, "early", 1_000)?;
+    keys.extend(write_expiring(&cluster, "late", 3_000)?.0);
+    cluster.join(&[4])?;
+    await_expiries(&mut subscriber, keys)
+}
+
+#[test]
+#[ignore = "long"]
+fn keys_that_expire_while_all_servers_are_down_are_announced() -> Result<()> {
+    for count in [1, 3] {
+        let cluster = Cluster::start_with(count, Server::long_timeouts)?;
+        let servers = cluster.founders();
+        switch_on(&cluster, "Ex")?;
+        let (keys, first_ms) = write_expiring(&cluster, "down", 10_000)?;
+        cluster.kill(&servers)?;
+        ensure!(now_ms()? < first_ms, "the writes took longer than their keys lived");
+        wait_until("the keys have expired", || Ok(now_ms()? > first_ms + 3_000))?;
+        cluster.restart(&servers)?;
+        await_expiries(&mut subscribe(&cluster, 1, "__keyevent@0__:expired")?, keys)?;
+    }
+    Ok(())
 }

@@ -169,9 +169,9 @@ pub struct Namespace {
     /// The TTL of a value written without an expiry, in milliseconds. With `None`, such values
     /// never expire.
     pub ttl_ms: Option<u64>,
-    /// The maximum TTL in milliseconds. Longer TTLs are capped to it. This also limits how long
-    /// tombstones and the headers of expired values must be kept. With `None`, they are kept until
-    /// every replica is known to have them.
+    /// The maximum TTL in milliseconds. Longer TTLs are capped to it. Once no stored value outlives
+    /// it, it also limits how long tombstones and the headers of expired values are kept (see
+    /// [`crate::membership::Lifetime`]). Otherwise they are kept until every replica has them.
     pub max_ttl_ms: Option<u64>,
     /// The size limit for key and value together, in bytes, or `None` for [`PAIR_BYTES_DEFAULT`].
     pub max_pair_bytes: Option<u64>,

@@ -365,6 +365,26 @@ rules! {
     Safeguard:
     /// A superseded write gets more time while it waits for a reachable owner.
     SlowTieBreaker "guard-slow-tie-breaker",
+    /// `max_ttl_ms` bounds tombstones only as far as the record's lifetime allows.
+    ConfirmedLimit "guard-confirmed-limit",
+    /// A member confirms `max_ttl_ms` only if it stores no value that outlives the limit.
+    CheckedLimit "guard-checked-limit",
+    /// The members confirm `max_ttl_ms` only when the removal of longer values is stable.
+    StableLimit "guard-stable-limit",
+    /// A node applies a lifetime only to the tombstones of times at which its record was the latest.
+    LatestLimit "guard-latest-limit",
+    /// An owner keeps a due deadline row until it knows that the key has been examined.
+    SharedExpiries "guard-shared-expiries",
+    /// An owner that was away drops the rows that all other owners have passed.
+    PassedExpiries "guard-passed-expiries",
+    /// An owner passes an overdue row to the examiner, which may have missed the write.
+    OverdueExpiries "guard-overdue-expiries",
+    /// A step announces a recent expiry even if its node has no row for it.
+    RowlessExpiries "guard-rowless-expiries",
+    /// The header of an expired value stays until the expiry is announced.
+    KeptExpiries "guard-kept-expiries",
+    /// A consistent group's leader announces the expiries of an entry that it has recovered.
+    RecoveredExpiries "guard-recovered-expiries",
     /// A fenced step reads at its write level if that is above a majority.
     HighReads "guard-high-reads",
     /// A node that no longer owns a key forwards a put of siblings to an owner.

@@ -43,6 +43,9 @@ const BACKUP_RUNS: u32 = 300;
 /// Of a thousand runs that have no other last act, this many end with pipelines.
 const PIPELINE_RUNS: u32 = 400;
 
+/// Of a thousand runs that have no other last act, this many end with changes of `max_ttl_ms`.
+const LIFETIME_RUNS: u32 = 400;
+
 /// The entry of [`Report::tally`] that counts the clients' reads under leases.
 pub const LEASED_READS: &str = "reads answered under leases";
 
@@ -239,6 +242,7 @@ impl Stage {
     /// Ends some of the runs that have passed so far with a forced recovery, and some with pub/sub. The other runs on
     /// collections end with streams, blocking pops and a counter, and some of the rest with expiry, backups or pipelines.
     fn play_last_act(&mut self, settings: &Settings) {
+        let mut of_lifetimes = Random::new(settings.seed).fork("lifetimes");
         let mut of_pubsub = Random::new(settings.seed).fork("pubsub");
         let mut of_expiry = Random::new(settings.seed).fork("expiry");
         let mut of_backups = Random::new(settings.seed).fork("backups");
@@ -253,6 +257,7 @@ impl Stage {
             None if of_expiry.chance(EXPIRY_RUNS) => self.world.play_expiry(of_expiry),
             None if of_backups.chance(BACKUP_RUNS) => self.world.play_backups(of_backups),
             None if of_pipelines.chance(PIPELINE_RUNS) => self.world.play_pipelines(of_pipelines),
+            None if of_lifetimes.chance(LIFETIME_RUNS) => self.world.play_lifetimes(of_lifetimes),
             None => return,
         };
         self.note_end(played);

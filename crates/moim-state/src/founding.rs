@@ -25,6 +25,7 @@ use moim_protocol::keyspace::META_FOUNDING;
 use moim_protocol::membership::{
     ClusterRecord, FeatureLevel, Hello, MemberInfo, SMALL_CLUSTER_NODES_MAX,
 };
+use moim_protocol::namespace::Namespaces;
 use moim_storage::{Family, Write};
 
 use crate::peers::Rotation;
@@ -99,6 +100,8 @@ pub struct Founding {
     /// In a large cluster, the peers that were sent the current digest on their current connection.
     told: BTreeSet<NodeId>,
     reminders: Rotation,
+    /// The configured namespaces. Their limits are the same on all founders.
+    namespaces: Namespaces,
     /// The uptime until which members of an existing cluster may still connect, or 0 once it has
     /// passed.
     wait_ms: u32,
@@ -152,6 +155,7 @@ impl Founding {
             record: None,
             told,
             reminders,
+            namespaces: Namespaces::default(),
             wait_ms: 0,
             existing_members: BTreeSet::new(),
         }
@@ -162,6 +166,12 @@ impl Founding {
     pub(crate) fn with_one_slot(mut self, one_slot: BTreeSet<NamespaceId>) -> Self {
         self.terms.insert(self.own, Terms { level: FeatureLevel::LATEST, one_slot });
         self
+    }
+
+    /// Sets the configured namespaces.
+    #[must_use]
+    pub(crate) fn with_namespaces(self, namespaces: Namespaces) -> Self {
+        Self { namespaces, ..self }
     }
 
     /// Delays the founding until the node has run for `wait_ms`.
@@ -298,8 +308,9 @@ impl Founding {
         // The terms are part of the digest, so all founders agree on them.
         let text = format!("{:?} {members:?} {level} {ids:?}", self.partitions);
         let cluster = moim_core::fingerprint(text.as_bytes());
-        let record =
+        let mut record =
             ClusterRecord { level, one_slot, ..ClusterRecord::new(cluster, ring, members) };
+        record.follow_limits(&self.namespaces, |_| true);
         debug_assert!(record.is_in_force(self.own), "the founder is missing from its own ring");
         Ok(record)
     }

@@ -146,6 +146,7 @@ impl Channels {
                 }
             }
             ChannelMessage::Relayed(bytes) => emit(ChannelEvent::Relayed(from, bytes), turn),
+            ChannelMessage::Expiries(report) => turn.on_expiry_report(from, report),
             ChannelMessage::WakeUp(keys) => emit(ChannelEvent::WakeUp(keys), turn),
             ChannelMessage::Survey { id, survey } => {
                 receiver.on_survey(Route::direct(from), id, survey, turn);

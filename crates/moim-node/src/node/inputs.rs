@@ -300,6 +300,9 @@ impl Node {
             MembershipMessage::Checked { version, namespace, is_empty } => {
                 self.ring_change.on_checked(from, (version, namespace), is_empty, turn);
             }
+            MembershipMessage::Lifetimes(report) => {
+                self.ring_change.on_lifetimes(from, *report, turn);
+            }
             MembershipMessage::Vote { version, ballot, vote } => {
                 self.on_vote(from, version, ballot, *vote);
             }

@@ -28,6 +28,7 @@
 //! | `waiting` | explains why a change makes no progress |
 //! | `recovery`, `forced`, `losses` | forced recovery after the majority is lost |
 //! | `level`, `one_slot` | the feature level and switches to one slot, which use the same votes |
+//! | `lifetimes` | when `max_ttl_ms` may bound tombstones |
 //!
 //! `node/records` describes what each part does when the record changes.
 
@@ -37,6 +38,7 @@ mod confirmation;
 mod forced;
 mod join;
 mod level;
+mod lifetimes;
 mod losses;
 mod one_slot;
 mod plan;
@@ -50,7 +52,7 @@ use moim_core::ring::Ring;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::RequestId;
 use moim_protocol::api::{DiskRoom, ListedPage, ReadId};
-use moim_protocol::membership::{Change, ClusterRecord, Definition, FeatureLevel};
+use moim_protocol::membership::{Change, ClusterRecord, Definition, FeatureLevel, LifetimeReport};
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::Safeguard;
@@ -62,6 +64,7 @@ use moim_state::turn::{Timer, Turn};
 
 use confirmation::Confirmations;
 use join::JoinState;
+use lifetimes::Lifetimes;
 use one_slot::Switches;
 use vote::Attempt;
 use waiting::Watch;
@@ -129,6 +132,7 @@ pub(crate) struct RingChange {
     /// The highest level of a record that this node has accepted in a vote.
     voted_level: FeatureLevel,
     switches: Switches,
+    lifetimes: Lifetimes,
     /// Whether a switch to one slot or a change of a user can continue at the end of this turn.
     is_urgent: bool,
     watch: Watch,
@@ -142,6 +146,7 @@ impl RingChange {
             joining: None,
             voted_level: vote::accepted_level(&votes),
             switches: Switches::default(),
+            lifetimes: Lifetimes::default(),
             is_urgent: false,
             watch: Watch::default(),
             joiners: VecMap::new(),
@@ -244,6 +249,11 @@ impl RingChange {
         self.is_urgent |= self.switches.on_checked(from, of, is_empty, turn);
     }
 
+    /// Handles a member's report on how long its values can live.
+    pub(crate) fn on_lifetimes(&mut self, from: NodeId, report: LifetimeReport, turn: &mut Turn) {
+        self.lifetimes.on_report(from, report, turn);
+    }
+
     /// Continues this node's checks of the namespaces that are being switched.
     pub(crate) fn check_switches(&mut self, unfinished: &PendingWork, turn: &mut Turn) {
         self.switches.check(unfinished, turn);
@@ -307,6 +317,7 @@ impl RingChange {
             return;
         }
         self.tell_progress(&record, owed, bytes, turn);
+        self.lifetimes.report(&record, self.blocks_next_version(turn), turn);
         self.note_joiners(&record, turn);
         self.notice_lost_disk(&record, turn);
         self.leave_out_the_dead(&record, turn);
@@ -368,6 +379,7 @@ impl RingChange {
         let ended = || Some(losses::listed(record, plan::ended(record, &moved)?, turn));
         let ended = self.switches.decided(record, turn).or_else(ended);
         let ended = ended.or_else(|| record.without_expired_replacements(turn.passed_ms()));
+        let ended = ended.or_else(|| self.lifetimes.decided(record, turn));
         let ended = ended.or_else(|| losses::expired(record, turn))?;
         let since = *self.due_mono_ms.get_or_insert(now);
         self.has_waited_for_rank(since, record, turn).then_some(ended)
@@ -494,6 +506,7 @@ impl RingChange {
         }
         self.attempt = None;
         self.switches.clear();
+        self.lifetimes.record_changed(before, turn);
         self.is_urgent = turn.record().is_some_and(|record| !record.switching.is_empty())
             || self.asked.iter().any(|it| matches!(it, Change::Replace(_)));
         self.progress.clear();

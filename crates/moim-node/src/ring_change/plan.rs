@@ -305,6 +305,8 @@ pub(super) fn begun(
         |id: &NamespaceId| !matches!(next.namespaces.get(id), Some(NamespaceEntry::Deleted(_)));
     next.events.retain(|id, classes| is_kept(id) && classes.bits() != 0);
     forget_deleted(&mut next.namespaces, configured);
+    let before = configured.in_record(record);
+    next.follow_limits(&configured.in_record(&next), |id| before.get(id).is_none());
     members.sort_by_key(|member| member.node);
     next.next = next_ring(record, &next, configured, members).ok()?;
     let settles =

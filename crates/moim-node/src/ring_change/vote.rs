@@ -176,6 +176,13 @@ impl RingChange {
         turn.record().filter(is_voter).is_some_and(|record| self.is_disk_named(record, own))
     }
 
+    /// Whether this member has a vote, and has not used it to accept a next version.
+    pub(super) fn blocks_next_version(&self, turn: &Turn) -> bool {
+        let has_accepted =
+            self.votes.version > turn.placement.version() && self.votes.acceptor.accepted.is_some();
+        self.has_vote(turn) && !turn.copies.is_rejoining() && !has_accepted
+    }
+
     /// Returns the name of the disk that this node has now.
     pub(crate) fn disk(&self) -> u64 {
         self.votes.disk

@@ -287,6 +287,7 @@ impl ClusterRecord {
         let ended = self.replacements.open.extract_if(.., |token, it| is_over(*token, it));
         let ids: Vec<_> = ended.flat_map(|(_, it)| it.spares.into_values()).collect();
         self.one_slot.retain(|id| !ids.contains(id));
+        self.lifetimes.retain(|id, _| !ids.contains(id));
         self.replacements.drop_all(ids, version);
     }
 

@@ -8,6 +8,7 @@
 //! | `duplicate` | the error for two processes with one node id |
 //! | `generations` | replacing all keys of a namespace at once |
 //! | `level` | the feature level |
+//! | `lifetimes` | how long the stored values of a namespace can live |
 //! | `lineage` | how a forced recovery shows in the record |
 //! | `loss` | partitions whose only copies are on removed nodes |
 //! | `runs` | the runs by which a node finds out that its disk is an old copy |
@@ -26,6 +27,7 @@ mod duplicate;
 mod generations;
 mod level;
 mod libraries;
+mod lifetimes;
 mod lineage;
 mod loss;
 mod runs;
@@ -45,6 +47,7 @@ pub use generations::{
 };
 pub use level::FeatureLevel;
 pub use libraries::{LIBRARIES_BYTES_MAX, Libraries};
+pub use lifetimes::{Lifetime, LifetimeFinding, LifetimeReport};
 pub use lineage::recoveries;
 pub use lineage::{are_recovered_apart, recovered_version};
 pub use loss::{Damage, LOSSES_MAX};
@@ -146,6 +149,8 @@ pub struct ClusterRecord {
     pub libraries: Libraries,
     /// The generations of namespaces.
     pub replacements: Replacements,
+    /// How long the values of a generation can live, if that is known. It needs feature level 5.
+    pub lifetimes: BTreeMap<NamespaceId, Lifetime>,
 }
 
 impl ClusterRecord {
@@ -170,6 +175,7 @@ impl ClusterRecord {
             events: BTreeMap::new(),
             libraries: Libraries::default(),
             replacements: Replacements::default(),
+            lifetimes: BTreeMap::new(),
         }
     }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::register::Ballot;
 
-use crate::membership::{ClusterRecord, Settings};
+use crate::membership::{ClusterRecord, LifetimeReport, Settings};
 use crate::recovery::RecoveryMessage;
 use crate::status::MoveProgress;
 
@@ -71,6 +71,8 @@ pub enum MembershipMessage {
         /// another node.
         is_empty: bool,
     },
+    /// Reports how long the sender's values can live. It needs feature level 5.
+    Lifetimes(Box<LifetimeReport>),
     /// A vote on the next version of the cluster record.
     Vote {
         /// The version being voted on.

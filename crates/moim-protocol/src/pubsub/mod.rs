@@ -301,6 +301,19 @@ pub enum ChannelMessage {
     Relayed(Bytes),
     /// Answers earlier programs that wanted a wake-up: these keys have received something.
     WakeUp(Vec<WaitedKeyHash>),
+    /// Tells another owner which expiries have been announced. It needs feature level 5.
+    Expiries(ExpiryReport),
+}
+
+/// An owner's progress with expired keys. A row is a deadline in Unix milliseconds and a persisted key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExpiryReport {
+    /// The sender has no row left up to this Unix millisecond.
+    pub until_ms: u64,
+    /// The rows whose keys have been examined.
+    pub handled: Vec<(u64, Bytes)>,
+    /// The rows for which the sender has long waited, and whose keys the receiver should examine.
+    pub overdue: Vec<(u64, Bytes)>,
 }
 
 impl ChannelMessage {

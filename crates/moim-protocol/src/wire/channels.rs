@@ -7,7 +7,8 @@ use moim_core::codec::{DecodeError, Reader};
 use super::codec::{Codec, Field, List, Usual, Variants as _, Varint};
 use super::layout::{enums, hand_written, structs};
 use crate::pubsub::{
-    Batch, ChannelMessage, Item, Kind, MessageTicket, Publication, Selection, Survey, Topic,
+    Batch, ChannelMessage, ExpiryReport, Item, Kind, MessageTicket, Publication, Selection, Survey,
+    Topic,
 };
 
 const DETOUR: u8 = 10;
@@ -29,6 +30,7 @@ enums! {
         12 => Census(topics),
         13 => Order(batches: List<(Usual, Varint)>),
         16 => Relayed(bytes),
+        17 => Expiries(report),
     }
     Item {
         0 => Plain(publication: Single),
@@ -48,6 +50,7 @@ enums! {
 }
 
 structs! {
+    ExpiryReport { until_ms, handled, overdue };
     Survey { kind, selection };
     Batch { run, first: Varint, after: List<(Usual, Varint)>, items };
     Topic { kind, name: Pattern, subscribers: Varint };

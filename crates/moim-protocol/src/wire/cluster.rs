@@ -10,7 +10,7 @@ use super::codec::{AtMost, Codec, Copied, Field, Varint};
 use super::layout::{enums, structs};
 use super::namespace::{self, ByNamespace};
 use crate::membership::{
-    ClusterRecord, FeatureLevel, Generation, Generations, Hello, LOSSES_MAX, Libraries, MemberInfo,
+    ClusterRecord, FeatureLevel, Generation, Generations, Hello, LOSSES_MAX, Libraries, Lifetime, MemberInfo,
     Proof, REPLACEMENTS_MAX, Replacement, Replacements, SECRETS_MAX, SeenRuns, USERS_MAX,
     UserEntry, Users,
 };
@@ -36,6 +36,7 @@ structs! {
     Member { node, machine, weight, zone, dc };
     UserEntry { created: Varint, rules: Copied };
     Libraries { revision: Varint, encoded };
+    Lifetime { longest_ms, older_until_ms };
     Generation { id, swap };
     Generations { by_origin: ByNamespace };
     Replacement { until_ms, is_committed, spares: ByNamespace };
@@ -148,6 +149,9 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {
         ByNamespace::put(out, &record.events);
         record.libraries.put(out);
     }
+    if record.level >= FeatureLevel::FIVE {
+        ByNamespace::put(out, &record.lifetimes);
+    }
 }
 
 fn put_users(out: &mut Vec<u8>, users: &Users) {
@@ -233,6 +237,9 @@ pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> 
         }
         record.events = ByNamespace::take(reader, "event classes")?;
         record.libraries = Field::take(reader, "libraries")?;
+    }
+    if level >= FeatureLevel::FIVE {
+        record.lifetimes = ByNamespace::take(reader, "lifetimes")?;
     }
     Ok(record)
 }

@@ -76,6 +76,11 @@ fn channels() -> Vec<ChannelMessage> {
             message: Box::new(ChannelMessage::Surveyed { id: 9, result: None }),
         },
         ChannelMessage::Relayed("call".into()),
+        ChannelMessage::Expiries(crate::pubsub::ExpiryReport {
+            until_ms: 1,
+            handled: vec![(2, "a".into())],
+            overdue: vec![(3, "b".into())],
+        }),
         ChannelMessage::WakeUp(vec![WaitedKeyHash(7)]),
         ChannelMessage::Surveyed { id: 9, result: None },
         ChannelMessage::Surveyed { id: 9, result: Some(vec![("a".into(), 2)]) },

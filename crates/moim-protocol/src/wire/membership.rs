@@ -4,12 +4,13 @@ use moim_core::codec::{DecodeError, Reader};
 
 use super::codec::{Codec, Field};
 use super::kind::{
-    ADOPTED, CHECKED, DRAIN_HEARD, DRAINING, DUPLICATE, FOUNDING, JOIN, MOVING, RECORD, RECOVERY,
-    SETTINGS, VOTE, WITHDRAW,
+    ADOPTED, CHECKED, DRAIN_HEARD, DRAINING, DUPLICATE, FOUNDING, JOIN, LIFETIMES, MOVING, RECORD,
+    RECOVERY, SETTINGS, VOTE, WITHDRAW,
 };
-use super::layout::{enums, hand_written};
+use super::layout::{enums, hand_written, structs};
+use super::namespace::ByNamespace;
 use super::{cluster, namespace, recovery};
-use crate::membership::{ClusterRecord, Settings};
+use crate::membership::{ClusterRecord, LifetimeFinding, LifetimeReport, Settings};
 use crate::message::MembershipMessage;
 use crate::recovery::RecoveryMessage;
 use crate::status::MoveProgress;
@@ -25,11 +26,17 @@ enums! {
         VOTE => Vote { version, ballot, vote },
         JOIN => Join,
         CHECKED => Checked { version, namespace, is_empty: ExactlyOne },
+        LIFETIMES => Lifetimes(report),
         WITHDRAW => Withdraw,
         SETTINGS => Settings(settings),
         DUPLICATE => Duplicate { peer_address, known_ms },
         RECOVERY => Recovery(message),
     }
+}
+
+structs! {
+    LifetimeReport { version, unchanged_ms, stable, findings: ByNamespace };
+    LifetimeFinding { since, until_ms };
 }
 
 hand_written! {

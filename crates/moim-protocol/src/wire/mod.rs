@@ -154,6 +154,7 @@ mod kind {
     pub(super) const JOIN: u8 = 0x95;
     pub(super) const PROOF: u8 = 0x96;
     pub(super) const CHECKED: u8 = 0x97;
+    pub(super) const LIFETIMES: u8 = 0x9b;
     pub(super) const WITHDRAW: u8 = 0x9c;
     pub(super) const SETTINGS: u8 = 0xa8;
     pub(super) const DUPLICATE: u8 = 0xa9;

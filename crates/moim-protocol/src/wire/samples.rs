@@ -371,6 +371,16 @@ fn ring_changes() -> Vec<Message> {
         moving(false, true),
         MembershipMessage::Adopted { version: 3 },
         MembershipMessage::Withdraw,
+        MembershipMessage::Lifetimes(Box::new(crate::membership::LifetimeReport {
+            version: 3,
+            unchanged_ms: 4,
+            stable: Hlc::from_millis(5),
+            findings: [(
+                NamespaceId(6),
+                crate::membership::LifetimeFinding { since: Hlc::from_millis(7), until_ms: 8 },
+            )]
+            .into(),
+        })),
     ];
     messages.map(Message::Membership).into()
 }

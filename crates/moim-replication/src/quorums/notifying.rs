@@ -10,7 +10,7 @@ use moim_commands::events::{Class, Notifier, events_of_set};
 use moim_protocol::api::{Action, Effect, Expiry, Outcome, Request, RequestId};
 use moim_protocol::outcome::each_result;
 use moim_protocol::pubsub::Publication;
-use moim_state::turn::Turn;
+use moim_state::turn::{CheckResult, Turn};
 
 use super::Quorums;
 use crate::quorums::Referral;
@@ -58,7 +58,14 @@ impl Quorums {
                 }
                 turn.effects.push(Effect::Reply(id, outcome));
             }
-            Notifying::Deadline(row) => turn.end_check(row, matches!(outcome, Outcome::Failed(_))),
+            Notifying::Deadline(row) => {
+                let result = match outcome.reply().and_then(EncodedReply::integer) {
+                    _ if matches!(outcome, Outcome::Failed(_)) => CheckResult::Failed,
+                    Some(1) => CheckResult::Exists,
+                    _ => CheckResult::Missing,
+                };
+                turn.end_check(row, result);
+            }
         }
     }
 }

@@ -7,9 +7,10 @@ use moim_core::clock::Hlc;
 use moim_core::merkle::Slice;
 use moim_core::object::{Content, Header, Object, Reclaim};
 use moim_protocol::limits::{is_eviction, latest_time};
+use moim_protocol::membership::Lifetime;
 use moim_protocol::mutations::Mutation;
-use moim_protocol::namespace::Namespace;
-use moim_protocol::rule::EvictionRule;
+use moim_protocol::namespace::SCRIPTS;
+use moim_protocol::rule::{EvictionRule, Safeguard};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::turn::Turn;
@@ -43,25 +44,20 @@ pub(super) struct ForgetRules {
 impl ForgetRules {
     /// Decides what may be removed from an object.
     ///
-    /// An object in which no replica can still serve a value is removed once it is stable. If the
-    /// namespace has a maximum TTL, the object is also removed once no older version can be alive.
-    /// An older version expires at most `max_ttl_ms` after this object's timestamp, because
-    /// deadlines are capped to that and a timestamp is never behind the clock that capped the
-    /// deadline.
+    /// An object in which no replica can still serve a value is removed once it is stable, or once
+    /// it has outlived all older versions (see [`Replica::is_outlived`]).
     ///
     /// An expired collection also waits until its deadline is stable. Another owner may have moved
     /// the deadline, and a write to the forgotten key would remove the elements there.
-    pub(super) fn judge(&self, object: &Header, max_ttl_ms: Option<u64>) -> ForgetAction {
+    pub(super) fn judge(&self, object: &Header, is_outlived: bool) -> ForgetAction {
         let gone = object.version_headers().all(|version| match version.content {
             Content::Deleted | Content::Dropped => true,
             Content::Value(()) => self.has_passed(Slice::of(&version)),
         });
         if gone {
             let written = object.written();
-            let outlived = max_ttl_ms
-                .is_some_and(|ttl_ms| self.is_past(written.millis().saturating_add(ttl_ms)));
             let may_be_refreshed = matches!(object, Header::Collection(it) if it.kind().is_some() && it.expires_ms() > self.refreshes_known_ms);
-            return if (written <= self.stable && !may_be_refreshed) || outlived {
+            return if (written <= self.stable && !may_be_refreshed) || is_outlived {
                 ForgetAction::Whole
             } else {
                 ForgetAction::Keep
@@ -78,11 +74,6 @@ impl ForgetRules {
     /// Whether an expiry slice has been dropped from every replica's trees.
     fn has_passed(&self, slice: Slice) -> bool {
         slice.has_passed(self.wall_ms.saturating_sub(2 * self.clock_error_ms))
-    }
-
-    /// Whether a deadline has passed on every clock.
-    fn is_past(&self, deadline_ms: u64) -> bool {
-        deadline_ms.saturating_add(2 * self.clock_error_ms) <= self.wall_ms
     }
 }
 
@@ -111,24 +102,43 @@ impl Replica {
         }
     }
 
-    /// Whether the namespace's maximum TTL guarantees that no version stamped at or before
-    /// `written` is alive on any clock (see [`ForgetRules::judge`]).
+    /// Whether every version stamped at or before `written` has expired on every clock.
+    ///
+    /// Deadlines are capped to `max_ttl_ms`, and a timestamp is never behind the clock that capped
+    /// its deadline. The record's [`Lifetime`] also covers the values from before that limit.
     pub(crate) fn is_outlived(namespace: NamespaceId, written: Hlc, turn: &Turn) -> bool {
-        let policy = turn.placement.policy(namespace);
-        let Some(max_ttl_ms) = policy.and_then(|policy| policy.max_ttl_ms) else { return false };
         let margin_ms = 2 * turn.options.max_clock_skew_ms;
-        written.millis().saturating_add(max_ttl_ms).saturating_add(margin_ms) <= turn.passed_ms()
+        let lifetime = Self::lifetime(namespace, written.millis().saturating_add(margin_ms), turn);
+        lifetime.is_some_and(|it| it.is_over(written, turn.passed_ms().saturating_sub(margin_ms)))
+    }
+
+    /// Returns a lifetime that holds for the values written up to this Unix millisecond.
+    fn lifetime(namespace: NamespaceId, until_ms: u64, turn: &Turn) -> Option<Lifetime> {
+        let limit_ms = turn.placement.policy(namespace)?.max_ttl_ms?;
+        // The limit of the scripts is a constant.
+        if namespace == SCRIPTS || !turn.keeps(Safeguard::ConfirmedLimit) {
+            return Some(Lifetime::of_limit(limit_ms));
+        }
+        // A later record may have raised the limit.
+        if turn.record_latest_ms < until_ms && turn.keeps(Safeguard::LatestLimit) {
+            return None;
+        }
+        let known = *turn.record()?.lifetimes.get(&namespace)?;
+        // A higher limit in the configuration applies before the record has it.
+        Some(Lifetime { longest_ms: known.longest_ms.max(limit_ms), ..known })
     }
 
     /// Removes or prunes a key's object if that is safe.
     pub(crate) fn forget(target: &Target, stored: Option<StoredObject>, turn: &mut Turn) {
         // A wide step may still move the deadline of a locked key.
         let Some(stored) = stored.filter(|_| !turn.is_locked(target)) else { return };
-        let policy = turn.placement.policy(target.namespace);
+        if turn.awaits_announcement(target, &stored.header) {
+            return;
+        }
         // Locks and parts never expire, so an absent owner could bring them back.
         let is_hidden = moim_protocol::keyspace::is_hidden(&target.data_key);
-        let max_ttl_ms =
-            if is_hidden { None } else { policy.and_then(|it: &Namespace| it.max_ttl_ms) };
+        let is_outlived =
+            !is_hidden && Self::is_outlived(target.namespace, stored.header.written(), turn);
         let rules = Self::moment(target, turn);
         let place = target.place();
         if (turn.has_evictions(place)
@@ -138,7 +148,7 @@ impl Replica {
         {
             return Self::forget_evicted(target, &stored.header, rules, turn);
         }
-        match rules.judge(&stored.header, max_ttl_ms) {
+        match rules.judge(&stored.header, is_outlived) {
             ForgetAction::Keep => {}
             ForgetAction::Whole => {
                 let is_dead = stored.header.created_ms(turn.now.wall_ms).is_none();
@@ -170,7 +180,7 @@ impl Replica {
     fn forget_evicted(target: &Target, object: &Header, rules: ForgetRules, turn: &mut Turn) {
         let time = turn.store.evicted.of(target.place());
         let is_dead = ForgetRules { stable: rules.stable.max(time.until), ..rules }
-            .judge(object, None)
+            .judge(object, false)
             == ForgetAction::Whole;
         if time.hides(object) || (is_dead && latest_time(object) <= time.until) {
             turn.stats.forgotten += 1;
@@ -247,23 +257,21 @@ mod tests {
 
     #[test]
     fn a_tombstone_is_removed_only_once_it_is_stable() {
-        assert_eq!(moment(99, 1_000_000).judge(&tombstone(100), None), ForgetAction::Keep);
-        assert_eq!(moment(100, 101).judge(&tombstone(100), None), ForgetAction::Whole);
+        assert_eq!(moment(99, 1_000_000).judge(&tombstone(100), false), ForgetAction::Keep);
+        assert_eq!(moment(100, 101).judge(&tombstone(100), false), ForgetAction::Whole);
     }
 
     #[test]
     fn a_live_value_is_never_removed() {
         let forever = Header::Lww(version(100, 0));
-        assert_eq!(moment(1_000, 1_000).judge(&forever, Some(10)), ForgetAction::Keep);
+        assert_eq!(moment(1_000, 1_000).judge(&forever, true), ForgetAction::Keep);
         let later = Header::Lww(version(100, 2_000));
-        assert_eq!(moment(1_000, 1_000).judge(&later, Some(10)), ForgetAction::Keep);
+        assert_eq!(moment(1_000, 1_000).judge(&later, true), ForgetAction::Keep);
     }
 
     #[test]
-    fn a_maximum_ttl_bounds_how_long_tombstones_are_kept() {
-        let bounded = |wall_ms| moment(0, wall_ms).judge(&tombstone(100), Some(1_000));
-        assert_eq!(bounded(1_100 + 2 * ERROR_MS - 1), ForgetAction::Keep);
-        assert_eq!(bounded(1_100 + 2 * ERROR_MS), ForgetAction::Whole);
+    fn an_outlived_tombstone_is_removed_before_it_is_stable() {
+        assert_eq!(moment(0, 200).judge(&tombstone(100), true), ForgetAction::Whole);
     }
 
     /// A replica that was away may hold an older version with a longer TTL, so the header of the
@@ -271,8 +279,7 @@ mod tests {
     #[test]
     fn a_header_outlives_its_value_unless_it_is_stable() {
         let brief = Header::Lww(version(100, 200));
-        assert_eq!(moment(99, 100_000).judge(&brief, None), ForgetAction::Keep);
-        assert_eq!(moment(100, 100_000).judge(&brief, None), ForgetAction::Whole);
-        assert_eq!(moment(99, 100_000).judge(&brief, Some(1_000_000)), ForgetAction::Keep);
+        assert_eq!(moment(99, 100_000).judge(&brief, false), ForgetAction::Keep);
+        assert_eq!(moment(100, 100_000).judge(&brief, false), ForgetAction::Whole);
     }
 }

@@ -49,7 +49,8 @@
 //! lacks it may then reject it.
 //!
 //! **A maximum lifetime** (`max_ttl_ms`) means that a header is needed only as long as an older version could live; see
-//! `replica/forget`. If all values have the same fixed lifetime, headers live no longer than their values.
+//! `replica/forget`. A new limit counts only once no stored value outlives it (`ring_change/lifetimes`). If all values
+//! have the same fixed lifetime, headers live no longer than their values.
 //!
 //! **A ring change** stops anything from being forgotten in the partitions that move. A new owner knows nothing about
 //! the partition at first and rejects nothing. Earlier comparisons no longer count, and all owners start again at step

@@ -4,6 +4,7 @@
 //! deadline. The act has three rounds: one without faults, one in which nodes restart before the deadlines, and one with
 //! faults throughout. No event may come before its deadline has passed on some clock. In the first two rounds each node
 //! must also deliver each event exactly once, within a second after the deadline has passed on all clocks.
+//! In the third round, some node must deliver the expiry of each key at least once, from feature level 5.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use moim_commands::events::Classes;
 use moim_commands::program::{Code, ProgramResult};
 use moim_node::Node;
 use moim_protocol::api::{Action, Expiry, Failure};
-use moim_protocol::membership::Change;
+use moim_protocol::membership::{Change, FeatureLevel};
 use moim_protocol::program::Program;
 use moim_protocol::pubsub::{ChannelEvent, Kind, SubscriberId};
 use moim_protocol::{Input, Outcome};
@@ -23,6 +24,7 @@ use super::clients::namespace;
 use super::pubsub::FAULTS;
 use crate::check::Property;
 use crate::history::{Key, Use};
+use crate::nemesis::Fault;
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::run::{NOTICE_US, SETTLING_US_MAX};
@@ -35,6 +37,9 @@ const RETRY_US: u64 = 50_000;
 
 /// How long after a deadline its event may arrive, in milliseconds.
 const LATENESS_MS_MAX: u64 = 1_000;
+
+/// The same for an event that a fault has delayed, from the end of the faults.
+const FAILOVER_MS_MAX: u64 = 30_000;
 
 /// A first deadline is at least this far away, so that a story has time for its second request. In milliseconds.
 const LEAD_MS: u64 = 2_000;
@@ -50,6 +55,8 @@ struct Story {
     deadlines_ms: Vec<u64>,
     /// The reply to `HKEYS` at the end, if the key is a hash and all its requests were answered in time.
     fields: Option<&'static str>,
+    /// Whether the key certainly expires as a whole, because all its requests were answered in time.
+    is_certain: bool,
 }
 
 /// When an event arrived at a node, by the slowest and the fastest clock.
@@ -71,24 +78,40 @@ struct Act<'world> {
 }
 
 impl World {
-    /// Plays the act on a cluster that is at rest, if its levels promise that a read sees the latest write.
-    pub(crate) fn play_expiry(&mut self, mut random: Random) -> Result<(), (Property, String)> {
+    /// Whether the levels promise that a read sees the latest write, and settings can change.
+    pub(super) fn suits_expiry(&self) -> bool {
         let shape = self.plan.shape;
         let is_strong = shape.r + shape.w > shape.n
             && 2 * shape.w > shape.n
             && self.plan.by_centre.iter().all(|&it| it == 0);
         // The founders' disks stay full until the end of such a run.
         let has_room = self.plan.profile != Profile::FullDisks;
-        // Switching notifications on needs a majority, and a node that has lost its disk has no vote.
+        // A new setting needs a majority, and a node that has lost its disk has no vote.
         let voters = self.nodes().filter(|it| !it.has_left() && it.has_vote()).count();
-        if !is_strong || !has_room || 2 * voters <= self.members().len() {
+        is_strong && has_room && 2 * voters > self.members().len()
+    }
+
+    /// Plays the act on a cluster that is at rest.
+    pub(crate) fn play_expiry(&mut self, mut random: Random) -> Result<(), (Property, String)> {
+        if !self.suits_expiry() {
             return Ok(());
         }
-        self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(600)).collect();
+        let faults = FAULTS.into_iter().chain([(1, Fault::Blackout), (1, Fault::SlowDisk)]);
+        self.plan.nemesis.faults = faults.filter(|_| random.chance(600)).collect();
         let (members, stories, arrivals) = (self.members(), Vec::new(), BTreeMap::new());
         let mut act =
             Act { world: self, random, members, stories, keys: 0, arrivals, has_faults: false };
         act.play().map_err(|what| (Property::ExpiriesAreAnnounced, what))
+    }
+
+    /// Gives a running node its subscriber for expiries, if the run uses them.
+    pub(super) fn subscribe_to_expiries(&mut self, node: usize) {
+        if self.has_expiry_subscribers
+            && let Some(running) = &mut self.servers[node].node
+        {
+            let id = SubscriberId(node as u64);
+            running.subscriptions_mut().subscribe(id, Kind::Pattern, b"__keyevent@*expired");
+        }
     }
 
     fn wall_ms_range(&self, members: &[usize]) -> (u64, u64) {
@@ -99,6 +122,7 @@ impl World {
 
 impl Act<'_> {
     fn play(&mut self) -> Result<(), String> {
+        self.world.has_expiry_subscribers = true;
         self.subscribe();
         // This value is stored before the notifications are switched on.
         self.write_string(RESTART_LEAD_MS / 2)?;
@@ -131,11 +155,8 @@ impl Act<'_> {
     /// Gives each node a subscriber, unless it has one.
     fn subscribe(&mut self) {
         for &node in &self.members {
-            if self.world.await_listening(node)
-                && let Some(running) = &mut self.world.servers[node].node
-            {
-                let id = SubscriberId(node as u64);
-                running.subscriptions_mut().subscribe(id, Kind::Pattern, b"__keyevent@*expired");
+            if self.world.await_listening(node) {
+                self.world.subscribe_to_expiries(node);
             }
         }
     }
@@ -235,6 +256,7 @@ impl Act<'_> {
             key: key.clone(),
             deadlines_ms: vec![deadline_ms],
             fields: None,
+            is_certain: false,
         });
         if self.random.chance(500) {
             return self.run(&key, &format!("set @ v pxat {deadline_ms}"));
@@ -251,7 +273,12 @@ impl Act<'_> {
                 let (key, deadline_ms) =
                     (self.new_key(Use::Register), self.new_deadline_ms(lead_ms));
                 let deadlines_ms = vec![deadline_ms];
-                self.stories.push(Story { key: key.clone(), deadlines_ms, fields: None });
+                self.stories.push(Story {
+                    key: key.clone(),
+                    deadlines_ms,
+                    fields: None,
+                    is_certain: false,
+                });
                 self.run(&key, &format!("sadd @ m;pexpireat @ {deadline_ms}"))?
             }
             _ => self.write_string(lead_ms)?,
@@ -264,10 +291,12 @@ impl Act<'_> {
             3 => (Some("del @".to_owned()), Vec::new()),
             _ => (None, Vec::new()),
         };
-        if let Some(command) = command.filter(|_| is_written)
-            && self.change(&story.key, first_ms, &command)?
-        {
-            story.deadlines_ms = deadlines_ms;
+        story.is_certain = is_written && self.world.wall_ms_range(&self.members).1 < first_ms;
+        if is_written && let Some(command) = command {
+            story.is_certain = self.change(&story.key, first_ms, &command)?;
+            if story.is_certain {
+                story.deadlines_ms = deadlines_ms;
+            }
         }
         self.stories.push(story);
         Ok(())
@@ -286,9 +315,9 @@ impl Act<'_> {
         };
         let is_changed = is_written && self.change(&key, first_ms, &command)?;
         self.stories.push(if is_changed {
-            Story { key, deadlines_ms, fields: Some(fields) }
+            Story { key, deadlines_ms, fields: Some(fields), is_certain: false }
         } else {
-            Story { key, deadlines_ms: vec![first_ms], fields: None }
+            Story { key, deadlines_ms: vec![first_ms], fields: None, is_certain: false }
         });
         Ok(())
     }
@@ -337,6 +366,7 @@ impl Act<'_> {
         let last_ms = last_ms.unwrap_or(0).max(self.new_deadline_ms(LEAD_MS));
         let members = self.members.clone();
         self.wait_until(|world| world.wall_ms_range(&members).0 > last_ms + 2 * LATENESS_MS_MAX);
+        self.await_certain_expiries()?;
         for story in std::mem::take(&mut self.stories) {
             let arrivals = self.arrivals.remove(story.key.name.as_bytes()).unwrap_or_default();
             for &node in &members {
@@ -349,6 +379,27 @@ impl Act<'_> {
         }
         let unexpected = self.arrivals.keys().find(|key| key.starts_with(b"expiring-"));
         unexpected.map_or(Ok(()), |key| Err(format!("{key:?} of an earlier round was announced")))
+    }
+
+    /// Waits until some node has delivered the expiry of each key that has certainly expired.
+    fn await_certain_expiries(&mut self) -> Result<(), String> {
+        if self.world.nodes().any(|node| node.feature_level() < FeatureLevel::FIVE) {
+            return Ok(());
+        }
+        let end_us = self.world.now_us() + FAILOVER_MS_MAX * 1_000;
+        loop {
+            let is_missing = |story: &&Story| {
+                let expires = story.is_certain && !story.deadlines_ms.is_empty();
+                expires && !self.arrivals.contains_key(story.key.name.as_bytes())
+            };
+            match self.stories.iter().find(is_missing) {
+                None => return Ok(()),
+                Some(story) if self.world.now_us() >= end_us || self.world.broken.is_some() => {
+                    return Err(format!("no node has announced {story:?}"));
+                }
+                Some(_) => self.wait(RETRY_US),
+            }
+        }
     }
 
     fn is_right(&self, deadlines_ms: &[u64], arrivals: &[&Arrival]) -> bool {

@@ -30,6 +30,7 @@
 //! | `across` | running programs across slots during faults |
 //! | `races` | racing plain requests, expiry and listings against the steps of `fenced` and `across` |
 //! | `expiry` | letting keys and fields expire while keyspace notifications are on |
+//! | `lifetimes` | changing `max_ttl_ms` around an outage |
 //! | `leases` | reading under read leases |
 //! | `backup` | reading backups during faults |
 //! | `availability` | checking whether a failed request should have succeeded |
@@ -62,6 +63,7 @@ mod fenced;
 mod holders;
 mod kinds;
 mod leases;
+mod lifetimes;
 mod logged;
 mod message_order;
 mod network;
@@ -218,6 +220,8 @@ pub(crate) struct World {
     pub(crate) routers: routers::Routers,
     /// The events of pub/sub that the clients have not taken yet.
     channel_events: Vec<moim_protocol::pubsub::ChannelEvent>,
+    /// Whether each node has a subscriber for expiries from its start.
+    has_expiry_subscribers: bool,
     /// The warnings that nodes have logged.
     warnings: Vec<String>,
     /// Acknowledged writes that too few owners held at that moment: the request, how many held it, and how many must.
@@ -332,6 +336,7 @@ impl World {
             tokens: std::collections::BTreeMap::new(),
             routers: routers::Routers::default(),
             channel_events: Vec::new(),
+            has_expiry_subscribers: false,
             warnings: Vec::new(),
             unheld: Vec::new(),
             unserved: Vec::new(),

@@ -67,7 +67,7 @@ use moim_core::ring::{Partition, PartitionCount};
 use moim_storage::Family;
 
 use deadlines::Deadlines;
-pub use deadlines::{field_deadline_ms, key_deadline_ms};
+pub use deadlines::{CheckResult, field_deadline_ms, key_deadline_ms};
 use disk_room::FullDisks;
 pub use disk_room::Purpose;
 pub use gate::{KeptRecord, NOTHING};
@@ -152,6 +152,8 @@ pub struct Turn {
     pub groups_moving: u64,
     /// The number of votes on fenced steps that must be settled before the ring change ends.
     pub votes_moving: u64,
+    /// At this Unix millisecond, no version of the record was later than the adopted one.
+    pub record_latest_ms: u64,
     pub marks: Marks,
     pub epochs: Epochs,
     pub disk_room: DiskRoom,
@@ -225,6 +227,7 @@ impl Turn {
             Founding::new(boot.info.clone(), members, boot.partitions, copies)
                 .with_one_slot(placement.configured().one_slot())
                 .with_wait(boot.options.founding_wait_ms)
+                .with_namespaces(placement.configured().clone())
         });
         let refill = Refill::stored(boot.stored_refill.as_ref());
         let had_clock_bound = bound_ms > 0 && refill.is_none();
@@ -263,6 +266,7 @@ impl Turn {
             queued_ms: 0,
             groups_moving: 0,
             votes_moving: 0,
+            record_latest_ms: 0,
             marks: Marks::default(),
             stats: NodeStats::default(),
             peers: Peers::default(),

@@ -257,8 +257,8 @@ impl Turn {
         owners.iter().all(|&it| self.peers.speaks(it, REPORTS_PROTOCOL))
     }
 
-    /// The owner that examines a key when its deadline is due. The others drop their rows, so all owners must choose alike.
-    /// An older owner would leave the key to the first one, even if that one yields.
+    /// The owner that examines a key when its deadline is due. Below feature level 5 the others drop their rows, so
+    /// all owners must choose alike. An older owner would leave the key to the first one, even if that one yields.
     pub fn deadline_examiner(&self, owners: &[NodeId]) -> Option<NodeId> {
         let reachable = owners.iter().copied().filter(|&it| self.can_ask(it));
         reachable.min_by_key(|&it| self.yields_for_disk(it) && self.all_get_disk_reports(owners))

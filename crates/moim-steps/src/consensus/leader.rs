@@ -282,7 +282,8 @@ impl Group {
                 lead.phase = Phase::Idle;
                 cx.shared.wake(self.place);
                 if let Some(entry) = found.filter(|_| cx.turn.keeps(Rule::Recovery)) {
-                    self.enter(Phase::Voting(Box::new(Proposal::recovered(entry))), cx);
+                    let proposal = Proposal::recovered(entry, self.place.namespace, cx.turn);
+                    self.enter(Phase::Voting(Box::new(proposal)), cx);
                 }
             }
             Phase::Preparing(_) | Phase::CatchingUp(..) => {}

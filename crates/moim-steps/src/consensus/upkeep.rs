@@ -241,7 +241,8 @@ impl Group {
 
     fn need(&self, turn: &Turn) -> Option<Need> {
         let (now_ms, deadline_ms) = (turn.now.mono_ms, self.hard.applied.next_deadline_ms);
-        let is_expired = (1..=turn.now.wall_ms).contains(&deadline_ms);
+        let is_expired = (1..=turn.now.wall_ms).contains(&deadline_ms)
+            && !turn.awaits_subscribers(self.place.namespace, deadline_ms);
         let is_first = || self.reachable_leaders(turn).first() == Some(&turn.own());
         let may_ask = !self.awaits_entry(now_ms);
         let is_quiet = || self.served.is_none_or(|(_, served_ms)| served_ms + OVERDUE_MS <= now_ms);

@@ -14,7 +14,7 @@ use moim_protocol::pubsub::Publication;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Notifying, Origin, messages_of};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::Turn;
+use moim_state::turn::{CheckResult, Turn};
 
 use super::Delivery;
 use crate::slot::Task;
@@ -80,29 +80,21 @@ impl Delivery {
 
     /// Starts to examine the keys whose deadline rows are due.
     pub fn check_deadlines(&mut self, turn: &mut Turn) {
-        for row in turn.take_due_rows() {
-            self.check_deadline(row, turn);
+        for (row, target) in turn.take_due_rows() {
+            self.check_deadline(row, &target, turn);
         }
     }
 
-    fn check_deadline(&mut self, row: Bytes, turn: &mut Turn) {
-        let (deadline_ms, data_key) = keyspace::split_deadline_row(&row);
-        let is_first = |target: &Target| {
-            let first = turn.deadline_examiner(&turn.placement.step_owners(target));
-            first == Some(turn.own()) || turn.has_bug(Mutation::ExpiryByEveryOwner)
-        };
-        let Some(target) = turn.placement.target_of(&data_key).filter(is_first) else {
-            return turn.end_check(row, false);
-        };
+    fn check_deadline(&mut self, row: Bytes, target: &Target, turn: &mut Turn) {
         if turn.has_bug(Mutation::ExpiryUnread) {
-            turn.announce_expiry(&target, deadline_ms);
+            turn.announce_expiry(target, keyspace::split_deadline_row(&row).0);
         }
         let (namespace, key, action) =
             (target.namespace, target.shared_key(), probe_of(target.key()));
         let request = Request { namespace, key, action, r: None, w: None, timeout_ms: None };
         // The key was accepted when it was written, whatever the size limit is now.
         let Ok(admitted) = self.admit(&request, PAIR_BYTES_MAX, turn) else {
-            return turn.end_check(row, true);
+            return turn.end_check(row, CheckResult::Failed);
         };
         let origin = Origin::Notifying(Box::new(Notifying::Deadline(row)));
         let job = Job { origin, admitted: AdmittedRequest { is_use: false, ..admitted } };

@@ -2,7 +2,7 @@
 //!
 //! Both happen in steps, before the requests run. A key that is overwritten right after its deadline is therefore still
 //! announced, and one that was refreshed in time never is. When a deadline row is due (see `turn/deadlines`), the first
-//! reachable owner queues a request that only reads the key. The other owners drop their rows.
+//! reachable owner queues a request that only reads the key. The other owners keep their rows until it is done.
 
 use std::collections::BTreeSet;
 

@@ -22,6 +22,7 @@ impl World {
                 if self.servers[node].node.as_ref().is_some_and(moim_node::Node::has_left) {
                     self.leaves(node);
                 }
+                self.subscribe_to_expiries(node);
                 self.plan_turn(node);
             }
             Err(error) => self.broken = Some(format!("n{node} does not start: {error}")),

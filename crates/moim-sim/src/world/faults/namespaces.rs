@@ -79,6 +79,11 @@ impl World {
         }
     }
 
+    /// Crashes a node's server or cuts it off, while a namespace changes.
+    pub(in crate::world) fn take_server_away(&mut self, node: usize, crashes: bool, lasts_us: u64) {
+        if crashes { self.crash(node, lasts_us) } else { self.cut_off(node, lasts_us) }
+    }
+
     /// Returns every namespace to its planned settings.
     pub(crate) fn restore_namespaces(&mut self) {
         for name in USED {

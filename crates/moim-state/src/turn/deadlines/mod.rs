@@ -5,28 +5,32 @@
 //! as the object. When a row is due, the first reachable owner examines the key (`slot/expiry`).
 //!
 //! A row only says when to look. The quorum read decides whether anything has expired, so an outdated row is harmless.
-//! An owner removes a row when it announces the expiry, which makes it announce each expiry once.
+//! An owner removes a row when it announces the expiry, which makes it announce each expiry once. The other
+//! owners keep their rows until they hear of that (`announced`).
 //!
 //! When `expired` is switched on, a scan adds the rows of the values that are already stored.
 
+mod announced;
 mod window;
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_commands::events::{Class, Classes, Notifier};
-use moim_core::NamespaceId;
 use moim_core::object::{Content, Header, expiry_of};
-use moim_protocol::api::{BatchId, Effect, ListedPage, ReadId};
+use moim_core::{NamespaceId, NodeId};
+use moim_protocol::api::{BatchId, Effect, ListedPage, Now, ReadId};
 use moim_protocol::keyspace::{self, StoredTrees};
 use moim_protocol::membership::ClusterRecord;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::options::Options;
+use moim_protocol::rule::Safeguard;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_storage::{Family, Write};
 
 use super::{Timer, Turn};
+use announced::{Announced, RECENT_MS};
 use window::Window;
 
 /// The memory for the earliest rows, in bytes. That is about 60,000 rows with short keys.
@@ -38,14 +42,39 @@ const PAGE_ROWS: usize = 1_024;
 /// The most keys that are being examined at once.
 const CHECKS_MAX: usize = 256;
 
-/// The pause after a failed check or read, and the longest time between two looks at the wall clock, in milliseconds.
+/// The pause after a failed check or read, in milliseconds. It is also the interval between two passes
+/// over the due rows, and the longest time between two looks at the wall clock.
 const PAUSE_MS: u64 = 250;
 
 /// The pause between two pages of the scan, in milliseconds.
 const SCAN_PAUSE_MS: u64 = 2;
 
-/// A value that arrives more than this many milliseconds after its deadline comes from a repair, and is not announced.
+/// Below feature level 5, a value that arrives more than this many milliseconds after its deadline
+/// counts as a repair, and is not announced.
 const ARRIVAL_DELAY_MS_MAX: u64 = 1_000;
+
+/// Expiries from before a node's start wait for this many milliseconds, so that subscribers can
+/// connect again.
+const SUBSCRIBERS_MS: u64 = 5_000;
+
+/// The result of reading the key of a due row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckResult {
+    /// The read has failed.
+    Failed,
+    /// The key has a value.
+    Exists,
+    /// The key has no value.
+    Missing,
+}
+
+/// What a node does with a due row.
+enum Duty {
+    Examine(Target),
+    /// The row stays for the next pass.
+    Keep,
+    Drop,
+}
 
 /// The rows of one node, and the work on them.
 #[derive(Debug)]
@@ -53,11 +82,14 @@ pub struct Deadlines {
     window: Window,
     /// The due rows whose keys are being examined.
     checking: BTreeSet<Bytes>,
-    /// The last row whose check has failed. The rows after it go first, so that failing rows cannot hold them up.
-    last_failed: Option<Bytes>,
+    /// The last row of the current pass. The rows after it go first, so that failing and waiting rows
+    /// cannot hold them up.
+    cursor: Option<Bytes>,
+    next_pass_mono_ms: u64,
     scan: Option<Scan>,
-    /// When this node began to serve, in Unix milliseconds. Earlier expiries were left to the other owners.
-    serving_since_ms: Option<u64>,
+    announced: Announced,
+    /// When this node began to serve.
+    serving_since: Option<Now>,
     paused_until_mono_ms: u64,
     timer_mono_ms: u64,
 }
@@ -78,34 +110,34 @@ impl Deadlines {
         Self {
             window: Window::new(has_rows, WINDOW_BYTES_MAX),
             checking: BTreeSet::new(),
-            last_failed: None,
+            cursor: None,
+            next_pass_mono_ms: 0,
             scan: stored.lacks_deadlines.then(Scan::default),
-            serving_since_ms: None,
+            announced: Announced::default(),
+            serving_since: None,
             paused_until_mono_ms: 0,
             timer_mono_ms: 0,
         }
     }
 
     /// Returns the due rows that there is room to examine.
-    fn begin_checks(&mut self, wall_ms: u64) -> Vec<Bytes> {
-        let Self { window, checking, last_failed, .. } = self;
+    fn next_due(&mut self, now: Now) -> Vec<Bytes> {
+        let Self { window, checking, cursor, next_pass_mono_ms, .. } = self;
         let room = CHECKS_MAX - checking.len();
-        let is_due = |row: &&Bytes| keyspace::split_deadline_row(row).0 <= wall_ms;
+        let is_due = |row: &&Bytes| keyspace::split_deadline_row(row).0 <= now.wall_ms;
         let take_after = |start: Option<&Bytes>| -> Vec<Bytes> {
             let due = window.rows_after(start).take_while(is_due);
             due.filter(|row| !checking.contains(*row)).take(room).cloned().collect()
         };
-        let mut due = take_after(last_failed.as_ref());
-        if due.is_empty() && room > 0 && last_failed.take().is_some() {
+        let mut due = take_after(cursor.as_ref());
+        if due.len() < room && *next_pass_mono_ms <= now.mono_ms && cursor.take().is_some() {
+            *next_pass_mono_ms = now.mono_ms + PAUSE_MS;
             due = take_after(None);
         }
-        checking.extend(due.iter().cloned());
+        if let Some(last) = due.last() {
+            *cursor = Some(last.clone());
+        }
         due
-    }
-
-    fn fail_check(&mut self, row: Bytes) {
-        self.checking.remove(&row);
-        self.last_failed = self.last_failed.take().max(Some(row));
     }
 
     /// Whether this read was started for the rows or for the scan.
@@ -163,19 +195,56 @@ impl Turn {
         Some(Notifier { classes, database: self.placement.policy(namespace)?.name.clone() })
     }
 
-    /// Publishes `expired` for a key whose value has expired at this time, unless this node has done so already.
+    /// Publishes `expired` for a key whose value has expired at this time, unless an owner is known
+    /// to have done so.
     pub fn announce_expiry(&mut self, target: &Target, deadline_ms: u64) {
+        let Some(notifier) = self.notifier(target.namespace) else { return };
         let row = keyspace::deadline_row(deadline_ms, &target.data_key);
-        let is_own =
-            self.deadlines.serving_since_ms.is_some_and(|since_ms| since_ms <= deadline_ms);
-        if is_own
-            && self.deadlines.window.has(&row) == Some(true)
-            && let Some(notifier) = self.notifier(target.namespace)
-        {
-            self.remove_row(row);
-            let messages = notifier.messages(Class::Expired, "expired", target.key());
-            self.outbox.publish(messages);
+        if self.is_unannounced(&row, target, deadline_ms) {
+            self.end_row(row, target);
+            self.outbox.publish(notifier.messages(Class::Expired, "expired", target.key()));
         }
+    }
+
+    fn is_unannounced(&self, row: &Bytes, target: &Target, deadline_ms: u64) -> bool {
+        let Deadlines { window, announced, serving_since, .. } = &self.deadlines;
+        let others = self.other_owners(target);
+        let was_serving = serving_since.is_some_and(|since| since.wall_ms <= deadline_ms);
+        if !self.shares_expiries(target.namespace) {
+            // Expiries from before the start were left to the other owners.
+            return window.has(row) == Some(true) && (was_serving || others.is_empty());
+        }
+        // This node may have missed the write, and the step may be about to overwrite the value.
+        let may_lack_row = (was_serving || !others.is_empty())
+            && announced.would_remember(deadline_ms, self.now.wall_ms)
+            && self.keeps(Safeguard::RowlessExpiries);
+        (window.has(row) != Some(false) || may_lack_row)
+            && !announced.remembers(row)
+            && (announced.is_asked(row) || !self.was_handled_unheard(deadline_ms, &others))
+    }
+
+    fn other_owners(&self, target: &Target) -> Vec<NodeId> {
+        let owners = self.placement.owners_of(target);
+        owners.iter().copied().filter(|&owner| owner != self.own()).collect()
+    }
+
+    /// Whether the expiry of this copy may still have to be announced. That needs its header.
+    pub fn awaits_announcement(&self, target: &Target, held: &Header) -> bool {
+        let has_row = |deadline_ms| {
+            let row = keyspace::deadline_row(deadline_ms, &target.data_key);
+            deadline_ms <= self.now.wall_ms && self.deadlines.window.has(&row) != Some(false)
+        };
+        self.announces_expiry_in(target.namespace)
+            && key_deadline_ms(held).is_some_and(has_row)
+            && self.keeps(Safeguard::KeptExpiries)
+    }
+
+    /// Whether an expiry from before this node's start must wait for subscribers to connect again.
+    pub fn awaits_subscribers(&self, namespace: NamespaceId, deadline_ms: u64) -> bool {
+        let is_early = |since: Now| {
+            deadline_ms < since.wall_ms && self.now.mono_ms < since.mono_ms + SUBSCRIBERS_MS
+        };
+        self.deadlines.serving_since.is_none_or(is_early) && self.announces_expiry_in(namespace)
     }
 
     /// Starts the scan if `expired` has been switched on since the record `before`.
@@ -213,7 +282,9 @@ impl Turn {
                 self.remove_row(keyspace::deadline_row(deadline_ms, &target.data_key));
             }
         }
-        let oldest_ms = self.now.wall_ms.saturating_sub(ARRIVAL_DELAY_MS_MAX);
+        let delay_ms_max =
+            if self.shares_expiries(target.namespace) { RECENT_MS } else { ARRIVAL_DELAY_MS_MAX };
+        let oldest_ms = self.now.wall_ms.saturating_sub(delay_ms_max);
         let added = [new[0], new[1].filter(|&deadline_ms| deadline_ms > oldest_ms)];
         for deadline_ms in added.into_iter().filter(|it| !old.contains(it)).flatten() {
             self.add_deadline(target, deadline_ms);
@@ -234,7 +305,16 @@ impl Turn {
         }
     }
 
+    /// Removes a row that this node has handled.
+    fn end_row(&mut self, row: Bytes, target: &Target) {
+        if self.shares_expiries(target.namespace) {
+            self.share_handled(&row, target);
+        }
+        self.remove_row(row);
+    }
+
     fn remove_row(&mut self, row: Bytes) {
+        self.deadlines.announced.forget(&row);
         if self.deadlines.window.has(&row) != Some(false) {
             self.store.write(Write::Delete { family: Family::Trees, key: row.clone() });
             self.deadlines.window.note(row, false);
@@ -244,41 +324,102 @@ impl Turn {
 
 /// Working through the rows.
 impl Turn {
-    /// Returns the rows whose keys are to be examined now. Each must be passed to [`Self::end_check`].
-    pub fn take_due_rows(&mut self) -> Vec<Bytes> {
-        let Deadlines { window, scan, serving_since_ms, .. } = &self.deadlines;
-        let is_idle = window.is_empty() && scan.is_none() && serving_since_ms.is_some();
+    /// Returns the rows whose keys this node must examine now. Each must be passed to
+    /// [`Self::end_check`].
+    pub fn take_due_rows(&mut self) -> Vec<(Bytes, Target)> {
+        self.share_expiries();
+        let Deadlines { window, scan, serving_since, .. } = &self.deadlines;
+        let is_idle = window.is_empty() && scan.is_none() && serving_since.is_some();
         if is_idle || self.admission().is_err() || self.copies.is_rejoining() {
             return Vec::new();
         }
-        let (wall_ms, mono_ms) = (self.now.wall_ms, self.now.mono_ms);
-        self.deadlines.serving_since_ms.get_or_insert(wall_ms);
-        if mono_ms < self.deadlines.paused_until_mono_ms {
+        self.deadlines.serving_since.get_or_insert(self.now);
+        if self.now.mono_ms < self.deadlines.paused_until_mono_ms {
             self.wake_for_deadlines(self.deadlines.paused_until_mono_ms);
             return Vec::new();
         }
         self.read_deadline_pages();
-        self.deadlines.begin_checks(wall_ms)
+        let mut checks = Vec::new();
+        for row in self.deadlines.next_due(self.now) {
+            match self.duty_for(&row) {
+                Duty::Examine(target) => {
+                    self.deadlines.checking.insert(row.clone());
+                    checks.push((row, target));
+                }
+                Duty::Keep => {}
+                Duty::Drop => self.remove_row(row),
+            }
+        }
+        checks
+    }
+
+    fn duty_for(&mut self, row: &Bytes) -> Duty {
+        let (deadline_ms, data_key) = keyspace::split_deadline_row(row);
+        let Some(target) = self.placement.target_of(&data_key) else { return Duty::Drop };
+        let examiner = self.deadline_examiner(&self.placement.step_owners(&target));
+        let is_examiner =
+            examiner == Some(self.own()) || self.has_bug(Mutation::ExpiryByEveryOwner);
+        if self.shares_expiries(target.namespace) {
+            let others = self.other_owners(&target);
+            let is_asked = self.deadlines.announced.is_asked(row);
+            if !self.placement.repairs(target.place())
+                || self.deadlines.announced.remembers(row)
+                || (!is_asked && self.was_handled_unheard(deadline_ms, &others))
+            {
+                return Duty::Drop;
+            }
+            if !is_asked && self.awaits_expiry_report(&others) {
+                return Duty::Keep;
+            }
+            if !is_asked && !is_examiner {
+                if let Some(examiner) = examiner {
+                    self.leave_row_to(examiner, row);
+                }
+                return Duty::Keep;
+            }
+        } else if !is_examiner {
+            return Duty::Drop;
+        }
+        if self.awaits_subscribers(target.namespace, deadline_ms) {
+            return Duty::Keep;
+        }
+        Duty::Examine(target)
     }
 
     /// Sets the timer for the rows that this turn has added or left. Called when a turn ends.
     pub fn plan_deadlines(&mut self) {
-        let Deadlines { window, checking, paused_until_mono_ms, .. } = &self.deadlines;
-        let Some(next) = window.rows().find(|row| !checking.contains(*row)) else { return };
-        let wait_ms = keyspace::split_deadline_row(next).0.saturating_sub(self.now.wall_ms);
+        let Deadlines { window, checking, cursor, paused_until_mono_ms, .. } = &self.deadlines;
+        if window.rows_after(None).next().is_none() {
+            return;
+        }
+        let next = window.rows_after(cursor.as_ref()).find(|row| !checking.contains(*row));
+        let next_ms = next.map_or(u64::MAX, |row| keyspace::split_deadline_row(row).0);
+        let wait_ms = next_ms.saturating_sub(self.now.wall_ms);
         let wait_ms = if self.admission().is_ok() { wait_ms.clamp(1, PAUSE_MS) } else { PAUSE_MS };
         self.wake_for_deadlines((self.now.mono_ms + wait_ms).max(*paused_until_mono_ms));
     }
 
     /// Ends the work on a due row. After a failure the row stays, and is taken again after a pause.
-    pub fn end_check(&mut self, row: Bytes, has_failed: bool) {
-        if has_failed {
-            self.deadlines.fail_check(row);
-            self.pause_deadlines();
-        } else {
-            self.deadlines.checking.remove(&row);
-            self.remove_row(row);
+    pub fn end_check(&mut self, row: Bytes, result: CheckResult) {
+        self.deadlines.checking.remove(&row);
+        if result == CheckResult::Failed {
+            return self.pause_deadlines();
         }
+        let (deadline_ms, data_key) = keyspace::split_deadline_row(&row);
+        match self.placement.target_of(&data_key) {
+            None => self.remove_row(row),
+            Some(target)
+                if result == CheckResult::Exists && self.is_due_later(&target, deadline_ms) => {}
+            Some(target) => self.end_row(row, &target),
+        }
+    }
+
+    /// Whether a key that still exists may have been read by a leader whose clock is behind.
+    fn is_due_later(&self, target: &Target, deadline_ms: u64) -> bool {
+        let held = self.store.peek_header(&target.data_key);
+        self.announces_expiry_in(target.namespace)
+            && self.now.wall_ms < deadline_ms.saturating_add(2 * self.options.max_clock_skew_ms)
+            && held.as_ref().is_none_or(|it| key_deadline_ms(it) == Some(deadline_ms))
     }
 
     fn pause_deadlines(&mut self) {
@@ -355,19 +496,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_whose_checks_keep_failing_do_not_hold_up_later_rows() {
+    fn rows_that_stay_do_not_hold_up_later_rows() {
         let mut deadlines = Deadlines::new(&StoredTrees::default(), &Options::default());
         let rows: Vec<_> =
             (0..3 * CHECKS_MAX as u64).map(|ms| keyspace::deadline_row(ms, b"k")).collect();
         for row in &rows {
             deadlines.window.note(row.clone(), true);
         }
-        for expected in rows.chunks(CHECKS_MAX).cycle().take(7) {
-            let due = deadlines.begin_checks(1_000_000);
-            assert_eq!(due, expected);
-            for row in due {
-                deadlines.fail_check(row);
-            }
+        for (pass, expected) in (1..).zip(rows.chunks(CHECKS_MAX).cycle().take(7)) {
+            let now = Now { mono_ms: pass * PAUSE_MS, wall_ms: 1_000_000 };
+            assert_eq!(deadlines.next_due(now), expected);
         }
     }
 }

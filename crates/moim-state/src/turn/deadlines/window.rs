@@ -44,8 +44,9 @@ impl Window {
         self.rows.is_empty() && self.end.is_none()
     }
 
-    pub(super) fn rows(&self) -> impl Iterator<Item = &Bytes> {
-        self.rows.iter()
+    /// A key that sorts no later than any row in memory or on disk.
+    pub(super) fn start(&self) -> Option<&Bytes> {
+        self.rows.first().or(self.end.as_ref())
     }
 
     /// The rows after `start`, or all rows without a start.
@@ -154,7 +155,7 @@ mod tests {
                     },
                     _ => window.on_page(page.take().as_ref()),
                 }
-                prop_assert!(window.rows().eq(all.iter().filter(|row| window.covers(row))));
+                prop_assert!(window.rows_after(None).eq(all.iter().filter(|row| window.covers(row))));
                 prop_assert!(window.bytes <= window.bytes_max);
             }
         }

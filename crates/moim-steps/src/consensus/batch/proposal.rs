@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use moim_commands::events::Class;
 use moim_core::NamespaceId;
 use moim_core::object::{Collection, Header, Location, Object};
 use moim_protocol::api::Failure;
 use moim_protocol::consensus::{Answer, Contents, Entry, LoggedKind, Reply, RowWrite, State};
 use moim_protocol::keyspace;
 use moim_protocol::pubsub::Publication;
+use moim_protocol::rule::Safeguard;
 use moim_protocol::wire::FRAME_BYTES_MAX;
 use moim_state::pages;
 use moim_state::turn::Turn;
@@ -218,9 +220,22 @@ fn replace_rows(
 }
 
 impl Proposal {
-    /// The proposal of an entry that an earlier leader has made.
-    pub(in crate::consensus) fn recovered(entry: Arc<Entry>) -> Self {
-        Self { entry: Some(entry), ..Self::default() }
+    /// The proposal of an entry that an earlier leader has made. That leader may have failed before it
+    /// announced the entry's expiries.
+    pub(in crate::consensus) fn recovered(
+        entry: Arc<Entry>,
+        namespace: NamespaceId,
+        turn: &Turn,
+    ) -> Self {
+        let mut messages = Vec::new();
+        if let Some(notifier) = turn.notifier(namespace)
+            && turn.keeps(Safeguard::RecoveredExpiries)
+        {
+            for change in entry.changes.iter().filter(|it| it.kind == LoggedKind::Expired) {
+                messages.extend(notifier.messages(Class::Expired, "expired", &change.key));
+            }
+        }
+        Self { entry: Some(entry), messages, ..Self::default() }
     }
 
     /// Answers the requests, because the entry has been chosen and applied or the ballot has been confirmed.

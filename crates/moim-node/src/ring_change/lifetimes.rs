@@ -1,0 +1,216 @@
+//! Decides when `max_ttl_ms` may bound the tombstones of a namespace. The record's part is in
+//! [`moim_protocol::membership::Lifetime`]. Members send each other one report for two purposes.
+//!
+//! **A first or lower limit** becomes the lifetime when these conditions hold:
+//!
+//! 1. Every member has adopted the limit, and has since found no value that outlives it. The expiry
+//!    slices of the Merkle trees show that without a read.
+//! 2. Every member is stable up to the time from which the first condition has held. So no longer
+//!    value is in a hint or in flight, and the owners reject one from an old disk.
+//!
+//! **A higher limit** applies at once, and a node may not have heard of it. That node must not
+//! forget a tombstone by the former lifetime. So a node also needs to know that its record was still
+//! the latest when the tombstone was written. It knows that once half of the voters have reported
+//! that they had accepted no next version.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
+use moim_core::{NamespaceId, NodeId};
+use moim_protocol::consensus::RequestKey;
+use moim_protocol::membership::{
+    ClusterRecord, FeatureLevel, Lifetime, LifetimeFinding, LifetimeReport,
+};
+use moim_protocol::message::{MembershipMessage, Message};
+use moim_protocol::rule::Safeguard;
+use moim_state::turn::Turn;
+
+use super::plan;
+
+/// The interval between two reports, in milliseconds.
+const REPORT_MS: u64 = 1_000;
+
+/// The same in a large cluster.
+const LARGE_REPORT_MS: u64 = 4_000;
+
+/// This node's checks, and the members' reports for the adopted record.
+#[derive(Debug, Default)]
+pub(super) struct Lifetimes {
+    checks: VecMap<NamespaceId, Check>,
+    reports: VecMap<NodeId, LifetimeReport>,
+    next_mono_ms: u64,
+}
+
+/// A generation in which this node finds no value that outlives the limit.
+#[derive(Debug)]
+struct Check {
+    limit_ms: u64,
+    finding: LifetimeFinding,
+    /// The wide steps that were open when the check began. They may still write such a value.
+    older_steps: Vec<RequestKey>,
+}
+
+impl Lifetimes {
+    /// Drops the reports, and the checks that the adopted record has outdated.
+    pub(super) fn record_changed(&mut self, before: u64, turn: &Turn) {
+        self.reports.clear();
+        // A skipped version may have had a higher limit.
+        let is_next = turn.placement.version() == before + 1;
+        let limit_ms = |id| turn.placement.policy(id).and_then(|policy| policy.max_ttl_ms);
+        self.checks.retain(|&id, check| is_next && limit_ms(id) == Some(check.limit_ms));
+    }
+
+    /// Checks this node's values and sends its report, if that is due. `is_unchanged` says that the
+    /// node has a vote and has accepted no next version.
+    pub(super) fn report(&mut self, record: &ClusterRecord, is_unchanged: bool, turn: &mut Turn) {
+        if turn.now.mono_ms < self.next_mono_ms || record.level < FeatureLevel::FIVE {
+            return;
+        }
+        let interval_ms = if turn.peers.is_large() { LARGE_REPORT_MS } else { REPORT_MS };
+        self.next_mono_ms = turn.now.mono_ms + interval_ms;
+        if turn.placement.namespaces().all().all(|it| it.tombstone_limit_ms().is_none()) {
+            return;
+        }
+        self.check(record, turn);
+        let ready = self.checks.iter().filter(|(_, check)| check.older_steps.is_empty());
+        let report = LifetimeReport {
+            version: record.version,
+            unchanged_ms: if is_unchanged { turn.passed_ms() } else { 0 },
+            stable: if self.checks.is_empty() { Hlc::ZERO } else { least_stable(record, turn) },
+            findings: ready.map(|(&id, check)| (id, check.finding)).collect(),
+        };
+        for peer in turn.peers.connected() {
+            let message = MembershipMessage::Lifetimes(Box::new(report.clone()));
+            turn.send_plain(peer, Message::Membership(message));
+        }
+        self.on_report(turn.own(), report, turn);
+    }
+
+    fn check(&mut self, record: &ClusterRecord, turn: &mut Turn) {
+        let found = latest_deadlines(record, turn);
+        self.checks.retain(|id, _| found.contains_key(id));
+        for (id, (limit_ms, until_ms)) in found {
+            let open = open_steps(id, turn);
+            let check = self.checks.entry(id).or_insert_with(|| Check {
+                limit_ms,
+                finding: LifetimeFinding { since: turn.stamp(), until_ms },
+                older_steps: open.clone(),
+            });
+            if !check.older_steps.is_empty() {
+                check.older_steps.retain(|step| open.contains(step));
+                check.finding.since = turn.stamp();
+            }
+            check.finding.until_ms = check.finding.until_ms.max(until_ms);
+        }
+    }
+
+    /// Records a member's report, and advances the time at which the record was the latest.
+    pub(super) fn on_report(&mut self, from: NodeId, report: LifetimeReport, turn: &mut Turn) {
+        let is_current = |it: &&ClusterRecord| it.version == report.version;
+        let Some(record) = turn.record().filter(is_current) else { return };
+        self.reports.insert(from, report);
+        if from != turn.own() {
+            return;
+        }
+        let unchanged_ms = |voter| self.reports.get(&voter).map_or(0, |it| it.unchanged_ms);
+        let mut times: Vec<u64> = record.voters().into_iter().map(unchanged_ms).collect();
+        times.sort_unstable();
+        // The voters before this position are no majority.
+        let blocked_ms = times.get(times.len() / 2).copied().unwrap_or(0);
+        turn.record_latest_ms = turn.record_latest_ms.max(blocked_ms.min(turn.passed_ms()));
+    }
+
+    /// Returns the next record if a limit is confirmed, or if a new configuration has raised one.
+    pub(super) fn decided(&self, record: &ClusterRecord, turn: &Turn) -> Option<ClusterRecord> {
+        let all = turn.placement.namespaces();
+        let is_raised = |(&id, lifetime): (&NamespaceId, &Lifetime)| {
+            let exceeds =
+                |limit_ms: Option<u64>| limit_ms.is_none_or(|it| it > lifetime.longest_ms);
+            all.get(id).is_some_and(|policy| exceeds(policy.max_ttl_ms))
+        };
+        let confirm = |(&id, check): (&NamespaceId, &Check)| {
+            let older_until_ms = self.confirmed_until_ms(id, record, turn)?;
+            Some((id, Lifetime { longest_ms: check.limit_ms, older_until_ms }))
+        };
+        let confirmed: Vec<_> = self.checks.iter().filter_map(confirm).collect();
+        if confirmed.is_empty() && !record.lifetimes.iter().any(is_raised) {
+            return None;
+        }
+        let mut next = ClusterRecord { version: record.version + 1, ..record.clone() };
+        next.lifetimes.extend(confirmed);
+        next.follow_limits(all, |_| false);
+        Some(next)
+    }
+
+    /// Returns the latest deadline that the members have found, if they confirm a limit.
+    fn confirmed_until_ms(
+        &self,
+        id: NamespaceId,
+        record: &ClusterRecord,
+        turn: &Turn,
+    ) -> Option<u64> {
+        let mut all = LifetimeFinding { since: Hlc::ZERO, until_ms: 0 };
+        let mut stable = Hlc::from_u64(u64::MAX);
+        for member in plan::awaited(record) {
+            let report = self.reports.get(&member)?;
+            let finding = report.findings.get(&id)?;
+            all.since = all.since.max(finding.since);
+            all.until_ms = all.until_ms.max(finding.until_ms);
+            stable = stable.min(report.stable);
+        }
+        (stable >= all.since || !turn.keeps(Safeguard::StableLimit)).then_some(all.until_ms)
+    }
+}
+
+/// Returns the limit and the latest deadline of each generation whose limit is unconfirmed, unless
+/// this node may store a value that outlives the limit.
+fn latest_deadlines(record: &ClusterRecord, turn: &Turn) -> BTreeMap<NamespaceId, (u64, u64)> {
+    // A value may be on its way to a new owner, or on a removed node that can still return.
+    if record.next.is_some() || !turn.copies.has_all() {
+        return BTreeMap::new();
+    }
+    let lost: BTreeSet<_> = record.losses.iter().flat_map(|it| &it.namespaces).collect();
+    let policies = turn.placement.namespaces().generations().filter(|it| !lost.contains(&it.id()));
+    let mut found: BTreeMap<_, _> =
+        policies.filter_map(|it| Some((it.id(), (record.unconfirmed_limit_ms(it)?, 0)))).collect();
+    let partitions = || record.ring.partitions().all();
+    let Some((first, last)) = partitions().next().zip(partitions().last()) else { return found };
+    let trees = turn.store.trees();
+    let latest_clock_ms = turn.now.wall_ms.saturating_add(2 * turn.options.max_clock_skew_ms);
+    for place in trees.places(first..=last) {
+        if found.is_empty() {
+            break;
+        }
+        let Some((limit_ms, until_ms)) = found.get_mut(&place.namespace) else { continue };
+        let mut outlives = false;
+        for (slice, _) in trees.slices(place, 0).filter(|(_, cell)| cell.count > 0) {
+            outlives |= slice.end_ms() == u64::MAX
+                || slice.begin_ms() > latest_clock_ms.saturating_add(*limit_ms);
+            if turn.keeps(Safeguard::CheckedLimit) {
+                *until_ms = slice.end_ms().max(*until_ms);
+            }
+        }
+        if outlives && turn.keeps(Safeguard::CheckedLimit) {
+            found.remove(&place.namespace);
+        }
+    }
+    found
+}
+
+/// Returns the wide steps that hold a lock or an open part in a generation.
+fn open_steps(id: NamespaceId, turn: &Turn) -> Vec<RequestKey> {
+    let locks = &turn.store.locks;
+    let tables = locks.tables().filter(|(place, ..)| place.namespace == id);
+    let parts = locks.parts.open().filter(|part| part.place.namespace == id);
+    let locking = tables.flat_map(|(.., table)| &table.0).map(|lock| lock.id);
+    locking.chain(parts.map(|part| part.head.id)).collect()
+}
+
+/// Returns the time up to which all partitions of this node are stable.
+fn least_stable(record: &ClusterRecord, turn: &Turn) -> Hlc {
+    let owned = record.ring.partitions().all().filter(|&it| turn.placement.is_in_force_in_any(it));
+    let stable = |partition| turn.copies.progress.get(&partition).map_or(Hlc::ZERO, |it| it.stable);
+    let least = owned.map(stable).min();
+    least.unwrap_or_else(|| turn.clock.last())
+}
