@@ -379,12 +379,14 @@ rules! {
     PassedExpiries "guard-passed-expiries",
     /// An owner passes an overdue row to the examiner, which may have missed the write.
     OverdueExpiries "guard-overdue-expiries",
-    /// A step announces a recent expiry even if its node has no row for it.
-    RowlessExpiries "guard-rowless-expiries",
     /// The header of an expired value stays until the expiry is announced.
     KeptExpiries "guard-kept-expiries",
     /// A consistent group's leader announces the expiries of an entry that it has recovered.
     RecoveredExpiries "guard-recovered-expiries",
+    /// The coordinator retries a request that has failed only because the owners are changing.
+    RingRetries "guard-ring-retries",
+    /// A move ends only when the logs of the new owners reach back to the requests in progress.
+    MovedLogs "guard-moved-logs",
     /// A fenced step reads at its write level if that is above a majority.
     HighReads "guard-high-reads",
     /// A node that no longer owns a key forwards a put of siblings to an owner.

@@ -82,6 +82,7 @@ impl Node {
             Timer::Deadline(id) => self.on_deadline(id),
             Timer::ReadRetry(id) => self.coordinator.quorums_mut().on_read_retry(id, turn),
             Timer::ReadBatch(id) => self.coordinator.quorums_mut().on_late_read_batch(id, turn),
+            Timer::RingRetry(id) => self.coordinator.quorums_mut().on_ring_retry(id, turn),
             Timer::ReadAgain(id) => self.coordinator.quorums_mut().on_read_again(id, turn),
             Timer::WriteAgain(id) => self.coordinator.quorums_mut().on_write_again(id, turn),
             Timer::Restamp(id) => self.coordinator.quorums_mut().on_restamp(id, turn),

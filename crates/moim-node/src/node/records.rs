@@ -97,6 +97,16 @@ impl Node {
             self.turn.keep_traffic(&previous.replacements.current);
         }
         self.turn.events_changed(previous.as_ref());
+        let has_new_ring = ring_before != Some(record.ring.version());
+        if has_new_ring {
+            self.turn.note_new_owners();
+        }
+        if has_new_ring
+            || record.next.is_some()
+            || previous.as_ref().is_some_and(|it| it.next.is_some())
+        {
+            self.turn.ring_record_mono_ms = Some(self.turn.now.mono_ms);
+        }
         self.tell_version();
         let mono_ms = self.turn.now.mono_ms;
         self.turn.peers.part_from_others(|node| record.member(node).is_some(), mono_ms);
@@ -127,7 +137,7 @@ impl Node {
         self.anti_entropy.ring_changed(turn);
         self.replica.ring_changed(before, dropped, turn);
         self.coordinator.delivery_mut().ring_changed(before, turn);
-        if turn.placement.ring().map(Ring::version) != ring_before {
+        if has_new_ring {
             self.coordinator.delivery_mut().claim_keys_again(
                 (record.version == before + 1).then_some(&former_co_owners[..]),
                 turn,

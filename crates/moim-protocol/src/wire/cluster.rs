@@ -10,9 +10,9 @@ use super::codec::{AtMost, Codec, Copied, Field, Varint};
 use super::layout::{enums, structs};
 use super::namespace::{self, ByNamespace};
 use crate::membership::{
-    ClusterRecord, FeatureLevel, Generation, Generations, Hello, LOSSES_MAX, Libraries, Lifetime, MemberInfo,
-    Proof, REPLACEMENTS_MAX, Replacement, Replacements, SECRETS_MAX, SeenRuns, USERS_MAX,
-    UserEntry, Users,
+    ClusterRecord, FeatureLevel, Generation, Generations, Hello, LOSSES_MAX, Libraries, Lifetime,
+    MemberInfo, Proof, REPLACEMENTS_MAX, Replacement, Replacements, SECRETS_MAX, SeenRuns,
+    USERS_MAX, UserEntry, Users,
 };
 
 /// The format of a record that has never changed. Release 1 knows no other.

@@ -22,6 +22,7 @@
 //! | `fallback` | asking fallbacks in place of unreachable owners |
 //! | `owners_first` | keeping a write away from fallbacks while most owners may be healthy |
 //! | `unsettled` | replies about keys whose steps cannot be settled |
+//! | `ring_retries` | repeating operations that a ring change has held up |
 //! | `full_disks` | keeping keys readable while owners have full disks |
 //! | `relay` | sending a write to another data centre only once |
 //! | `read` | quorum reads, write-back and read repair |
@@ -63,6 +64,7 @@ mod owners_first;
 mod read;
 mod relay;
 mod restamp;
+mod ring_retries;
 mod sharing;
 mod sibling_write;
 mod spare_copies;

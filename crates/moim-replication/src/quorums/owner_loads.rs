@@ -14,6 +14,7 @@ use moim_protocol::message::{CatchUpMessage, LoadRequest, Message, OpId, WriteRe
 use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::turn::{Timer, Turn};
 
+use super::ring_retries::is_repeated;
 use super::votes::{Vote, Votes};
 use super::write::votes_of;
 use super::{Operation, Origin, Quorums, StepEvent, StepPart};
@@ -50,6 +51,21 @@ impl LoadOp {
         let budget_ms = turn.budget_ms(self.admitted.deadline_mono_ms);
         let message = CatchUpMessage::Load(id, LoadRequest { namespace, key, wanted, budget_ms });
         turn.send_plain(node, Message::CatchUp(Box::new(message)));
+    }
+
+    fn ask_owners(&mut self, id: OpId, turn: &mut Turn) {
+        let groups = self.admitted.sets.voters_for(self.admitted.w, &self.admitted.centres);
+        for (at, &owner) in self.admitted.owners.iter().enumerate() {
+            if !turn.can_ask(owner) {
+                self.votes.skip(owner, turn.why_not(owner));
+            } else if self.admitted.centres.is_empty() || groups.iter().any(|it| it.has(at)) {
+                self.ask(id, owner, turn);
+            }
+        }
+    }
+
+    fn waits_for_ring(&self, turn: &Turn) -> bool {
+        is_repeated(&self.admitted, self.votes.missing().map(|(_, why)| why), turn)
     }
 
     /// Asks the fallbacks that the write would ask, because too few owners can take it.
@@ -96,15 +112,8 @@ impl Quorums {
             .is_fenced
             .then(|| turn.now.mono_ms + u64::from(turn.options.stand_in_after_ms));
         let mut op = LoadOp { part, admitted, wanted, votes, repeat_mono_ms };
-        let (id, groups) =
-            (turn.next_op(), op.admitted.sets.voters_for(op.admitted.w, &op.admitted.centres));
-        for (at, &owner) in op.admitted.owners.iter().enumerate() {
-            if !turn.can_ask(owner) {
-                op.votes.skip(owner, turn.why_not(owner));
-            } else if op.admitted.centres.is_empty() || groups.iter().any(|voters| voters.has(at)) {
-                op.ask(id, owner, turn);
-            }
-        }
+        let id = turn.next_op();
+        op.ask_owners(id, turn);
         let wait_ms = if expects_load && !is_shared {
             SLOW_MS
         } else {
@@ -116,7 +125,18 @@ impl Quorums {
         id
     }
 
-    /// Sets the operation's only timer.
+    /// Asks the owners again, if the votes still cannot suffice. The ring may have changed meanwhile.
+    pub(super) fn load_anew(&mut self, id: OpId, mut op: Box<LoadOp>, turn: &mut Turn) {
+        if op.votes.standing().verdict == Verdict::Impossible {
+            Self::follow_ring(&mut op.admitted, turn);
+            op.votes = votes_of(&op.admitted, turn);
+            op.ask_owners(id, turn);
+        }
+        self.operations.insert(id, Operation::Load(op));
+        self.judge_loads(id, turn);
+    }
+
+    /// Sets the timer that checks the operation or ends it.
     fn check_load_at(id: OpId, wait_ms: u64, op: &LoadOp, turn: &mut Turn) {
         let (at_ms, deadline_ms) = (turn.now.mono_ms + wait_ms, op.admitted.deadline_mono_ms);
         let timer = if at_ms < deadline_ms { Timer::SlowLoad(id) } else { Timer::Deadline(id) };
@@ -158,6 +178,9 @@ impl Quorums {
             Verdict::Reached => {
                 turn.store.large.note_shared(&op.admitted.target.data_key);
                 StepEvent::Loaded
+            }
+            Verdict::Impossible if op.waits_for_ring(turn) => {
+                return Self::retry_for_ring(id, turn);
             }
             Verdict::Impossible => op.failure(),
         };

@@ -381,6 +381,9 @@ impl Quorums {
                     }
                     Some(Unreadable::Wait) => return,
                 },
+                ReadStep::Impossible if read.waits_for_ring(turn) => {
+                    return Self::retry_for_ring(id, turn);
+                }
                 ReadStep::Impossible => return self.read_failed(id, turn),
             }
         }

@@ -535,6 +535,9 @@ impl Quorums {
             // Wait for the remaining votes, so that the error can say how many replicas hold the
             // write.
             Verdict::Impossible if !complete => None,
+            Verdict::Impossible if op.waits_for_ring(turn) => {
+                return Self::retry_for_ring(id, turn);
+            }
             Verdict::Impossible => op.take_answer(WriteOp::failure),
         };
         if verdict == Verdict::Reached && answer.is_some() {

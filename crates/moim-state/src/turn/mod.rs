@@ -24,6 +24,7 @@
 //! | `outbox` | the messages that this node publishes, and their order |
 //! | `paging` | whether a collection is stored as rows or in pages |
 //! | `patience` | more time for requests that wait for a wide step |
+//! | `ring_waits` | retries and more time for requests that a ring change delays |
 //! | `prefetch` | loading a turn's data into the CPU cache early |
 //! | `fetches` | the large collections that this node is fetching |
 //! | `pulses` | the peers' monotonic clocks, and the members that they cannot reach |
@@ -51,6 +52,7 @@ pub mod patience;
 mod peer_clocks;
 mod prefetch;
 mod pulses;
+pub mod ring_waits;
 mod slow_disk;
 mod task;
 mod time;
@@ -154,6 +156,8 @@ pub struct Turn {
     pub votes_moving: u64,
     /// At this Unix millisecond, no version of the record was later than the adopted one.
     pub record_latest_ms: u64,
+    /// When this node last adopted a record that began, continued or ended a ring change.
+    pub ring_record_mono_ms: Option<u64>,
     pub marks: Marks,
     pub epochs: Epochs,
     pub disk_room: DiskRoom,
@@ -267,6 +271,7 @@ impl Turn {
             groups_moving: 0,
             votes_moving: 0,
             record_latest_ms: 0,
+            ring_record_mono_ms: None,
             marks: Marks::default(),
             stats: NodeStats::default(),
             peers: Peers::default(),

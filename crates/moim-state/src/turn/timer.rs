@@ -18,6 +18,8 @@ pub enum Timer {
     ReadBatch(OpId),
     /// A read that has not trusted its fallbacks should start again.
     ReadAgain(OpId),
+    /// An operation that a ring change has held up starts again.
+    RingRetry(OpId),
     /// A write that may not use fallbacks yet should try its owners again.
     WriteAgain(OpId),
     /// A superseded write has waited long enough for the other owners.

@@ -7,7 +7,7 @@
 use moim_commands::program::{Need, ProgramResult};
 use moim_core::NodeId;
 use moim_core::quorum::Level;
-use moim_protocol::api::{Failure, Intent, Outcome, ReplicaError, Request};
+use moim_protocol::api::{Failure, Intent, NotReady, Outcome, ReplicaError, Request};
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody, Doubt};
@@ -209,6 +209,25 @@ impl AttemptOp {
         }
     }
 
+    /// Whether a ring change explains this failure, or the lack of an answer. If so, the request gets
+    /// time for another attempt.
+    fn waits_for_ring(&mut self, failure: Option<&Failure>, turn: &Turn) -> bool {
+        let admitted = &mut self.job.admitted;
+        Quorums::follow_ring(admitted, turn);
+        let is_explained = match failure {
+            Some(Failure::Unavailable { intent: Intent::Read, missing, .. }) => {
+                turn.is_due_to_ring_change(admitted, missing.iter().map(|(_, why)| why))
+            }
+            Some(Failure::NotReady(NotReady::Stopping) | Failure::Timeout { .. }) | None => {
+                turn.are_owners_settling(admitted)
+            }
+            Some(_) => false,
+        };
+        is_explained
+            && !matches!(self.job.origin, Origin::Recovery(_))
+            && admitted.wait_for_ring(&self.request, turn)
+    }
+
     /// The outcome of a request that no owner has accepted.
     fn lack_of_leader(&mut self, turn: &Turn) -> Outcome {
         if let Some(mut failure) = self.failure.take() {
@@ -315,7 +334,11 @@ impl Delivery {
         // Owners that have only just fallen silent may be busy.
         let may_return = (turn.peers.is_majority_briefly_silent() || op.is_briefly_unheard(turn))
             && !op.may_merge(turn);
-        if is_in_doubt || (has_time && (may_return || (op.has_able_owner && !op.insists))) {
+        let failure = op.failure.clone();
+        if op.waits_for_ring(failure.as_ref(), turn)
+            || is_in_doubt
+            || (has_time && (may_return || (op.has_able_owner && !op.insists)))
+        {
             (op.declined, op.has_able_owner, op.insists) = (Owners::new(), false, true);
             self.wait_for_attempt(op, PAUSE_MS, turn);
         } else if has_time && op.may_go_wide(turn) {
@@ -355,9 +378,7 @@ impl Delivery {
                 return self.quorums.refer(Referral::Wide(op.job, op.request), turn);
             }
             Answer::Done(outcome) => return self.quorums.finish(op.job.origin, outcome, turn),
-            Answer::Failed(failure) => {
-                return self.fail_attempts(*op, Outcome::Failed(failure), turn);
-            }
+            Answer::Failed(failure) => return self.on_attempt_failed(op, failure, turn),
             // Only this node still has the deadline row, so no other leader could announce the expiry.
             Answer::Declined(_) | Answer::NoMajority(_) | Answer::Unsettled(_)
                 if op.job.origin.is_deadline()
@@ -406,6 +427,23 @@ impl Delivery {
         self.wait_for_attempt(op, PAUSE_MS, turn);
     }
 
+    /// Handles a request that has failed in a step without running.
+    fn on_attempt_failed(&mut self, mut op: Box<AttemptOp>, failure: Failure, turn: &mut Turn) {
+        if !op.waits_for_ring(Some(&failure), turn) {
+            return self.fail_attempts(*op, Outcome::Failed(failure), turn);
+        }
+        if matches!(failure, Failure::Timeout { .. }) {
+            op.doubt();
+        }
+        // An entry that was not chosen may have a reply under the old id.
+        if op.doubted.is_none() {
+            op.id = self.next_request_key(turn);
+        }
+        (op.sent, op.failure) = (None, Some(failure));
+        op.declined.clear();
+        self.wait_for_attempt(op, PAUSE_MS, turn);
+    }
+
     /// Sends a request on another route, because its relay does not reach the owner.
     pub fn on_undeliverable(&mut self, id: OpId, turn: &mut Turn) {
         if let Some(mut op) = self.take_attempt(id) {
@@ -430,6 +468,10 @@ impl Delivery {
     }
 
     pub(super) fn attempts_deadline(&mut self, mut op: AttemptOp, turn: &mut Turn) {
+        if op.waits_for_ring(None, turn) {
+            op.doubt();
+            return self.send_attempt(Box::new(op), turn);
+        }
         op.doubted = op.sent.or(op.doubted);
         let outcome = op.lack_of_leader(turn);
         self.fail_attempts(op, outcome, turn);

@@ -110,6 +110,17 @@ impl SubmissionOp {
         goes_on
     }
 
+    /// Gives a request more time if a ring change has delayed it. Returns whether it goes on.
+    fn waits_for_ring(&mut self, turn: &Turn) -> bool {
+        let admitted = &mut self.job.admitted;
+        let goes_on = turn.are_owners_settling(admitted)
+            && self.submission.request.as_ref().is_some_and(|it| admitted.wait_for_ring(it, turn));
+        if goes_on {
+            self.asked.clear();
+        }
+        goes_on
+    }
+
     /// The number of current owners, and of those that this node can reach.
     fn reach(&self, turn: &Turn) -> (u8, u8) {
         let admitted = &self.job.admitted;
@@ -302,6 +313,8 @@ impl Delivery {
         match answer {
             Answer::Done(time, reply) => return self.conclude(op, time, reply, turn),
             Answer::Rejected(_) if op.extend(turn) => {}
+            // The leader has waited too long for a large collection.
+            Answer::Rejected(Failure::Unavailable { .. }) if op.waits_for_ring(turn) => {}
             Answer::Rejected(failure) => return self.fail(*op, failure, turn),
             Answer::Unknown => op.doubt(turn),
             // An attempt that may have been proposed can only be found under its old stamp.
@@ -313,7 +326,11 @@ impl Delivery {
                 }
             }
             Answer::Restamp(stamp) if stamp > op.submission.stamp => {
-                let owner = op.asked.last().copied().filter(|it| !op.too_short.contains(it));
+                // The log of a next owner begins with its copy.
+                let in_force =
+                    &op.job.admitted.owners[..usize::from(op.job.admitted.sets.in_force)];
+                let is_new = |it: &NodeId| in_force.contains(it) && !op.too_short.contains(it);
+                let owner = op.asked.last().copied().filter(is_new);
                 op.too_short.extend(owner);
             }
             Answer::Locked => {
@@ -437,7 +454,7 @@ impl Delivery {
                 return self.quorums.finish(op.job.origin, outcome, turn);
             }
         }
-        if op.extend(turn) {
+        if op.extend(turn) || op.waits_for_ring(turn) {
             return self.attempt(Box::new(op), turn);
         }
         let (owners, reachable) = op.reach(turn);

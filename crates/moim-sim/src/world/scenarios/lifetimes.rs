@@ -11,8 +11,8 @@ use moim_protocol::namespace::Namespace;
 use moim_protocol::rule::Safeguard;
 use moim_storage::Family;
 
-use super::{SECOND_US, founded_from, poll, wait};
-use crate::plan::{LevelPlan, Settings};
+use super::{SECOND_US, poll, wait};
+use crate::plan::{LevelPlan, Plan, Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::world::lifetimes::{CONFIRMED_US, OUTAGE_US, Written};
@@ -22,15 +22,40 @@ const SHORT: Option<u64> = Some(2_000);
 const LONG: Option<u64> = Some(86_400_000);
 const AWAY: usize = 2;
 
-fn settings(without: Option<Safeguard>) -> Settings {
-    let mutation = without.map(Mutation::Unguarded);
-    Settings { profile: Some(Profile::Calm), mutation, ..Settings::of_seed(1) }
+/// The settings of a calm run without one rule.
+pub(super) fn calm(seed: u64, without: Option<Safeguard>) -> Settings {
+    Settings {
+        profile: Some(Profile::Calm),
+        workload: Some(Workload::Usual),
+        ring_changes: Some(false),
+        mutation: without.map(Mutation::Unguarded),
+        ..Settings::of_seed(seed)
+    }
 }
 
-fn three(without: Option<Safeguard>) -> World {
-    let world = founded_from(settings(without));
-    assert_eq!(world.members().len(), 3);
+/// Founds a cluster of servers with one shard each, right clocks, a fast network and usual limits.
+pub(super) fn founded_plainly(settings: &Settings, nodes: usize, spares: usize) -> World {
+    let plan = Plan {
+        nodes,
+        shards: 1,
+        spares,
+        clocks: vec![(0, 0); nodes + spares],
+        idle_copies: None,
+        by_centre: [0, 0],
+        latency_us: (200, 3_000),
+        sync_us: (150, 2_000),
+        cache_bytes: 64 << 20,
+        logged: false,
+        tight: false,
+        ..Plan::draw(settings, &mut Random::new(settings.seed))
+    };
+    let mut world = World::with_plan(settings, plan);
+    assert!(poll(&mut world, 60, World::is_ready), "{}", world.unready());
     world
+}
+
+pub(super) fn three(without: Option<Safeguard>) -> World {
+    founded_plainly(&calm(1, without), 3, 0)
 }
 
 fn set(world: &mut World, names: &[&str], limits: &[Option<u64>]) {
@@ -245,7 +270,8 @@ fn a_swap_moves_a_lifetime_with_its_keys_and_a_flush_begins_a_new_one() {
 
 #[test]
 fn a_limit_bounds_no_tombstone_before_level_five() {
-    let world = &mut founded_from(Settings { level: Some(LevelPlan::Upgrade), ..settings(None) });
+    let world =
+        &mut founded_plainly(&Settings { level: Some(LevelPlan::Upgrade), ..calm(1, None) }, 3, 0);
     let keys = world.write_old_values(0, &["0"]);
     set(world, &["0"], &[SHORT]);
     create(world, "new", SHORT);

@@ -20,6 +20,7 @@ mod messages;
 mod named;
 mod paged;
 mod pipelines;
+mod ring_changes;
 mod routers;
 mod staged_copies;
 

@@ -51,7 +51,8 @@ const REMEMBERED_MS: u64 = 30_000;
 /// The most handled rows that a node remembers. They take about 3 MiB.
 const REMEMBERED_ROWS_MAX: usize = 1 << 16;
 
-/// For this many milliseconds after a deadline, a node relies on its memory of handled rows.
+/// A value that arrives up to this many milliseconds after its deadline still gets a row. The node
+/// would remember if that row had been handled.
 pub(super) const RECENT_MS: u64 = REMEMBERED_MS / 2;
 
 /// What this node and its co-owners have told each other.
@@ -64,6 +65,8 @@ pub(super) struct Announced {
     asked: BTreeSet<Bytes>,
     unsent: VecMap<NodeId, Unsent>,
     memory: Memory,
+    /// When the ring in force last changed, in Unix milliseconds.
+    owners_since_ms: u64,
     next_mono_ms: u64,
 }
 
@@ -93,10 +96,8 @@ struct Unsent {
 #[derive(Debug, Default)]
 struct Memory {
     rows: BTreeSet<u64>,
-    /// The monotonic time at which each row was added, its fingerprint and its deadline.
-    order: VecDeque<(u64, u64, u64)>,
-    /// The latest deadline of a row that was dropped.
-    dropped_ms: u64,
+    /// The monotonic time at which each row was added, and its fingerprint.
+    order: VecDeque<(u64, u64)>,
 }
 
 impl Memory {
@@ -109,19 +110,18 @@ impl Memory {
         let fingerprint = moim_core::fingerprint(row);
         let is_new = self.rows.insert(fingerprint);
         if is_new {
-            self.order.push_back((mono_ms, fingerprint, keyspace::split_deadline_row(row).0));
+            self.order.push_back((mono_ms, fingerprint));
             self.trim(mono_ms);
         }
         is_new
     }
 
     fn trim(&mut self, mono_ms: u64) {
-        while let Some(&(added_mono_ms, fingerprint, deadline_ms)) = self.order.front()
+        while let Some(&(added_mono_ms, fingerprint)) = self.order.front()
             && (self.order.len() > REMEMBERED_ROWS_MAX || added_mono_ms + REMEMBERED_MS <= mono_ms)
         {
             self.order.pop_front();
             self.rows.remove(&fingerprint);
-            self.dropped_ms = self.dropped_ms.max(deadline_ms);
         }
     }
 }
@@ -138,11 +138,6 @@ impl Announced {
         self.memory.has(row)
     }
 
-    /// Whether this node would still remember a row with this deadline.
-    pub(super) fn would_remember(&self, deadline_ms: u64, wall_ms: u64) -> bool {
-        deadline_ms > self.memory.dropped_ms.max(wall_ms.saturating_sub(RECENT_MS))
-    }
-
     /// Whether another owner waits for this node to examine the row.
     pub(super) fn is_asked(&self, row: &Bytes) -> bool {
         self.asked.contains(row)
@@ -157,11 +152,22 @@ impl Turn {
             && self.keeps(Safeguard::SharedExpiries)
     }
 
-    /// Whether the other owners have handled a row while this node could not hear them.
-    pub(super) fn was_handled_unheard(&self, deadline_ms: u64, others: &[NodeId]) -> bool {
-        let peer = |node| self.deadlines.announced.peers.get(node);
-        others.iter().all(|node| peer(node).is_some_and(|it| deadline_ms <= it.until_ms))
-            && others.iter().filter_map(peer).any(|it| deadline_ms <= it.since_ms)
+    /// Records that the ring in force has changed.
+    pub fn note_new_owners(&mut self) {
+        self.deadlines.announced.owners_since_ms = self.now.wall_ms;
+    }
+
+    /// Whether the other owners have handled a row while this node could not hear them. A new owner
+    /// may never have had the row, so it proves nothing.
+    pub(super) fn was_handled_unheard(&self, target: &Target, deadline_ms: u64) -> bool {
+        let Announced { peers, owners_since_ms, .. } = &self.deadlines.announced;
+        let Some(policy) = self.placement.policy(target.namespace) else { return false };
+        let (owners, sets) = self.placement.owners_for(target.partition, policy);
+        let in_force = owners.iter().take(usize::from(sets.in_force));
+        let mut others = in_force.filter(|&&it| it != self.own()).map(|it| peers.get(it));
+        deadline_ms > *owners_since_ms
+            && others.clone().all(|peer| peer.is_some_and(|it| deadline_ms <= it.until_ms))
+            && others.any(|peer| peer.is_some_and(|it| deadline_ms <= it.since_ms))
             && self.keeps(Safeguard::PassedExpiries)
     }
 
@@ -301,15 +307,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_memory_is_bounded_and_knows_which_deadlines_it_has_dropped() {
+    fn the_memory_is_bounded_by_size_and_age() {
         let mut announced = Announced::default();
         let row = |deadline_ms| keyspace::deadline_row(deadline_ms, b"k");
         for deadline_ms in 1..=REMEMBERED_ROWS_MAX as u64 + 1 {
             assert!(announced.memory.add(&row(deadline_ms), 0));
         }
-        assert!(!announced.remembers(&row(1)) && !announced.would_remember(1, 0));
-        assert!(announced.remembers(&row(2)) && announced.would_remember(2, 0));
+        assert!(!announced.remembers(&row(1)));
+        assert!(announced.remembers(&row(2)));
         announced.memory.trim(REMEMBERED_MS);
-        assert!(announced.memory.rows.is_empty() && !announced.would_remember(2, 0));
+        assert!(announced.memory.rows.is_empty());
     }
 }

@@ -208,19 +208,15 @@ impl Turn {
 
     fn is_unannounced(&self, row: &Bytes, target: &Target, deadline_ms: u64) -> bool {
         let Deadlines { window, announced, serving_since, .. } = &self.deadlines;
-        let others = self.other_owners(target);
-        let was_serving = serving_since.is_some_and(|since| since.wall_ms <= deadline_ms);
         if !self.shares_expiries(target.namespace) {
             // Expiries from before the start were left to the other owners.
-            return window.has(row) == Some(true) && (was_serving || others.is_empty());
+            let was_serving = serving_since.is_some_and(|since| since.wall_ms <= deadline_ms);
+            return window.has(row) == Some(true)
+                && (was_serving || self.other_owners(target).is_empty());
         }
-        // This node may have missed the write, and the step may be about to overwrite the value.
-        let may_lack_row = (was_serving || !others.is_empty())
-            && announced.would_remember(deadline_ms, self.now.wall_ms)
-            && self.keeps(Safeguard::RowlessExpiries);
-        (window.has(row) != Some(false) || may_lack_row)
+        window.has(row) != Some(false)
             && !announced.remembers(row)
-            && (announced.is_asked(row) || !self.was_handled_unheard(deadline_ms, &others))
+            && (announced.is_asked(row) || !self.was_handled_unheard(target, deadline_ms))
     }
 
     fn other_owners(&self, target: &Target) -> Vec<NodeId> {
@@ -364,7 +360,7 @@ impl Turn {
             let is_asked = self.deadlines.announced.is_asked(row);
             if !self.placement.repairs(target.place())
                 || self.deadlines.announced.remembers(row)
-                || (!is_asked && self.was_handled_unheard(deadline_ms, &others))
+                || (!is_asked && self.was_handled_unheard(&target, deadline_ms))
             {
                 return Duty::Drop;
             }

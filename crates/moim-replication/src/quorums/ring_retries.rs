@@ -1,0 +1,63 @@
+//! Repeats the reads and writes that have failed only because the owners are changing
+//! (`turn/ring_waits`). A fenced step fails instead, and the client's node repeats its requests.
+
+use moim_protocol::api::ReplicaError;
+use moim_protocol::message::OpId;
+use moim_state::admitted::AdmittedRequest;
+use moim_state::turn::ring_waits::RETRY_MS;
+use moim_state::turn::{Timer, Turn};
+
+use super::holders::{HolderReply, ReadOp};
+use super::write::WriteOp;
+use super::{Operation, Origin, Quorums};
+
+/// Whether an operation that these replicas have refused is repeated.
+pub(super) fn is_repeated(
+    admitted: &AdmittedRequest,
+    reasons: impl Iterator<Item = ReplicaError>,
+    turn: &Turn,
+) -> bool {
+    !admitted.is_fenced
+        && admitted.has_time_to_retry(turn)
+        && turn.is_due_to_ring_change(admitted, &reasons.collect::<Vec<_>>())
+}
+
+fn is_awaited(origin: &Origin) -> bool {
+    !matches!(origin, Origin::Nobody | Origin::Recovery(_))
+}
+
+impl ReadOp {
+    pub(super) fn waits_for_ring(&self, turn: &Turn) -> bool {
+        let reasons = self.holders.iter().filter_map(|holder| match &holder.reply {
+            HolderReply::Failed(why) => Some(why.clone()),
+            _ => None,
+        });
+        is_awaited(&self.job.origin) && is_repeated(self.admitted(), reasons, turn)
+    }
+}
+
+impl WriteOp {
+    /// The writes of an atomic step cannot be repeated one by one.
+    pub(super) fn waits_for_ring(&self, turn: &Turn) -> bool {
+        self.origin.as_ref().is_some_and(is_awaited)
+            && self.admitted.atomic.is_none()
+            && is_repeated(&self.admitted, self.votes.missing().map(|(_, why)| why), turn)
+    }
+}
+
+impl Quorums {
+    pub(super) fn retry_for_ring(id: OpId, turn: &mut Turn) {
+        turn.timers.set(turn.now.mono_ms + RETRY_MS, Timer::RingRetry(id));
+    }
+
+    /// Starts a read or a write again, unless it has ended meanwhile.
+    pub fn on_ring_retry(&mut self, id: OpId, turn: &mut Turn) {
+        match self.operations.remove(id) {
+            Some(Operation::Read(read)) => self.restart_read(id, read, turn),
+            Some(Operation::Write(write)) => self.write_anew(write, turn),
+            Some(Operation::Load(load)) => self.load_anew(id, load, turn),
+            Some(_) => unreachable!("no other operation sets this timer"),
+            None => {}
+        }
+    }
+}

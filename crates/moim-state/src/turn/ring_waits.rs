@@ -1,0 +1,81 @@
+//! Decides whether a request waits for a ring change instead of failing.
+//!
+//! The owners adopt each record at different moments, and a new owner needs a while before it can
+//! vote. They answer "not ready" meanwhile, although nothing has failed. Every leader must also take
+//! over again. So the coordinator retries such a request, and gives it more time. It does that only
+//! while it reaches all owners, so that a real failure is still reported at once.
+
+use moim_core::NodeId;
+use moim_protocol::api::{ReplicaError, Request};
+use moim_protocol::rule::Safeguard;
+
+use super::Turn;
+use crate::admitted::AdmittedRequest;
+
+/// The pause before such a retry, in milliseconds.
+pub const RETRY_MS: u64 = 20;
+
+/// The owners have settled this many request timeouts after a record of a ring change.
+const SETTLING_TIMEOUTS: u64 = 3;
+
+/// A ring change moves no deadline beyond this many request timeouts after the request's start.
+const TIMEOUTS_MAX: u64 = 4;
+
+impl Turn {
+    /// Whether all owners of a request are up, and are taking up a new record.
+    pub fn are_owners_settling(&self, admitted: &AdmittedRequest) -> bool {
+        let settling_ms = SETTLING_TIMEOUTS * u64::from(self.options.request_timeout_ms);
+        let is_recent =
+            self.ring_record_mono_ms.is_some_and(|it| self.now.mono_ms < it + settling_ms);
+        let differs =
+            |&it: &NodeId| it != self.own() && self.peers.record_of(it) != self.placement.version();
+        (is_recent || admitted.owners.iter().any(differs)) && self.may_wait_for_ring(admitted)
+    }
+
+    /// Whether a ring change explains why these replicas have not served a request.
+    pub fn is_due_to_ring_change<'a>(
+        &self,
+        admitted: &AdmittedRequest,
+        reasons: impl IntoIterator<Item = &'a ReplicaError>,
+    ) -> bool {
+        let mut is_refused = false;
+        for reason in reasons {
+            match reason {
+                ReplicaError::NotReady | ReplicaError::CatchUp => is_refused = true,
+                ReplicaError::NoAnswer(_) => {}
+                _ => return false,
+            }
+        }
+        // A new owner may have to fetch a collection at any time of its move.
+        self.are_owners_settling(admitted)
+            || (is_refused && admitted.sets.is_moving() && self.may_wait_for_ring(admitted))
+    }
+
+    fn may_wait_for_ring(&self, admitted: &AdmittedRequest) -> bool {
+        admitted.owners.iter().all(|&owner| self.can_ask(owner))
+            && self.admission().is_ok()
+            && !self.placement.is_switching(admitted.target.namespace)
+            && self.keeps(Safeguard::RingRetries)
+    }
+}
+
+impl AdmittedRequest {
+    /// Whether the deadline leaves time for a retry.
+    pub fn has_time_to_retry(&self, turn: &Turn) -> bool {
+        turn.now.mono_ms + 2 * RETRY_MS < self.deadline_mono_ms
+    }
+
+    /// Moves the deadline of a request that a ring change has delayed, unless its client has set the
+    /// timeout. Returns whether there is time for a retry.
+    pub fn wait_for_ring(&mut self, request: &Request, turn: &Turn) -> bool {
+        let timeout_ms = u64::from(turn.options.request_timeout_ms);
+        // After a stall of this node, the client may have given up.
+        let has_stalled = turn.now.mono_ms >= self.deadline_mono_ms + timeout_ms;
+        if request.is_patient(&turn.options) && !has_stalled {
+            let last_ms = self.started_mono_ms + TIMEOUTS_MAX * timeout_ms;
+            let until_ms = (turn.now.mono_ms + timeout_ms).min(last_ms);
+            self.deadline_mono_ms = self.deadline_mono_ms.max(until_ms);
+        }
+        self.has_time_to_retry(turn)
+    }
+}
