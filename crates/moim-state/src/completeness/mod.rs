@@ -42,7 +42,7 @@ pub use disk_history::{DiskHistory, PeerDisks};
 use inherited::Inherited;
 pub use progress::{Progress, Track};
 pub use refill::Refill;
-pub(crate) use rejoin::RejoinCheck;
+pub use rejoin::RejoinCheck;
 
 use moim_protocol::exchange::RUN_PARTITIONS;
 use moim_protocol::keyspace;
