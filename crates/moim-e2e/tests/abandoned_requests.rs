@@ -230,30 +230,73 @@ fn an_abandoned_pop_takes_no_job() -> Result<()> {
     Ok(())
 }
 
-#[test]
-#[ignore = "long"]
-fn a_write_that_waited_behind_another_one_is_abandoned_too() -> Result<()> {
-    let cluster = Cluster::start_with(3, configure)?;
-    cluster.slow_disks("commit=300ms")?;
-    let mut client = cluster.redis(1)?;
-    client.send(b"SET k first\r\nSET k old\r\n")?;
-    // The first write is in progress when the server stalls.
+/// Stalls server 1 while its clients have writes in progress, and others that wait behind those.
+fn abandon_running_writes(shards: u16) -> Result<()> {
+    let cluster = Cluster::with_shards(3, shards)?;
+    cluster.configure_all(configure);
+    cluster.start_founders()?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    let keys: Vec<_> = (0..12).map(|it| format!("key:{it}")).collect();
+    let mut clients = keys.iter().map(|_| cluster.redis(1)).collect::<Result<Vec<_>>>()?;
+    clients.iter_mut().try_for_each(|client| client.expect(&["PING"]).map(drop))?;
+    cluster.slow_disks("commit=300ms&read=300ms")?;
+    for (number, (key, client)) in keys.iter().zip(&mut clients).enumerate() {
+        let first = if number % 3 == 0 { "APPEND" } else { "SET" };
+        client.send(format!("{first} {key} first\r\nSET {key} old\r\n").as_bytes())?;
+    }
     sleep(Duration::from_millis(100));
     stall(&cluster)?;
-    drop(client);
+    drop(clients);
     for server in [2, 3] {
         cluster.slow_disk(server, "")?;
     }
-    eventually("the write succeeds", || cluster.call(2, &["SET", "k", "new"]))?;
+    for key in &keys {
+        eventually("the write succeeds", || cluster.call(2, &["SET", key, "new"]))?;
+    }
     cluster.resume(1)?;
-    wait_until("server 1 has closed the connection", || {
+    cluster.slow_disk(1, "")?;
+    wait_until("server 1 has closed the connections", || {
         Ok(cluster.metric(1, "moim_redis_connections")? < 1.0)
     })?;
-    // This write takes as long as the abandoned one would.
-    eventually("server 1 serves", || cluster.redis_at(1, "ALL")?.expect(&["SET", "other", "v"]))?;
-    let value = cluster.redis_at(2, "ALL")?.expect(&["GET", "k"])?;
-    ensure!(value == Reply::from("new"), "the value is {value}");
+    for key in &keys {
+        // This update takes as long as an abandoned one would.
+        eventually("server 1 serves", || cluster.call(1, &["INCR", &format!("{{{key}}}count")]))?;
+        let value = eventually("a read", || cluster.redis_at(2, "ALL")?.expect(&["GET", key]))?;
+        ensure!(value == Reply::from("new"), "{key} is {value}");
+    }
     Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn writes_that_were_in_progress_are_abandoned_too() -> Result<()> {
+    abandon_running_writes(1)
+}
+
+#[test]
+#[ignore = "long"]
+fn writes_that_were_in_progress_on_another_shard_are_abandoned_too() -> Result<()> {
+    abandon_running_writes(2)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_slow_script_is_no_stall() -> Result<()> {
+    let cluster = Cluster::start_with(1, configure)?;
+    let script = "local function now() local t = redis.call('time') return t[1] * 1000 + t[2] / 1000 end \
+                  local began = now() \
+                  while now() < began + 600 do for _ = 1, 1000 do end end";
+    // A busy machine can stall the server by itself.
+    eventually("a client that has half closed is served", || {
+        let mut client = connect(cluster.addresses(1).redis)?;
+        client
+            .write_all(&[command(&["EVAL", script, "0"]), command(&["SET", "k", "v"])].concat())?;
+        client.shutdown(Shutdown::Write)?;
+        let mut replies = String::new();
+        client.read_to_string(&mut replies)?;
+        ensure!(replies == "$-1\r\n+OK\r\n", "{replies}");
+        Ok(())
+    })
 }
 
 #[test]

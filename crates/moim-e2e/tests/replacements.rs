@@ -323,3 +323,16 @@ fn a_server_that_misses_a_flush_acknowledges_no_write_to_the_old_keys() -> Resul
     cluster.heal()?;
     eventually("the server is back", || check(cut_off, "KEYS *", "['k']"))
 }
+
+#[test]
+#[ignore = "long"]
+fn a_flush_fails_if_a_server_that_is_cut_off_could_answer_strong_reads() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    let set = ["namespace", "set", "0", "r=ONE", "w=ALL", "sloppy=false", "--force"];
+    cluster.moim(&set)?.successful()?;
+    let client = &mut cluster.redis(1)?;
+    eventually("the keys are written", || fill(client, 400))?;
+    cluster.cut(3)?;
+    cluster.await_connected(&[1, 2], 2)?;
+    check(client, "FLUSHDB", "UNAVAILABLE")
+}

@@ -35,7 +35,7 @@ const ON_NONE: &str = "acl client command commandlog latency module pubsub senti
     asking auth bgsave discard echo exec hello info lastsave lolwut monitor multi ping quit \
     readonly readwrite replicaof reset role save slaveof time unwatch wait waitaof \
     publish spublish subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe \
-    moim.info moim.level moim.nodes config|get config|resetstat config|rewrite \
+    moim.info moim.level moim.nodes moim.token config|get config|resetstat config|rewrite \
     memory|doctor memory|malloc-stats memory|purge memory|stats \
     cluster|info cluster|keyslot cluster|links cluster|myid cluster|myshardid cluster|nodes \
     cluster|replicas cluster|shards cluster|slots \

@@ -485,6 +485,7 @@ impl World {
             "start" => self.start(node(1)),
             "begin-anew" => self.begin_anew(node(1), node(2)),
             "meet-foreigner" => self.meet_foreigner(node(1)),
+            "abandon" => self.input(node(1), Input::Abandon([RequestId(node(2))].into())),
             "close" => self.input(node(1), Input::ClosedToClients),
             "stop" => self.input(node(1), Input::Stop),
             "lose-disk" => {

@@ -413,6 +413,8 @@ rules! {
     ConfirmedRecord "guard-confirmed-record",
     /// A voter that has accepted a later record does not count towards that confirmation.
     OpenVotes "guard-open-votes",
+    /// A request whose client has left during a stall is neither restamped nor sent to another leader.
+    AbandonedRequests "guard-abandoned-requests",
     /// An owner settles a vote that a later round has replaced without a takeover.
     QuietSettling "guard-quiet-settling",
     /// A fenced step repeats an unanswered read early.

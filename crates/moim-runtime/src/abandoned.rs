@@ -3,17 +3,25 @@
 //! A connection rejects the commands that it has not started. This gate handles the rest: requests
 //! that waited for a turn when the stall began, and later requests of commands that had started.
 //! They wait until their connection has been checked, and fail if the client has left.
+//!
+//! The node could also retry a request that it had before the stall. So the first turn after a stall
+//! waits for the checks of those requests' connections, and tells the node which ones to give up.
 
-use std::time::Instant;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use moim_protocol::{Input, RequestId};
 
-use crate::handle::Waiting;
+use crate::hand_over::HandOver;
+use crate::handle::{NodeHandle, Waiting};
 use crate::net::interruptions;
 use crate::net::liveness::ClientState;
 
 /// How often the loop looks at held requests, in milliseconds.
 const POLL_MS: u64 = 5;
+
+/// The longest time that the first turn after a stall waits for checks.
+const CHECKS_WAIT: Duration = Duration::from_millis(600);
 
 /// The requests that wait for a check. The limits of the clients' connections bound their number.
 #[derive(Debug, Default)]
@@ -62,6 +70,59 @@ impl AbandonedGate {
         }
         abandoned
     }
+}
+
+/// Waits for the checks that follow a stall. Returns the waiting requests whose clients have left.
+pub(crate) async fn after_stall(
+    handle: &NodeHandle,
+    hand_over: Option<&HandOver>,
+) -> BTreeSet<RequestId> {
+    let waiting = &handle.shared().waiting;
+    let deadline = Instant::now() + CHECKS_WAIT;
+    let pause = || tokio::time::sleep(Duration::from_millis(POLL_MS));
+    let awaits_checks = || request_checks(&waiting.borrow());
+    while awaits_checks() && Instant::now() < deadline {
+        pause().await;
+    }
+    let mut abandoned = of_departed_clients(&waiting.borrow());
+    let Some(hand_over) = hand_over else { return abandoned };
+
+    // Only the sender of a request can check its client.
+    let handed_over: Vec<_> =
+        waiting.borrow().all().filter_map(|(id, it)| Some((id, it.sender?))).collect();
+    let before = hand_over.turns();
+    loop {
+        hand_over.announce_abandoned(&abandoned);
+        let turns = hand_over.turns();
+        let is_checked =
+            handed_over.iter().all(|(_, (sender, _))| turns[*sender] != before[*sender]);
+        if is_checked || Instant::now() >= deadline {
+            break;
+        }
+        hand_over.wake_others();
+        pause().await;
+    }
+    abandoned.extend(handed_over.iter().filter(|it| hand_over.is_abandoned(it.1)).map(|it| it.0));
+    abandoned
+}
+
+/// Wakes the connections that have waiting requests and need a check. Returns whether there are any.
+fn request_checks(waiting: &Waiting) -> bool {
+    let stalls = interruptions::count_stalls(Instant::now());
+    let mut has_any = false;
+    for client in waiting.all().filter_map(|(_, it)| it.client.as_deref()) {
+        if client.state(stalls) == ClientState::Unknown {
+            client.request_check();
+            has_any = true;
+        }
+    }
+    has_any
+}
+
+fn of_departed_clients(waiting: &Waiting) -> BTreeSet<RequestId> {
+    let stalls = interruptions::count_stalls(Instant::now());
+    let states = waiting.all().filter_map(|(id, it)| Some((id, it.client.as_ref()?.state(stalls))));
+    states.filter(|it| it.1 == ClientState::Left).map(|it| it.0).collect()
 }
 
 fn request_id(input: &Input) -> Option<RequestId> {

@@ -331,6 +331,8 @@ pub(crate) struct Waiter {
     pub(crate) token: Option<Token>,
     /// The client that has caused the request, if there is one.
     pub(crate) client: Option<Rc<Liveness>>,
+    /// The shard that has handed the request over, and the request's id there.
+    pub(crate) sender: Option<(usize, RequestId)>,
 }
 
 impl std::fmt::Debug for Waiting {
@@ -354,7 +356,8 @@ impl Waiting {
         let place = &mut self.places[at as usize];
         assert!(place.waiter.is_none(), "a free place holds no callback");
         place.uses = place.uses.wrapping_add(1);
-        place.waiter = Some(Waiter { reply, since, token: None, client: liveness::current() });
+        place.waiter =
+            Some(Waiter { reply, since, token: None, client: liveness::current(), sender: None });
         RequestId(u64::from(place.uses) << 32 | u64::from(at))
     }
 
@@ -364,6 +367,20 @@ impl Waiting {
         let place =
             self.places.get_mut(at as usize).filter(|place| u64::from(place.uses) == id.0 >> 32)?;
         Some((at, &mut place.waiter))
+    }
+
+    /// Records that another shard has handed a request over.
+    pub(crate) fn set_sender(&mut self, id: RequestId, sender: (usize, RequestId)) {
+        if let Some((_, Some(waiter))) = self.place(id) {
+            waiter.sender = Some(sender);
+        }
+    }
+
+    /// All waiting requests.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (RequestId, &Waiter)> {
+        (0_u64..).zip(&self.places).filter_map(|(at, place)| {
+            Some((RequestId(u64::from(place.uses) << 32 | at), place.waiter.as_ref()?))
+        })
     }
 
     /// The client of a waiting request.

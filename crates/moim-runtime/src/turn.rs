@@ -7,18 +7,19 @@
 //! Effects are carried out in the order in which the node returned them. Callbacks run while nothing
 //! is borrowed.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use moim_protocol::api::Failure;
 use moim_protocol::lease::LocalRead;
 use moim_protocol::membership::{FeatureLevel, Settings};
 use moim_protocol::pubsub::ChannelEvent;
-use moim_protocol::{Effect, Input, NodeApi, Now, Outcome};
+use moim_protocol::{Effect, Input, NodeApi, Now, Outcome, RequestId};
 use moim_router::LocalFuture;
 use tokio::time::Instant;
 use tracing::{error, warn};
 
-use crate::abandoned::AbandonedGate;
+use crate::abandoned::{self, AbandonedGate};
 use crate::disk::Disk;
 use crate::hand_over::HandOver;
 use crate::handle::{NodeHandle, Waiter};
@@ -43,6 +44,8 @@ pub struct TurnTask {
     busy_pings: Rc<BusyPings>,
     resume_gate: ResumeGate,
     abandoned_gate: AbandonedGate,
+    /// The requests that the next turn gives up.
+    abandoned: BTreeSet<RequestId>,
     /// The time of this pass.
     now: Now,
     inputs: Vec<Input>,
@@ -118,7 +121,11 @@ impl TurnTask {
     pub fn new(handle: NodeHandle, disk: Disk, links: Rc<Links>) -> Self {
         let busy_pings = Rc::new(handle.view(|node| BusyPings::new(&links, node.options())));
         let pings = Rc::clone(&busy_pings);
-        handle.scripts().on_progress(move |now| pings.on_progress(now));
+        handle.scripts().on_progress(move |now| {
+            // A server that runs a script has not stalled.
+            interruptions::count_stalls(now);
+            pings.on_progress(now);
+        });
         let now = handle.now();
         let (inputs, effects, ended) = (Vec::new(), Vec::new(), Vec::new());
         Self {
@@ -128,6 +135,7 @@ impl TurnTask {
             busy_pings,
             resume_gate: ResumeGate::default(),
             abandoned_gate: AbandonedGate::default(),
+            abandoned: BTreeSet::new(),
             now,
             inputs,
             effects,
@@ -170,6 +178,7 @@ impl TurnTask {
             tokio::pin!(sleep);
             let mut armed: Option<Instant> = None;
             let inbox = Rc::clone(&self.handle.shared().inbox);
+            let mut stalls = 0;
             loop {
                 // Resetting a timer costs more than an idle turn, so let an early timer fire.
                 if let Some(due) = self.due().filter(|&due| armed.is_none_or(|at| due < at)) {
@@ -180,6 +189,14 @@ impl TurnTask {
                     biased;
                     () = inbox.arrived() => {}
                     () = &mut sleep, if armed.is_some() => armed = None,
+                }
+                loop {
+                    let latest = interruptions::count_stalls(Instant::now().into_std());
+                    if std::mem::replace(&mut stalls, latest) == latest {
+                        break;
+                    }
+                    let found = abandoned::after_stall(&self.handle, self.hand_over.as_ref()).await;
+                    self.abandoned.extend(found);
                 }
                 self.pass();
                 let has_pinged = self.busy_pings.take_pinged();
@@ -212,12 +229,14 @@ impl TurnTask {
         let shared = handle.shared();
         self.now = shared.clock.now();
         let began = Instant::now();
-        interruptions::count_stalls(began.into_std());
         self.busy_pings.begin_pass(began.into_std());
         self.links.allow_quiet(handle.view(NodeApi::extra_quiet_ms));
         let waited_ms = shared.inbox.waited(began).as_millis();
         if waited_ms > 0 {
             self.inputs.push(Input::Queued(u32::try_from(waited_ms).unwrap_or(u32::MAX)));
+        }
+        if !self.abandoned.is_empty() {
+            self.inputs.push(Input::Abandon(std::mem::take(&mut self.abandoned)));
         }
         let heard = shared.inbox.take_heard();
         shared.stats.heard(heard);
@@ -317,10 +336,9 @@ impl TurnTask {
             {
                 reply(Outcome::Found(found));
             } else {
-                inputs.push(Input::Request(
-                    waiting.borrow_mut().insert(Box::new(reply), since),
-                    request,
-                ));
+                let id = waiting.borrow_mut().insert(Box::new(reply), since);
+                waiting.borrow_mut().set_sender(id, (ticket.shard, ticket.id));
+                inputs.push(Input::Request(id, request));
             }
         }
     }

@@ -46,6 +46,7 @@ impl Node {
                 self.coordinator.delivery_mut().on_request_after(id, *request, token, turn);
             }
             Input::RequestAfter(id, request, _) => self.on_input(Input::Request(id, *request)),
+            Input::Abandon(requests) => self.coordinator.delivery_mut().abandon(&requests, turn),
             Input::Channels(request) => self.channels.on_request(*request, turn),
             Input::Tracking(request) => self.invalidation.on_request(*request, turn),
             Input::Peer(from, message) => self.on_peer(from, message),

@@ -3,6 +3,8 @@
 
 mod node_api;
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 pub use moim_commands::Expiry;
 use moim_core::{NamespaceId, NodeId};
@@ -38,6 +40,8 @@ pub enum Input {
     /// Like [`Self::Request`]. If it only reads, any owner that has reached the token may answer it, even without a
     /// majority. The token is ignored in a write, and if it belongs to another group or the namespace is not consistent.
     RequestAfter(RequestId, Box<Request>, Token),
+    /// The clients of these requests have left during a stall. The node ends those that it could still retry.
+    Abandon(BTreeSet<RequestId>),
     /// A client publishes a message, or asks about subscriptions.
     Channels(Box<crate::pubsub::ChannelRequest>),
     /// The server has a request about client-side caching.

@@ -17,9 +17,12 @@
 //! Two kinds of writes are not restamped. A revision, which depends on the value that was read, is
 //! decided again (`slot`). A read whose write-back is superseded reads again.
 
+use std::collections::BTreeSet;
+
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::object::{Header, Object, Version};
+use moim_protocol::RequestId;
 use moim_protocol::api::{Intent, ReplicaError};
 use moim_protocol::limits::tombstone;
 use moim_protocol::message::{HELD_SINCE_EVICTION, OpId};
@@ -73,6 +76,21 @@ impl Quorums {
             self.begin_anew(id, turn);
         } else if !is_content {
             Self::restamp_later(id, turn);
+        }
+    }
+
+    /// Ends the open writes of these requests at once, so that none of them is restamped.
+    pub fn abandon_writes(&mut self, requests: &BTreeSet<RequestId>, turn: &mut Turn) {
+        let is_abandoned = |operation: &Operation| {
+            let Operation::Write(op) = operation else { return false };
+            op.origin.as_ref().and_then(Origin::client).is_some_and(|id| requests.contains(&id))
+        };
+        for id in self.operations.ids_where(is_abandoned) {
+            if let Some(Operation::Write(mut op)) = self.operations.remove(id) {
+                // The owners have not missed a deadline.
+                op.admitted.counts_misses = false;
+                self.write_deadline(op, turn);
+            }
         }
     }
 

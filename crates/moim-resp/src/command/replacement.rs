@@ -3,7 +3,7 @@
 //! A server with an older record would use the wrong keys. So a replacement commits only after all members have stored its
 //! preparation, and returns only after they have stored its commit.
 //!
-//! A flush can do without one failed server, if that server cannot write alone. The others then drop the old keys before the
+//! A flush can do without one failed server, if that server cannot serve the old keys alone. The others then drop the old keys before the
 //! reply, so the failed server finds no quorum in them.
 
 use std::collections::BTreeSet;
@@ -16,6 +16,7 @@ use moim_protocol::Input;
 use moim_protocol::membership::{
     Change, ClusterRecord, Replace, Replacement, ReplacementChange, ReplacementStage,
 };
+use moim_protocol::namespace::Namespace;
 
 use super::super::connection::Connection;
 use super::super::encode::Reply;
@@ -116,16 +117,14 @@ impl<'a> Prepared<'a> {
         if self.can_do_without(&self.failed) { Ok(()) } else { Err(unavailable(&self.failed)) }
     }
 
-    /// Whether these nodes may miss the replacement. They must be on one machine, which can neither write nor block a vote.
+    /// Whether these nodes may miss the replacement. They must be on one machine, which can neither block a vote
+    /// nor serve the old keys alone. A namespace whose reads can be stale anyway may be read alone.
     fn can_do_without(&self, behind: &[NodeId]) -> bool {
         let Replace::Flush(origins) = &self.purpose else { return behind.is_empty() };
         let node = &self.server.node;
         let machine = |&id: &NodeId| node.record(|it| Some(it?.member(id)?.member.machine));
         let needs_two = |&origin: &NamespaceId| {
-            node.namespaces(|all| {
-                all.by_origin(origin)
-                    .is_none_or(|it| !it.w.is_local() && it.w.resolve(it.n.total()) > 1)
-            })
+            node.namespaces(|all| all.by_origin(origin).is_none_or(needs_two_machines))
         };
         let voters = node.record(|record| record.map(ClusterRecord::voters).unwrap_or_default());
         let missing_votes = voters.iter().filter(|it| behind.contains(it)).count();
@@ -232,6 +231,16 @@ impl Drop for Prepared<'_> {
             self.end();
         }
     }
+}
+
+/// Whether one machine can neither write in a namespace, nor answer a read that must see the latest write.
+fn needs_two_machines(policy: &Namespace) -> bool {
+    let copies = policy.n.total();
+    let readers = policy.r.resolve(copies);
+    let writers = policy.w.resolve(copies);
+    let may_read_alone = policy.r.is_local() || readers == 1;
+    let has_strong_reads = u16::from(readers) + u16::from(writers) > u16::from(copies);
+    !policy.w.is_local() && writers > 1 && !(may_read_alone && has_strong_reads)
 }
 
 fn unavailable(behind: &[NodeId]) -> Reply {

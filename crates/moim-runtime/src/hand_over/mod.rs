@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::Instant;
 
 use moim_core::NodeId;
@@ -135,6 +135,28 @@ impl HandOver {
         let is_recent =
             |it: &mut (Ticket, Request)| *now.get_or_insert_with(Instant::now) < it.0.sent + STALL;
         requests.extract_if(.., is_recent).take(room).collect()
+    }
+
+    /// Tells the other shards which requests were abandoned, and that this shard has checked its clients.
+    pub(crate) fn announce_abandoned(&self, requests: &BTreeSet<RequestId>) {
+        let tray = self.shard.tray(self.shard.number());
+        tray.abandoned.lock().clone_from(requests);
+        tray.turns.fetch_add(1, Release);
+    }
+
+    /// A counter for each shard. It rises only after that shard has checked its clients.
+    pub(crate) fn turns(&self) -> Vec<u64> {
+        (0..self.shard.count()).map(|it| self.shard.tray(it).turns.load(Acquire)).collect()
+    }
+
+    /// Makes the other shards run a pass.
+    pub(crate) fn wake_others(&self) {
+        self.shard.others().for_each(|it| self.shard.wake(it));
+    }
+
+    /// Whether a shard has announced that its request with this id was abandoned.
+    pub(crate) fn is_abandoned(&self, (sender, id): (usize, RequestId)) -> bool {
+        self.shard.tray(sender).abandoned.lock().contains(&id)
     }
 
     /// Returns this pass's outcomes to their shards.

@@ -2,7 +2,8 @@
 //! timed out and moved to another server then.
 //!
 //! The thread has stalled if it has not reported the time for [`STALL`]. The node's loop and the
-//! connections report it before they act, so the first task that runs after a stall detects it.
+//! connections report it before they act, so the first task that runs after a stall detects it. A
+//! running script reports it too, so a slow script is no stall.
 
 use std::cell::Cell;
 use std::rc::Rc;

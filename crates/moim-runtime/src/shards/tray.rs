@@ -1,5 +1,6 @@
 //! [`Tray`]: the requests and outcomes that wait for one node of a server.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Instant;
 
@@ -16,6 +17,8 @@ pub(crate) struct Tray {
     /// Rises while the loop is running.
     pub(crate) turns: AtomicU64,
     pub(crate) requests: Mutex<Vec<(Ticket, Request)>>,
+    /// The node's own requests whose clients have left during its latest stall. The other nodes read them.
+    pub(crate) abandoned: Mutex<BTreeSet<RequestId>>,
     pub(crate) outcomes: Mutex<Vec<(Ticket, Outcome)>>,
 }
 

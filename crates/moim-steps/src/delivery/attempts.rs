@@ -33,7 +33,7 @@ const RELAYS_MAX: usize = 3;
 /// A request on its way to a leader. Each attempt has its own operation id, so late answers are ignored.
 #[derive(Debug)]
 pub(crate) struct AttemptOp {
-    job: Job,
+    pub(super) job: Job,
     request: Request,
     id: RequestKey,
     /// The current attempt, or `None` during a pause.

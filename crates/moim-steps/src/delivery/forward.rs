@@ -27,7 +27,7 @@ use super::{Delivery, Operation};
 /// A request that was forwarded to another coordinator.
 #[derive(Debug)]
 pub(crate) struct ForwardOp {
-    job: Job,
+    pub(super) job: Job,
     pub(crate) node: NodeId,
     /// The request, kept for the next node in case this one rejects it.
     request: Request,

@@ -16,8 +16,10 @@
 //! | `snapshot_reads` | answering `MGET` and pipelined `GET`s from this node's copies and one digest of a peer, without a step |
 //! | `submission` | taking a request in a consistent namespace to the leader of its group |
 //! | `recovery` | the requests with which an owner recovers from a restart or a dropped vote |
+//! | `abandon` | giving up the requests of clients that left during a stall |
 //! | `operations` | the table of requests that wait for another node |
 
+mod abandon;
 mod attempts;
 mod entry;
 mod forward;

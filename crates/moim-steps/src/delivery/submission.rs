@@ -42,7 +42,7 @@ const STAMP_LAG_MS: u64 = 250;
 /// A request on its way to a leader. Each attempt has its own operation id.
 #[derive(Debug)]
 pub(crate) struct SubmissionOp {
-    job: Job,
+    pub(super) job: Job,
     submission: Submission,
     purpose: Purpose,
     state: State,
