@@ -62,6 +62,7 @@ mod pubsub;
 mod read_leases;
 mod recovery;
 mod replacements;
+mod ring_changes;
 mod ring_checks;
 mod rspamd;
 mod scaling;

@@ -252,7 +252,10 @@ fn await_expiries(subscriber: &mut Connection, mut keys: BTreeSet<String>) -> Re
 #[test]
 #[ignore = "long"]
 fn no_expiry_is_lost_when_a_server_stalls_fails_or_joins() -> Result<()> {
-    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.set("node.silence_ms", 2_000);
+    })?;
     switch_on(&cluster, "Ex")?;
     // Each server takes its turn, so one of them is the leader.
     for (server, observer) in [(1, 2), (2, 3), (3, 1)] {
