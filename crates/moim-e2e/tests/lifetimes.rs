@@ -60,7 +60,7 @@ fn a_new_limit_bounds_tombstones_once_no_value_outlives_it() -> Result<()> {
     let version = || cluster.metric(1, "moim_cluster_record_version");
     let before = version()?;
     cluster.call(1, &["DEL", "old"])?;
-    let patience = std::time::Duration::from_secs(600);
+    let patience = std::time::Duration::from_mins(10);
     moim_e2e::wait_until_within(patience, "the members confirm the limit", || {
         Ok(version()? > before)
     })?;
@@ -71,4 +71,31 @@ fn a_new_limit_bounds_tombstones_once_no_value_outlives_it() -> Result<()> {
     for_each_key(&cluster, "0", "QUORUM", "SET @ value")?;
     for_each_key(&cluster, "0", "QUORUM", "DEL @")?;
     wait_until("the sweep forgets the deletions", || Ok(cluster.metric(1, FORGOTTEN)? >= least))
+}
+
+#[test]
+#[ignore = "long, idle"]
+fn a_new_life_of_a_forgotten_key_survives_the_return_of_a_server() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    cluster.moim(&["namespace", "create", "brief", "max_ttl_ms=10000"])?.successful()?;
+    for_each_key(&cluster, "brief", "ALL", "SET @ 7")?;
+    for_each_key(&cluster, "brief", "ALL", "SADD set-@ old")?;
+    cluster.kill(&[3])?;
+    cluster.await_connected(&[1, 2], 2)?;
+    for server in [1, 2] {
+        let least = f64::from(u32::try_from(2 * KEYS)?);
+        wait_until("the keys are forgotten", || Ok(cluster.metric(server, FORGOTTEN)? >= least))?;
+    }
+
+    step!("the keys begin again, and live long enough for the check");
+    cluster.moim(&["namespace", "set", "brief", "max_ttl_ms=86400000"])?.successful()?;
+    for_each_key(&cluster, "brief", "QUORUM", "INCR @")?;
+    for_each_key(&cluster, "brief", "QUORUM", "SADD set-@ new")?;
+    cluster.restart(&[3])?;
+    cluster.await_all_up(&ALL)?;
+    for line in ["INCRBY @ 0", "SCARD set-@"] {
+        let replies = for_each_key(&cluster, "brief", "ALL", line)?;
+        ensure!(replies.iter().all(|it| *it == Reply::Integer(1)), "{line} returns {replies:?}");
+    }
+    Ok(())
 }

@@ -373,6 +373,8 @@ rules! {
     StableLimit "guard-stable-limit",
     /// A node applies a lifetime only to the tombstones of times at which its record was the latest.
     LatestLimit "guard-latest-limit",
+    /// A write to a missing key outranks the deletions that were forgotten under `max_ttl_ms`.
+    FloorOfLimit "guard-floor-of-limit",
     /// An owner keeps a due deadline row until it knows that the key has been examined.
     SharedExpiries "guard-shared-expiries",
     /// An owner that was away drops the rows that all other owners have passed.

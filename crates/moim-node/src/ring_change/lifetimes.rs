@@ -125,13 +125,13 @@ impl Lifetimes {
     pub(super) fn decided(&self, record: &ClusterRecord, turn: &Turn) -> Option<ClusterRecord> {
         let all = turn.placement.namespaces();
         let is_raised = |(&id, lifetime): (&NamespaceId, &Lifetime)| {
-            let exceeds =
-                |limit_ms: Option<u64>| limit_ms.is_none_or(|it| it > lifetime.longest_ms);
-            all.get(id).is_some_and(|policy| exceeds(policy.max_ttl_ms))
+            all.get(id).is_some_and(|it| it.max_ttl_ms.unwrap_or(u64::MAX) > lifetime.longest_ms)
         };
         let confirm = |(&id, check): (&NamespaceId, &Check)| {
             let older_until_ms = self.confirmed_until_ms(id, record, turn)?;
-            Some((id, Lifetime { longest_ms: check.limit_ms, older_until_ms }))
+            let forgotten_until_ms =
+                record.lifetimes.get(&id).map_or(0, |it| it.forgotten_until_ms);
+            Some((id, Lifetime { longest_ms: check.limit_ms, older_until_ms, forgotten_until_ms }))
         };
         let confirmed: Vec<_> = self.checks.iter().filter_map(confirm).collect();
         if confirmed.is_empty() && !record.lifetimes.iter().any(is_raised) {
@@ -140,6 +140,7 @@ impl Lifetimes {
         let mut next = ClusterRecord { version: record.version + 1, ..record.clone() };
         next.lifetimes.extend(confirmed);
         next.follow_limits(all, |_| false);
+        next.date_raised_lifetimes(record, turn.now.wall_ms);
         Some(next)
     }
 

@@ -376,6 +376,7 @@ impl RingChange {
         {
             // Otherwise a stream of swaps could keep the expired ones from ending.
             begun.end_expired_replacements(turn.passed_ms());
+            begun.date_raised_lifetimes(record, turn.now.wall_ms);
             return Some(begun);
         }
         // Any proposal finishes an open vote, because a record that was accepted takes its place.

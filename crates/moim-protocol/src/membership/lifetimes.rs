@@ -9,7 +9,7 @@
 //! an earlier one. The record keeps it true as follows.
 //!
 //! - A generation that begins with a limit has that limit as its lifetime.
-//! - A higher limit raises the lifetime in the same version. Removing the limit removes it.
+//! - A higher limit raises the lifetime in the same version. Removing the limit makes it endless.
 //! - A first or lower limit changes nothing. It becomes the lifetime once all members have reported
 //!   that no value outlives it (`ring_change/lifetimes`).
 //!
@@ -30,12 +30,20 @@ pub struct Lifetime {
     pub longest_ms: u64,
     /// When the values from before that limit have expired, in Unix milliseconds.
     pub older_until_ms: u64,
+    /// Tombstones up to this Unix millisecond may have been forgotten under a lower limit.
+    pub forgotten_until_ms: u64,
 }
 
 impl Lifetime {
     /// The lifetime of a generation that has always had this limit.
     pub fn of_limit(longest_ms: u64) -> Self {
-        Self { longest_ms, older_until_ms: 0 }
+        Self { longest_ms, older_until_ms: 0, forgotten_until_ms: 0 }
+    }
+
+    /// Returns the Unix millisecond up to which a replica may have forgotten tombstones by now.
+    pub fn forgotten_ms(self, wall_ms: u64) -> u64 {
+        let forgotten_until_ms = self.forgotten_until_ms.min(wall_ms.saturating_sub(1));
+        wall_ms.saturating_sub(self.longest_ms).max(forgotten_until_ms)
     }
 
     /// Whether all values stamped up to `written` have expired at this Unix millisecond.
@@ -83,15 +91,24 @@ impl ClusterRecord {
             return;
         }
         let lifetime = |policy: &Namespace| {
-            let limit_ms = policy.tombstone_limit_ms()?;
             let id = policy.id();
             if is_new(id) {
-                return Some((id, Lifetime::of_limit(limit_ms)));
+                return Some((id, Lifetime::of_limit(policy.tombstone_limit_ms()?)));
             }
             let known = *self.lifetimes.get(&id)?;
-            Some((id, Lifetime { longest_ms: known.longest_ms.max(limit_ms), ..known }))
+            let longest_ms = known.longest_ms.max(policy.max_ttl_ms.unwrap_or(u64::MAX));
+            Some((id, Lifetime { longest_ms, ..known }))
         };
         self.lifetimes = all.generations().filter_map(lifetime).collect();
+    }
+
+    /// Records the time at which the lifetimes that exceed those of `before` were raised.
+    pub fn date_raised_lifetimes(&mut self, before: &Self, wall_ms: u64) {
+        for (id, lifetime) in &mut self.lifetimes {
+            if before.lifetimes.get(id).is_some_and(|it| it.longest_ms < lifetime.longest_ms) {
+                lifetime.forgotten_until_ms = lifetime.forgotten_until_ms.max(wall_ms);
+            }
+        }
     }
 
     /// Returns a generation's limit if some values may still outlive it.

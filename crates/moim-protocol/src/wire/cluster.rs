@@ -36,7 +36,7 @@ structs! {
     Member { node, machine, weight, zone, dc };
     UserEntry { created: Varint, rules: Copied };
     Libraries { revision: Varint, encoded };
-    Lifetime { longest_ms, older_until_ms };
+    Lifetime { longest_ms, older_until_ms, forgotten_until_ms };
     Generation { id, swap };
     Generations { by_origin: ByNamespace };
     Replacement { until_ms, is_committed, spares: ByNamespace };

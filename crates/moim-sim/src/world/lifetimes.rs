@@ -39,13 +39,13 @@ struct Story {
     read: &'static str,
 }
 
-/// Only the first stories apply to a namespace with siblings.
+/// Only the first stories apply to a namespace with siblings, in which `SET` adds a sibling.
 const SIBLING_STORIES: usize = 2;
 
 const STORIES: [Story; 8] = [
     Story { write: "set @ old ex 86400", remove: "del @", later: "", read: "get @" },
-    Story { write: "set @ old", remove: "set @ new px 300", later: "", read: "get @" },
     Story { write: "set @ old ex 86400", remove: "pexpire @ 300", later: "", read: "get @" },
+    Story { write: "set @ old", remove: "set @ new px 300", later: "", read: "get @" },
     Story { write: "incr @", remove: "del @", later: "", read: "get @" },
     Story { write: "rpush @ old", remove: "lpop @", later: "", read: "llen @" },
     Story { write: "sadd @ old", remove: "del @", later: "sadd @ new", read: "sismember @ old" },
@@ -169,7 +169,8 @@ impl World {
                 }
                 reply
             };
-            let reply = (0..10).find_map(|_| read(self)).ok_or(format!("{key} is unreadable"))?;
+            let reply = (0..10).find_map(|_| read(self));
+            let reply = reply.ok_or_else(|| format!("{key} is unreadable"))?;
             self.count("removed values checked");
             if !matches!(reply, Reply::Null | Reply::Integer(0)) {
                 let Story { write, remove, .. } = story;

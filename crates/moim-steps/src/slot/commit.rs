@@ -16,6 +16,7 @@ use moim_protocol::api::{Failure, Intent, Outcome, ReplicaError};
 use moim_protocol::limits::is_eviction;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::Conflict;
+use moim_protocol::rule::Safeguard;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin, Quorums, seen_in};
@@ -387,16 +388,17 @@ fn base_of(
     if turn.has_bug(Mutation::RevisionsAsWrites) {
         return None;
     }
-    let may_be_evicted = |held: &Header| {
+    let may_be_outdated = |held: &Header| {
         is_eviction(held)
-            || (Some(held.written()) < eviction_end(place, key, turn)
+            || (Some(held.written()) < forgotten_early(place, key, turn)
                 && held.created_ms(turn.now.wall_ms).is_none())
     };
     match held {
         None => floor_of(place, key, complete, turn),
-        // After eviction has been switched off, another owner may have a later eviction time, or may have forgotten a
-        // later deletion.
-        Some(held) if may_be_evicted(held) => held.base().max(floor_of(place, key, complete, turn)),
+        // Another owner may have a later eviction time, or may have forgotten a later deletion.
+        Some(held) if may_be_outdated(held) => {
+            held.base().max(floor_of(place, key, complete, turn))
+        }
         Some(held) => held.base(),
     }
 }
@@ -414,7 +416,7 @@ pub(super) fn floor_of(place: Place, key: &[u8], complete: Hlc, turn: &Turn) -> 
     } else {
         turn.copies.complete_until(partition).max(complete)
     };
-    let written = written.max(eviction_end(place, key, turn).unwrap_or_default());
+    let written = written.max(forgotten_early(place, key, turn).unwrap_or_default());
     // A removed owner may still hand over older values. A base below them would let them replace
     // this write.
     let lost_ms = turn.record().and_then(|record| record.lost_since_ms(partition));
@@ -422,9 +424,16 @@ pub(super) fn floor_of(place: Place, key: &[u8], complete: Hlc, turn: &Turn) -> 
     (!lost_ms.is_some_and(is_below)).then_some(Stamp { written, dot: Dot::LAST })
 }
 
-/// If the key's namespace has stopped evicting, a time after the eviction times of all owners.
-fn eviction_end(place: Place, key: &[u8], turn: &Turn) -> Option<Hlc> {
-    turn.limits.ended.get(&place.namespace).copied().filter(|_| !moim_core::hidden::is_hidden(key))
+/// A time up to which owners may have forgotten deletions that were not stable. They do so under
+/// `max_ttl_ms`, and they did so if the namespace has stopped evicting.
+fn forgotten_early(place: Place, key: &[u8], turn: &Turn) -> Option<Hlc> {
+    let mut until = turn.limits.ended.get(&place.namespace).copied();
+    if let Some(lifetime) = turn.record().and_then(|it| it.lifetimes.get(&place.namespace))
+        && turn.keeps(Safeguard::FloorOfLimit)
+    {
+        until = until.max(Some(Hlc::from_millis(lifetime.forgotten_ms(turn.now.wall_ms))));
+    }
+    if until.is_some() && moim_core::hidden::is_hidden(key) { None } else { until }
 }
 
 /// The mark of a deletion that finds nothing: the time of the last write that changed the key.

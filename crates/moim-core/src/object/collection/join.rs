@@ -25,6 +25,8 @@ impl Collection {
         match (ours.covers(theirs), theirs.covers(ours)) {
             (true, false) => return Ok(JoinResult::Unchanged),
             (false, true) => return Ok(JoinResult::Incoming),
+            _ if self.succeeds(incoming) => return Ok(JoinResult::Unchanged),
+            _ if incoming.succeeds(self) => return Ok(JoinResult::Incoming),
             _ if self.is_resident() && incoming.is_resident() => {}
             (false, false) if theirs.replaces(ours) => return Ok(JoinResult::Incoming),
             (false, false) if ours.replaces(theirs) => return Ok(JoinResult::Unchanged),
@@ -73,6 +75,20 @@ impl Collection {
             let marked = Self::normalized(head, self.elements().iter().cloned().collect());
             JoinResult::Merged(Object::Collection(marked))
         })
+    }
+
+    /// Whether this collection began after `other` had expired and had been forgotten under a maximum
+    /// TTL. Its base is then above all of `other`, although it has not seen those writes. A state of
+    /// `other` that was refreshed in time has a later deadline, and still merges.
+    fn succeeds(&self, other: &Self) -> bool {
+        let head = &self.0.head;
+        let is_later = |writer: &Writer| {
+            writer.base.written >= other.written() && writer.first.millis() >= other.expires_ms()
+        };
+        other.expires_ms() != 0
+            && head.writers.iter().all(is_later)
+            && head.complete() < other.written()
+            && head.mark < Some(other.0.rank)
     }
 
     /// Decides between two states of which at least one is a remnant. A remnant does not know which elements it had, so

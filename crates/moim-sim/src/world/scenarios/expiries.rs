@@ -104,20 +104,32 @@ fn the_next_leader_continues_where_a_failed_or_stalled_one_has_stopped() {
         |world, node| world.servers[node].paused = true,
         |world, node| world.cut_off(node, 60 * SECOND_US),
     ];
-    for (number, fault) in faults.into_iter().enumerate() {
-        let play = |without| {
-            let mut it = Stage::three(without);
-            it.write(2_000, 100);
-            it.wait_ms(2_250);
-            fault(&mut it.world, it.leader);
-            it.wait_ms(20_000);
-            it.heard()
-        };
-        let heard = play(None);
+    for fault in faults {
+        let mut it = Stage::three(None);
+        it.write(2_000, 100);
+        it.wait_ms(2_250);
+        fault(&mut it.world, it.leader);
+        it.wait_ms(20_000);
+        let heard = it.heard();
         assert!(heard.iter().all(|count| (1..=2).contains(count)), "{heard:?}");
-        // A leader that has not crashed catches up when it is back.
-        assert!(number > 0 || play(Some(Safeguard::SharedExpiries)).contains(&0));
     }
+}
+
+#[test]
+fn no_expiry_is_lost_before_a_failure_is_noticed() {
+    let play = |without| {
+        let mut it = Stage::three(without);
+        it.write(2_000, 20);
+        it.wait_ms(1_900);
+        it.world.servers[it.leader].paused = true;
+        it.wait_ms(1_000);
+        it.world.servers[it.leader].paused = false;
+        it.world.crash_now(it.leader, true);
+        it.wait_ms(5_000);
+        it.heard()
+    };
+    assert_eq!(play(None), [1; KEYS]);
+    assert!(play(Some(Safeguard::SharedExpiries)).contains(&0));
 }
 
 #[test]
@@ -176,7 +188,9 @@ fn keys_that_expire_while_all_servers_are_down_are_announced() {
         let members = it.world.members();
         it.stop_all();
         it.wait_ms(600_000);
-        members.into_iter().for_each(|node| it.world.start(node));
+        for node in members {
+            it.world.start(node);
+        }
         assert_eq!(it.heard(), [1; KEYS], "{servers} servers with {shards} shards");
     }
 }

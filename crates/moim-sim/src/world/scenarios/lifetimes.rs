@@ -160,6 +160,39 @@ fn a_forgotten_collection_does_not_merge_into_its_successor() {
 }
 
 #[test]
+fn a_new_life_of_a_forgotten_key_survives_the_return_of_an_owner() {
+    let large = format!("rpush large{}", " an-element-of-a-long-list".repeat(400));
+    let lives = [
+        ("set counter 7 px 5000", "incr counter", "exists counter"),
+        ("set text old", "append text n", "strlen text"),
+        ("set hash old", "hset hash new 1", "hlen hash"),
+        ("sadd set old older", "sadd set new", "scard set"),
+        ("incrby sum 5", "incr sum", "incrby sum 0"),
+        (&*large, "rpush large new", "llen large"),
+    ];
+    let play = |later_limits: &[Option<u64>], without| {
+        let world = &mut three(without);
+        create(world, "new", Some(20_000));
+        for (old, ..) in lives {
+            call(world, 0, "new", old, 3);
+        }
+        wait(world, SECOND_US);
+        world.crash_now(AWAY, false);
+        wait(world, 2 * OUTAGE_US);
+        set(world, &["new"], later_limits);
+        for (_, new, _) in lives {
+            call(world, 0, "new", new, 2);
+        }
+        world.returned_values(0, &[]).unwrap();
+        lives.map(|(.., read)| call(world, 0, "new", read, 3) == Reply::Integer(1))
+    };
+    for later_limits in [&[][..], &[LONG], &[None]] {
+        assert_eq!(play(later_limits, None), [true; 6], "{later_limits:?}");
+    }
+    assert!(play(&[], Some(Safeguard::FloorOfLimit)).contains(&false));
+}
+
+#[test]
 fn a_limit_takes_full_effect_once_no_value_outlives_it() {
     let world = &mut three(None);
     call(world, 0, "0", "set long v", 3);

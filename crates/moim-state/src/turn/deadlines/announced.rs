@@ -72,6 +72,7 @@ pub(super) struct Announced {
 
 /// A co-owner whose reports arrive.
 #[derive(Debug)]
+#[expect(clippy::struct_field_names, reason = "the postfix is the unit")]
 struct Peer {
     /// Its reports have arrived without a break since this Unix millisecond.
     since_ms: u64,
@@ -227,7 +228,7 @@ impl Turn {
         for &owner in self.placement.co_owners() {
             before.entry(owner).or_default();
         }
-        for (&peer, unsent) in before.iter_mut() {
+        for (&peer, unsent) in &mut before {
             if self.peers.is_connected(peer) {
                 self.report_to(peer, std::mem::take(unsent));
             }
