@@ -279,7 +279,9 @@ fn flush_with_a_server_down(keys: usize) -> Result<()> {
         cheap.with_context(|| format!("{flush} takes more than twice {healthy} syncs"))??;
     }
     check(&mut cluster.redis(1)?, "SET k 1; SWAPDB 0 1", "nothing was changed")?;
-    cluster.restart(&[3])?;
+    cluster.launch(3)?;
+    // The first request must not find the flushed generation.
+    check(&mut eventually("the port is open", || cluster.redis(3))?, "GET k", "'1'")?;
     eventually("the server is back", || check(&mut cluster.redis_at(3, "ALL")?, "KEYS *", "['k']"))
 }
 

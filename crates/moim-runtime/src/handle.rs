@@ -80,6 +80,8 @@ pub struct HandleState {
     /// Set when the server begins to stop. It still serves connected clients, but reports that it
     /// is not ready.
     pub leaving: Cell<bool>,
+    /// Set until a starting server accepts Redis clients. Meanwhile it is not ready with an outdated record.
+    pub is_starting: Cell<bool>,
     /// Describes the call that waits for the disk, while the disk hangs.
     pub disk_hang: RefCell<Option<String>>,
     /// The state of the scrub, if the node has a disk. Setting `running` starts one.
@@ -144,6 +146,7 @@ impl NodeHandle {
             scripts,
             libraries_lock: tokio::sync::Mutex::default(),
             leaving,
+            is_starting: Cell::new(false),
             scrub: RefCell::default(),
             disk_hang: RefCell::default(),
             readiness,
@@ -286,7 +289,11 @@ impl NodeHandle {
         if self.shared.leaving.get() {
             return Err(Failure::NotReady(NotReady::Stopping));
         }
-        self.view(NodeApi::readiness)
+        self.view(NodeApi::readiness)?;
+        if self.shared.is_starting.get() && self.view(lacks_later_record) {
+            return Err(Failure::NotReady(NotReady::Rejoining { awaited: 1 }));
+        }
+        Ok(())
     }
 
     /// Calls `look` with the node, between two turns.
@@ -308,6 +315,12 @@ impl NodeHandle {
     pub fn input(&self, input: Input) {
         self.shared.inbox.push(input);
     }
+}
+
+/// Whether a reachable member has a later cluster record. The node's record may then name keys that a flush has dropped.
+fn lacks_later_record(node: &dyn NodeApi) -> bool {
+    let version = node.record().map_or(0, |record| record.version);
+    node.members_behind(version + 1).len() < node.members_behind(u64::MAX).len()
 }
 
 /// The callbacks of the requests in progress. A request's id is its index and the number of earlier

@@ -117,6 +117,7 @@ impl Clients {
         for (protocol, serve) in shared.clone() {
             services.push((protocol, Box::new(dealt_out(shard.clone(), protocol, serve))));
         }
+        session.handle.shared().is_starting.set(true);
         let mut listeners = Vec::new();
         for (protocol, serve) in services {
             let Some(socket) = ports.take(protocol) else { continue };
@@ -224,12 +225,13 @@ impl Clients {
 async fn rejoined(handle: NodeHandle) {
     // If this thread stalls, that second can pass before any handshake with a peer has ended. So a member that is not
     // ready also gets a number of polls, which a stall does not use up.
-    let is_waiting = |node: &dyn NodeApi| node.record().is_some() && node.readiness().is_err();
+    let is_waiting = || handle.view(|node| node.record().is_some()) && handle.readiness().is_err();
     let mut polls = 0;
-    while handle.view(NodeApi::is_rejoining) || (polls < REJOIN_POLLS && handle.view(is_waiting)) {
+    while handle.view(NodeApi::is_rejoining) || (polls < REJOIN_POLLS && is_waiting()) {
         polls += 1;
         tokio::time::sleep(LOOK).await;
     }
+    handle.shared().is_starting.set(false);
 }
 
 /// Distributes connections round-robin among the serving nodes of this server. A connection that cannot be handed over
