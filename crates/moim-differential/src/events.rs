@@ -161,7 +161,7 @@ pub(crate) fn run_round(
     Ok(round)
 }
 
-/// Removes what `docs/reference/known-limitations.md` lists as differences from Redis.
+/// Removes the events that may differ from those of Redis (see `docs/messaging.md`).
 fn comparable(mut events: Vec<Event>, case: &Case, command: &Command, reply: &Reply) -> Vec<Event> {
     // Redis announces a value that was written with a past deadline only when it next meets the key.
     events.retain(|event| event.1 != "expired");

@@ -139,7 +139,7 @@ const INTENDED: &[Intended] = &[
     },
     Intended {
         name: "KEYS and DBSIZE can run after the step that compares the watched keys",
-        section: ("reference/known-limitations.md", "Divided transactions"),
+        section: ("scripts.md", "Transactions that are divided"),
         rule: Rule::RunsLater(|command, is_watched| {
             is_watched && (command.is("KEYS") || command.is("DBSIZE"))
         }),
