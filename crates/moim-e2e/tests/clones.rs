@@ -238,3 +238,25 @@ fn a_clone_of_a_lone_server_is_a_separate_cluster() -> Result<()> {
     eventually("the copy is flushed", || cluster.call(2, &["FLUSHALL"]))?;
     written.verify(&cluster, &[1])
 }
+
+/// The copy of the running server finds no other member, and dials the copy of the stopped one.
+#[test]
+#[ignore = "long"]
+fn clones_of_release_5_do_not_vouch_for_each_other() -> Result<()> {
+    let cluster = Cluster::with_program(&needs::release(5)?, 2, 1)?;
+    cluster.configure_all(production);
+    cluster.start_founders()?;
+    stop(&cluster, &[1, 2])?;
+    name_each_other(&cluster, &[4, 5]);
+    let program = moim_binary()?;
+    for (original, copy) in [(1, 4), (2, 5)] {
+        copy_directory(&cluster, original, copy)?;
+        cluster.configure(copy, |server| {
+            server.set("cluster.name", "staging");
+            server.program.clone_from(&program);
+        });
+    }
+    cluster.launch(2)?;
+    eventually("the original answers", || cluster.status(2))?;
+    ensure_refused(&cluster, &[4, 5], STAGING_ADVICE)
+}

@@ -157,10 +157,9 @@ pub(super) async fn check_unnamed(session: &NodeSession) -> Result<(), ServerErr
         return Ok(());
     }
     // The stored record can lack an earlier move of this node. The members then know its address.
-    let is_dialed =
-        |node: &dyn NodeApi| running.iter().any(|(_, it)| node.is_up(it.info.member.node));
+    // A link from the copy of a member does not count.
     let dialed = async {
-        while !session.handle.view(is_dialed) {
+        while !running.iter().any(|(_, hello)| session.links.is_linked_to_process(hello)) {
             sleep(POLL_INTERVAL).await;
         }
     };

@@ -85,7 +85,7 @@ impl Watch {
             Some(address) if !was_wrong => warn!(
                 "this server does not serve, because it has founded a cluster alone, and the configured peer \
                  {address} belongs to another cluster. To join that cluster, start with an empty data directory. To keep \
-                 this server's data, remove node.join and node.found"
+                 this server's data, remove node.join and node.found or stop that peer, and restart this server"
             ),
             None if was_wrong => info!("the configured peers no longer belong to another cluster"),
             _ => return,

@@ -154,6 +154,14 @@ impl Links {
         })
     }
 
+    /// Whether this node has a link to the process that sent this hello, and not only to its node id.
+    pub fn is_linked_to_process(&self, hello: &Hello) -> bool {
+        let peers = self.peers.borrow();
+        peers
+            .get(&hello.info.member.node)
+            .is_some_and(|link| link.stands() && link.run == hello.run)
+    }
+
     /// Whether every dialed address has accepted this node or failed once.
     fn has_all_answers(&self) -> bool {
         let is_tried = |(address, expected): &(String, Option<NodeId>)| {
