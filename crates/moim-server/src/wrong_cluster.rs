@@ -4,9 +4,11 @@
 //! cluster would report all keys as missing, and accept writes that no other server sees.
 //!
 //! The first server of a cluster can have such a configuration too. It names the servers that will
-//! join it. So only a named server that belongs to another cluster counts.
+//! join it. So only a named server that belongs to another cluster counts. It counts until it answers
+//! differently or is no longer named, also while it is down and after a restart of this server.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,8 +19,11 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::probe;
 use super::session::NodeSession;
+use super::{directory, probe};
+
+/// The file in a node's directory that has [`Watch::foreign`], with one address on each line.
+const FILE: &str = "other-cluster.txt";
 
 /// The interval at which the configured addresses are probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,6 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 struct Watch {
     handle: NodeHandle,
     links: Rc<Links>,
+    directory: PathBuf,
     cluster: u64,
     shards: usize,
     configured: Vec<String>,
@@ -44,6 +50,7 @@ pub(super) async fn watch(session: &NodeSession) {
     let mut watch = Watch {
         handle: session.handle.clone(),
         links: Rc::clone(&session.links),
+        directory: session.config.node.data_dir.clone(),
         cluster,
         shards: session.shard.count(),
         configured: session.configured_peers(),
@@ -52,6 +59,10 @@ pub(super) async fn watch(session: &NodeSession) {
     if watch.configured.is_empty() || !watch.is_alone() {
         return;
     }
+    let stored = std::fs::read_to_string(watch.directory.join(FILE)).unwrap_or_default();
+    let is_stored = |address: &&String| stored.lines().any(|line| line == *address);
+    watch.foreign = watch.configured.iter().filter(is_stored).cloned().collect();
+    watch.report(false);
     watch.probe().await;
     while !watch.foreign.is_empty() && watch.handle.view(NodeApi::admission).is_ok() {
         sleep(POLL_INTERVAL).await;
@@ -72,7 +83,7 @@ impl Watch {
     }
 
     async fn probe(&mut self) {
-        let was_wrong = !self.foreign.is_empty();
+        let before = self.foreign.clone();
         let hellos = probe::hellos(&self.links, self.configured.clone()).await;
         // A host name can lead to several servers.
         self.foreign.retain(|known| hellos.iter().all(|(address, _)| address != known));
@@ -81,11 +92,27 @@ impl Watch {
                 self.foreign.insert(address);
             }
         }
+        if self.foreign != before {
+            self.store();
+            self.report(!before.is_empty());
+        }
+    }
+
+    fn store(&self) {
+        let text: String =
+            self.foreign.iter().flat_map(|address| [address.as_str(), "\n"]).collect();
+        if let Err(error) = directory::write(&self.directory, FILE, &text) {
+            warn!("failed to store which peers belong to another cluster: {error}");
+        }
+    }
+
+    /// Tells the node and the log if the verdict has changed.
+    fn report(&self, was_wrong: bool) {
         match self.foreign.first() {
             Some(address) if !was_wrong => warn!(
                 "this server does not serve, because it has founded a cluster alone, and the configured peer \
                  {address} belongs to another cluster. To join that cluster, start with an empty data directory. To keep \
-                 this server's data, remove node.join and node.found or stop that peer, and restart this server"
+                 this server's data, remove that peer from node.join and node.found"
             ),
             None if was_wrong => info!("the configured peers no longer belong to another cluster"),
             _ => return,
