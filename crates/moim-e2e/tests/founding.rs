@@ -73,6 +73,13 @@ fn a_lone_server_does_not_serve_beside_its_cluster(shards: u16) -> Result<()> {
         cluster.stop(4)?;
     }
 
+    step!("it does not serve while the cluster is down");
+    cluster.kill(&FOUNDERS)?;
+    cluster.launch(4)?;
+    ensure_rejects(&cluster, 4)?;
+    cluster.stop(4)?;
+    cluster.start_founders()?;
+
     step!("it keeps its data without the setting, and joins with an empty directory");
     cluster.configure(4, |it| it.join.clear());
     cluster.restart(&[4])?;
@@ -163,6 +170,21 @@ fn a_first_server_without_its_volume_does_not_found_a_second_cluster() -> Result
     cluster.start_founders()?;
     cluster.join(&[2, 3])?;
     start_without_volumes(&cluster, &[1])
+}
+
+#[test]
+#[ignore = "long"]
+fn founders_found_a_new_cluster_once_the_old_one_has_stopped() -> Result<()> {
+    let cluster = Cluster::start_with(2, small)?;
+    cluster.join(&[3])?;
+    cluster.kill(&[1, 2])?;
+    for server in [1, 2] {
+        fs::remove_dir_all(cluster.directory(server))?;
+        cluster.launch(server)?;
+    }
+    ensure_unready(&cluster, 1, "stop the servers of the old one")?;
+    cluster.kill(&[3])?;
+    cluster.await_all_up(&[1, 2])
 }
 
 /// In some of the tries, two founders have not stored the record yet.

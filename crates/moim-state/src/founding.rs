@@ -9,12 +9,12 @@
 //!
 //! Founders with empty directories may be members whose volumes are not mounted. The other members
 //! then keep dialing their addresses. So a founder first waits for such connections, and founds
-//! nothing once a member of an existing cluster has connected.
+//! nothing while a member of an existing cluster keeps connecting.
 //!
 //! A founder stores each digest before it announces it ([`AnnouncedDigests`]). A crash during the
 //! founding therefore needs only a restart.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use moim_core::maps::VecMap;
@@ -34,6 +34,10 @@ use crate::store::Store;
 /// The number of announced digests that a founder keeps. Its digest changes only when a founder
 /// returns with other addresses or another version.
 const DIGESTS_MAX: usize = 64;
+
+/// A member of an existing cluster counts for this long after its last connection. One that is still
+/// running connects again about five seconds after it has rejected this node.
+const EXISTING_MEMBER_MS: u64 = 20_000;
 
 /// The digests that this node has announced as a founder, oldest first.
 ///
@@ -105,8 +109,9 @@ pub struct Founding {
     /// The uptime until which members of an existing cluster may still connect, or 0 once it has
     /// passed.
     wait_ms: u32,
-    /// The peer addresses of the members of existing clusters that have connected.
-    existing_members: BTreeSet<String>,
+    /// The members of existing clusters by their peer addresses, each with the uptime at which it
+    /// was last connected.
+    existing_members: BTreeMap<String, (NodeId, u64)>,
 }
 
 /// The feature level that a founder supports, and the namespaces for which it requests one slot.
@@ -157,7 +162,7 @@ impl Founding {
             reminders,
             namespaces: Namespaces::default(),
             wait_ms: 0,
-            existing_members: BTreeSet::new(),
+            existing_members: BTreeMap::new(),
         }
     }
 
@@ -180,11 +185,18 @@ impl Founding {
         Self { wait_ms, ..self }
     }
 
-    /// Ends that delay if it is over.
-    pub fn note_uptime(&mut self, uptime_ms: u64) {
+    /// Ends that delay if it is over, and forgets the members of existing clusters that no longer
+    /// connect.
+    pub fn note_uptime(&mut self, uptime_ms: u64, is_connected: impl Fn(NodeId) -> bool) {
         if uptime_ms >= u64::from(self.wait_ms) {
             self.wait_ms = 0;
         }
+        self.existing_members.retain(|_, (node, connected_ms)| {
+            if is_connected(*node) {
+                *connected_ms = uptime_ms;
+            }
+            uptime_ms < *connected_ms + EXISTING_MEMBER_MS
+        });
     }
 
     /// The reason why the founding has not ended.
@@ -196,16 +208,16 @@ impl Founding {
         NotReady::Founding { met: count(self.met.len()), expected: count(self.expected) }
     }
 
-    /// Records whether a peer belongs to an existing cluster. It still counts after its connection
-    /// has closed, until a node without a cluster has its address.
-    pub fn note_cluster_of(&mut self, hello: &Hello) {
+    /// Records whether a peer belongs to an existing cluster. It no longer counts once a node
+    /// without a cluster has its address.
+    pub fn note_cluster_of(&mut self, hello: &Hello, uptime_ms: u64) {
         let address = &hello.info.peer_address;
         // A fellow founder has a cluster as soon as it has adopted the first record.
         let is_founder = self.met.contains_key(&hello.info.member.node);
         if hello.cluster.is_none() {
             self.existing_members.remove(address);
         } else if !is_founder && self.existing_members.len() < MEMBERS_MAX {
-            self.existing_members.insert(address.clone());
+            self.existing_members.insert(address.clone(), (hello.info.member.node, uptime_ms));
         }
     }
 
@@ -405,15 +417,23 @@ mod tests {
     fn a_founder_first_waits_for_the_members_of_an_existing_cluster() {
         let mut founding =
             Founding::new(info(1, "a"), 2, PartitionCount::DEFAULT, 3).with_wait(900);
-        founding.note_uptime(899);
+        founding.note_uptime(899, |_| false);
         assert_eq!(founding.meet(&hello(2, "b")), FoundingStep::Wait);
-        founding.note_cluster_of(&Hello { cluster: Some(7), ..hello(3, "c") });
-        founding.note_uptime(900);
+        founding.note_cluster_of(&Hello { cluster: Some(7), ..hello(3, "c") }, 899);
+        founding.note_uptime(900, |_| false);
         assert_eq!(founding.step(), FoundingStep::Wait);
         assert_eq!(founding.not_ready(), NotReady::ClusterExists);
 
         // The member is started again with an empty directory.
-        founding.note_cluster_of(&hello(4, "c"));
+        founding.note_cluster_of(&hello(4, "c"), 900);
+        assert!(matches!(founding.step(), FoundingStep::Announce(_)));
+
+        // Another member stays connected for a minute, and is then stopped.
+        founding.note_cluster_of(&Hello { cluster: Some(7), ..hello(5, "d") }, 900);
+        founding.note_uptime(60_000, |_| true);
+        founding.note_uptime(60_000 + EXISTING_MEMBER_MS - 1, |_| false);
+        assert_eq!(founding.step(), FoundingStep::Wait);
+        founding.note_uptime(60_000 + EXISTING_MEMBER_MS, |_| false);
         assert!(matches!(founding.step(), FoundingStep::Announce(_)));
     }
 

@@ -21,10 +21,11 @@ impl Node {
     pub(crate) fn on_peer_up(&mut self, hello: &Hello) {
         let node = hello.info.member.node;
         self.note_settings_of(hello);
+        let uptime_ms = self.turn.uptime_ms();
         if self.turn.keeps(Safeguard::ExistingCluster)
             && let Some(founding) = &mut self.turn.founding
         {
-            founding.note_cluster_of(hello);
+            founding.note_cluster_of(hello, uptime_ms);
         }
         if let Err(refused) = self.check_lineage(hello).and_then(|()| self.check_hello(hello)) {
             if matches!(refused, HelloRejection::Settings(_)) {
@@ -85,7 +86,7 @@ impl Node {
         let uptime_ms = self.turn.uptime_ms();
         let Turn { founding, peers, .. } = &mut self.turn;
         if let Some(founding) = founding {
-            founding.note_uptime(uptime_ms);
+            founding.note_uptime(uptime_ms, |node| peers.is_connected(node));
             founding.forget_replaced(|node| peers.is_connected(node));
             let step = founding.step();
             self.founding_step(step);

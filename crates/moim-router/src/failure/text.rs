@@ -244,7 +244,7 @@ fn not_ready(reason: NotReady) -> String {
             .to_owned(),
         NotReady::ClusterExists => "a member of an existing cluster has connected, so this server does not found a new \
                                     one; check that its data volume is mounted, or replace node.found with node.join; \
-                                    to found a new cluster, stop the servers of the old one and restart this server"
+                                    to found a new cluster, stop the servers of the old one"
             .to_owned(),
         NotReady::OtherCluster => "this server has founded a cluster alone, and node.join or node.found names servers of \
                                    another cluster; to join them, start it with an empty data directory; to keep its \

@@ -293,8 +293,7 @@ export const PHRASES = {
     "기존 클러스터의 노드가 접속했으므로 이 서버는 새 클러스터를 만들지 않습니다",
   "check that its data volume is mounted, or replace node.found with node.join":
     "데이터 볼륨이 마운트되었는지 확인하거나 node.found 대신 node.join을 쓰세요",
-  "to found a new cluster, stop the servers of the old one and restart this server":
-    "새 클러스터를 만들려면 기존 클러스터의 서버를 멈추고 이 서버를 재시작하세요",
+  "to found a new cluster, stop the servers of the old one": "새 클러스터를 만들려면 기존 클러스터의 서버를 멈추세요",
   "this server has founded a cluster alone, and node.join or node.found names servers of another cluster":
     "이 서버는 혼자 클러스터를 만들었는데, node.join이나 node.found에는 다른 클러스터의 서버가 적혀 있습니다",
   "to join them, start it with an empty data directory": "그 클러스터에 합류하려면 빈 데이터 디렉터리로 시작하세요",
