@@ -71,7 +71,14 @@ fn take_snapshot(cluster: &Cluster, server: u16) -> Result<PathBuf> {
     Ok(copy)
 }
 
+/// Replaces a server's directory. All servers get short timeouts, because some requests must fail
+/// afterwards, and a refill may wait for a vote until that is overdue.
 fn put_back(cluster: &Cluster, server: u16, copy: PathBuf) -> Result<()> {
+    cluster.configure_all(|server| {
+        server.set("node.request_timeout_ms", 2_000);
+        server.set("node.stand_in_after_ms", 1_000);
+        server.set("node.silence_ms", 1_000);
+    });
     fs::remove_dir_all(cluster.directory(server))?;
     Ok(fs::rename(copy, cluster.directory(server))?)
 }
@@ -125,12 +132,6 @@ fn await_findings(cluster: &Cluster, expected: &[&str]) -> Result<()> {
 
 fn start_without_the_last_writes(cluster: Cluster) -> Result<()> {
     let cluster = restore_after_an_outage(cluster)?;
-    // Requests that must fail should not take a minute.
-    cluster.configure_all(|server| {
-        server.set("node.request_timeout_ms", 2_000);
-        server.set("node.stand_in_after_ms", 1_000);
-        server.set("node.silence_ms", 1_000);
-    });
     cluster.launch(1)?;
     cluster.launch(3)?;
     eventually("server 3 accepts clients", || cluster.redis(3))?;
@@ -237,4 +238,20 @@ fn a_copy_that_no_running_server_can_notice_is_reported_when_the_last_one_return
         Ok(())
     })?;
     await_service(&cluster, &ALL)
+}
+
+#[test]
+#[ignore = "long"]
+fn disks_can_be_replaced_in_turn_as_soon_as_each_server_is_ready() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    eventually("the key is written", || run(&cluster, 1, "0", "SET key value"))?;
+    for server in ALL {
+        cluster.stop(server)?;
+        let other = server % 3 + 1;
+        eventually("the others serve", || run(&cluster, other, "0", "INCR probe"))?;
+        fs::remove_dir_all(cluster.directory(server).join("data"))?;
+        cluster.restart(&[server])?;
+    }
+    eventually("all serve", || run(&cluster, 1, "0", "INCR probe"))?;
+    check(&cluster, 1, "0", "GET key", "\"value\"")
 }

@@ -262,7 +262,7 @@ pub enum NotReady {
     Restoring,
     /// This node has just started, and is catching up in consistent namespaces. It coordinates requests meanwhile.
     CatchingUp {
-        /// The number of groups in which it cannot vote yet.
+        /// The number of groups in which it cannot vote yet. It is 0 if the node lacks only its vote in fenced steps.
         groups: u32,
     },
 }

@@ -224,8 +224,8 @@ pub struct Standing {
     /// Its refill, if that cannot finish without a recovery. Otherwise, the partitions whose groups are being mended.
     /// It has no partitions if only lost places need the recovery.
     pub blocked_refill: Option<BlockedRefill>,
-    /// Whether a recovery needs no operator as far as this member is concerned. Its disk is then
-    /// current or an intact old copy, or it keeps nothing on disk. It is false below feature level 5.
+    /// Whether a recovery needs no operator as far as this member is concerned. It then has all
+    /// its data, or an intact old copy. It is false below feature level 5.
     pub may_merge: bool,
 }
 

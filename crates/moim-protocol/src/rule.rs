@@ -473,6 +473,8 @@ rules! {
     MergeCopies "guard-merge-copies",
     /// The members merge no copies by themselves if one of them has an empty or damaged disk.
     MergeOnlyCopies "guard-merge-only-copies",
+    /// A refilled node is not ready until it has its vote back.
+    ReadyWithVote "guard-ready-with-vote",
     /// A write that a read may have returned is not restamped after an eviction.
     EvictedRestamp "guard-evicted-restamp",
     /// A restarted owner of a cache is no source of a ring change before its rejoin check ends.

@@ -118,6 +118,8 @@ pub struct Node {
     kept_level: FeatureLevel,
     /// Whether the disk had a cluster record when this node started.
     has_started_with_record: bool,
+    /// When the node last lacked data, or was starting.
+    filling_mono_ms: u64,
     /// Whether a co-owner has sent gossip to this run.
     has_heard_co_owner: bool,
     /// A state of this node's disk that a peer has seen and the disk lacks, until the node has acted.
@@ -164,6 +166,7 @@ impl Node {
             kept_record: 0,
             kept_level: FeatureLevel::BASE,
             has_started_with_record: boot.stored_record.is_some(),
+            filling_mono_ms: now.mono_ms,
             has_heard_co_owner: false,
             lost_state: None,
             early: Vec::new(),
@@ -397,7 +400,7 @@ impl Node {
     /// Checks that this node serves all its partitions. The error says what it is waiting for.
     pub fn readiness(&self) -> Result<(), Failure> {
         self.turn.readiness()?;
-        let groups = self.consensus.catching_up();
+        let groups = self.consensus.catching_up().or_else(|| self.awaits_vote().then_some(0));
         groups.map_or(Ok(()), |groups| Err(Failure::NotReady(NotReady::CatchingUp { groups })))
     }
 

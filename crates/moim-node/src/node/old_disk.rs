@@ -12,6 +12,10 @@ use moim_state::turn::Turn;
 
 use super::Node;
 
+/// After its refill, a node is not ready for at most this many milliseconds because it lacks its
+/// vote. It serves clients meanwhile, and the members may be unable to return that vote.
+const VOTE_WAIT_MS: u64 = 15_000;
+
 impl Node {
     /// Compares this node's disk with the mark in the hello of a peer that it has just admitted.
     pub(super) fn check_own_disk(&mut self, hello: &Hello) {
@@ -84,12 +88,23 @@ impl Node {
         }
     }
 
-    /// Records that the node can count towards a quorum with a peer. Called at the start of each
-    /// turn, after the checks for an old disk.
+    /// Records whether the node is filling, or can count towards a quorum with a peer. Called at the
+    /// start of each turn, after the checks for an old disk.
     pub(super) fn note_service(&mut self) {
+        if !self.turn.adopted || !self.turn.copies.has_all() {
+            self.filling_mono_ms = self.turn.now.mono_ms;
+        }
         if self.has_heard_co_owner && !self.turn.copies.is_rejoining() {
             self.turn.copies.history.note_service();
         }
+    }
+
+    /// Whether the node has just been refilled and does not count in fenced steps yet. An operator
+    /// who waits for readiness must not stop the next server then.
+    pub(super) fn awaits_vote(&self) -> bool {
+        self.fence.awaits_vote(&self.turn)
+            && self.turn.now.mono_ms < self.filling_mono_ms + VOTE_WAIT_MS
+            && self.turn.keeps(Safeguard::ReadyWithVote)
     }
 
     /// Stores the runs of this disk and of the co-owners, if they have changed.
@@ -112,7 +127,7 @@ impl Node {
                 || !self.turn.blocked_partitions().is_empty()
                 || self.consensus.without_vote(&self.turn).next().is_some()
         } else {
-            !is_named && self.turn.options.is_volatile
+            !is_named && self.turn.copies.refill.is_none()
         };
         if may_be_stuck {
             self.recovery.propose_merge(&mut self.turn);

@@ -366,8 +366,7 @@ impl RingChange {
         // change.
         let is_collected = |change: &Change| {
             // Groups lack this node's vote until its disk is named.
-            moves_members(change)
-                && !(matches!(change, Change::Disk(..)) && turn.placement.has_groups())
+            moves_members(change) && !matches!(change, Change::Disk(..))
         };
         if !self.asked.is_empty()
             && (now >= self.asked_mono_ms + COLLECT_MS || !self.asked.iter().any(is_collected))

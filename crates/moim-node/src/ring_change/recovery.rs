@@ -17,8 +17,9 @@
 //! forced record excludes the lost members.
 //!
 //! A *merge* is a recovery without an operator. It lets a cluster continue whose servers were restored
-//! from copies of different moments. A node with an old disk leads it. Every member must answer, and
-//! none may have an empty or damaged disk. So a merge excludes no member, and uses every copy that exists.
+//! from copies of different moments, or have been refilled and lack only a majority for their votes.
+//! Every member must answer, and none may lack data because its disk was empty or damaged. So a merge
+//! excludes no member, and uses every copy that exists.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -86,8 +87,8 @@ impl Recovery {
     pub(crate) fn begin(&mut self, request: RecoveryRequest, turn: &mut Turn) {
         let own = turn.own();
         let is_member =
-            |record: &&ClusterRecord| !record.is_outsider(own) && !record.gone.contains(&own);
-        if turn.record().filter(is_member).is_none() || turn.admission().is_err() {
+            |record: &ClusterRecord| !record.is_outsider(own) && !record.gone.contains(&own);
+        if !turn.record().is_some_and(is_member) || turn.admission().is_err() {
             return self.end(request.id, Err(RecoveryRefused::NotMember));
         }
         self.attempt.take_if(|it| it.is_merge && it.request.is_dry_run);
@@ -169,8 +170,7 @@ impl Recovery {
         let lost = (!turn.copies.lost.is_empty())
             .then(|| BlockedRefill { partitions: BTreeSet::new(), is_salvaged: false });
         let blocked_refill = blocked_refill(turn).or(mending).or(lost);
-        let is_named = record.disks.get(&turn.own()).copied().unwrap_or(0) == disk;
-        let may_merge = !is_mending && may_merge(is_named && without_vote.is_empty(), turn);
+        let may_merge = !is_mending && may_merge(without_vote.is_empty(), turn);
         let standing = Standing {
             version: record.version,
             disk,
@@ -273,14 +273,13 @@ fn random_of(op: OpId, turn: &Turn) -> u64 {
     moim_core::fingerprint(format!("{} {}", turn.own(), op.0).as_bytes())
 }
 
-/// Whether this node agrees to a merge. `has_votes` says whether it has all its votes and places.
-fn may_merge(has_votes: bool, turn: &Turn) -> bool {
+/// Whether this node agrees to a merge. `has_places` says whether it has all its consistent
+/// groups, and has lost no only copy.
+fn may_merge(has_places: bool, turn: &Turn) -> bool {
     let terms = turn.copies.refill.as_ref().map(|refill| refill.terms);
-    let is_current = has_votes && terms.is_none_or(|it| it.accepts_loss);
-    // The memory engine loses its data at every restart, but a consistent group must not.
-    let is_volatile = turn.options.is_volatile && !turn.placement.has_groups();
-    let is_intact = terms.is_none_or(|it| !it.is_salvaged)
-        && (is_current || is_volatile || turn.copies.history.is_restored());
+    let is_current = has_places && terms.is_none_or(|it| it.accepts_loss);
+    let is_intact =
+        terms.is_none_or(|it| !it.is_salvaged) && (is_current || turn.copies.history.is_restored());
     turn.feature_level() >= FeatureLevel::FIVE
         && (is_intact || !turn.keeps(Safeguard::MergeOnlyCopies))
 }

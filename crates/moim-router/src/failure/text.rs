@@ -256,6 +256,9 @@ fn not_ready(reason: NotReady) -> String {
         NotReady::Restoring => "a backup is being restored into this namespace; if `moim backup \
                                 restore` was interrupted, run it again"
             .to_owned(),
+        NotReady::CatchingUp { groups: 0 } => {
+            "catching up after data loss: the other members have not returned this node's vote yet".to_owned()
+        }
         NotReady::CatchingUp { groups } => format!(
             "catching up in consistent namespaces: this node cannot vote in {groups} {} yet",
             if groups == 1 { "partition" } else { "partitions" }

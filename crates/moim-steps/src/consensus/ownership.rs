@@ -91,6 +91,9 @@ impl Consensus {
     /// Records that this node has just discarded its votes. The record is durable until the groups are marked.
     pub fn note_lost_votes(&mut self, turn: &mut Turn) {
         (self.ownership.has_unmarked_loss, self.shared.is_disk_named) = (true, false);
+        if self.ownership.is_loaded() {
+            self.upkeep.starting = Some((u32::MAX, turn.now.mono_ms));
+        }
         let key = Bytes::from_static(keyspace::META_GROUPS);
         turn.store.write(Write::Put { family: Family::Meta, key, value: Bytes::new() });
     }

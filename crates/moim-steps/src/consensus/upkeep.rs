@@ -177,7 +177,8 @@ impl Consensus {
             unheard.count() > 0 || !self.shared.is_disk_named || turn.copies.is_rejoining();
         let late = u32::try_from(late.max(is_unsure.into())).unwrap_or(u32::MAX);
         let is_copying = self.groups.values().any(|group| group.copy.is_some());
-        let since_ms = if late == before && !is_copying { since_ms } else { turn.now.mono_ms };
+        let is_stalled = late == before && !is_copying && turn.copies.refill.is_none();
+        let since_ms = if is_stalled { since_ms } else { turn.now.mono_ms };
         let goes_on = late > 0 && turn.now.mono_ms < since_ms + STALLED_MS;
         self.upkeep.starting = goes_on.then_some((late, since_ms));
     }

@@ -26,6 +26,16 @@ pub(super) fn can_settle_loss(turn: &Turn) -> bool {
 }
 
 impl Fence {
+    /// Whether this node has lost its votes, and is about to count like any other again.
+    pub fn awaits_vote(&self, turn: &Turn) -> bool {
+        let ownership = &self.shared.ownership;
+        let may_answer = |&owner: &NodeId| turn.can_ask(owner) || turn.placement.is_gone(owner);
+        ownership.is_unnamed
+            || (ownership.lost_before > SETTLED
+                && can_settle_loss(turn)
+                && turn.placement.co_owners().iter().all(may_answer))
+    }
+
     /// Asks the co-owners about their earlier votes, if this node has lost its own. It is called
     /// periodically.
     pub fn ask_for_earlier_votes(&mut self, turn: &mut Turn) {

@@ -305,6 +305,8 @@ export const PHRASES = {
   "joining the cluster at node.join (--join)": "node.join(--join)의 클러스터에 합류하는 중입니다",
   "if this takes more than a few seconds, this node's log gives the reason":
     "몇 초 넘게 걸리면 이 노드의 로그에서 이유를 확인하세요",
+  "catching up after data loss: the other members have not returned this node's vote yet":
+    "데이터 유실 후 따라잡는 중: 다른 멤버들이 이 노드의 투표권을 아직 돌려주지 않았습니다",
   "catching up in consistent namespaces: this node cannot vote in {} yet":
     "일관성 네임스페이스를 따라잡는 중이어서 {0}에서 아직 투표할 수 없습니다",
   "this node is stopping": "이 노드가 종료하는 중입니다",
