@@ -65,7 +65,7 @@ pub enum Fault {
     ClockSet,
     /// A clock is set further off than nodes tolerate.
     ClockFarOff,
-    /// A clock is an hour off, and no other is.
+    /// A clock is off by a minute, an hour or a year, and no other is.
     ClockHourOff,
     /// A clock goes too fast or too slow for a while.
     ClockDrift,

@@ -65,7 +65,7 @@ pub enum Profile {
     Cancellations,
     /// Namespaces are created, deleted and given new levels while clients write.
     Namespaces,
-    /// One clock is an hour ahead or behind.
+    /// One clock is far ahead or behind.
     HourOff,
     /// Disks are low on space for a long time, or full, while the ring changes.
     FullDisks,

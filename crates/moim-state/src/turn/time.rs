@@ -111,12 +111,11 @@ impl Turn {
     /// may be reclaimed only if it expired before this time, with a further margin for clock skew.
     pub fn passed_ms(&self) -> u64 {
         match self.placement.record() {
-            None => 0,
             Some(record) if record.level < FeatureLevel::FIVE => {
                 self.peer_clocks.passed_ms(record.members.len() < 2)
             }
             Some(_) if self.time.is_known() => self.now.wall_ms,
-            Some(_) => 0,
+            _ => 0,
         }
     }
 
