@@ -59,7 +59,7 @@ fn use_sessions(cluster: &Cluster, servers: &[u16]) -> Result<()> {
         client.expect(&["SET", "plain", "value", "EX", &lifetime])?;
         client.expect(&["DEL", "lock"])?;
         let taken = client.expect(&["SET", "lock", "mine", "NX", "EX", &lifetime])?;
-        ensure!(taken.text().as_deref() == Some("OK"), "server {server} answers {taken:?}");
+        ensure!(taken == Reply::Status("OK".into()), "server {server} answers {taken:?}");
         let mut times = Vec::new();
         for key in ["string", "hash", "plain", "lock"] {
             times.push(number(client.expect(&["EXPIRETIME", key])?)? - SESSION_S);
