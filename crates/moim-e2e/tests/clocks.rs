@@ -161,6 +161,14 @@ fn a_cluster_is_founded_and_restarted_with_a_wrong_clock() -> Result<()> {
         create_sessions(&cluster, 2)?;
         use_sessions(&cluster, &ALL)?;
 
+        // A former cache and a new limit give the lone server background work with timestamps.
+        for words in [
+            "create pages --for cache max_bytes=1MiB",
+            "set pages when_full=reject",
+            "set 0 max_ttl_ms=3600000",
+        ] {
+            cluster.shell(2, &format!("moim namespace {words}"))?.successful()?;
+        }
         cluster.kill(&ALL)?;
         cluster.launch(1)?;
         eventually("the lone server rejects a write", || {

@@ -291,7 +291,9 @@ impl Node {
         self.check_switches();
         self.turn.votes_moving =
             self.fence.votes_before_move(&self.turn) + self.turn.parts_before_move();
-        self.advance_end_of_eviction();
+        if !self.turn.avoids_stamps() {
+            self.advance_end_of_eviction();
+        }
         self.ring_change.on_tick(owed, self.moved_bytes(), &mut self.turn);
         self.compare_all_records();
     }

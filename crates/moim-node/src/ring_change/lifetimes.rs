@@ -64,7 +64,8 @@ impl Lifetimes {
     /// Checks this node's values and sends its report, if that is due. `is_unchanged` says that the
     /// node has a vote and has accepted no next version.
     pub(super) fn report(&mut self, record: &ClusterRecord, is_unchanged: bool, turn: &mut Turn) {
-        if turn.now.mono_ms < self.next_mono_ms || record.level < FeatureLevel::FIVE {
+        let is_due = turn.now.mono_ms >= self.next_mono_ms;
+        if !is_due || record.level < FeatureLevel::FIVE || turn.avoids_stamps() {
             return;
         }
         let interval_ms = if turn.peers.is_large() { LARGE_REPORT_MS } else { REPORT_MS };

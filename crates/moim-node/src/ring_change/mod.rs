@@ -265,7 +265,9 @@ impl RingChange {
 
     /// Continues this node's checks of the namespaces that are being switched.
     pub(crate) fn check_switches(&mut self, unfinished: &PendingWork, turn: &mut Turn) {
-        self.switches.check(unfinished, turn);
+        if !turn.avoids_stamps() {
+            self.switches.check(unfinished, turn);
+        }
     }
 
     /// Whether one of those checks waits for this page.

@@ -16,7 +16,11 @@ impl Trace {
     /// Returns the name of a message, or `None` if it is not printed.
     pub(crate) fn name(&mut self, from: u64, to: u64, message: &Message) -> Option<String> {
         let is_hidden = match message {
-            Message::Ping | Message::Pong | Message::Gossip(_) | Message::Limits(_) | Message::Clock(_) => true,
+            Message::Ping
+            | Message::Pong
+            | Message::Gossip(_)
+            | Message::Limits(_)
+            | Message::Clock(_) => true,
             Message::Fence(message) => {
                 matches!(**message, FenceMessage::Pulse(..) | FenceMessage::Late(_))
             }

@@ -107,8 +107,8 @@ impl Eviction {
     /// Creates and drops the states of namespaces. Returns whether the cluster record has changed.
     fn follow_record(&mut self, turn: &mut Turn) -> bool {
         let (before, version) = (turn.limits.record_seen.0, turn.placement.version());
-        // The node dates the record below, so a node that is about to learn the time waits for it.
-        let awaits_time = turn.lacks_time() && (turn.copies.is_rejoining() || turn.awaits_time());
+        // The node dates the record below, so it waits for the time unless clients write without it.
+        let awaits_time = turn.avoids_stamps() && !turn.has_stamped();
         if before == version || awaits_time {
             return false;
         }

@@ -39,6 +39,11 @@ impl Turn {
         written
     }
 
+    /// Whether the node has issued a timestamp above its stored bound since its start.
+    pub fn has_stamped(&self) -> bool {
+        self.clock_bounds.last().is_some_and(|bound| bound.batch != NOTHING)
+    }
+
     /// Whether new timestamps are above those of all earlier runs. A lost or old disk lacks the last bound, so the clock must
     /// then first pass every timestamp that peers may have accepted.
     pub fn is_clock_above_earlier_runs(&self) -> bool {

@@ -415,6 +415,9 @@ impl Turn {
             let awaited = u32::try_from(check.awaited()).unwrap_or(u32::MAX);
             return Err(Failure::NotReady(NotReady::Rejoining { awaited }));
         }
+        if self.lacks_time() && self.awaits_time() {
+            return Err(Failure::NotReady(NotReady::Rejoining { awaited: 1 }));
+        }
         match &self.copies.refill {
             None => Ok(()),
             Some(refill) => {
