@@ -29,6 +29,12 @@ impl Act<'_> {
         let mut owners: Vec<_> = self.ranks(key).into_iter().map(|(node, _)| node).collect();
         owners.sort_by_key(|&node| self.world.wall_ms(node));
         let (slowest, others) = (owners[0], &owners[1..]);
+        if others.is_empty() {
+            // All other endings need a second copy.
+            self.ask(slowest, key, Call::Set)?;
+            self.delete_and_forget(slowest, key)?;
+            return self.check_ranks().and_then(|()| self.judge());
+        }
         self.ask(slowest, key, Call::Set)?;
         self.wait(200 * MS);
         match ending {

@@ -150,16 +150,19 @@ fn a_plain_write_from_a_slow_clock_replaces_a_committed_write_of_a_merging_step(
         }
         it.begin(c, "mset HOME 1 SECOND 1");
         it.await_lock(d, "SECOND");
-        it.act.world.network.delay_by(|message| match message {
-            Message::AtomicWrite(write) if format!("{write:?}").contains("{s") => 300 * MS,
-            _ => 0,
+        it.act.world.network.delay_by(|message| {
+            let delivers = matches!(message, Message::AtomicWrite(_)) && {
+                let text = format!("{message:?}");
+                text.contains("{s") && !text.contains("{h}")
+            };
+            if delivers { 300 * MS } else { 0 }
         });
         it.wait(MOMENT_US);
         it.expect(a, "get HOME", "1")?;
-        let writer = it.nodes.into_iter().rfind(|node| ![c, d, e].contains(node)).unwrap();
-        let filter = it.lose(Kind::Write, &[(writer, d)]);
+        // E does not own `HOME`, so it has not seen the step's timestamp.
+        let filter = it.lose(Kind::Write, &[(e, d)]);
         let put = Action::Put { value: Draft::new(b"7"), expiry: Expiry::Never, context: None };
-        let set = it.plain(writer, "SECOND", put);
+        let set = it.plain(e, "SECOND", put);
         it.wait(5 * MOMENT_US);
         it.restore(filter);
         it.ends_as(set, "")?;

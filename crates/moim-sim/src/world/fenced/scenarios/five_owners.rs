@@ -44,25 +44,16 @@ fn leave_vote_on_leader(
 }
 
 #[test]
-fn the_vote_of_a_restarted_leader_is_settled_without_a_request() {
-    let scenario: Scenario<7> = |act, nodes| {
-        leave_vote_on_leader(act, nodes);
-        true
-    };
-    check(scenario, &[FenceRule::Settle]);
-}
-
-#[test]
 fn a_step_that_failed_on_an_isolated_leader_never_takes_effect() {
-    let scenario: Scenario<7> = |act, nodes @ [a, b, c, d, e, ..]| {
+    let scenario: Scenario<7> = |act, nodes @ [a, b, ..]| {
         let links = leave_vote_on_leader(act, nodes);
         act.ask(b, Call::GetCounter);
-        // The takeover gets all five promises, because it begins when A is connected again.
-        let filter = act.lose(Kind::Prepare, between(&[a], &[b, c, d, e]));
+        // The takeover gets all five promises, because a starting node first meets all its peers.
+        act.world.crash_now(a, true);
         act.heal(&links);
         act.wait(NOTICE_US);
-        act.world.network.unfilter(filter);
-        act.wait(NOTICE_US);
+        act.world.start(a);
+        act.wait(PATIENCE_US);
         act.command(a, "get counter").is_some_and(|it| it == "1")
     };
     check(scenario, &[FenceRule::Unchosen]);
@@ -123,7 +114,8 @@ fn a_deposed_leader_does_not_read_a_part_of_a_step() {
         let links = between(&[a], &[b, c, d, e, f, g]);
         act.cut(&links, Cut::Hold);
         act.world.network.unfilter(reads);
-        act.lose(Kind::Consensus, vec![(b, a), (b, e)]);
+        act.lose(Kind::Consensus, vec![(b, a), (c, a), (d, a), (b, e)]);
+        act.lose(Kind::Plain, vec![(b, a), (b, e)]);
         act.wait(NOTICE_US);
         act.ask(b, Call::Write);
         act.ask(e, Call::GetString);

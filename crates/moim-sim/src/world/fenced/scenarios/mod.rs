@@ -247,14 +247,17 @@ fn a_retry_does_not_repeat_a_step_whose_reply_was_lost_with_its_leader() {
 fn a_step_that_is_acknowledged_before_the_other_owners_store_it_survives_its_leader() {
     let scenario: Scenario = |act, [a, b, c, d, _]| {
         act.lose(Kind::Consensus, between(&[a], &[c]));
+        act.lose(Kind::Write, between(&[a], &[c]));
         act.lose(Kind::Chosen, between(&[a], &[b]));
         act.ask(a, Call::Write);
         act.world.crash_now(a, true);
-        act.ask(d, Call::GetCounter);
+        act.wait(PATIENCE_US);
+        // No request has arrived, so B itself has had its vote settled.
+        let is_settled = act.world.nodes().all(|node| node.stats().open_votes == 0);
         act.ask(d, Call::Write);
-        true
+        is_settled
     };
-    check(scenario, &[FenceRule::Recover, FenceRule::Hold]);
+    check(scenario, &[FenceRule::Recover, FenceRule::Settle]);
 }
 
 #[test]
