@@ -586,6 +586,7 @@ fn run(script: &str, mutation: Option<Mutation>) -> String {
                     Some(("sweep_page_keys", Ok(keys))) => {
                         options.sweep_page_keys = keys.try_into().unwrap();
                     }
+                    None if word == "rows" => options.keeps_rows = true,
                     None if word == "unpaged" => set_paged_bytes(&mut options, 1 << 40),
                     _ => assert!(
                         ["apart", "old", "level=3", "level=4"].contains(&word),
