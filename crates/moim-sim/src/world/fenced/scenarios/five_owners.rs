@@ -1,18 +1,27 @@
-//! The rules that only a group of more than three owners needs at the latest level.
+//! The rules that a group of three owners rarely needs at the latest level.
 //!
 //! With three owners the leader votes last, so it never has the only vote. With five it reads from
 //! a majority first, and then votes together with the others.
 //!
 //! A to E own the slot, in this order. F and G do not.
 
+use moim_core::object::Draft;
+use moim_core::quorum::Level;
+use moim_protocol::api::{Action, Expiry};
 use moim_protocol::mutations::Mutation;
-use moim_protocol::rule::FenceRule;
+use moim_protocol::rule::{FenceRule, Safeguard};
 
 use super::{
     Act, Call, Cut, Kind, LevelPlan, MOMENT_US, MS, NOTICE_US, PATIENCE_US, Scenario, between,
     check_at, replies,
 };
 use crate::world::network::Link;
+
+/// A message with this delay arrives after the end of its scenario.
+const LOST_US: u64 = 600_000 * MS;
+
+/// A step has repeated its unanswered read after this many microseconds.
+const REPEAT_US: u64 = 260 * MS;
 
 #[track_caller]
 fn check(scenario: Scenario<7>, rules: &[FenceRule]) {
@@ -101,7 +110,7 @@ fn a_deposed_leader_does_not_read_a_part_of_a_step() {
         act.world.network.delay_by(|message| {
             let reads_string =
                 Kind::Plain.has(message) && format!("{message:?}").contains("string");
-            if reads_string { 600_000 * MS } else { 0 }
+            if reads_string { LOST_US } else { 0 }
         });
         act.lose(Kind::Entries, act.world.all_links());
         let audit = act.transaction(0, &["get counter", "strlen string"]);
@@ -109,14 +118,16 @@ fn a_deposed_leader_does_not_read_a_part_of_a_step() {
         let look = act.world.begin_request(a, audit);
         act.wait(MOMENT_US);
         act.world.network.delay_by(|_| 0);
-        let reads = act.lose(Kind::Plain, vec![(a, b), (a, d), (a, e)]);
-        act.wait(NOTICE_US);
+        // A repeats its read. C answers at once, and the link to E holds the question.
+        let reads = act.lose(Kind::Plain, vec![(a, b), (a, d)]);
+        act.cut(&[(a, e)], Cut::Hold);
+        act.wait(REPEAT_US);
+        // The cut is so short that A keeps its ballot.
         let links = between(&[a], &[b, c, d, e, f, g]);
-        act.cut(&links, Cut::Hold);
+        act.cut(&links, Cut::Lose);
         act.world.network.unfilter(reads);
         act.lose(Kind::Consensus, vec![(b, a), (c, a), (d, a), (b, e)]);
         act.lose(Kind::Plain, vec![(b, a), (b, e)]);
-        act.wait(NOTICE_US);
         act.ask(b, Call::Write);
         act.ask(e, Call::GetString);
         act.heal(&links);
@@ -125,4 +136,38 @@ fn a_deposed_leader_does_not_read_a_part_of_a_step() {
         seen.windows(2).all(|pair| pair[0] == pair[1])
     };
     check(scenario, &[FenceRule::Confirm]);
+}
+
+#[test]
+fn a_step_repeats_its_lost_reads() {
+    let scenario: Scenario<7> = |act, [a, ..]| {
+        let filter = act.lose(Kind::Plain, act.world.all_links());
+        let look = act.begin(a, Call::Write);
+        act.wait(REPEAT_US / 2);
+        act.world.network.unfilter(filter);
+        act.wait(REPEAT_US);
+        !act.open.contains_key(&look) && act.needless_error.is_none()
+    };
+    check_at(LevelPlan::Five, scenario, &[Mutation::Unguarded(Safeguard::RepeatReads)]);
+}
+
+#[test]
+fn a_step_repeats_its_lost_write_back() {
+    let scenario: Scenario<7> = |act, [a, b, ..]| {
+        // Only the leader gets this write.
+        act.world.network.delay_by(|message| {
+            let is_write = Kind::Plain.has(message) && format!("{message:?}").contains("Write {");
+            if is_write { LOST_US } else { 0 }
+        });
+        let put = Action::Put { value: Draft::new(b"5"), expiry: Expiry::Never, context: None };
+        let put = act.request(Act::key(0, "n").into(), put);
+        act.world.begin_request(a, moim_protocol::Request { w: Some(Level::ONE), ..put });
+        act.wait(MOMENT_US);
+        let look = act.send_commands(b, 0, &["get n"]);
+        act.wait(NOTICE_US / 2);
+        act.world.network.delay_by(|_| 0);
+        act.wait(NOTICE_US / 2);
+        act.world.looked.contains_key(&look) && act.reply(look).is_some_and(|it| it == "5")
+    };
+    check_at(LevelPlan::Five, scenario, &[Mutation::Unguarded(Safeguard::RepeatWriteBacks)]);
 }
