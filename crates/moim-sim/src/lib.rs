@@ -9,6 +9,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`profile`], [`plan`], [`nemesis`] | the kinds of runs, the parameters of one run, and its faults |
+//! | `settings` | the seed and the options that name a run |
 //! | [`layout`] | the servers and shards of a run |
 //! | [`groups`] | the parameters of a run on a consistent namespace |
 //! | `world` | machines, network, clients and faults, driven by one event queue |
@@ -50,6 +51,7 @@ pub mod random;
 mod rescue;
 pub mod run;
 pub mod sessions;
+mod settings;
 pub mod step;
 pub mod trace;
 mod workload;
