@@ -387,8 +387,6 @@ rules! {
     RecoveredExpiries "guard-recovered-expiries",
     /// The coordinator retries a request that has failed only because the owners are changing.
     RingRetries "guard-ring-retries",
-    /// A move ends only when the logs of the new owners reach back to the requests in progress.
-    MovedLogs "guard-moved-logs",
     /// A fenced step reads at its write level if that is above a majority.
     HighReads "guard-high-reads",
     /// A node that no longer owns a key forwards a put of siblings to an owner.

@@ -100,12 +100,6 @@ const PROPOSERS: usize = 2;
 /// It also goes to this many other peers in turn, so that every node can show the progress.
 const OBSERVERS: usize = 6;
 
-/// A move ends no sooner than this many request timeouts after a consistent group has moved.
-const LOG_TIMEOUTS: u64 = 2;
-
-/// That wait never exceeds this many milliseconds.
-const LOG_MS_MAX: u64 = 4_000;
-
 /// The most changes that can be queued.
 const ASKED_MAX: usize = 256;
 
@@ -139,8 +133,6 @@ pub(crate) struct RingChange {
     voted_level: FeatureLevel,
     switches: Switches,
     lifetimes: Lifetimes,
-    /// When the logs of the groups that this node has received reach back far enough.
-    logs_reach_mono_ms: u64,
     /// Whether a switch to one slot or a change of a user can continue at the end of this turn.
     is_urgent: bool,
     watch: Watch,
@@ -155,7 +147,6 @@ impl RingChange {
             voted_level: vote::accepted_level(&votes),
             switches: Switches::default(),
             lifetimes: Lifetimes::default(),
-            logs_reach_mono_ms: 0,
             is_urgent: false,
             watch: Watch::default(),
             joiners: VecMap::new(),
@@ -344,6 +335,7 @@ impl RingChange {
         self.drop_what_is_done(&record, turn);
         let now = turn.now.mono_ms;
         self.end_overdue_attempt(now);
+        self.ask_late_voters(turn);
         // A joining node has no vote, but it proposes its new disk if it has lost the old one.
         let is_next = record.next.as_ref().is_some_and(|ring| ring.member(turn.own()).is_some());
         let is_member = record.is_in_force(turn.own()) || is_next;
@@ -423,8 +415,7 @@ impl RingChange {
             }
             None => (owed, owed),
         };
-        let waiting = turn.groups_moving + turn.votes_moving + u64::from(self.has_young_logs(turn));
-        let left = left.max(waiting.min(total.max(1)));
+        let left = left.max((turn.groups_moving + turn.votes_moving).min(total.max(1)));
         let (left, total) = (left + turn.limits.ending.left, total + turn.limits.ending.total);
         let is_disk_full = turn.disk_room != DiskRoom::Enough;
         // A new owner would answer "not found" for a lost place, so its move waits for a recovery.
@@ -455,17 +446,6 @@ impl RingChange {
             let message = MembershipMessage::Moving { version, progress };
             turn.send_plain(peer, Message::Membership(message));
         }
-    }
-
-    /// Whether this node has received a consistent group only a moment ago. The group's log begins
-    /// with the copy. As its leader, the node could not tell whether an earlier request has run.
-    fn has_young_logs(&mut self, turn: &Turn) -> bool {
-        let is_moving = turn.groups_moving > 0 || !self.progress.contains_key(&turn.own());
-        if is_moving && turn.placement.has_groups() && turn.keeps(Safeguard::MovedLogs) {
-            let span_ms = LOG_TIMEOUTS * u64::from(turn.options.request_timeout_ms);
-            self.logs_reach_mono_ms = turn.now.mono_ms + span_ms.min(LOG_MS_MAX);
-        }
-        turn.now.mono_ms < self.logs_reach_mono_ms
     }
 
     /// Records a member's progress, if it refers to the current record.

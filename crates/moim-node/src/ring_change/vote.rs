@@ -12,6 +12,7 @@ use moim_core::register::{Acceptor, Ballot, Proposer};
 use moim_protocol::api::BatchId;
 use moim_protocol::membership::{Change, ClusterRecord, FeatureLevel};
 use moim_protocol::message::{MembershipMessage, Message, Vote};
+use moim_protocol::rule::Safeguard;
 use moim_protocol::{keyspace, wire};
 use moim_state::turn::{NOTHING, Turn};
 use moim_storage::{Family, Write};
@@ -41,6 +42,8 @@ pub(super) struct Attempt {
     awaited: BTreeSet<NodeId>,
     /// Whether a majority has promised, so that the second phase has begun.
     is_accepting: bool,
+    /// The acceptors that lacked the current record when they were asked, and so could not vote.
+    late: Vec<NodeId>,
 }
 
 impl RingChange {
@@ -48,6 +51,23 @@ impl RingChange {
     pub(super) fn end_overdue_attempt(&mut self, mono_ms: u64) {
         if let Some(attempt) = self.attempt.take_if(|it| it.until_mono_ms <= mono_ms) {
             self.watch.missing_votes = attempt.awaited;
+        }
+    }
+
+    /// Asks the late acceptors again once they have the record. Otherwise the attempt would time out,
+    /// while requests wait for a joiner's disk to be named.
+    pub(super) fn ask_late_voters(&mut self, turn: &mut Turn) {
+        let Some(attempt) = self.attempt.as_mut().filter(|it| !it.is_accepting) else { return };
+        let version = attempt.version;
+        let ballot = attempt.proposer.ballot();
+        for node in std::mem::take(&mut attempt.late) {
+            if turn.peers.record_of(node) + 1 < version {
+                attempt.late.push(node);
+            } else if attempt.awaited.contains(&node) && turn.keeps(Safeguard::RingRetries) {
+                let vote = Box::new(Vote::Prepare);
+                let message = MembershipMessage::Vote { version, ballot, vote };
+                turn.send_plain(node, Message::Membership(message));
+            }
         }
     }
 
@@ -70,7 +90,10 @@ impl RingChange {
         self.free_mono_ms = until_mono_ms + back_off_ms(ballot);
         let version = next.version;
         say_to_all(&proposer, version, &Vote::Prepare, turn);
+        let is_late = |&it: &NodeId| it != turn.own() && turn.peers.record_of(it) < current.version;
+        let late = proposer.acceptors().filter(is_late).collect();
         self.attempt = Some(Attempt {
+            late,
             version,
             awaited: proposer.acceptors().collect(),
             proposer,
