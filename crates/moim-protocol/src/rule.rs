@@ -125,6 +125,8 @@ rules! {
     KeepRetries "fence-keep-retries",
     /// A request that may have run in a fenced step does not run in a merging one.
     NoRerun "fence-no-rerun",
+    /// A leader returns a retry if its key has only one copy by now, so that it runs in a merging step.
+    OneCopy "fence-one-copy",
     /// A node that has just been cut off does not read from a fallback that reaches the missing owners.
     Consent "fence-consent",
     /// A plain write uses fallbacks only if a majority of its owners has stored it, or if too many of them have failed.

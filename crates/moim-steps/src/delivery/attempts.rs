@@ -399,6 +399,9 @@ impl Delivery {
                 }
                 return self.send_attempt(op, turn);
             }
+            Answer::SpansGroups if !turn.placement.spans_slots(&op.request) => {
+                return self.run_without_group(op, turn);
+            }
             Answer::SpansGroups => {
                 return self.quorums.refer(Referral::Wide(op.job, op.request), turn);
             }
@@ -425,6 +428,20 @@ impl Delivery {
         // An earlier owner may have returned, and would keep taking the group back.
         op.declined.clear();
         self.wait_for_attempt(op, PAUSE_MS, turn);
+    }
+
+    /// Continues a request that its leader has returned, because its key has only one copy by now.
+    /// The leader has made sure that no earlier attempt has run.
+    fn run_without_group(&mut self, mut op: Box<AttemptOp>, turn: &mut Turn) {
+        Quorums::follow_ring(&mut op.job.admitted, turn);
+        if op.job.admitted.has_fenced_steps() {
+            op.sent = None;
+            self.wait_for_attempt(op, PAUSE_MS, turn);
+        } else if op.job.origin.is_deadline() {
+            self.examine_here(op.job, op.request.action, turn);
+        } else {
+            self.serve_or_forward(op.job, op.request, turn);
+        }
     }
 
     /// Handles a request that has failed in a step without running.

@@ -8,6 +8,7 @@ use moim_core::NodeId;
 use moim_core::merkle::Place;
 use moim_protocol::api::{DiskRoom, Failure, Intent, NotReady, Outcome, Queue, ReplicaError};
 use moim_protocol::consensus::RequestKey;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody};
 use moim_protocol::rule::{FenceRule, Safeguard};
@@ -249,6 +250,12 @@ impl FencedGroup {
     pub(super) fn run(&mut self, attempt: Attempt, turn: &mut Turn) {
         let Some(lead) = &self.lead else { return };
         assert!(lead.since_mono_ms.is_some(), "no request runs before the takeover is complete");
+        if self.must_return(&attempt, turn) {
+            // A sender with an older record would not know the only owner.
+            let is_current = attempt.record == turn.placement.version();
+            let answer = if is_current { Answer::SpansGroups } else { Answer::Again };
+            return self.answer(attempt.id, answer, turn);
+        }
         // A ring change has come between an earlier attempt and this one.
         if turn.placement.spans_slots(&attempt.request)
             && !turn.placement.is_within_group(&attempt.request, self.id.place())
@@ -290,6 +297,18 @@ impl FencedGroup {
             needs_more_time: false,
         };
         turn.queue_fence(FenceTask::Run(Admitted { ticket, request, pair_bytes_max }));
+    }
+
+    /// Whether a request must go back to its sender, because its key has only one copy by now. New
+    /// requests then run in merging steps, which would not be isolated from this group's steps.
+    ///
+    /// Version 0.5.0 cannot take such a request back. At feature level 3, both kinds share a queue.
+    fn must_return(&self, attempt: &Attempt, turn: &Turn) -> bool {
+        let (sender, _) = attempt.id.origin;
+        self.voters.sets.in_force == 1
+            && turn.has_owner_sets()
+            && turn.peers.speaks(sender, FeatureLevel::FIVE.protocol())
+            && turn.keeps(FenceRule::OneCopy)
     }
 
     pub(super) fn answer(&mut self, id: RequestKey, answer: Answer, turn: &mut Turn) {

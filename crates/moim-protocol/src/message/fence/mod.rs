@@ -220,7 +220,7 @@ pub enum Answer {
     Unsettled(Failure),
     /// Like [`Self::Again`]. The request needs more time, because a wide step has locked one of its keys.
     Locked,
-    /// The request has not run, and its keys are no longer in one group.
+    /// The request has not run, and its keys are no longer in one group or have only one copy.
     SpansGroups,
 }
 
