@@ -151,6 +151,8 @@ rules! {
     EarlierVotes "fence-earlier-votes",
     /// After that, the node counts like any other in a takeover.
     LossEnds "fence-loss-ends",
+    /// A sloppy namespace merges its updates if most owners have lost their votes.
+    MergeWithoutVotes "fence-merge-without-votes",
     /// An owner gives no promise in a group while it has a vote in a former group with one of its partitions.
     FormerVotes "fence-former-votes",
     /// A promise or a vote in one group counts in every group that overlaps it.

@@ -51,7 +51,7 @@ fn log_old_disk(before: &NodeStats, now: &NodeStats) {
     }
     if now.old_disk_merges > before.old_disk_merges {
         warn!(
-            "the servers were restored from copies of different moments, and are merging them. Writes \
+            "the servers are merging disks from different moments. Writes \
              that no copy had are lost (docs/runbooks/old-disk.md)"
         );
     }

@@ -113,8 +113,13 @@ impl Node {
         if copies.has_begun_refill {
             copies.history.note_refill(None);
         }
-        copies.history.keep(self.kept_level >= FeatureLevel::FIVE, store);
-        copies.peer_disks.keep(placement.co_owners(), now.mono_ms, store);
+        if let Some(write) = copies.history.take_write(self.kept_level >= FeatureLevel::FIVE) {
+            store.write(write);
+        }
+        let has_batch = store.batch_len() > 0 && !store.is_delayed(now.mono_ms);
+        if let Some(write) = copies.peer_disks.take_write(placement.co_owners(), has_batch) {
+            store.write(write);
+        }
     }
 
     /// Proposes a merge while this node may be unable to get its data or its votes back otherwise.

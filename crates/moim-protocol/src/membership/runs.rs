@@ -5,8 +5,6 @@
 
 use moim_core::NodeId;
 
-use crate::message::gossip::GossipEntry;
-
 /// The most runs that a disk lists.
 pub const RUNS_MAX: usize = 256;
 
@@ -25,13 +23,6 @@ pub struct RunMark {
 }
 
 impl RunMark {
-    /// The state that a gossip entry reports.
-    pub fn of(entry: &GossipEntry) -> Self {
-        let published = &entry.published;
-        let generation = published.heartbeat.generation.saturating_sub(published.raised);
-        Self { generation, run: published.run, batch: entry.durable.0 }
-    }
-
     /// Whether both marks belong to one run.
     pub fn is_same_run(self, other: Self) -> bool {
         self.generation == other.generation && self.run == other.run

@@ -10,7 +10,7 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 
 use crate::ids::BatchId;
-use crate::membership::MemberInfo;
+use crate::membership::{MemberInfo, RunMark};
 
 /// A member's heartbeat: a generation, and a counter within that generation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -77,6 +77,12 @@ const SUSPICION_BYTES: usize = 24;
 const PROFILE_BYTES: usize = 40;
 
 impl GossipEntry {
+    /// Returns the state of the member's disk that the entry reports.
+    pub fn mark(&self) -> RunMark {
+        let generation = self.published.heartbeat.generation.saturating_sub(self.published.raised);
+        RunMark { generation, run: self.published.run, batch: self.durable.0 }
+    }
+
     /// Returns an upper bound on the entry's size in a message.
     pub fn bytes(&self) -> usize {
         let profile = self.profile.as_ref().map_or(0, |info| {

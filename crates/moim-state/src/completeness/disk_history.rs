@@ -27,8 +27,6 @@ use moim_protocol::message::gossip::GossipEntry;
 use moim_protocol::rule::Safeguard;
 use moim_storage::{Family, Write};
 
-use crate::store::Store;
-
 /// The runs that have written this node's disk. The last one is the current run.
 #[derive(Debug, Default)]
 pub struct DiskHistory {
@@ -126,14 +124,15 @@ impl DiskHistory {
         self.stored.is_restored = is_restored;
     }
 
-    /// Stores the list if it has changed. The first write needs `has_level`.
-    pub fn keep(&mut self, has_level: bool, store: &mut Store) {
-        if self.is_changed && (has_level || self.is_on_disk) {
-            self.is_changed = false;
-            self.is_on_disk = true;
-            let key = Bytes::from_static(META_RUNS);
-            store.write(Write::Put { family: Family::Meta, key, value: self.stored.encode() });
+    /// Returns the write that stores the list, if it has changed. The first write needs `has_level`.
+    pub fn take_write(&mut self, has_level: bool) -> Option<Write> {
+        if !self.is_changed || !(has_level || self.is_on_disk) {
+            return None;
         }
+        self.is_changed = false;
+        self.is_on_disk = true;
+        let key = Bytes::from_static(META_RUNS);
+        Some(Write::Put { family: Family::Meta, key, value: self.stored.encode() })
     }
 }
 
@@ -170,7 +169,7 @@ impl PeerDisks {
 
     /// Notes a gossip entry about a co-owner. `is_direct` says whether that node has sent it.
     pub fn hear(&mut self, entry: &GossipEntry, is_direct: bool) {
-        let heard = RunMark::of(entry);
+        let heard = entry.mark();
         let has_room = self.seen.marks.len() < SEEN_RUNS_MAX;
         match self.seen.marks.iter_mut().find(|(node, _)| *node == entry.member) {
             Some((_, known)) if known.is_same_run(heard) => {
@@ -199,19 +198,21 @@ impl PeerDisks {
         }
     }
 
-    /// Adds the marks to the current batch if they are due, and drops those of former co-owners.
-    pub fn keep(&mut self, co_owners: &[NodeId], mono_ms: u64, store: &mut Store) {
+    /// Returns the write that stores the marks, if they are due. It drops those of former co-owners.
+    /// `has_batch` says whether the turn commits a batch anyway.
+    pub fn take_write(&mut self, co_owners: &[NodeId], has_batch: bool) -> Option<Write> {
         let is_due = match self.urgency {
             Urgency::Stored => false,
-            Urgency::NextBatch => store.batch_len() > 0 && !store.is_delayed(mono_ms),
+            Urgency::NextBatch => has_batch,
             Urgency::Now => true,
         };
-        if is_due {
-            self.urgency = Urgency::Stored;
-            self.seen.marks.retain(|(node, _)| co_owners.contains(node));
-            let key = Bytes::from_static(META_SEEN_RUNS);
-            store.write(Write::Put { family: Family::Meta, key, value: self.seen.encode() });
+        if !is_due {
+            return None;
         }
+        self.urgency = Urgency::Stored;
+        self.seen.marks.retain(|(node, _)| co_owners.contains(node));
+        let key = Bytes::from_static(META_SEEN_RUNS);
+        Some(Write::Put { family: Family::Meta, key, value: self.seen.encode() })
     }
 }
 

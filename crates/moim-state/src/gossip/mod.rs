@@ -272,7 +272,7 @@ impl Gossip {
 
     /// Returns this run and its last published batch, as peers remember them.
     pub(crate) fn own_mark(&self) -> RunMark {
-        RunMark::of(&self.own_entry(false))
+        self.own_entry(false).mark()
     }
 
     /// Returns the heartbeat that this node last published.

@@ -44,6 +44,8 @@ pub(crate) struct AttemptOp {
     declined: Owners,
     /// The owners that have declined for lack of a majority, and had no unfinished entry.
     settled: Owners,
+    /// The owners that have their data, and have declined because they have lost their votes.
+    without_vote: Owners,
     /// The relays that could not deliver an attempt, each with the owner.
     dead_ends: Vec<(NodeId, NodeId)>,
     /// The most informative failure of the owners that have declined.
@@ -160,6 +162,27 @@ impl AttemptOp {
         level.resolve(copies) < majority(copies)
             || (is_read && turn.is_any_full() && self.may_read_without_vote())
             || (has_fallback() && has_company())
+            || (admitted.sloppy && self.has_lost_majority(turn))
+    }
+
+    /// Records that the owner of the current attempt has lost its vote, if its answer says so.
+    fn note_lost_vote(&mut self, answer: &Answer) {
+        if let Answer::NoMajority(failure) | Answer::Unsettled(failure) = answer
+            && matches!(failure, Failure::NotReady(NotReady::CatchingUp { .. }))
+            && let Some(sent) = self.sent
+            && !self.without_vote.contains(&sent.owner)
+        {
+            self.without_vote.push(sent.owner);
+        }
+    }
+
+    /// Whether so many owners have lost their votes that no fenced step can run before a recovery.
+    fn has_lost_majority(&self, turn: &Turn) -> bool {
+        let AdmittedRequest { sets, owners, .. } = &self.job.admitted;
+        let may_vote = |owner| !self.without_vote.contains(&owner);
+        !self.without_vote.is_empty()
+            && !sets.voters().is_reached(Level::Quorum, owners, may_vote)
+            && turn.keeps(FenceRule::MergeWithoutVotes)
     }
 
     /// Whether a request on several slots can run in a wide step, although its group has no leader.
@@ -257,6 +280,7 @@ impl Delivery {
             doubted: None,
             declined: Owners::new(),
             settled: Owners::new(),
+            without_vote: Owners::new(),
             dead_ends: Vec::new(),
             failure: None,
             has_able_owner: false,
@@ -370,6 +394,7 @@ impl Delivery {
             let owner = op.sent.map(|sent| sent.owner).filter(|it| !op.settled.contains(it));
             op.settled.extend(owner);
         }
+        op.note_lost_vote(&answer);
         match answer {
             // A script has used a key of another group.
             Answer::Done(Outcome::Ran(ProgramResult::Needs(Need::Key(_))))

@@ -157,7 +157,10 @@ impl FencedGroup {
             return Some(cx.turn.disk_full());
         }
         let own = cx.turn.admission().err().map(|_| ReplicaError::NotReady);
-        let own = own.or_else(|| self.inability(cx));
+        let own = own.or_else(|| self.replica_inability(cx.turn));
+        if own.is_none() && !cx.shared.ownership.may_vote(&self.voters, cx.turn) {
+            return Some(Failure::NotReady(NotReady::CatchingUp { groups: 0 }));
+        }
         let turn = &*cx.turn;
         let why_not = |owner| match () {
             () if owner == turn.own() => own.clone(),

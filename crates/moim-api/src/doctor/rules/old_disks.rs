@@ -31,7 +31,7 @@ fn findings(answer: &Answer) -> Vec<Finding> {
     if has_any(|it| it.old_disk_merges) {
         findings.push(Finding::warning(
             Check::Copies,
-            "The servers were restored from copies of different moments, and have merged them. \
+            "The servers have merged disks from different moments. \
              Writes that no copy had are lost.",
             CHECK_WRITES,
         ));
