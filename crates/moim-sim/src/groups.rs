@@ -84,10 +84,6 @@ impl Groups {
             plan.clocks.fill((0, 0));
         }
         let faults = &mut plan.nemesis.faults;
-        // A node that cannot tell that its disk is an old copy breaks the guarantees, as the manual says.
-        for (_, fault) in faults.iter_mut().filter(|(_, fault)| *fault == Fault::OldDisk) {
-            *fault = Fault::LostDisk;
-        }
         // The profiles of other workloads delete namespaces and keep disks full.
         faults.retain(|(_, it)| !matches!(it, Fault::Namespace | Fault::LowDisk));
         if !is_calm && random.chance(TARGETED) {

@@ -327,8 +327,8 @@ pub struct Operation {
     /// microseconds since the run began. It is `None` if no clock has. A node that receives the write later may treat
     /// it as a deletion.
     pub due_us: Option<u64>,
-    /// The number of the key's owners that served from an undetected old disk during the request.
-    pub old_copies: u8,
+    /// Whether an owner of the key served from an undetected old disk during the request.
+    pub may_meet_old_disk: bool,
     /// Whether fallbacks may have counted towards its level, as in sloppy namespaces.
     pub by_fallbacks: bool,
     /// Whether the key's namespace had one slot when the request ended.

@@ -57,7 +57,7 @@ pub enum Fault {
     DiskFailure,
     /// A disk is lost. Its node restarts with an empty disk and the same id.
     LostDisk,
-    /// A disk is replaced by a copy of it from earlier.
+    /// A server gets an earlier copy of its disks, usually after all servers have stopped.
     OldDisk,
     /// Several disks lose some of their records at the same moment.
     DamagedDisks,

@@ -386,7 +386,7 @@ impl Plan {
             ..*settings
         };
         let mut plan = Self::draw_cluster(&settings, random);
-        plan.nemesis.faults.retain(|(_, fault)| !matches!(fault, Fault::Copies | Fault::OldDisk));
+        plan.nemesis.faults.retain(|(_, fault)| *fault != Fault::Copies);
         plan.nemesis.pace.gap_ms = (200, 1_200);
         plan.nemesis.pace.lasts_ms = (50, 900);
         Self { cache_bytes: plan.cache_bytes * 3, idle_copies: None, logged: false, ..plan }
@@ -555,10 +555,10 @@ impl Plan {
         if self.counts_by_centre() { CENTRE_NAMES[node % CENTRES] } else { "dc" }
     }
 
-    /// Whether all steps at the usual levels of a strict namespace are fenced, and no owner votes with an outdated disk.
+    /// Whether all steps at the usual levels of a strict namespace are fenced, and no owner votes with a damaged disk.
     /// A single server counts as fenced, because its steps must be as isolated.
     pub fn is_fenced_throughout(&self) -> bool {
-        let unfences = [Fault::Copies, Fault::Namespace, Fault::OldDisk, Fault::DamagedDisks];
+        let unfences = [Fault::Copies, Fault::Namespace, Fault::DamagedDisks];
         let Shape { n, w, .. } = self.shape;
         (n > 1 || self.is_small())
             && 2 * w > n

@@ -82,6 +82,7 @@ fn faults_happen() {
         (Profile::Clocks, "clocks set far off"),
         (Profile::LostDisks, "disks lost"),
         (Profile::LostDisks, "old disks restored"),
+        (Profile::LostDisks, "outages before a restore"),
         (Profile::Mixed, "reads failed"),
         (Profile::Nemesis, "bridges"),
         (Profile::Nemesis, "noise"),

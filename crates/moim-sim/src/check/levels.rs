@@ -11,8 +11,8 @@ pub(super) const FORGOTTEN_AFTER_US: u64 = 6_000_000;
 ///
 /// A read must see a write if they share an owner. In a sloppy namespace, a request that counted
 /// fallbacks promises nothing until all faults have healed and the hints are delivered. An
-/// acknowledged write survives the loss of fewer disks than the copies that it required. An owner
-/// does not count while it serves from an old disk that no peer could detect.
+/// acknowledged write survives the loss of fewer disks than the copies that it required. A
+/// request that asks only one replica may get an old disk that has met no peer yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Levels {
     /// Copies.
@@ -58,19 +58,18 @@ impl Levels {
     }
 
     /// Whether a request like `later`, which asks `asked` replicas, reaches one of the `copies`
-    /// replicas that held `earlier`. They may overlap among all owners or within a data centre. A
-    /// replica with an undetected old disk may have lost the write.
+    /// replicas that held `earlier`. They may overlap among all owners or within a data centre.
     fn meet(self, later: &Operation, asked: Needed, earlier: &Operation, copies: Needed) -> bool {
         let left = copies.all > self.disks_lost;
-        let remember = |copies: u8| copies.saturating_sub(later.old_copies);
+        let may_be_old = later.may_meet_old_disk && asked.all <= 1;
         let meet_in = |centre: usize| {
             let (asked, copies) = (self.share(asked, centre), self.share(copies, centre));
-            asked + remember(copies) > self.by_centre[centre]
+            asked + copies > self.by_centre[centre]
         };
-        let meet = asked.all + remember(copies.all) > self.n || (0..CENTRES).any(meet_in);
+        let meet = asked.all + copies.all > self.n || (0..CENTRES).any(meet_in);
         let among_owners = !self.sloppy || !(later.by_fallbacks || earlier.by_fallbacks);
         let has_spread = later.id >= self.healed_from && !self.may_be_dropped(earlier);
-        left && ((among_owners && meet) || has_spread)
+        left && ((among_owners && meet && !may_be_old) || has_spread)
     }
 
     /// Whether a ring change may discard the versions that a request has returned.
@@ -212,19 +211,20 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_that_went_back_to_an_old_disk_unnoticed_is_one_fewer_to_meet() {
-        let judged = |old_copies: u8, r: u8| {
+    fn an_unnoticed_old_disk_excuses_only_a_request_that_asks_one_replica() {
+        let judged = |may_meet_old_disk: bool, r: u8| {
             let mut story = Story::default();
-            story.put((0, 1), 1, 10);
-            story.put((2, 3), 2, 20);
+            story.put((0, 1), 1, 10).w = 3.into();
+            story.put((2, 3), 2, 20).w = 3.into();
             let read = story.read((4, 5), 1, 10);
-            (read.old_copies, read.r) = (old_copies, r.into());
+            read.may_meet_old_disk = may_meet_old_disk;
+            read.r = r.into();
             story.judge(check)
         };
         let stale = Property::ReadsSeeWrites;
-        assert_eq!(judged(0, 2), (vec![stale; 2], vec![]));
-        assert_eq!(judged(1, 2), (vec![], vec![stale]));
-        assert_eq!(judged(1, 3), (vec![stale; 2], vec![]), "all copies meet the one that is left");
+        assert_eq!(judged(false, 1), (vec![stale; 2], vec![]));
+        assert_eq!(judged(true, 1), (vec![], vec![stale]));
+        assert_eq!(judged(true, 2), (vec![stale; 2], vec![]));
     }
 
     #[test]

@@ -406,7 +406,7 @@ pub(crate) mod tests {
                     reclaimed_ms: 0,
                 },
                 due_us: None,
-                old_copies: 0,
+                may_meet_old_disk: false,
                 by_fallbacks: false,
                 has_one_slot: false,
                 orders_plain_writes: true,

@@ -139,7 +139,7 @@ impl World {
             answer: Answer::None,
             clocks: Clocks::default(),
             due_us: None,
-            old_copies: 0,
+            may_meet_old_disk: false,
             by_fallbacks: false,
             has_one_slot: false,
             orders_plain_writes,
@@ -247,12 +247,15 @@ impl World {
             return;
         };
         let (client, clocks) = (entry.client, self.clocks_during(entry));
-        let (old_copies, by_fallbacks) = (self.old_copies(entry), self.may_count_fallbacks(entry));
+        let may_meet_old_disk = self.may_meet_old_disk(entry);
+        let by_fallbacks = self.may_count_fallbacks(entry);
         let has_one_slot = self.has_one_slot(&entry.key);
         let at = usize::try_from(operation).unwrap_or(usize::MAX);
         let entry = &mut self.history[at];
         entry.has_one_slot = has_one_slot;
-        (entry.clocks, entry.old_copies, entry.by_fallbacks) = (clocks, old_copies, by_fallbacks);
+        entry.clocks = clocks;
+        entry.may_meet_old_disk = may_meet_old_disk;
+        entry.by_fallbacks = by_fallbacks;
         entry.end = (!matches!(answer, Answer::Unknown(_))).then_some(moment);
         entry.answer = answer;
         self.trace.line(moment.at_us, format_args!("{entry}"));

@@ -52,7 +52,7 @@ impl World {
         self.turns += 1;
         self.set_page_errors(node);
         self.run_page_jobs(node);
-        let old_batch = self.batch_of_old_disk(node);
+        let heard = self.peers_past_their_snapshots(node, &self.servers[node].inbox);
         let server = &mut self.servers[node];
         server.turn_planned = false;
         if server.paused || server.long_turn == LongTurn::Running {
@@ -76,7 +76,8 @@ impl World {
                 .queue
                 .plan(self.now_us + lasts_us, Event::TurnEnded { node, start, effects });
         }
-        self.end_turn(node, old_batch, effects);
+        self.end_turn(node, effects);
+        self.watch_witness(node, &heard);
     }
 
     /// Whether a node is in a long turn. Healing does not cut such a turn short.
@@ -87,19 +88,17 @@ impl World {
     pub(super) fn end_long_turn(&mut self, node: usize, start: u32, effects: Vec<Effect>) {
         if self.is_run(node, start) {
             (self.servers[node].long_turn, self.stirred_us) = (LongTurn::None, self.now_us);
-            self.end_turn(node, self.batch_of_old_disk(node), effects);
+            self.end_turn(node, effects);
             self.plan_turn(node);
         }
     }
 
-    fn end_turn(&mut self, node: usize, old_batch: Option<u64>, effects: Vec<Effect>) {
-        let mut batches = 0;
+    fn end_turn(&mut self, node: usize, effects: Vec<Effect>) {
         for effect in effects {
             self.trace.line(self.now_us, format_args!("n{node} > {effect:?}"));
-            batches += u64::from(matches!(effect, Effect::Commit(..)));
             self.carry_out(node, effect);
         }
-        self.watch_old_disk(node, old_batch, batches);
+        self.watch_old_disk(node);
         self.begin_sync(node);
         self.plan_wake(node);
     }

@@ -38,7 +38,7 @@
 //! | `bundles` | looking up keys that were written together |
 //! | `rows` | checking how large collections are stored |
 //! | `fallbacks` | finding the requests that fallbacks took part in |
-//! | `old_disks` | tracking nodes that serve from an outdated disk |
+//! | `old_disks` | the snapshots that replace disks, and the nodes that have not noticed them |
 //! | `clocks` | checking that version vectors are pruned |
 //! | `trees` | checking that the owners' Merkle trees are equal |
 //! | `watch` | checking that live members are not declared down |

@@ -1,72 +1,186 @@
-//! Tracks nodes that serve from an old copy of their disk without knowing it, so that the checkers
-//! can allow for them.
+//! Keeps the snapshots that replace disks, and tracks the nodes that have not noticed theirs.
 //!
-//! A node cannot tell by itself that its disk is outdated. Its peers remember its last durable
-//! batch, but only in memory, and the node waits just one second for peers that it cannot reach. If
-//! all peers that remember are away for longer, or have restarted, the node serves its old data. A
-//! quorum that includes it is then one owner short, and may miss an acknowledged write.
+//! A snapshot is put back only if every other member has heard of a later state of that disk, and
+//! has written its clock bound since. That is the premise of the nodes' rule, so the checkers excuse
+//! no quorum. This module watches the gossip, and does not ask the nodes what they remember.
 //!
-//! Such requests are therefore judged as if that owner had not taken part. Its copy counts as lost
-//! until the node is refilled, or until the end of the run.
+//! One excuse remains. A node that reaches no peer serves its own copies after a second, so a
+//! request that asks only one replica may miss an acknowledged write.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_node::Node;
-use moim_protocol::keyspace::META_BATCH;
+use moim_protocol::Input;
+use moim_protocol::keyspace::{META_BATCH, META_CLOCK_BOUND, META_RECORD, META_VOTES};
+use moim_protocol::membership::{ClusterRecord, FeatureLevel};
+use moim_protocol::message::Message;
 use moim_storage::Family;
 
 use super::World;
+use super::disk::Disk;
 use crate::history::Operation;
+use crate::nemesis::Fault;
 
-/// Tracks the disks that were replaced by old copies.
+/// The snapshots, and the disks that they have replaced.
 #[derive(Debug, Default)]
 pub(super) struct OldDisks {
-    /// The nodes that have not noticed that their disks lack durable batches, each with the time
-    /// since which it serves.
-    unnoticed: BTreeMap<usize, Option<u64>>,
-    /// For each node, the highest durable batch on any disk that it has lost. It is kept because an old copy may
-    /// replace an empty disk.
-    lost: BTreeMap<usize, u64>,
-    /// Each node that served from an undetected old disk, with the period until it noticed or lost
-    /// that disk too.
-    served: Vec<(usize, u64, u64)>,
+    snapshots: BTreeMap<usize, Snapshot>,
+    unnoticed: BTreeMap<usize, Unnoticed>,
+    /// Each node that served from an undetected old disk, and when that ended.
+    served: Vec<(usize, u64)>,
+}
+
+/// A copy of a node's disk.
+#[derive(Debug)]
+struct Snapshot {
+    disk: Disk,
+    /// Its last batch.
+    batch: u64,
+    /// The peers that have heard of a later batch.
+    witnesses: BTreeMap<usize, Witness>,
+}
+
+#[derive(Debug)]
+struct Witness {
+    /// The version of the owners at that time. A peer remembers only its co-owners.
+    owners: u64,
+    /// Its run and its clock bound at that time, until a later bound of that run is durable.
+    unsynced: Option<(u32, u64)>,
+}
+
+/// An old disk whose node has not dropped its votes yet.
+#[derive(Debug)]
+struct Unnoticed {
+    /// The name of the disk in those votes.
+    name: u64,
+    has_served: bool,
 }
 
 impl OldDisks {
     fn end(&mut self, node: usize, now_us: u64) {
-        if let Some(Some(since_us)) = self.unnoticed.remove(&node) {
-            self.served.push((node, since_us, now_us));
+        if self.unnoticed.remove(&node).is_some_and(|it| it.has_served) {
+            self.served.push((node, now_us));
         }
     }
 }
 
-fn number(stored: &Bytes) -> Option<u64> {
-    stored.as_ref().try_into().ok().map(u64::from_be_bytes)
+/// The number with which a stored value begins, or 0.
+fn number(stored: Option<Bytes>) -> u64 {
+    stored.and_then(|it| it.first_chunk().copied()).map_or(0, u64::from_be_bytes)
+}
+
+fn synced_number(disk: &Disk, key: &[u8]) -> u64 {
+    number(disk.get_synced(Family::Meta, key))
 }
 
 impl World {
-    /// The number of the last batch that survives a crash of a node.
-    pub(super) fn durable_batch(&self, node: usize) -> Option<u64> {
-        number(&self.servers[node].disk.get_synced(Family::Meta, META_BATCH)?)
-    }
-
-    /// Records that a node's disk was replaced. `before` is the last durable batch of the previous disk. A node notices
-    /// an empty disk at once.
-    pub(super) fn disk_was_replaced(&mut self, node: usize, before: Option<u64>) {
-        self.old_disks.end(node, self.now_us);
-        let lost = self.old_disks.lost.entry(node).or_default();
-        *lost = before.unwrap_or(0).max(*lost);
-        let lost = *lost;
-        if self.durable_batch(node).is_some_and(|now| now < lost) {
-            self.old_disks.unnoticed.insert(node, None);
+    /// Takes a snapshot of each member that has none, and a new one of `renewed`.
+    pub(super) fn take_snapshots(&mut self, renewed: Option<usize>) {
+        if !self.plan.nemesis.has_any(&[Fault::OldDisk]) {
+            return;
+        }
+        for (node, server) in self.servers.iter().enumerate() {
+            let is_due = renewed == Some(node) || !self.old_disks.snapshots.contains_key(&node);
+            if is_due && server.disk.get_synced(Family::Meta, META_RECORD).is_some() {
+                let disk = server.disk.copy();
+                let batch = synced_number(&disk, META_BATCH);
+                let snapshot = Snapshot { disk, batch, witnesses: BTreeMap::new() };
+                self.old_disks.snapshots.insert(node, snapshot);
+            }
         }
     }
 
-    /// Forgets a machine's old disk, because a new node runs there.
+    /// Returns the peers whose gossip tells `node` of a batch that their snapshots lack.
+    pub(super) fn peers_past_their_snapshots(&self, node: usize, inputs: &[Input]) -> Vec<usize> {
+        let Some(record) = self.servers[node].node.as_ref().and_then(Node::record) else {
+            return Vec::new();
+        };
+        let is_past = |input: &Input| {
+            let Input::Peer(from, Message::Gossip(entries)) = input else { return None };
+            let peer = self.index_of(*from)?;
+            let batch = self.old_disks.snapshots.get(&peer)?.batch;
+            let is_heard = record.level >= FeatureLevel::FIVE
+                && record.member(*from).is_some()
+                && entries.iter().any(|it| it.member == *from && it.durable.0 > batch);
+            is_heard.then_some(peer)
+        };
+        inputs.iter().filter_map(is_past).collect()
+    }
+
+    /// Updates the witnesses after a turn of `node`, in which it has heard of later batches of `peers`.
+    pub(super) fn watch_witness(&mut self, node: usize, peers: &[usize]) {
+        let server = &self.servers[node];
+        let Some(record) = server.node.as_ref().and_then(Node::record) else { return };
+        let owners = self.version_of_owners(record);
+        for (peer, snapshot) in &mut self.old_disks.snapshots {
+            let known = snapshot.witnesses.get_mut(&node).filter(|it| {
+                it.owners == owners && it.unsynced.is_none_or(|it| it.0 == server.starts)
+            });
+            if let Some(witness) = known {
+                witness.unsynced.take_if(|it| synced_number(&server.disk, META_CLOCK_BOUND) > it.1);
+            } else if peers.contains(peer) {
+                let bound_ms = number(server.disk.get(Family::Meta, META_CLOCK_BOUND));
+                let unsynced = Some((server.starts, bound_ms));
+                snapshot.witnesses.insert(node, Witness { owners, unsynced });
+            }
+        }
+    }
+
+    /// Returns a number that changes whenever a node may get another co-owner.
+    fn version_of_owners(&self, record: &ClusterRecord) -> u64 {
+        let has_other_copies = self.plan.nemesis.has_any(&[Fault::Copies, Fault::Namespace]);
+        if has_other_copies || record.next.is_some() {
+            record.version
+        } else {
+            record.ring.version()
+        }
+    }
+
+    /// Whether a node has a snapshot, and all members on other servers know that it is old.
+    pub(super) fn has_known_snapshot(&self, node: usize) -> bool {
+        let (Some(snapshot), Some(record)) =
+            (self.old_disks.snapshots.get(&node), self.latest_record())
+        else {
+            return false;
+        };
+        let owners = self.version_of_owners(record);
+        let knows = |peer: usize| {
+            let witness = snapshot.witnesses.get(&peer);
+            witness.is_some_and(|it| it.owners == owners && it.unsynced.is_none())
+        };
+        let members = record.members.iter().filter_map(|info| self.index_of(info.member.node));
+        let mut peers = members.filter(|&peer| self.server_of(peer) != self.server_of(node));
+        // A node with the only copy of its keys has no co-owner.
+        self.plan.shape.n > 1 && peers.all(knows)
+    }
+
+    /// Replaces the disk of a node that is down with its snapshot, or with an empty disk.
+    pub(super) fn replace_disk(&mut self, node: usize, by_snapshot: bool) {
+        let snapshot = self.old_disks.snapshots.remove(&node);
+        self.forget_disk(node);
+        match snapshot {
+            Some(Snapshot { disk, .. }) if by_snapshot => {
+                let name = synced_number(&disk, META_VOTES);
+                self.old_disks.unnoticed.insert(node, Unnoticed { name, has_served: false });
+                self.servers[node].disk.replace(disk);
+            }
+            _ => self.servers[node].disk.replace(Disk::default()),
+        }
+    }
+
+    /// Forgets all that depends on a machine's disk, because it has another one.
     pub(super) fn forget_disk(&mut self, node: usize) {
         self.old_disks.end(node, self.now_us);
-        self.old_disks.lost.remove(&node);
+        self.old_disks.snapshots.remove(&node);
+        self.forget_witness(node);
+    }
+
+    /// Records that a node may have lost its memory of the other disks.
+    pub(super) fn forget_witness(&mut self, node: usize) {
+        for snapshot in self.old_disks.snapshots.values_mut() {
+            snapshot.witnesses.remove(&node);
+        }
     }
 
     /// Whether a node's disk is an old copy, and no peer has told the node.
@@ -74,49 +188,32 @@ impl World {
         self.old_disks.unnoticed.contains_key(&node)
     }
 
-    /// Returns the last batch that a node has written to an undetected old disk.
-    pub(super) fn batch_of_old_disk(&self, node: usize) -> Option<u64> {
-        self.old_disks.unnoticed.get(&node)?;
-        number(&self.servers[node].disk.get(Family::Meta, META_BATCH)?)
-    }
-
     /// Checks after a turn whether a node has learned of its old disk, or serves without knowing.
-    /// The turn wrote `batches` batches, and `before` is the last earlier one. A node that has
-    /// learned of it skips batch numbers. A refill is no evidence, because the copy may have been
-    /// made during one, and the node then serves its filled partitions.
-    pub(super) fn watch_old_disk(&mut self, node: usize, before: Option<u64>, batches: u64) {
-        let Some(&since_us) = self.old_disks.unnoticed.get(&node) else { return };
-        let begun = |node: &Node| node.stats().fillings > 0;
-        let Some(has_begun) = self.servers[node].node.as_ref().map(begun) else { return };
-        let skipped = before.zip(self.batch_of_old_disk(node)).map(|(before, now)| now - before);
-        if has_begun || skipped.is_some_and(|numbers| numbers > batches) {
+    pub(super) fn watch_old_disk(&mut self, node: usize) {
+        let Some(unnoticed) = self.old_disks.unnoticed.get_mut(&node) else { return };
+        let server = &self.servers[node];
+        if synced_number(&server.disk, META_VOTES) != unnoticed.name {
             self.old_disks.end(node, self.now_us);
-        } else if since_us.is_none() && self.servers[node].serves() {
-            self.count("old disks served unnoticed");
-            self.old_disks.unnoticed.insert(node, Some(self.now_us));
+        } else if server.node.as_ref().is_some_and(|it| it.stats().old_disks == 0) {
+            unnoticed.has_served |= server.serves();
         }
     }
 
-    /// Counts the owners of a request's key that served from an undetected old disk since the
-    /// request began.
-    pub(super) fn old_copies(&self, entry: &Operation) -> u8 {
-        let begun_us = entry.start.at_us;
+    /// Whether an owner of a request's key has served from an undetected old disk since the request
+    /// began.
+    pub(super) fn may_meet_old_disk(&self, entry: &Operation) -> bool {
         let OldDisks { unnoticed, served, .. } = &self.old_disks;
-        let serving = unnoticed.iter().filter(|(_, since_us)| since_us.is_some());
-        let ended = served.iter().filter(|&&(.., until_us)| until_us >= begun_us);
-        let mut nodes: Vec<usize> =
-            serving.map(|(&node, _)| node).chain(ended.map(|&(node, ..)| node)).collect();
-        nodes.sort_unstable();
-        nodes.dedup();
-        let Some(ring) = self.nodes().find_map(Node::record).filter(|_| !nodes.is_empty()) else {
-            return u8::try_from(nodes.len()).unwrap_or(u8::MAX);
-        };
+        let serving = unnoticed.iter().filter(|(_, it)| it.has_served).map(|(&node, _)| node);
+        let ended = served.iter().filter(|&&(_, until_us)| until_us >= entry.start.at_us);
+        let nodes: Vec<usize> = serving.chain(ended.map(|&(node, _)| node)).collect();
+        if nodes.is_empty() {
+            return false;
+        }
+        let Some(record) = self.nodes().find_map(Node::record) else { return true };
         let partition =
-            ring.partition_of(super::clients::namespace(&entry.key), entry.key.name.as_bytes());
+            record.partition_of(super::clients::namespace(&entry.key), entry.key.name.as_bytes());
         let copies = self.plan.copies();
-        let owners = ring.ring.holders_of(partition, &copies);
-        let old =
-            owners.filter(|owner| self.index_of(*owner).is_some_and(|of| nodes.contains(&of)));
-        u8::try_from(old.count()).unwrap_or(u8::MAX)
+        let mut owners = record.ring.holders_of(partition, &copies);
+        owners.any(|owner| self.index_of(owner).is_some_and(|of| nodes.contains(&of)))
     }
 }

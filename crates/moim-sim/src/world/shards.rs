@@ -36,11 +36,7 @@ impl World {
     pub(super) fn targets_of(&self, fault: Fault, node: usize) -> Range<usize> {
         let shards = self.shards_of(node);
         match fault {
-            Fault::SlowDisk
-            | Fault::FullDisk
-            | Fault::LowDisk
-            | Fault::LostDisk
-            | Fault::OldDisk => shards,
+            Fault::SlowDisk | Fault::FullDisk | Fault::LowDisk | Fault::LostDisk => shards,
             Fault::Pause
             | Fault::LongTurn
             | Fault::SlowLoads

@@ -77,6 +77,7 @@ impl World {
         let name = self.chance.faults.bits();
         let salvaged = salvage(&self.servers[node], &self.common.namespaces, losses, report, name);
         self.servers[node].disk.replace(salvaged);
+        self.forget_witness(node);
         self.disk_lost_us = Some(self.now_us);
     }
 }

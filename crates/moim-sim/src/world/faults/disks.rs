@@ -6,12 +6,15 @@ use moim_node::Node;
 use moim_protocol::Input;
 
 use super::Sequel;
+use crate::plan::LevelPlan;
 use crate::world::World;
-use crate::world::disk::Disk;
 use crate::world::server::{Doom, Server};
 
 /// Reads of a thousand that fail while a disk has read errors.
 const READ_ERRORS: u32 = 200;
+
+/// The old disks per thousand that are put back after all servers have stopped.
+const AFTER_OUTAGE: u32 = 700;
 
 impl World {
     /// Slows a disk down. Returns the delay until the crash, in microseconds.
@@ -174,8 +177,8 @@ impl World {
         }
     }
 
-    /// Destroys a disk and crashes its node. The node restarts with only its identity, or with an
-    /// old copy of its disk. Does nothing if acknowledged writes could not survive the loss.
+    /// Destroys a disk and crashes its node. The node restarts with only its identity, or with a
+    /// snapshot that its peers know to be old. Does nothing if acknowledged writes could not survive the loss.
     pub(super) fn lose_disk(&mut self, node: usize, lasts_us: u64, by_old: bool) {
         if !self.may_lose_disk(node) {
             return;
@@ -183,14 +186,41 @@ impl World {
         if self.servers[node].is_up() {
             self.crash_now(node, true);
         }
+        let by_old = by_old && self.has_known_snapshot(node);
         self.count_fault(if by_old { "old disks restored" } else { "disks lost" });
-        let backup = if by_old { self.servers[node].backup.copy() } else { Disk::default() };
-        let durable = self.durable_batch(node);
         self.note_lost_keys(node);
-        self.servers[node].disk.replace(backup);
-        self.disk_was_replaced(node, durable);
+        self.replace_disk(node, by_old);
         self.disk_lost_us = Some(self.now_us);
         self.plan_sequel(lasts_us, Sequel::Start(node));
+    }
+
+    /// Puts the snapshots of a server back. Usually another server fails first, and misses the last
+    /// writes. Then all servers stop, and those two return first.
+    pub(super) fn restore_snapshots(&mut self, node: usize, lasts_us: u64) {
+        let is_outage = self.has_known_snapshot(node)
+            && self.chance.faults.chance(AFTER_OUTAGE)
+            && self.may_lose_disk(node);
+        if !is_outage {
+            return self.shards_of(node).for_each(|shard| self.lose_disk(shard, lasts_us, true));
+        }
+        let distance = self.plan.shards * (1 + self.chance.faults.index(2));
+        let stale = (node + distance) % self.servers.len();
+        let fuse_us = self.chance.faults.between(100_000, 1_000_000);
+        let down_us = self.chance.faults.between(10_000, 300_000);
+        self.crash(stale, fuse_us + down_us);
+        self.plan_sequel(fuse_us, Sequel::Outage(node, lasts_us));
+    }
+
+    /// Stops all servers, and starts one on its snapshots. The others return after up to `lasts_us`
+    /// and the time for which that server waits for them.
+    pub(super) fn restore_after_outage(&mut self, node: usize, lasts_us: u64) {
+        self.count_fault("outages before a restore");
+        let down_us = self.chance.faults.between(10_000, 300_000);
+        self.shards_of(node).for_each(|shard| self.lose_disk(shard, down_us, true));
+        for first in (0..self.servers.len()).step_by(self.plan.shards) {
+            let down_us = self.chance.faults.between(10_000, lasts_us + 2_000_000);
+            self.crash(first, down_us);
+        }
     }
 
     /// Whether the acknowledged writes can survive the loss of this disk too. If so, the disk
@@ -209,7 +239,7 @@ impl World {
     }
 
     /// A majority of the members must keep its votes if the ring or the level changes. The same holds before the final disaster,
-    /// which starts from a cluster that can still decide.
+    /// which starts from a cluster that can still decide. Below level 5, only an operator can return the votes of a majority.
     fn disks_lost_max(&self) -> usize {
         let tolerated = usize::from(self.plan.disks_lost_max());
         // A group must keep a majority of its votes, even if it has only three owners.
@@ -217,14 +247,17 @@ impl World {
         let needs_votes = self.plan.spares > 0
             || self.plan.ends_in_recovery
             || self.plan.groups.is_some()
-            || self.plan.level.is_upgrade();
+            || self.plan.level.is_upgrade()
+            || (self.plan.level != LevelPlan::Five && self.plan.servers() > 2);
         if needs_votes { tolerated.min((self.plan.servers() - 1) / 2) } else { tolerated }
     }
 
     /// Copies a disk now and then, to have an old copy of it.
     pub(in crate::world) fn back_up(&mut self, node: usize) {
-        if self.chance.disks.chance(200) {
+        let is_due = self.chance.disks.chance(200);
+        if is_due {
             self.servers[node].backup = self.servers[node].disk.copy();
         }
+        self.take_snapshots(is_due.then_some(node));
     }
 }

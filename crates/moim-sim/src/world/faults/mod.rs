@@ -65,6 +65,8 @@ pub(super) enum Sequel {
     ClockSteady(usize),
     /// A machine crashes, and restarts after this many microseconds.
     Crash(usize, u64),
+    /// All machines crash, and this one gets an old disk. The others stay down for about this long.
+    Outage(usize, u64),
     /// A node that no longer serves is stopped and restarted.
     Replace(usize),
     /// A permanently lost node is removed, if it is a member.
@@ -160,7 +162,7 @@ impl World {
             Fault::ReadErrors => self.fail_reads(node, lasts_us),
             Fault::DiskFailure => self.fail_disk(node, lasts_us),
             Fault::LostDisk => self.lose_disk(node, lasts_us, false),
-            Fault::OldDisk => self.lose_disk(node, lasts_us, true),
+            Fault::OldDisk => self.restore_snapshots(node, lasts_us),
             Fault::DamagedDisks => self.damage_disks(node, lasts_us),
             Fault::ClockSet => self.set_clock(node, self.plan.shape.clock_reach_ms),
             Fault::ClockFarOff => self.set_clock_far_off(node, lasts_us),
@@ -203,8 +205,11 @@ impl World {
             Sequel::ClockRight(node) => self.set_clock(node, self.plan.shape.clock_reach_ms),
             Sequel::ClockSteady(node) => self.steady_clock(node),
             Sequel::Crash(node, lasts_us) if self.faults_on => self.crash(node, lasts_us),
+            Sequel::Outage(node, lasts_us) if self.faults_on => {
+                self.restore_after_outage(node, lasts_us)
+            }
             // These events are outdated, because all faults have healed or the disk has space again.
-            Sequel::Crash(..) | Sequel::DiskExhausted(_) => {}
+            Sequel::Crash(..) | Sequel::Outage(..) | Sequel::DiskExhausted(_) => {}
             Sequel::Replace(node) => {
                 if self.servers[node].doom.is_some() {
                     self.crash_now(node, false);
