@@ -130,7 +130,8 @@ export const SENTENCES = {
     "애플리케이션의 최근 쓰기를 확인한 뒤 서버를 재시작하세요.",
   "The server has started on an old copy of its disk, and has noticed that in time.":
     "이 서버는 디스크의 예전 사본으로 시작했으며, 그 사실을 제때 알아챘습니다.",
-  "Keep all other servers running until it is refilled.": "이 서버가 다시 채워질 때까지 다른 서버를 모두 실행해 두세요.",
+  "Keep all other servers running until it is refilled.":
+    "이 서버가 다시 채워질 때까지 다른 서버를 모두 실행해 두세요.",
 
   // Consistent namespaces
   "The server has found that the owners of {} of consistent namespaces had different histories.":
