@@ -98,15 +98,7 @@ impl Node {
         }
         self.turn.events_changed(previous.as_ref());
         let has_new_ring = ring_before != Some(record.ring.version());
-        if has_new_ring {
-            self.turn.note_new_owners();
-        }
-        if has_new_ring
-            || record.next.is_some()
-            || previous.as_ref().is_some_and(|it| it.next.is_some())
-        {
-            self.turn.ring_record_mono_ms = Some(self.turn.now.mono_ms);
-        }
+        self.note_ring(has_new_ring, previous.as_ref(), &record);
         self.tell_version();
         let mono_ms = self.turn.now.mono_ms;
         self.turn.peers.part_from_others(|node| record.member(node).is_some(), mono_ms);
@@ -151,6 +143,21 @@ impl Node {
         self.members_moved(&moved);
         self.restore_known_addresses();
         self.take_early();
+    }
+
+    /// Records the time if a new record changes the owners, or belongs to a ring change.
+    fn note_ring(
+        &mut self,
+        is_new: bool,
+        previous: Option<&ClusterRecord>,
+        record: &ClusterRecord,
+    ) {
+        if is_new {
+            self.turn.note_new_owners();
+        }
+        if is_new || record.next.is_some() || previous.is_some_and(|it| it.next.is_some()) {
+            self.turn.ring_record_mono_ms = Some(self.turn.now.mono_ms);
+        }
     }
 
     /// Handles the requests that peers sent before this node had their record.

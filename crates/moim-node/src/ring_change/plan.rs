@@ -297,14 +297,7 @@ pub(super) fn begun(
             Change::Delete(origin) => delete(&mut next, configured, *origin),
         }
     }
-    let deleted: BTreeSet<_> = next.deleted().map(|(id, _)| id).collect();
-    next.one_slot.retain(|id| !deleted.contains(id));
-    next.switching.retain(|id| !deleted.contains(id));
-    next.backups.restores.retain(|id, _| !deleted.contains(id));
-    let is_kept =
-        |id: &NamespaceId| !matches!(next.namespaces.get(id), Some(NamespaceEntry::Deleted(_)));
-    next.events.retain(|id, classes| is_kept(id) && classes.bits() != 0);
-    forget_deleted(&mut next.namespaces, configured);
+    drop_deleted(&mut next, configured);
     let before = configured.in_record(record);
     next.follow_limits(&configured.in_record(&next), |id| before.get(id).is_none());
     members.sort_by_key(|member| member.node);
@@ -313,6 +306,18 @@ pub(super) fn begun(
         |it: &Change| matches!(it, Change::Cancel(_)) && is_wanted(record, configured, it);
     (next != *record || changes.iter().any(settles))
         .then(|| only_members(ClusterRecord { version, ..next }))
+}
+
+/// Removes the settings of the deleted namespaces from a record.
+fn drop_deleted(next: &mut ClusterRecord, configured: &Namespaces) {
+    let deleted: BTreeSet<_> = next.deleted().map(|(id, _)| id).collect();
+    next.one_slot.retain(|id| !deleted.contains(id));
+    next.switching.retain(|id| !deleted.contains(id));
+    next.backups.restores.retain(|id, _| !deleted.contains(id));
+    let is_kept =
+        |id: &NamespaceId| !matches!(next.namespaces.get(id), Some(NamespaceEntry::Deleted(_)));
+    next.events.retain(|id, classes| is_kept(id) && classes.bits() != 0);
+    forget_deleted(&mut next.namespaces, configured);
 }
 
 /// Deletes a namespace in a record whose version has yet to be raised.

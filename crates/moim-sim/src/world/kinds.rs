@@ -79,6 +79,19 @@ impl Kind {
         Self::Moving,
     ];
 
+    fn of_vote(message: &Fenced) -> Option<Self> {
+        Some(match message {
+            Fenced::Prepare => Self::Prepare,
+            Fenced::Promise(_) => Self::Promise,
+            Fenced::Accept(_) => Self::Accept,
+            Fenced::Accepted => Self::Accepted,
+            Fenced::Commit | Fenced::Chosen(_) => Self::Chosen,
+            Fenced::Stored => Self::Page,
+            Fenced::Settle | Fenced::Unmark => Self::Entries,
+            _ => return None,
+        })
+    }
+
     /// Whether a message is of this kind.
     pub(crate) fn has(self, message: &Message) -> bool {
         let kind = match message {
@@ -118,16 +131,7 @@ impl Kind {
                 FenceMessage::Wide(WideMessage::Done(..)) => Self::Answer,
                 FenceMessage::Wide(_) => return false,
                 FenceMessage::Finished(_) => Self::Entries,
-                FenceMessage::Group(_, _, message) => match message {
-                    Fenced::Prepare => Self::Prepare,
-                    Fenced::Promise(_) => Self::Promise,
-                    Fenced::Accept(_) => Self::Accept,
-                    Fenced::Accepted => Self::Accepted,
-                    Fenced::Commit | Fenced::Chosen(_) => Self::Chosen,
-                    Fenced::Stored => Self::Page,
-                    Fenced::Settle | Fenced::Unmark => Self::Entries,
-                    _ => return false,
-                },
+                FenceMessage::Group(_, _, message) => return Self::of_vote(message) == Some(self),
             },
             Message::Read { .. }
             | Message::ReadDigests(..)

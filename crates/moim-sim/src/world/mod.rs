@@ -175,6 +175,7 @@ enum Event {
 
 /// The whole simulation: machines, network and clients.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(crate) struct World {
     pub(crate) plan: Plan,
     now_us: u64,
