@@ -283,9 +283,8 @@ fn writes_that_were_in_progress_on_another_shard_are_abandoned_too() -> Result<(
 #[ignore = "long"]
 fn a_slow_script_is_no_stall() -> Result<()> {
     let cluster = Cluster::start_with(1, configure)?;
-    let script = "local function now() local t = redis.call('time') return t[1] * 1000 + t[2] / 1000 end \
-                  local began = now() \
-                  while now() < began + 600 do for _ = 1, 1000 do end end";
+    // The script runs until its time limit of 800 ms.
+    let script = "while true do redis.call('time') end";
     // A busy machine can stall the server by itself.
     eventually("a client that has half closed is served", || {
         let mut client = connect(cluster.addresses(1).redis)?;
@@ -294,7 +293,7 @@ fn a_slow_script_is_no_stall() -> Result<()> {
         client.shutdown(Shutdown::Write)?;
         let mut replies = String::new();
         client.read_to_string(&mut replies)?;
-        ensure!(replies == "$-1\r\n+OK\r\n", "{replies}");
+        ensure!(replies.starts_with("-ERR ") && replies.ends_with("\n+OK\r\n"), "{replies}");
         Ok(())
     })
 }

@@ -35,7 +35,7 @@ const ON_NONE: &str = "acl client command commandlog latency module pubsub senti
     asking auth bgsave discard echo exec hello info lastsave lolwut monitor multi ping quit \
     readonly readwrite replicaof reset role save slaveof time unwatch wait waitaof \
     publish spublish subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe \
-    moim.info moim.level moim.nodes moim.token config|get config|resetstat config|rewrite \
+    moim.after moim.info moim.level moim.nodes moim.token config|get config|resetstat config|rewrite \
     memory|doctor memory|malloc-stats memory|purge memory|stats \
     cluster|info cluster|keyslot cluster|links cluster|myid cluster|myshardid cluster|nodes \
     cluster|replicas cluster|shards cluster|slots \
@@ -76,6 +76,7 @@ fn commands_with_keys(admin: &mut Connection) -> Result<Vec<String>> {
         items(admin.expect(&["COMMAND", "LIST"])?)?.iter().filter_map(Reply::text).collect();
     let on_none: BTreeSet<_> = ON_NONE.split_whitespace().collect();
     let mut lines = Vec::new();
+    let mut unlisted = Vec::new();
     for name in &names {
         let line = name.replace('|', " ");
         let is_called = |row: &&str| format!("{row} ").starts_with(&format!("{line} "));
@@ -93,11 +94,11 @@ fn commands_with_keys(admin: &mut Connection) -> Result<Vec<String>> {
         if has_keys && let Reply::Integer(arity) = info[1] {
             let missing = usize::try_from(arity.abs())? - words(&line).len();
             lines.push(line + &" 1".repeat(missing));
-        } else {
-            let has_row = ON_SELECTED.iter().chain(ON_OTHERS).any(is_called);
-            ensure!(has_row, "add {name} to a table, and check the namespaces that it changes");
+        } else if !ON_SELECTED.iter().chain(ON_OTHERS).any(is_called) {
+            unlisted.push(name);
         }
     }
+    ensure!(unlisted.is_empty(), "add {unlisted:?} to a table, and check their namespaces");
     Ok(lines)
 }
 
@@ -116,7 +117,7 @@ fn ensure_denied_in_transaction(client: &mut Connection, line: &str) -> Result<(
     client.expect(&["SELECT", "missing"])?;
     let queued = client.call(&words(line))?;
     let replies = format!("{queued} {}", client.call(&["EXEC"])?);
-    ensure!(replies.contains("NOPERM") || line.starts_with("watch"), "{line}: {replies}");
+    ensure!(replies.contains("NOPERM") || replies.contains("not allowed"), "{line}: {replies}");
     Ok(())
 }
 

@@ -21,7 +21,7 @@ use crate::net::liveness::ClientState;
 const POLL_MS: u64 = 5;
 
 /// The longest time that the first turn after a stall waits for checks.
-const CHECKS_WAIT: Duration = Duration::from_millis(600);
+const CHECKS_WAIT: Duration = Duration::from_millis(250);
 
 /// The requests that wait for a check. The limits of the clients' connections bound their number.
 #[derive(Debug, Default)]

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::Duration;
 
 use moim_protocol::api::Failure;
 use moim_protocol::lease::LocalRead;
@@ -46,6 +47,8 @@ pub struct TurnTask {
     abandoned_gate: AbandonedGate,
     /// The requests that the next turn gives up.
     abandoned: BTreeSet<RequestId>,
+    /// How long the next turn has waited to learn them. That wait is no sign of overload.
+    checked_for: Duration,
     /// The time of this pass.
     now: Now,
     inputs: Vec<Input>,
@@ -136,6 +139,7 @@ impl TurnTask {
             resume_gate: ResumeGate::default(),
             abandoned_gate: AbandonedGate::default(),
             abandoned: BTreeSet::new(),
+            checked_for: Duration::ZERO,
             now,
             inputs,
             effects,
@@ -191,12 +195,14 @@ impl TurnTask {
                     () = &mut sleep, if armed.is_some() => armed = None,
                 }
                 loop {
-                    let latest = interruptions::count_stalls(Instant::now().into_std());
+                    let began = Instant::now();
+                    let latest = interruptions::count_stalls(began.into_std());
                     if std::mem::replace(&mut stalls, latest) == latest {
                         break;
                     }
                     let found = abandoned::after_stall(&self.handle, self.hand_over.as_ref()).await;
                     self.abandoned.extend(found);
+                    self.checked_for += began.elapsed();
                 }
                 self.pass();
                 let has_pinged = self.busy_pings.take_pinged();
@@ -231,7 +237,8 @@ impl TurnTask {
         let began = Instant::now();
         self.busy_pings.begin_pass(began.into_std());
         self.links.allow_quiet(handle.view(NodeApi::extra_quiet_ms));
-        let waited_ms = shared.inbox.waited(began).as_millis();
+        let checked_for = std::mem::take(&mut self.checked_for);
+        let waited_ms = shared.inbox.waited(began).saturating_sub(checked_for).as_millis();
         if waited_ms > 0 {
             self.inputs.push(Input::Queued(u32::try_from(waited_ms).unwrap_or(u32::MAX)));
         }

@@ -4,7 +4,7 @@
 //! So a check reads ahead into memory until the input ends or pauses. The protocol then reads the
 //! same bytes from there, and rejects each request if the input has ended.
 //!
-//! A client counts as present if its input pauses, if it sends more than the kernels can have held,
+//! A client counts as present if its input slows down, if it sends more than the kernels can have held,
 //! or if it keeps sending for half a second.
 
 use std::cell::Cell;
@@ -34,6 +34,10 @@ const LONG_WAIT: Duration = Duration::from_millis(100);
 
 /// The amount of input that causes a long wait. It is also the size of one read.
 const LARGE_BYTES: usize = 16 << 10;
+
+/// The amount of input during a long wait that causes another one. A kernel sends its backlog
+/// faster than this, and most clients that are present send less.
+const BACKLOG_BYTES: usize = 128 << 10;
 
 /// The most long waits of one check.
 const LONG_WAITS_MAX: u32 = 5;
@@ -265,7 +269,8 @@ impl Check {
             }
             ready!(self.wait.as_mut().poll(context));
             let state = source.peek();
-            let is_large = self.arrived_bytes >= LARGE_BYTES;
+            let large_bytes = if self.long_waits == 0 { LARGE_BYTES } else { BACKLOG_BYTES };
+            let is_large = self.arrived_bytes >= large_bytes;
             if state == ClientState::Left || state == ClientState::Present && !is_large {
                 return Poll::Ready(state);
             }
