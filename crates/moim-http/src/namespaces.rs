@@ -192,9 +192,8 @@ async fn define(
         if !mode.dry_run {
             confirm_record(site).await?;
         }
-        if site.context.handle.view(|node| node.namespaces().by_name(name).map(Namespace::wanted))
-            != known
-        {
+        let current = |node: &dyn NodeApi| node.namespaces().by_name(name).map(Namespace::wanted);
+        if site.context.handle.view(current) != known {
             return Ok(None);
         }
         plan_without_change(name)
@@ -225,10 +224,8 @@ async fn define(
         ended.map_err(|why| Kind::Timeout.because(why))?;
     }
     let status = if known.is_some() { StatusCode::OK } else { StatusCode::CREATED };
-    let origin = wanted.origin();
-    let defined =
-        site.context.handle.view(|node| node.namespaces().by_origin(origin).map(describe));
-    let namespace = defined.unwrap_or_else(|| describe(&wanted));
+    let defined = |node: &dyn NodeApi| node.namespaces().by_origin(wanted.origin()).map(describe);
+    let namespace = site.context.handle.view(defined).unwrap_or_else(|| describe(&wanted));
     let changed = document::ChangedNamespace { namespace, warnings: plan.warnings };
     Ok(Some(reply::json_with(status, &changed)))
 }

@@ -267,8 +267,10 @@ async fn receive(
     services: [(Protocol, impl Fn(TcpStream, Instant)); SHARED_PORTS.len()],
 ) {
     while let Some((protocol, client, since)) = clients.recv().await {
-        if let Some((_, serve)) = services.iter().find(|(known, _)| *known == protocol) {
-            TcpStream::from_std(client).into_iter().for_each(|client| serve(client, since));
+        if let Some((_, serve)) = services.iter().find(|(known, _)| *known == protocol)
+            && let Ok(client) = TcpStream::from_std(client)
+        {
+            serve(client, since);
         }
     }
 }
