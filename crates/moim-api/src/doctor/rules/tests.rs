@@ -315,7 +315,7 @@ fn the_consequences_of_a_split_follow_it_and_blame_no_server() {
 fn an_old_disk_is_critical_only_if_the_server_has_served_with_it() {
     let mut survey = healthy(3);
     local(&mut survey, 1).old_disks = Some(1);
-    assert_findings(&survey, &[(Severity::Note, Check::Copies, "an old copy of its disk")]);
+    assert_findings(&survey, &[(Note, Check::Copies, "an old copy of its disk")]);
     local(&mut survey, 1).old_disk_merges = Some(1);
     assert_findings(&survey, &[(Warning, Check::Copies, "different moments")]);
     local(&mut survey, 1).old_disks_served = Some(1);
