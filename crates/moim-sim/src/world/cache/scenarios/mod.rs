@@ -26,6 +26,15 @@ fn play(scenario: Scenario, mutation: Option<Mutation>) -> Verdict {
 }
 
 fn play_at(level: LevelPlan, scenario: Scenario, mutation: Option<Mutation>) -> Verdict {
+    play_seed(1, level, scenario, mutation)
+}
+
+fn play_seed(
+    seed: u64,
+    level: LevelPlan,
+    scenario: Scenario,
+    mutation: Option<Mutation>,
+) -> Verdict {
     let (profile, workload) = (Some(Profile::Calm), Some(Workload::Cache));
     let settings = Settings {
         profile,
@@ -33,7 +42,7 @@ fn play_at(level: LevelPlan, scenario: Scenario, mutation: Option<Mutation>) -> 
         ring_changes: Some(false),
         level: Some(level),
         mutation,
-        ..Settings::of_seed(1)
+        ..Settings::of_seed(seed)
     };
     let plan = Plan {
         nodes: 3,
@@ -45,12 +54,12 @@ fn play_at(level: LevelPlan, scenario: Scenario, mutation: Option<Mutation>) -> 
         cache_bytes: 1 << 20,
         large_collection_bytes: None,
         logged: false,
-        ..Plan::draw(&settings, &mut Random::new(1))
+        ..Plan::draw(&settings, &mut Random::new(seed))
     };
     let mut world = World::with_plan(&settings, plan);
     world.common.options.sweep_page_keys = 32;
     assert!(world.run_until(20_000 * MS, World::is_ready));
-    let mut act = Act::new(&mut world, Random::new(1));
+    let mut act = Act::new(&mut world, Random::new(seed));
     act.variant = Variant::Full;
     act.create(Namespace { slots: Slots::One, max_bytes: Some(LIMIT), ..act.policy.clone() })?;
     act.wait(2_500 * MS);
