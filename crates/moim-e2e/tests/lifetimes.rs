@@ -54,7 +54,8 @@ fn a_lower_limit_brings_no_deleted_value_back() -> Result<()> {
 #[test]
 #[ignore = "long, idle"]
 fn a_new_limit_bounds_tombstones_once_no_value_outlives_it() -> Result<()> {
-    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    // The confirmation waits for stability, which lags by a few request timeouts.
+    let cluster = Cluster::start_with(3, |server| server.set("node.request_timeout_ms", 5_000))?;
     cluster.call(1, &["SET", "old", "value"])?;
     cluster.moim(&["namespace", "set", "0", "max_ttl_ms=2000"])?.successful()?;
     let version = || cluster.metric(1, "moim_cluster_record_version");

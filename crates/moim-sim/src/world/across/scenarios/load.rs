@@ -189,7 +189,7 @@ fn no_request_fails_while_the_ring_changes_on_slow_disks() {
     };
     check(scenario, &[]);
     let impatient = super::play(scenario, true, Some(WideRule::Patience));
-    assert!(impatient.as_ref().is_err_and(|it| it.contains("NoQuorum")), "{impatient:?}");
+    assert!(impatient.as_ref().is_err_and(|it| it.contains("Timeout")), "{impatient:?}");
 }
 
 #[test]

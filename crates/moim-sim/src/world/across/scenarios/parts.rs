@@ -227,7 +227,14 @@ fn a_part_delivers_its_writes_once_although_its_group_is_divided() {
 #[test]
 fn the_tombstone_of_a_part_outlives_the_longest_lifetime_while_an_owner_is_down() {
     let scenario: Scenario = |it, [_, _, c, d, e]| {
-        it.define(Namespace { max_ttl_ms: Some(1_000), ..Namespace::new("1") });
+        // Only the limit of a new namespace bounds its tombstones at once.
+        let made = it.act.world.latest_record().unwrap().version + 1;
+        it.define(Namespace {
+            max_ttl_ms: Some(1_000),
+            made,
+            sloppy: true,
+            ..Namespace::new("brief")
+        });
         it.act.world.crash_now(e, true);
         it.wait(NOTICE_US);
         it.expect(c, "set HOME 1 px 900;set SECOND 1 px 900", "OK;OK")?;
