@@ -123,8 +123,7 @@ export const SENTENCES = {
   "The server has served with an old copy of its disk before a peer could tell it so.":
     "다른 서버가 알려 주기 전까지, 이 서버가 디스크의 예전 사본으로 요청을 처리했습니다.",
   "Acknowledged writes may be lost.": "응답받은 쓰기가 유실되었을 수 있습니다.",
-  "The servers have merged disks from different moments.":
-    "서버들이 서로 다른 시점의 디스크를 병합했습니다.",
+  "The servers have merged disks from different moments.": "서버들이 서로 다른 시점의 디스크를 병합했습니다.",
   "Writes that no copy had are lost.": "어느 사본에도 없던 쓰기는 유실되었습니다.",
   "Check the latest writes of your applications, and then restart the server.":
     "애플리케이션의 최근 쓰기를 확인한 뒤 서버를 재시작하세요.",
