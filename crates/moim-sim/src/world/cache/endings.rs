@@ -41,7 +41,8 @@ impl Act<'_> {
             _ if self.variant == Variant::Weak => self.lose_only_copy(slowest, others, key)?,
             0 => self.write_after_eviction(slowest, others, key)?,
             1 => self.delete_and_forget(slowest, key)?,
-            4 => self.read_after_miss(slowest, others, key)?,
+            // A read can leave out an owner only if two others remain.
+            4 if others.len() > 1 => self.read_after_miss(slowest, others, key)?,
             _ => self.refill_after_eviction(slowest, others, key)?,
         }
         self.world.network.calm();
