@@ -129,7 +129,7 @@ fn a_new_cluster_is_at_the_latest_feature_level() {
         assert_eq!(read::<document::Upgrade>(server.get("/v1/upgrade").await.json()), latest);
         let finished = server.ask("POST /v1/upgrade/finish", "", "").await;
         assert_eq!(read::<document::Upgrade>(finished.json()), latest);
-        assert_eq!(server.get("/v1/status").await.json()["upgrade"]["level"], 4);
+        assert_eq!(server.get("/v1/status").await.json()["upgrade"]["level"], 5);
         assert!(server.get("/metrics").await.text().contains("\nmoim_feature_level 5\n"));
     });
 }

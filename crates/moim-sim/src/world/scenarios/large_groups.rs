@@ -280,7 +280,8 @@ fn a_copy_ends_although_a_client_appends_at_full_speed_and_either_side_is_killed
         let has_ended = (0..1_000).any(|_| {
             backlog.push(20);
             let pages = backlog.stage.tally("pages of groups") - start;
-            if let Some(victim) = victim.take_if(|_| pages > 60) {
+            if let Some(victim) = victim.take_if(|_| pages > 15) {
+                assert_eq!(backlog.copies(nodes[2]), 0, "the copy has ended before the kill");
                 backlog.stage.restart_now(victim);
                 backlog.stage.retry(nodes[1], &format!("llen {KEY}"));
                 // The archive is lost with the leader. The copy then waits before it starts again.
