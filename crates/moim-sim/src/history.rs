@@ -296,6 +296,7 @@ pub const AUDITOR: usize = usize::MAX;
 
 /// One request of one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub struct Operation {
     /// Names it in reports; counts from 0.
     pub id: u64,

@@ -206,7 +206,7 @@ impl World {
             Sequel::ClockSteady(node) => self.steady_clock(node),
             Sequel::Crash(node, lasts_us) if self.faults_on => self.crash(node, lasts_us),
             Sequel::Outage(node, lasts_us) if self.faults_on => {
-                self.restore_after_outage(node, lasts_us)
+                self.restore_after_outage(node, lasts_us);
             }
             // These events are outdated, because all faults have healed or the disk has space again.
             Sequel::Crash(..) | Sequel::Outage(..) | Sequel::DiskExhausted(_) => {}
