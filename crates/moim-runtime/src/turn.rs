@@ -553,7 +553,7 @@ mod tests {
             task.disk.flush();
             let mut inputs = Vec::new();
             let is_answered = (0..5_000).any(|_| {
-                std::thread::sleep(std::time::Duration::from_millis(1));
+                std::thread::sleep(Duration::from_millis(1));
                 inbox.take(&mut inputs);
                 inputs.iter().any(|input| matches!(input, Input::Loaded(of, Ok(None)) if *of == id))
             });

@@ -308,12 +308,6 @@ fn http_context(
     of_clients: impl Fn() -> Vec<Metric> + 'static,
 ) -> moim_http::Context {
     let node = &session.config.node;
-    let links = Rc::clone(&session.links);
-    let injected_latency = Arc::clone(&session.injected_latency);
-    let experiments = moim_http::Experiments {
-        cut: Rc::new(move |cut| links.cut(cut)),
-        slow_disk: Rc::new(move |read_ms, commit_ms| injected_latency.set(read_ms, commit_ms)),
-    };
     let (handle, links) = (session.handle.clone(), Rc::clone(&session.links));
     let (disk, space) = (Arc::clone(&session.disk), session.space.clone());
     let compaction = Arc::clone(&session.compaction);
@@ -372,11 +366,21 @@ fn http_context(
             connections_reduced: super::descriptors::are_connections_reduced(),
             ..moim_http::Settings::default()
         },
-        experiments: node.experiments.then_some(experiments),
+        experiments: node.experiments.then(|| experiments(session)),
         shard: session.shard.clone(),
         transport: Rc::clone(&session.transport),
         redis,
         links: Rc::clone(&session.links),
+    }
+}
+
+/// The faults that a server can inject on request.
+fn experiments(session: &NodeSession) -> moim_http::Experiments {
+    let links = Rc::clone(&session.links);
+    let injected_latency = Arc::clone(&session.injected_latency);
+    moim_http::Experiments {
+        cut: Rc::new(move |cut| links.cut(cut)),
+        slow_disk: Rc::new(move |read_ms, commit_ms| injected_latency.set(read_ms, commit_ms)),
     }
 }
 
