@@ -32,7 +32,7 @@ pub struct Liveness {
     waker: RefCell<Option<Waker>>,
 }
 
-/// What the server knows about a client.
+/// The server's knowledge about a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientState {
     /// The client's requests may run.

@@ -55,7 +55,7 @@ const REMEMBERED_ROWS_MAX: usize = 1 << 16;
 /// would remember if that row had been handled.
 pub(super) const RECENT_MS: u64 = REMEMBERED_MS / 2;
 
-/// What this node and its co-owners have told each other.
+/// The reports between this node and its co-owners.
 #[derive(Debug, Default)]
 pub(super) struct Announced {
     peers: VecMap<NodeId, Peer>,

@@ -68,7 +68,7 @@ pub enum CheckResult {
     Missing,
 }
 
-/// What a node does with a due row.
+/// A node's duty for a due row.
 enum Duty {
     Examine(Target),
     /// The row stays for the next pass.
