@@ -188,10 +188,10 @@ mod tests {
     }
 
     #[test]
-    fn every_level_is_drawn_and_most_upgrades_start_at_level_4() {
+    fn every_level_is_drawn() {
         let levels: Vec<_> = plans(Workload::Usual).map(|plan| plan.level).collect();
-        let count = |level| levels.iter().filter(|&&it| it == level).count();
-        assert!([LevelPlan::Three, LevelPlan::Four].into_iter().all(|it| count(it) > 0));
-        assert!((1..count(LevelPlan::Upgrade)).contains(&count(LevelPlan::UpgradeFromThree)));
+        for level in [LevelPlan::Four, LevelPlan::Five, LevelPlan::Upgrade] {
+            assert!(levels.contains(&level), "{level:?}");
+        }
     }
 }

@@ -17,13 +17,8 @@ use crate::run::mutation_name;
 const RECOVERIES: u32 = 125;
 
 /// The weights of the feature levels of runs.
-const LEVELS: [(u32, LevelPlan); 5] = [
-    (70, LevelPlan::Five),
-    (8, LevelPlan::Four),
-    (14, LevelPlan::Upgrade),
-    (4, LevelPlan::UpgradeFromThree),
-    (4, LevelPlan::Three),
-];
+const LEVELS: [(u32, LevelPlan); 3] =
+    [(70, LevelPlan::Five), (10, LevelPlan::Four), (20, LevelPlan::Upgrade)];
 
 /// The runs per thousand that store large collections as rows. A default server uses pages.
 const ROWS: u32 = 100;
@@ -103,8 +98,6 @@ impl FromStr for Workload {
 /// The feature level of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LevelPlan {
-    /// The cluster stays at level 3, because its upgrade is not finished.
-    Three,
     /// The cluster stays at level 4, because its upgrade from version 0.5.0 is not finished.
     Four,
     /// The cluster is founded at level 5.
@@ -112,15 +105,12 @@ pub enum LevelPlan {
     /// The cluster is founded at level 4. It is raised to 5 during the faults, or when a fixed
     /// scenario asks for that.
     Upgrade,
-    /// The same from level 3.
-    UpgradeFromThree,
 }
 
 impl LevelPlan {
     /// The level at which the cluster is founded.
     pub fn founded(self) -> FeatureLevel {
         match self {
-            Self::Three | Self::UpgradeFromThree => FeatureLevel::BASE,
             Self::Four | Self::Upgrade => FeatureLevel::OWNER_SETS,
             Self::Five => FeatureLevel::FIVE,
         }
@@ -128,17 +118,15 @@ impl LevelPlan {
 
     /// Whether the level is raised during the run.
     pub fn is_upgrade(self) -> bool {
-        matches!(self, Self::Upgrade | Self::UpgradeFromThree)
+        self == Self::Upgrade
     }
 
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Three => "3",
             Self::Four => "4",
             Self::Five => "5",
             Self::Upgrade => "upgrade",
-            Self::UpgradeFromThree => "upgrade-from-3",
         }
     }
 }
@@ -148,9 +136,7 @@ impl FromStr for LevelPlan {
 
     fn from_str(name: &str) -> Result<Self, String> {
         let found = LEVELS.into_iter().map(|(_, level)| level).find(|it| it.name() == name);
-        found.ok_or_else(|| {
-            format!("unknown level '{name}': use 3, 4, 5, upgrade or upgrade-from-3")
-        })
+        found.ok_or_else(|| format!("unknown level '{name}': use 4, 5 or upgrade"))
     }
 }
 

@@ -4,8 +4,8 @@
 //! read. A plain `SET` can therefore fall between a step's read and its write. For example, `DEL`
 //! returns 0 for a missing key, a concurrent `SET` returns `OK`, and the key is gone.
 //!
-//! Such a run is judged as at feature level 3. The count of `DEL` may miss a concurrent `SET`, and
-//! the `SET`s of a race run in steps. Delete this module when one server has fenced steps.
+//! In such a run, the count of `DEL` may miss a concurrent `SET`, and the `SET`s of a race run in
+//! steps. Delete this module when one server has fenced steps.
 
 use crate::plan::Plan;
 

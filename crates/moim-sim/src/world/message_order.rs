@@ -3,7 +3,6 @@
 use moim_commands::OwnedArguments;
 use moim_commands::program::Code;
 use moim_protocol::api::Action;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::program::Program;
 use moim_protocol::pubsub::{ChannelEvent, Kind, SubscriberId};
 
@@ -27,13 +26,7 @@ pub(super) fn subscriber_on(node: usize) -> SubscriberId {
 impl World {
     /// Checks the order on a cluster that is at rest, if its steps are fenced.
     pub(super) fn check_message_order(&mut self, random: &mut Random) -> Result<(), String> {
-        let has_level = self
-            .nodes()
-            .all(|node| node.record().is_some_and(|it| it.level >= FeatureLevel::OWNER_SETS));
-        if !has_level
-            || self.plan.shape.w != self.plan.shape.n / 2 + 1
-            || self.plan.by_centre != [0, 0]
-        {
+        if self.plan.shape.w != self.plan.shape.n / 2 + 1 || self.plan.by_centre != [0, 0] {
             return Ok(());
         }
         let members = self.members();

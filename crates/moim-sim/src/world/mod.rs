@@ -18,7 +18,7 @@
 //! | `commands` | translating requests into programs of Redis commands |
 //! | `routers` | connections that take Redis commands and return Redis replies |
 //! | `faults` | injecting and healing faults |
-//! | `upgrade` | founding a cluster at feature level 3 or 4, and raising the level |
+//! | `upgrade` | founding a cluster at feature level 4, and raising the level |
 //! | `disaster` | losing a majority and forcing a recovery |
 //! | `message_order` | the order of the messages that concurrent scripts publish |
 //! | `pubsub` | subscribing and publishing during faults |
@@ -175,7 +175,6 @@ enum Event {
 
 /// The whole simulation: machines, network and clients.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(crate) struct World {
     pub(crate) plan: Plan,
     now_us: u64,
@@ -203,8 +202,6 @@ pub(crate) struct World {
     values: u64,
     faults_on: bool,
     upgrade: Upgrade,
-    /// Whether every node has reached feature level 4.
-    has_owner_sets: bool,
     /// The power fails with the next acknowledgement that a client hears.
     power_cut_armed: bool,
     /// The nodes whose disks were lost or replaced, and that may not be refilled yet.
@@ -326,7 +323,6 @@ impl World {
             values: 0,
             faults_on: false,
             upgrade: Upgrade::of(plan.level),
-            has_owner_sets: false,
             power_cut_armed: false,
             failed_copies: std::collections::BTreeSet::new(),
             old_disks: OldDisks::default(),

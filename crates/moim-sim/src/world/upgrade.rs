@@ -1,7 +1,8 @@
-//! Founds a cluster at feature level 3 or 4, and raises it to the latest level as `moim upgrade finish` does.
+//! Founds a cluster at feature level 4, and raises it to the latest level as `moim upgrade finish`
+//! does.
 //!
-//! Every node runs the same code. The founders only report the peer protocol of version 0.4.0
-//! or 0.5.0 in their first hellos.
+//! Every node runs the same code. The founders only report the peer protocol of version 0.5.0 in
+//! their first hellos.
 
 use moim_node::Node;
 use moim_protocol::Input;
@@ -136,12 +137,11 @@ mod tests {
 
     #[test]
     fn a_scenario_is_founded_at_its_level_and_raised_only_on_request() {
+        assert!(LevelPlan::Four.founded() < FeatureLevel::FIVE);
         for (level, founded) in [
             (None, FeatureLevel::LATEST),
-            (Some(LevelPlan::Three), FeatureLevel::BASE),
-            (Some(LevelPlan::Four), FeatureLevel::OWNER_SETS),
-            (Some(LevelPlan::Upgrade), FeatureLevel::OWNER_SETS),
-            (Some(LevelPlan::UpgradeFromThree), FeatureLevel::BASE),
+            (Some(LevelPlan::Four), LevelPlan::Four.founded()),
+            (Some(LevelPlan::Upgrade), LevelPlan::Four.founded()),
         ] {
             let (profile, ring_changes) = (Some(Profile::Calm), Some(false));
             let mut world =

@@ -43,8 +43,8 @@ Options:
                     the others for every eighth or sixteenth seed].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
-  --level LEVEL     The feature level: 3, 4, 5, upgrade (raised from 4 to 5 during the faults) or
-                    upgrade-from-3 [default: chosen by the seed; 5 in seven runs of ten].
+  --level LEVEL     The feature level: 4, 5 or upgrade (raised from 4 to 5 during the faults)
+                    [default: chosen by the seed; 5 in seven runs of ten].
   --layout SxS      The servers and the shards of each, such as 1x4, 2x1 or Nx2. N is the profile's
                     number, which is three or more [default: chosen by the seed].
   --collections HOW Store large collections as rows or pages [default: rows in one run of ten].

@@ -9,7 +9,7 @@ use crate::world::kinds::Kind;
 /// Plays a scenario for each choice of the reader and its peers. No request may fail or return an old value.
 fn check(scenario: fn(&mut Act<'_>, [usize; 3])) {
     for nodes in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
-        let (mut world, _) = founded::<3>(1, None, (crate::plan::LevelPlan::Five, false));
+        let (mut world, _) = founded::<3>(1, None, false);
         let act = &mut Act::new(&mut world);
         act.wait(1_500 * MS);
         for call in [Call::SetInStep, Call::Get, Call::Get] {

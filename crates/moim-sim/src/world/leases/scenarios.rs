@@ -18,7 +18,7 @@ use moim_protocol::status::NodeStats;
 
 use super::{Act, Call, MS, Open};
 use crate::layout::Layout;
-use crate::plan::{LevelPlan, Plan, Settings, Workload};
+use crate::plan::{Plan, Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::run::{LEASED_READS, run};
@@ -35,13 +35,12 @@ type Scenario<const N: usize> = fn(&mut Act<'_>, [usize; N]);
 pub(super) fn founded<const N: usize>(
     seed: u64,
     mutation: Option<Mutation>,
-    (level, leases): (LevelPlan, bool),
+    leases: bool,
 ) -> (World, [usize; N]) {
     let settings = Settings {
         profile: Some(if N == 5 { Profile::N5W3R3 } else { Profile::Calm }),
         workload: Some(Workload::Leases),
         ring_changes: Some(false),
-        level: Some(level),
         mutation,
         ..Settings::of_seed(seed)
     };
@@ -66,10 +65,10 @@ pub(super) fn founded<const N: usize>(
 /// Returns the first wrong read.
 fn play<const N: usize>(
     scenario: Scenario<N>,
-    (level, seed): (LevelPlan, u64),
+    seed: u64,
     mutation: Option<Mutation>,
 ) -> Option<String> {
-    let (mut world, mut nodes) = founded(seed, mutation, (level, true));
+    let (mut world, mut nodes) = founded(seed, mutation, true);
     let mut act = Act::new(&mut world);
     act.wait(1_500 * MS);
     act.ask(nodes[0], Call::SetInStep);
@@ -88,18 +87,12 @@ fn play<const N: usize>(
 
 #[track_caller]
 fn check<const N: usize>(rules: &[LeaseRule], scenario: Scenario<N>) {
-    check_at(LevelPlan::Five, rules, scenario);
-}
-
-#[track_caller]
-fn check_at<const N: usize>(level: LevelPlan, rules: &[LeaseRule], scenario: Scenario<N>) {
     for seed in 1..=3 {
-        assert_eq!(play(scenario, (level, seed), None), None, "seed {seed}");
+        assert_eq!(play(scenario, seed, None), None, "seed {seed}");
     }
     for &rule in rules {
         assert!(
-            (1..=3)
-                .any(|seed| play(scenario, (level, seed), Some(Mutation::Lease(rule))).is_some()),
+            (1..=3).any(|seed| play(scenario, seed, Some(Mutation::Lease(rule))).is_some()),
             "{rule:?} went unnoticed"
         );
     }
@@ -312,10 +305,7 @@ fn read_during_steps_across_slots(act: &mut Act<'_>, holder: usize, other: usize
 
 #[test]
 fn a_holder_does_not_see_a_part_of_a_step_across_slots() {
-    check_at(LevelPlan::Three, &[LeaseRule::Locks], |act, [holder, _, other]| {
-        read_during_steps_across_slots(act, holder, other);
-    });
-    // From level 4 on, three nodes form one group and take no locks.
+    // Three nodes would form one group and take no locks.
     check(&[LeaseRule::Locks], |act, [holder, _, _, other]| {
         read_during_steps_across_slots(act, holder, other);
     });
@@ -382,7 +372,7 @@ fn a_lease_ends_in_a_machine_that_was_suspended_for_long() {
     };
     check(&[], scenario);
     let mutation = Some(Mutation::Unguarded(Safeguard::JumpEndsLeases));
-    assert!((1..=3).any(|seed| play(scenario, (LevelPlan::Five, seed), mutation).is_some()));
+    assert!((1..=3).any(|seed| play(scenario, seed, mutation).is_some()));
 }
 
 #[test]
@@ -449,8 +439,7 @@ fn a_holder_with_an_old_record_gets_no_lease() {
 #[test]
 fn a_fallback_does_not_replace_a_grantor_that_waits_for_its_holder() {
     let first_wrong = |writer, levels, without: Option<LeaseRule>| {
-        let (mut world, mut nodes) =
-            founded::<4>(1, without.map(Mutation::Lease), (LevelPlan::Five, true));
+        let (mut world, mut nodes) = founded::<4>(1, without.map(Mutation::Lease), true);
         nodes.rotate_left(writer);
         world.common.options.stand_in_after_ms = 20;
         let mut act = Act::new(&mut world);
@@ -539,7 +528,7 @@ fn a_holder_that_hears_no_recall_loses_its_lease() {
 
 #[test]
 fn the_first_request_for_a_lease_needs_the_current_time() {
-    let (world, [grantor, holder, _]) = founded(1, None, (LevelPlan::Five, true));
+    let (world, [grantor, holder, _]) = founded(1, None, true);
     let ask = Ask { record: 1, applied: None, renewal: None, keys: Vec::new() };
     let needs_time = |message| {
         let inputs = [Input::Peer(world.servers[holder].id(), message)];
@@ -588,16 +577,6 @@ fn without_leases_a_failed_owner_delays_no_write() {
         assert!(!act.reads_alone(holder));
         act.world.servers[holder].paused = true;
         assert!(act.ask(other, Call::Set) < 30);
-    });
-}
-
-#[test]
-fn a_step_of_level_3_reads_an_unchanged_key_under_a_lease() {
-    check_at(LevelPlan::Three, &[], |act, [other, _, leader]| {
-        for call in [Call::GetInStep, Call::GetInStep, Call::Set, Call::GetInStep] {
-            act.start(other, call);
-        }
-        assert_eq!(act.stats(leader).leased_reads, 1);
     });
 }
 

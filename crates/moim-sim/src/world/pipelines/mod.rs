@@ -14,7 +14,6 @@ use std::rc::Rc;
 
 use moim_commands::Reply;
 use moim_core::quorum::Level;
-use moim_protocol::membership::FeatureLevel;
 use moim_router::PipelineOrder;
 
 use self::cases::{Change, ORDERED, ORDERED_IN_RUNS};
@@ -45,12 +44,7 @@ impl World {
     /// Plays the act on a cluster that is at rest.
     pub(crate) fn play_pipelines(&mut self, mut random: Random) -> Verdict {
         let orders_updates = self.plan.is_fenced_throughout()
-            && self.routers.settings.pipeline_order == PipelineOrder::Update
-            && self
-                .members()
-                .iter()
-                .filter_map(|&at| self.servers[at].node.as_ref())
-                .all(|node| node.feature_level() >= FeatureLevel::OWNER_SETS);
+            && self.routers.settings.pipeline_order == PipelineOrder::Update;
         self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(600)).collect();
         self.begin_faults();
         let mut act = Act { world: self, random, orders_updates };

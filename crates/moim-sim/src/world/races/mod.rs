@@ -20,7 +20,6 @@ use moim_core::NamespaceId;
 use moim_core::object::Draft;
 use moim_protocol::Outcome;
 use moim_protocol::api::{Action, Expiry};
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::program::Program;
 
 use self::listings::Listings;
@@ -60,19 +59,9 @@ const CLOCK_FAULTS: [Fault; 4] =
 type Verdict = Result<(), (Property, String)>;
 
 impl World {
-    /// Whether the steps that begin from now on are ordered with plain writes and expiry. That needs feature level 4 on
-    /// every node.
-    pub(super) fn orders_plain_writes(&mut self) -> bool {
-        if single_server::excuses_plain_writes(&self.plan) {
-            return false;
-        }
-        let has_level = |node: Option<&moim_node::Node>| {
-            node.and_then(moim_node::Node::record)
-                .is_some_and(|record| record.level >= FeatureLevel::OWNER_SETS)
-        };
-        let mut used = self.servers.iter().filter(|it| it.is_used());
-        self.has_owner_sets = self.has_owner_sets || used.all(|it| has_level(it.node.as_ref()));
-        self.has_owner_sets
+    /// Whether steps are ordered with plain writes and expiry.
+    pub(super) fn orders_plain_writes(&self) -> bool {
+        !single_server::excuses_plain_writes(&self.plan)
     }
 
     /// Whether all nodes see a key expire at the same moment. Each compares the deadline with its own clock, and a ring

@@ -1,6 +1,5 @@
 //! Tests of the order of published messages, and of pub/sub on paused and cut-off nodes.
 
-use moim_protocol::membership::{Change, FeatureLevel};
 use moim_protocol::pubsub::{ChannelEvent, ChannelRequest, Publication};
 use moim_protocol::{Input, RequestId};
 
@@ -15,7 +14,6 @@ use crate::world::message_order::{COUNTER, DELIVERY_US, subscriber_on};
 fn subscribed(seed: u64, nodes: usize) -> World {
     let mut world = founded_with_spare(seed, nodes);
     world.heal_all();
-    world.hand(0, Input::ChangeRing(Change::Raise(FeatureLevel::OWNER_SETS)));
     wait(&mut world, 2 * SECOND_US);
     world.subscribe_to_counter(&world.members());
     wait(&mut world, SECOND_US);

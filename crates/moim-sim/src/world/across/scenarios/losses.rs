@@ -130,14 +130,8 @@ fn set_during_delivery(it: &mut Scene<'_>, commands: &str) -> Verdict {
 
 #[test]
 fn a_plain_write_from_a_slow_clock_replaces_a_committed_write() {
-    super::check_both_levels(
-        |it, _| set_during_delivery(it, "mset HOME 1 SECOND 1"),
-        WideRule::SetAgain,
-    );
-    super::check_both_levels(
-        |it, _| set_during_delivery(it, "incr HOME;del SECOND;sadd SECOND x"),
-        WideRule::SetAgain,
-    );
+    check_available(|it, _| set_during_delivery(it, "mset HOME 1 SECOND 1"), &[]);
+    check_available(|it, _| set_during_delivery(it, "incr HOME;del SECOND;sadd SECOND x"), &[]);
 }
 
 /// A merging step sets no marks, so the plain write does not wait for the delivery.

@@ -23,7 +23,7 @@ use moim_protocol::{Input, Outcome, keyspace};
 
 use super::{Act, MS, script, texts, transaction};
 use crate::groups::Groups;
-use crate::plan::{LevelPlan, Plan, Settings, Workload};
+use crate::plan::{Plan, Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::world::World;
@@ -52,27 +52,16 @@ type Verdict = Result<(), String>;
 type Scenario = fn(&mut Scene<'_>, [usize; 5]) -> Verdict;
 
 fn play(scenario: Scenario, is_consistent: bool, without: Option<WideRule>) -> Verdict {
-    play_at(LevelPlan::Five, scenario, is_consistent, without)
-}
-
-fn play_at(
-    level: LevelPlan,
-    scenario: Scenario,
-    is_consistent: bool,
-    without: Option<WideRule>,
-) -> Verdict {
-    play_with(LOCKS_FIRST, level, scenario, is_consistent, without)
+    play_with(LOCKS_FIRST, scenario, is_consistent, without)
 }
 
 fn play_with(
     w: Option<Level>,
-    level: LevelPlan,
     scenario: Scenario,
     is_consistent: bool,
     without: Option<WideRule>,
 ) -> Verdict {
     let settings = Settings {
-        level: Some(level),
         profile: Some(Profile::Calm),
         workload: Some(Workload::Across),
         ring_changes: Some(false),
@@ -122,18 +111,6 @@ fn check_available(scenario: Scenario, rules: &[WideRule]) {
     for &rule in rules {
         assert!(play(scenario, false, Some(rule)).is_err(), "{rule:?} went unnoticed");
     }
-}
-
-/// For a scenario that shows the missing rule only at level 3. It must pass at the latest level
-/// too, where another scenario shows that rule.
-#[track_caller]
-fn check_both_levels(scenario: Scenario, rule: WideRule) {
-    check_available(scenario, &[]);
-    assert_eq!(play_at(LevelPlan::Three, scenario, false, None), Ok(()));
-    assert!(
-        play_at(LevelPlan::Three, scenario, false, Some(rule)).is_err(),
-        "{rule:?} went unnoticed"
-    );
 }
 
 #[track_caller]

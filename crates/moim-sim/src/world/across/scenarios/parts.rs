@@ -9,13 +9,13 @@ use moim_protocol::{Input, Outcome, keyspace};
 use moim_storage::Family;
 
 use super::{
-    BOTH, Cut, Kind, LOCKS_FIRST, LevelPlan, MOMENT_US, MS, NOTICE_US, Scenario, Scene, Verdict,
-    World, ensure, play_with,
+    BOTH, Cut, Kind, LOCKS_FIRST, MOMENT_US, MS, NOTICE_US, Scenario, Scene, Verdict, World,
+    ensure, play_with,
 };
 
 #[track_caller]
 pub(super) fn check(scenario: Scenario, rules: &[WideRule]) {
-    let play = |without| play_with(None, LevelPlan::Five, scenario, false, without);
+    let play = |without| play_with(None, scenario, false, without);
     assert_eq!(play(None), Ok(()));
     for &rule in rules {
         assert!(play(Some(rule)).is_err(), "{rule:?} went unnoticed");

@@ -1,12 +1,16 @@
 //! Scenarios for eviction together with a change of the policy, and with the locks of wide steps.
 
-use moim_protocol::Input;
+use moim_core::hidden::Hidden;
+use moim_core::quorum::Level;
+use moim_core::ring::Slot;
 use moim_protocol::api::Expiry;
 use moim_protocol::membership::Change;
 use moim_protocol::namespace::{Namespace, Slots, WhenFull};
+use moim_protocol::{Input, keyspace};
 
 use super::{LIMIT, check};
 use crate::check::cached::Call::{Delete, Read, Revise, Set};
+use crate::world::World;
 use crate::world::cache::clients::{Type, put, transaction};
 use crate::world::cache::{Act, MS, Verdict};
 use crate::world::kinds::Kind;
@@ -107,11 +111,12 @@ fn a_returning_owner_evicts_no_key_that_was_created_after_a_switch_to_reject() {
 #[test]
 fn a_wide_step_releases_a_key_that_keeps_the_cache_above_its_ceiling() {
     let scenario: super::Scenario = |act, [a, b, _]| {
-        act.create(Namespace { slots: Slots::ByKey, ..act.policy.clone() })?;
+        // With fenced steps, three nodes would form one group and take no locks.
+        act.create(Namespace { slots: Slots::ByKey, w: Level::Count(1), ..act.policy.clone() })?;
         act.wait(1_000 * MS);
         let [locked, other] = [Type::WideCounter, Type::Plain].map(|kind| act.new_key(kind));
         act.ask(a, locked, Revise)?;
-        act.world.network.delay_by(|it| if Kind::Accept.has(it) { 100 * MS } else { 0 });
+        act.world.network.delay_by(|it| if Kind::Plain.has(it) { 100 * MS } else { 0 });
         let (id, name) = (act.policy.id(), act.keys[locked].name.clone());
         act.send(
             a,
@@ -119,16 +124,22 @@ fn a_wide_step_releases_a_key_that_keeps_the_cache_above_its_ceiling() {
             name.clone(),
             transaction(&["set other0 1".to_owned(), format!("del {name}")]),
         );
-        act.wait(150 * MS);
+        let table = Hidden::Locks.key(Slot::of_key(name.as_bytes()), &[]);
+        let partition = act.world.latest_record().unwrap().partition_of(id, &table);
+        let table = keyspace::data_key(partition, id, &table);
+        let is_locked = |world: &World| {
+            world.servers[b].disk.object(&table).is_some_and(|it| it.created_ms(0).is_some())
+        };
+        assert!(act.world.run_until(2_000 * MS, is_locked), "the step has taken no lock");
         // A plain write is stored although its key is locked.
         let value = vec![b'.'; 2 * usize::try_from(LIMIT).unwrap()];
         act.send(b, id, name, put(&value, Expiry::Never));
         act.wait(30 * MS);
         assert!(act.usage(b).stored_bytes > 2 * LIMIT, "the key was not locked");
+        act.world.network.delay_by(|_| 0);
         act.wait(3_000 * MS);
         act.ask(b, other, Set)?;
         act.ask(b, locked, Read).map(drop)
     };
-    // At level 4, three nodes take no wide steps.
-    assert_eq!(super::play_at(crate::plan::LevelPlan::Three, scenario, None), Ok(()));
+    check(&[], scenario);
 }

@@ -4,13 +4,15 @@ mod combinations;
 mod rules;
 mod sizes;
 
+use moim_core::quorum::Level;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::{Namespace, Slots};
 use moim_protocol::rule::{EvictionRule, Safeguard};
 
 use super::clients::Flood;
 use super::{Act, MS, Variant, Verdict};
-use crate::plan::{LevelPlan, Plan, Settings, Workload};
+use crate::check::Property;
+use crate::plan::{Plan, Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::world::World;
@@ -22,25 +24,15 @@ const LIMIT: u64 = 14_000;
 type Scenario = fn(&mut Act<'_>, [usize; 3]) -> Verdict;
 
 fn play(scenario: Scenario, mutation: Option<Mutation>) -> Verdict {
-    play_at(LevelPlan::Five, scenario, mutation)
+    play_seed(1, scenario, mutation)
 }
 
-fn play_at(level: LevelPlan, scenario: Scenario, mutation: Option<Mutation>) -> Verdict {
-    play_seed(1, level, scenario, mutation)
-}
-
-fn play_seed(
-    seed: u64,
-    level: LevelPlan,
-    scenario: Scenario,
-    mutation: Option<Mutation>,
-) -> Verdict {
+fn play_seed(seed: u64, scenario: Scenario, mutation: Option<Mutation>) -> Verdict {
     let (profile, workload) = (Some(Profile::Calm), Some(Workload::Cache));
     let settings = Settings {
         profile,
         workload,
         ring_changes: Some(false),
-        level: Some(level),
         mutation,
         ..Settings::of_seed(seed)
     };
@@ -80,17 +72,6 @@ fn check(rules: &[EvictionRule], scenario: Scenario) {
     }
 }
 
-/// The same, for a scenario in which the checked steps of level 4 also prevent the fault.
-#[track_caller]
-fn check_without_marks(rule: EvictionRule, scenario: Scenario) {
-    check(&[], scenario);
-    assert_eq!(play_at(LevelPlan::Three, scenario, None), Ok(()));
-    assert!(
-        play_at(LevelPlan::Three, scenario, Some(Mutation::Evicting(rule))).is_err(),
-        "{rule:?}"
-    );
-}
-
 #[track_caller]
 fn check_safeguard(safeguard: Safeguard, scenario: Scenario) {
     assert_eq!(play(scenario, None), Ok(()));
@@ -103,6 +84,13 @@ impl Act<'_> {
         let made = self.world.latest_record().unwrap().version + 1;
         self.policy = Namespace { name: format!("bounded{made}"), made, ..policy };
         self.define()
+    }
+
+    /// Continues in a new namespace whose steps merge, and returns its owners.
+    fn let_steps_merge(&mut self) -> Result<[usize; 3], (Property, String)> {
+        self.create(Namespace { w: Level::Count(1), ..self.policy.clone() })?;
+        self.wait(2_500 * MS);
+        Ok(self.owners())
     }
 
     /// The owners of a cache with one slot, in order of preference.

@@ -12,7 +12,6 @@ use moim_protocol::rule::{EvictionRule as Rule, Safeguard};
 use super::{check, check_safeguard};
 use crate::check::Property;
 use crate::check::cached::Call::{Delete, Read, Revise, Set};
-use crate::plan::LevelPlan;
 use crate::world::World;
 use crate::world::cache::clients::Type;
 use crate::world::cache::{Act, MS, Variant, Verdict};
@@ -90,19 +89,37 @@ fn a_value_that_is_newer_than_the_eviction_time_stays() {
     });
 }
 
+/// Replaces and evicts a text while an append to that text is on its way to the other owners.
+fn revise_late(act: &mut Act<'_>, [a, b, c]: [usize; 3], delay: fn(&Message) -> u64) -> Verdict {
+    let key = act.write_and_freeze(a, Type::Text)?;
+    act.ask(a, key, Revise)?;
+    act.wait(20 * MS);
+    act.world.network.delay_by(delay);
+    act.set_clock_ahead(a);
+    act.begin(a, key, Revise);
+    act.wait(20 * MS);
+    act.world.network.delay_by(|_| 0);
+    act.ask(b, key, Set)?;
+    act.wait(20 * MS);
+    act.evict_at(&[b, c], key, 0);
+    act.wait(500 * MS);
+    act.ask_without(b, &[a], key, Read).map(drop)
+}
+
 #[test]
 fn a_late_revision_does_not_bring_back_its_replaced_base() {
-    super::check_without_marks(Rule::ByBase, |act, [a, b, c]| {
-        let key = act.write_and_freeze(a, Type::Text)?;
-        act.ask(a, key, Revise)?;
-        act.world.network.delay_by(slow_votes);
-        act.set_clock_ahead(a);
-        act.begin(a, key, Revise);
-        act.wait(20 * MS);
-        act.ask(b, key, Set)?;
-        act.evict_at(&[b, c], key, 0);
-        act.wait(500 * MS);
-        act.ask_without(b, &[a], key, Read).map(drop)
+    check(&[], |act, owners| revise_late(act, owners, slow_votes));
+}
+
+/// The owners do not vote on a merging step, so only the eviction time can reject its write.
+#[test]
+fn a_late_merging_revision_does_not_bring_back_its_replaced_base() {
+    check(&[Rule::ByBase], |act, _| {
+        let owners = act.let_steps_merge()?;
+        revise_late(act, owners, |message| {
+            let is_write = Kind::Write.has(message) || matches!(message, Message::AtomicWrite(_));
+            if is_write { 150 * MS } else { 0 }
+        })
     });
 }
 
@@ -178,15 +195,27 @@ fn a_key_stays_absent_after_a_miss() {
     });
 }
 
+/// Evicts a hash and creates it again while `c` is down with the old one.
+fn create_hash_again(act: &mut Act<'_>, [a, b, c]: [usize; 3]) -> Verdict {
+    let key = act.write_and_freeze(a, Type::Hash)?;
+    act.stop(c);
+    act.evict_at(&[a, b], key, 0);
+    act.ask(a, key, Revise)?;
+    act.start_and_wait(c);
+    act.ask_without(a, &[b], key, Read).map(drop)
+}
+
 #[test]
 fn a_new_hash_does_not_merge_with_the_evicted_one() {
-    super::check_without_marks(Rule::Mark, |act, [a, b, c]| {
-        let key = act.write_and_freeze(a, Type::Hash)?;
-        act.stop(c);
-        act.evict_at(&[a, b], key, 0);
-        act.ask(a, key, Revise)?;
-        act.start_and_wait(c);
-        act.ask_without(a, &[b], key, Read).map(drop)
+    check(&[], create_hash_again);
+}
+
+/// A merging step joins the copies that it reads, so it meets the evicted hash.
+#[test]
+fn a_new_hash_of_a_merging_step_does_not_merge_with_the_evicted_one() {
+    check(&[Rule::Mark], |act, _| {
+        let owners = act.let_steps_merge()?;
+        create_hash_again(act, owners)
     });
 }
 
@@ -295,7 +324,7 @@ fn come_back(act: &mut Act<'_>, away: usize, client: usize) -> Verdict {
 #[test]
 fn keys_that_are_read_survive_the_return_of_an_owner() {
     let survives = |scenario: super::Scenario, mutation| {
-        (1..=6).any(|seed| super::play_seed(seed, LevelPlan::Five, scenario, mutation).is_ok())
+        (1..=6).any(|seed| super::play_seed(seed, scenario, mutation).is_ok())
     };
     assert!(survives(|act, [a, b, _]| come_back(act, a, b), None));
     let last_returns: super::Scenario = |act, [a, _, c]| come_back(act, c, a);
@@ -321,7 +350,7 @@ fn evict_during_step(act: &mut Act<'_>, [a, ..]: [usize; 3]) -> Verdict {
 
 #[test]
 fn the_hand_waits_for_a_step_that_creates_a_key() {
-    super::check_without_marks(Rule::Steps, evict_during_step);
+    check(&[], evict_during_step);
 }
 
 /// The owners do not compare the reads of such a step when they vote, so they miss the eviction.

@@ -1,4 +1,4 @@
-//! The rules that a group of three owners rarely needs at the latest level.
+//! The rules that a group of three owners rarely needs.
 //!
 //! With three owners the leader votes last, so it never has the only vote. With five it reads from
 //! a majority first, and then votes together with the others.

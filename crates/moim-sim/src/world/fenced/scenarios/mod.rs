@@ -99,15 +99,6 @@ fn check(scenario: Scenario, rules: &[FenceRule]) {
     check_mutations(scenario, &rules.iter().copied().map(Mutation::Unfenced).collect::<Vec<_>>());
 }
 
-/// For a scenario that needs the separate rounds of level 3 to show a missing rule. It must pass at
-/// the latest level too, where another scenario shows that rule.
-#[track_caller]
-fn check_with_rounds(scenario: Scenario, rules: &[FenceRule]) {
-    let mutations: Vec<_> = rules.iter().copied().map(Mutation::Unfenced).collect();
-    check_at(LevelPlan::Three, scenario, &mutations);
-    check(scenario, &[]);
-}
-
 #[track_caller]
 fn check_safeguard(scenario: Scenario, safeguard: Safeguard) {
     check_mutations(scenario, &[Mutation::Unguarded(safeguard)]);
@@ -216,7 +207,7 @@ fn a_read_does_not_see_a_part_of_a_step() {
         act.world.network.unfilter(filter);
         true
     };
-    check_with_rounds(scenario, &[FenceRule::Hold]);
+    check(scenario, &[]);
 }
 
 #[test]
@@ -229,7 +220,7 @@ fn a_step_that_only_its_leader_has_stored_is_finished_by_the_next() {
         act.await_end(look);
         act.needless_error.is_none()
     };
-    check_with_rounds(scenario, &[FenceRule::Recover, FenceRule::Recall]);
+    check(scenario, &[]);
 }
 
 #[test]
@@ -283,7 +274,7 @@ fn a_deposed_leader_does_not_replace_the_vote_for_an_acknowledged_step() {
 }
 
 #[test]
-fn a_step_of_level_3_that_only_its_leader_has_stored_is_finished_at_level_4() {
+fn a_step_of_level_4_that_only_its_leader_has_stored_is_finished_at_level_5() {
     let scenario: Scenario = |act, [a, b, c, d, _]| {
         let filter = act.lose(Kind::Chosen, between(&[a], &[b, c]));
         let look = act.begin(d, Call::Write);
@@ -295,7 +286,7 @@ fn a_step_of_level_3_that_only_its_leader_has_stored_is_finished_at_level_4() {
         act.ask(b, Call::Write);
         act.command(c, "get counter").is_some_and(|it| it == "3")
     };
-    check_at(LevelPlan::UpgradeFromThree, scenario, &[]);
+    check_at(LevelPlan::Upgrade, scenario, &[]);
 }
 
 /// Leaves a vote on A alone. Its client gets a timeout, and another client then sees that the step has not run.
@@ -312,7 +303,7 @@ fn leave_vote_on_leader(act: &mut Act<'_>, [a, b, c, d, other]: [usize; 5]) -> b
 
 #[test]
 fn the_vote_of_a_restarted_leader_is_settled_without_a_request() {
-    check_with_rounds(leave_vote_on_leader, &[FenceRule::Settle]);
+    check(leave_vote_on_leader, &[]);
 }
 
 #[test]
@@ -326,7 +317,7 @@ fn a_step_that_failed_on_an_isolated_leader_never_takes_effect() {
         act.ask(a, Call::Audit);
         true
     };
-    check_with_rounds(scenario, &[FenceRule::Unchosen]);
+    check(scenario, &[]);
 }
 
 #[test]
@@ -346,7 +337,7 @@ fn a_failed_step_does_not_take_effect_after_a_step_that_only_read() {
         act.wait(PATIENCE_US);
         true
     };
-    check_with_rounds(scenario, &[FenceRule::Seal]);
+    check(scenario, &[]);
 }
 
 #[test]
@@ -368,7 +359,7 @@ fn a_deposed_leader_does_not_read_a_part_of_a_step() {
         act.ask(a, Call::Audit);
         true
     };
-    check_with_rounds(scenario, &[FenceRule::Confirm, FenceRule::Promise]);
+    check(scenario, &[]);
 }
 
 #[test]
@@ -650,7 +641,7 @@ fn a_step_that_failed_before_an_outage_erases_no_merged_increments() {
         act.wait(PATIENCE_US);
         act.ends_with("20")
     };
-    check_with_rounds(scenario, &[FenceRule::Withdraw]);
+    check(scenario, &[]);
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn the_clients_of_healthy_nodes_get_the_speed_of_the_healthy_owners() {
     check_safeguard(hands_over::<100>, Safeguard::SlowDiskYields);
     check(hands_over::<300>, &[]);
     check(hands_over::<700>, &[]);
-    check_at(LevelPlan::Three, hands_over::<300>, &[]);
+    check_at(LevelPlan::Four, hands_over::<300>, &[]);
 }
 
 #[test]
