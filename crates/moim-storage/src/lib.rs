@@ -275,6 +275,8 @@ pub struct EngineStats {
     pub filter_false_hits: u64,
     /// Bytes of block cache in use now.
     pub cache_bytes: u64,
+    /// The part of `cache_bytes` that consists of indexes and filters. It cannot be evicted.
+    pub index_bytes: u64,
     /// The estimated number of keys.
     pub keys_estimate: u64,
     /// Bytes waiting to be compacted now.

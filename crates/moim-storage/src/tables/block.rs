@@ -14,7 +14,7 @@ use lz4_flex::block::{CompressTable, compress_into_with_table, get_maximum_outpu
 use lz4rip_decode::decompress_into;
 
 use super::chunked;
-use super::fields::{Fields, length};
+use super::fields::{Fields, length, put_varint};
 use super::index::compare;
 use super::mutation::Mutation;
 use crate::files::File;
@@ -242,8 +242,8 @@ impl BlockBuilder {
     /// Adds an entry whose key is above all others.
     pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.places.push(length(self.content.len()));
-        put_varint(&mut self.content, key.len());
-        put_varint(&mut self.content, value.map_or(0, |value| value.len() + 1));
+        put_varint(&mut self.content, key.len() as u64);
+        put_varint(&mut self.content, value.map_or(0, |value| value.len() as u64 + 1));
         let value = value.unwrap_or_default();
         // The block's last bytes must not double the buffer of a large value.
         self.content.reserve(key.len() + value.len() + 4 * (self.places.len() + 1));
@@ -286,8 +286,8 @@ pub(super) fn with_huge_value<'value>(
     origin: Origin,
 ) -> [Cow<'value, [u8]>; 3] {
     let mut start = Vec::new();
-    put_varint(&mut start, key.len());
-    put_varint(&mut start, value.len() + 1);
+    put_varint(&mut start, key.len() as u64);
+    put_varint(&mut start, value.len() as u64 + 1);
     start.extend_from_slice(key);
     let mut back = [0, 1].map(u32::to_be_bytes).concat();
     let bytes = start.len() + value.len() + back.len();
@@ -306,14 +306,6 @@ pub(super) fn with_huge_value<'value>(
     hasher.update(&back);
     front[..4].copy_from_slice(&hasher.finalize().to_be_bytes());
     [Cow::Owned(front), middle, Cow::Owned(back)]
-}
-
-fn put_varint(out: &mut Vec<u8>, mut number: usize) {
-    while number >= 0x80 {
-        out.push(u8::try_from(number & 0x7f).unwrap_or(0) | 0x80);
-        number >>= 7;
-    }
-    out.push(u8::try_from(number).unwrap_or(0));
 }
 
 /// Compresses one block after the other, with one allocation for all.

@@ -24,6 +24,21 @@ impl<'a> Fields<'a> {
         Some(u64::from_be_bytes(self.take(8)?.try_into().ok()?))
     }
 
+    /// Parses a number in LEB128.
+    #[inline]
+    pub(super) fn varint(&mut self) -> Option<u64> {
+        let mut number = 0;
+        let mut shift = 0;
+        loop {
+            let byte = *self.0.split_off_first()?;
+            number |= u64::from(byte & 0x7f).checked_shl(shift)?;
+            if byte < 0x80 {
+                return Some(number);
+            }
+            shift += 7;
+        }
+    }
+
     /// Parses a byte string with a length prefix.
     pub(super) fn text(&mut self) -> Option<&'a [u8]> {
         let bytes = self.u32()?;
@@ -35,6 +50,15 @@ impl<'a> Fields<'a> {
 pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     out.extend(length(text.len()).to_be_bytes());
     out.extend_from_slice(text);
+}
+
+/// Appends a number in LEB128.
+pub(super) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number.to_le_bytes()[0] | 0x80);
+        number >>= 7;
+    }
+    out.push(number.to_le_bytes()[0]);
 }
 
 /// Converts a length for storage. It always fits, because the log rejects larger groups.

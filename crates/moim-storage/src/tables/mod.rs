@@ -17,7 +17,8 @@
 //!
 //! [`TableEngine::load`] builds tables from the sorted records of another store.
 //!
-//! All filters and indexes must fit in memory. They take 30 bytes per block and ten bits per key.
+//! All filters and indexes must fit in memory. They take about six bytes for each block, and ten
+//! bits for each key.
 
 mod block;
 mod cache;

@@ -32,6 +32,7 @@ pub(super) fn of<F: Files>(store: &Store<F>) -> EngineStats {
     }
     for table in version.tables() {
         stats.tables += 1;
+        stats.index_bytes += table.table.memory_bytes();
         stats.tables_bytes += table.table.bytes;
     }
     for table in version.of(Family::Data).tables() {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::block::{self, Block, BlockBuilder, room};
 use super::fields::{Fields, length, put_text};
 use super::filter::{Filter, KeyHash};
-use super::index::BlockIndex;
+use super::index::{self, BlockIndex, Extent, IndexBuilder};
 use crate::StorageError;
 use crate::files::{File, Files};
 
@@ -84,7 +84,7 @@ impl<F: Files> Table<F> {
         let (entries, deletions) = (fields.u64()?, fields.u64()?);
         let first = Bytes::copy_from_slice(fields.text()?);
         let last = Bytes::copy_from_slice(fields.text()?);
-        let index = BlockIndex::read(&mut fields)?;
+        let index = BlockIndex::read_plain(&mut fields)?;
         let filter = Filter::read(fields.0)?;
         let (expired, was_cached) = Default::default();
         Some(Self {
@@ -157,7 +157,7 @@ impl<F: Files> Table<F> {
 
     /// About how many bytes it has in a range of keys.
     pub(super) fn bytes_within(&self, from: &[u8], to: &[u8]) -> u64 {
-        let place = |key| self.index.block(self.index.seek(key)).map_or(0, |(place, _)| place);
+        let place = |key| self.extent(self.index.seek(key)).map_or(0, |extent| extent.place);
         let end = if to > &self.last[..] { self.bytes } else { place(to) };
         end.saturating_sub(if from <= &self.first[..] { 0 } else { place(from) })
     }
@@ -168,7 +168,7 @@ impl<F: Files> Table<F> {
         number: usize,
         buffers: &'read mut Buffers,
     ) -> Result<Block<&'read [u8]>, StorageError> {
-        let (place, bytes) = self.place(number)?;
+        let Extent { place, bytes } = self.extent(number)?;
         // A large buffer is freed before the next one is allocated.
         drop(std::mem::take(&mut buffers.stored));
         buffers.stored = self.file.read(place, bytes)?;
@@ -181,7 +181,7 @@ impl<F: Files> Table<F> {
         number: usize,
         buffers: &'read mut Buffers,
     ) -> Result<Option<Block<&'read [u8]>>, StorageError> {
-        let (place, bytes) = self.place(number)?;
+        let Extent { place, bytes } = self.extent(number)?;
         let stored = room(&mut buffers.stored, bytes);
         if !self.file.read_cached(place, stored) {
             return Ok(None);
@@ -191,7 +191,7 @@ impl<F: Files> Table<F> {
 
     /// Reads a block that may be damaged. Returns it unless it is lost, and whether a bit had to be corrected.
     pub(super) fn salvage_block(&self, number: usize) -> Option<(Block, bool)> {
-        let (place, bytes) = self.place(number).ok()?;
+        let Extent { place, bytes } = self.extent(number).ok()?;
         let (stored, origin) =
             (Bytes::from(self.file.read(place, bytes).ok()?), (self.number, place));
         match Block::unpack(&stored, origin) {
@@ -200,8 +200,8 @@ impl<F: Files> Table<F> {
         }
     }
 
-    fn place(&self, number: usize) -> Result<(u64, usize), StorageError> {
-        self.index.block(number).ok_or_else(|| {
+    fn extent(&self, number: usize) -> Result<Extent, StorageError> {
+        self.index.extents(number).next().ok_or_else(|| {
             StorageError::Corruption(format!("{}: its index is inconsistent", name(self.number)))
         })
     }
@@ -214,7 +214,7 @@ impl<F: Files> Table<F> {
         ahead: &mut Ahead,
         ahead_bytes: usize,
     ) -> Result<Block, StorageError> {
-        let (place, bytes) = self.place(number)?;
+        let Extent { place, bytes } = self.extent(number)?;
         let in_it = |ahead: &Ahead| -> Option<Bytes> {
             let from = usize::try_from(place.checked_sub(ahead.place)?).ok()?;
             let to = from.checked_add(bytes)?;
@@ -270,14 +270,14 @@ pub(super) struct TableWriter<F: Files> {
     file: Arc<F::File>,
     block_bytes: usize,
     block: BlockBuilder,
-    index: BlockIndex,
+    index: IndexBuilder,
     keys: Vec<KeyHash>,
     value_bytes: u64,
     deletions: u64,
     first: Option<Bytes>,
     last: Vec<u8>,
-    /// The last key of the block before.
-    before: Vec<u8>,
+    /// The separator of the current block.
+    separator: Vec<u8>,
     /// Ready to be written.
     out: Vec<u8>,
     written_bytes: u64,
@@ -291,13 +291,13 @@ impl<F: Files> TableWriter<F> {
             file: files.create(&name(number), 0)?,
             block_bytes,
             block: BlockBuilder::default(),
-            index: BlockIndex::default(),
+            index: IndexBuilder::default(),
             keys: Vec::new(),
             value_bytes: 0,
             deletions: 0,
             first: None,
             last: Vec::new(),
-            before: Vec::new(),
+            separator: Vec::new(),
             out: Vec::new(),
             written_bytes: 0,
         })
@@ -329,7 +329,8 @@ impl<F: Files> TableWriter<F> {
             self.end_block()?;
         }
         if self.block.is_empty() {
-            self.index.push(&self.before, key, self.written_bytes + self.out.len() as u64);
+            let before = (!self.keys.is_empty()).then_some(&self.last[..]);
+            index::separator(before, key).clone_into(&mut self.separator);
         }
         match value {
             Some(value) if value_bytes >= block::HUGE_BYTES => {
@@ -346,14 +347,16 @@ impl<F: Files> TableWriter<F> {
 
     /// Writes a whole block with one entry.
     fn write_huge(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        let parts = block::with_huge_value(key, value, (self.number, self.bytes()));
+        let place = self.bytes();
+        let parts = block::with_huge_value(key, value, (self.number, place));
+        let bytes = parts.iter().map(|part| part.len()).sum();
+        self.index.push(&self.separator, Extent { place, bytes });
         for chunk in parts.iter().flat_map(|part| part.chunks(WRITE_BYTES)) {
             self.out.extend_from_slice(chunk);
             if self.out.len() >= WRITE_BYTES {
                 self.write_out()?;
             }
         }
-        key.clone_into(&mut self.before);
         Ok(())
     }
 
@@ -361,9 +364,10 @@ impl<F: Files> TableWriter<F> {
         if self.block.is_empty() {
             return Ok(());
         }
-        let place = self.written_bytes + self.out.len() as u64;
+        let start = self.out.len();
+        let place = self.written_bytes + start as u64;
         self.block.finish((self.number, place), &mut self.out);
-        self.before.clone_from(&self.last);
+        self.index.push(&self.separator, Extent { place, bytes: self.out.len() - start });
         if self.out.len() >= WRITE_BYTES { self.write_out() } else { Ok(()) }
     }
 
@@ -377,16 +381,16 @@ impl<F: Files> TableWriter<F> {
     /// Finishes a non-empty table and syncs its file, but not the directory.
     pub(super) fn finish(mut self) -> Result<Table<F>, StorageError> {
         self.end_block()?;
-        self.index.end(self.written_bytes + self.out.len() as u64);
+        let index = std::mem::take(&mut self.index).finish();
         let filter = Filter::of(&self.keys, self.value_bytes);
         let first = self.first.take().expect("a table has entries");
         let entries = self.keys.len() as u64;
-        let mut about = Vec::with_capacity(self.index.bytes() * 2 + filter.bytes().len());
+        let mut about = Vec::with_capacity(index.bytes() * 4 + filter.bytes().len());
         about.extend(entries.to_be_bytes());
         about.extend(self.deletions.to_be_bytes());
         put_text(&mut about, &first);
         put_text(&mut about, &self.last);
-        self.index.write(&mut about);
+        index.write_plain(&mut about);
         about.extend_from_slice(filter.bytes());
         self.out.extend_from_slice(&about);
         self.out.extend_from_slice(MAGIC);
@@ -400,7 +404,7 @@ impl<F: Files> TableWriter<F> {
             last: self.last.into(),
             entries,
             deletions: self.deletions,
-            index: self.index,
+            index,
             filter,
             file: self.file,
             expired: AtomicU8::new(0),
