@@ -28,16 +28,19 @@ pub mod memory;
 mod memtable;
 #[cfg(test)]
 mod mutations;
+mod page;
 pub mod patch;
 pub mod salvage;
 pub mod tables;
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+
+pub use self::page::{Page, PageLimit};
 
 /// A separate keyspace within the engine. A batch may span several families.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -223,37 +226,6 @@ pub enum StorageError {
 /// See [`Engine::get_many_cached`].
 pub const COPIED_BYTES_MAX: usize = 2 << 20;
 
-/// One page of a scan.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Page {
-    /// Entries in the order of their keys.
-    pub entries: Vec<(Bytes, Bytes)>,
-    /// Whether the range may hold more after the last entry.
-    pub more: bool,
-}
-
-/// The limits of a page. The first one reached ends the page, but the first entry is always included.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PageLimit {
-    /// Entries.
-    pub entries_max: usize,
-    /// Bytes of keys and values together.
-    pub bytes_max: usize,
-}
-
-impl PageLimit {
-    /// The initial capacity of a page. A growing vector would pass through many size classes, and the allocator keeps
-    /// half a megabyte for each class in each thread.
-    pub(crate) fn room(self) -> usize {
-        self.entries_max.min(1 << 10)
-    }
-
-    /// Whether a page that holds `entries` with `bytes` may take one more of `next_bytes`.
-    pub(crate) const fn admits(self, entries: usize, bytes: usize, next_bytes: usize) -> bool {
-        entries == 0 || (entries < self.entries_max && bytes + next_bytes <= self.bytes_max)
-    }
-}
-
 /// An engine's statistics for metrics. Fields that do not apply to it are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EngineStats {
@@ -301,6 +273,9 @@ pub struct EngineStats {
     pub background_errors: u64,
 }
 
+/// Receives the keys and values of [`Snapshot::visit`], and decides whether the visit continues.
+pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
+
 /// A view of an engine at one moment. Keep it short-lived: it pins old versions.
 pub trait Snapshot {
     /// One page of `range` of `family`.
@@ -310,6 +285,30 @@ pub trait Snapshot {
         range: Range<&[u8]>,
         limit: PageLimit,
     ) -> Result<Page, StorageError>;
+
+    /// Passes the entries of `range` to `visitor` in order, until it breaks. Returns the bytes read
+    /// from files. Unlike a scan, the caller need not know in advance how many entries it needs.
+    fn visit(
+        &self,
+        family: Family,
+        range: Range<&[u8]>,
+        visitor: &mut Visitor<'_>,
+    ) -> Result<u64, StorageError> {
+        let limit = PageLimit { entries_max: 64, bytes_max: COPIED_BYTES_MAX };
+        let mut from = range.start.to_vec();
+        let mut read_bytes = 0;
+        loop {
+            let page = self.scan(family, &from[..]..range.end, limit)?;
+            read_bytes += page.read_bytes;
+            let flow = page.entries.iter().try_for_each(|(key, value)| visitor(key, value));
+            match page.entries.last() {
+                Some((last, _)) if page.more && flow.is_continue() => {
+                    from = [&last[..], &[0]].concat();
+                }
+                _ => return Ok(read_bytes),
+            }
+        }
+    }
 }
 
 /// A persistent ordered map. All calls may block except [`Engine::get_cached`] and [`Engine::get_many_cached`].

@@ -42,6 +42,7 @@ struct Disk {
     /// Writes so far.
     writes: u64,
     syncs: u64,
+    read_bytes: u64,
 }
 
 /// The operations that fail on a faulty disk.
@@ -92,6 +93,11 @@ pub enum Fate {
 }
 
 impl MemoryFiles {
+    /// The bytes that all reads so far have returned.
+    pub fn read_bytes(&self) -> u64 {
+        self.lock().read_bytes
+    }
+
     /// Simulates a power loss. `chance(n)` must return a number below `n`. Open files stay valid and see the surviving
     /// data.
     pub fn crash(&self, fate: Fate, mut chance: impl FnMut(u64) -> u64) {
@@ -418,7 +424,9 @@ impl File for MemoryFile {
         let content = &disk.file(&self.name)?.now;
         let start = usize::try_from(offset).unwrap_or(usize::MAX).min(content.len());
         let end = start.saturating_add(bytes).min(content.len());
-        Ok(content[start..end].to_vec())
+        let read = content[start..end].to_vec();
+        disk.read_bytes += read.len() as u64;
+        Ok(read)
     }
 
     /// Treats every second sector as cached, so that tests cover both read paths.

@@ -1,10 +1,11 @@
 //! Builds one page of a scan by merging the memory tables with the sorted tables. Newer entries hide older ones.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 
 use crate::memtable::{Ranges, Slice};
+use crate::page::PageBuilder;
 use crate::{Family, Page, PageLimit, Snapshot, StorageError};
 
 /// The merged entries of the memory tables at the start of a range.
@@ -47,27 +48,6 @@ impl Overlay {
     }
 }
 
-/// A page being filled.
-struct PageBuilder {
-    page: Page,
-    bytes: usize,
-    limit: PageLimit,
-}
-
-impl PageBuilder {
-    /// Adds an entry. Returns false if the page is full.
-    fn take(&mut self, key: Bytes, value: Bytes) -> bool {
-        let entry_bytes = key.len() + value.len();
-        if !self.limit.admits(self.page.entries.len(), self.bytes, entry_bytes) {
-            self.page.more = true;
-            return false;
-        }
-        self.bytes += entry_bytes;
-        self.page.entries.push((key, value));
-        true
-    }
-}
-
 /// Returns one page of `range`, as far as the slices reach. If the page is empty but has `more`, the scan continues at
 /// the returned key.
 pub(super) fn page(
@@ -78,34 +58,34 @@ pub(super) fn page(
     limit: PageLimit,
 ) -> Result<(Page, Bytes), StorageError> {
     let overlay = Overlay::of(slices, &range.end);
-    let page = Page { entries: Vec::with_capacity(limit.room()), more: false };
-    let mut builder = PageBuilder { page, bytes: 0, limit };
+    let mut builder = PageBuilder::new(limit);
     let mut newer = overlay.entries.into_iter().peekable();
-    let mut from = range.start;
-    loop {
-        let older = tables.scan(family, &from[..]..&overlay.until[..], limit)?;
-        for (key, value) in older.entries {
-            while let Some((key, value)) = newer.next_if(|(newer, _)| *newer < key) {
-                if value.is_some_and(|value| !builder.take(key, value)) {
-                    return Ok((builder.page, overlay.until));
+    let mut read_bytes = 0;
+    // The visit of the tables restarts after each range that a memory table has deleted.
+    let mut next = Some(overlay.erased.end_of(&range.start).unwrap_or(&range.start));
+    while let Some(from) = next.take() {
+        read_bytes += tables.visit(family, &from[..]..&overlay.until[..], &mut |key, value| {
+            let mut is_hidden = false;
+            while let Some((newer_key, newer_value)) = newer.next_if(|(it, _)| &it[..] <= key) {
+                is_hidden = newer_key == key;
+                if let Some(newer_value) = newer_value {
+                    builder.share(newer_key, newer_value)?;
                 }
             }
-            from = Bytes::copy_from_slice(&[&key[..], &[0]].concat());
-            let is_hidden =
-                newer.peek().is_some_and(|(newer, _)| *newer == key) || overlay.erased.covers(&key);
-            if !is_hidden && !builder.take(key, value) {
-                return Ok((builder.page, overlay.until));
+            next = overlay.erased.end_of(key);
+            match next {
+                Some(_) => ControlFlow::Break(()),
+                None if is_hidden => ControlFlow::Continue(()),
+                None => builder.copy(key, value),
             }
-        }
-        if !older.more {
+        })?;
+    }
+    for (key, value) in newer {
+        if builder.is_full() || value.is_some_and(|value| builder.share(key, value).is_break()) {
             break;
         }
     }
-    for (key, value) in newer {
-        if value.is_some_and(|value| !builder.take(key, value)) {
-            return Ok((builder.page, overlay.until));
-        }
-    }
-    builder.page.more = overlay.until < range.end;
-    Ok((builder.page, overlay.until))
+    let mut page = builder.finish(read_bytes);
+    page.more |= overlay.until < range.end;
+    Ok((page, overlay.until))
 }

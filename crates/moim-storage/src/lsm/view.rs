@@ -43,13 +43,15 @@ pub(super) fn first_page(
 ) -> Result<Page, StorageError> {
     let end = Bytes::copy_from_slice(range.end);
     let mut from = Bytes::copy_from_slice(range.start);
+    let mut read_bytes = 0;
     while from < end {
         let (page, until) = look(from..end.clone())?;
+        read_bytes += page.read_bytes;
         if !page.more || !page.entries.is_empty() {
-            return Ok(page);
+            return Ok(Page { read_bytes, ..page });
         }
         // Nothing but deletions so far.
         from = until;
     }
-    Ok(Page::default())
+    Ok(Page { read_bytes, ..Page::default() })
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::choose::{self, Limits, Plan, Source};
-use super::cursor::{Cursor, Merge};
+use super::cursor::{Cursor, Merge, Reader};
 use super::mutation::Mutation;
 use super::store::{Erased, Store};
 use super::table::{Table, TableWriter};
@@ -23,9 +23,6 @@ use crate::{Family, Reclaim, StorageError};
 
 /// The input of one step, which takes a few milliseconds. It is tiny in tests, so that other operations interleave.
 const STEP_BYTES: u64 = if cfg!(test) { 100 } else { 256 << 10 };
-
-/// The read-ahead for each source.
-const AHEAD_BYTES: usize = 256 << 10;
 
 /// An output table ends at this many times its usual number of blocks. Otherwise data that compresses well would fill one
 /// table, and a compaction would hold several copies of the whole index in memory.
@@ -129,7 +126,7 @@ impl<F: Files> Store<F> {
             // Copy the list, so that each table can be freed once it has been read.
             let tables = source.tables().to_vec();
             let range = 0..tables.len();
-            cursors.push(Cursor::new(Arc::new(tables), range, (b"", AHEAD_BYTES))?);
+            cursors.push(Cursor::new(Arc::new(tables), range, b"", Reader::Compaction)?);
         }
         let version = self.version();
         let below = version.of(family).0[plan.to + 1..].iter().flat_map(|level| level.iter());

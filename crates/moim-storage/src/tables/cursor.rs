@@ -3,20 +3,41 @@
 //! A cursor reads ahead and bypasses the block cache, so that blocks that a scan or compaction reads once do not evict
 //! the blocks that clients' reads need.
 //!
+//! A scan does not know how much each run will add to its page. So its cursors start with one block,
+//! and read ahead in proportion to the bytes that they have used. They skip deleted ranges, and stop
+//! at the end of the scan's range.
+//!
 //! A merge has a cursor for each run. A cursor that waits at a huge value therefore keeps only the key, and reads the block
 //! again when the merge reaches it.
 
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::block::{Block, BlockEntry, HUGE_BYTES};
-use super::table::Ahead;
+use super::table::{Ahead, Traffic};
 use super::version::{Level, TableRef};
 use crate::StorageError;
 use crate::files::Files;
 
 /// A key and its value, or `None` for a deletion.
 pub(super) type Item<'a> = (&'a [u8], Option<&'a [u8]>);
+
+/// The largest read-ahead of a cursor.
+const AHEAD_BYTES_MAX: usize = 256 << 10;
+
+/// A scan reads ahead by this fraction of the bytes that it has used. It wastes half of that on average.
+const AHEAD_PART: u64 = 4;
+
+/// The purpose of a cursor.
+#[derive(Clone, Debug)]
+pub(super) enum Reader {
+    /// It reads its tables to their end.
+    Compaction,
+    /// It may stop at any entry, and needs no key from `until` on.
+    Scan { until: Bytes },
+}
 
 /// Iterates over consecutive tables.
 pub(super) struct Cursor<F: Files> {
@@ -29,7 +50,9 @@ pub(super) struct Cursor<F: Files> {
     /// Replaces an unloaded block. It has the current key, which is the block's last, and the block's number.
     unloaded: Option<(Vec<u8>, usize)>,
     ahead: Ahead,
-    ahead_bytes: usize,
+    reader: Reader,
+    /// The reader needs only this many blocks of the current table.
+    blocks_end: usize,
 }
 
 impl<F: Files> Cursor<F> {
@@ -37,17 +60,23 @@ impl<F: Files> Cursor<F> {
     pub(super) fn new(
         level: Level<F>,
         tables: Range<usize>,
-        (from, ahead_bytes): (&[u8], usize),
+        from: &[u8],
+        reader: Reader,
     ) -> Result<Self, StorageError> {
-        let ahead = Ahead::default();
-        let mut cursor =
-            Self { level, tables, block: None, entry: None, unloaded: None, ahead, ahead_bytes };
-        let Some(table) = cursor.table() else { return Ok(cursor) };
-        let from = from.max(&table.first).to_vec();
-        let number = table.table.seek(&from);
+        let mut cursor = Self {
+            level,
+            tables,
+            block: None,
+            entry: None,
+            unloaded: None,
+            ahead: Ahead::default(),
+            reader,
+            blocks_end: 0,
+        };
+        let number = cursor.enter(from);
         cursor.load(number)?;
         if let Some((block, _)) = &cursor.block {
-            let number = block.seek(&from).ok_or_else(contradicts)?;
+            let number = block.seek(from).ok_or_else(contradicts)?;
             cursor.settle(number)?;
         }
         cursor.unload_if_huge();
@@ -56,6 +85,31 @@ impl<F: Files> Cursor<F> {
 
     fn table(&self) -> Option<&TableRef<F>> {
         self.level[self.tables.clone()].first()
+    }
+
+    /// Begins to read the current table. Returns its first block that may hold a key from `from` on.
+    fn enter(&mut self, from: &[u8]) -> usize {
+        self.ahead.clear();
+        let Some(table) = self.level[self.tables.clone()].first() else { return 0 };
+        self.blocks_end = match &self.reader {
+            Reader::Scan { until } if until <= table.last() => table.table.seek(until) + 1,
+            _ => table.table.blocks(),
+        };
+        let from = from.max(&table.first);
+        self.block_of(table, table.erased.end_of(from).map_or(from, |end| &end[..]))
+    }
+
+    /// Returns the block of the current table at which the keys from `key` on begin.
+    fn block_of(&self, table: &TableRef<F>, key: &[u8]) -> usize {
+        if key > &table.last()[..] { self.blocks_end } else { table.table.seek(key) }
+    }
+
+    fn ahead_bytes(&self) -> usize {
+        let share = usize::try_from(self.ahead.traffic.used_bytes / AHEAD_PART);
+        match (&self.reader, share) {
+            (Reader::Scan { .. }, Ok(share)) => share.min(AHEAD_BYTES_MAX),
+            _ => AHEAD_BYTES_MAX,
+        }
     }
 
     fn key(&self) -> Option<&[u8]> {
@@ -72,7 +126,7 @@ impl<F: Files> Cursor<F> {
         {
             self.unloaded = Some((block.key(entry).to_vec(), *at));
             self.block = None;
-            self.ahead = Ahead::default();
+            self.ahead.clear();
         }
     }
 
@@ -111,11 +165,17 @@ impl<F: Files> Cursor<F> {
                 continue;
             }
             let entry = block.entry(number).ok_or_else(contradicts)?;
-            if table.erased.is_empty() || !table.erased.covers(block.key(entry)) {
+            let Some(end) = table.erased.end_of(block.key(entry)) else {
                 self.entry = Some((entry, number));
                 return Ok(());
+            };
+            let later = self.block_of(table, end);
+            if later > *at {
+                self.load(later)?;
+                number = 0;
+            } else {
+                number = block.seek(end).ok_or_else(contradicts)?.max(number + 1);
             }
-            number += 1;
         }
     }
 
@@ -123,11 +183,11 @@ impl<F: Files> Cursor<F> {
     fn load(&mut self, mut number: usize) -> Result<(), StorageError> {
         self.block = None;
         while let Some(table) = self.level[self.tables.clone()].first() {
-            if number < table.table.blocks() {
-                self.block = Some((
-                    table.table.block_ahead(number, &mut self.ahead, self.ahead_bytes)?,
-                    number,
-                ));
+            if number < self.blocks_end {
+                let ahead_bytes = self.ahead_bytes();
+                let blocks = number..self.blocks_end;
+                let block = table.table.block_ahead(blocks, &mut self.ahead, ahead_bytes)?;
+                self.block = Some((block, number));
                 break;
             }
             self.tables.start += 1;
@@ -136,8 +196,7 @@ impl<F: Files> Cursor<F> {
                 drop(level.drain(..self.tables.start));
                 self.tables = 0..self.tables.len();
             }
-            self.ahead = Ahead::default();
-            number = self.table().map_or(0, |table| table.table.seek(&table.first));
+            number = self.enter(b"");
         }
         Ok(())
     }
@@ -153,17 +212,24 @@ pub(super) struct Merge<F: Files> {
     cursors: Vec<Cursor<F>>,
     /// The cursors that are at the smallest key.
     least: Vec<usize>,
+    /// The traffic of the cursors that have ended.
+    ended: Traffic,
 }
 
 impl<F: Files> Merge<F> {
     pub(super) fn new(cursors: Vec<Cursor<F>>) -> Result<Self, StorageError> {
-        let mut merge = Self { cursors, least: Vec::new() };
+        let mut merge = Self { cursors, least: Vec::new(), ended: Traffic::default() };
         merge.settle()?;
         Ok(merge)
     }
 
     pub(super) fn item(&self) -> Option<Item<'_>> {
         self.cursors[*self.least.first()?].item()
+    }
+
+    /// The traffic of all cursors so far.
+    pub(super) fn traffic(&self) -> Traffic {
+        self.cursors.iter().map(|cursor| cursor.ahead.traffic).fold(self.ended, Traffic::plus)
     }
 
     pub(super) fn advance(&mut self) -> Result<(), StorageError> {
@@ -177,7 +243,9 @@ impl<F: Files> Merge<F> {
     }
 
     fn settle(&mut self) -> Result<(), StorageError> {
-        self.cursors.retain(|cursor| cursor.entry.is_some());
+        for cursor in self.cursors.extract_if(.., |cursor| cursor.entry.is_none()) {
+            self.ended = self.ended.plus(cursor.ahead.traffic);
+        }
         self.least.clear();
         let mut least: &[u8] = &[];
         for (at, cursor) in self.cursors.iter().enumerate() {

@@ -5,16 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::cursor::{Cursor, Merge};
+use super::cursor::{Cursor, Merge, Reader};
 use super::version::Version;
 use crate::files::Files;
-use crate::{Family, Page, PageLimit, Snapshot, StorageError};
-
-/// The assumed size of an entry, for estimating the size of a page.
-const ENTRY_BYTES: usize = 2 << 10;
-
-/// The largest read-ahead for one table.
-const AHEAD_BYTES_MAX: usize = 256 << 10;
+use crate::page::PageBuilder;
+use crate::{Family, Page, PageLimit, Snapshot, StorageError, Visitor};
 
 /// A snapshot of the tables, which keeps their files alive.
 pub(super) struct TablesView<F: Files>(pub(super) Arc<Version<F>>);
@@ -26,38 +21,34 @@ impl<F: Files> Snapshot for TablesView<F> {
         range: Range<&[u8]>,
         limit: PageLimit,
     ) -> Result<Page, StorageError> {
-        let mut page = Page::default();
+        let mut page = PageBuilder::new(limit);
+        let read_bytes = self.visit(family, range, &mut |key, value| page.copy(key, value))?;
+        Ok(page.finish(read_bytes))
+    }
+
+    fn visit(
+        &self,
+        family: Family,
+        range: Range<&[u8]>,
+        visitor: &mut Visitor<'_>,
+    ) -> Result<u64, StorageError> {
         if range.start >= range.end {
-            return Ok(page);
+            return Ok(0);
         }
-        let mut merge = self.merge(family, &range, limit)?;
-        let mut bytes = 0;
+        let mut merge = self.merge(family, &range)?;
         while let Some((key, value)) = merge.item().filter(|(key, _)| *key < range.end) {
-            if let Some(value) = value {
-                let entry_bytes = key.len() + value.len();
-                if !limit.admits(page.entries.len(), bytes, entry_bytes) {
-                    page.more = true;
-                    break;
-                }
-                bytes += entry_bytes;
-                page.entries.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            if value.is_some_and(|value| visitor(key, value).is_break()) {
+                break;
             }
             merge.advance()?;
         }
-        Ok(page)
+        Ok(merge.traffic().read_bytes)
     }
 }
 
 impl<F: Files> TablesView<F> {
-    fn merge(
-        &self,
-        family: Family,
-        range: &Range<&[u8]>,
-        limit: PageLimit,
-    ) -> Result<Merge<F>, StorageError> {
-        // Each page starts a new read, so read-ahead beyond the page is wasted.
-        let page_bytes = limit.entries_max.saturating_mul(ENTRY_BYTES).min(limit.bytes_max);
-        let ahead_bytes = page_bytes.min(AHEAD_BYTES_MAX);
+    fn merge(&self, family: Family, range: &Range<&[u8]>) -> Result<Merge<F>, StorageError> {
+        let reader = Reader::Scan { until: Bytes::copy_from_slice(range.end) };
         let mut cursors = Vec::new();
         let levels = self.0.of(family);
         for (number, level) in levels.0.iter().enumerate() {
@@ -69,8 +60,8 @@ impl<F: Files> TablesView<F> {
                 let end = tables.partition_point(|table| &table.first[..] < range.end);
                 if start < end {
                     let tables = run.start + start..run.start + end;
-                    let how = (range.start, ahead_bytes);
-                    cursors.push(Cursor::new(Arc::clone(level), tables, how)?);
+                    let level = Arc::clone(level);
+                    cursors.push(Cursor::new(level, tables, range.start, reader.clone())?);
                 }
             }
         }

@@ -68,7 +68,11 @@ fn expired<F: Files>(
         let mut read_bytes = 0;
         for number in first..table.blocks().min(first + step) {
             // The last block may extend beyond the sample.
-            let block = table.block_ahead(number, &mut ahead, place_bytes + place_bytes / 2)?;
+            let block = table.block_ahead(
+                number..table.blocks(),
+                &mut ahead,
+                place_bytes + place_bytes / 2,
+            )?;
             for entry in (0..block.count()).filter_map(|number| block.entry(number)) {
                 let (key, Some(value)) = (block.key(entry), block.value(entry)) else { continue };
                 seen += key.len() + value.len();

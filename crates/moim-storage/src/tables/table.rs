@@ -4,6 +4,7 @@
 //! on demand. The index and filter are read once and stay in memory, because they tell a lookup which block to read,
 //! or, more often, that it need not read any.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
@@ -206,30 +207,33 @@ impl<F: Files> Table<F> {
         })
     }
 
-    /// Reads a block from the read-ahead buffer. On a miss, it refills the buffer with at least the given number of
-    /// bytes.
+    /// Returns the first of `blocks` from the read-ahead buffer. On a miss, it also reads as many of
+    /// the other blocks as fit into `ahead_bytes`.
     pub(super) fn block_ahead(
         &self,
-        number: usize,
+        blocks: Range<usize>,
         ahead: &mut Ahead,
         ahead_bytes: usize,
     ) -> Result<Block, StorageError> {
-        let Extent { place, bytes } = self.extent(number)?;
-        let in_it = |ahead: &Ahead| -> Option<Bytes> {
-            let from = usize::try_from(place.checked_sub(ahead.place)?).ok()?;
-            let to = from.checked_add(bytes)?;
-            (to <= ahead.bytes.len()).then(|| ahead.bytes.slice(from..to))
-        };
-        let stored = if let Some(stored) = in_it(ahead) {
-            stored
-        } else {
-            *ahead = Ahead::default();
-            let more = self.file.read(place, ahead_bytes.max(bytes))?;
-            *ahead = Ahead { place, bytes: more.into() };
-            // The file is truncated, which the checksum will report.
-            in_it(ahead).unwrap_or_else(|| ahead.bytes.clone())
-        };
-        Block::unpack(&stored, (self.number, place))
+        let wanted = self.extent(blocks.start)?;
+        if ahead.get(wanted).is_none() {
+            let mut span = wanted;
+            for next in self.index.extents(blocks.start).take(blocks.len()).skip(1) {
+                if next.place != span.end() || span.bytes + next.bytes > ahead_bytes {
+                    break;
+                }
+                span.bytes += next.bytes;
+            }
+            // A large buffer is freed before the next one is allocated.
+            ahead.clear();
+            ahead.bytes = self.file.read(span.place, span.bytes)?.into();
+            ahead.place = span.place;
+            ahead.traffic.read_bytes += span.bytes as u64;
+        }
+        ahead.traffic.used_bytes += wanted.bytes as u64;
+        // If the file is truncated, the checksum reports that.
+        let stored = ahead.get(wanted).unwrap_or_else(|| ahead.bytes.clone());
+        Block::unpack(&stored, (self.number, wanted.place))
     }
 }
 
@@ -252,6 +256,37 @@ impl Buffers {
 pub(super) struct Ahead {
     place: u64,
     bytes: Bytes,
+    pub(super) traffic: Traffic,
+}
+
+impl Ahead {
+    /// Frees the buffer. The next block may then come from another table.
+    pub(super) fn clear(&mut self) {
+        self.bytes = Bytes::new();
+    }
+
+    fn get(&self, block: Extent) -> Option<Bytes> {
+        let from = usize::try_from(block.place.checked_sub(self.place)?).ok()?;
+        let to = from.checked_add(block.bytes)?;
+        (to <= self.bytes.len()).then(|| self.bytes.slice(from..to))
+    }
+}
+
+/// The bytes that a reader has taken from table files.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Traffic {
+    pub(super) read_bytes: u64,
+    /// The part of `read_bytes` in the blocks that the reader has reached.
+    pub(super) used_bytes: u64,
+}
+
+impl Traffic {
+    pub(super) fn plus(self, other: Self) -> Self {
+        Self {
+            read_bytes: self.read_bytes + other.read_bytes,
+            used_bytes: self.used_bytes + other.used_bytes,
+        }
+    }
 }
 
 fn checksum(number: u64, about: &[u8]) -> u32 {
