@@ -261,6 +261,8 @@ pub struct EngineStats {
     pub files_bytes: u64,
     /// Microseconds that writers were made to wait for flushes and compactions since the start.
     pub stall_micros: u64,
+    /// The part of `stall_micros` that compactions have caused.
+    pub compaction_wait_micros: u64,
     /// 1 while all writes must wait, 0 otherwise.
     pub writes_stopped: u64,
     /// Reads and writes since the start that found a wrong checksum or inconsistent files.

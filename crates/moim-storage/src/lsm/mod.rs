@@ -219,12 +219,18 @@ impl<F: Files, T: Tables> Inner<F, T> {
         self.memtables.read().active.prefetch(batches);
         let mut memtables = self.memtables.write();
         let active = Arc::make_mut(&mut memtables.active);
+        let before = active.bytes();
         batches.iter_mut().flatten().for_each(|write| active.exchange(write));
+        let grown_bytes = active.bytes().saturating_sub(before);
         drop(memtables);
         let is_done = durability == Durability::Written || writer.log.is_synced();
         // Do not sync under the writer's lock. Another thread may be syncing, and only one of the two would see a
         // failed write.
         drop(writer);
+        // A write that only replaces entries of the memory table adds no work for compactions.
+        if grown_bytes > 0 {
+            self.tables.pace(grown_bytes as u64);
+        }
         if is_done { Ok(()) } else { self.sync() }
     }
 

@@ -16,6 +16,10 @@ pub trait Tables: Engine {
     /// run may be retried. The run remembers which families are done ([`Run::note_taken`]).
     fn ingest(&self, run: &Run<'_>) -> Result<u64, StorageError>;
 
+    /// Delays a writer briefly if compactions lag behind. Its write has added `grown_bytes` to the
+    /// memory table.
+    fn pace(&self, _grown_bytes: u64) {}
+
     /// Flushes any data in memory and compacts all tables.
     fn compact(&self) -> Result<(), StorageError>;
 

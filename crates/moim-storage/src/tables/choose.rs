@@ -143,6 +143,28 @@ pub(super) fn pending_bytes<F: Files>(levels: &Levels<F>, limits: Limits) -> u64
     runs + overfull_bytes(levels, limits)
 }
 
+/// Level 0 together with the level into which it is compacted.
+pub(super) struct Top {
+    pub(super) bytes: u64,
+    /// The part of `bytes` beyond [`RUNS_URGENT`] runs and the lower level's target.
+    pub(super) excess_bytes: u64,
+}
+
+/// Measures the top of a family.
+pub(super) fn top<F: Files>(levels: &Levels<F>, limits: Limits) -> Top {
+    let targets = targets(levels, limits);
+    let level = highest_level(levels, &targets);
+    let bytes = bytes(&levels.0[0]) + bytes(&levels.0[level]);
+    let runs_bytes = limits.run_bytes.saturating_mul((RUNS_URGENT + limits.extra_runs) as u64);
+    Top { bytes, excess_bytes: bytes.saturating_sub(runs_bytes.saturating_add(targets[level])) }
+}
+
+/// Returns the level into which level 0 is compacted. Newer data must not end up below older data.
+fn highest_level<F: Files>(levels: &Levels<F>, targets: &[u64; LEVELS]) -> usize {
+    let is_used = |level: &usize| !levels.0[*level].is_empty() || targets[*level] > 0;
+    (1..LEVELS).find(is_used).unwrap_or(LEVELS - 1)
+}
+
 /// The total by which the levels exceed their targets.
 fn overfull_bytes<F: Files>(levels: &Levels<F>, limits: Limits) -> u64 {
     let (targets, weights) = (targets(levels, limits), Weights::of(levels));
@@ -226,9 +248,7 @@ fn from_runs<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Plan<F>> {
 /// Returns the compaction of all runs into the highest level in use, or `None` if there are no runs.
 fn runs_down<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Plan<F>> {
     let mut sources = Some(runs(levels, usize::MAX)).filter(|runs| !runs.is_empty())?;
-    let targets = targets(levels, limits);
-    // Newer data must not end up below older data.
-    let to = (1..LEVELS).find(|level| !levels.0[*level].is_empty() || targets[*level] > 0)?;
+    let to = highest_level(levels, &targets(levels, limits));
     let met = met(&sources, &levels.0[to]);
     if !met.is_empty() {
         sources.push(Source::new(&levels.0[to], met));

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::choose::{self, Limits, Plan, Source};
 use super::cursor::{Cursor, Merge, Reader};
 use super::mutation::Mutation;
+use super::pacing::Work;
 use super::store::{Erased, Store};
 use super::table::{Table, TableWriter};
 use super::version::{Levels, TableRef};
@@ -37,6 +38,9 @@ pub(super) struct Compaction<F: Files> {
     to: usize,
     /// The numbers of the input tables.
     sources: BTreeSet<u64>,
+    input_bytes: u64,
+    /// Whether the input includes runs of level 0.
+    has_runs: bool,
     merge: Merge<F>,
     writer: Option<TableWriter<F>>,
     /// Whether no other table can hold older values of these keys, so that deletions can be dropped.
@@ -133,8 +137,12 @@ impl<F: Files> Store<F> {
         let is_met =
             |other: &TableRef<F>| tables().any(|table| other.meets(&table.first, table.last()));
         let next_level = version.of(family).0.get(plan.to + 1).into_iter().flat_map(|it| it.iter());
+        let runs = &version.of(family).0[0];
+        let newest = tables().next().map(|table| table.table.number);
         Ok(Compaction {
             family,
+            input_bytes: tables().map(TableRef::bytes).sum(),
+            has_runs: runs.iter().any(|table| Some(table.table.number) == newest),
             to: plan.to,
             sources: tables().map(|table| table.table.number).collect(),
             merge: Merge::new(cursors)?,
@@ -242,6 +250,19 @@ impl<F: Files> Store<F> {
 }
 
 impl<F: Files> Compaction<F> {
+    /// The bytes of the input files that it has processed.
+    pub(super) fn done_bytes(&self) -> u64 {
+        self.merge.traffic().used_bytes
+    }
+
+    /// Its state for the pacing of writers.
+    pub(super) fn work(&self) -> Work {
+        Work {
+            runs_of: self.has_runs.then_some(self.family),
+            left_bytes: self.input_bytes.saturating_sub(self.done_bytes()),
+        }
+    }
+
     /// The next key, if the table that is being written ends before it: it is full, or half full at a boundary.
     fn end_of_table(&mut self) -> Option<Bytes> {
         let (key, _) = self.merge.item()?;

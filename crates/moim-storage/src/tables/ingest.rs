@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::TableEngine;
 use super::mutation::Mutation;
+use super::pacing::Pacer;
 use super::store::Store;
 use super::table::{Table, TableWriter};
 use super::version::{LEVELS, TableRef};
@@ -27,6 +28,10 @@ impl<F: Files + 'static> Tables for TableEngine<F> {
     fn ingest(&self, run: &Run<'_>) -> Result<u64, StorageError> {
         let outcome = self.store.ingest(run);
         self.store.counters.noted(outcome)
+    }
+
+    fn pace(&self, grown_bytes: u64) {
+        self.store.pace(grown_bytes);
     }
 
     fn compact(&self) -> Result<(), StorageError> {
@@ -65,6 +70,7 @@ impl<F: Files> Store<F> {
             self.available_bytes.store(available_bytes, std::sync::atomic::Ordering::Relaxed);
         }
         self.take(run, made)?;
+        self.schedule.with_pacer(Pacer::note_flush);
         for family in families {
             run.note_taken(family);
         }

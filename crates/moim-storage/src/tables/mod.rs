@@ -33,6 +33,7 @@ mod ingest;
 mod lookup;
 mod manifest;
 mod mutation;
+mod pacing;
 mod salvage;
 mod scan;
 mod schedule;

@@ -1,8 +1,8 @@
 //! Drives compactions, either on a background thread or one step at a time when the caller asks.
 //!
-//! The thread pauses between steps as the caller's [`CompactionThrottle`] directs, unless so many runs have piled up
-//! that writers would soon stall. A step that fails because the disk is full is retried. Any other error stops all
-//! compactions and writes, and is returned to later writers.
+//! The thread pauses between steps as the caller's [`CompactionThrottle`] directs, unless writers
+//! would soon have to wait for it (`pacing`). A step that fails because the disk is full is retried.
+//! Any other error stops all compactions and writes, and is returned to later writers.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -12,13 +12,15 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use super::compact::Compaction;
+use super::pacing::{Backlog, Pacer};
 use super::stale::Patrol;
 use super::store::Store;
 use crate::files::Files;
 use crate::lsm::Run;
 use crate::{CompactionThrottle, Family, StorageError};
 
-/// Writers wait when level 0 has this many runs, because a read may have to check each run.
+/// A flush waits when level 0 has this many runs, because a read may have to check each run. The
+/// pacing of writers prevents that, unless compactions fail or hang.
 pub(super) const RUNS_MAX: usize = 14;
 
 /// With this many runs, level 0 is compacted first and without pauses.
@@ -37,6 +39,9 @@ const PATROL_BYTES: u64 = 8 << 20;
 /// The resolution with which write stalls are measured.
 const TICK: Duration = Duration::from_millis(1);
 
+/// The longest time for which the pacing delays one write, in ticks.
+const PACE_TICKS_MAX: u32 = 500;
+
 /// The state of compaction scheduling.
 pub(super) struct Schedule<F: Files> {
     /// Locked for the duration of a step.
@@ -44,18 +49,9 @@ pub(super) struct Schedule<F: Files> {
     state: Mutex<ScheduleState>,
     /// Notified on new work, on progress and on shutdown.
     turned: Condvar,
+    /// Notified when paced writers may continue.
+    paid: Condvar,
     throttle: OnceLock<CompactionThrottle>,
-}
-
-impl<F: Files> Default for Schedule<F> {
-    fn default() -> Self {
-        Self {
-            current: Mutex::new(None),
-            state: Mutex::default(),
-            turned: Condvar::new(),
-            throttle: OnceLock::new(),
-        }
-    }
 }
 
 #[derive(Debug, Default)]
@@ -69,9 +65,36 @@ struct ScheduleState {
     /// The error if the last step found the disk full, and the number of such steps.
     full: Option<StorageError>,
     fulls: u64,
+    pacer: Pacer,
 }
 
 impl<F: Files> Schedule<F> {
+    pub(super) fn new(run_bytes: u64) -> Self {
+        let state = ScheduleState { pacer: Pacer::new(run_bytes), ..ScheduleState::default() };
+        Self {
+            current: Mutex::new(None),
+            state: Mutex::new(state),
+            turned: Condvar::new(),
+            paid: Condvar::new(),
+            throttle: OnceLock::new(),
+        }
+    }
+
+    /// Records the backlog of a new version.
+    pub(super) fn note_backlog(&self, backlog: Backlog) {
+        self.with_pacer(|pacer| pacer.note_backlog(backlog));
+    }
+
+    /// Uses the pacer, and wakes the writers that need not wait any longer.
+    pub(super) fn with_pacer<O>(&self, change: impl FnOnce(&mut Pacer) -> O) -> O {
+        let mut state = self.state.lock();
+        let outcome = change(&mut state.pacer);
+        if !state.pacer.must_wait() {
+            self.paid.notify_all();
+        }
+        outcome
+    }
+
     /// Only the first call has an effect.
     pub(super) fn set_throttle(&self, throttle: CompactionThrottle) {
         drop(self.throttle.set(throttle));
@@ -126,6 +149,7 @@ impl<F: Files> Drop for PanicGuard<'_, F> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.changing().fail(StorageError::Io("the compactor has died".to_owned()));
+            self.0.schedule.with_pacer(Pacer::note_standstill);
             self.0.schedule.turned.notify_all();
         }
     }
@@ -143,8 +167,16 @@ impl<F: Files> Store<F> {
     }
 
     fn step_with(&self, current: &mut Option<Compaction<F>>) -> Result<Option<u64>, StorageError> {
-        let Some(compaction) = current else { return Ok(None) };
-        let step = self.note_step(self.advance(compaction));
+        let Some(compaction) = current else {
+            self.schedule.with_pacer(Pacer::note_standstill);
+            return Ok(None);
+        };
+        let before = compaction.done_bytes();
+        self.schedule.with_pacer(|pacer| pacer.note_progress(0, compaction.work()));
+        let step = self.advance(compaction);
+        let bytes = compaction.done_bytes() - before;
+        self.schedule.with_pacer(|pacer| pacer.note_progress(bytes, compaction.work()));
+        let step = self.note_step(step);
         if !step.as_ref().is_ok_and(|step| !step.is_done) {
             self.abandon(current.take());
         }
@@ -156,6 +188,7 @@ impl<F: Files> Store<F> {
         match &outcome {
             Ok(_) => self.schedule.state.lock().full = None,
             Err(error) => {
+                self.schedule.with_pacer(Pacer::note_standstill);
                 self.counters.compaction_failures.fetch_add(1, Ordering::Relaxed);
                 if matches!(error, StorageError::Full(_)) {
                     let mut state = self.schedule.state.lock();
@@ -204,11 +237,9 @@ impl<F: Files> Store<F> {
     fn pause_after(&self, bytes: u64) {
         let Some(throttle) = self.schedule.throttle.get() else { return };
         let pause = throttle(bytes);
-        if !pause.is_zero() && self.runs() < RUNS_URGENT {
-            let mut state = self.schedule.state.lock();
-            if !state.is_closing {
-                self.schedule.turned.wait_for(&mut state, pause);
-            }
+        let mut state = self.schedule.state.lock();
+        if !pause.is_zero() && !state.pacer.is_urgent() && !state.is_closing {
+            self.schedule.turned.wait_for(&mut state, pause);
         }
     }
 
@@ -221,6 +252,9 @@ impl<F: Files> Store<F> {
             let mut state = self.schedule.state.lock();
             if state.is_closing {
                 break;
+            }
+            if is_stuck {
+                state.pacer.note_standstill();
             }
             if state.takers > 0 || is_stuck {
                 self.schedule.turned.wait_for(&mut state, AGAIN_AFTER);
@@ -261,6 +295,31 @@ impl<F: Files> Store<F> {
         }
     }
 
+    /// Charges a writer for the growth of the memory table, and delays it while it owes too much.
+    /// Without a thread, the caller decides when compactions advance, so nothing is delayed.
+    pub(super) fn pace(&self, grown_bytes: u64) {
+        let mut state = self.schedule.state.lock();
+        state.pacer.charge(grown_bytes);
+        if !state.has_thread || !state.pacer.must_wait() {
+            return;
+        }
+        // End the compactor's pause.
+        self.schedule.turned.notify_all();
+        for _ in 0..PACE_TICKS_MAX {
+            if self.schedule.paid.wait_for(&mut state, TICK).timed_out() {
+                self.count_tick();
+            }
+            if !state.pacer.must_wait() {
+                break;
+            }
+        }
+    }
+
+    fn count_tick(&self) {
+        let micros = u64::try_from(TICK.as_micros()).unwrap_or(u64::MAX);
+        self.counters.stall_micros.fetch_add(micros, Ordering::Relaxed);
+    }
+
     /// Waits until level 0 may take another run.
     pub(super) fn await_room(&self, run: &Run<'_>) -> Result<(), StorageError> {
         self.changing().check()?;
@@ -292,8 +351,7 @@ impl<F: Files> Store<F> {
             let is_over = self.schedule.turned.wait_for(&mut state, TICK).timed_out();
             drop(state);
             if is_over {
-                let micros = u64::try_from(TICK.as_micros()).unwrap_or(u64::MAX);
-                self.counters.stall_micros.fetch_add(micros, Ordering::Relaxed);
+                self.count_tick();
             }
         }
         Ok(())

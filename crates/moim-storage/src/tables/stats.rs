@@ -17,6 +17,7 @@ pub(super) fn of<F: Files>(store: &Store<F>) -> EngineStats {
         cache_bytes: store.memory_bytes(),
         compaction_written_bytes: counter(&counters.compacted_bytes),
         stall_micros: counter(&counters.stall_micros),
+        compaction_wait_micros: counter(&counters.stall_micros),
         writes_stopped: u64::from(store.is_stopped()),
         corruptions: counter(&counters.corruptions),
         io_errors: counter(&counters.io),

@@ -166,6 +166,7 @@ impl<F: Files> Store<F> {
             failure: None,
         };
         let store = Self {
+            schedule: Schedule::new(options.run_bytes),
             files,
             options,
             rule,
@@ -178,10 +179,9 @@ impl<F: Files> Store<F> {
             writers_idle: AtomicBool::new(false),
             available_bytes: AtomicU64::new(0),
             is_short_of_space: AtomicBool::new(false),
-            schedule: Schedule::default(),
             counters: TableCounters::default(),
         };
-        store.leave_room();
+        store.note_version();
         if !is_settled {
             store.change(&mut store.changing(), |_| {})?;
         }
@@ -220,12 +220,13 @@ impl<F: Files> Store<F> {
         let gone = before.tables().filter(|table| !named.contains(&table.table.number));
         changing.gone.extend(gone.map(|table| Arc::clone(&table.table)));
         *self.version.write() = Arc::new(version);
-        self.leave_room();
+        self.note_version();
         Ok(())
     }
 
-    /// Subtracts the size of indexes and filters from the block cache's budget.
-    fn leave_room(&self) {
+    /// Updates the backlog, and subtracts the indexes and filters from the block cache's budget.
+    fn note_version(&self) {
+        self.schedule.note_backlog(self.backlog());
         let bytes = self.version().tables().map(|table| table.table.memory_bytes()).sum();
         self.resident_bytes.store(bytes, Ordering::Relaxed);
         self.cache.leave(bytes);

@@ -2,6 +2,7 @@
 //! data. `crate::mutations` tests the whole engine, with crashes at every point.
 
 mod bits;
+mod overload;
 mod pace;
 mod rules;
 
