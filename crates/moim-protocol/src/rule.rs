@@ -249,9 +249,9 @@ rules! {
     SetWaits "wide-set-waits",
     /// That write is repeated if the step has outranked it without seeing it.
     SetAgain "wide-set-again",
-    /// A write respects the changes of its key since the executor read it.
+    /// A write respects the changes of its key since the transaction coordinator read it.
     Merge "wide-merge",
-    /// The executor reads a key only after it has locked it.
+    /// The transaction coordinator reads a key only after it has locked it.
     LockThenRead "wide-lock-then-read",
     /// Only a run that has met no unread key counts.
     RunAgain "wide-run-again",
@@ -263,7 +263,7 @@ rules! {
     Claims "wide-claims",
     /// A request does not time out while it waits for steps that are working.
     Patience "wide-patience",
-    /// Competing requests go to one executor.
+    /// Competing requests go to one transaction coordinator.
     Delegate "wide-delegate",
     /// A delegated request stores its outcome in a receipt.
     Once "wide-once",
@@ -271,11 +271,11 @@ rules! {
     Deadline "wide-deadline",
     /// The home stores the writes of the other slots when the step commits.
     Record "wide-record",
-    /// An executor whose commit has no answer leaves its locks to recovery.
+    /// A transaction coordinator whose commit has no answer leaves its locks to recovery.
     Doubt "wide-doubt",
     /// A slot takes the writes of a step only while it has the step's lock.
     Grant "wide-grant",
-    /// The owners recover a step whose executor is gone.
+    /// The owners recover a step whose transaction coordinator is gone.
     Resolve "wide-resolve",
     /// They unlock a key only after they have asked the home.
     AskHome "wide-ask-home",
@@ -295,7 +295,7 @@ rules! {
     Settle "wide-settle",
     /// That recovery also writes the keys that are unchanged, although their slot has no lock.
     Redeliver "wide-redeliver",
-    /// A group prepares a part only if its keys are as the executor has read them.
+    /// A group prepares a part only if its keys are as the transaction coordinator has read them.
     Unchanged "wide-unchanged",
     /// It also refuses the part if one of those keys has expired since.
     Unexpired "wide-unexpired",
@@ -304,7 +304,7 @@ rules! {
     /// A step is not aborted because a group does not answer.
     NoTimeout "wide-no-timeout",
     /// A group that reports a part as missing never prepares it.
-    Bar "wide-bar",
+    AbortRecord "wide-bar",
     /// A group remembers a finished part until no part of the step is open.
     Remember "wide-remember",
     /// An owner's vote for a part makes plain requests for the part's keys wait.

@@ -17,18 +17,19 @@ pub enum WideMessage {
     Locked(Box<Message>),
     /// The same for a step's read of a key that a prepared part locks. Only from feature level 4.
     Prepared(Box<Message>),
-    /// Asks the executor whether it is still working on this step. The node is the one that asks. Any other
-    /// receiver passes the message on.
+    /// Asks the transaction coordinator whether it is still working on this step. The node is the
+    /// one that asks. Any other receiver passes the message on.
     Probe(RequestKey, NodeId),
     /// Answers [`Self::Probe`] on the same route.
     Probed(RequestKey, NodeId, bool),
-    /// Asks the receiver to be the executor of a request.
+    /// Asks the receiver to be the transaction coordinator of a request.
     Delegate(OpId, Box<Delegation>),
     /// Asks for [`Self::Unknown`] if the receiver is not working on that request. It has the request's current deadline.
     Poll(OpId, ClockReading),
     /// The request has run.
     Done(OpId, Box<Outcome>),
-    /// The sender has not run the request and never will. It may name a better executor.
+    /// The sender has not run the request and never will. It may name a better transaction
+    /// coordinator.
     Declined(OpId, Option<NodeId>),
     /// The request may have run.
     Unknown(OpId),
@@ -39,7 +40,7 @@ pub enum WideMessage {
     Pages(OpId, Vec<Bytes>),
 }
 
-/// A request that a client's node passes to another executor.
+/// A request that a client's node passes to another transaction coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delegation {
     /// The request.

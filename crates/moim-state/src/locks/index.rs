@@ -23,7 +23,8 @@ use super::{Lock, Table, table_key};
 pub struct LockIndex {
     /// The tables that are not empty.
     tables: BTreeMap<(NamespaceId, Slot), (Place, Table)>,
-    /// The slots with a lock that has had no executor for a whole timeout, and whose outcome is still unknown.
+    /// The slots with a lock that has had no transaction coordinator for a whole timeout, and whose
+    /// outcome is still unknown.
     pub stuck: BTreeSet<(NamespaceId, Slot)>,
     pub parts: PartIndex,
 }

@@ -44,8 +44,8 @@ pub enum Verb {
     Commit { writes: SlotWrites, record: Bytes, adopts: Option<RequestKey> },
     /// Writes keys and unlocks them. If `is_forced`, the sender knows that no earlier request has written them.
     Finish { writes: SlotWrites, is_forced: bool },
-    /// At the home: returns the record, or makes sure that the step never commits. `has_ended` says that the executor
-    /// will send no further `Commit`.
+    /// At the home: returns the record, or makes sure that the step never commits. `has_ended` says
+    /// that the transaction coordinator will send no further `Commit`.
     Close { has_ended: bool },
     /// Removes the step's entry and its record, which may have a key of its own.
     Forget { has_key: bool },
@@ -197,7 +197,7 @@ pub enum LockReply {
     Done,
     /// This node has locked the keys. The flag says whether it generates stream ids as the first owner.
     Granted(NodeId, bool),
-    /// An older step of this executor holds these keys.
+    /// An older step of this transaction coordinator holds these keys.
     Busy(NodeId, KeySet),
     /// The request has done nothing, because its step had no majority.
     NoMajority,

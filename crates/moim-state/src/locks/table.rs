@@ -28,7 +28,7 @@ pub enum State {
 /// An entry of a lock table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lock {
-    /// The executor, its run, and the number of the step.
+    /// The transaction coordinator, its run, and the number of the step.
     pub id: RequestKey,
     /// The slot that decides whether the step commits.
     pub home: Slot,

@@ -44,11 +44,12 @@ impl FencedGroup {
         let tables = vote.entry.writes.iter().filter(|it| Hidden::Locks.matches(&it.key));
         let slots: Vec<Slot> = tables.map(|it| Slot::of_key(&it.key)).collect();
         for write in parts_in(&vote.entry) {
-            // A divided part ends with a commit in its anchor. It leaves its writes to lock tables, which this replica may lack.
-            // A bar can follow a part that has finished without this replica, and has been forgotten.
+            // A divided part ends with a commit in its anchor. It leaves its writes to lock tables,
+            // which this replica may lack. An abort record can follow a part that has finished
+            // without this replica, and has been forgotten.
             let has_writes = vote.is_stored()
                 && !slots.contains(&Slot::of_key(&write.key))
-                && head_of(write).is_none_or(|it| it.state != PartState::Barred);
+                && head_of(write).is_none_or(|it| it.state != PartState::AbortRecord);
             turn.store.locks.parts.end_vote(&(self.id.namespace, write.key.clone()), has_writes);
         }
     }

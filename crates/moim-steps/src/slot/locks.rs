@@ -119,7 +119,7 @@ impl Step {
         }
     }
 
-    /// The executor of the step that has locked a key, if this node knows it.
+    /// The transaction coordinator of the step that has locked a key, if this node knows it.
     pub(super) fn holder_of(&self, key: &[u8], turn: &Turn) -> Option<NodeId> {
         if let Some((_, part)) = turn.parts_locking(self.queue.0, key).next() {
             return Some(part.head.id.origin.0);

@@ -61,7 +61,7 @@ impl Step {
                 PartReply::NoMajority
             }
             (_, Some((stored, _))) if stored.state == PartState::Finished => PartReply::Finished,
-            (_, Some((stored, _))) if stored.state == PartState::Barred => PartReply::Absent,
+            (_, Some((stored, _))) if stored.state == PartState::AbortRecord => PartReply::Absent,
             (PartVerb::Finish, Some((stored, writes))) => {
                 return self.finish_part(&stored, writes, waiter, turn);
             }
@@ -92,9 +92,9 @@ impl Step {
                 self.locks.awaited.extend_from_slice(&conditions.writes.awaited);
                 self.objection(&head, &conditions, false, turn).unwrap_or(PartReply::Prepared)
             }
-            (PartVerb::Ask { bars: true }, None) if turn.keeps(WideRule::Bar) => {
+            (PartVerb::Ask { records_abort: true }, None) if turn.keeps(WideRule::AbortRecord) => {
                 self.edit_part(
-                    |keys| head.in_state(PartState::Barred).store(keys, &key, None),
+                    |keys| head.in_state(PartState::AbortRecord).store(keys, &key, None),
                     turn,
                 );
                 PartReply::Absent
@@ -151,7 +151,8 @@ impl Step {
         reply
     }
 
-    /// The reply if the executor's run is not valid here. `locks` says whether the part would lock its keys.
+    /// The reply if the transaction coordinator's run is not valid here. `locks` says whether the
+    /// part would lock its keys.
     fn objection(
         &self,
         head: &PartHead,

@@ -150,7 +150,7 @@ impl Wide {
         };
         // A level above a majority matters only for the clients' writes.
         let request = LockRequest { lock, verb };
-        if step.mode == Mode::Fenced
+        if step.mode == Mode::LockFirst
             && request.releases()
             && request.writes().is_none_or(|it| it.writes.is_empty())
         {
@@ -166,7 +166,7 @@ impl Wide {
         };
         match admitted {
             Ok(mut admitted) => {
-                if matches!(step.mode, Mode::Parts | Mode::Fenced) {
+                if matches!(step.mode, Mode::Parts | Mode::LockFirst) {
                     use_majority(&mut admitted, turn);
                 }
                 admitted.counts_misses = step.awaited == 1;
@@ -180,7 +180,7 @@ impl Wide {
 /// The reason for a reply that is not the expected one.
 pub(super) fn denial_of(reply: Result<LockReply, Box<Outcome>>) -> Denial {
     match reply {
-        Ok(LockReply::Busy(executor, keys)) => Denial::Busy(executor, keys),
+        Ok(LockReply::Busy(coordinator, keys)) => Denial::Busy(coordinator, keys),
         Ok(LockReply::NoMajority) => Denial::NoMajority,
         Ok(_) => Denial::Changed,
         Err(failed) => Denial::Failed(failed),
@@ -303,7 +303,7 @@ impl Step {
         }
         // A replica without the lock acknowledges plain writes at once. Such a write must not precede the step's next locks
         // unseen, so the key is read again after them.
-        if self.mode == Mode::Fenced
+        if self.mode == Mode::LockFirst
             && !is_guarded
             && !is_hidden(&key)
             && turn.keeps(WideRule::LockThenRead)

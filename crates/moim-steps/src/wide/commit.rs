@@ -97,7 +97,7 @@ impl Step {
     /// Checks that the step has the locks that its commit needs.
     fn check_locks(&self, edits: &[Edit], turn: &Turn) {
         let is_granted = |slot| self.slots.get(&slot).is_some_and(|it| it.grantor.is_some());
-        debug_assert!(self.is_own(), "only the executor commits a step");
+        debug_assert!(self.is_own(), "only the coordinator commits a step");
         debug_assert!(
             is_granted(self.lock.home),
             "a step commits only after it has locked its home"
@@ -160,7 +160,7 @@ impl Step {
             Err(failed)
                 if has_writes
                     && failures + 1 < failures_max(&failed)
-                    && (self.mode == Mode::Fenced || has_had_no_effect(&failed)) =>
+                    && (self.mode == Mode::LockFirst || has_had_no_effect(&failed)) =>
             {
                 self.delayed.push(WideCall::Finish(slot, failures + 1));
             }
@@ -277,7 +277,7 @@ impl Wide {
             Ok(LockReply::Done) => {
                 step.count_commit(turn);
                 // The messages must leave before the next step gets the keys. A subscriber's read waits for the locks.
-                if step.mode == Mode::Fenced {
+                if step.mode == Mode::LockFirst {
                     for outcome in step.works.iter_mut().filter_map(|it| it.outcome.as_mut()) {
                         turn.publish_ticketed(outcome);
                     }

@@ -1,10 +1,13 @@
-//! Passes competing requests to one executor, so that they share its steps instead of waiting for each other.
+//! Passes competing requests to one coordinator, so that they share its steps instead of waiting
+//! for each other.
 //!
-//! The client's node is the executor by default. If it loses a key to a node of a lower rank, it remembers that key for
-//! a while, and *delegates* the requests that name it. That is only a hint: locks keep any two executors apart.
+//! The client's node is the coordinator by default. If it loses a key to a node of a lower rank, it
+//! remembers that key for a while, and *delegates* the requests that name it. That is only a hint:
+//! locks keep any two coordinators apart.
 //!
-//! A delegated request stores its outcome in a *receipt*, which its step locks and writes like any other key. If the
-//! executor is lost, the client's node runs the request itself, and finds the receipt if it has run already.
+//! A delegated request stores its outcome in a *receipt*, which its step locks and writes like any
+//! other key. If the coordinator is lost, the client's node runs the request itself, and finds the
+//! receipt if it has run already.
 
 use std::collections::BTreeMap;
 
@@ -30,19 +33,19 @@ pub(super) const DELEGATIONS_MAX: u8 = 3;
 /// A request with more bytes of commands is not delegated.
 const DELEGATED_BYTES_MAX: usize = 1 << 20;
 
-/// How long a node remembers the executor of a key, in milliseconds.
+/// How long a node remembers the coordinator of a key, in milliseconds.
 const HINT_MS: u64 = 30_000;
 
-/// The most keys whose executors a node remembers.
+/// The most keys whose coordinators a node remembers.
 const HINTS_MAX: usize = 4_096;
 
-/// The interval at which an executor is asked whether it still has a request, in milliseconds.
+/// The interval at which a coordinator is asked whether it still has a request, in milliseconds.
 const POLL_MS: u64 = 200;
 
 /// The requests that this node has delegated or accepted.
 #[derive(Debug, Default)]
 pub(super) struct Delegations {
-    /// The executor of each contended key by its hash, with the time at which the hint ends.
+    /// The coordinator of each contended key by its hash, with the time at which the hint ends.
     hints: BTreeMap<u64, (NodeId, u64)>,
     sent: BTreeMap<OpId, Sent>,
     /// The requests of other nodes, each with the latest deadline that its node has sent.
@@ -52,18 +55,19 @@ pub(super) struct Delegations {
 #[derive(Debug)]
 struct Sent {
     work: Work,
-    executor: NodeId,
+    coordinator: NodeId,
     poll_mono_ms: u64,
 }
 
-/// Orders the executors of a namespace. Each namespace has its own order, which spreads the load.
+/// Orders the coordinators of a namespace. Each namespace has its own order, which spreads the
+/// load.
 fn rank(node: NodeId, work: &Work) -> u64 {
     moim_core::fingerprint(&(node.0 ^ u64::from(work.request.namespace.0)).to_be_bytes())
 }
 
-/// The deadline of a request on the clock of its executor.
-fn deadline_at(executor: NodeId, work: &Work, turn: &Turn) -> ClockReading {
-    let (heard, clock_ms) = turn.clock_of(executor);
+/// The deadline of a request on the clock of its coordinator.
+fn deadline_at(coordinator: NodeId, work: &Work, turn: &Turn) -> ClockReading {
+    let (heard, clock_ms) = turn.clock_of(coordinator);
     ClockReading {
         mono_ms: (clock_ms + work.deadline_mono_ms).saturating_sub(turn.now.mono_ms),
         ..heard
@@ -75,9 +79,9 @@ impl Delegations {
         self.sent.is_empty()
     }
 
-    /// Records that another executor uses a key that this request needs.
+    /// Records that another coordinator uses a key that this request needs.
     pub(super) fn note_rival(&mut self, work: &Work, key: &Bytes, rival: NodeId, turn: &Turn) {
-        let best = self.executor_of(work, turn).unwrap_or_else(|| turn.own());
+        let best = self.coordinator_of(work, turn).unwrap_or_else(|| turn.own());
         if rank(rival, work) >= rank(best, work) || !turn.keeps(WideRule::Delegate) {
             return;
         }
@@ -92,21 +96,21 @@ impl Delegations {
     /// Gives the keys of a refused pipeline to the nearby node of the lowest rank. A refusal seldom names the rival, but the
     /// rival chooses the same node.
     pub(super) fn note_competition(&mut self, work: &Work, turn: &Turn) {
-        let best = self.executor_of(work, turn).unwrap_or_else(|| turn.own());
+        let best = self.coordinator_of(work, turn).unwrap_or_else(|| turn.own());
         let members = turn.placement.other_members().into_iter();
         let near = members.filter(|&it| turn.is_linked(it) && turn.is_near(it));
-        let Some(executor) = near.min_by_key(|&it| rank(it, work)) else { return };
-        if rank(executor, work) >= rank(best, work) || !turn.keeps(WideRule::Delegate) {
+        let Some(coordinator) = near.min_by_key(|&it| rank(it, work)) else { return };
+        if rank(coordinator, work) >= rank(best, work) || !turn.keeps(WideRule::Delegate) {
             return;
         }
         if self.hints.len() + work.keys.len() > HINTS_MAX {
             self.hints.clear();
         }
-        let hint = (executor, turn.now.mono_ms + HINT_MS);
+        let hint = (coordinator, turn.now.mono_ms + HINT_MS);
         self.hints.extend(work.keys.iter().take(HINTS_MAX).map(|key| (work.key_hash(key), hint)));
     }
 
-    fn executor_of(&self, work: &Work, turn: &Turn) -> Option<NodeId> {
+    fn coordinator_of(&self, work: &Work, turn: &Turn) -> Option<NodeId> {
         let keys = work.keys.iter().take_while(|_| !self.hints.is_empty());
         let hints = keys.filter_map(|key| self.hints.get(&work.key_hash(key)));
         let usable =
@@ -142,18 +146,19 @@ impl Delegations {
 }
 
 impl Wide {
-    /// Passes a request on if a better executor is known. Otherwise returns it.
+    /// Passes a request on if a better coordinator is known. Otherwise returns it.
     pub(super) fn delegate(&mut self, mut work: Work, turn: &mut Turn) -> Option<Work> {
-        let may_leave = matches!(work.mode, Mode::Parts | Mode::Fenced)
+        let may_leave = matches!(work.mode, Mode::Parts | Mode::LockFirst)
             && work.delegations_left > 0
             && !work.is_alone;
-        let executor = self.delegations.executor_of(&work, turn);
-        let Some(executor) = executor.filter(|_| may_leave && work.weight() <= DELEGATED_BYTES_MAX)
+        let coordinator = self.delegations.coordinator_of(&work, turn);
+        let Some(coordinator) =
+            coordinator.filter(|_| may_leave && work.weight() <= DELEGATED_BYTES_MAX)
         else {
             return Some(work);
         };
         if let Sender::Node(node, op) = work.sender {
-            self.delegations.answer(node, op, WideMessage::Declined(op, Some(executor)), turn);
+            self.delegations.answer(node, op, WideMessage::Declined(op, Some(coordinator)), turn);
             return None;
         }
         let receipt = key_with_id(Hidden::Receipt, Slot::of_key(&work.keys[0]), self.next_id(turn));
@@ -163,14 +168,14 @@ impl Wide {
             receipt: work.receipt.insert(receipt).clone(),
             pair_bytes_max: work.pair_bytes_max,
             age_ms: work.age_ms,
-            deadline: deadline_at(executor, &work, turn),
+            deadline: deadline_at(coordinator, &work, turn),
         };
         work.delegations_left -= 1;
         turn.stats.wide_delegations += 1;
-        turn.send_wide(executor, WideMessage::Delegate(op, Box::new(delegation)));
+        turn.send_wide(coordinator, WideMessage::Delegate(op, Box::new(delegation)));
         self.delegations
             .sent
-            .insert(op, Sent { work, executor, poll_mono_ms: turn.now.mono_ms + POLL_MS });
+            .insert(op, Sent { work, coordinator, poll_mono_ms: turn.now.mono_ms + POLL_MS });
         None
     }
 
@@ -192,7 +197,7 @@ impl Wide {
             && self.queue.len() < turn.options.updates_per_slot_max;
         let admitted = delivery.admit(&request, pair_bytes_max, turn).ok().filter(|_| is_able);
         let work = admitted.map(|it| Work::new(Sender::Node(from, op), request, &it, turn));
-        let Some(mut work) = work.filter(|work| work.locking == Mode::Fenced) else {
+        let Some(mut work) = work.filter(|work| work.locking == Mode::LockFirst) else {
             return turn.send_wide(from, WideMessage::Declined(op, None));
         };
         if turn.keeps(WideRule::Deadline) {
@@ -222,13 +227,13 @@ impl Wide {
         turn: &mut Turn,
     ) {
         let delegations = &mut self.delegations;
-        let Some(Sent { mut work, executor, .. }) = delegations.sent.remove(&op) else { return };
+        let Some(Sent { mut work, coordinator, .. }) = delegations.sent.remove(&op) else { return };
         if let Some(better) = better.filter(|&node| turn.is_linked(node)) {
             for key in &work.keys {
                 delegations.hints.entry(work.key_hash(key)).and_modify(|hint| hint.0 = better);
             }
         } else {
-            delegations.hints.retain(|_, hint| hint.0 != executor);
+            delegations.hints.retain(|_, hint| hint.0 != coordinator);
             work.delegations_left = 0;
         }
         // A long step gets more time only on the client's node.
@@ -239,7 +244,7 @@ impl Wide {
         self.queue_work(Work { receipt: None, ..work }, delivery, turn);
     }
 
-    /// Runs a request here whose executor may have run it.
+    /// Runs a request here whose coordinator may have run it.
     pub(super) fn on_delegation_lost(
         &mut self,
         op: OpId,
@@ -253,19 +258,19 @@ impl Wide {
 
     pub(super) fn watch_delegations(&mut self, delivery: &mut Delivery, turn: &mut Turn) {
         let (now_ms, mut lost) = (turn.now.mono_ms, Vec::new());
-        for (&op, Sent { work, executor, poll_mono_ms }) in &mut self.delegations.sent {
+        for (&op, Sent { work, coordinator, poll_mono_ms }) in &mut self.delegations.sent {
             // A step that has run in time gets more time for its commit, unless the client has set the timeout.
             let timeouts = if work.request.timeout_ms.is_none() { EXTRA_TIMEOUTS } else { 0 };
             let until_ms =
                 work.deadline_mono_ms + timeouts * u64::from(turn.options.request_timeout_ms);
-            if now_ms >= until_ms || !turn.is_linked(*executor) {
+            if now_ms >= until_ms || !turn.is_linked(*coordinator) {
                 lost.push(op);
             } else if now_ms >= *poll_mono_ms {
                 *poll_mono_ms = now_ms + POLL_MS;
                 work.extend(u64::MAX, turn);
                 turn.send_wide(
-                    *executor,
-                    WideMessage::Poll(op, deadline_at(*executor, work, turn)),
+                    *coordinator,
+                    WideMessage::Poll(op, deadline_at(*coordinator, work, turn)),
                 );
             }
         }

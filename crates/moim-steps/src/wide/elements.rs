@@ -1,8 +1,9 @@
 //! Gets the elements of the large collections that a wide step's programs need.
 //!
-//! An executor that has a collection in memory uses that. Otherwise it opens a paged collection on the node that the
-//! stub names, and asks for each page that a run has missed. The cost then does not depend on the collection's size. Any
-//! other collection is fetched whole, and so is one whose pages a program visits in large numbers.
+//! A coordinator that has a collection in memory uses that. Otherwise it opens a paged collection
+//! on the node that the stub names, and asks for each page that a run has missed. The cost then
+//! does not depend on the collection's size. Any other collection is fetched whole, and so is one
+//! whose pages a program visits in large numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -64,7 +65,7 @@ pub(super) struct Elements {
     rounds: u64,
 }
 
-/// Returns the first of the rows that an executor has asked for.
+/// Returns the first of the rows that a coordinator has asked for.
 pub(super) fn supply(keys: &[Bytes], turn: &mut Turn) -> Vec<Bytes> {
     if let [root, data_key] = keys
         && keyspace::place_of_row(data_key).is_none()

@@ -1,9 +1,10 @@
 //! Wide steps: programs whose keys are in several slots.
 //!
-//! One node, the *executor*, takes its waiting programs as one step. It reads their keys, runs the programs, and commits
-//! in all groups at once (`parts`). Where that is impossible or keeps failing, it locks the keys first. It then commits in
-//! one slot, the *home*, and delivers the writes to the others. Each of those actions is an
-//! ordinary request to a slot ([`moim_state::locks`]). `docs/internals/algorithms.md` explains the protocol, and
+//! One node, the *transaction coordinator*, takes its waiting programs as one step. It reads their
+//! keys, runs the programs, and commits in all groups at once (`parts`). Where that is impossible
+//! or keeps failing, it locks the keys first. It then commits in one slot, the *home*, and delivers
+//! the writes to the others. Each of those actions is an ordinary request to a slot
+//! ([`moim_state::locks`]). `docs/internals/algorithms.md` explains the protocol, and
 //! [`moim_protocol::rule::WideRule`] lists its rules.
 //!
 //! An answer only queues a [`WideEvent`]. [`Wide::advance_wide`] handles the events at the end of the turn.
@@ -12,7 +13,7 @@
 //! |---|---|
 //! | `queue` | the requests that wait for a step, and their retries |
 //! | `gathering` | letting short pipelines share a step |
-//! | `delegation` | passing competing requests to one executor |
+//! | `delegation` | passing competing requests to one coordinator |
 //! | `step` | the state of a step, and its phases |
 //! | `calls` | the requests of a step, and their answers |
 //! | `elements` | getting the elements and pages of large collections |
@@ -22,7 +23,7 @@
 //! | `parts` | committing a step in all its groups at once |
 //! | `commit` | committing a step in its home, and delivering its writes |
 //! | `spare_home` | keeping all keys locked until a step has published its messages |
-//! | `recovery` | finishing or cancelling the steps of executors that are gone |
+//! | `recovery` | finishing or cancelling the steps of coordinators that are gone |
 //! | `plain` | plain reads and writes that meet a lock |
 
 mod calls;

@@ -43,7 +43,7 @@ pub(super) enum Mode {
     /// The step reads without locks, and its groups check the reads when they prepare their parts.
     Parts,
     /// The step locks first. A majority decides each request of the step.
-    Fenced,
+    LockFirst,
     /// The step's requests may run in merging steps.
     Merging,
 }
@@ -65,7 +65,7 @@ pub(crate) struct Work {
     pub(super) pair_bytes_max: u64,
     /// The keys that its step locks first. They are the named ones, and those that an earlier step could not lock.
     pub(super) keys: Vec<Bytes>,
-    /// The key that stores its outcome, if two executors may run it.
+    /// The key that stores its outcome, if two coordinators may run it.
     pub(super) receipt: Option<Bytes>,
     /// When it began, in Unix milliseconds. A retry keeps this time, so that the request cannot starve.
     pub(super) age_ms: u64,
@@ -121,7 +121,7 @@ impl Work {
         let is_fenced = turn.placement.is_consistent(request.namespace)
             || admitted.sets.in_force == 1
             || admitted.has_fenced_steps();
-        let locking = if is_fenced { Mode::Fenced } else { Mode::Merging };
+        let locking = if is_fenced { Mode::LockFirst } else { Mode::Merging };
         let only_reads =
             request.action.is_read() && !programs.iter().any(|it| it.code.wants_wake_up);
         let is_alone = programs.iter().any(|it| StagedCopy::of_code(&it.code).is_some());
@@ -209,7 +209,7 @@ impl Work {
         if let Sender::Node(node, _) = self.sender { node } else { turn.own() }
     }
 
-    /// Whether this is a client's request that another executor may have run.
+    /// Whether this is a client's request that another coordinator may have run.
     fn is_in_doubt(&self) -> bool {
         matches!(self.sender, Sender::Client(_)) && self.receipt.is_some()
     }
@@ -235,7 +235,7 @@ pub(super) struct Queue {
     new: VecDeque<Work>,
     /// The requests that name a key of a running step, or of an earlier request in this list.
     blocked: Vec<Work>,
-    /// The requests that wait for the step of another executor, by number.
+    /// The requests that wait for the step of another coordinator, by number.
     waiting: BTreeMap<u64, Work>,
     /// The short pipelines that wait for the last step of such pipelines, and the number of that step.
     gathered: Vec<Work>,
@@ -261,7 +261,7 @@ impl Queue {
         let hashes = std::mem::take(&mut step.named);
         for hash in &hashes {
             let was_running = self.running_keys.remove(hash);
-            assert!(was_running, "only one running step of an executor names a key");
+            assert!(was_running, "only one running step of a coordinator names a key");
         }
         if !hashes.is_disjoint(&self.blocked_keys) {
             self.unblock();
@@ -307,7 +307,7 @@ impl Wide {
         delivery.quorums_mut().finish(job.origin, Outcome::Failed(failure), turn);
     }
 
-    /// Queues a request for a step, here or on a better executor.
+    /// Queues a request for a step, here or on a better coordinator.
     pub(super) fn queue_work(&mut self, mut work: Work, delivery: &mut Delivery, turn: &mut Turn) {
         work.outcome = None;
         let is_late = work.deadline_mono_ms <= turn.now.mono_ms;
@@ -383,9 +383,9 @@ impl Wide {
         turn: &mut Turn,
     ) {
         match denial {
-            Denial::Busy(executor, keys) => {
+            Denial::Busy(coordinator, keys) => {
                 turn.stats.wide_conflicts += 1;
-                self.delegations.note_rival(&work, key, executor, turn);
+                self.delegations.note_rival(&work, key, coordinator, turn);
                 if !work.keys.contains(key) && !is_hidden(key) {
                     work.keys.push(key.clone());
                 }
@@ -427,7 +427,7 @@ impl Wide {
         }
     }
 
-    /// Continues a request that has waited for the step of another executor.
+    /// Continues a request that has waited for the step of another coordinator.
     pub(super) fn resume_work(
         &mut self,
         number: u64,
@@ -469,7 +469,7 @@ impl Wide {
         }
     }
 
-    /// Ends a request that has had no effect on this executor.
+    /// Ends a request that has had no effect on this coordinator.
     pub(super) fn reject_work(
         &mut self,
         work: Work,
@@ -477,7 +477,7 @@ impl Wide {
         delivery: &mut Delivery,
         turn: &mut Turn,
     ) {
-        // The other executor may run the request until its deadline.
+        // The other coordinator may run the request until its deadline.
         if work.is_in_doubt() && turn.now.mono_ms < work.deadline_mono_ms {
             return self.queue.failed.push(work);
         }

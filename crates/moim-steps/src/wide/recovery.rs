@@ -1,8 +1,8 @@
-//! Finishes or cancels the wide steps of executors that are gone.
+//! Finishes or cancels the wide steps of coordinators that are gone.
 //!
-//! Each owner watches the locks that its replica holds. If one gets old, the owner asks its executor about it. If the
-//! executor has ended the step or does not answer, the owner asks the step's home. It then delivers the record, or
-//! unlocks its keys. A lock never just expires.
+//! Each owner watches the locks that its replica holds. If one gets old, the owner asks its
+//! coordinator about it. If the coordinator has ended the step or does not answer, the owner asks
+//! the step's home. It then delivers the record, or unlocks its keys. A lock never just expires.
 //!
 //! Sometimes the outcome cannot be learned for a long time. The lock is then *suspended*: other requests go on, and the
 //! step's writes merge with theirs later. That happens to a merging step, and to a fenced step of a sloppy namespace
@@ -29,10 +29,12 @@ use super::calls::Terms;
 use super::step::{Phase, SlotLocks, Step};
 use crate::delivery::Delivery;
 
-/// An executor must lock its home within this many milliseconds. The home remembers a closed step for twice as long.
+/// A coordinator must lock its home within this many milliseconds. The home remembers a closed step
+/// for twice as long.
 pub(super) const HOME_MS_MAX: u64 = 60_000;
 
-/// The age at which a lock's executor is asked about it, and the first interval between recoveries, in milliseconds.
+/// The age at which a lock's coordinator is asked about it, and the first interval between
+/// recoveries, in milliseconds.
 const PROBE_MS: u64 = 100;
 
 /// An owner leaves a recovery to the first owner for this many milliseconds.
@@ -60,12 +62,12 @@ pub(super) struct Recovery {
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     pub(super) since_mono_ms: u64,
-    /// The number of probes since the executor last reported that the step runs.
+    /// The number of probes since the coordinator last reported that the step runs.
     probes: u64,
-    /// When this node learned that the executor has ended the step.
+    /// When this node learned that the coordinator has ended the step.
     ended: Option<Hlc>,
     pub(super) ended_mono_ms: Option<u64>,
-    /// When the executor was first found to be gone.
+    /// When the coordinator was first found to be gone.
     abandoned_mono_ms: Option<u64>,
     next_mono_ms: u64,
     /// The number of the last recovery.
@@ -103,7 +105,7 @@ impl Watch {
         Self { since_mono_ms: now_ms, next_mono_ms: now_ms + PROBE_MS, ..Self::default() }
     }
 
-    /// Whether the step has had no executor for a whole timeout.
+    /// Whether the step has had no coordinator for a whole timeout.
     pub(super) fn is_overdue(&self, turn: &Turn) -> bool {
         let timeout_ms = u64::from(turn.options.request_timeout_ms);
         self.abandoned_mono_ms.is_some_and(|it| it + timeout_ms <= turn.now.mono_ms)
@@ -126,11 +128,12 @@ impl Watch {
         Some(abandoned_ms)
     }
 
-    /// Asks the executor about the step. Returns for how many milliseconds the step has been without one.
+    /// Asks the coordinator about the step. Returns for how many milliseconds the step has been
+    /// without one.
     fn probe(&mut self, id: RequestKey, turn: &mut Turn) -> Option<u64> {
-        let (executor, now_ms) = (id.origin.0, turn.now.mono_ms);
-        let is_removed =
-            turn.record().is_some_and(|it| it.is_outsider(executor)) && !turn.can_ask(executor);
+        let (coordinator, now_ms) = (id.origin.0, turn.now.mono_ms);
+        let is_removed = turn.record().is_some_and(|it| it.is_outsider(coordinator))
+            && !turn.can_ask(coordinator);
         if is_removed {
             self.ended.get_or_insert_with(|| turn.clock.last());
         }
@@ -139,12 +142,12 @@ impl Watch {
         } else {
             self.probes += 1;
             turn.send_wide(
-                turn.next_hop(executor).unwrap_or(executor),
+                turn.next_hop(coordinator).unwrap_or(coordinator),
                 WideMessage::Probe(id, turn.own()),
             );
         }
         let is_silent = self.probes * PROBE_MS > u64::from(turn.options.request_timeout_ms);
-        let is_lost = turn.is_lost_with_witness(executor) || turn.is_cut_off(executor);
+        let is_lost = turn.is_lost_with_witness(coordinator) || turn.is_cut_off(coordinator);
         let is_abandoned = self.ended.is_some() || is_silent || is_lost;
         is_abandoned.then(|| now_ms - *self.abandoned_mono_ms.get_or_insert(now_ms))
     }

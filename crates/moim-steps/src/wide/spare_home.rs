@@ -1,7 +1,8 @@
 //! Gives a step that publishes messages a home without any of its keys.
 //!
-//! A commit unlocks the keys of the home before the executor has published the step's messages. The next writer of such a key
-//! could then publish first. A spare home costs one more lock, so a step gets one only if recent steps have published.
+//! A commit unlocks the keys of the home before the coordinator has published the step's messages.
+//! The next writer of such a key could then publish first. A spare home costs one more lock, so a
+//! step gets one only if recent steps have published.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +63,7 @@ impl Wide {
 
 /// A staged copy must commit in its target's slot. Such a request is always alone.
 fn may_move_home(step: &Step) -> bool {
-    step.mode == Mode::Fenced
+    step.mode == Mode::LockFirst
         && step.works.iter().all(|it| !it.is_alone)
         && step.works.iter().flat_map(Work::programs).any(|it| it.code.ticket.is_some())
 }

@@ -78,7 +78,7 @@ pub(super) enum Phase {
 /// The reason why a step cannot use a key.
 #[derive(Clone, Debug)]
 pub(super) enum Denial {
-    /// An older step of this executor holds these keys.
+    /// An older step of this coordinator holds these keys.
     Busy(NodeId, KeySet),
     NoMajority,
     /// The key or its lock has changed, so a new step may succeed.
@@ -165,7 +165,7 @@ impl Step {
         let own_time = turn.clock.last().max(Hlc::from_millis(turn.now.wall_ms)).next();
         Self {
             number,
-            mode: if lock.is_merging { Mode::Merging } else { Mode::Fenced },
+            mode: if lock.is_merging { Mode::Merging } else { Mode::LockFirst },
             lock,
             terms,
             is_consistent,
@@ -209,7 +209,7 @@ impl Step {
         Self { mode: work.mode, ..Self::new(id.number, lock, work.terms(turn), turn) }
     }
 
-    /// Whether this node is the step's executor, as opposed to recovering it.
+    /// Whether this node is the step's coordinator, as opposed to recovering it.
     pub(super) fn is_own(&self) -> bool {
         self.programs > 0 || self.parts.adopted.is_some()
     }
@@ -229,7 +229,7 @@ impl Step {
         let may_mix = || {
             matches!(
                 (self.mode, work.mode),
-                (Mode::Parts, Mode::Fenced) | (Mode::Fenced, Mode::Parts)
+                (Mode::Parts, Mode::LockFirst) | (Mode::LockFirst, Mode::Parts)
             ) && hashes.iter().any(|it| self.named.contains(it))
         };
         self.terms == work.terms(turn)
@@ -244,8 +244,8 @@ impl Step {
     }
 
     pub(super) fn add(&mut self, work: Work, hashes: &[u64]) {
-        if work.mode == Mode::Fenced {
-            self.mode = Mode::Fenced;
+        if work.mode == Mode::LockFirst {
+            self.mode = Mode::LockFirst;
         }
         self.named.extend(hashes);
         self.unlocked.extend(work.keys.iter().chain(&work.receipt).cloned());

@@ -33,8 +33,8 @@ pub enum PartState {
     Suspended,
     /// The step has committed, and this part has delivered its writes.
     Finished,
-    /// The part will never be prepared.
-    Barred,
+    /// The part was missing when its group was asked, so it will never be prepared.
+    AbortRecord,
 }
 
 impl PartState {
@@ -47,7 +47,7 @@ impl PartState {
 /// The start of a part's value. The writes of an open part follow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartHead {
-    /// The executor, its run, and the number of the step.
+    /// The transaction coordinator, its run, and the number of the step.
     pub id: RequestKey,
     pub state: PartState,
     /// The number of forced recoveries before the step.
@@ -108,8 +108,12 @@ impl PartHead {
     }
 
     fn take(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let states =
-            [PartState::Prepared, PartState::Suspended, PartState::Finished, PartState::Barred];
+        let states = [
+            PartState::Prepared,
+            PartState::Suspended,
+            PartState::Finished,
+            PartState::AbortRecord,
+        ];
         Ok(Self {
             id: RequestKey::take(reader)?,
             state: states[reader.count("state of a part", states.len() - 1)?],

@@ -33,8 +33,9 @@ pub enum PartVerb {
     Prepare(Arc<Conditions>),
     /// Checks the conditions of a step that writes nothing, and asks for its wake-ups.
     Confirm(Arc<Conditions>),
-    /// Returns the state of the part. If it is missing and `bars` is set, it can no longer be prepared.
-    Ask { bars: bool },
+    /// Returns the state of the part. If it is missing and `records_abort` is set, it can no longer
+    /// be prepared.
+    Ask { records_abort: bool },
     /// Writes the keys of a committed step, and unlocks them.
     Finish,
     /// Deletes the part of a step that can never commit.
@@ -55,10 +56,10 @@ pub struct Conditions {
     pub writes: SlotWrites,
 }
 
-/// The state in which the executor has found a key.
+/// The state in which the transaction coordinator has found a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
-    /// The programs only overwrite the key, so the executor has not read it.
+    /// The programs only overwrite the key, so the transaction coordinator has not read it.
     Unread,
     Missing,
     Digest(u128),
@@ -82,7 +83,7 @@ impl PartRequest {
                 out.put_u8(only_reads.into());
                 Arc::unwrap_or_clone(conditions).put(&mut out, &keys[1..]);
             }
-            PartVerb::Ask { bars } => out.extend([2, bars.into()]),
+            PartVerb::Ask { records_abort } => out.extend([2, records_abort.into()]),
             PartVerb::Finish => out.put_u8(3),
             PartVerb::Abort => out.put_u8(4),
             PartVerb::Suspend => out.put_u8(5),
@@ -112,7 +113,7 @@ impl PartRequest {
         let verb = match reader.count("request about a part", 5)? {
             0 => PartVerb::Prepare(Conditions::take(reader, keys)?.into()),
             1 => PartVerb::Confirm(Conditions::take(reader, keys)?.into()),
-            2 => PartVerb::Ask { bars: flag(reader)? },
+            2 => PartVerb::Ask { records_abort: flag(reader)? },
             3 => PartVerb::Finish,
             4 => PartVerb::Abort,
             _ => PartVerb::Suspend,
@@ -165,9 +166,10 @@ pub enum PartReply {
     /// The part is prepared or suspended, and deletes this many existing keys.
     Deletes(u64),
     Finished,
-    /// The part is barred, aborted or forgotten.
+    /// The part has an abort record, or is aborted or forgotten.
     Absent,
-    /// These keys have changed or are locked. A locked key has the executor of its holder.
+    /// These keys have changed or are locked. A locked key has the transaction coordinator of its
+    /// holder.
     Conflicts(Vec<(Bytes, Option<NodeId>)>),
     /// The group cannot prepare such a part now, so the step must lock its slots.
     Unfit,

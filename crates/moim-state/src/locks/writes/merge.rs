@@ -1,4 +1,5 @@
-//! Writes a key that has changed since the executor read it. The result follows the rules for the two sides of a split.
+//! Writes a key that has changed since the transaction coordinator read it. The result follows the
+//! rules for the two sides of a split.
 
 use moim_commands::{Held, Keys, Kind, NewValue, Reply, Value};
 use moim_core::clock::{Dot, Hlc};
@@ -55,8 +56,9 @@ impl KeyWrite {
         self.merge_revision(keys, current, Diverged { read, ran }, is_last)
     }
 
-    /// Whether `base` is an independent write that the executor has not seen, and that is ordered after its step. An
-    /// old deletion may be unseen only because some replicas have forgotten it.
+    /// Whether `base` is an independent write that the transaction coordinator has not seen, and
+    /// that is ordered after its step. An old deletion may be unseen only because some replicas
+    /// have forgotten it.
     fn is_replaced_by(&self, base: Stamp, ran: Hlc, options: &Options) -> bool {
         let is_recent = base.written.millis() + options.max_clock_skew_ms >= ran.millis();
         let is_unseen = base.dot != Dot::LAST && self.seen.is_none_or(|seen| seen.base < base);

@@ -1,8 +1,8 @@
 //! The writes that a wide step delivers to its slots, and the commit record that keeps them meanwhile.
 //!
-//! A write is an edit, not a stored object. The slot's owner stamps it like the edit of any other command. A locked key
-//! normally has the state that the executor has read. It differs after a plain write, which needs no lock, and after a
-//! split (`merge`).
+//! A write is an edit, not a stored object. The slot's owner stamps it like the edit of any other
+//! command. A locked key normally has the state that the transaction coordinator has read. It
+//! differs after a plain write, which needs no lock, and after a split (`merge`).
 
 mod merge;
 
@@ -32,7 +32,7 @@ enum Change {
     Staged(StagedCopy, u64),
 }
 
-/// Identifies the object that the executor has read.
+/// Identifies the object that the transaction coordinator has read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Seen {
     digest: u128,
@@ -85,7 +85,8 @@ impl KeyWrite {
         Self { key, change, independent, changed, author, seen: read.and_then(Seen::of), taken }
     }
 
-    /// Records the object that the write replaces, if the executor has not read the key.
+    /// Records the object that the write replaces, if the transaction coordinator has not read the
+    /// key.
     pub fn replace(&mut self, held: Option<&Header>, wall_ms: u64) {
         self.seen = held.and_then(Seen::of);
         self.changed |= held.is_some_and(|it| it.created_ms(wall_ms).is_some());
@@ -96,7 +97,7 @@ impl KeyWrite {
         self.changed && self.change == Change::Delete
     }
 
-    /// Replaces the string that stands for a staged copy in the executor's run.
+    /// Replaces the string that stands for a staged copy in the transaction coordinator's run.
     #[must_use]
     pub fn with_staged(mut self, copy: Option<StagedCopy>) -> Self {
         if let (Some(copy), Change::String(value, _)) = (copy, &self.change) {
@@ -129,7 +130,7 @@ impl KeyWrite {
         self.seen.map_or(begun, |seen| begun.max(seen.written.next()))
     }
 
-    /// Writes a key that has the state which the executor has read.
+    /// Writes a key that has the state which the transaction coordinator has read.
     pub(super) fn apply(&self, keys: &mut Keys) -> Result<(), Reply> {
         match &self.change {
             Change::Delete => self.store(keys, NewValue::Deleted, None),

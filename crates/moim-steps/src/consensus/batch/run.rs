@@ -423,7 +423,7 @@ impl Batch {
                     self.locks.note_met(work, &keys);
                     return None;
                 }
-                // The executor of a wide step has checked the room for its writes.
+                // The transaction coordinator of a wide step has checked the room for its writes.
                 Run::Done(outcome) if matches!(work, Work::Program(it) if it.is_lock_request()) => {
                     self.record(keys.into_edits().collect(), cx.turn);
                     return Some(outcome);

@@ -1,8 +1,8 @@
 //! Commits a *bulk command*, which is an `MSET`, `DEL` or `UNLINK` on very many slots.
 //!
-//! Each group gets several small parts, so it serves other requests between them. The executor reads no key, and the parts
-//! count the deleted keys. Concurrent writes therefore cause no conflict. A part that meets a lock is sent again, while the
-//! other parts stay prepared.
+//! Each group gets several small parts, so it serves other requests between them. The coordinator
+//! reads no key, and the parts count the deleted keys. Concurrent writes therefore cause no
+//! conflict. A part that meets a lock is sent again, while the other parts stay prepared.
 
 use std::collections::BTreeMap;
 

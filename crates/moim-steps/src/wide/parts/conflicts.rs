@@ -3,8 +3,8 @@
 //! A request that keeps losing its keys locks them first, so that it cannot starve. The other requests of its step try again
 //! in smaller steps.
 //!
-//! Locking all slots is the last resort of a long pipeline. It first moves to the executor of all competing pipelines. It then
-//! locks its hot keys (`hot_keys`), and then gets shorter.
+//! Locking all slots is the last resort of a long pipeline. It first moves to the coordinator of
+//! all competing pipelines. It then locks its hot keys (`hot_keys`), and then gets shorter.
 
 use std::collections::BTreeMap;
 
@@ -85,7 +85,8 @@ impl Wide {
                 _ => can_retry = false,
             }
         }
-        // A busy node can miss a timeout, which bars a part. Locking each slot would make that node much busier.
+        // A busy node can miss a timeout, which leaves an abort record. Locking each slot would
+        // make that node much busier.
         let has = |reply| step.parts.by_anchor.values().any(|it| it.reply.as_ref() == Some(&reply));
         let is_unfit = has(PartReply::Unfit);
         if step.is_bulk() && !can_retry && !is_unfit && !has(PartReply::NoMajority) {

@@ -1,4 +1,5 @@
-//! Commits or aborts a step by the states of its parts. The executor and a recovery follow the same rules.
+//! Commits or aborts a step by the states of its parts. The coordinator and a recovery follow the
+//! same rules.
 //!
 //! A step is committed when all parts are prepared. It is aborted only if a part will never be prepared. A timeout decides
 //! nothing. A finished part stays until no part is open, because a missing part would count as a refusal.
@@ -71,7 +72,7 @@ impl Wide {
         let verdict = step.parts.verdict(turn);
         if verdict == Verdict::Unknown && step.phase == Phase::Preparing {
             step.phase = Phase::Asking;
-            return step.call_parts(&PartVerb::Ask { bars: true }, |it| it.is_none());
+            return step.call_parts(&PartVerb::Ask { records_abort: true }, |it| it.is_none());
         }
         step.phase = Phase::Concluding;
         match verdict {

@@ -1,7 +1,8 @@
 //! Commits a wide step in all its groups at once ([`moim_state::locks::parts`]).
 //!
-//! The executor reads without locks and runs the programs. Each group then *prepares* its part, if its keys are unchanged.
-//! The step is committed when all parts are prepared, and the clients get their replies before the parts are finished.
+//! The coordinator reads without locks and runs the programs. Each group then *prepares* its part,
+//! if its keys are unchanged. The step is committed when all parts are prepared, and the clients
+//! get their replies before the parts are finished.
 //!
 //! | file | contents |
 //! |---|---|
@@ -11,7 +12,7 @@
 //! | `hot_keys` | locking only the contested keys of a long pipeline |
 //! | `bulk` | committing an `MSET` or `DEL` on very many slots |
 //! | `divided` | delivering a part whose group a ring change has divided |
-//! | `watching` | recovering the parts of executors that are gone |
+//! | `watching` | recovering the parts of coordinators that are gone |
 
 mod bulk;
 mod conflicts;
@@ -67,7 +68,8 @@ struct SentPart {
     refusals: u8,
     /// The number of existing keys that the part deletes.
     deleted: u64,
-    /// Whether this node's replica holds the part, which a recovery must then delete even if it is barred.
+    /// Whether this node's replica holds the part, which a recovery must then delete even if it is
+    /// an abort record.
     is_held: bool,
 }
 
@@ -107,7 +109,8 @@ impl Step {
         outcome: Outcome,
         turn: &Turn,
     ) {
-        // After that time, the owners may have forgotten that they have finished or barred a part.
+        // After that time, the owners may have forgotten that they have finished a part or recorded
+        // its abort.
         if self.phase != Phase::Concluding && turn.now.mono_ms > self.started_mono_ms + HOME_MS_MAX
         {
             return self.calls.clear();

@@ -76,7 +76,8 @@ fn are_groups_fit(request: &Request, keys: usize, turn: &Turn) -> bool {
             && (keys > FEW_KEYS || !owners_of(request.namespace, slot, turn).iter().any(is_down))
     };
     let mut named = request.action.programs().iter().flat_map(|it| &it.keys);
-    // Only its owner can bar the part of a single copy, so a lost shard would keep the other parts locked.
+    // Only its owner can store the abort record of a single copy, so a lost shard would keep the
+    // other parts locked.
     let lacks_shard =
         may_borrow(turn) && !turn.placement.other_shards().iter().all(|&it| turn.can_ask(it));
     !turn.is_any_full() && !lacks_shard && named.all(|key| is_fit(Slot::of_key(key)))

@@ -1,7 +1,8 @@
-//! Recovers the parts of executors that are gone.
+//! Recovers the parts of coordinators that are gone.
 //!
-//! An owner asks the executor about an old part, as it does about a lock (`recovery`). A recovery then asks all groups of the
-//! step. A group that lacks its part bars it, which aborts the step.
+//! An owner asks the coordinator about an old part, as it does about a lock (`recovery`). A
+//! recovery then asks all groups of the step. A group that lacks its part stores an abort record,
+//! which aborts the step.
 
 use moim_core::maps::SlabMap;
 use moim_core::quorum::Level;
@@ -29,7 +30,7 @@ const GRACE_TIMEOUTS: u64 = 4;
 /// A guard outlasts its part by this many default timeouts, which is the timeout of a read in a pipeline.
 const GUARD_TIMEOUTS: u64 = 10;
 
-/// Whether no request of a step's executor can still run.
+/// Whether no request of a step's coordinator can still run.
 fn is_over(watch: &Watch, turn: &Turn) -> bool {
     let ended_ms = watch.ended_mono_ms.unwrap_or(watch.since_mono_ms + 2 * HOME_MS_MAX);
     let request_ms = u64::from(turn.options.request_timeout_max_ms)
@@ -40,7 +41,7 @@ fn is_over(watch: &Watch, turn: &Turn) -> bool {
 /// Tells the requests that wait for a part whether that is worthwhile.
 fn update_outlook(id: &PartId, watch: &Watch, turn: &mut Turn) {
     let (namespace, anchor) = (id.0, Slot::of_key(&id.1));
-    // An executor that cannot reach the part's leader may keep trying for a minute.
+    // A coordinator that cannot reach the part's leader may keep trying for a minute.
     let oldest_ms = GUARD_TIMEOUTS * u64::from(turn.options.request_timeout_ms);
     let is_overdue = watch.is_overdue(turn) || watch.since_mono_ms + oldest_ms <= turn.now.mono_ms;
     let is_full = || turn.has_full_disk(owners_of(namespace, anchor, turn).into_iter());
@@ -129,7 +130,8 @@ impl Wide {
             let part = SentPart { keys, is_held: own.is_some(), ..SentPart::default() };
             step.parts.by_anchor.insert(anchor, part);
             if has_majority(namespace, anchor, turn) {
-                step.calls.push_back(WideCall::Part(anchor, PartVerb::Ask { bars: !is_over }));
+                step.calls
+                    .push_back(WideCall::Part(anchor, PartVerb::Ask { records_abort: !is_over }));
             }
         }
         step.phase = Phase::Asking;

@@ -143,7 +143,7 @@ fn a_reader_takes_no_locks_because_of_one_hot_key() {
 }
 
 #[test]
-fn an_executor_gets_large_collections_although_its_link_to_their_leader_is_cut() {
+fn a_coordinator_gets_large_collections_although_its_link_to_their_leader_is_cut() {
     let scenario: Scenario = |it, [a, b, .., e]| {
         it.succeed(
             a,

@@ -167,7 +167,7 @@ fn a_plain_write_from_a_slow_clock_replaces_a_committed_write_of_a_merging_step(
 }
 
 #[test]
-fn a_merging_step_arrives_whole_although_its_executor_and_a_lock_are_lost() {
+fn a_merging_step_arrives_whole_although_its_coordinator_and_a_lock_are_lost() {
     let scenario: Scenario = |it, [a, b, c, d, e]| {
         it.act.w = None;
         it.let_steps_merge();

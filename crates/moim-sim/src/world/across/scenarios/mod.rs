@@ -1,7 +1,8 @@
 //! Fixed sequences of faults. Each must pass, and must give a client a wrong reply when one of its rules is switched off.
 //!
-//! The key `HOME` is owned by A, B and C, in this order. The key `SECOND` is led by D, and E owns it too. C is the
-//! executor, unless a scenario says otherwise. Its steps lock first, except in `parts`.
+//! The key `HOME` is owned by A, B and C, in this order. The key `SECOND` is led by D, and E owns
+//! it too. C is the coordinator, unless a scenario says otherwise. Its steps lock first, except in
+//! `parts`.
 
 mod load;
 mod losses;
@@ -252,7 +253,8 @@ impl Scene<'_> {
         (look, filter)
     }
 
-    /// Lets two nodes compete until one delegates to the other. Returns the client's node and the executor.
+    /// Lets two nodes compete until one delegates to the other. Returns the client's node and the
+    /// coordinator.
     fn find_delegation(&mut self, rivals: [usize; 2]) -> Result<(usize, usize), String> {
         for (node, other) in [(rivals[0], rivals[1]), (rivals[1], rivals[0])].repeat(3) {
             let first = self.begin(other, "del HOME SECOND");
@@ -296,7 +298,7 @@ fn a_plain_write_of_a_locked_key_comes_after_the_step() {
 }
 
 #[test]
-fn the_owners_finish_a_step_whose_executor_has_crashed() {
+fn the_owners_finish_a_step_whose_coordinator_has_crashed() {
     let scenario: Scenario = |it, [a, b, c, d, e]| {
         it.stall(BOTH, d, "SECOND");
         it.lose(Kind::Submit, &[(a, d), (b, d)]);
@@ -307,7 +309,8 @@ fn the_owners_finish_a_step_whose_executor_has_crashed() {
     check_available(scenario, &[WideRule::Record, WideRule::Resolve, WideRule::AskHome]);
 }
 
-/// Pauses the executor until its step has been recovered. The request must then take effect once.
+/// Pauses the coordinator until its step has been recovered. The request must then take effect
+/// once.
 fn outlive_recovery(it: &mut Scene<'_>, (look, filter): (u64, u64)) -> Verdict {
     it.pause(it.nodes[2], true);
     it.wait(NOTICE_US);
@@ -318,7 +321,7 @@ fn outlive_recovery(it: &mut Scene<'_>, (look, filter): (u64, u64)) -> Verdict {
 }
 
 #[test]
-fn a_paused_executor_does_not_commit_after_its_keys_were_unlocked() {
+fn a_paused_coordinator_does_not_commit_after_its_keys_were_unlocked() {
     let scenario: Scenario = |it, [a, ..]| {
         it.act.timeout_ms = Some(10_000);
         let stalled = it.stall(BOTH, a, "HOME");
@@ -328,7 +331,7 @@ fn a_paused_executor_does_not_commit_after_its_keys_were_unlocked() {
 }
 
 #[test]
-fn a_paused_executor_does_not_write_twice() {
+fn a_paused_coordinator_does_not_write_twice() {
     let scenario: Scenario = |it, [.., d, _]| {
         it.act.timeout_ms = Some(10_000);
         let stalled = it.stall(BOTH, d, "SECOND");
@@ -349,7 +352,7 @@ fn a_step_that_was_closed_does_not_lock_its_home() {
 }
 
 #[test]
-fn an_executor_that_misses_the_answer_to_its_commit_unlocks_nothing() {
+fn a_coordinator_that_misses_the_answer_to_its_commit_unlocks_nothing() {
     let scenario: Scenario = |it, [a, _, c, d, _]| {
         let (filter, look) = (it.lose(Kind::Submit, &[(c, d)]), it.begin(c, BOTH));
         it.wait(MOMENT_US);
@@ -446,13 +449,13 @@ fn a_waiting_command_runs_before_its_key_is_locked_again() {
 }
 
 #[test]
-fn a_delegated_request_runs_once_although_its_executor_crashes() {
+fn a_delegated_request_runs_once_although_its_coordinator_crashes() {
     let scenario: Scenario = |it, [_, b, _, _, e]| {
-        let (node, executor) = it.find_delegation([b, e])?;
-        it.lose(Kind::Answer, &[(executor, node)]);
+        let (node, coordinator) = it.find_delegation([b, e])?;
+        it.lose(Kind::Answer, &[(coordinator, node)]);
         let look = it.begin(node, BOTH);
         it.wait(2 * MOMENT_US);
-        it.act.world.crash_now(executor, true);
+        it.act.world.crash_now(coordinator, true);
         it.ends_as(look, "1;1")?;
         it.ends_with("1;1")?;
         // The receipt is still stored.
@@ -578,8 +581,8 @@ fn a_step_that_has_committed_on_one_side_of_a_split_arrives_whole() {
 fn any_node_may_crash_at_any_moment_of_a_step() {
     let scenario: Scenario = |it, [a, b, _, d, e]| {
         for (role, moment) in (0..3).flat_map(|role| (0..7).map(move |moment| (role, moment))) {
-            let (node, executor) = it.find_delegation([b, e])?;
-            let (look, victim) = (it.begin(node, BOTH), [executor, a, d][role]);
+            let (node, coordinator) = it.find_delegation([b, e])?;
+            let (look, victim) = (it.begin(node, BOTH), [coordinator, a, d][role]);
             it.wait(moment * 1_700);
             it.act.world.crash_now(victim, true);
             it.ends_as(look, "1;1")?;

@@ -149,7 +149,7 @@ fn a_step_does_not_bring_back_a_key_that_expires_before_its_part_arrives() {
 }
 
 #[test]
-fn the_owners_finish_the_last_part_of_an_executor_that_has_crashed() {
+fn the_owners_finish_the_last_part_of_a_coordinator_that_has_crashed() {
     let scenario: Scenario = |it, [_, _, c, _, e]| {
         it.commit(BOTH)?;
         it.wait(MOMENT_US);
@@ -184,7 +184,7 @@ fn a_part_is_not_prepared_after_its_step_was_aborted() {
         it.ends_as(look, "1;1")?;
         it.ends_with("1;1")
     };
-    check(scenario, &[WideRule::Bar]);
+    check(scenario, &[WideRule::AbortRecord]);
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn a_part_delivers_its_writes_once_although_its_group_is_divided() {
         let keys = (0..9_999).map(|at| format!("k{at}")).filter(|key| it.owners(key) == owners);
         let keys: Vec<String> = keys.take(24).collect();
         let each = |name: &str| keys.iter().map(|key| format!("{name} {key}")).collect::<Vec<_>>();
-        // The executor keeps trying, so no owner recovers the step.
+        // The coordinator keeps trying, so no owner recovers the step.
         it.act.timeout_ms = Some(60_000);
         it.commit(&format!("incr HOME;{}", each("incr").join(";")))?;
         it.act.timeout_ms = None;
