@@ -22,7 +22,7 @@ use moim_state::turn::Turn;
 
 use crate::delivery::Delivery;
 use crate::slot::Slots;
-use crate::wide::Wide;
+use crate::wide::{Cx, Wide};
 
 /// The state of all requests that this node coordinates.
 #[derive(Debug)]
@@ -90,15 +90,15 @@ impl Coordinator {
 
     /// Starts and continues wide steps. Returns whether anything happened.
     pub fn advance_wide(&mut self, scripts: &mut dyn ScriptEngine, turn: &mut Turn) -> bool {
-        self.wide.advance_wide(scripts, &mut self.delivery, turn)
+        self.wide.advance_wide(scripts, &mut Cx { delivery: &mut self.delivery, turn })
     }
 
     pub fn on_wide_tick(&mut self, turn: &mut Turn) {
-        self.wide.on_wide_tick(&mut self.delivery, turn);
+        self.wide.on_wide_tick(&mut Cx { delivery: &mut self.delivery, turn });
     }
 
     pub fn on_wide_message(&mut self, from: NodeId, message: WideMessage, turn: &mut Turn) {
-        self.wide.on_wide_message(from, message, &mut self.delivery, turn);
+        self.wide.on_wide_message(from, message, &mut Cx { delivery: &mut self.delivery, turn });
     }
 
     /// Continues the oldest request that a lower part has referred to a higher one. Returns whether there was one.
@@ -109,8 +109,12 @@ impl Coordinator {
                 delivery.write_and_announce(id, write, messages, turn);
             }
             Some(Referral::Moved(job, request)) => delivery.forward_moved(job, request, turn),
-            Some(Referral::Wide(job, request)) => wide.begin_wide(job, request, delivery, turn),
-            Some(Referral::LockedRead(job)) => Wide::read_after_lock(job, delivery, turn),
+            Some(Referral::Wide(job, request)) => {
+                wide.begin_wide(job, request, &mut Cx { delivery, turn });
+            }
+            Some(Referral::LockedRead(job)) => {
+                Wide::read_after_lock(job, &mut Cx { delivery, turn });
+            }
             None => return false,
         }
         true
@@ -139,7 +143,7 @@ impl Coordinator {
             self.delivery.end_all(turn);
             // A request that waits for a lock ends through an event. An event or a referral can start another operation.
             if !self.continue_referral(turn)
-                && !self.wide.deliver_wide_events(&mut self.delivery, turn)
+                && !self.wide.deliver_wide_events(&mut Cx { delivery: &mut self.delivery, turn })
             {
                 return;
             }

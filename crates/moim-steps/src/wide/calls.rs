@@ -1,232 +1,101 @@
-//! The requests that a wide step sends, and their answers.
-
-use std::collections::BTreeSet;
+//! Sends the calls of a step or a recovery, and handles their answers.
 
 use bytes::Bytes;
 use moim_commands::KeySet;
-use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::hidden::is_hidden;
 use moim_core::object::{Collection, Header};
 use moim_core::quorum::Level;
 use moim_core::ring::Slot;
-use moim_protocol::api::{Action, Failure, Outcome, Request};
-use moim_protocol::consensus::RequestKey;
+use moim_protocol::api::{Action, Failure, Outcome};
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::rule::WideRule;
 use moim_protocol::stored::StoredObject;
-use moim_replication::quorums::{Job, KeyRead, Origin, WideCall, WideEvent, WideReceiver};
+use moim_replication::quorums::{Job, KeyRead, Origin, WideCall, WideEvent};
 use moim_state::locks::{Lock, LockReply, LockRequest, Values, Verb};
 use moim_state::turn::Turn;
 
-use super::Wide;
-use super::queue::Mode;
-use super::recovery::HOME_MS_MAX;
-use super::step::{Denial, Key, Step, by_slot};
-use crate::delivery::Delivery;
+use super::requests::{Cx, Denial, denial_of, named_for_parts};
+use super::state::Wide;
+use super::step::{Key, Step};
+use super::transaction::{Phase, Transaction};
+use super::work::Mode;
 use crate::slot::use_majority;
 
-/// The most keys in one read of a consistent group.
-const READ_KEYS_MAX: usize = 64;
-
-/// The namespace, levels and timeout of a step's requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Terms {
-    pub(super) namespace: NamespaceId,
-    pub(super) r: Option<Level>,
-    pub(super) w: Option<Level>,
-    pub(super) timeout_ms: Option<u32>,
-}
-
-impl Terms {
-    pub(super) fn request(self, key: Bytes, action: Action) -> Request {
-        let Self { namespace, r, w, timeout_ms } = self;
-        Request { namespace, key, action, r, w, timeout_ms }
-    }
-}
-
-/// The keys that a wait must name. A step finds the parts of only those keys that it reads. The leader may have adopted
-/// feature level 4 before this node.
-fn named_for_parts<'key>(terms: Terms, key: &'key Bytes, turn: &Turn) -> &'key [Bytes] {
-    if turn.placement.is_consistent(terms.namespace) { &[] } else { std::slice::from_ref(key) }
-}
-
-/// Returns the copy of a call that waits for the answer. The answer does not need the record, which can be large.
-fn to_remember(call: &WideCall) -> WideCall {
-    let mut call = call.clone();
-    if let WideCall::Home(Verb::Commit { record, .. }) = &mut call {
-        *record = Bytes::new();
-    }
-    call
-}
-
 impl Wide {
-    pub(super) fn send_lock_request(
-        terms: Terms,
-        slot: Slot,
-        named: &[Bytes],
-        request: &LockRequest,
-        origin: Origin,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
-    ) {
-        let program = Box::new(request.to_program(slot, named));
-        delivery.coordinate(
-            origin,
-            terms.request(program.keys[0].clone(), Action::Run(program)),
-            PAIR_BYTES_MAX,
-            turn,
-        );
-    }
-
-    /// Tells `receiver` when no step that began at or before `age_ms` holds any of `keys` in the slot of `key`, and no
-    /// part locks `key`.
-    pub(super) fn await_unlocked(
-        terms: Terms,
-        key: &Bytes,
-        keys: KeySet,
-        age_ms: u64,
-        receiver: WideReceiver,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
-    ) {
-        let slot = Slot::of_key(key);
-        let id = RequestKey { origin: (turn.own(), turn.run), number: 0 };
-        let lock = Lock { keys, ..Lock::new(id, slot, age_ms, true) };
-        let request = LockRequest { lock, verb: Verb::Wait };
-        Self::send_lock_request(
-            terms,
-            slot,
-            named_for_parts(terms, key, turn),
-            &request,
-            Origin::Wide(Box::new(receiver)),
-            delivery,
-            turn,
-        );
-    }
-
-    pub(super) fn send_call(
-        &mut self,
-        step: &Step,
-        call: WideCall,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
-    ) {
-        let origin = || Origin::Wide(Box::new(WideReceiver::Step(step.number, to_remember(&call))));
-        let (mut lock, mut terms) = (step.lock.clone(), step.terms);
-        let (slot, named, verb) = match &call {
+    pub(super) fn send_call(&mut self, step: &Step, call: WideCall, cx: &mut Cx<'_>) {
+        let txn = &step.txn;
+        let (slot, named, lock, verb) = match &call {
             WideCall::Read(read) => {
-                return Self::read_for(step, read.key.clone(), origin(), delivery, turn);
+                return Self::read_for(step, read.key.clone(), txn.origin(&call), cx);
             }
             WideCall::Elements(_) | WideCall::Pages(..) => {
-                return self.begin_transfer(step, call, turn);
-            }
-            WideCall::Part(anchor, verb) => {
-                return step.send_part_request((*anchor, verb), origin(), delivery, turn);
-            }
-            WideCall::Lock(slot, keys) if step.parts.adopted.is_some() => {
-                lock.keys = KeySet::of(keys);
-                lock.add_names(keys);
-                (*slot, &[][..], Verb::Inherit)
+                return self.begin_transfer(step, call, cx.turn);
             }
             WideCall::Lock(slot, keys) => {
-                self.forget_in(terms.namespace, *slot);
-                lock.keys = KeySet::of(keys);
-                lock.add_names(keys);
-                // A slot finds the parts that lock the named keys. It also deletes or announces those that have expired.
+                self.forget_in(txn.terms.namespace, *slot);
+                // A slot finds the parts that lock the named keys. It also deletes or announces
+                // those that have expired.
                 let named = &keys[..keys.len().min(moim_commands::KEYS_MAX - 1)];
-                (*slot, named, Verb::Lock { is_first: step.slots[slot].grantor.is_none() })
+                let is_first = txn.slots[slot].grantor.is_none();
+                (*slot, named, txn.lock_of(keys), Verb::Lock { is_first })
             }
             WideCall::Values(slot, keys) => {
                 let read = keys.iter().filter_map(|key| Some(step.keys.get(key)?.complete)).min();
-                (*slot, &keys[..], Verb::Read { since: read.or(step.watched_since) })
+                let since = read.or(step.watched_since);
+                (*slot, &keys[..], txn.lock.clone(), Verb::Read { since })
             }
             WideCall::Wait { key, .. } => {
-                (lock.keys, lock.age_ms) = (KeySet::of(std::slice::from_ref(key)), u64::MAX);
-                (Slot::of_key(key), named_for_parts(terms, key, turn), Verb::Wait)
+                let keys = KeySet::of(std::slice::from_ref(key));
+                let lock = Lock { keys, age_ms: u64::MAX, ..txn.lock.clone() };
+                (Slot::of_key(key), named_for_parts(txn.terms, key, cx.turn), lock, Verb::Wait)
             }
-            WideCall::Home(verb) => (lock.home, &[][..], verb.clone()),
-            WideCall::Finish(slot, _) => (*slot, &[][..], step.finish_of(*slot)),
+            _ => return txn.send_call(&call, step.mode() == Mode::LockFirst, cx),
         };
-        // A level above a majority matters only for the clients' writes.
-        let request = LockRequest { lock, verb };
-        if step.mode == Mode::LockFirst
-            && request.releases()
-            && request.writes().is_none_or(|it| it.writes.is_empty())
-        {
-            (terms.r, terms.w) = (Some(Level::Quorum), Some(Level::Quorum));
-        }
-        Self::send_lock_request(terms, slot, named, &request, origin(), delivery, turn);
+        txn.terms.send(slot, named, &LockRequest { lock, verb }, txn.origin(&call), cx);
     }
 
-    fn read_for(step: &Step, key: Bytes, origin: Origin, delivery: &mut Delivery, turn: &mut Turn) {
-        let admitted = match turn.halted.clone() {
+    fn read_for(step: &Step, key: Bytes, origin: Origin, cx: &mut Cx<'_>) {
+        let admitted = match cx.turn.halted.clone() {
             Some(reason) => Err(Failure::Stopped(reason)),
-            None => delivery.admit(&step.terms.request(key, Action::Get), PAIR_BYTES_MAX, turn),
+            None => cx.delivery.admit(
+                &step.txn.terms.request(key, Action::Get),
+                PAIR_BYTES_MAX,
+                cx.turn,
+            ),
         };
         match admitted {
             Ok(mut admitted) => {
-                if matches!(step.mode, Mode::Parts | Mode::LockFirst) {
-                    use_majority(&mut admitted, turn);
+                if matches!(step.mode(), Mode::Parts | Mode::LockFirst) {
+                    use_majority(&mut admitted, cx.turn);
                 }
-                admitted.counts_misses = step.awaited == 1;
-                delivery.quorums_mut().begin_read(Job { origin, admitted }, turn);
+                admitted.counts_misses = step.txn.awaited == 1;
+                cx.delivery.quorums_mut().begin_read(Job { origin, admitted }, cx.turn);
             }
-            Err(failure) => delivery.quorums_mut().finish(origin, Outcome::Failed(failure), turn),
+            Err(failure) => {
+                cx.delivery.quorums_mut().finish(origin, Outcome::Failed(failure), cx.turn);
+            }
         }
-    }
-}
-
-/// The reason for a reply that is not the expected one.
-pub(super) fn denial_of(reply: Result<LockReply, Box<Outcome>>) -> Denial {
-    match reply {
-        Ok(LockReply::Busy(coordinator, keys)) => Denial::Busy(coordinator, keys),
-        Ok(LockReply::NoMajority) => Denial::NoMajority,
-        Ok(_) => Denial::Changed,
-        Err(failed) => Denial::Failed(failed),
     }
 }
 
 impl Step {
-    /// Queues the reads of these keys.
-    pub(super) fn read(&mut self, keys: BTreeSet<Bytes>) {
-        for (slot, keys) in by_slot(keys) {
-            if self.is_consistent {
-                self.calls.extend(
-                    keys.chunks(READ_KEYS_MAX).map(|keys| WideCall::Values(slot, keys.to_vec())),
-                );
-            } else {
-                let grantor = self
-                    .slots
-                    .get(&slot)
-                    .and_then(|it| it.grantor)
-                    .filter(|_| self.mode == Mode::Merging);
-                self.calls.extend(
-                    keys.into_iter()
-                        .map(|key| WideCall::Read(KeyRead { key, grantor, ..KeyRead::default() })),
-                );
-            }
-        }
-    }
-
-    pub(super) fn drop_unsent_calls(&mut self) {
-        for call in self.calls.drain(..) {
-            if let WideCall::Lock(slot, _) = call
-                && self.slots[&slot].grantor.is_none()
-            {
-                self.slots.remove(&slot);
-            }
-        }
-    }
-
     pub(super) fn take_answer(&mut self, call: WideCall, event: WideEvent, turn: &mut Turn) {
-        (self.awaited, self.answered) = (self.awaited - 1, self.answered + 1);
+        self.answered += 1;
         if !matches!(event, WideEvent::Ended(Outcome::Failed(_))) {
             self.progress_mono_ms = turn.now.mono_ms;
         }
         match (call, event) {
             (WideCall::Lock(slot, keys), WideEvent::Ended(outcome)) => {
-                self.take_grant(slot, keys, LockReply::of(outcome), turn);
+                match self.txn.take_grant(slot, LockReply::of(outcome), turn) {
+                    Ok(is_first) => {
+                        self.has_first_owners &= is_first;
+                        if turn.keeps(WideRule::LockThenRead) {
+                            self.unread.extend(keys);
+                        }
+                    }
+                    Err(denial) => keys.iter().for_each(|key| self.deny(key, denial.clone())),
+                }
             }
             (WideCall::Read(read), WideEvent::Read(stored)) => self.take_read(read, stored, turn),
             (WideCall::Read(read), WideEvent::Ended(failed)) => {
@@ -250,44 +119,10 @@ impl Step {
             (WideCall::Pages(key, names), WideEvent::Pages(rows)) => {
                 self.take_pages(&key, names, rows, turn);
             }
-            (WideCall::Part(anchor, verb), WideEvent::Ended(outcome)) => {
-                self.take_part_reply(anchor, verb, outcome, turn);
-            }
-            (WideCall::Home(_), WideEvent::Ended(outcome)) => {
-                self.sent_writes.home_reply = Some(LockReply::of(outcome));
-            }
-            (WideCall::Finish(slot, failures), WideEvent::Ended(outcome)) => {
-                self.take_finish(slot, failures, LockReply::of(outcome));
-            }
             (WideCall::Elements(key) | WideCall::Pages(key, _), _) => {
                 self.deny(&key, Denial::Changed);
             }
-            (call, event) => unreachable!("{call:?} does not return {event:?}"),
-        }
-    }
-
-    fn take_grant(
-        &mut self,
-        slot: Slot,
-        keys: Vec<Bytes>,
-        reply: Result<LockReply, Box<Outcome>>,
-        turn: &Turn,
-    ) {
-        let locks = self.slots.entry(slot).or_default();
-        // After that time, the home may have forgotten that the step was closed.
-        let is_too_late = slot == self.lock.home
-            && locks.grantor.is_none()
-            && turn.now.mono_ms > self.started_mono_ms + HOME_MS_MAX;
-        if let (Ok(LockReply::Granted(grantor, is_first)), false) = (&reply, is_too_late) {
-            locks.grantor = Some(*grantor);
-            self.has_first_owners &= is_first;
-            return self
-                .unread
-                .extend(keys.into_iter().filter(|_| turn.keeps(WideRule::LockThenRead)));
-        }
-        let denial = locks.denial.insert(denial_of(reply)).clone();
-        for key in &keys {
-            self.deny(key, denial.clone());
+            (call, event) => self.txn.take_answer(call, event, turn),
         }
     }
 
@@ -296,14 +131,14 @@ impl Step {
         let digest = stored.as_ref().map(|it| it.header.digest());
         let is_same =
             self.keys.get(&key).map(|it| it.header.as_ref().map(Header::digest) == digest);
-        if matches!(self.mode, Mode::Optimistic | Mode::Parts)
+        if matches!(self.mode(), Mode::Optimistic | Mode::Parts)
             && !self.check_read(&key, is_same != Some(true), is_locked)
         {
             return;
         }
         // A replica without the lock acknowledges plain writes at once. Such a write must not precede the step's next locks
         // unseen, so the key is read again after them.
-        if self.mode == Mode::LockFirst
+        if self.mode() == Mode::LockFirst
             && !is_guarded
             && !is_hidden(&key)
             && turn.keeps(WideRule::LockThenRead)
@@ -319,12 +154,12 @@ impl Step {
         self.begun = self.begun.max(values.next_stamp);
         // The group has had no room for the other keys.
         let rest = keys.get(values.keys.len()..).unwrap_or_default();
-        self.calls.extend(
+        self.txn.calls.extend(
             rest.chunks(values.keys.len().max(1)).map(|keys| WideCall::Values(slot, keys.to_vec())),
         );
         for (key, value) in keys.iter().zip(values.keys) {
             let is_new = self.keys.get(key).is_none_or(|it| value.last_change > it.complete);
-            let is_optimistic = self.mode == Mode::Optimistic;
+            let is_optimistic = self.mode() == Mode::Optimistic;
             if is_optimistic && !self.check_read(key, is_new, value.is_locked) {
                 continue;
             }
@@ -377,5 +212,51 @@ impl Step {
             },
         );
         self.use_cached_elements(key, turn);
+    }
+}
+
+impl Transaction {
+    /// Sends a call that needs no state of the step's programs.
+    pub(super) fn send_call(&self, call: &WideCall, locks_first: bool, cx: &mut Cx<'_>) {
+        let origin = self.origin(call);
+        let (slot, lock, verb) = match call {
+            WideCall::Part(slot, verb) => return self.send_part_request(*slot, verb, origin, cx),
+            // A recovery locks keys only to adopt a part.
+            WideCall::Lock(slot, keys) => (*slot, self.lock_of(keys), Verb::Inherit),
+            WideCall::Home(verb) => (self.lock.home, self.lock.clone(), verb.clone()),
+            WideCall::Finish(slot, _) => (*slot, self.lock.clone(), self.finish_of(*slot)),
+            _ => unreachable!("a recovery reads no keys"),
+        };
+        let request = LockRequest { lock, verb };
+        let mut terms = self.terms;
+        // A level above a majority matters only for the clients' writes.
+        let has_writes = request.writes().is_some_and(|it| !it.writes.is_empty());
+        if locks_first && request.releases() && !has_writes {
+            terms.r = Some(Level::Quorum);
+            terms.w = Some(Level::Quorum);
+        }
+        terms.send(slot, &[], &request, origin, cx);
+    }
+
+    /// Handles the answer to a call of [`Self::send_call`].
+    pub(super) fn take_answer(&mut self, call: WideCall, event: WideEvent, turn: &Turn) {
+        match (call, event) {
+            (WideCall::Part(anchor, verb), WideEvent::Ended(outcome)) => {
+                self.take_part_reply(anchor, verb, outcome, turn);
+            }
+            (WideCall::Lock(slot, _), WideEvent::Ended(outcome)) => {
+                // The adoption checks all its slots when the phase ends.
+                self.take_grant(slot, LockReply::of(outcome), turn).ok();
+            }
+            (WideCall::Home(_), WideEvent::Ended(outcome)) => {
+                if let Phase::AskingHome(_, reply) = &mut self.phase {
+                    *reply = Some(LockReply::of(outcome));
+                }
+            }
+            (WideCall::Finish(slot, failures), WideEvent::Ended(outcome)) => {
+                self.take_finish(slot, failures, LockReply::of(outcome));
+            }
+            (call, event) => unreachable!("{call:?} does not return {event:?}"),
+        }
     }
 }

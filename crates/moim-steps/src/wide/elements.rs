@@ -5,13 +5,13 @@
 //! does not depend on the collection's size. Any other collection is fetched whole, and so is one
 //! whose pages a program visits in large numbers.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_commands::Held;
 use moim_core::object::Collection;
-use moim_core::object::paged::{Miss, Name, PageSource, Pager, Volume, attempt};
+use moim_core::object::paged::{Miss, Name, Pager, Volume, attempt};
 use moim_protocol::keyspace;
 use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::wide::WideMessage;
@@ -19,9 +19,11 @@ use moim_protocol::target::Target;
 use moim_replication::quorums::{WideCall, WideEvent};
 use moim_state::turn::{Task, Turn};
 
-use super::Wide;
-use super::step::{Denial, Step};
-use crate::delivery::Delivery;
+use super::remote_pages::{Elements, RemotePages};
+use super::requests::{Cx, Denial};
+use super::state::Wide;
+use super::step::Step;
+use super::transaction::Phase;
 
 /// A collection is fetched whole after this many rounds of pages, and one more for each [`ROUND_BYTES`] of its size.
 const ROUNDS_MAX: u64 = 48;
@@ -30,40 +32,6 @@ const ROUND_BYTES: u64 = 64 << 10;
 /// One answer has at most this many rows, and takes no further row once it has this many bytes.
 const SUPPLIED_ROWS_MAX: usize = 128;
 const SUPPLIED_BYTES: usize = 1 << 20;
-
-/// The pages that another node has sent, and those that runs have missed since.
-#[derive(Debug, Default)]
-struct RemotePages(Mutex<Rows>);
-
-#[derive(Debug, Default)]
-struct Rows {
-    arrived: BTreeMap<Bytes, Bytes>,
-    missed: BTreeSet<Bytes>,
-}
-
-impl RemotePages {
-    fn rows(&self) -> MutexGuard<'_, Rows> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl PageSource for RemotePages {
-    /// Defers even the root, which cannot change while its key is locked.
-    fn read(&self, key: &Bytes, _may_defer: bool) -> Result<Option<Bytes>, Miss> {
-        let mut rows = self.rows();
-        let row = rows.arrived.get(key).cloned();
-        rows.missed.extend(row.is_none().then(|| key.clone()));
-        row.map(Some).ok_or(Miss::Later)
-    }
-}
-
-/// A paged collection on another node.
-#[derive(Debug)]
-pub(super) struct Elements {
-    pages: Arc<RemotePages>,
-    volume: Arc<Volume>,
-    rounds: u64,
-}
 
 /// Returns the first of the rows that a coordinator has asked for.
 pub(super) fn supply(keys: &[Bytes], turn: &mut Turn) -> Vec<Bytes> {
@@ -83,7 +51,7 @@ pub(super) fn supply(keys: &[Bytes], turn: &mut Turn) -> Vec<Bytes> {
 impl Step {
     fn stub(&self, key: &[u8], turn: &Turn) -> Option<(Target, Collection)> {
         let stub = self.keys.get(key)?.header.as_ref()?.large()?.clone();
-        Some((turn.placement.locate(self.terms.namespace, key)?, stub))
+        Some((turn.placement.locate(self.txn.terms.namespace, key)?, stub))
     }
 
     /// Gives a stub its elements if that costs nothing, which saves a run.
@@ -117,7 +85,7 @@ impl Step {
         let is_remote = !is_own && !is_small && stub.location().is_some_and(|it| it.rows != 0);
         let prefix = moim_state::pages::prefix_of(&target.data_key, &stub).filter(|_| is_remote);
         let Some((prefix, entry)) = prefix.zip(self.keys.get_mut(key)) else {
-            return self.calls.push_back(WideCall::Elements(key.clone()));
+            return self.txn.calls.push_back(WideCall::Elements(key.clone()));
         };
         let pages = Arc::new(RemotePages::default());
         let volume =
@@ -127,7 +95,7 @@ impl Step {
     }
 
     /// Opens a remote collection, or asks for the rows that this needs.
-    fn open(&mut self, key: &Bytes, stub: &Collection) {
+    pub(super) fn open(&mut self, key: &Bytes, stub: &Collection) {
         let Some(entry) = self.keys.get_mut(key) else { return };
         let (Some(remote), Held::Stub { .. }) = (&entry.elements, &entry.held) else { return };
         match attempt(|| remote.volume.open(stub).contents()) {
@@ -137,7 +105,7 @@ impl Step {
         }
     }
 
-    pub(super) fn want_missed_pages(&mut self) {
+    fn want_missed_pages(&mut self) {
         for (key, entry) in &mut self.keys {
             let Some(remote) = &mut entry.elements else { continue };
             let missed = std::mem::take(&mut remote.pages.rows().missed);
@@ -147,7 +115,7 @@ impl Step {
                 continue;
             }
             remote.rounds += 1;
-            self.calls.push_back(if remote.rounds > ROUNDS_MAX + bytes / ROUND_BYTES {
+            self.txn.calls.push_back(if remote.rounds > ROUNDS_MAX + bytes / ROUND_BYTES {
                 WideCall::Elements(key.clone())
             } else {
                 WideCall::Pages(key.clone(), missed.into_iter().collect())
@@ -172,7 +140,7 @@ impl Step {
         if rest.is_empty() {
             self.open(key, &stub);
         } else {
-            self.calls.push_back(WideCall::Pages(key.clone(), rest));
+            self.txn.calls.push_back(WideCall::Pages(key.clone(), rest));
         }
     }
 
@@ -202,10 +170,10 @@ impl Wide {
     pub(super) fn begin_transfer(&mut self, step: &Step, call: WideCall, turn: &mut Turn) {
         let (WideCall::Elements(key) | WideCall::Pages(key, _)) = &call else { return };
         let timeout_ms =
-            u64::from(step.terms.timeout_ms.unwrap_or(turn.options.request_timeout_ms));
+            u64::from(step.txn.terms.timeout_ms.unwrap_or(turn.options.request_timeout_ms));
         let (op, mut until_ms) = (turn.next_op(), turn.now.mono_ms + timeout_ms / 2);
         if let Some((target, stub)) = step.stub(key, turn) {
-            let stub = turn.with_reachable_source(&target, stub, step.number);
+            let stub = turn.with_reachable_source(&target, stub, step.txn.number);
             let source = stub.location().map_or_else(|| turn.own(), |it| it.node);
             if let WideCall::Pages(_, names) = &call {
                 let may_have_tail = turn.feature_level() >= FeatureLevel::TAILS
@@ -219,15 +187,23 @@ impl Wide {
                 turn.tasks.push_back(Task::Fetch(op, source, Box::new((target, stub, until_ms))));
             }
         }
-        self.transfers.insert(op, (step.number, call, until_ms));
+        self.transfers.insert(op, (step.txn.number, call, until_ms));
     }
 
     /// Gives up the transfers that have had no answer in time.
-    pub(super) fn watch_transfers(&mut self, delivery: &mut Delivery, turn: &Turn) {
+    pub(super) fn watch_transfers(&mut self, cx: &mut Cx<'_>) {
         let late =
-            self.transfers.iter().filter(|(_, (.., until_ms))| *until_ms <= turn.now.mono_ms);
+            self.transfers.iter().filter(|(_, (.., until_ms))| *until_ms <= cx.turn.now.mono_ms);
         for op in late.map(|(&op, _)| op).collect::<Vec<_>>() {
-            self.note_transfer(op, WideEvent::Pages(Vec::new()), delivery);
+            self.note_transfer(op, WideEvent::Pages(Vec::new()), cx.delivery);
+        }
+    }
+
+    /// Asks for the pages that a run has missed. If they are on this node's disk, the step pauses.
+    pub(super) fn await_pages(&mut self, step: &mut Step, turn: &mut Turn) {
+        step.want_missed_pages();
+        if step.txn.calls.is_empty() && matches!(step.txn.phase, Phase::Reading) {
+            self.pause(step, turn);
         }
     }
 }

@@ -5,8 +5,10 @@
 
 use moim_state::turn::Turn;
 
-use super::queue::{Mode, Work};
-use super::step::{Phase, Step};
+use super::parts::state::PartsPhase;
+use super::step::{Protocol, Step};
+use super::transaction::Phase;
+use super::work::{Mode, Work};
 use crate::slot::may_borrow;
 
 /// A step or a pipeline with this many keys gains little from further keys.
@@ -30,13 +32,16 @@ impl Work {
 impl Step {
     /// Whether short pipelines should wait for this step. They do not if it waits for a lock or a large collection.
     pub(super) fn delays_pipelines(&self, turn: &Turn) -> bool {
-        let ends_soon = match self.phase {
-            Phase::Reading => self.runs == 0 && !self.verification.has_met_lock(),
-            Phase::Preparing | Phase::Concluding => true,
+        let ends_soon = match (&self.txn.phase, &self.protocol) {
+            (Phase::Reading, Protocol::Parts { awaited, .. }) if !awaited.is_empty() => false,
+            (Phase::Reading, _) => self.runs == 0,
+            (Phase::Parts(parts), _) => {
+                matches!(parts.phase, PartsPhase::Preparing | PartsPhase::Concluding)
+            }
             _ => false,
         };
         ends_soon
             && self.named.len() < ENOUGH_KEYS
-            && turn.now.mono_ms < self.started_mono_ms + STEP_MS_MAX
+            && turn.now.mono_ms < self.txn.started_mono_ms + STEP_MS_MAX
     }
 }

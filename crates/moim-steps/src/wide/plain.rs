@@ -15,94 +15,82 @@ use moim_state::admitted::{AdmittedRequest, LockState};
 use moim_state::locks::overwrite;
 use moim_state::turn::Turn;
 
-use super::Wide;
-use super::calls::Terms;
-use crate::delivery::Delivery;
+use super::requests::{Cx, Terms};
+use super::state::Wide;
 
 impl Wide {
-    pub(crate) fn read_after_lock(job: Job, delivery: &mut Delivery, turn: &mut Turn) {
-        Self::await_key(&job.admitted.clone(), WideReceiver::Read(job), delivery, turn);
+    pub(crate) fn read_after_lock(job: Job, cx: &mut Cx<'_>) {
+        Self::await_key(&job.admitted.clone(), WideReceiver::Read(job), cx);
     }
 
-    pub(super) fn resume_read(
-        mut job: Job,
-        waited: Outcome,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
-    ) {
+    pub(super) fn resume_read(mut job: Job, waited: Outcome, cx: &mut Cx<'_>) {
         if let Outcome::Failed(_) = waited {
-            return delivery.quorums_mut().finish(job.origin, waited, turn);
+            return cx.delivery.quorums_mut().finish(job.origin, waited, cx.turn);
         }
         let admitted = &mut job.admitted;
         let timeout_ms = admitted.deadline_mono_ms.saturating_sub(admitted.started_mono_ms);
         admitted.deadline_mono_ms =
-            admitted.deadline_mono_ms.max(turn.now.mono_ms + timeout_ms / 2);
-        (admitted.lock, admitted.begun) = (LockState::Passed, turn.clock.last());
-        delivery.quorums_mut().begin_read(job, turn);
+            admitted.deadline_mono_ms.max(cx.turn.now.mono_ms + timeout_ms / 2);
+        (admitted.lock, admitted.begun) = (LockState::Passed, cx.turn.clock.last());
+        cx.delivery.quorums_mut().begin_read(job, cx.turn);
     }
 
     /// Continues a write that has met a lock. It waits for the lock, and then reads its key.
     pub(super) fn advance_locked_write(
         mut write: Box<LockedWrite>,
         event: WideEvent,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
+        cx: &mut Cx<'_>,
     ) {
         // The write's level decides how many owners must be reachable.
         let first = &write.job.admitted;
-        let admitted = AdmittedRequest { r: first.w, is_use: false, ..restarted(first, turn) };
+        let admitted = AdmittedRequest { r: first.w, is_use: false, ..restarted(first, cx.turn) };
         match event {
             // Other failures would claim that nothing was written.
             WideEvent::Ended(Outcome::Failed(_)) => {
                 let failure = Failure::Timeout {
-                    node: turn.own(),
-                    waited_ms: first.waited_ms(turn.now.mono_ms),
+                    node: cx.turn.own(),
+                    waited_ms: first.waited_ms(cx.turn.now.mono_ms),
                 };
-                delivery.quorums_mut().finish(write.job.origin, Outcome::Failed(failure), turn);
+                cx.delivery.quorums_mut().finish(
+                    write.job.origin,
+                    Outcome::Failed(failure),
+                    cx.turn,
+                );
             }
             WideEvent::Ended(_) if write.has_waited => {
                 let origin = Origin::Wide(Box::new(WideReceiver::Write(write)));
-                delivery.quorums_mut().begin_read(Job { origin, admitted }, turn);
+                cx.delivery.quorums_mut().begin_read(Job { origin, admitted }, cx.turn);
             }
-            WideEvent::Ended(_) if turn.keeps(WideRule::SetWaits) => {
+            WideEvent::Ended(_) if cx.turn.keeps(WideRule::SetWaits) => {
                 write.has_waited = true;
-                Self::await_key(&admitted, WideReceiver::Write(write), delivery, turn);
+                Self::await_key(&admitted, WideReceiver::Write(write), cx);
             }
             WideEvent::Read(Some(current)) => {
-                Self::repeat_if_hidden(*write, &current, delivery, turn);
+                Self::repeat_if_hidden(*write, &current, cx);
             }
-            _ => delivery.quorums_mut().finish(write.job.origin, write.outcome, turn),
+            _ => cx.delivery.quorums_mut().finish(write.job.origin, write.outcome, cx.turn),
         }
     }
 
-    fn repeat_if_hidden(
-        write: LockedWrite,
-        current: &StoredObject,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
-    ) {
+    fn repeat_if_hidden(write: LockedWrite, current: &StoredObject, cx: &mut Cx<'_>) {
         let LockedWrite { job: Job { origin, admitted }, stored, outcome, .. } = write;
         if let (Object::Lww(version), Some(base)) = (stored.whole(), current.header.base())
             && overwrite::hides(base, version.stamp())
-            && turn.is_plausible(base.written)
-            && turn.keeps(WideRule::SetAgain)
+            && cx.turn.is_plausible(base.written)
+            && cx.turn.keeps(WideRule::SetAgain)
         {
-            turn.clock.observe(base.written);
-            turn.stats.restamped += 1;
-            let job = Job { origin, admitted: restarted(&admitted, turn) };
-            let again = Object::Lww(Version { written: turn.stamp(), ..version });
-            return delivery.quorums_mut().begin_write(job, StoredObject::new(again), None, turn);
+            cx.turn.clock.observe(base.written);
+            cx.turn.stats.restamped += 1;
+            let job = Job { origin, admitted: restarted(&admitted, cx.turn) };
+            let again = Object::Lww(Version { written: cx.turn.stamp(), ..version });
+            let again = StoredObject::new(again);
+            return cx.delivery.quorums_mut().begin_write(job, again, None, cx.turn);
         }
-        delivery.quorums_mut().finish(origin, outcome, turn);
+        cx.delivery.quorums_mut().finish(origin, outcome, cx.turn);
     }
 
     /// Waits until a key is unlocked. That may take a recovery and a takeover, so the wait has two timeouts of its own.
-    fn await_key(
-        admitted: &AdmittedRequest,
-        receiver: WideReceiver,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
-    ) {
+    fn await_key(admitted: &AdmittedRequest, receiver: WideReceiver, cx: &mut Cx<'_>) {
         let (target, timeout_ms) =
             (&admitted.target, admitted.waited_ms(admitted.deadline_mono_ms).saturating_mul(2));
         let terms = Terms {
@@ -111,15 +99,8 @@ impl Wide {
             w: Some(admitted.w),
             timeout_ms: Some(timeout_ms),
         };
-        Self::await_unlocked(
-            terms,
-            &target.shared_key(),
-            KeySet::of(&[target.shared_key()]),
-            u64::MAX,
-            receiver,
-            delivery,
-            turn,
-        );
+        let keys = KeySet::of(&[target.shared_key()]);
+        terms.await_unlocked(&target.shared_key(), keys, u64::MAX, receiver, cx);
     }
 }
 

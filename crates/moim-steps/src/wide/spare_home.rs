@@ -13,9 +13,9 @@ use moim_protocol::outcome::each_result;
 use moim_state::locks::key_with_id;
 use moim_state::turn::Turn;
 
-use super::Wide;
-use super::queue::{Mode, Work};
-use super::step::Step;
+use super::state::Wide;
+use super::step::{Protocol, Step};
+use super::work::Work;
 
 /// Steps get spare homes for this many milliseconds after a step has published.
 const EXPECTED_MS: u64 = 60_000;
@@ -32,17 +32,17 @@ impl Wide {
         {
             return;
         }
-        step.has_sought_spare_home = true;
+        step.protocol = Protocol::LockFirst { has_sought_spare_home: true };
         let used: BTreeSet<Slot> = step.unlocked.iter().map(|key| Slot::of_key(key)).collect();
         let partitions = turn.partitions_in_force();
-        let home = step.lock.home;
+        let home = step.txn.lock.home;
         // A slot of the same partition needs no further owners.
         let mut neighbours = (1..CANDIDATES).filter_map(|it| Slot::new(home.get() ^ it));
         if let Some(spare) =
             neighbours.find(|&it| partitions.of(it) == partitions.of(home) && !used.contains(&it))
         {
-            step.lock.home = spare;
-            step.unlocked.insert(key_with_id(Hidden::Receipt, spare, step.lock.id));
+            step.txn.lock.home = spare;
+            step.unlocked.insert(key_with_id(Hidden::Receipt, spare, step.txn.lock.id));
         }
     }
 
@@ -57,13 +57,13 @@ impl Wide {
         if publishes {
             self.publishes_until_mono_ms = turn.now.mono_ms + EXPECTED_MS;
         }
-        publishes && !step.has_sought_spare_home && may_move_home(step)
+        publishes && may_move_home(step)
     }
 }
 
 /// A staged copy must commit in its target's slot. Such a request is always alone.
 fn may_move_home(step: &Step) -> bool {
-    step.mode == Mode::LockFirst
+    matches!(step.protocol, Protocol::LockFirst { has_sought_spare_home: false })
         && step.works.iter().all(|it| !it.is_alone)
         && step.works.iter().flat_map(Work::programs).any(|it| it.code.ticket.is_some())
 }

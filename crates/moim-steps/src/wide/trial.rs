@@ -22,10 +22,11 @@ use moim_state::turn::Turn;
 use moim_state::turn::wake_ups::has_elements;
 use moim_state::wanted::{self, Wanted};
 
-use super::Wide;
-use super::queue::{Mode, Work};
-use super::step::{Phase, STEP_BYTES, Step};
-use crate::delivery::Delivery;
+use super::requests::Cx;
+use super::state::Wide;
+use super::step::{STEP_BYTES, Step};
+use super::transaction::Phase;
+use super::work::{Mode, Work};
 use crate::preview::{self, Stored, Unstored};
 use crate::runner::{self, Edits, Run, Runner};
 use crate::slot::is_unchanged;
@@ -48,12 +49,12 @@ const RECEIPT_MS: u64 = 120_000;
 
 /// One run of a step's programs.
 #[derive(Debug, Default)]
-pub(super) struct Trial {
-    pub(super) keys: Keys,
+struct Trial {
+    keys: Keys,
     now_ms: u64,
     /// The most programs to run, the number that have run, and the number before the first one that has lacked anything.
     limit: usize,
-    pub(super) programs: usize,
+    programs: usize,
     complete: Option<usize>,
     spent_ns: u64,
     reply_bytes: u64,
@@ -63,7 +64,7 @@ pub(super) struct Trial {
     denied: Option<Bytes>,
     /// The outcome of a program that has met a limit of the whole step.
     rejection: Option<Outcome>,
-    pub(super) awaited: Vec<(Bytes, NodeId)>,
+    awaited: Vec<(Bytes, NodeId)>,
 }
 
 impl Trial {
@@ -76,14 +77,14 @@ impl Trial {
 
 impl Step {
     fn has_time_for_rounds(&self, turn: &Turn) -> bool {
-        turn.now.mono_ms < self.started_mono_ms + DISCOVERY_MS
+        turn.now.mono_ms < self.txn.started_mono_ms + DISCOVERY_MS
     }
 
     fn new_trial(&mut self, limit: usize, turn: &Turn) -> Trial {
         let across_slots =
             |rules| Rules { slot: None, reads_before_writes: true, renames_pages: false, ..rules };
         let mut keys = runner::new_keys(
-            (self.terms.namespace, &[]),
+            (self.txn.terms.namespace, &[]),
             self.has_first_owners,
             across_slots,
             turn,
@@ -95,7 +96,7 @@ impl Step {
         preview::offer(
             &mut keys,
             self.rounds,
-            self.terms.namespace,
+            self.txn.terms.namespace,
             Stored::SomeKeys,
             Unstored::default,
             turn,
@@ -148,7 +149,7 @@ impl Step {
             work.receipt.clone().filter(|_| trial.complete.is_none() && turn.keeps(WideRule::Once))
         {
             let expires_ms = trial.now_ms
-                + work.deadline_mono_ms.saturating_sub(self.started_mono_ms)
+                + work.deadline_mono_ms.saturating_sub(self.txn.started_mono_ms)
                 + RECEIPT_MS;
             trial.keys.begin(trial.now_ms);
             trial.keys.apply(hidden_edit(
@@ -221,44 +222,44 @@ impl Wide {
         &mut self,
         step: &mut Step,
         scripts: &mut dyn ScriptEngine,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
+        cx: &mut Cx<'_>,
     ) {
-        let Some(mut trial) = self.run_trial(step, usize::MAX, scripts, delivery, turn) else {
+        let Some(mut trial) = self.run_trial(step, usize::MAX, scripts, cx) else {
             return;
         };
         if let Some(complete @ 1..) = trial.complete
             && (step.rounds >= BATCH_ROUNDS_MAX || trial.rejection.is_some())
         {
-            let Some(shorter) = self.run_trial(step, complete, scripts, delivery, turn) else {
+            let Some(shorter) = self.run_trial(step, complete, scripts, cx) else {
                 return;
             };
             trial = shorter;
         }
-        let limit_bytes = turn.options.step_bytes_max;
+        let limit_bytes = cx.turn.options.step_bytes_max;
         if !trial.stubs.is_empty() && step.large_bytes(&trial.stubs) > limit_bytes {
             trial.rejection = Some(outcome_of(wanted::too_large(limit_bytes)));
         }
         if let Some(rejection) = trial.rejection {
-            return self.reject_step(step, rejection, delivery, turn);
+            return self.reject_step(step, rejection, cx);
         }
         if trial.complete.is_some() {
-            trial.stubs.iter().for_each(|key| step.want_elements(key, turn));
+            trial.stubs.iter().for_each(|key| step.want_elements(key, cx.turn));
             if !trial.unread.is_empty() {
-                (step.unlocked, step.phase) = (trial.unread, Phase::Starting);
+                step.unlocked = trial.unread;
+                step.txn.enter(Phase::Starting);
             }
-            return self.await_pages(step, turn);
+            return self.await_pages(step, cx.turn);
         }
         for work in step.works.extract_if(.., |work| work.outcome.is_none()).collect::<Vec<_>>() {
-            self.queue_work(work, delivery, turn);
+            self.queue_work(work, cx);
         }
-        if self.needs_spare_home(step, turn) {
-            return self.cancel(step, delivery, turn);
+        if self.needs_spare_home(step, cx.turn) {
+            return self.cancel(step, cx);
         }
-        if step.mode != Mode::Optimistic {
-            return self.begin_commit(step, trial, delivery, turn);
+        if step.mode() != Mode::Optimistic {
+            return self.begin_commit(step, trial.keys, trial.awaited, trial.programs, cx);
         }
-        step.begin_verification(turn);
+        step.begin_verification(cx.turn);
     }
 
     /// Runs at most `limit` programs. Returns `None` if a request has had to leave the step.
@@ -267,27 +268,18 @@ impl Wide {
         step: &mut Step,
         limit: usize,
         scripts: &mut dyn ScriptEngine,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
+        cx: &mut Cx<'_>,
     ) -> Option<Trial> {
-        let (mut trial, mut is_valid) = (step.new_trial(limit, turn), true);
+        let (mut trial, mut is_valid) = (step.new_trial(limit, cx.turn), true);
         for mut work in std::mem::take(&mut step.works) {
-            work.outcome = step.run_work(&work, &mut trial, scripts, turn);
+            work.outcome = step.run_work(&work, &mut trial, scripts, cx.turn);
             if let Some(key) = trial.denied.take() {
                 is_valid = false;
-                self.on_denied(work, &key, step.denied[&key].clone(), delivery, turn);
+                self.on_denied(work, &key, step.denied[&key].clone(), cx);
             } else {
                 step.works.push(work);
             }
         }
         is_valid.then_some(trial)
-    }
-
-    /// Asks for the pages that a run has missed. If they are on this node's disk, the step pauses.
-    pub(super) fn await_pages(&mut self, step: &mut Step, turn: &mut Turn) {
-        step.want_missed_pages();
-        if step.calls.is_empty() && step.phase == Phase::Reading {
-            self.pause(step, turn);
-        }
     }
 }

@@ -60,8 +60,8 @@ fn modules(path: &str) -> Vec<&str> {
     }
 }
 
-/// The modules in the table of `lib.rs`, from top to bottom.
-fn order(root: &str) -> Vec<&str> {
+/// The modules in the table of a file's header, from top to bottom.
+pub(super) fn order(root: &str) -> Vec<&str> {
     let cells = root.lines().filter_map(|line| line.strip_prefix("//! | ")?.split('|').next());
     cells.filter_map(|cell| cell.split('`').nth(1)).collect()
 }

@@ -4,6 +4,7 @@
 //! the problem and a remedy or reason. The task runs all checks and fails if there is any finding.
 //! To add a check, write the function with its tests and call it in [`run`].
 
+mod circles;
 mod code;
 mod crates;
 mod documents;
@@ -37,6 +38,7 @@ pub(crate) fn run(checkout: &Path) -> Result<()> {
         parts::parts_of_a_node_stand_alone(&tree),
         parts::parts_keep_their_fields(&tree),
         layers::imports_run_one_way(&tree),
+        circles::files_import_in_no_circle(&tree),
         documents::translations_have_the_same_headings(&tree),
         documents::one_title_each(&tree),
         links::links_have_targets(&tree),

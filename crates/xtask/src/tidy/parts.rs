@@ -70,14 +70,18 @@ pub(super) fn parts_of_a_node_stand_alone(tree: &Tree) -> Findings {
 /// changing that state.
 pub(super) fn parts_keep_their_fields(tree: &Tree) -> Findings {
     let exposes = |(name, part, state): (&str, &str, &str)| {
-        let path = format!("crates/moim-{name}/src/{part}/mod.rs");
-        let head = format!(" struct {state} {{");
-        let mut lines = tree.file(&path).unwrap_or_default().lines();
-        if !lines.any(|line| line.ends_with(&head)) {
-            return Some(format!("{path} has no struct `{state}`, which is the part's state"));
-        }
-        let mut fields = lines.take_while(|line| *line != "}").map(str::trim);
-        let field = fields.find(|field| field.starts_with("pub ") || field.starts_with("pub("))?;
+        let folder = format!("crates/moim-{name}/src/{part}/");
+        let head = format!(" struct {state} {{\n");
+        let find = |(path, text)| Some((path, str::split_once(text, &head)?.1));
+        let Some((path, body)) = tree.below(&folder, ".rs").find_map(find) else {
+            return Some(format!("{folder} has no struct `{state}`, which is the part's state"));
+        };
+        // In any other file, `super` lies within the part.
+        let is_root = path == format!("{folder}mod.rs");
+        let field = body.lines().take_while(|line| *line != "}").map(str::trim).find(|field| {
+            (field.starts_with("pub ") || field.starts_with("pub("))
+                && (is_root || !field.starts_with("pub(super) "))
+        })?;
         Some(format!("{path}: others can write `{field}`: give the part a method"))
     };
     PARTS.into_iter().filter_map(exposes).collect()
@@ -126,6 +130,7 @@ mod tests {
         };
         assert_eq!(found("votes"), PARTS.len() - 1, "the other parts are missing");
         assert_eq!(found("pub(crate) votes"), PARTS.len());
+        assert_eq!(found("pub(super) votes"), PARTS.len());
     }
 
     #[test]

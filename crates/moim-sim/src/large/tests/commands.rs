@@ -87,7 +87,7 @@ fn a_short_stall_moves_no_leader_to_another_data_centre() {
 }
 
 #[test]
-fn the_keys_that_a_paused_executor_has_locked_are_free_within_a_timeout() {
+fn the_keys_that_a_paused_coordinator_has_locked_are_free_within_a_timeout() {
     let mut cluster = founded(6, 4);
     let is_elsewhere = |owners: &[usize]| owners.iter().all(|&it| it >= 4);
     let a = key_with(&cluster, "a", is_elsewhere);

@@ -59,8 +59,8 @@ fn concurrent_writes_of_the_same_keys_leave_the_values_of_one_client() {
 }
 
 #[test]
-fn a_crash_of_the_executor_leaves_all_keys_or_none() {
-    // The values give each group more parts than the executor sends at once.
+fn a_crash_of_the_coordinator_leaves_all_keys_or_none() {
+    // The values give each group more parts than the coordinator sends at once.
     let set = on_all_keys("mset", &format!(" {}", "v".repeat(1_500)));
     for servers in [1, 4] {
         for is_finishing in [false, true] {

@@ -15,70 +15,27 @@ use moim_core::ring::Slot;
 use moim_state::locks::parts::PartReply;
 use moim_state::turn::Turn;
 
-use super::bulk::awaits_its_turn;
-use crate::delivery::Delivery;
-use crate::wide::Wide;
-use crate::wide::queue::Work;
-use crate::wide::step::{Denial, Step};
+use super::hot_keys::CONFLICTS_MAX;
+use crate::wide::requests::{Cx, Denial};
+use crate::wide::state::Wide;
+use crate::wide::step::Step;
+use crate::wide::work::Work;
 
-/// A request locks its keys after this many conflicts.
-const CONFLICTS_MAX: u8 = 3;
-
-/// A long pipeline locks its hot keys after the first number of conflicts, and all its keys after the second.
+/// A long pipeline locks its hot keys after this many conflicts.
 const HOT_CONFLICTS: u8 = 2;
-const PIPELINE_CONFLICTS_MAX: u8 = 7;
 
 /// The requests of a refused step are divided among at least this many steps.
 const DIVISOR: usize = 4;
 
-/// For this many milliseconds, later requests for the key of such a conflict lock it at once.
-const CONTESTED_MS: u64 = 1_000;
-
-/// The most keys that are remembered as contested.
-const CONTESTED_MAX: usize = 4_096;
-
-/// The keys that requests lock at once, by hash, each with the time at which that ends.
-#[derive(Debug, Default)]
-pub(in crate::wide) struct Contested(BTreeMap<u64, u64>);
-
-impl Contested {
-    /// Whether a request must lock all its keys, which have these hashes.
-    pub(in crate::wide) fn needs_locks(&self, work: &Work, hashes: &[u64]) -> bool {
-        if work.is_long_pipeline() {
-            return work.conflicts >= PIPELINE_CONFLICTS_MAX;
-        }
-        work.conflicts >= CONFLICTS_MAX || (!work.is_bulk && self.has_any(hashes))
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(super) fn has_any(&self, hashes: &[u64]) -> bool {
-        !self.0.is_empty() && hashes.iter().any(|hash| self.0.contains_key(hash))
-    }
-
-    pub(in crate::wide) fn expire(&mut self, turn: &Turn) {
-        self.0.retain(|_, until_ms| turn.now.mono_ms < *until_ms);
-    }
-
-    fn add(&mut self, hash: u64, turn: &Turn) {
-        if self.0.len() < CONTESTED_MAX {
-            self.0.insert(hash, turn.now.mono_ms + CONTESTED_MS);
-        }
-    }
-}
+/// A bulk command waits this many default timeouts for other commands on its keys.
+const TURN_TIMEOUTS: u64 = 3;
 
 impl Wide {
-    pub(super) fn retry_refused(
-        &mut self,
-        step: &mut Step,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
-    ) {
+    pub(super) fn retry_refused(&mut self, step: &mut Step, cx: &mut Cx<'_>) {
         let mut conflicts = BTreeMap::<Bytes, Option<NodeId>>::new();
         let mut can_retry = true;
-        for part in step.parts.by_anchor.values() {
+        let parts = &step.txn.parts().by_anchor;
+        for part in parts.values() {
             match &part.reply {
                 Some(PartReply::Conflicts(keys)) => conflicts.extend(keys.iter().cloned()),
                 Some(PartReply::Prepared) => {}
@@ -87,19 +44,21 @@ impl Wide {
         }
         // A busy node can miss a timeout, which leaves an abort record. Locking each slot would
         // make that node much busier.
-        let has = |reply| step.parts.by_anchor.values().any(|it| it.reply.as_ref() == Some(&reply));
+        let has = |reply| parts.values().any(|it| it.reply.as_ref() == Some(&reply));
         let is_unfit = has(PartReply::Unfit);
         if step.is_bulk() && !can_retry && !is_unfit && !has(PartReply::NoMajority) {
             let work = step.works.remove(0);
-            return self.queue_work(Work { conflicts: work.conflicts + 1, ..work }, delivery, turn);
+            return self.queue_work(Work { conflicts: work.conflicts + 1, ..work }, cx);
         }
         // A lock delays only the reply to a plain write, so such writes could change a hot key in every step.
-        let was_locked = |key: &Bytes| step.slots.contains_key(&Slot::of_key(key));
+        let was_locked = |key: &Bytes| step.txn.slots.contains_key(&Slot::of_key(key));
         if !can_retry || conflicts.iter().any(|(key, holder)| holder.is_none() && was_locked(key)) {
             if is_unfit {
-                step.works.iter().for_each(|it| self.contested.add(it.key_hash(&it.keys[0]), turn));
+                step.works
+                    .iter()
+                    .for_each(|it| self.contested.add(it.key_hash(&it.keys[0]), cx.turn));
             }
-            return self.lock_instead(step, delivery, turn);
+            return self.lock_instead(step, cx);
         }
         let named = |work: &Work| work.keys.iter().find_map(|key| conflicts.get_key_value(key));
         // Any script may have found a key that no request names.
@@ -108,28 +67,29 @@ impl Wide {
         for mut work in std::mem::take(&mut step.works) {
             let conflict = if is_named { named(&work) } else { conflicts.first_key_value() };
             let Some((key, &holder)) = conflict else {
-                self.queue_work(Work { step_works_max, ..work }, delivery, turn);
+                self.queue_work(Work { step_works_max, ..work }, cx);
                 continue;
             };
             work.conflicts += match holder {
-                Some(_) if awaits_its_turn(&work, turn) => 0,
+                Some(_) if awaits_its_turn(&work, cx.turn) => 0,
                 // The router must still have time to divide the command.
                 Some(_) if work.is_too_large_to_lock => CONFLICTS_MAX,
                 _ => 1,
             };
             if work.is_long_pipeline() {
-                self.avoid_conflicts(&mut work, &conflicts, turn);
+                self.avoid_conflicts(&mut work, &conflicts, cx.turn);
             }
             if let Some(holder) = holder {
                 let busy = Denial::Busy(holder, KeySet::of(std::slice::from_ref(key)));
-                self.on_denied(work, key, busy, delivery, turn);
+                self.on_denied(work, key, busy, cx);
                 continue;
             }
-            turn.stats.wide_conflicts += 1;
+            cx.turn.stats.wide_conflicts += 1;
             if work.conflicts >= CONFLICTS_MAX {
-                self.contested.add(work.key_hash(if is_named { key } else { &work.keys[0] }), turn);
+                self.contested
+                    .add(work.key_hash(if is_named { key } else { &work.keys[0] }), cx.turn);
             }
-            self.queue_work(work, delivery, turn);
+            self.queue_work(work, cx);
         }
     }
 
@@ -152,14 +112,15 @@ impl Wide {
     }
 
     /// Lets the requests of a step start again, and lock their slots.
-    pub(in crate::wide) fn lock_instead(
-        &mut self,
-        step: &mut Step,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
-    ) {
+    pub(in crate::wide) fn lock_instead(&mut self, step: &mut Step, cx: &mut Cx<'_>) {
         for work in std::mem::take(&mut step.works) {
-            self.queue_work(Work { mode: work.locking, ..work }, delivery, turn);
+            self.queue_work(Work { mode: work.locking, ..work }, cx);
         }
     }
+}
+
+/// Whether a bulk command that has met a lock waits for it, without counting a conflict. Too many conflicts would divide it.
+fn awaits_its_turn(work: &Work, turn: &Turn) -> bool {
+    let wait_ms = TURN_TIMEOUTS * u64::from(turn.options.request_timeout_ms);
+    work.is_bulk && turn.now.mono_ms < work.started_mono_ms + wait_ms
 }

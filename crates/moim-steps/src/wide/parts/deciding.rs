@@ -1,129 +1,97 @@
-//! Commits or aborts a step by the states of its parts. The coordinator and a recovery follow the
-//! same rules.
-//!
-//! A step is committed when all parts are prepared. It is aborted only if a part will never be prepared. A timeout decides
-//! nothing. A finished part stays until no part is open, because a missing part would count as a refusal.
+//! Ends a step by the verdict of its parts.
 
-use moim_protocol::rule::WideRule;
-use moim_state::locks::parts::{PartReply, PartVerb, part_key};
+use moim_commands::program::{Access, ProgramResult};
+use moim_core::quorum::Level;
+use moim_protocol::api::{Action, Outcome};
+use moim_protocol::namespace::PAIR_BYTES_MAX;
+use moim_replication::quorums::Origin;
+use moim_state::locks::parts::{PartReply, part_key};
 use moim_state::turn::Turn;
 
-use super::Parts;
-use crate::delivery::Delivery;
-use crate::wide::Wide;
-use crate::wide::step::{Phase, Step};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    Committed,
-    Aborted,
-    Unknown,
-}
-
-impl Parts {
-    fn verdict(&self, turn: &Turn) -> Verdict {
-        let replies = || self.by_anchor.values().map(|it| it.reply.as_ref());
-        let has_all = if turn.keeps(WideRule::AllParts) {
-            replies().all(is_prepared)
-        } else {
-            replies().any(is_prepared)
-        };
-        if has_all || replies().any(|it| it == Some(&PartReply::Finished)) {
-            Verdict::Committed
-        } else if replies().all(may_be_prepared) && turn.keeps(WideRule::NoTimeout) {
-            Verdict::Unknown
-        } else {
-            Verdict::Aborted
-        }
-    }
-}
-
-fn is_prepared(reply: Option<&PartReply>) -> bool {
-    reply == Some(&PartReply::Prepared)
-}
-
-pub(super) fn may_be_prepared(reply: Option<&PartReply>) -> bool {
-    reply.is_none() || is_prepared(reply)
-}
+use super::state::Verdict;
+use crate::wide::requests::{Cx, Terms};
+use crate::wide::state::Wide;
+use crate::wide::step::Step;
+use crate::wide::transaction::{Phase, Transaction};
 
 impl Wide {
     /// Ends a step that writes nothing. If all keys are unchanged, they were all current between its two rounds.
-    pub(in crate::wide) fn end_confirming(
-        &mut self,
-        step: &mut Step,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
-    ) {
-        if step.parts.verdict(turn) == Verdict::Committed {
-            turn.stats.wide_reads += step.works.len() as u64;
+    pub(in crate::wide) fn end_confirming(&mut self, step: &mut Step, cx: &mut Cx<'_>) {
+        if step.txn.parts().verdict(cx.turn) == Verdict::Committed {
+            cx.turn.stats.wide_reads += step.works.len() as u64;
         } else {
-            self.retry_refused(step, delivery, turn);
+            self.retry_refused(step, cx);
         }
-        step.begin_delivery();
+        step.unlock();
     }
 
     /// Continues a step whose groups have answered or failed.
-    pub(in crate::wide) fn decide(
-        &mut self,
-        step: &mut Step,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
-    ) {
-        let verdict = step.parts.verdict(turn);
-        if verdict == Verdict::Unknown && step.phase == Phase::Preparing {
-            step.phase = Phase::Asking;
-            return step.call_parts(&PartVerb::Ask { records_abort: true }, |it| it.is_none());
-        }
-        step.phase = Phase::Concluding;
+    pub(in crate::wide) fn decide(&mut self, step: &mut Step, cx: &mut Cx<'_>) {
+        let Some(verdict) = step.txn.decide(cx.turn) else { return };
         match verdict {
-            Verdict::Committed => {
-                step.call_parts(&PartVerb::Finish, is_prepared);
-                step.count_commit(turn);
-            }
-            Verdict::Aborted => {
-                step.call_parts(&PartVerb::Abort, is_prepared);
-                step.warn_if_part_is_lost(turn);
-                self.retry_refused(step, delivery, turn);
-            }
-            Verdict::Unknown if step.parts.may_suspend => {
-                step.call_parts(&PartVerb::Suspend, is_prepared);
-            }
+            Verdict::Committed => step.count_commit(cx.turn),
+            Verdict::Aborted => self.retry_refused(step, cx),
             Verdict::Unknown => {}
         }
-        let is_recovery = !step.is_own() && verdict != Verdict::Unknown && !step.calls.is_empty();
-        turn.stats.wide_recoveries += u64::from(is_recovery);
         if verdict != Verdict::Committed {
-            step.finish_slots();
+            step.txn.finish_slots();
         }
         step.keys.clear();
         if verdict == Verdict::Committed && step.is_bulk() {
-            step.complete_bulk_outcome(turn);
+            step.complete_bulk_outcome(cx.turn);
         } else {
-            self.answer_works(step, verdict == Verdict::Committed, delivery, turn);
+            self.answer_works(step, verdict == Verdict::Committed, cx);
         }
     }
 
     /// Ends a step that has finished or aborted its parts. Their owners recover any that are left.
     pub(in crate::wide) fn end_concluding(
         &mut self,
-        step: &mut Step,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
+        txn: &mut Transaction,
+        may_forget: bool,
+        turn: &Turn,
     ) {
-        self.answer_works(step, true, delivery, turn);
-        let parts = std::mem::take(&mut step.parts.by_anchor);
-        let may_forget = step.parts.may_forget
+        let parts = std::mem::take(&mut txn.phase.parts_mut().by_anchor);
+        let may_forget = may_forget
             && parts
                 .values()
                 .all(|it| matches!(it.reply, Some(PartReply::Finished | PartReply::Absent)));
         for (anchor, part) in parts {
             if let Some(PartReply::Divided(writes)) = part.reply {
-                self.adopt(step, anchor, writes, turn);
+                self.adopt(txn, anchor, writes, turn);
             } else if may_forget && (part.is_held || part.reply == Some(PartReply::Finished)) {
-                self.ended_parts.push((step.terms.namespace, part_key(anchor, step.lock.id)));
+                self.ended_parts.push((txn.terms.namespace, part_key(anchor, txn.lock.id)));
             }
         }
-        self.queue.release(step);
-        step.phase = Phase::Ending;
+        txn.enter(Phase::Ending);
+    }
+
+    /// Deletes the parts of the steps that have ended. A plain write suffices, and those of one tick share a sync.
+    pub(in crate::wide) fn forget_parts(&mut self, cx: &mut Cx<'_>) {
+        for (namespace, key) in std::mem::take(&mut self.ended_parts) {
+            let terms = Terms { namespace, r: None, w: Some(Level::Quorum), timeout_ms: None };
+            let request = terms.request(key, Action::Delete { context: None });
+            cx.delivery.coordinate(Origin::Nobody, request, PAIR_BYTES_MAX, cx.turn);
+        }
+    }
+}
+
+impl Step {
+    /// Completes the outcome of a committed bulk command. Its client gets the reply only after the parts are finished, because
+    /// the client's next command would wait for them anyway.
+    fn complete_bulk_outcome(&mut self, turn: &mut Turn) {
+        let is_blind = self.is_blind();
+        let Some(work) = self.works.first_mut() else { return };
+        if is_blind && work.programs()[0].access() != Access::Overwrite {
+            // A part that a recovery has finished no longer has its count. The client then gets a timeout.
+            let parts = self.txn.parts().by_anchor.values();
+            let count: Option<u64> =
+                parts.map(|it| (it.reply == Some(PartReply::Prepared)).then_some(it.deleted)).sum();
+            let reply = count.map(|it| ProgramResult::of(format!(":{it}\r\n").into_bytes()));
+            work.outcome = reply.and_then(|it| work.outcome_of(vec![Outcome::Ran(it)]));
+        }
+        if let Some(outcome) = &mut work.outcome {
+            turn.publish_ticketed(outcome);
+        }
     }
 }

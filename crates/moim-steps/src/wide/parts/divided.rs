@@ -4,48 +4,46 @@
 //! finishes the part, so only one such step succeeds.
 
 use moim_core::ring::Slot;
-use moim_replication::quorums::WideCall;
+use moim_protocol::consensus::RequestKey;
 use moim_state::locks::{CommitRecord, Lock, SlotWrites};
 use moim_state::turn::Turn;
 
-use crate::delivery::Delivery;
-use crate::wide::Wide;
-use crate::wide::step::{Phase, SlotLocks, Step, by_slot};
+use crate::wide::recovery::{Goal, Recovery};
+use crate::wide::requests::by_slot;
+use crate::wide::state::Wide;
+use crate::wide::transaction::{Phase, SentWrites, Transaction};
 
 impl Wide {
-    pub(super) fn adopt(&mut self, of: &Step, anchor: Slot, writes: SlotWrites, turn: &Turn) {
-        let adopts = |it: &Step| it.parts.adopted.as_ref().is_some_and(|it| it.0 == of.lock.id);
-        if self.steps.values().any(|it| adopts(it) && it.lock.home == anchor) {
+    pub(super) fn adopt(
+        &mut self,
+        of: &Transaction,
+        anchor: Slot,
+        writes: SlotWrites,
+        turn: &Turn,
+    ) {
+        let adopts = |it: &Recovery| it.adopted() == Some(of.lock.id) && it.txn.lock.home == anchor;
+        if self.recoveries.values().any(adopts) {
             return;
         }
         let id = self.next_id(turn);
         let lock = Lock { recoveries: of.lock.recoveries, ..Lock::new(id, anchor, 0, false) };
-        let mut step = Step::new(id.number, lock, of.terms, turn);
+        let mut txn = Transaction::new(id.number, lock, of.terms, turn);
         let keys =
             writes.writes.iter().map(|it| &it.key).chain(writes.awaited.iter().map(|it| &it.0));
         let mut slots = by_slot(keys.cloned().collect());
         slots.entry(anchor).or_default();
-        for (slot, keys) in slots {
-            step.slots.insert(slot, SlotLocks::default());
-            step.calls.push_back(WideCall::Lock(slot, keys));
-        }
-        step.phase = Phase::Adopting;
-        step.parts.adopted = Some((of.lock.id, writes));
-        self.add_step(step);
+        txn.enter(Phase::Locking);
+        txn.lock_slots(slots);
+        self.add_recovery(txn, Goal::Adoption(of.lock.id, writes));
     }
+}
 
-    /// Commits a step that has asked for the locks of the part that it adopts.
-    pub(in crate::wide) fn end_adopting(
-        &mut self,
-        step: &mut Step,
-        delivery: &mut Delivery,
-        turn: &mut Turn,
-    ) {
-        if step.slots.values().any(|it| it.grantor.is_none()) {
-            return self.cancel(step, delivery, turn);
+impl Transaction {
+    /// Commits an adoption that has asked for the locks of the part's keys.
+    pub(in crate::wide) fn end_adopting(&mut self, of: RequestKey, part: SlotWrites) {
+        if self.slots.values().any(|it| it.grantor.is_none()) {
+            return self.begin_delivery(SentWrites::default());
         }
-        let (_, adopted) = step.parts.adopted.as_mut().expect("the step adopts a part");
-        let SlotWrites { begun, writes, awaited } = std::mem::take(adopted);
-        step.commit_at_home(CommitRecord::new(writes, awaited), begun);
+        self.commit_at_home(CommitRecord::new(part.writes, part.awaited), part.begun, Some(of));
     }
 }

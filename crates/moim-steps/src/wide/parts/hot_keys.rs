@@ -3,15 +3,15 @@
 //! The step locks only those keys before it reads. Each part takes over the locks of its keys when it is prepared. The locks
 //! only prevent conflicts: the groups still check all reads, so a recovery may remove a lock at any time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::ring::Slot;
 use moim_protocol::api::Action;
-use moim_replication::quorums::WideCall;
+use moim_state::turn::Turn;
 
-use crate::wide::Wide;
-use crate::wide::queue::{Mode, Work};
-use crate::wide::step::{SlotLocks, Step, by_slot};
+use crate::wide::requests::by_slot;
+use crate::wide::step::Step;
+use crate::wide::work::{Mode, Work};
 
 /// A pipeline of fewer programs may as well lock all its slots.
 const PROGRAMS_MIN: usize = 4;
@@ -20,8 +20,20 @@ const PROGRAMS_MIN: usize = 4;
 const DIVISOR: usize = 4;
 const SHORTENED_MIN: usize = 16;
 
+/// A request locks its keys after this many conflicts.
+pub(super) const CONFLICTS_MAX: u8 = 3;
+
+/// A long pipeline locks all its keys after this many conflicts.
+const PIPELINE_CONFLICTS_MAX: u8 = 7;
+
+/// For this many milliseconds, later requests for the key of such a conflict lock it at once.
+const CONTESTED_MS: u64 = 1_000;
+
+/// The most keys that are remembered as contested.
+const CONTESTED_MAX: usize = 4_096;
+
 impl Work {
-    pub(in crate::wide) fn is_long_pipeline(&self) -> bool {
+    pub(super) fn is_long_pipeline(&self) -> bool {
         self.programs().len() >= PROGRAMS_MIN
     }
 
@@ -35,21 +47,44 @@ impl Work {
     }
 }
 
-impl Wide {
+/// The keys that requests lock at once, by hash, each with the time at which that ends.
+#[derive(Debug, Default)]
+pub(in crate::wide) struct Contested(BTreeMap<u64, u64>);
+
+impl Contested {
+    /// Whether a request must lock all its keys, which have these hashes.
+    pub(in crate::wide) fn needs_locks(&self, work: &Work, hashes: &[u64]) -> bool {
+        if work.is_long_pipeline() {
+            return work.conflicts >= PIPELINE_CONFLICTS_MAX;
+        }
+        work.conflicts >= CONFLICTS_MAX || (!work.is_bulk && self.has_any(hashes))
+    }
+
+    fn has_any(&self, hashes: &[u64]) -> bool {
+        !self.0.is_empty() && hashes.iter().any(|hash| self.0.contains_key(hash))
+    }
+
+    pub(in crate::wide) fn expire(&mut self, turn: &Turn) {
+        self.0.retain(|_, until_ms| turn.now.mono_ms < *until_ms);
+    }
+
+    pub(in crate::wide) fn add(&mut self, hash: u64, turn: &Turn) {
+        if self.0.len() < CONTESTED_MAX {
+            self.0.insert(hash, turn.now.mono_ms + CONTESTED_MS);
+        }
+    }
+
     /// Asks for the locks of the contested keys, if the step has not begun and commits a long pipeline in parts.
     pub(in crate::wide) fn lock_hot_keys(&self, step: &mut Step) {
-        if step.mode != Mode::Parts || step.rounds > 0 || self.contested.is_empty() {
+        if step.mode() != Mode::Parts || step.rounds > 0 || self.0.is_empty() {
             return;
         }
         let Some(work) = step.works.iter().find(|it| it.is_long_pipeline()) else { return };
-        let hot = step.unlocked.iter().filter(|key| self.contested.has_any(&[work.key_hash(key)]));
+        let hot = step.unlocked.iter().filter(|key| self.has_any(&[work.key_hash(key)]));
         let hot: BTreeSet<_> = hot.cloned().collect();
         if let Some(first) = hot.first() {
-            step.lock.home = Slot::of_key(first);
+            step.txn.lock.home = Slot::of_key(first);
         }
-        for (slot, keys) in by_slot(hot) {
-            step.slots.insert(slot, SlotLocks::default());
-            step.calls.push_back(WideCall::Lock(slot, keys));
-        }
+        step.txn.lock_slots(by_slot(hot));
     }
 }

@@ -1,0 +1,180 @@
+//! Takes a step or a recovery from each phase to the next.
+
+use std::collections::BTreeSet;
+
+use moim_commands::program::ScriptEngine;
+use moim_core::clock::Hlc;
+use moim_core::hidden::is_hidden;
+use moim_protocol::rule::WideRule;
+use moim_replication::quorums::WideCall;
+use moim_state::turn::Turn;
+
+use super::parts::state::PartsPhase;
+use super::recovery::{Goal, Recovery};
+use super::requests::{Cx, by_slot};
+use super::state::Wide;
+use super::step::{Protocol, Step};
+use super::transaction::Phase;
+use super::work::Mode;
+
+/// The most calls of one step that are in flight.
+const CALLS_MAX: usize = 128;
+
+/// The steps of a node share this many calls in flight, but each may have [`CALLS_MIN`].
+const NODE_CALLS: usize = 1_024;
+const CALLS_MIN: usize = 4;
+
+impl Wide {
+    /// Continues a step until it has to wait. Returns false if it has ended.
+    pub(super) fn advance_wide_step(
+        &mut self,
+        step: &mut Step,
+        scripts: &mut dyn ScriptEngine,
+        cx: &mut Cx<'_>,
+    ) -> bool {
+        let calls_max = self.calls_max();
+        // A large step stops at its first conflict, instead of locking keys that it would only unlock again.
+        if matches!(step.txn.phase, Phase::Locking)
+            && !step.txn.calls.is_empty()
+            && step.denied.len() > step.known_denials
+        {
+            step.known_denials = step.denied.len();
+            self.keeps_works(step, cx);
+        }
+        loop {
+            if step.works.is_empty() && matches!(step.txn.phase, Phase::Locking | Phase::Reading) {
+                step.txn.drop_unsent_calls();
+            }
+            let calls_max = calls_max.min(self.limit_reads(step, cx));
+            while let Some(call) = step.txn.next_call(calls_max) {
+                self.send_call(step, call, cx);
+            }
+            if step.txn.is_waiting() || self.paused.0.contains(&step.txn.number) {
+                return true;
+            }
+            step.txn.calls.shrink_to(CALLS_MAX);
+            let is_open =
+                matches!(step.txn.phase, Phase::Locking | Phase::Reading | Phase::Verifying);
+            let is_cancelled = is_open && !self.keeps_works(step, cx);
+            match &step.txn.phase {
+                _ if is_cancelled => self.cancel(step, cx),
+                Phase::Starting => {
+                    self.choose_spare_home(step, cx.turn);
+                    self.contested.lock_hot_keys(step);
+                    step.begin_locking(cx.turn);
+                }
+                Phase::Locking => {
+                    step.txn.enter(Phase::Reading);
+                    let unread = std::mem::take(&mut step.unread);
+                    step.read(unread);
+                }
+                Phase::Reading => self.run_wide_step(step, scripts, cx),
+                Phase::Verifying => self.end_verification(step, cx),
+                Phase::Parts(parts) => match parts.phase {
+                    PartsPhase::Confirming => self.end_confirming(step, cx),
+                    PartsPhase::Preparing | PartsPhase::Asking => self.decide(step, cx),
+                    PartsPhase::Concluding => {
+                        self.end_step(step, true, cx);
+                        self.end_concluding(&mut step.txn, true, cx.turn);
+                    }
+                },
+                Phase::AskingHome(..) => self.end_commit(step, cx),
+                Phase::Finishing(_) => {
+                    let is_done = self.end_delivery(&mut step.txn, cx.turn);
+                    self.end_step(step, is_done, cx);
+                }
+                Phase::Ending => return false,
+            }
+        }
+    }
+
+    /// Removes the requests that are late or cannot get a key that they name. Returns whether the step can go on.
+    fn keeps_works(&mut self, step: &mut Step, cx: &mut Cx<'_>) -> bool {
+        for work in step.take_late(cx.turn) {
+            self.queue_work(work, cx);
+        }
+        if !step.denied.is_empty() {
+            for work in std::mem::take(&mut step.works) {
+                let mut named = work.keys.iter().chain(&work.receipt);
+                match named.find_map(|key| step.denied.get_key_value(key)) {
+                    Some((key, denial)) => self.on_denied(work, key, denial.clone(), cx),
+                    None => step.works.push(work),
+                }
+            }
+        }
+        !step.works.is_empty()
+            && step.txn.slots.get(&step.txn.lock.home).is_none_or(|home| home.grantor.is_some())
+    }
+
+    /// Continues a recovery until it has to wait. Returns false if it has ended.
+    pub(super) fn advance_recovery(&mut self, recovery: &mut Recovery, cx: &mut Cx<'_>) -> bool {
+        let Recovery { txn, goal } = recovery;
+        let calls_max = self.calls_max();
+        loop {
+            while let Some(call) = txn.next_call(calls_max) {
+                txn.send_call(&call, !txn.lock.is_merging, cx);
+            }
+            if txn.is_waiting() {
+                return true;
+            }
+            match (&mut *goal, &txn.phase) {
+                (Goal::Locks, Phase::AskingHome(..)) => txn.end_closing(cx.turn),
+                (Goal::Parts { may_forget, may_suspend }, Phase::Parts(parts)) => {
+                    if parts.phase == PartsPhase::Asking {
+                        txn.end_asking(*may_suspend, cx.turn);
+                    } else {
+                        self.end_concluding(txn, *may_forget, cx.turn);
+                    }
+                }
+                (Goal::Adoption(of, writes), Phase::Locking) => {
+                    txn.end_adopting(*of, std::mem::take(writes));
+                }
+                (Goal::Adoption(..), Phase::AskingHome(..)) => {
+                    // After a failure, the owners of the part start another recovery.
+                    txn.end_commit(cx.turn).ok();
+                }
+                (Goal::Locks | Goal::Adoption(..), Phase::Finishing(_)) => {
+                    self.end_delivery(txn, cx.turn);
+                }
+                (_, Phase::Ending) => return false,
+                _ => unreachable!("a recovery has only the phases of its goal"),
+            }
+        }
+    }
+
+    fn calls_max(&self) -> usize {
+        (NODE_CALLS / (self.running() + 1)).clamp(CALLS_MIN, CALLS_MAX)
+    }
+}
+
+impl Step {
+    fn begin_locking(&mut self, turn: &mut Turn) {
+        self.txn.enter(Phase::Locking);
+        self.rounds += 1;
+        let mode = self.mode();
+        let mut keys = std::mem::take(&mut self.unlocked);
+        if mode == Mode::Parts
+            && self.rounds == 1
+            && self.txn.slots.is_empty()
+            && self.only_overwrites(turn)
+        {
+            self.protocol = Protocol::Parts { awaited: BTreeSet::new(), is_blind: true };
+            for key in keys.extract_if(.., |key| !is_hidden(key)) {
+                self.load(&key, None, Hlc::ZERO, Hlc::ZERO, turn);
+            }
+        }
+        self.works.iter_mut().for_each(|work| work.mode = mode);
+        if matches!(mode, Mode::Optimistic | Mode::Parts) {
+            return self.unread.append(&mut keys);
+        }
+        if !turn.keeps(WideRule::LockThenRead) {
+            self.read(keys.clone());
+        }
+        for (slot, keys) in by_slot(keys) {
+            match self.txn.slots.entry(slot).or_default().denial.clone() {
+                Some(denial) => keys.iter().for_each(|key| self.deny(key, denial.clone())),
+                None => self.txn.calls.push_back(WideCall::Lock(slot, keys)),
+            }
+        }
+    }
+}

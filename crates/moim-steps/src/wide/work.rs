@@ -1,0 +1,275 @@
+//! A request across slots, and the choice of its mode.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use moim_commands::transfer::copy::StagedCopy;
+use moim_core::NodeId;
+use moim_core::ring::Slot;
+use moim_protocol::api::{Action, Failure, Outcome, Request};
+use moim_protocol::message::OpId;
+use moim_protocol::program::{ACROSS_GROUPS_KEYS_MAX, GROUP_BYTES_MAX, GROUP_KEYS_MAX, Program};
+use moim_protocol::rule::WideRule;
+use moim_replication::quorums::Origin;
+use moim_state::admitted::AdmittedRequest;
+use moim_state::turn::Turn;
+use moim_state::turn::patience::PATIENCE_MS_MAX;
+
+use super::parts::bulk::shares_steps;
+use super::probes::owners_of;
+use super::requests::Terms;
+use crate::slot::may_borrow;
+
+/// A request with the default timeout gets this many timeouts more, because it needs several steps in a row.
+pub(super) const EXTRA_TIMEOUTS: u64 = 2;
+
+/// A request fails when its steps have failed this often. Timeouts do not count.
+pub(super) const FAILURES_MAX: u8 = 2;
+
+/// How often one request is delegated.
+const DELEGATIONS_MAX: u8 = 3;
+
+/// Each part leaves a tombstone, which stays while an owner is down. A step that locks this few keys leaves none, so it is
+/// preferred after this many milliseconds.
+const FEW_KEYS: usize = 4;
+const DOWN_MS: u64 = 60_000;
+
+/// How a wide step keeps its programs apart from other requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// The programs only read. The step takes no locks, and reads its keys twice.
+    Optimistic,
+    /// The step reads without locks, and its groups check the reads when they prepare their parts.
+    Parts,
+    /// The step locks first. A majority decides each request of the step.
+    LockFirst,
+    /// The step's requests may run in merging steps.
+    Merging,
+}
+
+/// The sender of a request.
+#[derive(Debug)]
+pub(super) enum Sender {
+    Client(Origin),
+    /// A client's node that has delegated the request.
+    Node(NodeId, OpId),
+}
+
+/// A request across slots.
+#[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
+pub(crate) struct Work {
+    pub(super) sender: Sender,
+    pub(super) request: Request,
+    pub(super) pair_bytes_max: u64,
+    /// The keys that its step locks first. They are the named ones, and those that an earlier step could not lock.
+    pub(super) keys: Vec<Bytes>,
+    /// The key that stores its outcome, if two coordinators may run it.
+    pub(super) receipt: Option<Bytes>,
+    /// When it began, in Unix milliseconds. A retry keeps this time, so that the request cannot starve.
+    pub(super) age_ms: u64,
+    pub(super) started_mono_ms: u64,
+    pub(super) deadline_mono_ms: u64,
+    /// The deadline moves while the request waits or runs, until it has had this many more failures.
+    pub(super) patience: u8,
+    pub(super) mode: Mode,
+    /// The mode in which it locks keys.
+    pub(super) locking: Mode,
+    /// Whether its step runs only its first program, because a larger step has met a limit or the program has a staged copy.
+    pub(super) is_alone: bool,
+    /// Whether its only program is a bulk command. That always has a step of its own.
+    pub(super) is_bulk: bool,
+    /// Whether the router should divide it if it cannot commit in parts.
+    pub(super) is_too_large_to_lock: bool,
+    /// Whether it has waited for a key of another step of this node.
+    pub(super) was_blocked: bool,
+    /// How often it may still be delegated.
+    pub(super) delegations_left: u8,
+    pub(super) failures: u8,
+    /// How often a group has refused one of its keys, and the most requests with which it commits in parts.
+    pub(super) conflicts: u8,
+    pub(super) step_works_max: usize,
+    /// Its outcome, once its step has run it for the last time.
+    pub(super) outcome: Option<Outcome>,
+}
+
+/// Whether locking each slot would make a bulk command take much longer than dividing it.
+fn is_too_large_to_lock(request: &Request, admitted: &AdmittedRequest, turn: &Turn) -> bool {
+    let keys = request.action.programs()[0].keys.len();
+    let is_one_group = || turn.placement.is_within_group(request, admitted.target.place());
+    !admitted.has_fenced_steps()
+        || keys > GROUP_KEYS_MAX
+        || (keys > ACROSS_GROUPS_KEYS_MAX && !is_one_group())
+}
+
+impl Work {
+    pub(super) fn new(
+        sender: Sender,
+        request: Request,
+        admitted: &AdmittedRequest,
+        turn: &Turn,
+    ) -> Self {
+        let programs = request.action.programs();
+        let mut known = BTreeSet::new();
+        let keys = programs
+            .iter()
+            .flat_map(|it| &it.keys)
+            .filter(|&key| known.insert(key))
+            .cloned()
+            .collect();
+        let is_fenced = turn.placement.is_consistent(request.namespace)
+            || admitted.sets.in_force == 1
+            || admitted.has_fenced_steps();
+        let locking = if is_fenced { Mode::LockFirst } else { Mode::Merging };
+        let only_reads =
+            request.action.is_read() && !programs.iter().any(|it| it.code.wants_wake_up);
+        let is_alone = programs.iter().any(|it| StagedCopy::of_code(&it.code).is_some());
+        let is_bulk = turn.has_owner_sets() && matches!(programs, [only] if only.is_bulk());
+        let is_too_large_to_lock = is_bulk && is_too_large_to_lock(&request, admitted, turn);
+        let is_bulk = is_too_large_to_lock || (is_bulk && !shares_steps(&programs[0]));
+        let mode = match () {
+            () if only_reads && matches!(sender, Sender::Client(_)) => Mode::Optimistic,
+            () if !only_reads && !is_alone && may_prepare(&request, admitted, is_bulk, turn) => {
+                Mode::Parts
+            }
+            () => locking,
+        };
+        let extra_timeouts = if request.timeout_ms.is_none() { EXTRA_TIMEOUTS } else { 0 };
+        Self {
+            sender,
+            is_too_large_to_lock,
+            was_blocked: false,
+            patience: if extra_timeouts > 0 && turn.keeps(WideRule::Patience) {
+                FAILURES_MAX
+            } else {
+                0
+            },
+            request,
+            pair_bytes_max: admitted.pair_bytes_max,
+            keys,
+            receipt: None,
+            age_ms: turn.clock.last().millis().max(turn.now.wall_ms),
+            started_mono_ms: admitted.started_mono_ms,
+            deadline_mono_ms: admitted.deadline_mono_ms
+                + extra_timeouts * u64::from(turn.options.request_timeout_ms),
+            mode,
+            locking,
+            is_alone: is_alone || is_bulk,
+            is_bulk,
+            delegations_left: DELEGATIONS_MAX,
+            failures: 0,
+            conflicts: 0,
+            step_works_max: usize::MAX,
+            outcome: None,
+        }
+    }
+
+    /// Moves the deadline of a patient request, at most to `limit_mono_ms`. Each call of its step has a timeout of its own.
+    pub(super) fn extend(&mut self, limit_mono_ms: u64, turn: &Turn) {
+        let now_ms = turn.now.mono_ms;
+        if self.patience > 0 && now_ms < self.deadline_mono_ms {
+            let until_ms = now_ms + EXTRA_TIMEOUTS * u64::from(turn.options.request_timeout_ms);
+            let limit_ms = limit_mono_ms.min(self.started_mono_ms + PATIENCE_MS_MAX);
+            self.deadline_mono_ms = self.deadline_mono_ms.max(until_ms.min(limit_ms));
+        }
+    }
+
+    pub(super) fn programs(&self) -> &[Program] {
+        let programs = self.request.action.programs();
+        if self.is_alone { &programs[..1] } else { programs }
+    }
+
+    /// The staged copy that its program gives to this key. That is its first key, so the write goes to the home.
+    pub(super) fn staged_copy_for(&self, key: &Bytes) -> Option<StagedCopy> {
+        StagedCopy::of_code(&self.programs()[0].code).filter(|_| self.keys[0] == key)
+    }
+
+    /// The bytes of its commands.
+    pub(super) fn weight(&self) -> usize {
+        self.programs().iter().map(|it| it.code.weight()).sum()
+    }
+
+    /// The terms of its step's requests. A short timeout must not keep the step from unlocking its keys.
+    pub(super) fn terms(&self, turn: &Turn) -> Terms {
+        let Request { namespace, r, w, timeout_ms, .. } = self.request;
+        Terms {
+            namespace,
+            r,
+            w,
+            timeout_ms: timeout_ms.filter(|&it| it > turn.options.request_timeout_ms),
+        }
+    }
+
+    pub(super) fn key_hash(&self, key: &[u8]) -> u64 {
+        moim_core::fingerprint(key) ^ u64::from(self.request.namespace.0)
+    }
+
+    pub(super) fn client_node(&self, turn: &Turn) -> NodeId {
+        if let Sender::Node(node, _) = self.sender { node } else { turn.own() }
+    }
+
+    /// Whether this is a client's request that another coordinator may have run.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        matches!(self.sender, Sender::Client(_)) && self.receipt.is_some()
+    }
+
+    pub(super) fn timeout(&self, turn: &Turn) -> Outcome {
+        let waited_ms = u32::try_from(turn.now.mono_ms - self.started_mono_ms).unwrap_or(u32::MAX);
+        Outcome::Failed(Failure::Timeout { node: turn.own(), waited_ms })
+    }
+
+    /// Combines the outcomes of its first programs.
+    pub(super) fn outcome_of(&self, mut results: Vec<Outcome>) -> Option<Outcome> {
+        match self.request.action {
+            Action::Pipeline(_) if !results.is_empty() => Some(Outcome::Pipeline(results)),
+            _ => results.pop(),
+        }
+    }
+}
+
+/// Whether a request may commit in parts.
+fn may_prepare(request: &Request, admitted: &AdmittedRequest, is_bulk: bool, turn: &Turn) -> bool {
+    let programs = request.action.programs();
+    let keys: usize = programs.iter().map(|it| it.keys.len()).sum();
+    // If one group has all partitions, one step has already failed to run the request.
+    let partitions = || turn.placement.scope_of(admitted.target.place()).partitions().len();
+    let fits = || {
+        keys <= GROUP_KEYS_MAX
+            && programs.iter().map(|it| it.code.weight()).sum::<usize>() <= GROUP_BYTES_MAX
+            && partitions() < turn.placement.partition_count().into()
+    };
+    let is_borrowed = may_borrow(turn) && (is_bulk || programs.len() > 1);
+    turn.has_owner_sets()
+        && !turn.placement.is_consistent(request.namespace)
+        && (admitted.has_fenced_steps() || is_borrowed)
+        && may_reply_early(request, admitted)
+        && (is_bulk || fits())
+        // A blocking command usually writes nothing.
+        && (programs.iter().any(|it| it.code.wants_wake_up) || are_groups_fit(request, keys, turn))
+}
+
+/// Whether the reply may precede the writes. A client that sets a write level does not expect that, and a read at a local level
+/// does not wait for a part.
+fn may_reply_early(request: &Request, admitted: &AdmittedRequest) -> bool {
+    request.w.is_none()
+        && admitted.sets.majority_reaches(admitted.w, &admitted.centres)
+        && (admitted.centres.is_empty() || !(admitted.r.is_local() || admitted.usual.0.is_local()))
+}
+
+/// Whether the groups of a request with this many keys should get parts now.
+fn are_groups_fit(request: &Request, keys: usize, turn: &Turn) -> bool {
+    let is_down = |&owner: &NodeId| {
+        !turn.is_linked(owner)
+            && turn.link_changed_mono_ms(owner).unwrap_or(0) + DOWN_MS <= turn.now.mono_ms
+    };
+    let is_fit = |slot: Slot| {
+        !turn.placement.is_moving(turn.partitions_in_force().of(slot))
+            && (keys > FEW_KEYS || !owners_of(request.namespace, slot, turn).iter().any(is_down))
+    };
+    let mut named = request.action.programs().iter().flat_map(|it| &it.keys);
+    // Only its owner can store the abort record of a single copy, so a lost shard would keep the
+    // other parts locked.
+    let lacks_shard =
+        may_borrow(turn) && !turn.placement.other_shards().iter().all(|&it| turn.can_ask(it));
+    !turn.is_any_full() && !lacks_shard && named.all(|key| is_fit(Slot::of_key(key)))
+}
