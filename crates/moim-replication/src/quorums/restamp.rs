@@ -210,9 +210,6 @@ const CLOCKS_APART_MS: u64 = 3;
 /// Read leases tolerate clocks with different rates. With them, two durations may differ by one part in so many.
 const LEASE_DRIFT_PART: u64 = 6;
 
-/// A superseded write may wait this many timeouts more for its last owner.
-const EXTRA_TIMEOUTS: u64 = 2;
-
 impl WriteOp {
     /// Moves the default deadline of a client's request once. Only the last owner can break the tie between two others, and
     /// its slow disk must not fail the request.
@@ -226,7 +223,7 @@ impl WriteOp {
                 .is_some_and(|it| it.is_of_client() || matches!(it, Origin::Readers(_)))
             && turn.keeps(Safeguard::SlowTieBreaker)
         {
-            admitted.deadline_mono_ms += EXTRA_TIMEOUTS * u64::from(timeout_ms);
+            admitted.deadline_mono_ms = admitted.deadline(turn).for_slow_owner();
         }
     }
 

@@ -25,6 +25,7 @@
 //! | `paging` | whether a collection is stored as rows or in pages |
 //! | `patience` | more time for requests that wait for a wide step |
 //! | `ring_waits` | retries and more time for requests that a ring change delays |
+//! | `request_deadline` | the rules that give a request more time, and the longest wait |
 //! | `prefetch` | loading a turn's data into the CPU cache early |
 //! | `fetches` | the large collections that this node is fetching |
 //! | `pulses` | the peers' monotonic clocks, and the members that they cannot reach |
@@ -48,10 +49,11 @@ mod locks;
 mod marks;
 mod outbox;
 mod paging;
-pub mod patience;
+mod patience;
 mod peer_clocks;
 mod prefetch;
 mod pulses;
+mod request_deadline;
 pub mod ring_waits;
 mod slow_disk;
 mod task;
@@ -77,6 +79,7 @@ pub use lease_gate::QuorumReply;
 pub use limits::Victim;
 pub use marks::expires_between;
 use peer_clocks::PeerClocks;
+pub use request_deadline::Deadline;
 pub use task::{CreatedSibling, NewSibling, Task};
 pub use timer::Timer;
 

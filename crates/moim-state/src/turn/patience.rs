@@ -6,14 +6,10 @@
 use moim_core::NamespaceId;
 use moim_core::ring::Slot;
 use moim_protocol::api::Request;
-use moim_protocol::program::Program;
 use moim_protocol::rule::WideRule;
 
 use super::Turn;
 use crate::admitted::AdmittedRequest;
-
-/// No deadline is moved beyond this many milliseconds after the start of its request.
-pub const PATIENCE_MS_MAX: u64 = 60_000;
 
 /// The leader returns a waiting request after this many milliseconds, or after a quarter of the default timeout.
 const PARKED_MS: u32 = 200;
@@ -21,15 +17,7 @@ const PARKED_MS: u32 = 200;
 impl AdmittedRequest {
     /// Moves the deadline of a request that a leader has returned, unless this node has stalled far beyond it.
     pub fn wait_longer(&mut self, request: &Request, turn: &Turn) {
-        let (now_ms, default_ms) = (turn.now.mono_ms, turn.options.request_timeout_ms);
-        let extra = request.action.programs().iter().map(Program::extra_time_ms);
-        // The request may have to wait for the step that unlocks its key before it gets its own.
-        let timeout_ms = extra.fold(default_ms.saturating_mul(2), u32::saturating_add);
-        if now_ms < self.deadline_mono_ms + u64::from(default_ms) {
-            let until_ms =
-                (now_ms + u64::from(timeout_ms)).min(self.started_mono_ms + PATIENCE_MS_MAX);
-            self.deadline_mono_ms = self.deadline_mono_ms.max(until_ms);
-        }
+        self.deadline_mono_ms = self.deadline(turn).for_lock(request);
     }
 }
 

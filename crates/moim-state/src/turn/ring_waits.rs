@@ -18,9 +18,6 @@ pub const RETRY_MS: u64 = 20;
 /// The owners have settled this many request timeouts after a record of a ring change.
 const SETTLING_TIMEOUTS: u64 = 3;
 
-/// A ring change moves no deadline beyond this many request timeouts after the request's start.
-const TIMEOUTS_MAX: u64 = 4;
-
 impl Turn {
     /// Whether all owners of a request are up, and are taking up a new record.
     pub fn are_owners_settling(&self, admitted: &AdmittedRequest) -> bool {
@@ -68,13 +65,8 @@ impl AdmittedRequest {
     /// Moves the deadline of a request that a ring change has delayed, unless its client has set the
     /// timeout. Returns whether there is time for a retry.
     pub fn wait_for_ring(&mut self, request: &Request, turn: &Turn) -> bool {
-        let timeout_ms = u64::from(turn.options.request_timeout_ms);
-        // After a stall of this node, the client may have given up.
-        let has_stalled = turn.now.mono_ms >= self.deadline_mono_ms + timeout_ms;
-        if request.is_patient(&turn.options) && !has_stalled {
-            let last_ms = self.started_mono_ms + TIMEOUTS_MAX * timeout_ms;
-            let until_ms = (turn.now.mono_ms + timeout_ms).min(last_ms);
-            self.deadline_mono_ms = self.deadline_mono_ms.max(until_ms);
+        if request.is_patient(&turn.options) {
+            self.deadline_mono_ms = self.deadline(turn).for_ring_change();
         }
         self.has_time_to_retry(turn)
     }

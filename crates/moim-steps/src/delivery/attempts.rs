@@ -17,7 +17,7 @@ use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::owners::{Owners, majority};
 use moim_state::turn::{Timer, Turn};
 
-use super::leaders::{self, GRACE_TIMEOUTS_MAX};
+use super::leaders;
 use super::{Delivery, Operation};
 
 /// The interval at which a leader is asked whether it still has an attempt, in milliseconds.
@@ -90,12 +90,10 @@ impl AttemptOp {
     /// When this node stops waiting. No step starts after the deadline, but a write that has started in time gets more time
     /// for its reply. Otherwise a slow disk would lose popped jobs. A timeout that the client has set is exact.
     fn until_mono_ms(&self, turn: &Turn) -> u64 {
-        let timeouts = match self.sent {
-            _ if !self.request.has_grace() => 0,
-            Some(sent) if sent.is_open(turn) => GRACE_TIMEOUTS_MAX.into(),
-            _ => 1,
-        };
-        self.job.admitted.deadline_mono_ms + timeouts * u64::from(turn.options.request_timeout_ms)
+        if !self.request.has_grace() {
+            return self.job.admitted.deadline_mono_ms;
+        }
+        self.job.admitted.deadline(turn).with_grace(self.sent.is_some_and(|it| it.is_open(turn)))
     }
 
     fn next_route(&self, turn: &Turn) -> Option<Sent> {
@@ -226,9 +224,7 @@ impl AttemptOp {
     /// Moves the deadline of a write once, if the first owner that declines it has used up its time.
     fn leave_time_for_next_owner(&mut self, turn: &Turn) {
         if self.has_able_owner && self.failure.is_none() && self.request.has_grace() {
-            let least_ms = turn.now.mono_ms + u64::from(turn.options.request_timeout_ms / 2);
-            let deadline_ms = &mut self.job.admitted.deadline_mono_ms;
-            *deadline_ms = least_ms.max(*deadline_ms);
+            self.job.admitted.deadline_mono_ms = self.job.admitted.deadline(turn).for_next_owner();
         }
     }
 

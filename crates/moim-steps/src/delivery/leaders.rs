@@ -11,10 +11,6 @@ use moim_state::turn::Turn;
 
 use super::{Delivery, Operation};
 
-/// A write that may have run gets this many more timeouts to learn its outcome. A timeout would lose the job that a pop has
-/// removed.
-pub(super) const GRACE_TIMEOUTS_MAX: u8 = 3;
-
 /// A request does not leave a stalled leader if it has more bytes than this. It may be the cause of the stall.
 const SMALL_BYTES: usize = 64 << 10;
 

@@ -22,9 +22,9 @@ use moim_protocol::stored::StoredObject;
 use moim_replication::quorums::{Job, Quorums};
 use moim_state::admitted::unavailable;
 use moim_state::owners::{OwnerSets, Owners, majority};
-use moim_state::turn::{Task, Timer, Turn};
+use moim_state::turn::{Deadline, Task, Timer, Turn};
 
-use super::leaders::{self, GRACE_TIMEOUTS_MAX};
+use super::leaders;
 use super::{Delivery, Operation};
 
 /// How often a request checks that its owner is still reachable, in milliseconds.
@@ -97,14 +97,12 @@ impl SubmissionOp {
     fn extend(&mut self, turn: &Turn) -> bool {
         let (owners, reachable) = self.reach(turn);
         let goes_on = self.is_in_doubt
-            && self.extensions < GRACE_TIMEOUTS_MAX
+            && self.extensions < Deadline::GRACE_TIMEOUTS_MAX
             && self.submission.request.as_ref().is_some_and(|it| it.timeout_ms.is_none())
             && reachable >= majority(owners)
             && turn.admission().is_ok();
         if goes_on {
-            let deadline_ms = &mut self.job.admitted.deadline_mono_ms;
-            *deadline_ms =
-                (turn.now.mono_ms + u64::from(turn.options.request_timeout_ms)).max(*deadline_ms);
+            self.job.admitted.deadline_mono_ms = self.job.admitted.deadline(turn).for_retry();
             (self.extensions, self.asked) = (self.extensions + 1, Owners::new());
         }
         goes_on

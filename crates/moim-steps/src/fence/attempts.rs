@@ -13,7 +13,7 @@ use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody};
 use moim_protocol::rule::{FenceRule, Safeguard};
 use moim_state::fence_tasks::{Admitted, FenceTask, Ticket};
-use moim_state::turn::Turn;
+use moim_state::turn::{Deadline, Turn};
 
 use super::group::FencedGroup;
 use super::{Context, Fence};
@@ -280,9 +280,7 @@ impl FencedGroup {
             let answer = if budget_ms > 0 { Answer::Again } else { Answer::Failed(timeout) };
             return self.answer(id, answer, turn);
         }
-        // The rest of the grace is for storing the step and for the answer.
-        let overtime_ms =
-            if request.has_grace() { turn.options.request_timeout_ms / 4 * 3 } else { 0 };
+        let overtime_ms = Deadline::overtime_ms(&request, turn);
         let is_patient = request.is_patient(&turn.options) && !checks_expiry;
         request.timeout_ms = Some(left_ms.saturating_add(turn.queued_ms));
         let (ballot, is_retry) = (lead.ballot(), attempt.doubt.is_some());

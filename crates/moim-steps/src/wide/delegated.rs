@@ -9,7 +9,7 @@ use moim_protocol::rule::WideRule;
 use super::delegation::{POLL_MS, Sent, deadline_at};
 use super::requests::Cx;
 use super::state::Wide;
-use super::work::{EXTRA_TIMEOUTS, Mode, Sender, Work};
+use super::work::{Mode, Sender, Work};
 
 impl Wide {
     pub(super) fn on_delegate(
@@ -59,8 +59,7 @@ impl Wide {
         }
         // A long step gets more time only on the client's node.
         if work.request.timeout_ms.is_none() {
-            let until_ms = cx.turn.now.mono_ms + u64::from(cx.turn.options.request_timeout_ms);
-            work.deadline_mono_ms = work.deadline_mono_ms.max(until_ms);
+            work.deadline_mono_ms = work.deadline(cx.turn).for_retry();
         }
         self.queue_work(Work { receipt: None, ..work }, cx);
     }
@@ -76,9 +75,7 @@ impl Wide {
         let (now_ms, mut lost) = (cx.turn.now.mono_ms, Vec::new());
         for (&op, Sent { work, coordinator, poll_mono_ms }) in &mut self.delegations.sent {
             // A step that has run in time gets more time for its commit, unless the client has set the timeout.
-            let timeouts = if work.request.timeout_ms.is_none() { EXTRA_TIMEOUTS } else { 0 };
-            let until_ms =
-                work.deadline_mono_ms + timeouts * u64::from(cx.turn.options.request_timeout_ms);
+            let until_ms = work.deadline(cx.turn).for_wide_step(&work.request);
             if now_ms >= until_ms || !cx.turn.is_linked(*coordinator) {
                 lost.push(op);
             } else if now_ms >= *poll_mono_ms {

@@ -28,9 +28,7 @@ impl Wide {
             return cx.delivery.quorums_mut().finish(job.origin, waited, cx.turn);
         }
         let admitted = &mut job.admitted;
-        let timeout_ms = admitted.deadline_mono_ms.saturating_sub(admitted.started_mono_ms);
-        admitted.deadline_mono_ms =
-            admitted.deadline_mono_ms.max(cx.turn.now.mono_ms + timeout_ms / 2);
+        admitted.deadline_mono_ms = admitted.deadline(cx.turn).for_second_read();
         (admitted.lock, admitted.begun) = (LockState::Passed, cx.turn.clock.last());
         cx.delivery.quorums_mut().begin_read(job, cx.turn);
     }

@@ -12,16 +12,12 @@ use moim_protocol::program::{ACROSS_GROUPS_KEYS_MAX, GROUP_BYTES_MAX, GROUP_KEYS
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::Origin;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::Turn;
-use moim_state::turn::patience::PATIENCE_MS_MAX;
+use moim_state::turn::{Deadline, Turn};
 
 use super::parts::bulk::shares_steps;
 use super::probes::owners_of;
 use super::requests::Terms;
 use crate::slot::may_borrow;
-
-/// A request with the default timeout gets this many timeouts more, because it needs several steps in a row.
-pub(super) const EXTRA_TIMEOUTS: u64 = 2;
 
 /// A request fails when its steps have failed this often. Timeouts do not count.
 pub(super) const FAILURES_MAX: u8 = 2;
@@ -134,12 +130,12 @@ impl Work {
             }
             () => locking,
         };
-        let extra_timeouts = if request.timeout_ms.is_none() { EXTRA_TIMEOUTS } else { 0 };
+        let deadline_mono_ms = admitted.deadline(turn).for_wide_step(&request);
         Self {
             sender,
             is_too_large_to_lock,
             was_blocked: false,
-            patience: if extra_timeouts > 0 && turn.keeps(WideRule::Patience) {
+            patience: if request.timeout_ms.is_none() && turn.keeps(WideRule::Patience) {
                 FAILURES_MAX
             } else {
                 0
@@ -150,8 +146,7 @@ impl Work {
             receipt: None,
             age_ms: turn.clock.last().millis().max(turn.now.wall_ms),
             started_mono_ms: admitted.started_mono_ms,
-            deadline_mono_ms: admitted.deadline_mono_ms
-                + extra_timeouts * u64::from(turn.options.request_timeout_ms),
+            deadline_mono_ms,
             mode,
             locking,
             is_alone: is_alone || is_bulk,
@@ -166,12 +161,13 @@ impl Work {
 
     /// Moves the deadline of a patient request, at most to `limit_mono_ms`. Each call of its step has a timeout of its own.
     pub(super) fn extend(&mut self, limit_mono_ms: u64, turn: &Turn) {
-        let now_ms = turn.now.mono_ms;
-        if self.patience > 0 && now_ms < self.deadline_mono_ms {
-            let until_ms = now_ms + EXTRA_TIMEOUTS * u64::from(turn.options.request_timeout_ms);
-            let limit_ms = limit_mono_ms.min(self.started_mono_ms + PATIENCE_MS_MAX);
-            self.deadline_mono_ms = self.deadline_mono_ms.max(until_ms.min(limit_ms));
+        if self.patience > 0 {
+            self.deadline_mono_ms = self.deadline(turn).with_patience(limit_mono_ms);
         }
+    }
+
+    pub(super) fn deadline(&self, turn: &Turn) -> Deadline {
+        Deadline::new(self.started_mono_ms, self.deadline_mono_ms, turn)
     }
 
     pub(super) fn programs(&self) -> &[Program] {
