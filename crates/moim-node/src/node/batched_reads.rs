@@ -8,11 +8,10 @@ use moim_protocol::digests::{DigestReply, DigestRequest, SnapshotDigest, Snapsho
 use moim_protocol::keyspace;
 use moim_protocol::message::{Message, OpId, ReadPart};
 use moim_protocol::rule::FenceRule;
-use moim_protocol::target::{Passage, Target};
+use moim_protocol::target::Target;
 use moim_replication::leases::Leases;
 use moim_replication::quorums::CachedCopy;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::marks::Hold;
 use moim_state::turn::Turn;
 use moim_steps::fence::Fence;
 
@@ -145,10 +144,8 @@ fn is_free(
     turn.halted.is_none()
         && turn.placement.owns(target)
         && turn.copies.serves(target.partition, target.namespace)
-        && !turn.holds_back(batch)
         && !fence.reserves(target)
-        && !turn.is_locked(target)
-        && turn.read_hold(target, copy, Passage::Plain) == Hold::None
+        && !turn.withholds_copy(target, copy, batch, |_| true)
         && turn.implied(&target.data_key, copy).is_none()
         && (!turn.has_leases(target.namespace) || leases.may_reveal(target, batch, turn))
 }

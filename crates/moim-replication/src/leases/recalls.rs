@@ -6,8 +6,7 @@ use moim_core::merkle::Place;
 use moim_protocol::api::BatchId;
 use moim_protocol::message::Message;
 use moim_protocol::rule::LeaseRule;
-use moim_protocol::target::{Passage, Target};
-use moim_state::marks::Hold;
+use moim_protocol::target::Target;
 use moim_state::turn::{QuorumReply, Turn};
 
 use super::{ALL_KEYS, has_just_started, key_hash};
@@ -67,10 +66,8 @@ impl Recalls {
             let has = |key| self.by_key.range((key, 0)..=(key, u64::MAX)).next().is_some();
             has(key_hash(target)) || has(ALL_KEYS)
         };
-        let must_wait = (turn.holds_back(batch) && turn.keeps(LeaseRule::Durable))
+        let must_wait = turn.withholds_copy(target, None, batch, |rule| turn.keeps(rule))
             || (is_recalled && turn.keeps(LeaseRule::PromisesWait))
-            || (turn.is_locked(target) && turn.keeps(LeaseRule::Locks))
-            || turn.read_hold(target, None, Passage::Plain) != Hold::None
             || (has_just_started(turn) && turn.has_leases(target.namespace));
         !must_wait
     }

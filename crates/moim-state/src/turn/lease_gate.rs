@@ -1,13 +1,16 @@
 //! Passes the replies and votes of namespaces with read leases to the part `leases`.
 
 use moim_core::merkle::Place;
+use moim_core::object::Header;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::BatchId;
 use moim_protocol::message::Message;
 use moim_protocol::rule::LeaseRule;
 use moim_protocol::scope::GroupId;
+use moim_protocol::target::{Passage, Target};
 
 use super::{Task, Turn};
+use crate::marks::Hold;
 
 /// A reply that counts towards a quorum.
 #[derive(Debug)]
@@ -21,6 +24,21 @@ pub struct QuorumReply {
 }
 
 impl Turn {
+    /// Whether the replica would delay or mark a reply with this copy, which `batch` has written.
+    /// A read from the cache must not return such a copy. `keeps` says whether a rule applies.
+    #[inline]
+    pub fn withholds_copy(
+        &self,
+        target: &Target,
+        copy: Option<&Header>,
+        batch: BatchId,
+        keeps: impl Fn(LeaseRule) -> bool,
+    ) -> bool {
+        (self.holds_back(batch) && keeps(LeaseRule::Durable))
+            || (self.is_locked(target) && keeps(LeaseRule::Locks))
+            || self.read_hold(target, copy, Passage::Plain) != Hold::None
+    }
+
     /// Whether a namespace uses read leases.
     #[inline]
     pub fn has_leases(&self, namespace: NamespaceId) -> bool {
