@@ -8,7 +8,7 @@ use std::rc::Rc;
 use moim_commands::OwnedArguments;
 use moim_core::ring::Member;
 use moim_core::{MachineId, NodeId};
-use moim_protocol::membership::{Change, FeatureLevel, Hello, MemberInfo};
+use moim_protocol::membership::MemberInfo;
 use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_protocol::options::Options;
 use moim_protocol::status::NodeStats;
@@ -74,8 +74,8 @@ fn options() -> Options {
 }
 
 impl Cluster {
-    /// Founds a cluster at this feature level. Its numbered databases have this policy.
-    pub(crate) fn founded(layout: Layout, level: FeatureLevel, policy: &Namespace) -> Self {
+    /// Founds a cluster. Its numbered databases have this policy.
+    pub(crate) fn founded(layout: Layout, policy: &Namespace) -> Self {
         let clock = Rc::new(Clock::default());
         clock.advance_to(1_000);
         let nodes = 1..=layout.servers * layout.shards;
@@ -97,38 +97,22 @@ impl Cluster {
             machine.host.hosts.replace(machines.iter().map(|it| Rc::downgrade(&it.host)).collect());
         }
         let mut cluster = Self { machines, clock, hops: 0, totals: Totals::default() };
-        cluster.connect_nodes(level);
+        cluster.connect_nodes();
         let is_ready = |it: &Self| it.machines.iter().all(|it| it.host.readiness().is_ok());
         cluster.run_until(ROUND_MS_MAX, is_ready);
         // The nodes exchange their clocks and hand over their slots after they have become ready.
         cluster.wait(FIRST_COUNT_MS + SETTLE_MS);
-        assert!(cluster.has_level(level), "the cluster was not founded at level {level}");
         cluster
     }
 
-    /// Connects all nodes with the oldest peer protocol of this level.
-    fn connect_nodes(&self, level: FeatureLevel) {
+    /// Connects all nodes.
+    fn connect_nodes(&self) {
         for (at, machine) in self.machines.iter().enumerate() {
-            let hello = Hello { protocol: level.protocol(), ..machine.host.node.borrow().hello() };
+            let hello = machine.host.node.borrow().hello();
             for (_, peer) in self.machines.iter().enumerate().filter(|(other, _)| *other != at) {
                 peer.host.inputs.borrow_mut().push(Input::PeerUp(Box::new(hello.clone())));
             }
         }
-    }
-
-    /// Upgrades the nodes, and raises the cluster to the latest feature level.
-    pub(crate) fn raise_level(&mut self) {
-        self.connect_nodes(FeatureLevel::LATEST);
-        self.wait(SETTLE_MS);
-        let raise = Input::ChangeRing(Change::Raise(FeatureLevel::LATEST));
-        self.machines[0].host.inputs.borrow_mut().push(raise);
-        let deadline_ms = self.clock.now().mono_ms + ROUND_MS_MAX;
-        self.run_until(deadline_ms, |it| it.has_level(FeatureLevel::LATEST));
-        self.wait(SETTLE_MS);
-    }
-
-    fn has_level(&self, level: FeatureLevel) -> bool {
-        self.machines.iter().all(|machine| machine.host.node.borrow().feature_level() == level)
     }
 
     pub(crate) fn nodes(&self) -> usize {
@@ -239,18 +223,5 @@ impl Cluster {
             }
         }
         self.hops += u64::from(has_request_messages);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_cluster_of_level_3_is_raised() {
-        let layout = Layout { servers: 3, shards: 1 };
-        let mut cluster = Cluster::founded(layout, FeatureLevel::BASE, &Namespace::new("0"));
-        cluster.raise_level();
-        assert!(cluster.has_level(FeatureLevel::LATEST));
     }
 }

@@ -1,7 +1,6 @@
 //! The description of a load.
 
 use moim_core::quorum::Level;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::namespace::{Namespace, NamespaceOrder};
 
 use crate::cluster::Layout;
@@ -27,10 +26,6 @@ pub(crate) enum Entry {
 pub(crate) struct Load {
     pub(crate) name: &'static str,
     pub(crate) layout: Layout,
-    /// The feature level at which the cluster is founded.
-    pub(crate) level: FeatureLevel,
-    /// Whether the cluster is raised to the latest level after the warm-up.
-    pub(crate) is_raised: bool,
     /// Changes the default policy of the namespace.
     pub(crate) policy: fn(Namespace) -> Namespace,
     /// Creates the data before the warm-up.
@@ -59,8 +54,6 @@ impl Load {
         Self {
             name,
             layout: Layout { servers: 3, shards: 1 },
-            level: FeatureLevel::LATEST,
-            is_raised: false,
             policy: |policy| policy,
             fill: None,
             request,
@@ -129,11 +122,6 @@ impl Load {
             policy: |policy| Namespace { pipeline_order: NamespaceOrder::Slot, ..policy },
             ..self
         }
-    }
-
-    /// The cluster runs the protocol of version 0.4.0.
-    pub(crate) const fn at_base_level(self) -> Self {
-        Self { level: FeatureLevel::BASE, ..self }
     }
 
     pub(crate) const fn leased(self) -> Self {

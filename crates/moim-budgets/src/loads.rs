@@ -169,7 +169,7 @@ pub(crate) const LOADS: &[Load] = &[
         .keys(2)
         .requests(48)
         .aims(&[(Syncs, 0.0), (LoggedBytes, 0.0)]),
-    // Ordered pipelines. They should cost no more than unordered ones on three nodes, and than feature level 3 on six.
+    // Ordered pipelines. They should cost no more than unordered ones on three nodes, and than version 0.4.0 on six.
     named("incr-pipeline", INCR_PIPELINE).aims(&[
         (RoundTrips, 1.67),
         (PeerBytes, 594.0),
@@ -182,19 +182,14 @@ pub(crate) const LOADS: &[Load] = &[
         (Syncs, 1.61),
         (LoggedBytes, 1_634.0),
     ]),
-    named("incr-pipeline-six-level-3", INCR_PIPELINE.cluster(6, 1).at_base_level()),
     named("incr-pipeline-one-node", INCR_PIPELINE.cluster(1, 1)),
     named("incr-pipeline-shards", INCR_PIPELINE.cluster(1, 4)),
-    named("incr-pipeline-shards-level-3", INCR_PIPELINE.cluster(1, 4).at_base_level()),
     MIXED_PIPELINE,
     named("mixed-pipeline-unordered", MIXED_PIPELINE.unordered()),
     named("mixed-pipeline-six-nodes", MIXED_PIPELINE.cluster(6, 1)),
-    named("mixed-pipeline-six-level-3", MIXED_PIPELINE.cluster(6, 1).at_base_level()),
     named("hot-pipelines-one-node", HOT_PIPELINES.cluster(1, 1)),
     named("hot-pipelines-shards", HOT_PIPELINES.cluster(1, 4)),
-    named("hot-pipelines-shards-level-3", HOT_PIPELINES.cluster(1, 4).at_base_level()),
     named("hot-pipelines-six-nodes", HOT_PIPELINES),
-    named("hot-pipelines-six-level-3", HOT_PIPELINES.at_base_level()),
     Load::new("large-reads-pipeline", incr_and_get_large)
         .after(fill_large_value)
         .pipelined()
@@ -211,7 +206,6 @@ pub(crate) const LOADS: &[Load] = &[
     // Large collections. A load must fill several tails, so that it pays for their pages.
     zadd("zadd-400", 400),
     zadd("zadd-400-alone", 400).alone(),
-    zadd("zadd-400-alone-level-3", 400).alone().at_base_level(),
     zadd("zadd-2k", 2_000).requests(1_200),
     zadd("zadd-100k", 100_000).requests(3_840).aims(&[
         (Allocations, 150.0),

@@ -40,8 +40,7 @@ struct Pass {
 
 /// Runs a load. `instrument` is called with true before the measurement, and with false after it.
 pub(crate) fn run(load: &Load, instrument: impl Fn(bool) -> Result<()>) -> Result<Counts> {
-    let mut cluster =
-        Cluster::founded(load.layout, load.level, &(load.policy)(Namespace::new("0")));
+    let mut cluster = Cluster::founded(load.layout, &(load.policy)(Namespace::new("0")));
     let keys = choose_keys(load, &cluster);
     let unmeasured = |cluster: &mut Cluster, load: &Load, script, pass| {
         let pass = Pass::prepare(cluster, load, &keys, script, pass);
@@ -56,9 +55,6 @@ pub(crate) fn run(load: &Load, instrument: impl Fn(bool) -> Result<()>) -> Resul
         unmeasured(&mut cluster, &filling, fill, 1).context("the fill failed")?;
     }
     unmeasured(&mut cluster, load, load.request, 1).context("the warm-up failed")?;
-    if load.is_raised {
-        cluster.raise_level();
-    }
 
     let pass = Pass::prepare(&mut cluster, load, &keys, load.request, 2);
     let before = cluster.stats();

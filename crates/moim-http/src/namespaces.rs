@@ -10,7 +10,7 @@ use hyper::{Method, StatusCode, header};
 use moim_commands::database_number;
 use moim_protocol::api::Intent;
 use moim_protocol::limits::{NamespaceUsage, Traffic};
-use moim_protocol::membership::{Change, Definition, FeatureLevel};
+use moim_protocol::membership::{Change, Definition};
 use moim_protocol::namespace::{ClientEviction, Namespace, NamespaceOrder, Slots, WhenFull};
 use moim_protocol::{Input, NodeApi};
 use moim_runtime::agreement::{CONTENDED, CONTENTION_WAIT, await_end_of_eviction};
@@ -181,9 +181,7 @@ async fn define(
     }
     // A restore sends the client's request back. An operator's `when_full = reject` overrules it.
     let is_open = !settings.contains_key("when_full") && can_await_limit(&wanted);
-    if (wanted.evicts() || is_open)
-        && site.context.handle.view(NodeApi::feature_level) >= FeatureLevel::CLIENT_EVICTION
-    {
+    if wanted.evicts() || is_open {
         wanted.client_eviction = client_eviction.or(wanted.client_eviction);
     }
     let definition = Definition { before: known.clone(), after: wanted.clone() };

@@ -110,7 +110,7 @@ impl fmt::Display for WhenFull {
     }
 }
 
-/// The eviction that a Redis client has asked for with `CONFIG SET`. It needs feature level 4.
+/// The eviction that a Redis client has asked for with `CONFIG SET`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ClientEviction {
     /// An index into [`Self::POLICIES`].

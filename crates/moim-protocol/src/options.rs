@@ -77,7 +77,7 @@ pub struct Options {
     pub large_collection_bytes: u64,
     /// The sizes of pages, and of the collections that are stored in them.
     pub pages: moim_core::object::paged::Shape,
-    /// Whether a large collection below the size for pages is stored as rows at feature level 4 too.
+    /// Whether a large collection below the size for pages is stored as rows.
     pub keeps_rows: bool,
     /// If this many writers hold elements of a collection, further ones share one entry of its head for each node.
     pub collection_writers_max: usize,

@@ -21,7 +21,7 @@ pub const GROUP_BYTES_MAX: usize = 8 << 20;
 /// The most keys of a step across groups that is still quick if a conflict makes it lock each slot.
 pub const ACROSS_GROUPS_KEYS_MAX: usize = 4_096;
 
-/// `MSET` and its relatives are atomic on this many slots with any memory budget, and below feature level 4.
+/// `MSET` and its relatives are atomic on this many slots with any memory budget.
 pub const ATOMIC_SLOTS_MAX: usize = 1_024;
 
 /// Commands that take effect together or not at all.

@@ -67,8 +67,7 @@ pub enum Action {
     Update(Update),
     /// Runs commands on keys of one slot in a step of that slot's queue. Returns [`Outcome::Ran`](crate::outcome::Outcome::Ran).
     Run(Box<Program>),
-    /// Runs one or more programs in order, each as [`Self::Run`] would. Below feature level 4, either they share a slot or
-    /// each spans several slots. Returns
+    /// Runs one or more programs in order, each as [`Self::Run`] would. Returns
     /// [`Outcome::Pipeline`](crate::outcome::Outcome::Pipeline).
     Pipeline(Vec<Program>),
     /// Reads each owner's copy, for diagnostics. Returns [`Outcome::Inspected`](crate::outcome::Outcome::Inspected).

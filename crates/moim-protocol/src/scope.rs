@@ -1,7 +1,7 @@
 //! The identity of a fenced group.
 //!
-//! From feature level 4, all partitions of a namespace that have the same owners form one group. Below that level, each
-//! partition is a group. A group is identified by its partitions and not by its owners, so it survives a ring change that
+//! All partitions of a namespace that have the same owners form one group. A disk from below feature level 4 has a
+//! group for each partition. A group is identified by its partitions and not by its owners, so it survives a ring change that
 //! moves all of them together.
 
 use std::fmt;

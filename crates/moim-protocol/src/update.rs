@@ -1,4 +1,4 @@
-//! The conditional write of `MOVE` and similar commands. Version 0.4.0 also sends it for `MSETNX`. All other updates are programs.
+//! The conditional write of `MOVE` and similar commands. All other updates are programs.
 //!
 //! The logs of consistent groups can hold the outcomes of earlier releases' updates, so all replies and errors stay readable.
 

@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::pubsub::Kind;
 use moim_router::{LocalFuture, LocalNode, Router, failure};
 use moim_runtime::audit::Audit;
@@ -281,11 +280,6 @@ impl RedisServer {
     /// Returns the latest entries of the slow log, newest first.
     pub fn slow_commands(&self, count: usize) -> Vec<crate::LoggedCommand> {
         self.logs.slow.latest(count)
-    }
-
-    /// Whether the cluster has reached a feature level.
-    pub(crate) fn has_level(&self, level: FeatureLevel) -> bool {
-        self.node.record(|record| record.is_some_and(|it| it.level >= level))
     }
 
     pub(crate) fn is_draining(&self) -> bool {

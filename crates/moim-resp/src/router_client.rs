@@ -12,7 +12,6 @@ use moim_commands::program::{
 use moim_commands::{Arguments, OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_core::ring::Partition;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::pubsub::Publication;
 use moim_protocol::tracking::Caller;
 use moim_router::answer::mismatch;
@@ -148,8 +147,7 @@ impl Client for Connection {
     fn script_options(&self) -> Option<Box<ScriptOptions>> {
         let is_monitored = self.server.command_feed.is_recording();
         let user = self.user_in_denials();
-        ((is_monitored || user.is_some()) && self.server.has_level(FeatureLevel::OWNER_SETS))
-            .then(|| Box::new(ScriptOptions { is_monitored, user }))
+        (is_monitored || user.is_some()).then(|| Box::new(ScriptOptions { is_monitored, user }))
     }
 
     fn note_script_report(&self, namespace: NamespaceId, report: &ScriptReport) {

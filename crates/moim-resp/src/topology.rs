@@ -14,7 +14,7 @@ use std::rc::Rc;
 use moim_core::NodeId;
 use moim_core::quorum::COPIES_MAX;
 use moim_core::ring::{Copies, Partition, PartitionCount, Slot};
-use moim_protocol::membership::{ClusterRecord, FeatureLevel, MemberInfo};
+use moim_protocol::membership::{ClusterRecord, MemberInfo};
 use moim_protocol::namespace::Namespace;
 
 use super::node::ServerNode;
@@ -109,8 +109,8 @@ impl SlotTable {
             let mut owners: Vec<NodeId> = ring.owners_of(partition, COPIES_MAX).collect();
             if let Some(copies) = &copies {
                 record.order_successors(partition, copies, &mut owners);
-                // Older versions have another order, and redirections between the two would loop.
-                if record.level >= FeatureLevel::OWNER_SETS && !is_consistent {
+                // All versions in a cluster must use this order, or redirections would loop.
+                if !is_consistent {
                     let holders: Vec<NodeId> = record.ring.holders_of(partition, copies).collect();
                     let count = owners.iter().take_while(|it| holders.contains(it)).count();
                     successions.spread(&mut owners[..count]);

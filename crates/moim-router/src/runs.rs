@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 
 use moim_protocol::api::Action;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::namespace::{Namespace, NamespaceOrder};
 use moim_protocol::rule::Safeguard;
 
@@ -88,8 +87,7 @@ impl Connection {
                 && !is_weak(policy, policy.w)
                 && !request.w.is_some_and(|level| is_weak(policy, level))
         };
-        node.borrow_node().feature_level() >= FeatureLevel::OWNER_SETS
-            && node.allows_wide_steps()
+        node.allows_wide_steps()
             && node.namespaces(|all| all.get(request.namespace).is_some_and(is_fenced))
             && request.action.programs().iter().all(|program| program.code.may_span)
     }

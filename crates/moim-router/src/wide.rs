@@ -6,7 +6,6 @@ use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
 use moim_protocol::api::Action;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::program::{
     ACROSS_GROUPS_KEYS_MAX, ATOMIC_SLOTS_MAX, GROUP_BYTES_MAX, GROUP_KEYS_MAX, Program,
@@ -45,8 +44,7 @@ impl Connection {
     pub(crate) fn is_one_group(&self, namespace: NamespaceId) -> bool {
         let node = &self.router.node;
         let members = node.record(|record| {
-            let settled =
-                record.filter(|it| it.level >= FeatureLevel::OWNER_SETS && it.next.is_none())?;
+            let settled = record.filter(|it| it.next.is_none())?;
             (settled.ring.machines() == settled.members.len()).then_some(settled.members.len())
         });
         let is_one_group = |it: &Namespace| {
@@ -90,10 +88,6 @@ impl Connection {
 
     /// The most keys of many slots that a command which can be divided takes in one step.
     pub(crate) fn atomic_keys_max(&self) -> usize {
-        let level = self.router.node.record(|record| record.map(|it| it.level));
-        if level < Some(FeatureLevel::OWNER_SETS) {
-            return ATOMIC_SLOTS_MAX;
-        }
         let keys = self.router.node.borrow_node().options().step_bytes_max / STEP_BYTES_PER_KEY;
         usize::try_from(keys).unwrap_or(KEYS_MAX).clamp(ATOMIC_SLOTS_MAX, KEYS_MAX)
     }

@@ -268,7 +268,7 @@ impl TurnTask {
             shared.clock.set_correction(handle.view(NodeApi::correction));
             if let Some(mark) = &mut self.level_mark {
                 mark.raise(handle.view(NodeApi::stored_level), self.now.mono_ms);
-                if mark.written >= Some(FeatureLevel::OWNER_SETS) {
+                if mark.written.is_some() {
                     self.disk.allow_patches();
                 }
             }

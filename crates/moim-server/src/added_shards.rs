@@ -1,7 +1,7 @@
 //! Prepares the shards that are added to a server with data. They join the cluster of the server's first node.
 
 use moim_core::ring::Member;
-use moim_protocol::membership::{ClusterRecord, FeatureLevel, SHARED_WEIGHT};
+use moim_protocol::membership::{ClusterRecord, SHARED_WEIGHT};
 use moim_protocol::{Boot, wire};
 use moim_runtime::config::EngineKind;
 
@@ -53,6 +53,9 @@ pub(super) fn obstacle(first: &ShardServer) -> Option<&'static str> {
     if !(stays && record.is_in_force(first.id())) {
         return Some("a server that is joining or leaving, or has left, cannot add shards");
     }
-    (record.level < FeatureLevel::OWNER_SETS)
-        .then_some("adding shards needs feature level 4 (`moim upgrade finish`)")
+    // The first node may still reject this start, and the previous version cannot use added shards.
+    record.level.is_retired().then_some(
+        "adding shards needs feature level 4: first run this version with the former number of shards, and \
+         run `moim upgrade finish`",
+    )
 }

@@ -37,23 +37,21 @@ const IDENTITY_FORMAT: i64 = 1;
 /// Raise it if a program that knows only the previous version cannot read the new data.
 pub const DISK_FORMAT: u32 = 6;
 
-/// The version of what a node writes at feature level 3.
-const BASE_DISK_FORMAT: u32 = 4;
+/// The version of what a node writes at feature level 4.
+const BASE_DISK_FORMAT: u32 = 5;
 
-/// The version of a directory that version 0.4.0 must refuse. Either it has data of feature level 4, or it began to run at
-/// level 3 while its cluster record had a retired level, which version 0.4.0 would obey.
-const RAISED_DISK_FORMAT: u32 = 5;
+/// The oldest version that has the records which a salvage writes.
+const SALVAGED_DISK_FORMAT: u32 = 4;
 
 /// The version of release 1's data after its conversion, until the node first runs.
 pub(super) const CONVERTED_DISK_FORMAT: u32 = 2;
 
 /// The version of a directory whose node runs under a record of this level.
+///
+/// Version 0.5.0 must reject a directory with a retired level too. It would run at level 3 there,
+/// although the data has the formats of level 4.
 fn disk_format_of(level: FeatureLevel) -> u32 {
-    match level {
-        FeatureLevel::BASE => BASE_DISK_FORMAT,
-        FeatureLevel::LATEST => DISK_FORMAT,
-        _ => RAISED_DISK_FORMAT,
-    }
+    if level == FeatureLevel::BASE { BASE_DISK_FORMAT } else { DISK_FORMAT }
 }
 
 /// Held while a format file is read and written again: the node's loop and its chores both do that.
@@ -89,9 +87,9 @@ impl Notes {
         Format::read(&self.0).is_ok_and(|format| format.is_some_and(|format| format.was_member))
     }
 
-    /// Whether version 0.4.0 already refuses the directory.
+    /// Whether version 0.5.0 already rejects the directory.
     pub(super) fn is_raised(&self) -> Result<bool, ServerError> {
-        Ok(Format::read(&self.0)?.is_some_and(|format| format.disk_format >= RAISED_DISK_FORMAT))
+        Ok(Format::read(&self.0)?.is_some_and(|format| format.disk_format > BASE_DISK_FORMAT))
     }
 
     /// The node is about to write data of this feature level. Versions that cannot read it refuse the directory from now on.
@@ -242,8 +240,7 @@ impl Directory {
             .map(|second| self.path.join(format!("{ASIDE_PREFIX}{second}")))
             .find(|aside| !aside.exists())
             .expect("there are more seconds than directories");
-        // A salvage writes records that versions before 0.4.0 cannot read.
-        self.notes().has_level(FeatureLevel::BASE)?;
+        self.change(|format| format.disk_format = format.disk_format.max(SALVAGED_DISK_FORMAT))?;
         rename(&self.path, &self.salvaging(), &self.path.join(SALVAGED_DIRECTORY))?;
         rename(&self.path, &self.engine(), &aside)?;
         settle_salvage(&self.path).map(|()| aside)
@@ -544,12 +541,12 @@ mod tests {
 
     #[test]
     fn the_disk_format_follows_the_feature_level_and_never_goes_down() {
-        for (level, format) in [(2, 5), (4, 5), (5, 6)] {
+        for (level, format) in [(2, 6), (3, 6), (4, 5), (5, 6)] {
             let level = FeatureLevel::new(level).unwrap();
             let parent = tempfile::tempdir().unwrap();
             let directory = Directory::open(parent.path()).unwrap();
             directory.notes().has_level(FeatureLevel::BASE).unwrap();
-            assert_eq!(directory.disk_format().unwrap(), 4);
+            assert_eq!(directory.disk_format().unwrap(), 5);
             assert!(!directory.notes().is_raised().unwrap());
             directory.notes().has_level(level).unwrap();
             directory.notes().has_level(FeatureLevel::BASE).unwrap();
@@ -558,7 +555,7 @@ mod tests {
             drop(directory);
             let directory = Directory::open(parent.path()).unwrap();
             assert_eq!(directory.disk_format().unwrap(), format, "level {level}");
-            assert!(directory.notes().is_raised().unwrap());
+            assert_eq!(directory.notes().is_raised().unwrap(), format == 6);
         }
     }
 

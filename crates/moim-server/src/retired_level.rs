@@ -1,6 +1,6 @@
-//! Starts a node whose stored cluster record is below feature level 3.
+//! Starts a node whose stored cluster record is below feature level 4.
 //!
-//! The node runs at level 3 at once, because a member may be dead and a vote might never end. It cannot go back after that,
+//! The node runs at level 4 at once, because a member may be dead and a vote might never end. It cannot go back after that,
 //! and it rejects older peers. So it first makes sure that the cluster has stopped: beside running members of an older
 //! version it would be of no use, and they could not finish their upgrade without it.
 
@@ -40,7 +40,7 @@ pub(super) async fn leave(
     }
     notes.has_level(record.level)?;
     warn!(
-        "the cluster was stopped at feature level {}, and runs at level 3 from now on: earlier versions refuse this data \
+        "the cluster was stopped at feature level {}, and runs at level 4 from now on: earlier versions refuse this data \
          directory",
         record.level
     );

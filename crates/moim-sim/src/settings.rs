@@ -111,7 +111,7 @@ impl LevelPlan {
     /// The level at which the cluster is founded.
     pub fn founded(self) -> FeatureLevel {
         match self {
-            Self::Four | Self::Upgrade => FeatureLevel::OWNER_SETS,
+            Self::Four | Self::Upgrade => FeatureLevel::BASE,
             Self::Five => FeatureLevel::FIVE,
         }
     }

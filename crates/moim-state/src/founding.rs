@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use moim_core::maps::VecMap;
-use moim_core::ring::{MEMBERS_MAX, PartitionCount, Ring, RingError};
+use moim_core::ring::{Layout, MEMBERS_MAX, PartitionCount, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{BatchId, NotReady};
 use moim_protocol::keyspace::META_FOUNDING;
@@ -313,7 +313,7 @@ impl Founding {
         let placed = members.iter().map(|info| info.member.clone()).collect();
         let levels = self.terms.values().map(|terms| terms.level);
         let level = levels.min().unwrap_or(FeatureLevel::LATEST);
-        let ring = Ring::found_in(level.layout(), self.partitions, placed, self.copies)?;
+        let ring = Ring::found_in(Layout::Teams, self.partitions, placed, self.copies)?;
         let one_slot: BTreeSet<NamespaceId> =
             self.terms.values().flat_map(|terms| &terms.one_slot).copied().collect();
         let ids: Vec<u32> = one_slot.iter().map(|id| id.0).collect();
@@ -369,13 +369,13 @@ mod tests {
     }
 
     #[test]
-    fn founders_agree_on_the_terms_with_the_digest_of_version_0_4() {
+    fn founders_agree_on_the_terms_with_the_digest_of_version_0_5() {
         let mut founding = Founding::new(info(1, "a"), 2, PartitionCount::DEFAULT, 3)
             .with_one_slot([NamespaceId(1)].into());
-        founding.meet(&Hello { protocol: 0x0107, ..hello(2, "b") });
+        founding.meet(&Hello { protocol: 0x0108, ..hello(2, "b") });
         let old = founding.compute_record().unwrap();
         assert_eq!(old.level, FeatureLevel::BASE);
-        let text = format!("{:?} {:?} 3 [1]", PartitionCount::DEFAULT, old.members);
+        let text = format!("{:?} {:?} 4 [1]", PartitionCount::DEFAULT, old.members);
         assert_eq!(old.cluster, moim_core::fingerprint(text.as_bytes()));
 
         founding.meet(&Hello { one_slot: [NamespaceId(2)].into(), ..hello(2, "b") });
@@ -390,14 +390,14 @@ mod tests {
 
     /// The digest does not cover the ring, so founders with different rings would not notice.
     #[test]
-    fn founders_form_no_teams_beside_version_0_4() {
+    fn founders_form_the_same_teams_as_version_0_5() {
         let mut founding = Founding::new(info(1, "1"), 6, PartitionCount::DEFAULT, 3);
         for node in 2..=6 {
             founding.meet(&hello(node, &node.to_string()));
         }
         assert_eq!(founding.compute_record().unwrap().ring.owners()[..6], [0, 2, 4, 0, 2, 4]);
-        founding.meet(&Hello { protocol: 0x0107, ..hello(2, "2") });
-        assert_eq!(founding.compute_record().unwrap().ring.owners()[..6], [0, 1, 2, 3, 4, 5]);
+        founding.meet(&Hello { protocol: 0x0108, ..hello(2, "2") });
+        assert_eq!(founding.compute_record().unwrap().ring.owners()[..6], [0, 2, 4, 0, 2, 4]);
     }
 
     #[test]

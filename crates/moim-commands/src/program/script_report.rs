@@ -10,7 +10,7 @@ use crate::{Arguments, Keys, OwnedArguments};
 /// A program records its scripts' commands until they take this many bytes.
 const RECORDED_BYTES_MAX: usize = 16 << 10;
 
-/// How the scripts of a program report to their client. This needs feature level 4.
+/// How the scripts of a program report to their client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScriptOptions {
     /// Whether the result lists their commands.

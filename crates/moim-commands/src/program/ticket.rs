@@ -4,7 +4,7 @@ use bytes::BufMut as _;
 use moim_core::NodeId;
 use moim_core::codec::{DecodeError, Put as _, Reader};
 
-/// Identifies the messages of one program, and says which messages come before them. It needs feature level 4.
+/// Identifies the messages of one program, and says which messages come before them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageTicket {
     /// Counts the programs of the client's node.

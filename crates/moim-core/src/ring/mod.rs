@@ -60,8 +60,8 @@ const COPIES_WITHIN: u8 = 3;
 /// How a new ring arranges its members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
-    /// Each member's partitions are spread around the ring. Founders of version 0.4.0 calculate this ring for themselves, so
-    /// it must not change.
+    /// Each member's partitions are spread around the ring. Founders calculate this ring for
+    /// themselves if they cannot form teams, so it must not change.
     Spread,
     /// The members form teams with few owner sets, unless that would cost balance or move more data.
     Teams,

@@ -57,7 +57,7 @@ impl Censuses {
 
     /// Withdraws this node's census if its subscriptions have changed. Returns whether it does.
     pub(super) fn follow(&mut self, all: &Subscriptions, turn: &mut Turn) -> bool {
-        if self.changes != all.changes() && turn.has_owner_sets() {
+        if self.changes != all.changes() {
             self.changes = all.changes();
             self.changed_mono_ms = Some(turn.now.mono_ms);
             if !std::mem::replace(&mut self.is_withdrawn, true) {

@@ -7,7 +7,7 @@
 //! ends its subscriptions, and the server closes those connections, which is how Redis clients learn
 //! of a loss. The last messages of a node that crashes can be lost without notice.
 //!
-//! From feature level 4, a batch also names the items of other publishers that it follows. The node that runs a step publishes its
+//! A batch also names the items of other publishers that it follows. The node that runs a step publishes its
 //! messages (`moim_state::turn::outbox`), so they arrive in the order of their writes.
 //!
 //! | file | contents |
@@ -216,9 +216,7 @@ impl Channels {
     fn skip_stalled_peers(&mut self, turn: &mut Turn) {
         let Self { sender, surveys, censuses, .. } = self;
         let waiting = sender.oldest().into_iter().chain(surveys.oldest());
-        if let Some(oldest) = waiting.min_by_key(|it| it.since_mono_ms)
-            && turn.has_owner_sets()
-        {
+        if let Some(oldest) = waiting.min_by_key(|it| it.since_mono_ms) {
             censuses.watch(oldest, turn);
         }
         censuses.each_stalled(turn, |peer, topics, turn| {

@@ -38,7 +38,7 @@ pub(super) fn is_heard(node: NodeId, turn: &Turn) -> bool {
 }
 
 fn relay_to(node: NodeId, turn: &Turn) -> Option<NodeId> {
-    if !turn.has_owner_sets() || turn.is_lost_with_witness(node) {
+    if turn.is_lost_with_witness(node) {
         return None;
     }
     turn.record()?.member(node)?;

@@ -139,9 +139,7 @@ impl Sender {
 
     /// Begins a new route with the publications that its peer has not confirmed, and the position.
     fn resend(&self, route: Route, turn: &mut Turn) {
-        if turn.has_owner_sets()
-            && let Some(&(_, first)) = self.routes.get(&route.to)
-        {
+        if let Some(&(_, first)) = self.routes.get(&route.to) {
             for batch in self.backlog.since(first) {
                 route.send(batch.to_message(), turn);
             }
@@ -248,11 +246,9 @@ impl Sender {
         self.confirmed.retain(|peer, _| self.routes.contains_key(peer));
         self.mutes.retain(|&peer, _| turn.peers.is_connected(peer));
         // The batches of other publishers may follow the withheld items.
-        if turn.has_owner_sets() {
-            let ended = self.mutes.iter().filter(|(_, it)| it.has_withheld && !it.holds(turn));
-            for peer in ended.map(|(&peer, _)| peer).collect::<Vec<_>>() {
-                self.resume(peer, self.sent, turn);
-            }
+        let ended = self.mutes.iter().filter(|(_, it)| it.has_withheld && !it.holds(turn));
+        for peer in ended.map(|(&peer, _)| peer).collect::<Vec<_>>() {
+            self.resume(peer, self.sent, turn);
         }
         let quiet_ms = turn.now.mono_ms.saturating_sub(self.sent_mono_ms);
         if self.sent == 0 || quiet_ms < u64::from(turn.options.ping_interval_ms) {

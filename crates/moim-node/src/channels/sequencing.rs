@@ -1,4 +1,4 @@
-//! Gives all subscribers of a data centre the same order of messages, from feature level 4.
+//! Gives all subscribers of a data centre the same order of messages.
 //!
 //! The reachable member with the lowest id is the *sequencer*. It announces the order in which it has released the batches. The
 //! other nodes with subscribers release their batches in that order. The messages still come straight from their publishers. So
@@ -91,7 +91,7 @@ impl Sequence {
     pub(super) fn choose_role(&mut self, mut listeners: Vec<NodeId>, turn: &mut Turn) {
         // A sequencer must receive every message, which a large cluster avoids if it can.
         let listeners_min = if turn.peers.is_large() { 2 } else { 1 };
-        let is_needed = listeners.len() >= listeners_min && turn.has_owner_sets();
+        let is_needed = listeners.len() >= listeners_min;
         self.role = if is_needed { role_of_node(turn) } else { Role::Independent };
         self.announce(turn);
         listeners.retain(|&node| self.is_sequencer() && node != turn.own());
@@ -187,7 +187,7 @@ impl Sequence {
 
 #[cfg(test)]
 mod tests {
-    use moim_protocol::membership::{ClusterRecord, FeatureLevel};
+    use moim_protocol::membership::ClusterRecord;
     use moim_protocol::pubsub::{Batch, Item, Publication};
 
     use super::*;
@@ -220,10 +220,6 @@ mod tests {
     #[test]
     fn behind_a_relay_the_batches_show_which_run_of_a_publisher_is_running() {
         let (mut turn, node) = (Turn::first_of_three(), NodeId(3));
-        let mut record = ClusterRecord::clone(turn.record().unwrap());
-        record.version += 1;
-        record.level = FeatureLevel::OWNER_SETS;
-        turn.placement.set_record(record);
         turn.peers.down(node, turn.now.mono_ms, &turn.options);
         assert_eq!(Route::find(node, &turn).unwrap().relay, Some(NodeId(2)));
         let mut streams = Streams::default();

@@ -125,10 +125,10 @@ impl Node {
         Some(digest)
     }
 
-    /// The lease under which a peer gets promises with its reads. At feature level 3 a holder always asks for them.
+    /// The lease under which a peer gets promises with its reads.
     fn lease_of_reader(&self, peer: NodeId) -> Option<(NodeId, u64)> {
         let lease = self.leases.running_lease(peer, &self.turn)?;
-        (self.may_lease() && self.turn.has_owner_sets()).then_some(lease)
+        self.may_lease().then_some(lease)
     }
 }
 

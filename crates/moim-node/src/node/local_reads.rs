@@ -191,7 +191,7 @@ impl Node {
         }
         // A step on other owners may be about to extend the life of the key or of a field.
         let has_expired = |it| expires_between(it, 0, now.wall_ms);
-        if needed > 0 && header.is_some_and(has_expired) && self.turn.has_owner_sets() {
+        if needed > 0 && header.is_some_and(has_expired) {
             return None;
         }
         if needed > 0 && !self.leases.confirms(target, header, &owners, needed, now, &self.turn) {

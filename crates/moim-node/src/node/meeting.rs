@@ -437,7 +437,7 @@ mod tests {
     }
 
     fn names_remedy(node: &Node, level: u8) -> bool {
-        let remedy = if level == 4 { "upgrade that node" } else { "`moim upgrade finish`" };
+        let remedy = if level == 5 { "upgrade that node" } else { "`moim upgrade finish`" };
         let mut effects = node.turn.effects.iter();
         effects.any(|it| matches!(it, Effect::Disconnect(_, why) if why.contains(remedy)))
     }
@@ -452,15 +452,18 @@ mod tests {
     }
 
     #[test]
-    fn version_0_4_is_admitted_only_under_a_record_of_level_3() {
+    fn version_0_5_is_admitted_only_under_a_record_of_level_4() {
         for (level, protocol, is_admitted) in [
-            (1, 0x0107, false),
-            (2, 0x0107, false),
-            (3, 0x0107, true),
+            (1, 0x0108, false),
+            (2, 0x0108, false),
+            (3, 0x0108, false),
+            (4, 0x0108, true),
+            (5, 0x0108, false),
+            (3, 0x0107, false),
             (4, 0x0107, false),
-            (3, 0x0106, false),
             (1, PROTOCOL, true),
             (2, PROTOCOL, true),
+            (3, PROTOCOL, true),
             (4, PROTOCOL, true),
         ] {
             let record = record(level);
@@ -475,9 +478,9 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_a_record_takes_only_level_3_from_version_0_4() {
+    fn a_node_without_a_record_takes_only_level_4_from_version_0_5() {
         for (level, protocol, is_taken) in
-            [(2, 0x0107, false), (2, PROTOCOL, true), (3, 0x0107, true), (4, 0x0107, false)]
+            [(3, 0x0108, false), (3, PROTOCOL, true), (4, 0x0108, true), (5, 0x0108, false)]
         {
             let mut node = meet(None, protocol);
             // The second record was already on its way when the link was closed.

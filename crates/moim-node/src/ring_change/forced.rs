@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
-use moim_core::ring::{Member, Partition};
+use moim_core::ring::{Layout, Member, Partition};
 use moim_protocol::membership::{ClusterRecord, Damage, FeatureLevel, MemberInfo};
 use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_protocol::recovery::{
@@ -124,7 +124,7 @@ impl Survey {
             record.namespaces.values().any(is_changing).then(|| record.ring.clone())
         } else {
             let copies = layout_copies(namespaces, &members);
-            let ring = record.ring.with_members_in(record.level.layout(), version, members, copies);
+            let ring = record.ring.with_members_in(Layout::Teams, version, members, copies);
             // Only more than MEMBERS_MAX survivors make no ring. Then the running change goes on as
             // it was.
             ring.ok().or_else(|| record.next.clone())

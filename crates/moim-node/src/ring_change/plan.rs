@@ -3,12 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use moim_core::ring::{Copies, MEMBERS_MAX, Member, Ring, RingError};
+use moim_core::ring::{Copies, Layout, MEMBERS_MAX, Member, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::membership::{BackupChange, Change, ClusterRecord, FeatureLevel, SHARED_WEIGHT};
+use moim_protocol::membership::{BackupChange, Change, ClusterRecord, SHARED_WEIGHT};
 use moim_protocol::namespace::{
-    ENDING_ROUNDS, Factors, Namespace, NamespaceEntry, NamespaceOrder, Namespaces, Slots, WhenFull,
-    forget_deleted,
+    ENDING_ROUNDS, Factors, Namespace, NamespaceEntry, Namespaces, Slots, WhenFull, forget_deleted,
 };
 use moim_protocol::status::MovePlan;
 
@@ -174,10 +173,6 @@ pub(super) fn check(
         Change::Replace(change) => record.check_replacement(change, &configured.in_record(record)),
         Change::User(user) => record.users.check(user),
         Change::Libraries(next) => next.check(),
-        Change::Backup(BackupChange::Failed) if record.level < FeatureLevel::OWNER_SETS => Err(
-            "the cluster records failed backups from feature level 4: run `moim upgrade finish`"
-                .to_owned(),
-        ),
         Change::Delete(id) if id.0 < NamespaceId::NUMBERED => {
             Err(format!("namespace {} cannot be deleted: use FLUSHDB to delete its keys", id.0))
         }
@@ -219,12 +214,6 @@ fn check_namespace(
         ));
     }
     policy.check_leases()?;
-    if policy.pipeline_order != NamespaceOrder::Default && record.level < FeatureLevel::OWNER_SETS {
-        return Err(
-            "a namespace's pipeline_order needs feature level 4: run `moim upgrade finish`, or set node.pipeline_order"
-                .to_owned(),
-        );
-    }
     let Copies::Within(centres) = &policy.n else { return Ok(()) };
     let members = wanted_members(record);
     let is_empty = |centre: &&String| members.iter().all(|member| member.dc != **centre);
@@ -362,10 +351,7 @@ fn next_ring(
     // The new ring derives from the current one, so data that has already moved stays wherever the
     // two plans agree.
     let copies = layout_copies(&configured.with(&next.namespaces), &members);
-    record
-        .ring
-        .with_members_in(record.level.layout(), record.version + 1, members, copies)
-        .map(Some)
+    record.ring.with_members_in(Layout::Teams, record.version + 1, members, copies).map(Some)
 }
 
 /// Returns the replication factor for which the ring is laid out, which is normally the largest.

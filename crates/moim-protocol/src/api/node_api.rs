@@ -122,10 +122,10 @@ pub trait NodeApi: 'static {
     /// lease for too long, and a grantor could honour one too briefly.
     fn needs_current_time(&self, inputs: &[Input]) -> bool;
 
-    /// The size and the counters of a namespace. Below feature level 3 the size is 0, and only this node is counted.
+    /// The size and the counters of a namespace.
     fn namespace_usage(&self, namespace: NamespaceId) -> NamespaceUsage;
 
-    /// The number of keys that this node stores. It is unknown until the node has counted them at feature level 3.
+    /// The number of keys that this node stores. It is unknown until the node has counted them.
     fn stored_keys(&self) -> Option<u64>;
 
     /// Returns the result of a read between two turns, if this node can answer it alone. `clock` is called at most once,

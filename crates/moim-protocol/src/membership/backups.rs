@@ -12,7 +12,7 @@ pub const BACKUP_ID_BYTES_MAX: usize = 128;
 pub struct Backups {
     /// When the last successful backup began, in Unix milliseconds, or 0 if none was reported.
     pub last_ms: u64,
-    /// Whether a backup has failed since that one was reported. It needs feature level 4.
+    /// Whether a backup has failed since that one was reported.
     pub has_failed: bool,
     /// The namespaces that reject clients because they are being restored.
     pub restores: BTreeMap<NamespaceId, RestoreMark>,

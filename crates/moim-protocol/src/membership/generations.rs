@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use moim_core::NamespaceId;
 
+use super::ClusterRecord;
 use super::settings::policy_values;
-use super::{ClusterRecord, FeatureLevel};
 use crate::namespace::{Conflict, DELETED_MAX, Namespace, NamespaceEntry, Namespaces};
 
 /// The most replacements that have not ended, and the most spares.
@@ -169,8 +169,6 @@ impl ClusterRecord {
         let count = self.replacements.open.len().max(self.replacements.spares().count());
         if change.stage == ReplacementStage::End {
             return Ok(());
-        } else if self.level < FeatureLevel::GENERATIONS {
-            return Err("it needs feature level 4: run `moim upgrade finish`".to_owned());
         } else if open.is_none() && count >= REPLACEMENTS_MAX {
             return Err(format!(
                 "{REPLACEMENTS_MAX} swaps and flushes are in progress: retry in a minute"

@@ -3,12 +3,11 @@
 //! A node can do more than its cluster's level allows, so that it can run beside older nodes and be replaced by an older version
 //! again. The level is part of the cluster record, and it never goes down.
 //!
-//! A record that an earlier release has stored can have a *retired* level, 1 or 2. A node treats it as [`FeatureLevel::BASE`] from
-//! its start, and needs no vote for that. The members raise the record when a majority is running.
+//! A record that an earlier release has stored can have a *retired* level, 1 to 3. A node treats it
+//! as [`FeatureLevel::BASE`] from its start, and needs no vote for that. The members raise the
+//! record when a majority is running.
 
 use std::fmt;
-
-use moim_core::ring::Layout;
 
 use super::{PROTOCOL, PROTOCOL_MIN};
 
@@ -16,9 +15,10 @@ use super::{PROTOCOL, PROTOCOL_MIN};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FeatureLevel(u8);
 
-/// The oldest peer protocol that a member may speak under a record of each level, starting with level 1. Version 0.4.0 (0x0107)
-/// would obey a retired level, so it must not meet nodes that treat that level as 3.
-const PROTOCOLS: [u16; 5] = [0x0108, 0x0108, PROTOCOL_MIN, 0x0108, 0x0109];
+/// The oldest peer protocol that a member may speak under a record of each level, starting with
+/// level 1. Version 0.5.0 (0x0108) runs at level 3 under a retired level, so it must not meet nodes
+/// that run at level 4 under the same record.
+const PROTOCOLS: [u16; 5] = [0x0109, 0x0109, 0x0109, PROTOCOL_MIN, 0x0109];
 
 const _: () =
     assert!(FeatureLevel::LATEST.protocol() <= PROTOCOL, "the latest level needs a newer protocol");
@@ -27,31 +27,17 @@ impl FeatureLevel {
     /// The level of releases 1 and 2. Its records have formats of their own.
     pub(crate) const FIRST: Self = Self(1);
 
-    /// The lowest level at which this version runs, and the highest level of version 0.4.0.
-    pub const BASE: Self = Self(3);
+    /// The highest level of version 0.5.0. Its records add generations and failed backups.
+    pub(crate) const FOUR: Self = Self(4);
 
-    /// The level from which the partitions that have the same owners share one fenced group, which makes steps cheaper.
-    pub const OWNER_SETS: Self = Self(4);
-
-    /// The level from which a namespace remembers the eviction that a Redis client has asked for.
-    pub const CLIENT_EVICTION: Self = Self(4);
-
-    /// The level from which paged collections have tails and replace rows, and heads have pools.
-    pub const TAILS: Self = Self(4);
-
-    /// The level from which a namespace can change its generation.
-    pub const GENERATIONS: Self = Self(4);
+    /// The lowest level at which this version runs.
+    pub const BASE: Self = Self::FOUR;
 
     /// The level of the formats and messages that version 0.5.0 cannot read.
     pub const FIVE: Self = Self(5);
 
     /// The highest level that this version supports.
     pub const LATEST: Self = Self::FIVE;
-
-    /// The layout of the rings that a cluster makes at this level.
-    pub fn layout(self) -> Layout {
-        if self >= Self::OWNER_SETS { Layout::Teams } else { Layout::Spread }
-    }
 
     /// The level with this number, if this version can read a record that has it.
     pub fn new(number: u8) -> Option<Self> {

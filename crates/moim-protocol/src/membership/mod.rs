@@ -70,8 +70,8 @@ pub const SMALL_CLUSTER_NODES_MAX: usize = 8;
 /// The version of the peer protocol. Peers with another major version (the upper byte) are refused.
 pub const PROTOCOL: u16 = 0x0109;
 
-/// The oldest version that a peer may speak, which is that of Moim 0.4.0.
-pub const PROTOCOL_MIN: u16 = 0x0107;
+/// The oldest version that a peer may speak, which is that of Moim 0.5.0.
+pub const PROTOCOL_MIN: u16 = 0x0108;
 
 /// The number of secrets that a node can accept at once, and so of its shares and codes.
 pub const SECRETS_MAX: usize = 2;
@@ -334,14 +334,14 @@ impl std::fmt::Display for HelloRejection {
             }
             Self::TooOld(theirs) => write!(
                 f,
-                "it runs a version of Moim before 0.4.0 (peer protocol {theirs:#06x}), which cannot share a cluster with \
-                 this version: upgrade all servers to 0.4.0 and run `moim upgrade finish` first, or stop all servers that \
+                "it runs a version of Moim before 0.5.0 (peer protocol {theirs:#06x}), which cannot share a cluster with \
+                 this version: upgrade all servers to 0.5.0 and run `moim upgrade finish` first, or stop all servers that \
                  run an older version and start them with this one; they keep their data"
             ),
             Self::Level(theirs, level) if level.is_retired() => write!(
                 f,
-                "it runs Moim 0.4.0 (peer protocol {theirs:#06x}) at feature level {level}, and this version needs level \
-                 {}: run `moim upgrade finish` while all members run 0.4.0, or stop all servers that run 0.4.0 and start \
+                "it runs Moim 0.5.0 (peer protocol {theirs:#06x}) at feature level {level}, and this version needs level \
+                 {}: run `moim upgrade finish` while all members run 0.5.0, or stop all servers that run 0.5.0 and start \
                  them with this version; they keep their data",
                 FeatureLevel::BASE
             ),

@@ -3,7 +3,7 @@
 use moim_core::NodeId;
 use moim_core::ring::Member;
 
-use super::{ClusterRecord, FeatureLevel};
+use super::ClusterRecord;
 
 /// The weight with which an added shard asks to join. It gets a part of its server's weight instead.
 pub const SHARED_WEIGHT: u32 = 0;
@@ -24,8 +24,7 @@ impl ClusterRecord {
         let Some(next) = &self.next else { return false };
         let mut shards = self.server_of(node);
         shards.retain(|&it| next.member(it).is_some());
-        self.level >= FeatureLevel::OWNER_SETS
-            && shards.iter().any(|&it| self.is_in_force(it))
+        shards.iter().any(|&it| self.is_in_force(it))
             && shards.iter().any(|&it| !self.is_in_force(it))
     }
 

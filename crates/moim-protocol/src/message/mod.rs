@@ -254,7 +254,7 @@ pub enum Message {
     ReadDigests(OpId, Vec<crate::digests::DigestRequest>),
     /// The digests that were available at once, in the order of the batch. Each other read gets a [`Message::ReadReply`].
     Digests(OpId, Vec<crate::digests::DigestReply>),
-    /// Asks for one digest of the copies of all these keys. Needs feature level 4.
+    /// Asks for one digest of the copies of all these keys.
     ReadSnapshot(OpId, crate::digests::SnapshotKeys),
     /// That digest, unless the read of any key would have to wait.
     Snapshot(OpId, Option<crate::digests::SnapshotDigest>),

@@ -15,7 +15,7 @@ use crate::request::Request;
 pub enum WideMessage {
     /// A replica's reply to a read or a write of a key that is locked.
     Locked(Box<Message>),
-    /// The same for a step's read of a key that a prepared part locks. Only from feature level 4.
+    /// The same for a step's read of a key that a prepared part locks.
     Prepared(Box<Message>),
     /// Asks the transaction coordinator whether it is still working on this step. The node is the
     /// one that asks. Any other receiver passes the message on.
@@ -33,7 +33,7 @@ pub enum WideMessage {
     Declined(OpId, Option<NodeId>),
     /// The request may have run.
     Unknown(OpId),
-    /// Asks for the rows of a paged collection with these persisted keys. From feature level 4 on, the data key of the
+    /// Asks for the rows of a paged collection with these persisted keys. The data key of the
     /// collection follows the key of its root. The receiver then first writes the pages of its tail.
     WantPages(OpId, Vec<Bytes>),
     /// The first of those rows. There are none if the first one is gone.

@@ -41,8 +41,6 @@ rules! {
     HintsUnlimited "volume-hints-unlimited",
     /// A write does not wait for a build whose staged pages it would delete.
     BuildsUnprotected "volume-builds-unprotected",
-    /// A node writes tails at feature level 3.
-    TailsAtAnyLevel "volume-tails-at-any-level",
     /// A node writes the pages of a tail although their ids belong to staged pages.
     TailIgnoresStagedPages "volume-tail-ignores-staged-pages",
     /// A node writes the pages of an evicted tail although a later write has extended that tail.

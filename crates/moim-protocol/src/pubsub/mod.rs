@@ -140,7 +140,7 @@ impl Batch {
         self.items.iter().map(Item::weight).sum::<usize>() + size_of_val(&self.after[..])
     }
 
-    /// Returns its message. That has the form of feature level 3 if the batch allows it.
+    /// Returns its message. That has the shorter form `Published` if the batch allows it.
     pub fn to_message(&self) -> ChannelMessage {
         if self.after.is_empty() && self.items.iter().all(|it| matches!(it, Item::Plain(_))) {
             let publications = self.items.iter().flat_map(Item::publications).cloned().collect();
@@ -227,11 +227,11 @@ pub enum ChannelMessage {
         /// The publications.
         publications: Vec<Publication>,
     },
-    /// Like [`Self::Published`], for any batch. It needs feature level 4.
+    /// Like [`Self::Published`], for any batch.
     Batch(Batch),
-    /// The sender's subscriptions, or `None` if they are many or have just changed. It needs feature level 4.
+    /// The sender's subscriptions, or `None` if they are many or have just changed.
     Census(Option<Vec<Topic>>),
-    /// The order in which to deliver batches, each named by its publisher and its end. It needs feature level 4.
+    /// The order in which to deliver batches, each named by its publisher and its end.
     Order(Vec<(Publisher, u64)>),
     /// Tells a receiver how much the sender has published, so that it notices a lost last message.
     Position {
@@ -288,7 +288,7 @@ pub enum ChannelMessage {
         /// The receiver's subscriptions.
         result: SurveyResult,
     },
-    /// Carries a message round a failed link, first to a relay and then from it. It needs feature level 4.
+    /// Carries a message round a failed link, first to a relay and then from it.
     Detour {
         /// The node that has made the message.
         from: NodeId,

@@ -142,7 +142,7 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {
         put_users(out, &record.users);
         record.backups.last_ms.put(out);
         ByNamespace::put(out, &record.backups.restores);
-        if record.level >= FeatureLevel::OWNER_SETS {
+        if record.level >= FeatureLevel::FOUR {
             record.backups.has_failed.put(out);
             record.replacements.put(out);
         }
@@ -231,7 +231,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> 
         record.users = users(reader)?;
         record.backups.last_ms = Field::take(reader, "last backup")?;
         record.backups.restores = ByNamespace::take(reader, "restores")?;
-        if level >= FeatureLevel::OWNER_SETS {
+        if level >= FeatureLevel::FOUR {
             record.backups.has_failed = Field::take(reader, "failed backup")?;
             record.replacements = Field::take(reader, "generations")?;
         }

@@ -244,7 +244,7 @@ fn batch_grantor(namespace: NamespaceId, key: &[u8], turn: &Turn) -> Option<Node
     let placement = &turn.placement;
     let (owners, sets) =
         placement.owners_for(placement.partition_of(namespace, key)?, placement.policy(namespace)?);
-    if !sets.are_few() || !turn.has_owner_sets() {
+    if !sets.are_few() {
         return None;
     }
     owners.iter().copied().filter(|&it| it != turn.own()).min_by_key(|&it| turn.grantor_rank(it))

@@ -4,9 +4,8 @@ use std::slice;
 use std::time::Instant;
 
 use moim_core::NamespaceId;
-use moim_protocol::NodeApi;
 use moim_protocol::limits::NamespaceUsage;
-use moim_protocol::membership::{Change, Definition, FeatureLevel};
+use moim_protocol::membership::{Change, Definition};
 use moim_protocol::namespace::{ClientEviction, Namespace, WhenFull};
 use moim_protocol::status::changes::Survey;
 use moim_runtime::agreement::{
@@ -105,9 +104,7 @@ pub(super) fn changed_policy(
             Table::from_iter([(key.to_owned(), value.map_err(|why| (name, why.to_owned()))?)]);
         wanted = with_settings(&wanted, &known, &settings).map_err(|why| (name, why))?;
     }
-    if wanted.evicts()
-        && server.node.handle().view(NodeApi::feature_level) >= FeatureLevel::CLIENT_EVICTION
-    {
+    if wanted.evicts() {
         wanted = with_client_eviction(&known, wanted, change_of(POLICY).map(|it| it.1.as_str()));
     }
     let is_ending = change_of(POLICY).is_some()

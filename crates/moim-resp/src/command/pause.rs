@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use moim_protocol::membership::FeatureLevel;
 use moim_router::{PAUSE_POLL_INTERVAL, Transaction};
 
 use super::super::arguments::{Arguments, OwnedArguments};
@@ -71,11 +70,6 @@ fn has_queued_write(connection: &Connection) -> bool {
 pub(super) fn pause(call: &Call<'_>) -> Decided {
     parse(call.arguments)?;
     let broadcast = Broadcast::of(call);
-    if !broadcast.peers.is_empty() && !call.server().has_level(FeatureLevel::OWNER_SETS) {
-        return Err(Reply::error(
-            "ERR CLIENT PAUSE needs feature level 4: run `moim upgrade finish` first",
-        ));
-    }
     let connection = Rc::clone(call.connection);
     Ok(Route::Task(Box::pin(async move {
         pause_everywhere(&connection, broadcast).await.unwrap_or_else(|error| error)
@@ -156,11 +150,7 @@ fn parse(arguments: Arguments<'_>) -> Result<Pause, Reply> {
 }
 
 pub(super) fn unpause(call: &Call<'_>) -> Decided {
-    let mut broadcast = Broadcast::of(call);
-    if !call.server().has_level(FeatureLevel::OWNER_SETS) {
-        broadcast.peers.clear();
-    }
-    Ok(broadcast.into_step(unpause_here(call.server()), Gathered::confirmed))
+    Ok(Broadcast::of(call).into_step(unpause_here(call.server()), Gathered::confirmed))
 }
 
 pub(super) fn unpause_here(server: &RedisServer) -> Reply {

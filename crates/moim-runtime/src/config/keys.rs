@@ -285,7 +285,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.paged_collection_bytes,
-        "A collection that would take more memory than this is stored in pages, and loaded only where it is used. At feature level 4, available namespaces page smaller ones too, unless this is above its default. A value above 7/8 of cache_bytes turns paging off."
+        "A collection that would take more memory than this is stored in pages, and loaded only where it is used. Available namespaces page smaller ones too, unless this is above its default. A value above 7/8 of cache_bytes turns paging off."
     ),
     key!(
         node.block_cache_bytes,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use moim_api::document::SECRET_BYTES_MIN;
 use moim_protocol::api::{Failure, NotReady};
-use moim_protocol::membership::{Change, ClusterRecord, FeatureLevel, UserChange, UserEntry};
+use moim_protocol::membership::{Change, ClusterRecord, UserChange, UserEntry};
 use moim_protocol::{Input, NodeApi};
 use moim_router::LocalFuture;
 use tokio::time::{Instant, sleep};
@@ -149,13 +149,6 @@ impl Editor<'_> {
                 Some(self.with_rules(User::new(checked_name(name)?, version), rules)?)
             }
         };
-        if after.as_ref().is_some_and(|user| !user.permissions.selectors().is_empty())
-            && record.is_none_or(|record| record.level < FeatureLevel::OWNER_SETS)
-        {
-            return Err(ChangeError::Refused(
-                "selectors need feature level 4: run `moim upgrade finish` first".to_owned(),
-            ));
-        }
         let relies_on = self.remaining_administrator(record, before.as_deref(), after.as_ref())?;
         let change = (before.as_deref() != after.as_ref()).then(|| {
             let name = String::from_utf8_lossy(name).into_owned();

@@ -52,7 +52,7 @@ fn config(home: &Path) -> Config {
 }
 
 #[test]
-fn an_old_cluster_starts_at_level_3_and_marks_its_directory() {
+fn an_old_cluster_starts_at_level_4_and_marks_its_directory() {
     let home = tempfile::tempdir().unwrap();
     old_directory(home.path());
     let format_file = home.path().join("format.toml");
@@ -61,9 +61,9 @@ fn an_old_cluster_starts_at_level_3_and_marks_its_directory() {
     let running = Server::open(with_one_slot).unwrap().spawn().unwrap();
     let at = running.addresses().http;
     until("it serves", || http::call(at, "GET", "/readyz", b"").unwrap().status == 200);
-    assert!(fs::read_to_string(&format_file).unwrap().contains("disk_format = 5\n"));
-    assert!(http::call(at, "GET", "/v1/upgrade", b"").unwrap().text().contains(r#""level":3"#));
-    // Only a record of level 3 can hold this setting.
+    assert!(fs::read_to_string(&format_file).unwrap().contains("disk_format = 6\n"));
+    assert!(http::call(at, "GET", "/v1/upgrade", b"").unwrap().text().contains(r#""level":4"#));
+    // Only the raised record can hold this setting.
     until("namespace 7 has one slot", || {
         http::call(at, "GET", "/v1/namespaces/7", b"").unwrap().text().contains(r#""slots":"one""#)
     });
@@ -85,7 +85,7 @@ fn data_of_the_first_version_is_served() {
         assert_eq!(get("key:13").status, 404, "it was deleted");
         running.stop(Stop::Gently).unwrap();
         let format = fs::read_to_string(home.path().join("format.toml")).unwrap();
-        assert!(format.contains("disk_format = 5\n"), "{format}");
+        assert!(format.contains("disk_format = 6\n"), "{format}");
         assert!(!data.join("CURRENT").exists(), "the old tables are gone");
     }
 }

@@ -11,8 +11,7 @@ use moim_core::object::paged::{Rebuild, VolumeRows, attempt};
 use moim_core::object::{Author, Content, Contents, Header, Kind, Object, Stamp, Version};
 use moim_core::ring::{PartitionCount, Slot};
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::api::{DiskRoom, Effect};
-use moim_protocol::membership::FeatureLevel;
+use moim_protocol::api::Effect;
 use moim_protocol::status::NodeStats;
 use moim_protocol::stored::StoredObject;
 use moim_storage::memory::MemoryEngine;
@@ -125,9 +124,8 @@ impl Rig {
         self.revised(Some(&held), &contents)
     }
 
-    /// Replaces one item of `a` at a feature level. Returns the length of its tail afterwards.
-    pub(super) fn write_item(&mut self, level: FeatureLevel) -> u16 {
-        self.store.pages.set_conditions(level, DiskRoom::Enough);
+    /// Replaces one item of `a`. Returns the length of its tail afterwards.
+    pub(super) fn write_item(&mut self) -> u16 {
         let held = self.open("a");
         let mut contents = attempt(|| held.contents()).unwrap();
         attempt(|| contents.replace_item(0, "new".into())).unwrap();

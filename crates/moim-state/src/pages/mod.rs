@@ -72,8 +72,6 @@ pub struct Pages {
     renames: SlabMap<Bytes, Rename>,
     /// The volumes whose tails are being replayed, each with the time at which that work is dropped.
     openings: SlabMap<Bytes, (Opening, u64)>,
-    /// Whether the feature level allows tails.
-    has_tails: bool,
     is_disk_exhausted: bool,
     keeps_rows: bool,
     tidy_mono_ms: u64,
@@ -160,7 +158,6 @@ impl Pages {
             locked: BTreeSet::new(),
             renames: SlabMap::new(),
             openings: SlabMap::new(),
-            has_tails: false,
             is_disk_exhausted: false,
             keeps_rows: options.keeps_rows,
             tidy_mono_ms: 0,
@@ -368,14 +365,13 @@ impl Pages {
             rename.is_done = true;
             rename.position
         });
-        let has_tails = self.has_tails;
         let ((_, state), mut rows) = (self.entry(prefix), PageWrites::new());
         if matches!(state, State::Staged | State::Dropped(_)) {
             writes.push(rows::delete_marker(prefix));
         }
         let stored = if let State::Stored(it) = state { Some(*it) } else { renamed };
         let collected = stored.map_or(0, |it| it.collected);
-        let appended = has_tails.then(|| new.write_tail(collected, &mut rows)).flatten();
+        let appended = new.write_tail(collected, &mut rows);
         let written = appended.unwrap_or_else(|| new.write_pages(collected, &mut rows));
         *state = State::Stored(written.base_version()?.position());
         add_writes(rows, writes);

@@ -1,4 +1,4 @@
-//! Decides whether volumes get tails, replays them, and writes their pages without a write of the key.
+//! Replays the tails of volumes, and writes their pages without a write of the key.
 
 use std::sync::Arc;
 
@@ -6,7 +6,6 @@ use bytes::Bytes;
 use moim_core::object::Collection;
 use moim_core::object::paged::{Miss, PageWrites, attempt};
 use moim_protocol::api::DiskRoom;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::mutations::{Mutation, PageMutation};
 use moim_storage::Write;
 
@@ -16,17 +15,15 @@ use super::{Pages, State, add_writes, is_logged};
 const OPENING_MS: u64 = 5_000;
 
 impl Pages {
-    /// Notes the conditions for the next writes.
+    /// Notes the free space for the next writes.
     #[inline]
-    pub(crate) fn set_conditions(&mut self, level: FeatureLevel, room: DiskRoom) {
-        self.has_tails = level >= FeatureLevel::TAILS
-            || self.bugs.has(Mutation::Pages(PageMutation::TailsAtAnyLevel));
+    pub(crate) fn set_disk_room(&mut self, room: DiskRoom) {
         self.is_disk_exhausted = room == DiskRoom::Exhausted;
     }
 
     /// Whether every large collection of an available namespace is written as pages.
     pub fn replaces_rows(&self) -> bool {
-        self.has_tails && !self.keeps_rows
+        !self.keeps_rows
     }
 
     /// Whether that applies to this collection.

@@ -4,8 +4,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use moim_core::object::paged::attempt;
 use moim_core::object::{Contents, Kind, Object};
-use moim_protocol::api::DiskRoom;
-use moim_protocol::membership::FeatureLevel;
 
 use super::*;
 
@@ -149,22 +147,21 @@ fn a_paused_delta_keeps_its_pages_although_the_cache_drops_them() {
 }
 
 #[test]
-fn tails_begin_at_feature_level_4() {
-    check(PageMutation::TailsAtAnyLevel, |rig| {
-        let levels = [FeatureLevel::BASE, FeatureLevel::TAILS, FeatureLevel::TAILS];
-        levels.map(|level| rig.write_item(level)) == [0, 1, 2] && rig.survives_a_crash()
-    });
+fn each_small_write_extends_the_tail() {
+    let mut rig = Rig::new(None);
+    assert_eq!([rig.write_item(), rig.write_item()], [1, 2]);
+    assert!(rig.survives_a_crash());
 }
 
 #[test]
 fn an_eviction_writes_the_pages_of_a_tail_unless_a_write_has_followed() {
     check(PageMutation::OutdatedTailWritten, |rig| {
-        rig.write_item(FeatureLevel::TAILS);
+        rig.write_item();
         rig.evict();
         assert!(rig.survives_a_crash());
-        assert_eq!(rig.write_item(FeatureLevel::TAILS), 1);
+        assert_eq!(rig.write_item(), 1);
         rig.evict();
-        rig.write_item(FeatureLevel::TAILS);
+        rig.write_item();
         rig.survives_a_crash()
     });
 }
@@ -173,9 +170,9 @@ fn an_eviction_writes_the_pages_of_a_tail_unless_a_write_has_followed() {
 fn a_remote_reader_ends_a_tail_unless_pages_are_staged() {
     check(PageMutation::TailIgnoresStagedPages, |rig| {
         let root = rig.prefix("a").unwrap();
-        rig.write_item(FeatureLevel::TAILS);
+        rig.write_item();
         rig.store.end_tail(&key("a"), &root);
-        assert_eq!(rig.write_item(FeatureLevel::TAILS), 1);
+        assert_eq!(rig.write_item(), 1);
         let staged = rig.stage("a");
         rig.store.end_tail(&key("a"), &root);
         is_readable(&staged)
@@ -186,7 +183,7 @@ fn a_remote_reader_ends_a_tail_unless_pages_are_staged() {
 fn a_rename_and_a_deletion_leave_no_tail_behind() {
     for skipped in 0..2 {
         let mut rig = Rig::new(None);
-        rig.write_item(FeatureLevel::TAILS);
+        rig.write_item();
         let writes = rig.rename().split_off(skipped);
         rig.write_group(writes);
         assert!(rig.survives_a_crash());
@@ -194,15 +191,15 @@ fn a_rename_and_a_deletion_leave_no_tail_behind() {
 }
 
 #[test]
-fn rows_become_pages_with_their_first_write_at_feature_level_4() {
+fn rows_become_pages_with_their_first_write_unless_rows_are_kept() {
     let (mut rig, mut list, mut held) = (Rig::new(None), Contents::new(Kind::List), None);
     list.insert_item(0, "only".into());
-    for level in [FeatureLevel::BASE, FeatureLevel::TAILS] {
-        rig.store.pages.set_conditions(level, DiskRoom::Enough);
+    for keeps_rows in [true, false] {
+        rig.store.pages.keeps_rows = keeps_rows;
         let write = rig.revised(held.as_ref(), &list);
         held = write.header.large().cloned();
         rig.write_group(vec![("b", write)]);
-        assert_eq!(rig.prefix("b").is_some(), level == FeatureLevel::TAILS);
+        assert_eq!(rig.prefix("b").is_some(), !keeps_rows);
     }
     assert!(rig.survives_a_crash());
 }
@@ -210,7 +207,7 @@ fn rows_become_pages_with_their_first_write_at_feature_level_4() {
 #[test]
 fn opening_a_tail_ends_within_any_allowance_and_writes_nothing() {
     let mut rig = Rig::new(None);
-    rig.write_item(FeatureLevel::TAILS);
+    rig.write_item();
     rig.restart();
     let (stub, batch) = (rig.stub("a").unwrap(), rig.store.last_batch());
     let mut open = || Allowance::deferring(1).attempt(|| rig.store.open(&key("a"), &stub));
@@ -223,7 +220,6 @@ fn opening_a_tail_ends_within_any_allowance_and_writes_nothing() {
 #[test]
 fn a_small_collection_leaves_the_cache_after_its_pages() {
     let (mut rig, mut list) = (Rig::new(None), Contents::new(Kind::List));
-    rig.store.pages.set_conditions(FeatureLevel::TAILS, DiskRoom::Enough);
     list.insert_item(0, "only".into());
     let write = rig.revised(None, &list);
     rig.write_group(vec![("b", write)]);

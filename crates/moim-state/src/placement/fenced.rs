@@ -1,6 +1,6 @@
 //! Divides the partitions into fenced groups, and chooses each group's leader.
 //!
-//! From feature level 4, the partitions with the same current and next owners form one group. All nodes calculate the same
+//! The partitions with the same current and next owners form one group. All nodes calculate the same
 //! groups and the same order of leaders from the cluster record.
 
 use std::cmp::Reverse;
@@ -112,7 +112,7 @@ impl Placement {
     #[inline]
     fn owner_set(&self, place: Place) -> Option<&Group> {
         let policy = self.policy(place.namespace).filter(|it| it.only_slot().is_none())?;
-        self.table(policy)?.fenced.as_ref()?.of(place.partition)
+        self.table(policy)?.fenced.of(place.partition)
     }
 
     /// The fenced group of a partition.

@@ -24,7 +24,7 @@ use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::keyspace;
-use moim_protocol::membership::{ClusterRecord, FeatureLevel, MemberInfo};
+use moim_protocol::membership::{ClusterRecord, MemberInfo};
 use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_protocol::target::Target;
 use smallvec::SmallVec;
@@ -124,8 +124,7 @@ impl Placement {
         let machine = record.ring.member(self.own).map(|it| it.machine);
         let shards = record.ring.members().iter().filter(|it| Some(it.machine) == machine);
         self.other_shards = shards.map(|it| it.node).filter(|&it| it != self.own).collect();
-        self.has_one_server =
-            record.ring.machines() == 1 && record.level >= FeatureLevel::OWNER_SETS;
+        self.has_one_server = record.ring.machines() == 1;
         let held = Ownership { namespaces: &namespaces_before, tables: &tables_before };
         let now = Ownership { namespaces: &self.namespaces, tables: &self.tables };
         debug_assert!(now.is_whole(), "a namespace has no owners");
@@ -513,7 +512,7 @@ impl Placement {
         &self.other_shards
     }
 
-    /// Whether the current ring has one machine, and the cluster is at feature level 4.
+    /// Whether the current ring has one machine.
     #[inline]
     pub fn has_one_server(&self) -> bool {
         self.has_one_server

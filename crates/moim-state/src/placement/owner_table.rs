@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use moim_core::NodeId;
 use moim_core::ring::{Copies, Partition};
-use moim_protocol::membership::{ClusterRecord, FeatureLevel};
+use moim_protocol::membership::ClusterRecord;
 use moim_protocol::namespace::Factors;
 
 use super::fenced::FencedGroups;
@@ -24,8 +24,7 @@ pub(super) struct OwnerTable {
     lists: Vec<(Owners, OwnerSets)>,
     /// One bit per partition, set if this node is an owner. A replica needs nothing more.
     own: Vec<u64>,
-    /// The fenced groups, from feature level 4.
-    pub(super) fenced: Option<FencedGroups>,
+    pub(super) fenced: FencedGroups,
 }
 
 impl OwnerTable {
@@ -46,8 +45,7 @@ impl OwnerTable {
         let (in_force, next) = (factors.in_force.clone(), factors.next.clone());
         let machines =
             record.members.iter().map(|it| (it.member.node, it.member.machine)).collect();
-        let fenced = (record.level >= FeatureLevel::OWNER_SETS)
-            .then(|| FencedGroups::new(record.ring.partitions(), &by_partition, &lists, &machines));
+        let fenced = FencedGroups::new(record.ring.partitions(), &by_partition, &lists, &machines);
         Self { in_force, next, by_partition, lists, own, fenced }
     }
 

@@ -1,7 +1,8 @@
 //! Stores the cells and sizes that a batch has changed.
 //!
-//! At feature level 3, the batch rewrites the row of each. From level 4 on, it lists their new values in one row of a
-//! *journal*, which is much cheaper. A starting node reads the rows, and then applies the journal in order.
+//! The batch lists their new values in one row of a *journal*, which is much cheaper than rewriting
+//! the row of each. A starting node reads the rows, and then applies the journal in order. A disk
+//! from below feature level 4 has only the rows.
 //!
 //! The journal consists of *laps*. During a lap, the batches also rewrite the rows of all partitions, a few at a time. After
 //! that the previous lap is not needed, and the next one overwrites it. The row of an empty cell or size is deleted at once.
@@ -42,8 +43,7 @@ const LEFT_BYTES_MAX: usize = 1 << 20;
 /// The state of the journal.
 #[derive(Debug, Default)]
 pub(super) struct Journal {
-    /// `None` until the journal is in use. It then stays in use, because its entries override the rows.
-    end: Option<JournalEnd>,
+    end: JournalEnd,
     /// The bytes that the journal may grow by before the next partition is due.
     allowed_bytes: isize,
     /// The bytes that one rewritten row adds to that, and the fewest that a batch uses up.
@@ -59,16 +59,10 @@ pub(super) struct Journal {
 impl Store {
     /// Continues the journal that was loaded from disk.
     pub(crate) fn with_journal(mut self, stored: &StoredJournal, rewrites_rows: bool) -> Self {
-        self.journal.end = stored.end();
+        self.journal.end = stored.end().unwrap_or_default();
         self.journal.side_bytes = stored.side_bytes;
         self.journal.skips_rows = !rewrites_rows;
         self
-    }
-
-    /// Uses the journal from this batch on.
-    #[inline]
-    pub(crate) fn start_journal(&mut self) {
-        self.journal.end.get_or_insert_default();
     }
 
     /// Adds the changed cells and sizes to the batch.
@@ -77,11 +71,7 @@ impl Store {
             return;
         }
         let mut sizes = self.sizes.take_changes();
-        let Some(mut end) = self.journal.end else {
-            let cells = self.trees.take_changes();
-            self.write_all(keyspace::cell_writes(cells));
-            return self.write_all(keyspace::size_writes(sizes));
-        };
+        let mut end = self.journal.end;
         if end.partition >= SLOTS {
             end = self.next_lap(end);
         }
@@ -103,7 +93,7 @@ impl Store {
         let row = end.write(&entries);
         self.journal.lap_bytes += row.bytes();
         self.write(row);
-        self.journal.end = Some(JournalEnd { rows: end.rows + 1, ..end });
+        self.journal.end = JournalEnd { rows: end.rows + 1, ..end };
     }
 
     fn next_lap(&mut self, end: JournalEnd) -> JournalEnd {
@@ -212,10 +202,16 @@ mod tests {
                 store.note_loaded(key, held.map(|it| StoredObject::decode(it).unwrap()), true);
             }
             match step {
-                20 => store.start_journal(),
                 _ if step % 97 == 0 => store.drop_places([target.place()].into()),
                 _ if step % 7 == 0 => _ = store.remove(key),
                 _ => _ = store.put(key.clone(), object),
+            }
+            // The disk begins without a journal, as version 0.4.0 has left it.
+            if step < 20 {
+                let cells = store.trees.take_changes();
+                store.write_all(keyspace::cell_writes(cells));
+                let sizes = store.sizes.take_changes();
+                store.write_all(keyspace::size_writes(sizes));
             }
             let mut effects = Vec::new();
             store.commit(0, &mut effects, &mut NodeStats::default());
@@ -231,14 +227,13 @@ mod tests {
                 store = restarted;
             }
         }
-        assert!(store.journal.end.unwrap().lap > 4);
+        assert!(store.journal.end.lap > 4);
         true
     }
 
     #[test]
     fn a_lap_of_single_writes_has_about_one_batch_for_each_cell() {
         let mut store = Store::new(1, &Options::DEFAULT, BatchId(0));
-        store.start_journal();
         for number in 0..4 * u64::from(SLOTS) {
             let partition = u16::try_from(number).ok().and_then(keyspace::partition);
             let partition = partition.or_else(|| keyspace::partition(0)).unwrap();
@@ -249,7 +244,7 @@ mod tests {
             let short = StoredObject::decode(stored(number, false).encoded.slice(..60));
             store.put(key, short.unwrap());
             store.commit(0, &mut Vec::new(), &mut NodeStats::default());
-            assert!(store.journal.end.unwrap().rows < 2 * u32::from(SLOTS));
+            assert!(store.journal.end.rows < 2 * u32::from(SLOTS));
         }
     }
 

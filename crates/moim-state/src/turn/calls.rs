@@ -8,10 +8,10 @@ use moim_protocol::message::fence::{CALLS_MAX, Call, FenceMessage};
 use super::Turn;
 
 impl Turn {
-    /// Sends a call. From feature level 4, a short call joins the last message to that peer if that has short calls too.
+    /// Sends a call. A short call joins the last message to that peer if that has short calls too.
     /// The peer therefore gets all messages in their order.
     pub fn send_call(&mut self, to: NodeId, call: Call) {
-        let may_join = to != self.own() && self.has_owner_sets() && call.is_short();
+        let may_join = to != self.own() && call.is_short();
         match may_join.then(|| self.last_fence_message(to)).flatten() {
             Some(FenceMessage::Calls(calls)) if calls.len() < CALLS_MAX => calls.push(call),
             Some(last) if matches!(&*last, FenceMessage::Call(first) if first.is_short()) => {
@@ -35,19 +35,14 @@ impl Turn {
 
 #[cfg(test)]
 mod tests {
-    use moim_protocol::membership::{ClusterRecord, FeatureLevel};
     use moim_protocol::message::OpId;
     use moim_protocol::message::fence::{Answer, CallBody, ClockReading};
 
     use super::*;
-    use crate::placement::Placement;
 
     /// Sends a number of calls, a ping and two more calls. Returns the number of calls in each message.
-    fn sent(level: FeatureLevel, count: usize) -> Vec<usize> {
+    fn sent(count: usize) -> Vec<usize> {
         let (mut turn, to) = (Turn::first_of_three(), NodeId(2));
-        let record = ClusterRecord { level, ..turn.record().unwrap().clone() };
-        turn.placement =
-            Placement::new(turn.own(), Some(record), turn.placement.configured().clone());
         let body = CallBody::Answer(ClockReading::default(), Answer::Again);
         let call = Call { from: turn.own(), to, op: OpId(1), body };
         (0..count).for_each(|_| turn.send_call(to, call.clone()));
@@ -64,8 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_share_a_message_from_level_4_and_overtake_nothing() {
-        assert_eq!(sent(FeatureLevel::OWNER_SETS, CALLS_MAX + 1), [CALLS_MAX, 1, 0, 2]);
-        assert_eq!(sent(FeatureLevel::BASE, 2), [1, 1, 0, 1, 1]);
+    fn calls_share_a_message_and_overtake_nothing() {
+        assert_eq!(sent(CALLS_MAX + 1), [CALLS_MAX, 1, 0, 2]);
     }
 }

@@ -87,7 +87,7 @@ impl Turn {
     #[inline]
     pub fn is_bypassed_in(&self, namespace: NamespaceId, owners: &[NodeId], node: NodeId) -> bool {
         (self.is_bypassed(node) && self.may_bypass_in(namespace, owners))
-            || (self.yields_for_disk(node) && self.may_leave_slow_disks(namespace, owners))
+            || (self.yields_for_disk(node) && self.may_leave_slow_disks(owners))
     }
 
     /// A change of the leader could lose or repeat an `expired` event, and a short stall must not cause that. Across data
@@ -285,7 +285,7 @@ impl Turn {
     }
 
     /// How long this node still yields after a stall, in milliseconds.
-    pub(super) fn yield_left_ms(&self) -> u32 {
+    fn yield_left_ms(&self) -> u32 {
         self.budget_ms(self.late.yields_until_mono_ms)
     }
 

@@ -3,7 +3,6 @@
 use moim_core::clock::Hlc;
 use moim_core::object::{Header, Object};
 use moim_protocol::limits::tombstone;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::fence::CheckedRead;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::GroupId;
@@ -21,7 +20,7 @@ impl Turn {
     /// Whether the partitions with the same owners form one group, whose steps mark their keys.
     #[inline]
     pub fn has_owner_sets(&self) -> bool {
-        self.record().is_some_and(|record| record.level >= FeatureLevel::OWNER_SETS)
+        true
     }
 
     /// How marks affect a write of a key.

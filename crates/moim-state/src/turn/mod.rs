@@ -661,12 +661,8 @@ impl Turn {
     /// Commits the current batch, so that later writes go into a new one.
     #[inline]
     pub fn end_batch(&mut self) {
-        if self.has_owner_sets() {
-            self.store.start_journal();
-        }
         self.store.end_expiring_loans(self.now.wall_ms);
-        let level = self.feature_level();
-        self.store.pages.set_conditions(level, self.disk_room);
+        self.store.pages.set_disk_room(self.disk_room);
         self.store.commit(self.now.mono_ms, &mut self.effects, &mut self.stats);
     }
 

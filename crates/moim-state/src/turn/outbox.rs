@@ -64,7 +64,7 @@ impl Outbox {
 impl Turn {
     /// Makes this node's unsent and later items follow this many items of a publisher.
     pub fn publish_after(&mut self, publisher: Publisher, position: u64) {
-        if position == 0 || publisher == (self.own(), self.run) || !self.has_owner_sets() {
+        if position == 0 || publisher == (self.own(), self.run) {
             return;
         }
         let now_ms = self.now.mono_ms;
@@ -85,7 +85,7 @@ impl Turn {
         };
         let notifies = self.events_of(request.namespace).is_active();
         for program in programs {
-            if (notifies || program.code.may_publish()) && self.has_owner_sets() {
+            if notifies || program.code.may_publish() {
                 self.outbox.tickets += 1;
                 program.code.ticket = Some(Box::new(self.ticket(self.outbox.tickets)));
             }

@@ -11,7 +11,7 @@
 //!
 //! Such a yield lasts longer than a stall (`late`), so it also applies to the groups that keep a stalled leader.
 
-use moim_core::{NamespaceId, NodeId};
+use moim_core::NodeId;
 use moim_protocol::api::DiskRoom;
 use moim_protocol::message::fence::{DiskReport, FenceMessage, LateMessage};
 use moim_protocol::rule::Safeguard;
@@ -40,9 +40,6 @@ const RECOVERY_MS: u64 = 5_000;
 
 /// That time doubles, up to this many milliseconds, if the disk becomes slow again within this time.
 const RECOVERY_MS_MAX: u64 = 80_000;
-
-/// The first version of the peer protocol that has [`DiskReport`].
-const REPORTS_PROTOCOL: u16 = 0x0108;
 
 /// The speed of this node's disk, and the state of its yield.
 #[derive(Debug, Default)]
@@ -192,20 +189,13 @@ impl Turn {
             self.late.note_other_leaders();
         }
         for peer in receivers {
-            if report.yields || has_turned || self.peers.speaks(peer, REPORTS_PROTOCOL) {
-                self.send_disk_report(peer);
-            }
+            self.send_disk_report(peer);
         }
     }
 
-    /// Sends the last report to a peer. An older peer hears only of the yield, and treats it as that of a stalled node.
+    /// Sends the last report to a peer.
     pub(super) fn send_disk_report(&mut self, peer: NodeId) {
-        let report = self.slow_disk.reported;
-        let message = if self.peers.speaks(peer, REPORTS_PROTOCOL) {
-            LateMessage::Disk(report)
-        } else {
-            LateMessage::Yields(if report.yields { YIELD_MS } else { self.yield_left_ms() })
-        };
+        let message = LateMessage::Disk(self.slow_disk.reported);
         if self.peers.is_connected(peer) {
             self.send_fence(peer, FenceMessage::Late(message));
         }
@@ -247,28 +237,23 @@ impl Turn {
             || (disk.yields && disk.commit_ms >= self.options.request_timeout_ms / 2)
     }
 
-    /// Whether a group leaves its owners that have slow disks. Some owner must lead, and must announce the expired keys.
-    pub(super) fn may_leave_slow_disks(&self, namespace: NamespaceId, owners: &[NodeId]) -> bool {
+    /// Whether a group leaves its owners that have slow disks. Some owner must lead.
+    pub(super) fn may_leave_slow_disks(&self, owners: &[NodeId]) -> bool {
         !owners.iter().all(|&it| self.yields_for_disk(it))
-            && (!self.announces_expiry_in(namespace) || self.all_get_disk_reports(owners))
-    }
-
-    fn all_get_disk_reports(&self, owners: &[NodeId]) -> bool {
-        owners.iter().all(|&it| self.peers.speaks(it, REPORTS_PROTOCOL))
     }
 
     /// The owner that examines a key when its deadline is due. Below feature level 5 the others drop their rows, so
-    /// all owners must choose alike. An older owner would leave the key to the first one, even if that one yields.
+    /// all owners must choose alike.
     pub fn deadline_examiner(&self, owners: &[NodeId]) -> Option<NodeId> {
         let reachable = owners.iter().copied().filter(|&it| self.can_ask(it));
-        reachable.min_by_key(|&it| self.yields_for_disk(it) && self.all_get_disk_reports(owners))
+        reachable.min_by_key(|&it| self.yields_for_disk(it))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use moim_core::NamespaceId;
     use moim_protocol::api::{Effect, Now};
-    use moim_protocol::membership::Hello;
     use moim_protocol::message::Message;
     use moim_storage::{Family, Write};
 
@@ -330,30 +315,14 @@ mod tests {
     }
 
     #[test]
-    fn an_older_peer_gets_an_ordinary_yield_and_the_deadlines_stay_with_the_first_owner() {
+    fn a_yield_is_reported_and_moves_the_deadlines_to_the_next_owner() {
         let (mut turn, owners) = (Turn::first_of_three(), [1, 2, 3].map(NodeId));
         commit(&mut turn, 100, 0);
         assert_eq!(turn.deadline_examiner(&owners), Some(NodeId(2)));
 
-        let hello = Hello {
-            protocol: 0x0107,
-            cluster: Some(7),
-            settings: 0,
-            agreed: None,
-            run: 2,
-            info: turn.peers.info_of(NodeId(3)).unwrap().clone(),
-            record: 1,
-            joins: false,
-            challenge: None,
-            seen: moim_protocol::membership::SeenRuns::default(),
-            one_slot: [].into(),
-        };
-        turn.peers.up(&hello, turn.now.mono_ms, &turn.options);
         turn.effects.clear();
         commit(&mut turn, 100, 0);
-        assert_eq!(sent_to(&turn, 3), [LateMessage::Yields(YIELD_MS)]);
         assert!(matches!(sent_to(&turn, 2)[..], [LateMessage::Disk(it)] if it.yields));
         assert!(turn.is_bypassed_in(NamespaceId(0), &owners, NodeId(1)));
-        assert_eq!(turn.deadline_examiner(&owners), Some(NodeId(1)));
     }
 }

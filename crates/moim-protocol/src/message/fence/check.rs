@@ -1,4 +1,4 @@
-//! The parts of a round that feature level 4 adds: the keys that a step has read, and the news about earlier rounds.
+//! Two parts of a round: the keys that a step has read, and the news about earlier rounds.
 
 use bytes::Bytes;
 use moim_core::clock::Hlc;

@@ -31,9 +31,9 @@ pub struct EntryWrite {
     pub object: Bytes,
     /// Whether the write only removes data, so that it may use the margin of a full disk.
     pub frees_room: bool,
-    /// The version that the step has read, if the write ranks at its own time. Only from feature level 4.
+    /// The version that the step has read, if the write ranks at its own time.
     pub read: Option<ReadRank>,
-    /// The digest of an earlier version of the key that has the same large value. Only from feature level 4.
+    /// The digest of an earlier version of the key that has the same large value.
     pub same_value_as: Option<u128>,
 }
 

@@ -37,7 +37,7 @@ pub enum FenceMessage {
     Late(LateMessage),
     /// A message between a client's node and a leader. Any other receiver passes it on.
     Call(Call),
-    /// Several short calls, in order. Only from feature level 4.
+    /// Several short calls, in order.
     Calls(Vec<Call>),
     /// A message between the owners of a group, about one round.
     Group(GroupRef, RoundId, GroupMessage),
@@ -99,7 +99,7 @@ pub enum LateMessage {
     Yields(u32),
     /// This node yields for this many milliseconds. The sender relays the receiver's requests to it.
     OtherYields(NodeId, u32),
-    /// The speed of the sender's disk. Needs protocol 0x0108.
+    /// The speed of the sender's disk.
     Disk(DiskReport),
 }
 
@@ -298,9 +298,9 @@ pub struct Accept {
     pub source: Option<NodeId>,
     /// The time left until the deadline, in milliseconds. An entry that may be chosen already has none.
     pub budget_ms: Option<u32>,
-    /// The news about earlier rounds. It is empty below feature level 4.
+    /// The news about earlier rounds.
     pub previous: Previous,
-    /// The step that has made the entry. It is missing below feature level 4, and in the rounds of a takeover.
+    /// The step that has made the entry. It is missing in the rounds of a takeover.
     pub check: Option<Arc<Check>>,
 }
 

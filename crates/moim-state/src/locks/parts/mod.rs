@@ -1,4 +1,4 @@
-//! The *parts* of a wide step that commits in all its groups at once, from feature level 4.
+//! The *parts* of a wide step that commits in all its groups at once.
 //!
 //! A part is one hidden key. It has all keys and writes of its step in one group, and it locks those keys. Its slot is its
 //! *anchor*. The step is committed when all its parts are prepared.
