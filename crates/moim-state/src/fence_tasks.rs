@@ -68,8 +68,6 @@ pub enum FenceTask {
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub struct Ticket {
     pub group: GroupId,
-    /// Whether the request joins the queue of its whole group, whose steps mark their keys.
-    pub has_marks: bool,
     pub ballot: Ballot,
     pub id: RequestKey,
     /// Whether an earlier attempt may still be on its way.
@@ -106,8 +104,8 @@ pub struct Proposal {
     pub keys_read: usize,
     pub writes: Vec<StepWrite>,
     pub replies: Replies,
-    /// The reads that the owners must confirm, if the step marks its keys.
-    pub check: Option<Check>,
+    /// The reads that the owners must confirm.
+    pub check: Check,
     /// The last batch that has written one of those keys on this node.
     pub reveals: BatchId,
     /// Whether other owners have marked keys for the step already.

@@ -165,9 +165,7 @@ impl Node {
             Task::Evict(victims) => self.replica.evict_all(victims, turn),
             Task::Fence(task) => self.on_fence_task(task),
             Task::QuorumReply(reply) => self.leases.send_reply(*reply, turn),
-            Task::ReadForSteps => self.read_for_steps(),
             Task::ReadSnapshot(id) => self.send_snapshot(id),
-            Task::AskForPromises(targets, r) => self.ask_for_promises(&targets, r),
             Task::Adopt(record) => self.adopt_record(*record),
             Task::TakeEarly => {
                 self.follow_groups();

@@ -10,7 +10,6 @@ use moim_protocol::lease::LocalRead;
 use moim_protocol::rule::LeaseRule;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_replication::quorums::Origin;
 use moim_state::owners::{Owners, majority};
 use moim_state::turn::expires_between;
 
@@ -41,7 +40,7 @@ impl Node {
             return None;
         }
         let target = self.local_target(read.namespace, key)?;
-        let copy = self.local_copy(&target, r, now, true)?;
+        let copy = self.local_copy(&target, r, now)?;
         if !copy.is_leased
             && self.coordinator.quorums_mut().diverts_local_read(now.mono_ms, &self.turn)
         {
@@ -65,7 +64,7 @@ impl Node {
         // The loop continues after a miss, so that it asks for all missing promises.
         for key in keys {
             let target = self.local_target(read.namespace, key)?;
-            match self.local_copy(&target, r, now, true) {
+            match self.local_copy(&target, r, now) {
                 Some(copy) => copies.push((target, copy)),
                 None => has_all = false,
             }
@@ -79,43 +78,6 @@ impl Node {
     /// Whether a local read has returned an expiring value that a client may cache. The next turn sets its timer.
     pub fn needs_turn(&self) -> bool {
         !self.turn.store.observed.list.is_empty()
-    }
-
-    /// Answers the waiting reads of steps under leases, and starts quorum reads for the rest.
-    pub(super) fn read_for_steps(&mut self) {
-        let now = self.turn.now;
-        let (slots, _) = self.coordinator.slots_mut();
-        for job in slots.take_step_reads() {
-            let (target, r) = (&job.admitted.target, job.admitted.r);
-            // A step that finds no value also needs to know how far the other owners are complete.
-            let is_live = |it: &StoredObject| it.header.created_ms(now.wall_ms).is_some();
-            let copy = self
-                .local_copy(target, r, now, false)
-                .filter(|it| it.stored.as_ref().is_some_and(is_live));
-            let (Some(copy), Origin::Step(part)) = (copy, &job.origin) else {
-                self.coordinator.quorums_mut().begin_read(job, &mut self.turn);
-                continue;
-            };
-            self.count_read(target, &copy, job.admitted.is_use, now);
-            if job.admitted.is_use {
-                self.turn.limits.note_use(target, true, 0);
-            }
-            let stored = copy.stored.as_ref();
-            let complete = self.turn.seen_until(target, stored.map(|it| &it.header));
-            self.coordinator.quorums_mut().finish_read(
-                (Origin::Step(part.with_complete(complete)), self.turn.now.wall_ms),
-                stored,
-                false,
-                &mut self.turn,
-            );
-        }
-    }
-
-    /// Asks for the promises that a read of these keys needs.
-    pub(super) fn ask_for_promises(&mut self, targets: &[Target], r: Level) {
-        for target in targets {
-            self.local_copy(target, r, self.turn.now, true);
-        }
     }
 
     /// Returns the level of a read, unless no key of its namespace can be read locally.
@@ -173,14 +135,8 @@ impl Node {
             .then(|| (owners, usize::from(needed.saturating_sub(1))))
     }
 
-    /// Returns this node's copy if a quorum read could return it now. `may_ask` allows a request for missing promises.
-    fn local_copy(
-        &mut self,
-        target: &Target,
-        r: Level,
-        now: Now,
-        may_ask: bool,
-    ) -> Option<LocalCopy> {
+    /// Returns this node's copy if a quorum read could return it now. Asks for missing promises.
+    fn local_copy(&mut self, target: &Target, r: Level, now: Now) -> Option<LocalCopy> {
         let (owners, needed) = self.promises_needed(target, r)?;
         let (stored, batch) = self.turn.store.cached_in(&mut self.read_buffer, &target.data_key)?;
         let header = stored.as_ref().map(|stored| &stored.header);
@@ -195,7 +151,7 @@ impl Node {
             return None;
         }
         if needed > 0 && !self.leases.confirms(target, header, &owners, needed, now, &self.turn) {
-            if may_ask && self.may_lease() {
+            if self.may_lease() {
                 self.leases.ask_for(target, &owners, needed, now, &mut self.turn);
             }
             return None;

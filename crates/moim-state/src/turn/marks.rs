@@ -17,12 +17,6 @@ use crate::marks::{Hold, Reason};
 const DELAY_MS: u64 = 5;
 
 impl Turn {
-    /// Whether the partitions with the same owners form one group, whose steps mark their keys.
-    #[inline]
-    pub fn has_owner_sets(&self) -> bool {
-        true
-    }
-
     /// How marks affect a write of a key.
     #[inline]
     pub fn write_hold(&self, target: &Target, passage: Passage) -> Hold {

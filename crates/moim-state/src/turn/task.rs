@@ -37,12 +37,8 @@ pub enum Task {
     Fence(crate::fence_tasks::FenceTask),
     /// Asks `leases` to send a reply when no recall stands in its way.
     QuorumReply(Box<super::QuorumReply>),
-    /// Asks the node to answer the reads of steps under leases.
-    ReadForSteps,
     /// Asks the node to take its own copies for a snapshot read, and to send the request.
     ReadSnapshot(OpId),
-    /// Asks `leases` to get promises for reads of these keys at this level.
-    AskForPromises(Vec<Target>, moim_core::quorum::Level),
     /// Tells all parts to adopt a newer cluster record, which is now durable.
     Adopt(Box<ClusterRecord>),
     /// The first record is durable, so handle the requests from peers that had it earlier.

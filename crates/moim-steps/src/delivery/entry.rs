@@ -115,8 +115,7 @@ impl Delivery {
         let admitted = &job.admitted;
         // In the sender's older ring, the key may have had one copy and therefore no leader.
         let knows_owners = |from| {
-            !turn.has_owner_sets()
-                || turn.placement.is_known_at(turn.peers.record_of(from), admitted.target.partition)
+            turn.placement.is_known_at(turn.peers.record_of(from), admitted.target.partition)
         };
         action.is_serialised()
             && admitted.has_fenced_steps()

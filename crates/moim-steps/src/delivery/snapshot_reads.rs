@@ -265,7 +265,6 @@ impl Delivery {
         let admitted = &job.admitted;
         let needed_ms = RETRY_TIMES_MIN * u64::from(turn.options.read_retry_ms);
         let fits = matches!(job.origin, Origin::Client(_))
-            && turn.has_owner_sets()
             && admitted.sets.are_few()
             && admitted.sets.majority_reaches(admitted.r, &admitted.centres)
             && admitted.deadline_mono_ms >= turn.now.mono_ms + needed_ms

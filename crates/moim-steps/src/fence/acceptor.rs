@@ -139,7 +139,7 @@ impl FencedGroup {
 
     /// Promises to reject lower ballots, unless this owner has done so.
     pub(super) fn promise(&mut self, ballot: Ballot, turn: &mut Turn) {
-        if ballot > self.promised || (self.scope_batch.is_none() && turn.has_owner_sets()) {
+        if ballot > self.promised || self.scope_batch.is_none() {
             self.promised = self.promised.max(ballot);
             self.store_promise(turn);
         }

@@ -286,7 +286,6 @@ impl FencedGroup {
         let (ballot, is_retry) = (lead.ballot(), attempt.doubt.is_some());
         let ticket = Ticket {
             group: self.id,
-            has_marks: turn.has_owner_sets(),
             ballot,
             id,
             is_retry,
@@ -303,11 +302,10 @@ impl FencedGroup {
     /// Whether a request must go back to its sender, because its key has only one copy by now. New
     /// requests then run in merging steps, which would not be isolated from this group's steps.
     ///
-    /// Version 0.5.0 cannot take such a request back. At feature level 3, both kinds share a queue.
+    /// Version 0.5.0 cannot take such a request back.
     fn must_return(&self, attempt: &Attempt, turn: &Turn) -> bool {
         let (sender, _) = attempt.id.origin;
         self.voters.sets.in_force == 1
-            && turn.has_owner_sets()
             && turn.peers.speaks(sender, FeatureLevel::FIVE.protocol())
             && turn.keeps(FenceRule::OneCopy)
     }

@@ -135,9 +135,7 @@ impl Fence {
         message: Message,
         turn: &mut Turn,
     ) -> Option<Message> {
-        let Some(extent) = Extent::of(&message)
-            .filter(|_| turn.has_owner_sets() && turn.keeps(FenceRule::Barrier))
-        else {
+        let Some(extent) = Extent::of(&message).filter(|_| turn.keeps(FenceRule::Barrier)) else {
             return Some(message);
         };
         let mut votes = Vec::new();

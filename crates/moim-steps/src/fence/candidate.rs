@@ -233,7 +233,7 @@ impl FencedGroup {
             Err(why) => return self.refuse(round, why, turn),
         };
         let step = candidate.entry.is_some().then(|| candidate.step());
-        let marking = (turn.has_owner_sets() && !is_own_step).then_some(Marking { step, check });
+        let marking = (!is_own_step).then_some(Marking { step, check });
         let (vote, source) = (VoteRef { group: self.id, round }, candidate.source);
         let job = ReplicaJob { vote, writes, source, deadline_mono_ms: candidate.deadline_mono_ms };
         turn.queue_fence(FenceTask::Check(job, marking));

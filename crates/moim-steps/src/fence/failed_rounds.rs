@@ -5,7 +5,6 @@ use moim_core::NodeId;
 use moim_core::object::Header;
 use moim_protocol::api::{Failure, Intent, NotReady, Outcome, ReplicaError};
 use moim_protocol::consensus::Ballot;
-use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Entry, RoundId};
 use moim_protocol::rule::FenceRule;
 use moim_state::fence_tasks::{Decision, FenceTask};
@@ -129,13 +128,13 @@ impl FencedGroup {
         cx.turn.stats.steps_repeated += 1;
         if batch.entry.is_none() || !cx.turn.keeps(FenceRule::Replace) {
             cx.shared.ready.push(self.id);
-            return decide(&batch.steps, &Decision::Differs(keys), cx.turn);
+            return decide(batch.step, Decision::Differs(keys), cx.turn);
         }
         lead.is_sealed = false;
-        let (steps, deadline_mono_ms) = (batch.steps.clone(), batch.deadline_mono_ms);
+        let Batch { step, deadline_mono_ms, .. } = batch;
         let refusal = Some(Box::new(Refusal { batch, keys }));
         self.enter(
-            Phase::Voting(Batch { steps, deadline_mono_ms, refusal, ..Batch::default() }),
+            Phase::Voting(Batch { step, deadline_mono_ms, refusal, ..Batch::default() }),
             cx,
         );
     }
@@ -177,9 +176,9 @@ impl FencedGroup {
             // The entry is chosen, so the question is repeated.
             Phase::Idle | Phase::Storing(_) => {}
             Phase::Voting(_) if is_chosen => {}
-            Phase::Voting(batch) if !batch.steps.is_empty() && self.voters.is_majority(is_able) => {
+            Phase::Voting(batch) if batch.step.is_some() && self.voters.is_majority(is_able) => {
                 let serial = batch.serial();
-                decide(&batch.steps, &Decision::Failed(Outcome::Failed(unwritten)), cx.turn);
+                decide(batch.step, Decision::Failed(Outcome::Failed(unwritten)), cx.turn);
                 let (ballot, phase) = (lead.ballot(), std::mem::take(&mut lead.phase));
                 (lead.is_sealed, lead.wants_seal) = (false, true);
                 self.note_given_up(ballot, phase.batch(), cx.turn);
@@ -187,7 +186,7 @@ impl FencedGroup {
                 cx.shared.ready.push(self.id);
             }
             Phase::Voting(batch)
-                if batch.steps.is_empty() && self.voters.all().any(lacks_elements) =>
+                if batch.step.is_none() && self.voters.all().any(lacks_elements) =>
             {
                 // The elements may have been only in memory. If all owners lack them, none has stored the entry.
                 let is_out = |owner| {
@@ -248,7 +247,7 @@ impl FencedGroup {
     /// That vote would also claim that the previous entry is finished.
     fn withdraw_entry(&mut self, cx: &mut Context<'_>) {
         if let Some(lead) = &self.lead
-            && matches!(&lead.phase, Phase::Voting(batch) if !batch.steps.is_empty())
+            && matches!(&lead.phase, Phase::Voting(batch) if batch.step.is_some())
             && self.promised == lead.ballot()
             && lead.unfinished.is_none()
             && !self.is_past_recall()
@@ -273,9 +272,10 @@ impl FencedGroup {
             };
             pending.caller.answer(answer, cx.turn);
         }
-        let current = lead.phase.batch().into_iter().flat_map(|batch| batch.steps.iter().copied());
-        let steps: Vec<OpId> = current.chain(lead.proposals.iter().map(|step| step.op)).collect();
-        decide(&steps, &deposed(), cx.turn);
+        decide(lead.phase.batch().and_then(|batch| batch.step), deposed(), cx.turn);
+        for step in &lead.proposals {
+            decide(Some(step.op), deposed(), cx.turn);
+        }
         if failure.is_none() && lead.since_mono_ms.is_some() {
             cx.shared.renewal.is_due = true;
             cx.shared.renewal.advance(cx.turn);

@@ -1,6 +1,7 @@
 //! The part of a group's state that an owner keeps on disk: its promise, and its last vote.
 //!
-//! From feature level 4, the promise is followed by the ballot that the group has last served under, and by its scope.
+//! The promise is followed by the ballot that the group has last served under, and by its scope. A
+//! promise of version 0.4.0 has neither, and its steps marked no keys.
 
 use std::sync::Arc;
 
@@ -127,18 +128,16 @@ impl FencedGroup {
     pub(super) fn store_promise(&mut self, turn: &mut Turn) {
         let mut value = Vec::with_capacity(2 * ROUND_BYTES);
         consensus::put_ballot(&mut value, self.promised);
-        if turn.has_owner_sets() {
-            consensus::put_ballot(&mut value, self.served);
-            self.scope.put(&mut value);
-        }
+        consensus::put_ballot(&mut value, self.served);
+        self.scope.put(&mut value);
         let (key, value) = (self.key(META_FENCE_PROMISE), value.into());
         self.batch = turn.store.write(Write::Put { family: Family::Meta, key, value });
-        self.scope_batch = turn.has_owner_sets().then_some(self.batch);
+        self.scope_batch = Some(self.batch);
     }
 
     /// Stores the last vote, which is also a promise for its ballot.
     pub(super) fn store_vote(&mut self, turn: &mut Turn) {
-        if self.scope_batch.is_none() && turn.has_owner_sets() {
+        if self.scope_batch.is_none() {
             self.store_promise(turn);
         }
         let vote = (self.voted, self.vote.as_ref().map(|vote| &vote.entry));

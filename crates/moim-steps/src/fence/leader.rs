@@ -35,9 +35,6 @@ pub(super) const RESEND_MS: u64 = 100;
 /// A large entry is repeated one millisecond later for each this many bytes.
 const RESEND_BYTES_PER_MS: usize = 10_000;
 
-/// An entry takes no further step that would make it larger than this many bytes.
-const ENTRY_BYTES: usize = 4 << 20;
-
 /// The state of a leader.
 #[derive(Debug, Default)]
 pub(super) struct Lead {
@@ -96,61 +93,45 @@ impl Lead {
         self.phase.batch().filter(|_| self.round.id == round).map(|batch| &batch.writes[..])
     }
 
-    /// Takes the steps of the next round, and makes their entry.
-    fn take_batch(&mut self, turn: &mut Turn) -> Batch {
-        let mut batch = Batch { source: Some(turn.own()), ..Batch::default() };
-        let (mut begun, mut replies, mut bytes) = (turn.clock.last(), Vec::new(), 0);
-        while let Some(mut step) = self.proposals.pop_front_if(|step| {
-            let writes =
-                step.writes.iter().map(|it| it.target.data_key.len() + it.stored.encoded.len());
-            bytes += writes.chain(step.replies.iter().map(|it| it.1.len())).sum::<usize>();
-            batch.steps.is_empty() || (bytes <= ENTRY_BYTES && step.check.is_none())
-        }) {
-            batch.steps.push(step.op);
-            batch.deadline_mono_ms = batch.deadline_mono_ms.max(Some(step.deadline_mono_ms));
-            batch.replies_early = step.check.as_ref().is_some_and(|check| check.replies_early);
-            (batch.reveals, batch.has_remote_marks) = (step.reveals, step.has_remote_marks);
-            batch.check = step.check.map(Arc::new);
-            begun = begun.min(step.begun);
-            if batch.steps.len() == 1 {
-                (batch.writes, replies) = (step.writes, step.replies);
-            } else {
-                batch.writes.append(&mut step.writes);
-                replies.append(&mut step.replies);
-            }
-        }
-        for (id, _) in &replies {
+    /// Takes the step of the next round, and makes its entry.
+    fn take_batch(&mut self, turn: &Turn) -> Batch {
+        let source = Some(turn.own());
+        let Some(step) = self.proposals.pop_front() else {
+            return Batch { source, ..Batch::default() };
+        };
+        for (id, _) in &step.replies {
             self.pending.entry(*id).and_modify(|pending| pending.is_proposed = true);
         }
-        if !batch.writes.is_empty() || !replies.is_empty() {
-            let mut entry = Entry::new(begun, &batch.writes, &replies);
-            if turn.has_owner_sets() {
-                let bytes_min = turn.options.cached_value_large_bytes;
-                turn.store.note_same_values(&mut entry, &batch.writes, bytes_min);
-            }
-            batch.entry = Some(Arc::new(entry));
+        let entry = (!step.writes.is_empty() || !step.replies.is_empty()).then(|| {
+            let begun = step.begun.min(turn.clock.last());
+            let mut entry = Entry::new(begun, &step.writes, &step.replies);
+            let bytes_min = turn.options.cached_value_large_bytes;
+            turn.store.note_same_values(&mut entry, &step.writes, bytes_min);
+            Arc::new(entry)
+        });
+        Batch {
+            step: Some(step.op),
+            entry,
+            writes: step.writes,
+            deadline_mono_ms: Some(step.deadline_mono_ms),
+            source,
+            replies_early: step.check.replies_early,
+            check: Some(Arc::new(step.check)),
+            reveals: step.reveals,
+            has_remote_marks: step.has_remote_marks,
+            ..Batch::default()
         }
-        batch
     }
 
     /// The news about earlier rounds.
-    fn previous(&self, turn: &Turn) -> Previous {
-        if !turn.has_owner_sets() {
-            return Previous::default();
-        }
+    fn previous(&self) -> Previous {
         let (chosen, released) = (self.last_chosen, self.releases.released);
         Previous { chosen, is_unfinished: self.unfinished.is_some(), released }
     }
 
-    fn accept(&self, batch: &Batch, budget_ms: Option<u32>, turn: &Turn) -> GroupMessage {
+    fn accept(&self, batch: &Batch, budget_ms: Option<u32>) -> GroupMessage {
         let (entry, source, check) = (batch.entry.clone(), batch.source, batch.check.clone());
-        GroupMessage::Accept(Accept {
-            entry,
-            source,
-            budget_ms,
-            previous: self.previous(turn),
-            check,
-        })
+        GroupMessage::Accept(Accept { entry, source, budget_ms, previous: self.previous(), check })
     }
 
     /// The messages that ask the question of this phase.
@@ -159,15 +140,15 @@ impl Lead {
             Phase::Idle => [None, None],
             Phase::Preparing(_) => [Some(GroupMessage::Prepare), None],
             Phase::Confirming(Batch { check: Some(check), .. }) => {
-                [Some(GroupMessage::Compare(self.previous(turn), Arc::clone(check))), None]
+                [Some(GroupMessage::Compare(self.previous(), Arc::clone(check))), None]
             }
             Phase::Confirming(_) => [Some(GroupMessage::Confirm), None],
             Phase::Voting(batch) => {
                 let budget_ms = batch.deadline_mono_ms.map(|it| turn.budget_ms(it));
-                [Some(self.accept(batch, budget_ms, turn)), None]
+                [Some(self.accept(batch, budget_ms)), None]
             }
             Phase::Storing(batch) => {
-                [is_repeated.then(|| self.accept(batch, None, turn)), Some(GroupMessage::Commit)]
+                [is_repeated.then(|| self.accept(batch, None)), Some(GroupMessage::Commit)]
             }
         }
     }
@@ -177,21 +158,21 @@ impl Fence {
     /// Queues a step that has run for the next round.
     pub fn on_proposal(&mut self, step: Proposal, turn: &mut Turn) {
         let (op, id, ballot) = (step.op, step.group, step.ballot);
-        let serial = step.check.as_ref().map(|check| check.step);
+        let serial = step.check.step;
         let is_taken = self.with_group(id, turn, |group, cx| {
             let Some(lead) = group.lead.as_mut().filter(|lead| lead.ballot() == ballot) else {
                 return false;
             };
             // The quorum read of a single key is atomic by itself.
             let needs_confirmation = (step.keys_read > 1 && cx.turn.keeps(FenceRule::Confirm))
-                || step.check.as_ref().is_some_and(|check| !check.reads.is_empty());
+                || !step.check.reads.is_empty();
             if lead.is_sealed
                 && step.writes.is_empty()
                 && step.replies.is_empty()
                 && !needs_confirmation
             {
-                group.end_step(serial, step.has_remote_marks, cx);
-                decide(&[op], &Decision::Done(Owners::new()), cx.turn);
+                group.end_step(Some(serial), step.has_remote_marks, cx);
+                decide(Some(op), Decision::Done(Owners::new()), cx.turn);
             } else {
                 cx.shared.ready.push(group.id);
                 lead.proposals.push_back(step);
@@ -199,10 +180,8 @@ impl Fence {
             true
         });
         if is_taken != Some(true) {
-            if let Some(number) = serial {
-                self.on_abandoned(id, RoundId { ballot, number }, turn);
-            }
-            decide(&[op], &deposed(), turn);
+            self.on_abandoned(id, RoundId { ballot, number: serial }, turn);
+            decide(Some(op), deposed(), turn);
         }
     }
 }
@@ -244,8 +223,8 @@ impl FencedGroup {
     pub(super) fn enter(&mut self, phase: Phase, cx: &mut Context<'_>) {
         let (Some(lead), turn) = (&mut self.lead, &mut *cx.turn) else { return };
         assert!(
-            lead.phase.batch().is_none_or(|batch| batch.steps.is_empty()),
-            "a leader has one entry in flight, and decides its steps before the next round"
+            lead.phase.batch().is_none_or(|batch| batch.step.is_none()),
+            "a leader has one entry in flight, and decides its step before the next round"
         );
         debug_assert!(
             !matches!(phase, Phase::Storing(_))
@@ -270,10 +249,8 @@ impl FencedGroup {
                 (is_checked && turn.keeps(FenceRule::LeaderLast)) || lead.unfinished.is_some();
             lead.round.unasked = votes_last.then(|| turn.own());
         }
-        if !matches!(phase, Phase::Confirming(Batch { check: None, .. })) {
-            lead.releases.due = None;
-            lead.unfinished.iter_mut().for_each(|it| it.note_announced(turn));
-        }
+        lead.releases.due = None;
+        lead.unfinished.iter_mut().for_each(|it| it.note_announced(turn));
         lead.phase = phase;
         self.ask(false, turn);
     }
@@ -288,7 +265,7 @@ impl FencedGroup {
                 reveals = NOTHING;
             }
             let stamps = batch.writes.iter().map(|write| write.stored.header.written());
-            if let Some(latest) = stamps.max().filter(|_| !batch.steps.is_empty()) {
+            if let Some(latest) = stamps.max().filter(|_| batch.step.is_some()) {
                 reveals = reveals.max(turn.clock_bound_batch(latest));
             }
             // After a restart, the leader learns from its promise that it has lost marks.
@@ -341,7 +318,7 @@ impl FencedGroup {
         let (Phase::Voting(batch), own) = (&lead.phase, (turn.own(), NOTHING)) else { return };
         // The other owner has voted in time.
         let budget_ms = batch.deadline_mono_ms.map(|_| turn.options.request_timeout_ms);
-        self.send(own, lead.round.id, lead.accept(batch, budget_ms, turn), turn);
+        self.send(own, lead.round.id, lead.accept(batch, budget_ms), turn);
         if stores {
             self.send(own, lead.round.id, GroupMessage::Commit, turn);
         }
@@ -404,7 +381,7 @@ impl FencedGroup {
         if let Some(refusal) = &batch.refusal {
             self.end_step(None, true, cx);
             self.note_replaced(&refusal.batch, cx.turn);
-            return decide(&batch.steps, &Decision::Differs(refusal.keys.clone()), cx.turn);
+            return decide(batch.step, Decision::Differs(refusal.keys.clone()), cx.turn);
         }
         let is_checked = batch.check.as_ref().is_some_and(|check| !check.reads.is_empty());
         cx.turn.stats.checked_steps += u64::from(is_checked);
@@ -412,7 +389,7 @@ impl FencedGroup {
         let needs_message =
             batch.entry.is_none() && (batch.has_remote_marks || batch.check.is_none());
         self.end_step(batch.serial(), needs_message, cx);
-        decide(&batch.steps, &Decision::Done(holders), cx.turn);
+        decide(batch.step, Decision::Done(holders), cx.turn);
     }
 
     fn finish_entry(&mut self, mut batch: Batch, cx: &mut Context<'_>) {

@@ -127,7 +127,7 @@ impl FencedGroup {
         needs_message: bool,
         cx: &mut Context<'_>,
     ) {
-        let Some(lead) = self.lead.as_mut().filter(|_| cx.turn.has_owner_sets()) else { return };
+        let Some(lead) = &mut self.lead else { return };
         let releases = &mut lead.releases;
         releases.ended = releases.ended.max(serial.unwrap_or(0));
         if !lead.is_sealed || releases.released == Some(releases.ended) {
@@ -232,7 +232,7 @@ mod tests {
             keys_read: 1,
             writes: Vec::new(),
             replies: Vec::new(),
-            check: Some(Check { step: step.number, ..Check::default() }),
+            check: Check { step: step.number, ..Check::default() },
             reveals: NOTHING,
             has_remote_marks: false,
         };

@@ -225,8 +225,7 @@ impl Fence {
         });
     }
 
-    /// Starts the rounds for the steps that have run. Called at the end of a turn, so that they share entries. Returns
-    /// whether it has done anything.
+    /// Starts the rounds for the steps that have run. Returns whether it has done anything.
     pub fn advance(&mut self, turn: &mut Turn) -> bool {
         let has_work = !self.shared.ready.is_empty();
         while let Some(id) = self.shared.ready.pop() {

@@ -65,7 +65,7 @@ impl Fence {
             self.follow_record(disk, turn);
         }
         // Requests wait for the votes of former groups, and for the recovery from a restart.
-        if (is_new || has_rejoined) && turn.has_owner_sets() {
+        if is_new || has_rejoined {
             self.watch_groups(turn);
         }
     }

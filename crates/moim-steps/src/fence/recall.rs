@@ -104,7 +104,7 @@ impl FencedGroup {
             return;
         };
         // An answer must still reach back far enough when it arrives.
-        let age_ms = turn.has_owner_sets().then(|| question.age_ms(turn) + 2 * ANSWER_MS);
+        let age_ms = Some(question.age_ms(turn) + 2 * ANSWER_MS);
         for owner in self.voters.all().filter(|owner| !question.answered.contains(owner)) {
             if turn.can_ask(owner) {
                 self.send((owner, NOTHING), question.round, GroupMessage::Recall(id, age_ms), turn);

@@ -1,4 +1,4 @@
-//! The state of a leader's current round: its phase, its steps, and the answers of the owners.
+//! The state of a leader's current round: its phase, its step, and the answers of the owners.
 
 use std::sync::Arc;
 
@@ -41,13 +41,14 @@ pub(super) enum Phase {
     Storing(Batch),
 }
 
-/// The steps of one round. From feature level 4 there is at most one.
+/// The contents of one round.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
-    pub(super) steps: Vec<OpId>,
+    /// The step that waits for the round. A takeover and a seal have none.
+    pub(super) step: Option<OpId>,
     pub(super) entry: Option<Arc<Entry>>,
     pub(super) writes: Vec<StepWrite>,
-    /// The latest deadline of the steps. The entry of an earlier leader has none, because it may be chosen.
+    /// The step's deadline. The entry of an earlier leader has none, because it may be chosen.
     pub(super) deadline_mono_ms: Option<u64>,
     /// A node that has the elements of the entry's large collections.
     pub(super) source: Option<NodeId>,
@@ -119,7 +120,7 @@ impl Phase {
 }
 
 impl Batch {
-    /// The serial number of its step, if that has marked its keys.
+    /// The serial number of its step.
     pub(super) fn serial(&self) -> Option<u64> {
         let batch = self.refusal.as_ref().map_or(self, |refusal| &refusal.batch);
         batch.check.as_ref().map(|check| check.step)
@@ -131,9 +132,9 @@ impl Batch {
     }
 }
 
-/// Tells steps their fate.
-pub(super) fn decide(steps: &[OpId], decision: &Decision, turn: &mut Turn) {
-    for &step in steps {
-        turn.queue_fence(FenceTask::Decided(step, decision.clone()));
+/// Tells a round's step its fate.
+pub(super) fn decide(step: Option<OpId>, decision: Decision, turn: &mut Turn) {
+    if let Some(step) = step {
+        turn.queue_fence(FenceTask::Decided(step, decision));
     }
 }

@@ -131,7 +131,7 @@ impl FencedGroup {
         {
             let finished = FenceMessage::Finished(vec![(self.id, self.finished.max(round))]);
             // This owner's later vote proves the entry finished only once that vote is durable.
-            let after = if cx.turn.has_owner_sets() { cx.turn.store.last_batch() } else { NOTHING };
+            let after = cx.turn.store.last_batch();
             return cx.turn.send(from, after, Message::Fence(Box::new(finished)));
         }
         self.seal_for(from, round, cx);

@@ -224,10 +224,8 @@ impl FencedGroup {
         }
         self.replace_vote(round, None, cx);
         self.store_vote(cx.turn);
-        if cx.turn.has_owner_sets() {
-            cx.turn.delay_writes_from(start);
-            self.release(step.unwrap_or_default(), cx.turn);
-        }
+        cx.turn.delay_writes_from(start);
+        self.release(step.unwrap_or_default(), cx.turn);
     }
 
     /// Ends a vote that no majority can settle.

@@ -91,9 +91,7 @@ impl FencedGroup {
         cx.shared.ready.push(self.id);
         let (ballot, waiting) = (lead.ballot(), std::mem::take(&mut lead.waiting));
         // A majority may have promised without this owner. Its restart must still know that it has lost marks.
-        if cx.turn.has_owner_sets() {
-            self.promise(ballot, cx.turn);
-        }
+        self.promise(ballot, cx.turn);
         for attempt in waiting {
             self.admit(attempt, cx);
         }
@@ -115,8 +113,7 @@ fn may_be_forgotten(
         may_promise(lead, owner)
             && (turn.is_linked(owner) || (awaits_absent && !turn.placement.is_gone(owner)))
     };
-    turn.has_owner_sets()
-        && turn.keeps(FenceRule::Forgetful)
+    turn.keeps(FenceRule::Forgetful)
         && !voters.is_majority(remembers)
         && voters.all().any(may_answer)
 }

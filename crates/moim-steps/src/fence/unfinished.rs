@@ -103,7 +103,7 @@ impl FencedGroup {
 
     /// Repeats the notice for an owner that asks about the last chosen entry. Returns whether it has done so.
     pub(super) fn repeat_chosen(&self, owner: NodeId, round: RoundId, turn: &mut Turn) -> bool {
-        let Some(lead) = self.lead.as_ref().filter(|_| turn.has_owner_sets()) else { return false };
+        let Some(lead) = &self.lead else { return false };
         let is_last = round == RoundId { number: lead.last_chosen, ..lead.round.id };
         // The leader's own vote ends only when another owner has stored the entry.
         if is_last && (owner != turn.own() || lead.unfinished.is_none()) {

@@ -1,4 +1,4 @@
-//! The reads of a step that serves a whole group, from feature level 4.
+//! The reads of a step that serves a whole group.
 //!
 //! Such a step marks every key that it reads. In a group of up to three owners it reads this node's copy, and the other
 //! owners confirm the read when they vote. If they cannot, the step runs again and reads those keys from a majority. Large

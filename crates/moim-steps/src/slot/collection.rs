@@ -9,7 +9,6 @@ use moim_core::object::{
     Amount, Author, Collection, Contents, Header, Increment, Increments, ItemMeta, Kind, Object,
     Stamp,
 };
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::mutations::collections::revised_wrongly;
 use moim_protocol::stored::StoredObject;
@@ -69,8 +68,7 @@ fn author(part: &Part, independent: bool, turn: &mut Turn) -> Author {
     let floor = floor_of(part.target.place(), part.target.key(), part.complete, turn);
     let own_copy = turn.store.peek_header(key).filter(|_| turn.placement.owns(&part.target));
     let kept = turn.epochs.continued(key, node, held, own_copy.as_ref());
-    let may_pool =
-        turn.feature_level() >= FeatureLevel::TAILS && turn.is_clock_above_earlier_runs();
+    let may_pool = turn.is_clock_above_earlier_runs();
     Author {
         time: turn.stamp(),
         wall_ms: turn.now.wall_ms,

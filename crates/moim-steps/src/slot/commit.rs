@@ -198,7 +198,6 @@ impl Slots {
         debug_assert!(!step.is_waiting(), "a step commits only after its reads have ended");
         let conflict = step.admitted.conflict;
         step.release_unchanged(turn);
-        step.ask_for_promises(turn);
         // In `siblings` a deletion covers the versions that were read, so deleting nothing writes
         // nothing.
         let is_stored = |edit: &Edit| edit.changed || conflict == Conflict::Lww;

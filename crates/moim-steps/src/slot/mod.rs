@@ -29,7 +29,6 @@
 //! | `loading` | waiting for large collections, while the queue serves other keys |
 //! | `locks` | the requests of wide steps, and the requests that wait for their locks |
 //! | `parts` | preparing and finishing the parts of wide steps |
-//! | `leased` | reading under leases |
 //! | `stream_ids` | unique ids for a stream whose own copy a step has not read |
 //! | `watch` | checking whether a watched key has changed |
 //! | `expiry` | announcing expired keys, and removing the expired fields of hashes |
@@ -44,7 +43,6 @@ mod commit;
 mod culprits;
 mod expiry;
 mod high_levels;
-mod leased;
 mod loading;
 mod locks;
 mod memory;
@@ -145,8 +143,6 @@ pub struct Slots {
     awaited: BTreeMap<OpId, StepPart>,
     /// Queues whose steps wait for a new budget.
     paused: Vec<QueueId>,
-    /// The reads that the node may answer under leases.
-    leased_reads: Vec<Job>,
     /// When a queue has a request that must stop waiting for a load.
     aside_timers: BTreeSet<(u64, QueueId)>,
     budget: Budget,

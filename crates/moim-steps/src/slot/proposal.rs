@@ -214,10 +214,9 @@ impl Slots {
             fencing.writes.clone_from(&writes);
         }
         let overtime_ms = step.ran.iter().filter_map(Waiter::overtime_ms).min();
-        let mut check = step.checking.as_mut().map(|it| it.propose(&writes, admitted, turn));
-        if let Some(check) = &mut check {
-            check.replies_early &= !writes.is_empty() || !replies.is_empty();
-        }
+        let checking = step.checking.as_mut().expect("a fenced step marks its keys");
+        let mut check = checking.propose(&writes, admitted, turn);
+        check.replies_early &= !writes.is_empty() || !replies.is_empty();
         let op = turn.next_op();
         self.awaited.insert(op, step.part_at(0, false));
         turn.queue_fence(FenceTask::Propose(Proposal {
@@ -300,7 +299,6 @@ mod tests {
         let has_lost = |group: GroupId, record: u64| {
             let ticket = Ticket {
                 group,
-                has_marks: true,
                 ballot: Ballot { record, ..Ballot::default() },
                 id: RequestKey { origin: (NodeId(1), 1), number: 1 },
                 is_retry: false,

@@ -140,8 +140,7 @@ impl Step {
         step.memory.is_exclusive = !first.wanted.is_empty() || first.needs_all_memory;
         if let Origin::Fenced(ticket) = &first.origin {
             let id = StepId { ballot: ticket.ballot, number: serial };
-            let checking =
-                ticket.has_marks.then(|| Checking::new(ticket.group, id, &first.admitted, turn));
+            let checking = Some(Checking::new(ticket.group, id, &first.admitted, turn));
             step.fence(Fencing::new(ticket.group, ticket.ballot), checking, turn);
         }
         // A full disk rejects a whole step that adds data. The other requests of a group must still be able to free space.
@@ -576,7 +575,7 @@ impl Slots {
             if is_high {
                 step.begin_high_read(at, &mut admitted, turn);
             }
-            self.begin_step_read(Job { origin, admitted }, quorums, turn);
+            quorums.begin_read(Job { origin, admitted }, turn);
             // A failed load could not be told from a failed read.
             if !is_high {
                 Self::load_ahead(step, at, quorums, turn);

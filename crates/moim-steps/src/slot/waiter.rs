@@ -121,7 +121,7 @@ impl Waiter {
     /// Whether a fenced pipeline should end here, because its next write would put a large reply of a read into the vote.
     fn would_log_large_read(&self) -> bool {
         let is_large = |it: &Outcome| runner::reply_bytes(it) >= LARGE_READ_BYTES;
-        matches!(&self.origin, Origin::Fenced(it) if it.has_marks)
+        matches!(self.origin, Origin::Fenced(_))
             && self.next_program().is_some_and(|it| !is_repeatable(it))
             && self.results[self.results_before_reads()..].iter().any(is_large)
             // The router would mistake the cut for one that serves blocked clients.

@@ -13,7 +13,6 @@ use moim_commands::Held;
 use moim_core::object::Collection;
 use moim_core::object::paged::{Miss, Name, Pager, Volume, attempt};
 use moim_protocol::keyspace;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::wide::WideMessage;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{WideCall, WideEvent};
@@ -176,8 +175,7 @@ impl Wide {
             let stub = turn.with_reachable_source(&target, stub, step.txn.number);
             let source = stub.location().map_or_else(|| turn.own(), |it| it.node);
             if let WideCall::Pages(_, names) = &call {
-                let may_have_tail = turn.feature_level() >= FeatureLevel::TAILS
-                    && !turn.placement.is_consistent(target.namespace)
+                let may_have_tail = !turn.placement.is_consistent(target.namespace)
                     && matches!(&names[..], [only] if Name::of_key(only) == Some(Name::Root));
                 let keys = names.iter().chain(may_have_tail.then_some(&target.data_key));
                 turn.send_wide(source, WideMessage::WantPages(op, keys.cloned().collect()));

@@ -120,7 +120,7 @@ impl Work {
         let only_reads =
             request.action.is_read() && !programs.iter().any(|it| it.code.wants_wake_up);
         let is_alone = programs.iter().any(|it| StagedCopy::of_code(&it.code).is_some());
-        let is_bulk = turn.has_owner_sets() && matches!(programs, [only] if only.is_bulk());
+        let is_bulk = matches!(programs, [only] if only.is_bulk());
         let is_too_large_to_lock = is_bulk && is_too_large_to_lock(&request, admitted, turn);
         let is_bulk = is_too_large_to_lock || (is_bulk && !shares_steps(&programs[0]));
         let mode = match () {
@@ -235,8 +235,7 @@ fn may_prepare(request: &Request, admitted: &AdmittedRequest, is_bulk: bool, tur
             && partitions() < turn.placement.partition_count().into()
     };
     let is_borrowed = may_borrow(turn) && (is_bulk || programs.len() > 1);
-    turn.has_owner_sets()
-        && !turn.placement.is_consistent(request.namespace)
+    !turn.placement.is_consistent(request.namespace)
         && (admitted.has_fenced_steps() || is_borrowed)
         && may_reply_early(request, admitted)
         && (is_bulk || fits())

@@ -23,7 +23,7 @@ pub struct QueueId(pub NamespaceId, pub Lane);
 /// The keys that a queue serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
-    /// One slot. Merging steps have such queues, and so do fenced steps below feature level 4.
+    /// One slot, whose steps merge.
     Slot(Slot),
     /// The fenced group that begins with this partition.
     Group(Partition),
@@ -43,9 +43,7 @@ impl QueueId {
     #[inline]
     pub fn of(origin: &Origin, target: &Target, turn: &Turn) -> Self {
         match origin {
-            Origin::Fenced(ticket) if ticket.has_marks => {
-                Self(target.namespace, Lane::Group(ticket.group.first))
-            }
+            Origin::Fenced(ticket) => Self(target.namespace, Lane::Group(ticket.group.first)),
             _ => Self::of_slot(target, turn),
         }
     }
