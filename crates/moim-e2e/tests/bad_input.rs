@@ -176,7 +176,7 @@ fn peers_without_the_secret_are_rejected() -> Result<()> {
     for node in [None, Some(7)] {
         let of_release_1 = without_challenge(&of_member, 0x0101, node)?;
         ensure!(!is_accepted(&cluster, 1, &of_release_1)?, "release 1 was accepted");
-        let hello = without_challenge(&of_member, 0x0107, node)?;
+        let hello = without_challenge(&of_member, 0x0108, node)?;
         ensure!(is_accepted(&cluster, 5, &hello)?, "the hello is not valid even without a secret");
         ensure!(!is_accepted(&cluster, 1, &hello)?, "a hello without a proof was accepted");
     }

@@ -33,7 +33,7 @@ use moim_core::{MachineId, NodeId};
 use moim_node::Node;
 use moim_protocol::api::{BatchId, DiskRoom, Effect, Input, Outcome, ReadId};
 use moim_protocol::keyspace::{StoredTrees, TREES_END};
-use moim_protocol::membership::{FeatureLevel, Hello, MemberInfo};
+use moim_protocol::membership::{Hello, MemberInfo};
 use moim_protocol::message::Message;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::{Conflict, Namespace, Namespaces, PAIR_BYTES_MAX};
@@ -121,10 +121,8 @@ struct World {
     /// Old copies of disks.
     backups: BTreeMap<u64, MemoryEngine>,
     options: Options,
-    /// The nodes that report the peer protocol of version 0.4.0.
+    /// The nodes that report the peer protocol of version 0.5.0.
     old: BTreeSet<u64>,
-    /// The highest feature level of the older version.
-    old_level: FeatureLevel,
     /// The number of founding nodes.
     founders: usize,
     /// The number of nodes on each machine.
@@ -170,13 +168,11 @@ fn namespaces() -> Namespaces {
 
 impl World {
     /// Creates a cluster of `machines` machines with `shards` nodes each. `how` are the words
-    /// after the count. With `apart`, no nodes are connected yet. `upgrades` explains `old` and `level=3`.
+    /// after the count. With `apart`, no nodes are connected yet. `upgrades` explains `old` and `level=4`.
     fn new(machines: u64, shards: u64, how: &[&str], options: Options) -> Self {
         let (count, apart) = (machines * shards, how.contains(&"apart"));
-        let is_unfinished = how.contains(&"level=3") || how.contains(&"level=4");
+        let is_unfinished = how.contains(&"level=4");
         let is_old = how.contains(&"old") || is_unfinished;
-        let old_level =
-            if how.contains(&"level=4") { FeatureLevel::OWNER_SETS } else { FeatureLevel::BASE };
         let mut world = Self {
             machines: BTreeMap::new(),
             time_ms: START_MS,
@@ -189,7 +185,6 @@ impl World {
             watched: BTreeMap::new(),
             backups: BTreeMap::new(),
             options,
-            old_level,
             old: (1..=count).filter(|_| is_old).collect(),
             founders: usize::try_from(count).expect("a few"),
             shards,
@@ -589,10 +584,7 @@ fn run(script: &str, mutation: Option<Mutation>) -> String {
                     None if word == "rows" => options.keeps_rows = true,
                     None if word == "volatile" => options.is_volatile = true,
                     None if word == "unpaged" => set_paged_bytes(&mut options, 1 << 40),
-                    _ => assert!(
-                        ["apart", "old", "level=3", "level=4"].contains(&word),
-                        "no limit is {word}"
-                    ),
+                    _ => assert!(["apart", "old", "level=4"].contains(&word), "no limit is {word}"),
                 }
             }
             // `3x2` means three machines with two nodes each.

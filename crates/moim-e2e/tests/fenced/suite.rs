@@ -3,13 +3,13 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use anyhow::Result;
-use moim_e2e::moim_binary;
+use moim_e2e::{moim_binary, needs};
 
 use crate::fenced::faults::{Fault, LONG, SHORT};
 use crate::fenced::load::{self, Load};
 use crate::fenced::setup::{Setup, Testbed};
 use crate::fenced::workloads::kind;
-use crate::upgrades::{RELEASE_4, RELEASE_5, Release, ensure_disk_format, ensure_refused, finish};
+use crate::upgrades::{BASE_FORMAT, ensure_disk_format, ensure_refused, finish};
 
 /// The fault hits the first owner, then its successor, and then the first owner for longer.
 fn fail_owners(load: &Load<'_>, fault: fn(u16) -> Fault) -> Result<()> {
@@ -152,10 +152,10 @@ fn five_nodes_stay_atomic_across_slots_in_a_consistent_namespace() -> Result<()>
     survives_across_slots(5, "mode=consistent")
 }
 
-/// A cluster of an earlier release is upgraded, goes back, and is upgraded again. It suffers faults before and after its
+/// A cluster of the previous release is upgraded, goes back, and is upgraded again. It suffers faults before and after its
 /// level is raised. No client may get an error from the raise itself.
-fn survives_an_upgrade(release: Release, spans_slots: bool) -> Result<()> {
-    let (old, new) = ((release.program)()?, moim_binary()?);
+fn survives_an_upgrade(spans_slots: bool) -> Result<()> {
+    let (old, new) = (needs::previous_release()?, moim_binary()?);
     let testbed = Testbed { spans_slots, ..Setup::of(old.clone())?.start(3)? };
     let cluster = &testbed.cluster;
     let report = load::run(&testbed, |load| {
@@ -164,9 +164,9 @@ fn survives_an_upgrade(release: Release, spans_slots: bool) -> Result<()> {
         }
         load.inject(Fault::CutLink(testbed.owners[0], testbed.owners[1]), LONG)?;
         fail_first_owner(load)?;
-        ensure_disk_format(cluster, &testbed.owners, release.format)?;
+        ensure_disk_format(cluster, &testbed.owners, BASE_FORMAT)?;
         testbed.await_all_up()?;
-        load.during("the level is raised", None, || finish(cluster, release.level))?;
+        load.during("the level is raised", None, || finish(cluster))?;
         testbed.orders_plain_writes.store(true, SeqCst);
         load.await_progress(None)?;
         fail_first_owner(load)
@@ -179,19 +179,13 @@ fn survives_an_upgrade(release: Release, spans_slots: bool) -> Result<()> {
 #[test]
 #[ignore = "long, timed"]
 fn steps_stay_fenced_during_an_upgrade_and_its_reversal() -> Result<()> {
-    survives_an_upgrade(RELEASE_5, false)
-}
-
-#[test]
-#[ignore = "long, timed"]
-fn steps_stay_fenced_during_an_upgrade_from_level_3() -> Result<()> {
-    survives_an_upgrade(RELEASE_4, true)
+    survives_an_upgrade(false)
 }
 
 #[test]
 #[ignore = "long, timed"]
 fn steps_stay_atomic_across_slots_during_an_upgrade_and_its_reversal() -> Result<()> {
-    survives_an_upgrade(RELEASE_5, true)
+    survives_an_upgrade(true)
 }
 
 #[test]

@@ -2,19 +2,21 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `previous_release` | clusters that this version shares with the two releases before it |
+//! | `previous_release` | clusters that this version shares with the release before it |
 //! | `stopped_clusters` | the stopped cluster of each earlier release |
+//! | `killed_cluster` | a cluster of release 4 that was killed under load |
 //! | `load` | clients that write during an upgrade |
 
+mod killed_cluster;
 mod load;
 mod previous_release;
 mod stopped_clusters;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Result, ensure};
-use moim_e2e::{Cluster, eventually, needs};
+use moim_e2e::{Cluster, eventually};
 
 const ALL: [u16; 3] = [1, 2, 3];
 
@@ -22,19 +24,10 @@ const ALL: [u16; 3] = [1, 2, 3];
 const LATEST_LEVEL: u8 = 5;
 const LATEST_FORMAT: u32 = 6;
 
-/// A release that can share a cluster with this version.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Release {
-    pub(crate) program: fn() -> Result<PathBuf>,
-    /// Its highest feature level, and the disk format of that level.
-    pub(crate) level: u8,
-    pub(crate) format: u32,
-}
-
-pub(crate) const RELEASE_4: Release =
-    Release { program: || needs::release(4), level: 3, format: 4 };
-pub(crate) const RELEASE_5: Release =
-    Release { program: needs::previous_release, level: 4, format: 5 };
+/// The level at which this version shares a cluster with the previous release, and the disk format
+/// of that level.
+const BASE_LEVEL: u8 = 4;
+pub(crate) const BASE_FORMAT: u32 = 5;
 
 fn set_program(cluster: &Cluster, servers: &[u16], program: &Path) {
     for &server in servers {
@@ -60,10 +53,10 @@ fn ensure_level(cluster: &Cluster, level: u8) -> Result<()> {
     Ok(())
 }
 
-/// Raises a cluster of three servers from `level` to the latest one, and waits until all of them
+/// Raises a cluster of three servers from the base level to the latest one, and waits until all of them
 /// have marked their directories.
-pub(crate) fn finish(cluster: &Cluster, level: u8) -> Result<()> {
-    ensure_level(cluster, level)?;
+pub(crate) fn finish(cluster: &Cluster) -> Result<()> {
+    ensure_level(cluster, BASE_LEVEL)?;
     cluster.moim(&["upgrade", "finish"])?.successful()?;
     ensure_level(cluster, LATEST_LEVEL)?;
     eventually("all directories are marked", || ensure_disk_format(cluster, &ALL, LATEST_FORMAT))

@@ -1,4 +1,4 @@
-//! This version beside release 5 at feature level 3 or 4, and beside release 4 at level 3.
+//! This version shares a cluster with release 5 at feature level 4, and rejects it at level 3.
 
 use std::path::{Path, PathBuf};
 
@@ -8,57 +8,14 @@ use moim_e2e::{Cluster, Reply, eventually, moim_binary, needs, step, wait_until}
 
 use super::load::under_load;
 use super::{
-    ALL, LATEST_FORMAT, LATEST_LEVEL, RELEASE_4, RELEASE_5, Release, ensure_disk_format,
-    ensure_level, finish, set_program, stop,
+    ALL, BASE_FORMAT, BASE_LEVEL, LATEST_FORMAT, LATEST_LEVEL, ensure_disk_format, ensure_level,
+    finish, set_program, stop,
 };
 
 const REMEDY: &str = "`moim upgrade finish`";
 
-macro_rules! releases {
-    ($($name:ident: $release:ident,)*) => {$(
-        mod $name {
-            use anyhow::Result;
-
-            #[test]
-            #[ignore = "long"]
-            fn a_cluster_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<()> {
-                super::upgrade_under_load(super::$release, super::$release)
-            }
-
-            #[test]
-            #[ignore = "long, timed"]
-            fn no_command_of_a_client_library_fails_in_a_rolling_upgrade() -> Result<()> {
-                super::upgrade_beside_libraries(super::$release)
-            }
-
-            #[test]
-            #[ignore = "long"]
-            fn both_versions_found_a_cluster_join_it_and_move_keys() -> Result<()> {
-                super::found_and_join_together(super::$release)
-            }
-
-            #[test]
-            #[ignore = "long"]
-            fn a_cluster_at_the_latest_level_rejects_a_new_server() -> Result<()> {
-                super::reject_a_joiner(super::$release)
-            }
-        }
-    )*};
-}
-
-releases! {
-    release_4: RELEASE_4,
-    release_5: RELEASE_5,
-}
-
-#[test]
-#[ignore = "long"]
-fn release_5_is_upgraded_and_goes_back_at_level_3() -> Result<()> {
-    upgrade_under_load(RELEASE_4, RELEASE_5)
-}
-
-fn programs(release: Release) -> Result<(PathBuf, PathBuf)> {
-    Ok(((release.program)()?, moim_binary()?))
+fn programs() -> Result<(PathBuf, PathBuf)> {
+    Ok((needs::previous_release()?, moim_binary()?))
 }
 
 /// Restarts a server with another program.
@@ -69,18 +26,15 @@ fn replace(cluster: &Cluster, server: u16, program: &Path) -> Result<()> {
     cluster.await_all_up(&ALL)
 }
 
-/// The cluster has the feature level of `founder`, and runs `release` before the upgrade.
-fn upgrade_under_load(founder: Release, release: Release) -> Result<()> {
-    let (old, new) = programs(release)?;
-    let first = (founder.program)()?;
+#[test]
+#[ignore = "long"]
+fn a_cluster_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<()> {
+    let (old, new) = programs()?;
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();
-        server.program.clone_from(&first);
+        server.program.clone_from(&old);
         server.password = Some("a password that is long".to_owned());
     })?;
-    if first != old {
-        ALL.into_iter().try_for_each(|server| replace(&cluster, server, &old))?;
-    }
     under_load(&cluster, |load| {
         load.await_progress()?;
         for program in [&new, &old, &new] {
@@ -88,15 +42,17 @@ fn upgrade_under_load(founder: Release, release: Release) -> Result<()> {
                 replace(&cluster, server, program)?;
                 load.await_progress()?;
             }
-            ensure_disk_format(&cluster, &ALL, founder.format)?;
+            ensure_disk_format(&cluster, &ALL, BASE_FORMAT)?;
         }
-        finish(&cluster, founder.level)?;
+        finish(&cluster)?;
         load.await_progress()
     })
 }
 
-fn upgrade_beside_libraries(release: Release) -> Result<()> {
-    let (old, new) = programs(release)?;
+#[test]
+#[ignore = "long, timed"]
+fn no_command_of_a_client_library_fails_in_a_rolling_upgrade() -> Result<()> {
+    let (old, new) = programs()?;
     let cluster = Cluster::start_with(3, |server| {
         server.program.clone_from(&old);
         server.flag("--namespace", "carts:conflict=siblings");
@@ -104,16 +60,18 @@ fn upgrade_beside_libraries(release: Release) -> Result<()> {
     restart_in_turn(&cluster, |server| server.program.clone_from(&new))
 }
 
-fn found_and_join_together(release: Release) -> Result<()> {
-    let (old, new) = programs(release)?;
+#[test]
+#[ignore = "long"]
+fn both_versions_found_a_cluster_join_it_and_move_keys() -> Result<()> {
+    let (old, new) = programs()?;
     let cluster = Cluster::new(3)?;
     cluster.configure_all(|server| {
         server.long_timeouts();
         server.program.clone_from(if server.number % 2 == 0 { &old } else { &new });
     });
     cluster.start_founders()?;
-    ensure_level(&cluster, release.level)?;
-    // The versions send different requests for `MOVE`, and each must run those of the other.
+    ensure_level(&cluster, BASE_LEVEL)?;
+    // Each version must run the requests that the other one sends for `MOVE`.
     for (number, server) in [1, 2].into_iter().cycle().take(40).enumerate() {
         let key = format!("key-{number}");
         cluster.call(server, &["SET", &key, "value", "EX", "86400"])?;
@@ -133,13 +91,15 @@ fn found_and_join_together(release: Release) -> Result<()> {
     Ok(())
 }
 
-fn reject_a_joiner(release: Release) -> Result<()> {
+#[test]
+#[ignore = "long"]
+fn a_cluster_at_the_latest_level_rejects_a_new_server() -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();
     })?;
     ensure_level(&cluster, LATEST_LEVEL)?;
     ensure_disk_format(&cluster, &ALL, LATEST_FORMAT)?;
-    set_program(&cluster, &[4], &(release.program)()?);
+    set_program(&cluster, &[4], &needs::previous_release()?);
     cluster.launch(4)?;
     let names_remedy = |server| cluster.log(server).contains("upgrade that node");
     wait_until("a member's log names the remedy", || Ok(ALL.into_iter().any(names_remedy)))?;
@@ -147,9 +107,9 @@ fn reject_a_joiner(release: Release) -> Result<()> {
     Ok(())
 }
 
-/// Returns a stopped cluster at feature level 2, whose servers are set to run `old`.
+/// Returns a stopped cluster at feature level 3, whose servers are set to run `old`.
 fn unfinished_upgrade(old: &Path) -> Result<Cluster> {
-    let founder = needs::release(3)?;
+    let founder = needs::release(4)?;
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();
         server.program.clone_from(&founder);
@@ -170,7 +130,7 @@ fn ensure_key(cluster: &Cluster) -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_server_that_is_upgraded_too_early_names_a_remedy_that_works() -> Result<()> {
-    let (old, new) = programs(RELEASE_4)?;
+    let (old, new) = programs()?;
     let cluster = unfinished_upgrade(&old)?;
     cluster.start_founders()?;
 
@@ -179,7 +139,7 @@ fn a_server_that_is_upgraded_too_early_names_a_remedy_that_works() -> Result<()>
     set_program(&cluster, &[3, 4], &new);
     cluster.launch(3)?;
     ensure!(!cluster.await_exit(3)?.success() && cluster.log(3).contains(REMEDY));
-    ensure_disk_format(&cluster, &[3], 3)?;
+    ensure_disk_format(&cluster, &[3], 4)?;
     set_program(&cluster, &[3], &old);
     cluster.restart(&[3])?;
     cluster.await_all_up(&ALL)?;
@@ -194,21 +154,21 @@ fn a_server_that_is_upgraded_too_early_names_a_remedy_that_works() -> Result<()>
     cluster.await_ready(4)?;
     cluster.await_stable_ring(&[1, 2, 3, 4], 4)?;
     replace(&cluster, 3, &new)?;
-    ensure_disk_format(&cluster, &ALL, 4)?;
+    ensure_disk_format(&cluster, &ALL, BASE_FORMAT)?;
     ensure_key(&cluster)
 }
 
 #[test]
 #[ignore = "long"]
-fn a_member_of_a_cluster_below_level_3_is_rejected_until_it_is_upgraded() -> Result<()> {
-    let (old, new) = programs(RELEASE_4)?;
+fn a_running_member_at_level_3_is_rejected_until_it_is_upgraded() -> Result<()> {
+    let (old, new) = programs()?;
     let cluster = unfinished_upgrade(&old)?;
     set_program(&cluster, &[1], &new);
     cluster.launch(1)?;
-    eventually("server 1 runs at level 3", || ensure_disk_format(&cluster, &[1], 5))?;
+    eventually("server 1 runs at level 4", || ensure_disk_format(&cluster, &[1], LATEST_FORMAT))?;
     cluster.restart(&[2, 3])?;
     wait_until("its log names the remedy", || Ok(cluster.log(1).contains(REMEDY)))?;
-    ensure!(cluster.status(1)?["nodes_up"] == 1, "a member at level 2 was admitted");
+    ensure!(cluster.status(1)?["nodes_up"] == 1, "a member at level 3 was admitted");
 
     stop(&cluster, &[2, 3])?;
     set_program(&cluster, &[2, 3], &new);

@@ -1,9 +1,12 @@
-//! This version opens the stopped cluster of every earlier release, and runs it at feature level 3 or 4 without a vote.
+//! This version opens the stopped cluster of every earlier release, and runs it at feature level 4 without a vote.
 
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Reply, eventually, moim_binary, needs, step};
 
-use super::{ALL, ensure_disk_format, ensure_level, ensure_refused, finish, set_program, stop};
+use super::{
+    ALL, BASE_FORMAT, BASE_LEVEL, LATEST_FORMAT, ensure_disk_format, ensure_level, ensure_refused,
+    finish, set_program, stop,
+};
 
 const KEYS: i64 = 50;
 
@@ -33,22 +36,17 @@ releases! {
     release_5: 5,
 }
 
-/// The level at which this version runs the cluster of a release.
-fn level_of(release: u32) -> u8 {
-    if release >= 5 { 4 } else { 3 }
-}
-
 fn open_whole(release: u32) -> Result<()> {
     let cluster = stopped_cluster(release)?;
     cluster.start_founders()?;
     ALL.into_iter().try_for_each(|server| ensure_data(&cluster, server, release))?;
-    ensure_level(&cluster, level_of(release))?;
-    use_level_3(&cluster)?;
-    ensure_disk_format(&cluster, &ALL, if release == 4 { 4 } else { 5 })?;
+    ensure_level(&cluster, BASE_LEVEL)?;
+    use_base_level(&cluster)?;
+    ensure_disk_format(&cluster, &ALL, if release == 5 { BASE_FORMAT } else { LATEST_FORMAT })?;
 
     step!("the data is still whole at the latest level");
     cluster.await_all_up(&ALL)?;
-    finish(&cluster, level_of(release))?;
+    finish(&cluster)?;
     ALL.into_iter().try_for_each(|server| ensure_data(&cluster, server, release))?;
     ensure!(cluster.call(3, &["INCR", "counter"])? == Reply::Integer(KEYS + 1));
 
@@ -62,14 +60,14 @@ fn open_one_by_one(release: u32) -> Result<()> {
     let cluster = stopped_cluster(release)?;
     step!("one member runs at its level, although it has no majority");
     cluster.launch(1)?;
-    eventually("server 1 reports its level", || ensure_level(&cluster, level_of(release)))?;
+    eventually("server 1 reports its level", || ensure_level(&cluster, BASE_LEVEL))?;
 
     step!("two members serve all data, and change the cluster record");
     cluster.restart(&[2])?;
     cluster.await_ready(1)?;
     cluster.await_connected(&[1, 2], 2)?;
     [1, 2].into_iter().try_for_each(|server| ensure_data(&cluster, server, release))?;
-    use_level_3(&cluster)?;
+    use_base_level(&cluster)?;
 
     step!("the missing member returns");
     cluster.restart(&[3])?;
@@ -133,7 +131,7 @@ fn ensure_data(cluster: &Cluster, server: u16, release: u32) -> Result<()> {
 }
 
 /// Runs a wide step, and makes a change that a record of level 1 cannot hold.
-fn use_level_3(cluster: &Cluster) -> Result<()> {
+fn use_base_level(cluster: &Cluster) -> Result<()> {
     cluster.call(1, &["RPUSH", "waiting", "job"])?;
     let script = "return redis.call('lmove', KEYS[1], KEYS[2], 'left', 'right')";
     ensure!(cluster.call(2, &["EVAL", script, "2", "waiting", "done"])? == Reply::from("job"));

@@ -2,8 +2,8 @@
 //!
 //! | command | effect |
 //! |---|---|
-//! | `nodes 3 level=3`, `nodes 3 level=4` | founds a cluster at that level, whose nodes all support the latest level |
-//! | `nodes 3 old` | founds a cluster of nodes that report the peer protocol of version 0.4.0 |
+//! | `nodes 3 level=4` | founds a cluster at that level, whose nodes all support the latest level |
+//! | `nodes 3 old` | founds a cluster of nodes that report the peer protocol of version 0.5.0 |
 //! | `upgrade NODE`, `roll-back NODE` | restarts a node with the current or the older protocol |
 //! | `raise NODE` | asks a node to raise the level, which takes up to a second of `pass` |
 //! | `store-level NODE LEVEL` | rewrites the record of a stopped node |
@@ -21,7 +21,11 @@ impl World {
     pub(crate) fn hello(&self, node: u64) -> Option<Hello> {
         let hello = self.machines[&node].node.as_ref()?.hello();
         let is_old = self.old.contains(&node);
-        Some(if is_old { Hello { protocol: self.old_level.protocol(), ..hello } } else { hello })
+        Some(if is_old {
+            Hello { protocol: FeatureLevel::BASE.protocol(), ..hello }
+        } else {
+            hello
+        })
     }
 
     /// Reconnects the old founders of a cluster with the current protocol.
@@ -31,7 +35,7 @@ impl World {
             let level = self.node(founder).record().map(|record| record.level);
             assert_eq!(
                 level,
-                Some(self.old_level),
+                Some(FeatureLevel::BASE),
                 "an older level needs several connected founders"
             );
             founders.range(..founder).for_each(|&other| self.connect(founder, other));
