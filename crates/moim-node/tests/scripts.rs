@@ -1,7 +1,9 @@
-//! Runs the test scripts in `tests/scripts`. Each file tests one behaviour and can be read as
-//! documentation. It lists commands with their recorded output. To record the output again, run
+//! Runs the test scripts in `tests/scripts`. Each folder has one subject.
+//!
+//! Each file tests one behaviour and can be read as documentation. It lists commands with their
+//! recorded output. To record the output again, run
 //! `MOIM_RECORD=1 cargo test -p moim-node --test scripts`, and review the difference before you
-//! commit it. `MOIM_SCRIPT=TEXT` runs only the scripts with that text in their file name.
+//! commit it. `MOIM_SCRIPT=TEXT` runs only the scripts with that text in their folder or file name.
 //!
 //! A comment `# Catches NAME.` says that the script's output must change with that mutation. `MOIM_MUTATION=NAME` enables a
 //! mutation in all scripts, to find those that catch it.
@@ -22,7 +24,7 @@ mod upgrades;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -45,6 +47,8 @@ use moim_storage::{Durability, Engine, Family, PageLimit};
 
 use disk::Disk;
 use trace::Trace;
+
+const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts");
 
 const START_MS: u64 = 1_000_000;
 
@@ -604,15 +608,25 @@ fn run(script: &str, mutation: Option<Mutation>) -> String {
     out
 }
 
+fn files_under(path: PathBuf) -> Vec<PathBuf> {
+    if !path.is_dir() {
+        return vec![path];
+    }
+    std::fs::read_dir(path).unwrap().flat_map(|entry| files_under(entry.unwrap().path())).collect()
+}
+
+/// The folder and the file name of a script.
+fn name_of(path: &Path) -> &str {
+    path.strip_prefix(DIRECTORY).unwrap().to_str().unwrap()
+}
+
 /// The path and the text of each script that `MOIM_SCRIPT` selects.
 fn scripts() -> Vec<(PathBuf, String)> {
-    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts");
-    let mut paths: Vec<_> =
-        std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let mut paths = files_under(DIRECTORY.into());
     paths.sort();
     let wanted = std::env::var_os("MOIM_SCRIPT").unwrap_or_default();
     let wanted = wanted.to_string_lossy();
-    paths.retain(|path| path.file_name().unwrap().to_string_lossy().contains(&*wanted));
+    paths.retain(|path| name_of(path).contains(&*wanted));
     assert!(!paths.is_empty(), "no scripts were found");
     paths.into_iter().map(|path| (path.clone(), std::fs::read_to_string(path).unwrap())).collect()
 }
@@ -649,7 +663,7 @@ fn every_script_matches_its_recorded_output() {
             Ok(output) => first_difference(&script, &output),
             Err(why) => why.to_owned(),
         };
-        changes.push(format!("{}: {change}", path.file_name().unwrap().display()));
+        changes.push(format!("{}: {change}", name_of(&path)));
     }
     assert!(changes.is_empty(), "scripts have changed:\n{}", changes.join("\n"));
 }
