@@ -187,7 +187,6 @@ impl Sequence {
 
 #[cfg(test)]
 mod tests {
-    use moim_protocol::membership::ClusterRecord;
     use moim_protocol::pubsub::{Batch, Item, Publication};
 
     use super::*;
