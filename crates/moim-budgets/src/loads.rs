@@ -134,6 +134,11 @@ pub(crate) const LOADS: &[Load] = &[
         (LoggedBytes, 19_000.0),
     ]),
     MULTI.aims(&[(RoundTrips, 2.0), (Messages, 10.0), (ChainedSyncs, 1.0), (LoggedBytes, 2_800.0)]),
+    named("multi-one-node", MULTI.idle_at(Entry::Any).cluster(1, 1))
+        .aims(&[(ChainedSyncs, 1.0), (LoggedBytes, 1.2 * 470.0)]),
+    named("multi-shards", MULTI.idle_at(Entry::Any).cluster(1, 4)),
+    named("mset-one-node", MSET.idle_at(Entry::Any).cluster(1, 1).keys(100))
+        .aims(&[(ChainedSyncs, 1.0)]),
     named("multi-six-nodes", MULTI.cluster(6, 1)).aims(&[
         (RoundTrips, 2.0),
         (Messages, 44.0),

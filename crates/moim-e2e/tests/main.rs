@@ -31,6 +31,7 @@ mod first_run;
 mod founding;
 mod full_disks;
 mod functions;
+mod group_of_one;
 mod guide;
 mod harness;
 mod heavy_load;

@@ -125,8 +125,10 @@ rules! {
     KeepRetries "fence-keep-retries",
     /// A request that may have run in a fenced step does not run in a merging one.
     NoRerun "fence-no-rerun",
-    /// A leader returns a retry if its key has only one copy by now, so that it runs in a merging step.
-    OneCopy "fence-one-copy",
+    /// A leader returns a retry if the steps of its namespace merge by now.
+    ReturnRetries "fence-return-retries",
+    /// A single voter replies only when the copies that its step has read and written are durable.
+    SyncedReplies "fence-synced-replies",
     /// A node that has just been cut off does not read from a fallback that reaches the missing owners.
     Consent "fence-consent",
     /// A plain write uses fallbacks only if a majority of its owners has stored it, or if too many of them have failed.

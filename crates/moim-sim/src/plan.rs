@@ -556,14 +556,10 @@ impl Plan {
     }
 
     /// Whether all steps at the usual levels of a strict namespace are fenced, and no owner votes with a damaged disk.
-    /// A single server counts as fenced, because its steps must be as isolated.
     pub fn is_fenced_throughout(&self) -> bool {
         let unfences = [Fault::Copies, Fault::Namespace, Fault::DamagedDisks];
         let Shape { n, w, .. } = self.shape;
-        (n > 1 || self.is_small())
-            && 2 * w > n
-            && self.profile != Profile::Centres
-            && !self.nemesis.has_any(&unfences)
+        2 * w > n && self.profile != Profile::Centres && !self.nemesis.has_any(&unfences)
     }
 
     /// Whether nodes keep their write retries, because the run has no crash and no lost disk.

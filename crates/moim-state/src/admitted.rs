@@ -117,7 +117,7 @@ impl AdmittedRequest {
     }
 
     /// Whether a group decides the steps of this request's namespace. A local level
-    /// must not wait for other data centres, and a single owner has nobody to ask.
+    /// must not wait for other data centres.
     pub fn has_fenced_steps(&self) -> bool {
         self.usually_has_fenced_steps() && (self.centres.is_empty() || !self.w.is_local())
     }
@@ -126,7 +126,6 @@ impl AdmittedRequest {
     pub fn usually_has_fenced_steps(&self) -> bool {
         let (copies, usual_w) = (self.sets.in_force, self.usual.1);
         self.conflict == Conflict::Lww
-            && copies > 1
             && usual_w.resolve(copies) >= majority(copies)
             && (self.centres.is_empty() || !usual_w.is_local())
     }

@@ -117,6 +117,8 @@ pub struct Proposal {
 pub enum Decision {
     /// The step has taken effect. These owners are known to have its writes.
     Done(Owners),
+    /// The step of a single voter takes effect when this batch is durable.
+    Unsynced(BatchId),
     /// The step will never take effect, because the owners have other copies of these keys. It may run again.
     Differs(Vec<Bytes>),
     Failed(Outcome),

@@ -40,6 +40,12 @@ impl OwnerSets {
         !self.is_moving() && majority(self.in_force) == 2
     }
 
+    /// Whether there is one owner, and no next one.
+    #[inline]
+    pub fn is_single(self) -> bool {
+        self.in_force == 1 && !self.is_moving()
+    }
+
     /// Whether the owner at this index is a current owner.
     pub(crate) fn has_in_force(self, at: usize) -> bool {
         at < usize::from(self.in_force)

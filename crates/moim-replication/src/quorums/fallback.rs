@@ -40,7 +40,7 @@ impl ReadOp {
     pub(super) fn distrusts_fallbacks(&self, turn: &Turn) -> bool {
         let admitted = self.admitted();
         if self.holders.last().is_none_or(|last| !last.is_fallback)
-            || !(self.is_sloppy() && admitted.has_fenced_steps())
+            || !(self.is_sloppy() && admitted.has_fenced_steps() && admitted.sets.in_force > 1)
             || !turn.keeps(FenceRule::Consent)
         {
             return false;

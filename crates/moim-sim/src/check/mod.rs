@@ -23,7 +23,6 @@
 //! The guarantees depend on the levels of the requests involved ([`Levels`]). If the quorums of a
 //! read and a write do not overlap, nothing is promised about them. An exception to a property that
 //! was not promised is counted rather than reported, and the `levels` command shows those counts.
-//! `single_server` has the one excuse that depends on the number of servers.
 
 pub mod appends;
 pub mod bank;
@@ -43,7 +42,6 @@ pub mod queues;
 pub mod races;
 pub mod register;
 pub mod serial;
-pub(crate) mod single_server;
 pub mod text;
 pub mod visits;
 

@@ -123,7 +123,7 @@ impl World {
         };
         let request = Request { namespace: namespace(&key), key: first, action, r, w, timeout_ms };
         let levels = self.plan.levels();
-        let orders_plain_writes = self.orders_plain_writes() && self.plan.is_fenced_throughout();
+        let orders_plain_writes = self.plan.is_fenced_throughout();
         self.history.push(Operation {
             id,
             client,

@@ -107,6 +107,14 @@ fn balance(groups: &mut [Group], machines: &VecMap<NodeId, MachineId>) {
     }
 }
 
+/// Whether groups decide the steps of a namespace whose keys have this many copies.
+pub fn has_fenced_steps(policy: &Namespace, copies: u8) -> bool {
+    policy.conflict == Conflict::Lww
+        && !policy.is_consistent()
+        && policy.w.resolve(copies) >= majority(copies)
+        && !(policy.w.is_local() && is_by_centre(policy))
+}
+
 impl Placement {
     /// The group of a partition, unless each partition of the namespace is a group by itself.
     #[inline]
@@ -132,12 +140,7 @@ impl Placement {
     #[inline]
     pub fn leaders_of(&self, place: Place) -> Option<Owners> {
         let (group, policy) = (self.owner_set(place)?, self.policy(place.namespace)?);
-        let has_fenced_steps = policy.conflict == Conflict::Lww
-            && !policy.is_consistent()
-            && group.in_force > 1
-            && policy.w.resolve(group.in_force) >= majority(group.in_force)
-            && !(policy.w.is_local() && is_by_centre(policy));
-        if !has_fenced_steps {
+        if group.in_force <= 1 || !has_fenced_steps(policy, group.in_force) {
             return None;
         }
         let in_force = usize::from(group.in_force);

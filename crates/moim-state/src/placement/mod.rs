@@ -29,6 +29,7 @@ use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_protocol::target::Target;
 use smallvec::SmallVec;
 
+pub use self::fenced::has_fenced_steps;
 use self::moved::{Ownership, have_moved, moved};
 use self::owner_table::OwnerTable;
 use crate::owners::{Centres, OwnerSets, Owners, nearest_first};

@@ -9,6 +9,7 @@ use moim_core::NodeId;
 use moim_core::quorum::Level;
 use moim_protocol::api::{Failure, Intent, NotReady, Outcome, ReplicaError, Request};
 use moim_protocol::consensus::RequestKey;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody, Doubt};
 use moim_protocol::rule::FenceRule;
@@ -145,6 +146,15 @@ impl AttemptOp {
         };
         !sets.voters().is_reached(Level::Quorum, owners, |it| turn.is_linked(it))
             && sets.voters().is_reached(Level::Quorum, owners, may_hear)
+    }
+
+    /// Whether the key's only owner runs version 0.5.0, whose own updates merge. A request that
+    /// may have run must still ask the group.
+    fn has_owner_without_group(&self, turn: &Turn) -> bool {
+        let admitted = &self.job.admitted;
+        admitted.sets.in_force == 1
+            && self.doubted.is_none()
+            && !turn.peers.speaks(admitted.owners[0], FeatureLevel::FIVE.protocol())
     }
 
     /// Whether the request may run without a leader.
@@ -295,6 +305,9 @@ impl Delivery {
             return self.attempts_deadline(*op, turn);
         }
         Quorums::follow_ring(&mut op.job.admitted, turn);
+        if op.has_owner_without_group(turn) {
+            return self.run_without_group(*op, turn);
+        }
         let Some(sent) = op.next_route(turn) else { return self.no_leader(op, turn) };
         let (heard, sent_mono_ms) = turn.clock_of(sent.owner);
         let doubt = op.doubted.map(|first| Doubt {
@@ -420,12 +433,14 @@ impl Delivery {
                 }
                 return self.send_attempt(op, turn);
             }
-            Answer::SpansGroups if !turn.placement.spans_slots(&op.request) => {
-                return self.run_without_group(op, turn);
+            // The answer was about the groups of an earlier record.
+            Answer::SpansGroups
+                if !turn.placement.spans_slots(&op.request)
+                    && op.sent.is_some_and(|it| it.record < turn.placement.version()) =>
+            {
+                op.sent = None;
             }
-            Answer::SpansGroups => {
-                return self.quorums.refer(Referral::Wide(op.job, op.request), turn);
-            }
+            Answer::SpansGroups => return self.run_without_group(*op, turn),
             // Only a wide step gets several slots in turn. A step could wait for ever until all are free at once.
             Answer::Locked if op.doubted.is_none() && turn.placement.spans_slots(&op.request) => {
                 op.job.admitted.wait_longer(&op.request, turn);
@@ -451,13 +466,10 @@ impl Delivery {
         self.wait_for_attempt(op, PAUSE_MS, turn);
     }
 
-    /// Continues a request that its leader has returned, because its key has only one copy by now.
-    /// The leader has made sure that no earlier attempt has run.
-    fn run_without_group(&mut self, mut op: Box<AttemptOp>, turn: &mut Turn) {
-        Quorums::follow_ring(&mut op.job.admitted, turn);
-        if op.job.admitted.has_fenced_steps() {
-            op.sent = None;
-            self.wait_for_attempt(op, PAUSE_MS, turn);
+    /// Continues a request that its group cannot run. No earlier attempt may have run.
+    fn run_without_group(&mut self, op: AttemptOp, turn: &mut Turn) {
+        if turn.placement.spans_slots(&op.request) {
+            self.quorums.refer(Referral::Wide(op.job, op.request), turn);
         } else if op.job.origin.is_deadline() {
             self.examine_here(op.job, op.request.action, turn);
         } else {

@@ -7,7 +7,7 @@ use moim_protocol::api::{
     Action, Failure, Intent, NotReady, Outcome, Queue, ReplicaError, Request, RequestId,
 };
 use moim_protocol::namespace::PAIR_BYTES_MAX;
-use moim_protocol::program::{GROUP_BYTES_MAX, GROUP_KEYS_MAX, Program};
+use moim_protocol::program::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin, QueueId, Referral, check_limit};
@@ -18,7 +18,7 @@ use moim_state::turn::Turn;
 
 use super::Delivery;
 use super::forward::ForwardOp;
-use crate::slot::{Task, may_borrow, use_majority};
+use crate::slot::{Task, use_majority};
 
 impl Delivery {
     /// Handles a client's request.
@@ -113,14 +113,16 @@ impl Delivery {
     /// Whether a request goes to the leader of a fenced group. A node forwards only those that it has found no leader for.
     pub(crate) fn needs_fence(job: &Job, action: &Action, turn: &Turn) -> bool {
         let admitted = &job.admitted;
-        // In the sender's older ring, the key may have had one copy and therefore no leader.
-        let knows_owners = |from| {
+        // The steps may merge in the sender's older ring. Version 0.5.0 seeks no leader for a
+        // single copy.
+        let has_sought_leader = |from| {
             turn.placement.is_known_at(turn.peers.record_of(from), admitted.target.partition)
+                && (admitted.sets.in_force > 1 || admitted.owners[0] != turn.own())
         };
         action.is_serialised()
             && admitted.has_fenced_steps()
             && !(action.is_read() && admitted.r.is_local() && !admitted.centres.is_empty())
-            && !matches!(job.origin, Origin::Forwarded(from, _) if knows_owners(from))
+            && !matches!(job.origin, Origin::Forwarded(from, _) if has_sought_leader(from))
             && turn.keeps(FenceRule::Fence)
     }
 
@@ -254,16 +256,7 @@ fn needs_wide_step(request: &Request, admitted: &AdmittedRequest, turn: &Turn) -
     if request.action.programs().is_empty() {
         return is_hidden(&request.key);
     }
-    turn.placement.spans_slots(request)
-        && !fits_one_group(request, admitted, turn)
-        && !fits_one_loan(request, admitted, turn)
-}
-
-/// Whether one merging step can borrow all slots of a pipeline.
-fn fits_one_loan(request: &Request, admitted: &AdmittedRequest, turn: &Turn) -> bool {
-    may_borrow(turn)
-        && !request.action.programs().iter().any(Program::spans_slots)
-        && turn.placement.is_within_group(request, admitted.target.place())
+    turn.placement.spans_slots(request) && !fits_one_group(request, admitted, turn)
 }
 
 /// Whether one fenced step can run a request whose keys are in several slots. A read at a weak level needs no leader.

@@ -17,7 +17,6 @@ use std::collections::VecDeque;
 use moim_core::NodeId;
 use moim_protocol::api::{Failure, Intent, NotReady, Outcome, ReplicaError, Request};
 use moim_protocol::message::{Message, OpId};
-use moim_protocol::namespace::Conflict;
 use moim_replication::quorums::{Job, Origin, Quorums};
 use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::turn::Turn;
@@ -178,11 +177,7 @@ impl Delivery {
         if job.admitted.has_fenced_steps() {
             return self.begin_attempts(job, request, turn);
         }
-        let next = match job.admitted.conflict {
-            // The new owner of an only copy may have sent the request itself.
-            Conflict::Lww => job.admitted.owners.first().copied().filter(|&it| it != turn.own()),
-            Conflict::Siblings => self.next_coordinator(&job, &request.action, &[], turn),
-        };
+        let next = self.next_coordinator(&job, &request.action, &[], turn);
         if let Some(owner) = next.filter(|node| job.admitted.owners.contains(node)) {
             return self.forward(ForwardOp::new(job, owner, request, turn), turn);
         }

@@ -9,8 +9,6 @@ use moim_protocol::rule::Safeguard;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::turn::Turn;
 
-use crate::slot::may_borrow;
-
 /// This many ordinary steps in a row take about as long as one wide step, and lock nothing.
 const STEPS_MAX: usize = 3;
 
@@ -26,7 +24,7 @@ pub(super) fn shorten(request: &mut Request, admitted: &AdmittedRequest, turn: &
         programs.truncate(at.max(1));
         return true;
     }
-    let has_groups = admitted.has_fenced_steps() || may_borrow(turn);
+    let has_groups = admitted.has_fenced_steps();
     let group_of = |slot| {
         turn.placement.group_of(Place { partition: turn.partitions_in_force().of(slot), namespace })
     };

@@ -13,6 +13,7 @@ use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody};
 use moim_protocol::rule::{FenceRule, Safeguard};
 use moim_state::fence_tasks::{Admitted, FenceTask, Ticket};
+use moim_state::placement::has_fenced_steps;
 use moim_state::turn::{Deadline, Turn};
 
 use super::group::FencedGroup;
@@ -179,7 +180,11 @@ impl FencedGroup {
 
     /// The reason why an owner that has all keys of the group is a better leader.
     fn lack_of_keys(&self, attempt: &Attempt, turn: &Turn) -> Option<ReplicaError> {
-        if turn.copies.refill.is_some() && !self.id.is_single() && !attempt.insists {
+        if turn.copies.refill.is_some()
+            && !self.id.is_single()
+            && !self.has_single_voter()
+            && !attempt.insists
+        {
             return Some(ReplicaError::NotReady);
         }
         (turn.has_slow_fetch(self.id.place()) && self.may_pass_on(attempt, turn))
@@ -254,7 +259,7 @@ impl FencedGroup {
         let Some(lead) = &self.lead else { return };
         assert!(lead.since_mono_ms.is_some(), "no request runs before the takeover is complete");
         if self.must_return(&attempt, turn) {
-            // A sender with an older record would not know the only owner.
+            // A sender with an older record would not know that the steps merge.
             let is_current = attempt.record == turn.placement.version();
             let answer = if is_current { Answer::SpansGroups } else { Answer::Again };
             return self.answer(attempt.id, answer, turn);
@@ -299,15 +304,15 @@ impl FencedGroup {
         turn.queue_fence(FenceTask::Run(Admitted { ticket, request, pair_bytes_max }));
     }
 
-    /// Whether a request must go back to its sender, because its key has only one copy by now. New
-    /// requests then run in merging steps, which would not be isolated from this group's steps.
-    ///
-    /// Version 0.5.0 cannot take such a request back.
+    /// Whether a request must go back to its sender, because the steps of its namespace merge by
+    /// now. They would not be isolated from this group's steps. Version 0.5.0 cannot take a request
+    /// back.
     fn must_return(&self, attempt: &Attempt, turn: &Turn) -> bool {
         let (sender, _) = attempt.id.origin;
-        self.voters.sets.in_force == 1
+        let policy = turn.placement.policy(self.id.namespace);
+        policy.is_some_and(|it| !has_fenced_steps(it, self.voters.sets.in_force))
             && turn.peers.speaks(sender, FeatureLevel::FIVE.protocol())
-            && turn.keeps(FenceRule::OneCopy)
+            && turn.keeps(FenceRule::ReturnRetries)
     }
 
     pub(super) fn answer(&mut self, id: RequestKey, answer: Answer, turn: &mut Turn) {

@@ -43,6 +43,8 @@ pub(super) struct FencedGroup {
     pub(super) voted: RoundId,
     /// The vote in that round, unless its entry was empty or is finished.
     pub(super) vote: Option<Box<Vote>>,
+    /// The ballot of the empty vote that a single voter has logged in place of its real ones.
+    pub(super) blank_vote: Option<Ballot>,
     /// The batch with the latest promise or vote.
     pub(super) batch: BatchId,
     /// The batch with the latest promise, if that was stored with the group's scope.
@@ -82,6 +84,7 @@ impl FencedGroup {
             served: Ballot::default(),
             voted: RoundId::default(),
             vote: None,
+            blank_vote: None,
             batch: NOTHING,
             scope_batch: None,
             waiting_prepare: None,

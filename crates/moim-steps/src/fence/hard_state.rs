@@ -140,7 +140,14 @@ impl FencedGroup {
         if self.scope_batch.is_none() {
             self.store_promise(turn);
         }
-        let vote = (self.voted, self.vote.as_ref().map(|vote| &vote.entry));
+        let mut vote = (self.voted, self.vote.as_ref().map(|vote| &vote.entry));
+        if !self.decides_alone(turn) {
+            self.blank_vote = None;
+        } else if self.blank_vote.replace(self.voted.ballot) == Some(self.voted.ballot) {
+            return;
+        } else {
+            vote.1 = None;
+        }
         let locate = |key: &[u8]| Some(turn.placement.locate(self.id.namespace, key)?.data_key);
         self.batch =
             turn.store.write_vote(self.key(META_FENCE_VOTE), vote, turn.now.wall_ms, locate);

@@ -233,6 +233,7 @@ impl FencedGroup {
         );
         debug_assert!(
             self.voters.are_few()
+                || self.voters.sets.is_single()
                 || phase
                     .batch()
                     .and_then(|it| it.check.as_ref())
@@ -257,9 +258,12 @@ impl FencedGroup {
 
     /// Sends the question of this phase to the owners that have not agreed.
     pub(super) fn ask(&mut self, is_repeated: bool, turn: &mut Turn) {
+        let is_single = self.has_single_voter();
         let Some(lead) = &mut self.lead else { return };
         let mut reveals = lead.unfinished.as_ref().map_or(NOTHING, |it| it.own_batch);
-        if let Phase::Confirming(batch) | Phase::Voting(batch) = &lead.phase {
+        if let Phase::Confirming(batch) | Phase::Voting(batch) = &lead.phase
+            && !is_single
+        {
             reveals = reveals.max(batch.reveals);
             if !turn.keeps(FenceRule::Durable) {
                 reveals = NOTHING;
@@ -389,7 +393,12 @@ impl FencedGroup {
         let needs_message =
             batch.entry.is_none() && (batch.has_remote_marks || batch.check.is_none());
         self.end_step(batch.serial(), needs_message, cx);
-        decide(batch.step, Decision::Done(holders), cx.turn);
+        let decision = if self.has_single_voter() && cx.turn.keeps(FenceRule::SyncedReplies) {
+            Decision::Unsynced(batch.reveals)
+        } else {
+            Decision::Done(holders)
+        };
+        decide(batch.step, decision, cx.turn);
     }
 
     fn finish_entry(&mut self, mut batch: Batch, cx: &mut Context<'_>) {

@@ -33,6 +33,7 @@
 //! | `attempts` | admitting requests at the leader, and answering them |
 //! | `takeover` | becoming the leader, and choosing the entry to finish |
 //! | `leader`, `round` | the rounds of a leader, and the state of one round |
+//! | `single_voter` | the shortcuts of a group with one owner |
 //! | `failed_rounds` | rounds that get no majority |
 //! | `unfinished` | finishing an entry whose clients have their replies |
 //! | `stragglers` | owners that have not stored a finished entry |
@@ -63,6 +64,7 @@ mod recall;
 mod recovery;
 mod round;
 mod settling;
+mod single_voter;
 mod storing;
 mod stragglers;
 mod table;

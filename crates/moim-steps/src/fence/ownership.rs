@@ -149,6 +149,10 @@ impl FencedGroup {
         self.voters = Voters::of(self.id, &self.scope, cx.turn);
         (self.candidate, self.waiting_prepare, self.settled_by_mono_ms) = (None, None, None);
         self.vote.iter_mut().for_each(|vote| vote.settling = Settling::default());
+        // Other owners may now rely on a vote that a single voter has not logged.
+        if self.blank_vote.is_some() && self.vote.is_some() {
+            self.store_vote(cx.turn);
+        }
         // No leader can settle anything if most owners were removed. A vote may then be the only copy of an acknowledged write.
         if self.voters.is_majority_gone(cx.turn) {
             self.drop_marks(cx.turn);

@@ -117,7 +117,8 @@ impl Fence {
 
 impl FencedGroup {
     pub(super) fn hold_after_restart(&mut self, cx: &mut Context<'_>) {
-        if cx.turn.keeps(FenceRule::Restart) {
+        // The steps that a single voter had marked have ended with its run.
+        if !self.has_single_voter() && cx.turn.keeps(FenceRule::Restart) {
             cx.shared.last_serial += 1;
             self.recoveries.push(Recovery::new(cx.shared.last_serial, None, cx.turn));
             cx.turn.marks.add_all(self.id, self.scope.clone());

@@ -42,8 +42,10 @@ impl Fence {
                     group.refuse(round, ReplicaError::NotReady, cx.turn);
                 }
                 Ok(batch) => {
-                    group.reply(round, batch, GroupMessage::Stored, cx.turn);
-                    group.note_own_store(round, batch, cx);
+                    if !group.finish_alone(round, batch, cx) {
+                        group.reply(round, batch, GroupMessage::Stored, cx.turn);
+                        group.note_own_store(round, batch, cx);
+                    }
                 }
                 Err(why) => group.refuse(round, why, cx.turn),
             }
@@ -190,6 +192,7 @@ impl FencedGroup {
 
     /// Continues the vote whose entry the replica has stored in this batch, or has failed to store.
     fn end_storing(&mut self, batch: Option<BatchId>, cx: &mut Context<'_>) {
+        let is_unlogged = self.decides_alone(cx.turn);
         let Some(vote) = self.vote.as_mut().filter(|it| !it.is_stored()) else { return };
         let ends_vote = matches!(vote.stage, Stage::Storing(true));
         vote.stage = batch.map_or(Stage::Open(None), Stage::Stored);
@@ -199,10 +202,13 @@ impl FencedGroup {
             }
             return;
         };
-        if let Some(position) = cx.shared.memory.remember(&vote.entry, cx.turn) {
+        // A crash can still undo an unlogged entry, so no takeover may publish its messages.
+        if let Some(position) = cx.shared.memory.remember(&vote.entry, cx.turn)
+            && !is_unlogged
+        {
             self.last_entries.push(position, &vote.entry, cx.turn);
         }
-        if vote.may_be_acknowledged || parts_in(&vote.entry).next().is_some() {
+        if vote.may_be_acknowledged || is_unlogged || parts_in(&vote.entry).next().is_some() {
             cx.shared.barrier.note_stored(self.id, &vote.entry, batch, cx.turn);
         }
         let step = vote.step;

@@ -95,10 +95,11 @@ impl Checking {
             group,
             scope: turn.placement.scope_of(target.place()),
             step,
-            uses_own_copies: sets.are_few()
-                && sets.majority_reaches(*r, centres)
-                && !turn.is_full(turn.own())
-                && !turn.has_slow_commit(),
+            uses_own_copies: sets.is_single()
+                || (sets.are_few()
+                    && sets.majority_reaches(*r, centres)
+                    && !turn.is_full(turn.own())
+                    && !turn.has_slow_commit()),
             refusals: 0,
             reads: Vec::new(),
             key_bytes: 0,

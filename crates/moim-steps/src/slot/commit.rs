@@ -105,7 +105,7 @@ impl Step {
     fn as_counter(&self, mut edit: Edit, turn: &Turn) -> Edit {
         let held = self.held(&edit.key);
         // A step that never runs again writes an ordinary counter directly. Full disks need to know that it is a collection.
-        if (self.fencing.is_some() || self.locks.has_released_part)
+        if self.fencing.is_some()
             && !turn.is_any_full()
             && collection::increment(held, &edit, turn).is_some()
         {

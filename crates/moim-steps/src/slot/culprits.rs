@@ -13,8 +13,7 @@ use super::waiter::Waiter;
 impl Step {
     /// Returns the requests that a failure does not concern to the queue. The step must have had no effect.
     pub(super) fn spare_others(&mut self) {
-        let has_many_slots = self.checking.is_some() || (self.loan.is_some() && self.attempts == 1);
-        if self.culprits.is_empty() || !has_many_slots {
+        if self.culprits.is_empty() || self.checking.is_none() {
             return;
         }
         let (mut keys, mut slots) = (Vec::new(), Vec::new());

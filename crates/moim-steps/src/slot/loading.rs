@@ -263,7 +263,7 @@ impl Slots {
     ) -> Option<Box<Step>> {
         let is_slow = |since_ms| since_ms + DEFERRED_MS <= turn.now.mono_ms;
         let has_others = || step.pending.len() > 1 || !self.queues[&step.queue].waiting.is_empty();
-        if (step.checking.is_none() && step.loan.is_none())
+        if step.checking.is_none()
             || step.has_results
             || !step.loads.deferred_mono_ms.is_some_and(is_slow)
             || !has_others()

@@ -14,7 +14,7 @@ use moim_core::ring::Slot;
 use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::rule::WideRule;
-use moim_replication::quorums::{Lane, Origin, QueueId, Quorums};
+use moim_replication::quorums::{Origin, QueueId, Quorums, StepPart};
 use moim_state::locks::{self, Host, LockRequest, SlotWrites, Table};
 use moim_state::turn::Turn;
 
@@ -81,7 +81,7 @@ impl Step {
 
     /// Adds the tables and parts in which this node knows a lock, for the keys from position `first`.
     pub(super) fn want_known_locks(&mut self, first: usize, turn: &Turn) {
-        if (self.checking.is_none() && self.only_copy.is_none()) || turn.store.locks.is_empty() {
+        if self.checking.is_none() || turn.store.locks.is_empty() {
             return;
         }
         for at in first..self.parts.len() {
@@ -90,6 +90,17 @@ impl Step {
             if turn.store.locks.has_locks(self.queue.0, slot) {
                 self.want_locks(slot, turn);
             }
+        }
+    }
+
+    /// Records the locks that the replicas have reported with a read.
+    pub(super) fn note_reported_locks(&mut self, read: StepPart, turn: &Turn) {
+        if !read.is_locked {
+            return;
+        }
+        self.want_locks(self.slot_of(self.parts[read.at].target.key()), turn);
+        if read.is_prepared {
+            self.note_prepared(read.at);
         }
     }
 
@@ -148,11 +159,7 @@ impl Step {
     fn show_locks_in(&mut self, slot: Slot, turn: &Turn) {
         let table = self.locks.slots.get(&slot).and_then(|it| it.table.as_ref());
         if let Some(key) = table.filter(|_| turn.keeps(WideRule::StepsWait)) {
-            let mut locked = Table::read(&self.keys, key).locked(self.lacks_majority());
-            // The keys of a single slot have one set for both kinds of locks.
-            if matches!(self.queue.1, Lane::Slot(_)) && !self.locks.prepared.is_empty() {
-                locked.add(&self.locks.prepared);
-            }
+            let locked = Table::read(&self.keys, key).locked(self.lacks_majority());
             self.keys.set_locked_in(slot, locked);
         }
     }
@@ -163,8 +170,7 @@ impl Step {
             .named_keys()
             .find(|key| self.keys.is_locked(key))
             .filter(|_| !waiter.is_lock_request());
-        let found =
-            self.keys.locked_slot().filter(|_| self.checking.is_some() || self.loan.is_some());
+        let found = self.keys.locked_slot().filter(|_| self.checking.is_some());
         found.unwrap_or_else(|| self.slot_of(named.unwrap_or_else(|| waiter.admitted.target.key())))
     }
 

@@ -17,8 +17,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `moved` | passing on a step whose slot has moved to other nodes |
-//! | `borrowing` | serving several slots in one merging step, in a cluster of one server |
-//! | `only_copy` | finding locks and parts in such a cluster |
+//! | `unsynced` | the replies that wait for the disk of a single voter |
 //! | `waiter` | a request in a queue or a step |
 //! | `step` | the state of one step, and reading its keys |
 //! | `running` | running its requests |
@@ -36,7 +35,6 @@
 //! | `proposal` | proposing them to the group instead, if the step is fenced |
 //! | `collection` | making the next state of a hash, set, sorted set or list |
 
-mod borrowing;
 mod checking;
 mod collection;
 mod commit;
@@ -47,12 +45,12 @@ mod loading;
 mod locks;
 mod memory;
 mod moved;
-mod only_copy;
 mod parts;
 mod proposal;
 mod running;
 mod step;
 mod stream_ids;
+mod unsynced;
 mod waiter;
 mod watch;
 
@@ -68,7 +66,6 @@ use moim_replication::quorums::{Job, Lane, Origin, QueueId, Quorums, StepEvent, 
 use moim_state::admitted::AdmittedRequest;
 use moim_state::turn::{Timer, Turn};
 
-pub(crate) use borrowing::may_borrow;
 use loading::Aside;
 pub(crate) use proposal::use_majority;
 use step::{Progress, Step};
@@ -98,8 +95,6 @@ struct SlotQueue {
     round_ms: u64,
     /// The average size of the values that the last step has read.
     value_bytes: u64,
-    loan: Option<Box<borrowing::Loan>>,
-    lending: Option<borrowing::Lending>,
 }
 
 impl SlotQueue {
@@ -141,6 +136,7 @@ pub struct Slots {
     parked: BTreeMap<(QueueId, Slot), locks::Parked>,
     /// The steps that wait for their groups, or for a key on this node's disk.
     awaited: BTreeMap<OpId, StepPart>,
+    unsynced: VecDeque<unsynced::Unsynced>,
     /// Queues whose steps wait for a new budget.
     paused: Vec<QueueId>,
     /// When a queue has a request that must stop waiting for a load.
@@ -162,7 +158,7 @@ impl Slots {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.queues.is_empty() && self.parked.is_empty()
+        self.queues.is_empty() && self.parked.is_empty() && self.unsynced.is_empty()
     }
 
     /// Whether the queue of any slot of a tree has work.
@@ -175,6 +171,7 @@ impl Slots {
     /// Whether a request of this namespace waits or runs.
     pub fn has_any_of(&self, namespace: NamespaceId) -> bool {
         self.queues.keys().any(|id| id.0 == namespace)
+            || self.unsynced.iter().any(|it| it.namespace == namespace)
     }
 
     pub(super) fn has_any_between(&self, namespace: NamespaceId, first: Slot, last: Slot) -> bool {
@@ -238,12 +235,7 @@ impl Slots {
     pub(crate) fn gets_on(&self) -> bool {
         self.queues.iter().all(|(id, queue)| match &queue.step {
             Some(step) => step.is_waiting() || self.paused.contains(id),
-            None => {
-                !self.released
-                    || queue.lending.is_some()
-                    || queue.loan.is_some()
-                    || !queue.aside.is_empty()
-            }
+            None => !self.released || !queue.aside.is_empty(),
         })
     }
 }
@@ -261,7 +253,7 @@ impl Slots {
         if let Task::Pipeline(programs) = &mut task {
             programs.truncate(self.wake_ups.runnable(admitted.target.namespace, programs, turn));
         }
-        let id = borrowing::queue_for(QueueId::of(&origin, &admitted.target, turn), &task, turn);
+        let id = QueueId::of(&origin, &admitted.target, turn);
         let limit = turn.options.updates_per_slot_max;
         // The leader limits the requests of a group.
         if !matches!(id.1, Lane::Group(_))
@@ -296,7 +288,9 @@ impl Slots {
                 events.push_back(wake(id));
             }
         }
-        let has_work = !quorums.step_events().is_empty() || quorums.has_unsent_writes();
+        let has_work = self.answer_synced(quorums, turn)
+            || !quorums.step_events().is_empty()
+            || quorums.has_unsent_writes();
         while let Some((part, event)) = quorums.step_events().pop_front() {
             let Some(queue) = self.queues.get_mut(&part.queue) else { continue };
             let mut step = queue.step.take();
@@ -313,9 +307,6 @@ impl Slots {
                 }
                 (Some(_), StepEvent::Slow) => {
                     step = step.and_then(|it| self.set_aside(it, part.at, turn));
-                    if step.is_none() {
-                        self.return_slots(part.queue, quorums, turn);
-                    }
                 }
                 (Some(step), StepEvent::Differs(keys)) => self.run_again(step, &keys, turn),
                 (Some(step), event) => {
@@ -350,7 +341,6 @@ impl Slots {
                 Progress::Ended => {
                     step.abandon(turn);
                     self.unpark_after(&step, turn);
-                    self.unpark_other_queues(&step, quorums, turn);
                 }
                 Progress::Completes => {
                     self.unpark_after(&step, turn);
@@ -362,11 +352,10 @@ impl Slots {
                     self.pause(id, turn);
                     if let Some(step) = self.set_deferred_aside(step, turn) {
                         self.queues.get_mut(&id).expect("a step has a queue").step = Some(step);
-                        return self.cancel_stalled_loan(id, quorums, turn);
+                        return;
                     }
                 }
             }
-            self.return_slots(id, quorums, turn);
         }
     }
 
@@ -387,17 +376,14 @@ impl Slots {
     ) -> Option<Box<Step>> {
         let number = self.next_step_number();
         loop {
-            self.settle_loans(id, quorums, turn).then_some(())?;
             let queue = self.queues.get_mut(&id)?;
             let Some(first) = queue.waiting.front() else {
-                let is_idle = queue.aside.is_empty();
-                self.return_slots(id, quorums, turn);
-                if is_idle {
+                if queue.aside.is_empty() {
                     self.queues.remove(&id);
                 }
                 return None;
             };
-            if first.has_outlived_only_copy(turn) {
+            if first.has_gained_group() {
                 let waiter = queue.waiting.pop_front()?;
                 self.pass_on(waiter, quorums, turn);
                 continue;
@@ -407,7 +393,6 @@ impl Slots {
                 && !matches!(id.1, Lane::Group(_))
                 && first.admitted.owners.contains(&turn.own());
             if is_held || (first.is_late && !queue.aside.is_empty()) {
-                self.return_slots(id, quorums, turn);
                 return None;
             }
             // A stopping node rejects late requests only now, when the earlier ones are done.
@@ -424,10 +409,8 @@ impl Slots {
                 self.last_serial += 1;
                 let step = Step::take(id, (number, self.last_serial), queue, share, turn);
                 if step.pending.is_empty() {
-                    self.return_slots(id, quorums, turn);
                     continue;
                 }
-                step.guard_parts(queue, turn);
                 return Some(Box::new(step));
             };
             let waiter = queue.waiting.pop_front()?;

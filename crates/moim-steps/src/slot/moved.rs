@@ -32,7 +32,11 @@ impl Slots {
         quorums: &mut Quorums,
         turn: &mut Turn,
     ) -> bool {
-        if step.gives_up_slots(turn) {
+        if step.ran.iter().any(Waiter::has_gained_group) {
+            while let Some(mut waiter) = step.ran.pop() {
+                waiter.results.clear();
+                step.postponed.push_front(waiter);
+            }
             return true;
         }
         let needs_owner = step.needs_owner(turn);

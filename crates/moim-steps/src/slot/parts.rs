@@ -14,7 +14,6 @@ use moim_state::locks::parts::{
 use moim_state::locks::{self, SlotWrites, hidden_edit};
 use moim_state::turn::{Turn, expires_between};
 
-use super::only_copy::OnlyCopy;
 use super::step::Step;
 use super::waiter::Waiter;
 use crate::runner::Run;
@@ -29,9 +28,6 @@ impl Step {
     pub(super) fn want_parts(&mut self, at: usize, first: usize, turn: &Turn) {
         for ((_, name), part) in turn.parts_locking(self.queue.0, self.parts[at].target.key()) {
             self.note_prepared(at);
-            if self.checking.is_none() {
-                return;
-            }
             let position = self.parts.len();
             self.want(name, turn);
             // A repair has brought the part during this step, so the owners must not confirm the earlier keys.
@@ -42,9 +38,9 @@ impl Step {
         }
     }
 
-    /// Records that a part locks the key at this position. A merging step of several owners ignores that.
+    /// Records that a part locks the key at this position. A merging step ignores that.
     pub(super) fn note_prepared(&mut self, at: usize) {
-        if self.checking.is_some() || self.only_copy.is_some() {
+        if self.checking.is_some() {
             self.locks.prepared.insert(self.parts[at].target.key());
         }
     }
@@ -57,9 +53,7 @@ impl Step {
     ) -> Run {
         let key = waiter.admitted.target.shared_key();
         let reply = match (verb, PartHead::read(&self.keys, &key)) {
-            _ if self.lacks_majority() || self.only_copy == Some(OnlyCopy::Elsewhere) => {
-                PartReply::NoMajority
-            }
+            _ if self.lacks_majority() => PartReply::NoMajority,
             (_, Some((stored, _))) if stored.state == PartState::Finished => PartReply::Finished,
             (_, Some((stored, _))) if stored.state == PartState::AbortRecord => PartReply::Absent,
             (PartVerb::Finish, Some((stored, writes))) => {
@@ -162,9 +156,7 @@ impl Step {
     ) -> Option<PartReply> {
         let mut conflicts: Vec<(Bytes, Option<NodeId>)> = Vec::new();
         for (key, &expected) in head.keys.iter().zip(&conditions.expected) {
-            let Some(part) =
-                self.part(key).filter(|_| self.checking.is_some() || self.loan.is_some())
-            else {
+            let Some(part) = self.part(key).filter(|_| self.checking.is_some()) else {
                 return Some(PartReply::Unfit);
             };
             let (held, is_read) = (part.held.as_ref(), expected != Expected::Unread);

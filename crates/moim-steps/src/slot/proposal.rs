@@ -1,12 +1,11 @@
 //! The coordinator's part in a fenced step. The step reads and runs as usual, and then proposes its writes
 //! and replies to its group (`fence`) instead of sending them to the replicas.
 
-use bytes::Bytes;
 use moim_commands::Edit;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::quorum::Level;
-use moim_protocol::api::{Failure, NotReady, Outcome};
+use moim_protocol::api::{BatchId, Failure, NotReady, Outcome};
 use moim_protocol::consensus::{Ballot, RequestKey};
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{FenceMessage, Replies, StepWrite};
@@ -46,6 +45,8 @@ pub(super) struct Fencing {
     writes: Vec<StepWrite>,
     /// The owners that had stored the writes when the entry was finished.
     pub(super) holders: Owners,
+    /// The batch that the replies of a single voter wait for.
+    pub(super) unsynced: BatchId,
 }
 
 impl Fencing {
@@ -57,6 +58,7 @@ impl Fencing {
             work_ns: 0,
             writes: Vec::new(),
             holders: Owners::new(),
+            unsynced: NOTHING,
         }
     }
 }
@@ -102,12 +104,13 @@ impl Waiter {
         self.may_write().then_some(ticket.overtime_ms)
     }
 
-    /// The reply for the entry. A request that has changed nothing needs one only if another attempt could still run it.
-    fn kept_reply(&self, has_edits: bool, turn: &Turn) -> Option<(RequestKey, Bytes)> {
+    /// The id under which the entry keeps the request's reply. A request that has changed nothing
+    /// needs that only if another attempt could still run it.
+    pub(super) fn kept_id(&self, has_edits: bool, turn: &Turn) -> Option<RequestKey> {
         let Origin::Fenced(ticket) = &self.origin else { return None };
         let is_retry = ticket.is_retry && turn.keeps(FenceRule::KeepRetries);
         (self.may_write() && ((has_edits && self.results_before_reads() > 0) || is_retry))
-            .then(|| (ticket.id, encode_outcome(&self.kept_outcome())))
+            .then_some(ticket.id)
     }
 }
 
@@ -198,8 +201,10 @@ impl Slots {
             StepWrite { target, stored, frees_room, read }
         };
         let writes: Vec<StepWrite> = edits.into_iter().map(write).collect();
-        let reply =
-            |(at, waiter): (usize, &Waiter)| waiter.kept_reply(at >= fencing.before_edits, turn);
+        let reply = |(at, waiter): (usize, &Waiter)| {
+            let id = waiter.kept_id(at >= fencing.before_edits, turn)?;
+            Some((id, encode_outcome(&waiter.kept_outcome())))
+        };
         let mut replies: Replies = step.ran.iter().enumerate().filter_map(reply).collect();
         let mut bytes: usize =
             writes.iter().map(|it| it.target.data_key.len() + it.stored.encoded.len()).sum();
@@ -210,7 +215,9 @@ impl Slots {
             bytes += outcome.len();
         }
         let admitted = &step.admitted;
-        if !admitted.sets.majority_reaches(admitted.w, &admitted.centres) {
+        if !admitted.sets.is_single()
+            && !admitted.sets.majority_reaches(admitted.w, &admitted.centres)
+        {
             fencing.writes.clone_from(&writes);
         }
         let overtime_ms = step.ran.iter().filter_map(Waiter::overtime_ms).min();
@@ -240,6 +247,7 @@ impl Slots {
         if let Some(part) = self.awaited.remove(&op) {
             let event = match decision {
                 Decision::Done(holders) => StepEvent::Finished(holders),
+                Decision::Unsynced(batch) => StepEvent::Unsynced(batch),
                 Decision::Differs(keys) => StepEvent::Differs(keys),
                 Decision::Failed(failed) => StepEvent::Ended(failed),
             };
@@ -282,6 +290,7 @@ impl Slots {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use moim_core::NamespaceId;
     use moim_protocol::api::{Action, Request};
     use moim_state::fence_tasks::Ticket;

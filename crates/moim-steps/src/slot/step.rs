@@ -13,6 +13,7 @@ use moim_protocol::api::Outcome;
 use moim_protocol::message::fence::StepId;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::Conflict;
+use moim_protocol::program::Program;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
@@ -21,7 +22,6 @@ use moim_state::admitted::AdmittedRequest;
 use moim_state::locks::parts::PartRequest;
 use moim_state::turn::{Turn, field_deadline_ms};
 
-use super::borrowing::Loan;
 use super::checking::Checking;
 use super::commit::SingleWrite;
 use super::expiry::Expiries;
@@ -29,7 +29,6 @@ use super::high_levels::HighRead;
 use super::loading::{Aside, StepLoads};
 use super::locks::StepLocks;
 use super::memory::{Memory, Share};
-use super::only_copy::OnlyCopy;
 use super::proposal::Fencing;
 use super::running::Stop;
 use super::waiter::{Task, Waiter};
@@ -119,8 +118,6 @@ pub(super) struct Step {
     pub(super) failed: Option<Outcome>,
     /// The positions of the keys that have made the step fail before it could have any effect.
     pub(super) culprits: Vec<usize>,
-    pub(super) loan: Option<Box<Loan>>,
-    pub(super) only_copy: Option<OnlyCopy>,
 }
 
 impl Step {
@@ -133,10 +130,9 @@ impl Step {
         share: Share,
         turn: &Turn,
     ) -> Self {
-        let SlotQueue { waiting, aside, round_ms, value_bytes, loan, .. } = queue;
+        let SlotQueue { waiting, aside, round_ms, value_bytes, .. } = queue;
         let first = waiting.front().expect("a step starts with a request");
         let mut step = Self::new(id, number, first.admitted.clone(), share, turn);
-        step.use_loan(loan.clone(), turn);
         step.memory.is_exclusive = !first.wanted.is_empty() || first.needs_all_memory;
         if let Origin::Fenced(ticket) = &first.origin {
             let id = StepId { ballot: ticket.ballot, number: serial };
@@ -158,7 +154,6 @@ impl Step {
             (it.admitted.r, it.admitted.w, it.ballot(), it.is_lock_request() && turn.is_any_full())
         };
         let first_terms = terms(first);
-        let is_covered = |it: &Waiter| loan.as_ref().is_none_or(|loan| loan.covers(it, turn));
         let mut skipped = Vec::new();
         let expected = waiting.len().min(requests_max);
         step.pending.reserve_exact(expected);
@@ -167,9 +162,7 @@ impl Step {
         while step.pending.len() < requests_max
             && step.parts.len() < keys_max
             && skipped.len() < if is_of_group { STEP_KEYS } else { 1 }
-            && let Some(waiter) = waiting.pop_front_if(|it| {
-                !it.is_late && is_covered(it) && !it.has_outlived_only_copy(turn)
-            })
+            && let Some(waiter) = waiting.pop_front_if(|it| !it.is_late && !it.has_gained_group())
         {
             if terms(&waiter) != first_terms {
                 skipped.push(waiter);
@@ -219,7 +212,6 @@ impl Step {
         Self {
             queue,
             number,
-            only_copy: OnlyCopy::of(&admitted, turn),
             admitted,
             pending: VecDeque::new(),
             ran: Vec::new(),
@@ -244,7 +236,6 @@ impl Step {
             attempts: 1,
             failed: None,
             culprits: Vec::new(),
-            loan: None,
         }
     }
 
@@ -260,7 +251,6 @@ impl Step {
         let old = std::mem::replace(self, fresh);
         (self.written, self.attempts) = (old.written, old.attempts);
         self.memory.has_several = old.memory.has_several;
-        self.use_loan(old.loan, turn);
         if let Some(fencing) = old.fencing {
             self.fence(Fencing::new(fencing.group, fencing.ballot), old.checking, turn);
         }
@@ -275,12 +265,7 @@ impl Step {
         if let Task::Update(_) = waiter.task {
             self.want(&waiter.admitted.target.shared_key(), turn);
         }
-        let may_meet_locks = self.may_meet_unread_locks(turn);
-        if may_meet_locks {
-            self.keys.read_before_writes();
-        }
         let needs_reads = self.fencing.is_some()
-            || may_meet_locks
             || self.admitted.conflict != Conflict::Lww
             || self.keys.events_need_reads();
         self.expiries.removes_fields |= waiter.origin.is_deadline();
@@ -304,6 +289,15 @@ impl Step {
         self.pending.push_back(waiter);
     }
 
+    /// Ends a pipeline in a slot's queue before its first other slot. The router sends the rest again.
+    fn cut_at_other_slot(&self, waiter: &mut Waiter) {
+        if let (Lane::Slot(own), Task::Pipeline(programs)) = (self.queue.1, &mut waiter.task) {
+            let is_inside = |it: &&Program| !it.code.may_span || Slot::of_key(&it.keys[0]) == own;
+            let later = programs.iter().skip(1).take_while(is_inside).count();
+            programs.truncate(1 + later);
+        }
+    }
+
     /// Identifies the read or write of the key at this position.
     pub(super) fn part_at(&self, at: usize, runs_again: bool) -> StepPart {
         StepPart::new(self.queue, self.number, at, runs_again)
@@ -312,15 +306,13 @@ impl Step {
     /// Adds a key to the step's reads. A key outside the step's slot or group is skipped, and the program that uses it is
     /// rejected.
     pub(super) fn want(&mut self, key: &Bytes, turn: &Turn) {
-        if self.positions.contains_key(key) || (self.checking.is_none() && !self.holds_slot_of(key))
-        {
+        if self.positions.contains_key(key) || (self.checking.is_none() && !self.keys.allows(key)) {
             return;
         }
         let first = &self.admitted.target;
         let target = match &self.checking {
             _ if first.key() == key => first.clone(),
-            None if self.loan.is_none() => Target::new(first.namespace, key, first.partition),
-            None => self.target_of(key, turn),
+            None => Target::new(first.namespace, key, first.partition),
             Some(checking) => match turn.placement.locate(first.namespace, key) {
                 Some(target) if checking.scope.contains(target.partition) => target,
                 _ => return,
@@ -344,10 +336,8 @@ impl Step {
             return part.target.clone();
         }
         let first = &self.admitted.target;
-        let partition = turn
-            .placement
-            .partition_of(first.namespace, key)
-            .filter(|_| self.checking.is_some() || self.loan.is_some());
+        let partition =
+            turn.placement.partition_of(first.namespace, key).filter(|_| self.checking.is_some());
         Target::new(first.namespace, key, partition.unwrap_or(first.partition))
     }
 
@@ -405,6 +395,11 @@ impl Step {
             StepEvent::Finished(holders) => {
                 if let Some(fencing) = &mut self.fencing {
                     fencing.holders = holders;
+                }
+            }
+            StepEvent::Unsynced(batch) => {
+                if let Some(fencing) = &mut self.fencing {
+                    fencing.unsynced = batch;
                 }
             }
             StepEvent::Ended(failed) if self.may_read_again(at, &failed) => {
@@ -482,6 +477,9 @@ impl Slots {
                 return Progress::Ended;
             }
             if step.is_writing {
+                if self.hold_replies(step, turn) {
+                    return Progress::Ended;
+                }
                 let leaves_queue = step.may_leave_queue();
                 if !Self::complete_level(step, quorums, turn) {
                     self.answer_written(step, quorums, turn);
@@ -557,9 +555,7 @@ impl Slots {
         let mut is_first = true;
         for at in unread.chain(rereads) {
             let is_high = step.needs_high_read(at, turn);
-            if !is_high
-                && (self.read_own_copy(step, at, turn) || self.read_only_copy(step, at, turn))
-            {
+            if !is_high && self.read_own_copy(step, at, turn) {
                 continue;
             }
             let origin = Origin::Step(step.part_at(at, false));

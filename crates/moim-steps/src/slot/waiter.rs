@@ -11,7 +11,6 @@ use moim_state::turn::Turn;
 use moim_state::wanted::Wanted;
 
 use super::loading::WaiterLoads;
-use super::only_copy::OnlyCopy;
 use crate::runner;
 
 /// Logging a reply of this many bytes on all owners takes about as long as another step.
@@ -43,14 +42,15 @@ impl Task {
 
 /// A request in a slot's queue or step.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(super) struct Waiter {
     pub(super) origin: Origin,
     pub(super) admitted: AdmittedRequest,
     /// Whether the request arrived when this node was already stopping.
     pub(super) is_late: bool,
     pub(super) task: Task,
-    /// Where the only copy of its keys was when the request arrived.
-    pub(super) only_copy: Option<OnlyCopy>,
+    /// Whether the request had no group when it arrived.
+    had_no_group: bool,
     /// The results of the request's programs that have run.
     pub(super) results: Vec<Outcome>,
     /// The large collections that the next program has asked for.
@@ -67,7 +67,7 @@ impl Waiter {
         let (wanted, loads) = (Wanted::default(), WaiterLoads::default());
         Self {
             origin,
-            only_copy: OnlyCopy::of(&admitted, turn),
+            had_no_group: !admitted.is_fenced && !admitted.has_fenced_steps(),
             admitted,
             is_late: turn.is_stopping(),
             task,
@@ -81,6 +81,11 @@ impl Waiter {
 
     pub(super) fn programs(&self) -> &[Program] {
         self.task.programs()
+    }
+
+    /// Whether a ring change has made the request's steps fenced while it waited for a merging one.
+    pub(super) fn has_gained_group(&self) -> bool {
+        self.had_no_group && !self.origin.is_deadline() && self.admitted.has_fenced_steps()
     }
 
     pub(super) fn is_lock_request(&self) -> bool {

@@ -9,7 +9,6 @@ use super::parts::state::PartsPhase;
 use super::step::{Protocol, Step};
 use super::transaction::Phase;
 use super::work::{Mode, Work};
-use crate::slot::may_borrow;
 
 /// A step or a pipeline with this many keys gains little from further keys.
 const ENOUGH_KEYS: usize = 256;
@@ -25,7 +24,7 @@ impl Work {
             && self.conflicts == 0
             && !self.was_blocked
             && self.step_works_max == usize::MAX
-            && may_borrow(turn)
+            && turn.placement.has_one_server()
     }
 }
 

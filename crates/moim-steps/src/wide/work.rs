@@ -17,7 +17,6 @@ use moim_state::turn::{Deadline, Turn};
 use super::parts::bulk::shares_steps;
 use super::probes::owners_of;
 use super::requests::Terms;
-use crate::slot::may_borrow;
 
 /// A request fails when its steps have failed this often. Timeouts do not count.
 pub(super) const FAILURES_MAX: u8 = 2;
@@ -234,9 +233,9 @@ fn may_prepare(request: &Request, admitted: &AdmittedRequest, is_bulk: bool, tur
             && programs.iter().map(|it| it.code.weight()).sum::<usize>() <= GROUP_BYTES_MAX
             && partitions() < turn.placement.partition_count().into()
     };
-    let is_borrowed = may_borrow(turn) && (is_bulk || programs.len() > 1);
     !turn.placement.is_consistent(request.namespace)
-        && (admitted.has_fenced_steps() || is_borrowed)
+        && admitted.has_fenced_steps()
+        && (admitted.sets.in_force > 1 || turn.placement.has_one_server())
         && may_reply_early(request, admitted)
         && (is_bulk || fits())
         // A blocking command usually writes nothing.
@@ -264,7 +263,7 @@ fn are_groups_fit(request: &Request, keys: usize, turn: &Turn) -> bool {
     let mut named = request.action.programs().iter().flat_map(|it| &it.keys);
     // Only its owner can store the abort record of a single copy, so a lost shard would keep the
     // other parts locked.
-    let lacks_shard =
-        may_borrow(turn) && !turn.placement.other_shards().iter().all(|&it| turn.can_ask(it));
+    let lacks_shard = turn.placement.has_one_server()
+        && !turn.placement.other_shards().iter().all(|&it| turn.can_ask(it));
     !turn.is_any_full() && !lacks_shard && named.all(|key| is_fit(Slot::of_key(key)))
 }

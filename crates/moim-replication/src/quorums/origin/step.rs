@@ -6,7 +6,7 @@ use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::ring::{Partition, Slot};
-use moim_protocol::api::Outcome;
+use moim_protocol::api::{BatchId, Outcome};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::fence_tasks::OwnCopy;
@@ -27,8 +27,6 @@ pub enum Lane {
     Slot(Slot),
     /// The fenced group that begins with this partition.
     Group(Partition),
-    /// The slots that each step borrows from their own queues, in a cluster of one server.
-    Borrower,
 }
 
 impl QueueId {
@@ -104,6 +102,8 @@ pub enum StepEvent {
     Slow,
     /// The step's entry is finished, and these owners have stored it.
     Finished(Owners),
+    /// A single voter has decided the step, whose replies reveal this batch.
+    Unsynced(BatchId),
     /// A write has ended, or a read has failed.
     Ended(Outcome),
     /// Another node's revision came first. Says whether a reader may have seen this step's write before that.

@@ -28,7 +28,6 @@ use super::World;
 use super::clients::is_definite;
 use crate::check::Property;
 use crate::check::races::{self, Command, End, Faults, Form, KEYS, NIL, Request};
-use crate::check::single_server;
 use crate::history::Moment;
 use crate::nemesis::Fault;
 use crate::random::Random;
@@ -59,11 +58,6 @@ const CLOCK_FAULTS: [Fault; 4] =
 type Verdict = Result<(), (Property, String)>;
 
 impl World {
-    /// Whether steps are ordered with plain writes and expiry.
-    pub(super) fn orders_plain_writes(&self) -> bool {
-        !single_server::excuses_plain_writes(&self.plan)
-    }
-
     /// Whether all nodes see a key expire at the same moment. Each compares the deadline with its own clock, and a ring
     /// change does not move a value that is about to expire.
     fn has_exact_deadlines(&self) -> bool {
@@ -94,8 +88,6 @@ pub(super) struct Failed {
 struct Race {
     keys: [String; KEYS],
     spans_slots: bool,
-    /// Whether its `SET`s may be plain. Otherwise they run in steps.
-    has_plain_writes: bool,
     /// The deadline in Unix milliseconds, and its true time in microseconds.
     deadline: Option<(u64, u64)>,
     requests: Vec<Request>,
@@ -172,9 +164,7 @@ impl Races {
             Slots::Any if spans_slots => String::new(),
             Slots::Any => format!("{{race{race}}}"),
         };
-        let has_plain_writes = world.plan.groups.is_some() || world.orders_plain_writes();
-        let has_deadline =
-            has_plain_writes && world.has_exact_deadlines() && random.chance(DEADLINES);
+        let has_deadline = world.has_exact_deadlines() && random.chance(DEADLINES);
         let deadline = has_deadline.then(|| {
             // The deadline falls among the first steps of the race.
             let pace_us = world.plan.latency_us.0 + world.plan.sync_us.0;
@@ -182,7 +172,7 @@ impl Races {
             (world.wall_ms(0) + lifetime_ms, (world.now_us / MS + lifetime_ms) * MS)
         });
         let keys = std::array::from_fn(|key| format!("{tag}race{race}:{key}"));
-        self.all.push(Race { keys, spans_slots, has_plain_writes, deadline, requests: Vec::new() });
+        self.all.push(Race { keys, spans_slots, deadline, requests: Vec::new() });
         world.count(if has_deadline { "races with a deadline" } else { "races" });
         if has_deadline {
             let racers = racers::around_deadline(random);
@@ -228,9 +218,7 @@ impl Races {
         };
         let plain = match (form, commands[0], it.deadline) {
             (Form::Plain, Command::Get(key), _) => Some((key, Action::Get)),
-            (Form::Plain, Command::Set(key), _) if it.has_plain_writes => {
-                Some((key, put(Expiry::Never)))
-            }
+            (Form::Plain, Command::Set(key), _) => Some((key, put(Expiry::Never))),
             (Form::Plain, Command::SetExpiring(key), Some((deadline_ms, _))) => {
                 Some((key, put(Expiry::At(deadline_ms))))
             }

@@ -54,8 +54,6 @@ pub enum Outlook {
 struct Guard {
     fingerprints: Vec<u64>,
     has_vote: bool,
-    /// Whether the vote is a running step of the only owner. The guard then ends as soon as the part does.
-    is_only_vote: bool,
     /// When the guard ends, once it has neither a vote nor a prepared part.
     until_mono_ms: Option<u64>,
 }
@@ -133,11 +131,6 @@ impl PartIndex {
         if self.stored.get(&id).map(|it| &it.head) == head.as_ref() {
             return None;
         }
-        if head.as_ref().is_none_or(|it| it.state != PartState::Prepared)
-            && self.guards.get(&id).is_some_and(|it| it.is_only_vote)
-        {
-            self.end_guard(&id);
-        }
         let (family, key) = (Family::Meta, copy_key(place, name));
         let Some(head) = head else {
             self.stored.remove(&id);
@@ -157,20 +150,12 @@ impl PartIndex {
         self.guard(id, &head.keys).has_vote = true;
     }
 
-    /// Guards the keys of a part during a step of their only owner. A request that names no keys creates no guard.
-    pub fn note_only_vote(&mut self, id: &PartId, keys: &[Bytes]) {
-        if !keys.is_empty() || self.guards.contains_key(id) {
-            let guard = self.guard(id, keys);
-            (guard.has_vote, guard.is_only_vote) = (true, true);
-        }
-    }
-
     /// Records the end of a vote that writes a part. If `has_writes`, this replica has stored all effects of that step.
     pub fn end_vote(&mut self, id: &PartId, has_writes: bool) {
         if has_writes && !self.get(id).is_some_and(StoredPart::locks_keys) {
             self.end_guard(id);
         } else if let Some(guard) = self.guards.get_mut(id) {
-            (guard.has_vote, guard.is_only_vote) = (false, false);
+            guard.has_vote = false;
         }
     }
 
@@ -195,7 +180,7 @@ impl PartIndex {
         let guard = self.guards.entry(id.clone()).or_insert_with(|| {
             let fingerprints: Vec<u64> = keys.iter().map(|key| fingerprint(key)).collect();
             self.by_key.extend(fingerprints.iter().map(|&hash| (hash, id.clone())));
-            Guard { fingerprints, has_vote: false, is_only_vote: false, until_mono_ms: None }
+            Guard { fingerprints, has_vote: false, until_mono_ms: None }
         });
         guard.until_mono_ms = None;
         guard

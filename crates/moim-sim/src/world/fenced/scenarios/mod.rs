@@ -5,13 +5,13 @@
 
 mod five_owners;
 mod plain_writes;
+mod single_voter;
 mod slow_disks;
 
 use moim_core::object::Draft;
 use moim_protocol::api::{Action, Expiry};
 use moim_protocol::membership::Change;
 use moim_protocol::mutations::Mutation;
-use moim_protocol::namespace::Namespace;
 use moim_protocol::rule::{FenceRule, Safeguard};
 use moim_protocol::{Input, Outcome};
 
@@ -500,32 +500,6 @@ fn a_ring_change_waits_for_an_open_vote() {
         act.world.latest_record().is_some_and(|record| record.next.is_some())
     };
     check(scenario, &[FenceRule::MoveWaits]);
-}
-
-#[test]
-fn retries_stay_isolated_when_their_key_is_left_with_one_copy() {
-    let scenario: Scenario = |act, nodes @ [a, ..]| {
-        let known = act.world.nodes().find_map(|node| node.namespaces().get(act.namespace));
-        let quorum = moim_core::quorum::Level::Quorum;
-        let policy = Namespace { n: 1_u8.into(), r: quorum, w: quorum, ..known.unwrap().wanted() };
-        act.world.hand(a, Input::ChangeRing(Change::Define(Box::new(policy))));
-        let owners = |act: &Act<'_>| act.owners().len();
-        let mut last_writes = 0..50;
-        for node in nodes.into_iter().cycle().take(10_000) {
-            act.begin(node, Call::Write);
-            act.wait(MS);
-            if owners(act) == 1 && last_writes.next().is_none() {
-                break;
-            }
-        }
-        act.wait(NOTICE_US);
-        owners(act) == 1 && act.needless_error.is_none()
-    };
-    let fails = |seed, mutation| play(scenario, LevelPlan::Five, seed, mutation).is_err();
-    for seed in 1..=4 {
-        assert_eq!(play(scenario, LevelPlan::Five, seed, None), Ok(()), "seed {seed}");
-    }
-    assert!((1..=4).any(|seed| fails(seed, Some(Mutation::Unfenced(FenceRule::OneCopy)))));
 }
 
 #[test]

@@ -1,0 +1,70 @@
+//! Holds the replies of a single voter's steps until its disk has what they reveal. The queue goes on
+//! meanwhile, so steps share syncs, and a read of other keys waits for none.
+
+use moim_core::NamespaceId;
+use moim_protocol::api::{BatchId, Failure, Outcome};
+use moim_replication::quorums::Quorums;
+use moim_state::turn::Turn;
+
+use super::Slots;
+use super::expiry::Expiries;
+use super::step::Step;
+use super::waiter::Waiter;
+
+/// The requests of a step that has ended, and whose batch is not durable yet.
+#[derive(Debug)]
+pub(super) struct Unsynced {
+    pub(super) namespace: NamespaceId,
+    batch: BatchId,
+    waiters: Vec<Waiter>,
+    /// The number of requests that ran before the step's first edit.
+    before_edits: usize,
+    expiries: Expiries,
+}
+
+impl Slots {
+    /// Takes the requests of a decided step if their replies must wait. Returns whether it does.
+    pub(super) fn hold_replies(&mut self, step: &mut Step, turn: &mut Turn) -> bool {
+        let Some(fencing) = step.fencing.as_ref().filter(|it| turn.holds_back(it.unsynced)) else {
+            return false;
+        };
+        let batch = fencing.unsynced;
+        turn.store.hurry(batch);
+        let unsynced = Unsynced {
+            namespace: step.queue.0,
+            batch,
+            waiters: std::mem::take(&mut step.ran),
+            before_edits: fencing.before_edits,
+            expiries: std::mem::take(&mut step.expiries),
+        };
+        self.unsynced.insert(self.unsynced.partition_point(|it| it.batch <= batch), unsynced);
+        true
+    }
+
+    /// Answers the requests whose batches are durable. Returns whether there were any.
+    pub(super) fn answer_synced(&mut self, quorums: &mut Quorums, turn: &mut Turn) -> bool {
+        let before = self.unsynced.len();
+        while let Some(mut step) =
+            self.unsynced.pop_front_if(|it| turn.halted.is_some() || !turn.holds_back(it.batch))
+        {
+            if turn.halted.is_none() {
+                step.expiries.publish(turn);
+            }
+            for (at, mut waiter) in step.waiters.into_iter().enumerate() {
+                let is_in_entry = waiter.kept_id(at >= step.before_edits, turn).is_some();
+                let mut outcome = if turn.halted.is_none() {
+                    waiter.take_outcome()
+                } else {
+                    let waited_ms = waiter.admitted.waited_ms(turn.now.mono_ms);
+                    Outcome::Failed(Failure::Timeout { node: turn.own(), waited_ms })
+                };
+                // The ballot may have ended. The messages must still precede those of the next one.
+                if is_in_entry {
+                    turn.publish_ticketed(&mut outcome);
+                }
+                self.answer_waiter(waiter, outcome, quorums, turn);
+            }
+        }
+        self.unsynced.len() < before
+    }
+}
