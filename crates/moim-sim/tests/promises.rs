@@ -54,6 +54,24 @@ fn paged_queues_keep_their_wake_ups_and_ids() {
     }
 }
 
+/// Checks a run in which further servers join a lone one.
+fn check_growth(seed: u64, workload: Workload, layout: &str) {
+    let report = run(Settings {
+        operations: 600,
+        workload: Some(workload),
+        layout: layout.parse().ok(),
+        ..Settings::of_seed(seed)
+    });
+    assert!(report.violations.is_empty(), "{}", report.reproduce());
+    assert!(report.faults.contains_key("joins"), "no server joins in {}", report.reproduce());
+}
+
+/// The founder loses its disk, and has the first record again when a peer reports the loss.
+#[test]
+fn a_lone_founder_is_refilled_by_a_server_that_joined_later() {
+    check_growth(23, Workload::Cache, "1x1");
+}
+
 /// The reports of twenty short runs, each of which must pass.
 fn reports(profile: Profile) -> impl Iterator<Item = Report> {
     (1..=20).map(move |seed| {

@@ -75,6 +75,20 @@ impl Node {
         self.turn.stats.fillings += u64::from(begun);
     }
 
+    /// Refills an old disk that dates from before its server had co-owners. The node has detected
+    /// the loss under that disk's record, which named no owner to refill from.
+    pub(super) fn refill_after_growth(&mut self, has_new_ring: bool, former_co_owners: &[NodeId]) {
+        if !has_new_ring || !former_co_owners.is_empty() {
+            return;
+        }
+        let Some(record) = self.turn.placement.record() else { return };
+        let has_lost_disk = !self.ring_change.is_disk_named(record, self.turn.own());
+        if has_lost_disk && self.turn.copies.refill_from_later_owners(&self.turn.placement) {
+            self.stability = Stability::default();
+            self.turn.stats.fillings += 1;
+        }
+    }
+
     /// Notes the runs and durable batches of the co-owners in a peer's gossip.
     pub(super) fn hear_of_disks(&mut self, from: NodeId, entries: &[GossipEntry]) {
         let has_level = self.turn.feature_level() >= FeatureLevel::FIVE;

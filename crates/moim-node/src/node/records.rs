@@ -113,6 +113,7 @@ impl Node {
         self.turn.bookmarks.is_changed = true;
         if record.version > before + 1 {
             self.refill_skipped_moves(&gained);
+            self.refill_after_growth(has_new_ring, &former_co_owners);
         }
         if has_strayed {
             self.refill_after_straying();

@@ -81,6 +81,19 @@ impl Copies {
         }
     }
 
+    /// Starts the refill of a disk whose record named no other owner, if the adopted record names
+    /// one. Only the places that still have no other copy remain lost. Returns whether it has begun.
+    pub fn refill_from_later_owners(&mut self, placement: &Placement) -> bool {
+        let has_other_copy = |at: Partition| {
+            held_namespaces(placement, at).any(|it| !placement.other_owners(at, it).is_empty())
+        };
+        if !placement.owned().any(has_other_copy) {
+            return false;
+        }
+        self.keep_lost(|_| false);
+        self.begin_anew(placement)
+    }
+
     /// Keeps only the lost places for which `is_kept` returns true.
     pub(crate) fn keep_lost(&mut self, is_kept: impl Fn(Place) -> bool) {
         let before = self.lost.len();
