@@ -72,6 +72,12 @@ fn a_lone_founder_is_refilled_by_a_server_that_joined_later() {
     check_growth(23, Workload::Cache, "1x1");
 }
 
+/// A group needs the vote of a joining server, while another server asks to join.
+#[test]
+fn overlapping_joins_fail_no_request_in_a_consistent_namespace() {
+    check_growth(20, Workload::Consistent, "1x4");
+}
+
 /// The reports of twenty short runs, each of which must pass.
 fn reports(profile: Profile) -> impl Iterator<Item = Report> {
     (1..=20).map(move |seed| {

@@ -372,6 +372,13 @@ impl RingChange {
             begun.date_raised_lifetimes(record, turn.now.wall_ms);
             return Some(begun);
         }
+        // The disk does not wait for the changes that are still being collected.
+        if let Some(disk) = self.asked.iter().find(|it| matches!(it, Change::Disk(..)))
+            && let Some(named) =
+                plan::begun(record, turn.placement.configured(), std::slice::from_ref(disk))
+        {
+            return Some(named);
+        }
         // Any proposal finishes an open vote, because a record that was accepted takes its place.
         if self.confirmations.awaits_open_vote(now) {
             return Some(ClusterRecord { version: record.version + 1, ..record.clone() });

@@ -203,6 +203,10 @@ impl Turn {
             for peer in self.peers.connected() {
                 self.send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
             }
+            // A joining node's first record belongs to a ring change.
+            if self.placement.record().is_some_and(|record| record.next.is_some()) {
+                self.ring_record_mono_ms = Some(self.now.mono_ms);
+            }
             self.tasks.push_back(Task::TakeEarly);
         }
         if let Some(record) = self.placement.record() {

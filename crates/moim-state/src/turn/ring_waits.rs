@@ -6,7 +6,7 @@
 //! while it reaches all owners, so that a real failure is still reported at once.
 
 use moim_core::NodeId;
-use moim_protocol::api::{ReplicaError, Request};
+use moim_protocol::api::ReplicaError;
 use moim_protocol::rule::Safeguard;
 
 use super::Turn;
@@ -64,8 +64,8 @@ impl AdmittedRequest {
 
     /// Moves the deadline of a request that a ring change has delayed, unless its client has set the
     /// timeout. Returns whether there is time for a retry.
-    pub fn wait_for_ring(&mut self, request: &Request, turn: &Turn) -> bool {
-        if request.is_patient(&turn.options) {
+    pub fn wait_for_ring(&mut self, is_patient: bool, turn: &Turn) -> bool {
+        if is_patient {
             self.deadline_mono_ms = self.deadline(turn).for_ring_change();
         }
         self.has_time_to_retry(turn)

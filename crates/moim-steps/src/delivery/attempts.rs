@@ -254,7 +254,7 @@ impl AttemptOp {
         };
         is_explained
             && !matches!(self.job.origin, Origin::Recovery(_))
-            && admitted.wait_for_ring(&self.request, turn)
+            && admitted.wait_for_ring(self.request.is_patient(&turn.options), turn)
     }
 
     /// The outcome of a request that no owner has accepted.

@@ -50,6 +50,8 @@ pub(crate) struct SubmissionOp {
     sent_mono_ms: u64,
     /// The owners that have been asked since the last pause.
     asked: Owners,
+    /// Whether the deadline may move. The submission of a listing has no request that says so.
+    is_patient: bool,
     /// Whether an attempt may have been proposed.
     is_in_doubt: bool,
     /// Whether an owner has answered that its log does not reach the position of a watch.
@@ -111,12 +113,19 @@ impl SubmissionOp {
     /// Gives a request more time if a ring change has delayed it. Returns whether it goes on.
     fn waits_for_ring(&mut self, turn: &Turn) -> bool {
         let admitted = &mut self.job.admitted;
-        let goes_on = turn.are_owners_settling(admitted)
-            && self.submission.request.as_ref().is_some_and(|it| admitted.wait_for_ring(it, turn));
+        let goes_on =
+            turn.are_owners_settling(admitted) && admitted.wait_for_ring(self.is_patient, turn);
         if goes_on {
             self.asked.clear();
         }
         goes_on
+    }
+
+    /// Like [`Self::waits_for_ring`], but the request goes on only with a later deadline. A retry
+    /// just before the deadline could turn a rejection into an unknown outcome.
+    fn extend_for_ring(&mut self, turn: &Turn) -> bool {
+        let before_ms = self.job.admitted.deadline_mono_ms;
+        self.waits_for_ring(turn) && self.job.admitted.deadline_mono_ms > before_ms
     }
 
     /// The number of current owners, and of those that this node can reach.
@@ -186,6 +195,7 @@ impl Delivery {
     pub(super) fn submit(&mut self, job: Job, request: Request, turn: &mut Turn) {
         let is_read = request.action.is_read();
         *(if is_read { &mut turn.stats.reads } else { &mut turn.stats.writes }) += 1;
+        let is_patient = request.is_patient(&turn.options);
         let is_local = is_read && request.action.is_of_key() && request.action.watch().is_none();
         let route = self.fresh_after.filter(|_| is_local).map_or(Route::Direct, Route::Local);
         let (purpose, action) = match request.action {
@@ -210,6 +220,7 @@ impl Delivery {
             state: State::Paused,
             sent_mono_ms: 0,
             asked: Owners::new(),
+            is_patient,
             is_in_doubt: false,
             has_gap: false,
             too_short: Owners::new(),
@@ -313,6 +324,8 @@ impl Delivery {
             Answer::Rejected(_) if op.extend(turn) => {}
             // The leader has waited too long for a large collection.
             Answer::Rejected(Failure::Unavailable { .. }) if op.waits_for_ring(turn) => {}
+            // The leader may be waiting for the vote of a new owner.
+            Answer::Rejected(Failure::NoQuorum { .. }) if op.extend_for_ring(turn) => {}
             Answer::Rejected(failure) => return self.fail(*op, failure, turn),
             Answer::Unknown => op.doubt(turn),
             // An attempt that may have been proposed can only be found under its old stamp.
