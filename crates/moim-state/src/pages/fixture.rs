@@ -124,6 +124,15 @@ impl Rig {
         self.revised(Some(&held), &contents)
     }
 
+    /// Replaces all items of `a`, and stores them in new pages instead of a tail.
+    pub(super) fn replace_pages(&mut self) {
+        let write = self.change();
+        self.write_group(vec![("a", write)]);
+        let root = self.prefix("a").unwrap();
+        self.store.end_tail(&key("a"), &root);
+        assert_eq!(self.tail_rows(), 0);
+    }
+
     /// Replaces one item of `a`. Returns the length of its tail afterwards.
     pub(super) fn write_item(&mut self) -> u16 {
         let held = self.open("a");
@@ -244,8 +253,8 @@ impl Rig {
 pub fn with_paged_list(test: impl FnOnce(&dyn Engine, Bytes, Vec<Bytes>)) {
     let mut rig = Rig::new(None);
     // The reader keeps the old pages on the disk.
-    let (_reader, write) = (rig.open("a"), rig.change());
-    rig.write_group(vec![("a", write)]);
+    let _reader = rig.open("a");
+    rig.replace_pages();
     rig.sync();
     let (from, to) = keyspace::rows_range(&rig.prefix("a").unwrap());
     let limit = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };

@@ -18,8 +18,8 @@ fn check(mutation: PageMutation, scenario: impl Fn(&mut Rig) -> bool) {
 #[test]
 fn an_old_version_stays_readable() {
     check(PageMutation::GarbageReadersIgnored, |rig| {
-        let (old, write) = (rig.open("a"), rig.change());
-        rig.write_group(vec![("a", write)]);
+        let old = rig.open("a");
+        rig.replace_pages();
         rig.survives_a_crash() && is_readable(&old)
     });
 }
@@ -59,8 +59,7 @@ fn a_staged_volume_does_not_leak() {
 #[test]
 fn new_pages_are_readable_before_their_batch_is_synced() {
     check(PageMutation::UnsyncedPagesUnread, |rig| {
-        let write = rig.change();
-        rig.write_group(vec![("a", write)]);
+        rig.replace_pages();
         is_readable(&rig.open("a"))
     });
 }
