@@ -136,6 +136,7 @@ lint:
 reference: export MOIM_UPDATE_REFERENCE = 1
 reference: bootstrap
 	$(CARGO) test -p moim-api --lib reference
+	$(CARGO) test -p moim-protocol --lib reference
 	$(CARGO) test -p moim-tools --lib reference_figures
 	$(CARGO) test -p moim-tools --lib reference
 	$(CARGO) test -p moim --bin moim reference

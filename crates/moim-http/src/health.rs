@@ -52,6 +52,7 @@ async fn of_shard(site: &Site) -> Result<(String, Vec<Metric>), Refusal> {
     all.push(metrics::of_comparisons(&site.context.handle.view(NodeApi::comparisons)));
     all.extend(metrics::of_groups(&site.context.handle.view(NodeApi::groups)));
     all.extend(site.context.handle.view(metrics::of_namespaces));
+    all.push(site.context.handle.view(|node| metrics::of_routes(node.routes())));
     all.push(peers(site));
     all.extend(ring(site));
     all.extend(copies(site));

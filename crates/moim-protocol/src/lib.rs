@@ -20,6 +20,7 @@
 //! | `update` | the conditional write of `MOVE` |
 //! | `outcome` | the result of a request |
 //! | `status` | snapshots of the node's state |
+//! | `route` | the choice of the protocol that serves a request |
 //! | `pushes` | the places where a pipeline gives blocked clients a turn |
 //! | `program` | read-modify-write commands on one key or several |
 //! | `objects` | the reads of a backup |
@@ -70,6 +71,7 @@ pub mod pushes;
 pub mod read_window;
 pub mod recovery;
 mod request;
+pub mod route;
 pub mod rule;
 pub mod scope;
 pub mod status;

@@ -200,6 +200,9 @@ pub struct Options {
     /// The least margin above a node's share of an evicting namespace at which the node evicts in all its partitions, in
     /// bytes. At twice this margin it rejects writes. The margin lets a small cache absorb a burst.
     pub eviction_margin_bytes: u64,
+    /// Whether a request with its own write level never commits in parts, as in version 0.5.0. Only
+    /// the simulator sets this, to test steps that lock first.
+    pub locks_at_set_levels: bool,
     /// A deliberate bug that the simulator is expected to catch. Always `None` outside the
     /// simulator.
     pub mutation: Option<Mutation>,
@@ -310,6 +313,7 @@ impl Options {
         exchange_interval_ms: 10_000,
         exchange_answer_ms: 5_000,
         eviction_margin_bytes: 8 << 20,
+        locks_at_set_levels: false,
         mutation: None,
     };
 }

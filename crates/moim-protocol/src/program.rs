@@ -6,6 +6,7 @@ use bytes::Bytes;
 use moim_commands::program::{Access, Code, ScriptCall, keys_of};
 use moim_core::clock::Dot;
 use moim_core::object::Context;
+use moim_core::ring::{SLOTS, Slot};
 
 use crate::found::Found;
 
@@ -18,11 +19,19 @@ pub const GROUP_KEYS_MAX: usize = 16_384;
 /// The same for the bytes of its commands.
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
 
-/// The most keys of a step across groups that is still quick if a conflict makes it lock each slot.
-pub const ACROSS_GROUPS_KEYS_MAX: usize = 4_096;
-
 /// `MSET` and its relatives are atomic on this many slots with any memory budget.
 pub const ATOMIC_SLOTS_MAX: usize = 1_024;
+
+/// Whether keys are in more than [`ATOMIC_SLOTS_MAX`] slots.
+pub fn has_many_slots<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
+    let mut is_used = vec![false; SLOTS.into()];
+    let mut slots = 0;
+    keys.any(|key| {
+        let was_used = std::mem::replace(&mut is_used[usize::from(Slot::of_key(key).get())], true);
+        slots += usize::from(!was_used);
+        slots > ATOMIC_SLOTS_MAX
+    })
+}
 
 /// Commands that take effect together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +67,7 @@ impl Program {
     /// Whether the program needs a wide step, in a namespace that has several slots.
     #[inline]
     pub fn spans_slots(&self) -> bool {
-        let mut slots = self.keys.iter().map(|key| moim_core::ring::Slot::of_key(key));
+        let mut slots = self.keys.iter().map(|key| Slot::of_key(key));
         self.code.may_span
             && self.keys.len() > 1
             && slots.next().is_some_and(|first| slots.any(|it| it != first))
@@ -67,13 +76,10 @@ impl Program {
     /// Whether the program is one `MSET`, `DEL` or `UNLINK` on more than [`ATOMIC_SLOTS_MAX`] slots.
     pub fn is_bulk(&self) -> bool {
         let [command] = &self.code.commands[..] else { return false };
-        let mut slots = std::collections::BTreeSet::new();
         self.keys.len() > ATOMIC_SLOTS_MAX
             && !self.code.is_transaction
             && ["mset", "del", "unlink"].iter().any(|name| command.borrow().is(0, name))
-            && self.keys.iter().any(|key| {
-                slots.insert(moim_core::ring::Slot::of_key(key)) && slots.len() > ATOMIC_SLOTS_MAX
-            })
+            && has_many_slots(self.keys.iter().map(|key| &**key))
     }
 
     /// A program on the keys that its commands name and the keys that are watched.

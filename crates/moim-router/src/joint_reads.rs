@@ -4,8 +4,10 @@
 //! sent separately. After repeated failures, the connection tries less often.
 
 use moim_commands::{OwnedArguments, Reply};
+use moim_core::quorum::Level;
 use moim_protocol::api::Action;
 use moim_protocol::membership::ClusterRecord;
+use moim_protocol::route::{Facts, Kind, Route, choose};
 use moim_protocol::{Outcome, Request};
 
 use crate::answer::Shape;
@@ -80,10 +82,12 @@ impl Connection {
         let is_skipped = state.attempts_to_skip > 0;
         state.attempts_to_skip -= u16::from(is_skipped);
         drop(state);
-        if is_skipped
-            || reads.len() < READS_MIN
-            || !self.is_one_group(reads[0].1.job.request.namespace)
-        {
+        // The node checks the level of the reads.
+        let route = || {
+            let facts = self.facts_across_slots(&reads[0].1.job.request, Kind::Read)?;
+            Some(choose(&Facts { r: Some(Level::Quorum), ..facts }))
+        };
+        if is_skipped || reads.len() < READS_MIN || route() != Some(Route::Group) {
             return self.send_separately(reads);
         }
         let keys = OwnedArguments::gather(reads.iter().map(|(_, it)| &it.job.request.key[..]));

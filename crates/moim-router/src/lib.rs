@@ -24,7 +24,7 @@
 //! | [`blocking`] | commands that wait for keys |
 //! | [`keyspace`] | commands about all keys |
 //! | [`consistent`] | the rules and commands of consistent namespaces |
-//! | `wide` | which programs may use keys of several slots |
+//! | `wide` | which programs may use keys of several slots, and the facts for their routes |
 //! | `oversized` | the second attempt of a program that is too large for one step |
 //! | `divided` | the routes across slots that take several requests and are not atomic |
 //! | [`answer`], [`failure`] | turning outcomes into replies |

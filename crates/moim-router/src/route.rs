@@ -4,10 +4,11 @@
 //! |---|---|
 //! | `GET`, plain `SET`, `SETEX`, `PSETEX` | one quorum read or write from this node |
 //! | any other read of one key | a quorum read, and then the command's function on the result |
-//! | any other command within one slot | a program in the slot's queue |
-//! | a command across slots | a program in a wide step, if `wide` allows it |
-//! | otherwise `MGET`, `MSET`, `DEL` and `EXISTS` | each key by itself (`many`) |
-//! | otherwise any other command | several requests in turn (`divided`) |
+//! | any other command | one program, whose route the node chooses |
+//! | a divided `MGET`, `MSET`, `DEL` or `EXISTS` | each key by itself (`many`) |
+//! | any other divided command | several requests in turn (`divided`) |
+//!
+//! [`moim_protocol::route::choose`] decides whether a command is divided.
 //!
 //! In a consistent namespace only `GET` and `SET` without options keep their paths. `consistent` routes the rest.
 
@@ -15,13 +16,9 @@ use moim_commands::behaviour::{Lock, Together};
 use moim_commands::events::Class;
 use moim_commands::expiry::Unit;
 use moim_commands::strings::Options;
-use moim_commands::{
-    Arguments, Flag, KEYS_MAX, MoreKeys, OwnedArguments, Reply, WRITTEN_BYTES_MAX, sort,
-    wrong_arity,
-};
+use moim_commands::{Arguments, Flag, MoreKeys, OwnedArguments, Reply, sort, wrong_arity};
 use moim_protocol::Request;
 use moim_protocol::api::{Action, Expiry, Failure};
-use moim_protocol::namespace::Conflict;
 use moim_protocol::pubsub::Publication;
 
 use crate::answer::Shape;
@@ -111,9 +108,18 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
         .skip(1)
         .chain(pattern_keys.iter().map(Vec::as_slice))
         .all(|key| connection.lane_of(template.namespace, key) == lane);
+    let has_several_keys = count > 1 || !is_one_slot;
+    let division = if has_several_keys {
+        wide::division_of(call, &template, count, is_one_slot)
+    } else {
+        None
+    };
+    let is_per_key = command.has(Flag::PER_KEY);
+    // Every port accepts several slots for `MGET`, `MSET` and their relatives.
     if !is_one_slot
-        && connection.may_span_in(command, template.namespace)
-        && fits_wide_step(call, count)
+        && count > 0
+        && division.is_none()
+        && (is_per_key || connection.may_span(template.namespace))
     {
         let plan = Plan::command(connection, &template, OwnedArguments::copy(arguments));
         // The order of the connection knows only the slots of named keys.
@@ -121,14 +127,20 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
             if pattern_keys.is_empty() { role_of(command, arguments) } else { Role::Ordered };
         return Ok(Route::One(plan.spanning().divisible().into_job(role)));
     }
+    // A consistent namespace rejects the other commands instead.
+    if let Some(reason) = division
+        && (is_per_key || !is_consistent)
+    {
+        connection.count_divided(reason);
+    }
     if is_consistent && count > 0 {
         return consistent::route(call, template, is_one_slot);
     }
-    if command.has(Flag::PER_KEY) && (count == 1 || !is_one_slot || !fits_one_step(call, count)) {
+    if is_per_key && (count == 1 || division.is_some()) {
         return per_key(call, template);
     }
     // A command whose number of keys is invalid has no keys, so this node answers it.
-    if count == 0 || !is_one_slot || count > KEYS_MAX {
+    if count == 0 || !is_one_slot || division.is_some() {
         return divided::route(call);
     }
     Ok(Route::One(program_job(connection, &template, command, OwnedArguments::copy(arguments))))
@@ -137,22 +149,6 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
 /// The read for a command.
 fn read_of(command: &Command) -> Action {
     if command.behaviour.peeks { Action::Peek } else { Action::Get }
-}
-
-/// Whether a command that can be split may run as one program.
-fn fits_one_step(call: &Call<'_>, keys: usize) -> bool {
-    let bytes: usize = call.arguments.skip(1).map(<[u8]>::len).sum();
-    // In a `siblings` namespace `MSET` adds a sibling to each key, which no program does.
-    let adds_siblings = call.command.has(Flag::OVERWRITES)
-        && call.policy(|policy| policy.conflict) == Some(Conflict::Siblings);
-    keys <= KEYS_MAX && bytes as u64 <= WRITTEN_BYTES_MAX / 2 && !adds_siblings
-}
-
-/// Whether a command on keys of several slots may run as one program.
-fn fits_wide_step(call: &Call<'_>, keys: usize) -> bool {
-    keys > 0
-        && fits_one_step(call, keys)
-        && !(call.command.has(Flag::PER_KEY) && wide::goes_key_by_key(call))
 }
 
 /// The job that runs a command as a program. Its keys must share a slot.

@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 
 use moim_protocol::api::Action;
 use moim_protocol::namespace::{Namespace, NamespaceOrder};
+use moim_protocol::route::Replication;
 use moim_protocol::rule::Safeguard;
 
 use crate::dispatch::Queued;
 use crate::order::LaneId;
-use crate::wide::is_weak;
 use crate::{Connection, Job, PipelineOrder, Role};
 
 /// A run ends before this many plain jobs in a row. They are cheaper outside a step, but the next run has to wait for them.
@@ -80,15 +80,17 @@ impl Connection {
     /// Whether a job can share a fenced step with jobs of other slots. The size of the cluster must not matter here.
     fn may_join_run(&self, Job { request, .. }: &Job) -> bool {
         let node = &self.router.node;
-        let is_fenced = |policy: &Namespace| {
-            policy.has_wide_steps()
+        let has_runs = |policy: &Namespace| {
+            let configured = Replication::of(policy, policy.n.total());
+            // With single copies on several servers, each run would lock its slots.
+            configured.copies > 1
+                && configured.has_fenced_steps()
+                && policy.has_wide_steps()
                 && !policy.is_consistent()
-                && policy.n.total() > 1
-                && !is_weak(policy, policy.w)
-                && !request.w.is_some_and(|level| is_weak(policy, level))
+                && !request.w.is_some_and(|level| configured.is_weak(level))
         };
         node.allows_wide_steps()
-            && node.namespaces(|all| all.get(request.namespace).is_some_and(is_fenced))
+            && node.namespaces(|all| all.get(request.namespace).is_some_and(has_runs))
             && request.action.programs().iter().all(|program| program.code.may_span)
     }
 

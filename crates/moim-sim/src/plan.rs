@@ -610,6 +610,8 @@ impl Plan {
             options.collection_writers_max = 1;
         }
         options.keeps_rows = self.keeps_rows;
+        // At level 4, a cluster may still have members of version 0.5.0.
+        options.locks_at_set_levels = self.level == LevelPlan::Four;
         if let Some(groups) = self.groups {
             groups.limit(&mut options);
         }

@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use moim_protocol::route::RouteCounts;
+
 use crate::check::{Conditions, Findings, Levels, Property, Violation, judge};
 use crate::history::Key;
 use crate::nemesis::Fault;
@@ -74,6 +76,8 @@ pub struct Report {
     pub faults: BTreeMap<&'static str, u64>,
     /// How often each other kind of thing happened.
     pub tally: BTreeMap<&'static str, u64>,
+    /// The number of requests on each route.
+    pub routes: RouteCounts,
     /// The trace, if it was requested.
     pub trace: String,
 }
@@ -241,6 +245,7 @@ impl Stage {
 
     /// Ends some of the runs that have passed so far with a forced recovery, and some with pub/sub. The other runs on
     /// collections end with streams, blocking pops and a counter, and some of the rest with expiry, backups or pipelines.
+    /// The remaining runs send commands on rare routes.
     fn play_last_act(&mut self, settings: &Settings) {
         let mut of_lifetimes = Random::new(settings.seed).fork("lifetimes");
         let mut of_pubsub = Random::new(settings.seed).fork("pubsub");
@@ -258,7 +263,7 @@ impl Stage {
             None if of_backups.chance(BACKUP_RUNS) => self.world.play_backups(of_backups),
             None if of_pipelines.chance(PIPELINE_RUNS) => self.world.play_pipelines(of_pipelines),
             None if of_lifetimes.chance(LIFETIME_RUNS) => self.world.play_lifetimes(of_lifetimes),
-            None => return,
+            None => self.world.play_rare_routes(),
         };
         self.note_end(played);
     }
@@ -494,6 +499,7 @@ impl Stage {
             simulated_us: world.now_us(),
             violations: findings.violations,
             unpromised: findings.unpromised,
+            routes: world.routes(),
             faults: world.faults,
             tally: world.tally,
             trace: world.trace.into_text(),

@@ -13,11 +13,12 @@ use moim_protocol::api::{Failure, Intent, Outcome, ReplicaError};
 use moim_protocol::message::Message;
 use moim_protocol::message::fence::{FenceMessage, Pass};
 use moim_protocol::namespace::Conflict;
+use moim_protocol::route::Replication;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use smallvec::SmallVec;
 
-use crate::owners::{Centres, OwnerSets, Owners, Voters, majority};
+use crate::owners::{Centres, OwnerSets, Owners, Voters};
 
 /// An admitted request: its key, owners, policy, levels and deadline.
 #[derive(Clone, Debug)]
@@ -116,18 +117,21 @@ impl AdmittedRequest {
         r.resolve(copies).saturating_add(w.resolve(copies)) > copies
     }
 
-    /// Whether a group decides the steps of this request's namespace. A local level
-    /// must not wait for other data centres.
-    pub fn has_fenced_steps(&self) -> bool {
-        self.usually_has_fenced_steps() && (self.centres.is_empty() || !self.w.is_local())
+    /// The copies in force, and the namespace's default levels.
+    #[inline]
+    pub fn replication(&self) -> Replication {
+        Replication {
+            conflict: self.conflict,
+            copies: self.sets.in_force,
+            has_centres: !self.centres.is_empty(),
+            r: self.usual.0,
+            w: self.usual.1,
+        }
     }
 
-    /// The same for a request with the namespace's default levels.
-    pub fn usually_has_fenced_steps(&self) -> bool {
-        let (copies, usual_w) = (self.sets.in_force, self.usual.1);
-        self.conflict == Conflict::Lww
-            && usual_w.resolve(copies) >= majority(copies)
-            && (self.centres.is_empty() || !usual_w.is_local())
+    /// Whether a group decides the steps at this request's write level.
+    pub fn has_fenced_steps(&self) -> bool {
+        self.replication().has_fenced_steps_at(self.w)
     }
 
     /// Whether the namespace counts data centres and has owners in this one. Without local owners,

@@ -10,6 +10,7 @@
 //! | `slot` | the queue and the steps of each slot |
 //! | `fence` | deciding the steps of available namespaces by a majority |
 //! | `consensus` | the groups of consistent namespaces |
+//! | `route_facts` | the node's facts for the choice of a request's route |
 //! | `read_limits` | limiting the values that a step reads |
 //! | `preview` | finding the further keys of a script on this node's disk |
 //! | `runner` | running a request's programs on the keys of a step |
@@ -22,6 +23,7 @@ mod delivery;
 pub mod fence;
 mod preview;
 mod read_limits;
+mod route_facts;
 mod runner;
 mod slot;
 mod wide;

@@ -16,6 +16,7 @@ use moim_protocol::objects::KeptState;
 use moim_protocol::options::Options;
 use moim_protocol::pubsub::Subscriptions;
 use moim_protocol::recovery::{RecoveryOutcome, RemovalView};
+use moim_protocol::route::RouteCounts;
 use moim_protocol::status::background::RateLimiterView;
 use moim_protocol::status::changes::{Assessment, Survey, Waiting};
 use moim_protocol::status::{
@@ -335,6 +336,10 @@ impl NodeApi for Node {
 
     fn stats(&self) -> NodeStats {
         Self::stats(self)
+    }
+
+    fn routes(&self) -> &RouteCounts {
+        &self.turn.routes
     }
 
     fn comparisons(&self) -> Vec<ComparisonView> {

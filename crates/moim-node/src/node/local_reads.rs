@@ -7,6 +7,7 @@ use moim_core::hidden::is_hidden;
 use moim_core::quorum::Level;
 use moim_protocol::api::{Found, Now};
 use moim_protocol::lease::LocalRead;
+use moim_protocol::route::Route;
 use moim_protocol::rule::LeaseRule;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
@@ -169,6 +170,7 @@ impl Node {
         now: Now,
     ) -> Found {
         self.turn.stats.reads += 1;
+        self.turn.routes.add(Route::Plain, 1);
         self.turn.heat.count(target);
         self.count_read(target, copy, is_use, now);
         let found = self.turn.store.found(copy.stored.as_ref(), now.wall_ms);

@@ -18,6 +18,7 @@ use crate::objects::KeptState;
 use crate::options::Options;
 use crate::pubsub::Subscriptions;
 use crate::recovery::{RecoveryOutcome, RemovalView};
+use crate::route::RouteCounts;
 use crate::status::background::RateLimiterView;
 use crate::status::changes::{Assessment, Survey, Waiting};
 use crate::status::{
@@ -288,6 +289,9 @@ pub trait NodeApi: 'static {
 
     /// The node's counters and gauges.
     fn stats(&self) -> NodeStats;
+
+    /// The number of requests on each route. The router adds the commands that it divides.
+    fn routes(&self) -> &RouteCounts;
 
     /// The periodic comparisons that this node starts, with the peers that it can reach. There are
     /// none while the node receives partitions, because that transfer goes first.

@@ -11,6 +11,7 @@ use moim_core::NamespaceId;
 use moim_core::object::{Collection, Context, Draft, Version};
 use moim_protocol::api::{Action, Expiry};
 use moim_protocol::program::{Program, Watched};
+use moim_protocol::route::Reason;
 use moim_protocol::update::{self, Condition, Update};
 use moim_protocol::{Outcome, Request};
 
@@ -76,6 +77,9 @@ pub(crate) fn copy_across(call: &Call<'_>) -> Decided {
     let to = Request { namespace: to_namespace, key: to, ..from.clone() };
     let plan = Move { from, to, if_missing };
     plan.check_modes(&call.router().node)?;
+    if plan.from.namespace != to_namespace {
+        call.connection.count_divided(Reason::Namespace);
+    }
     let connection = call.connection.clone();
     Ok(Route::Task(Box::pin(async move {
         let (copied, node) = (plan.copy(&connection).await, &connection.router.node);
@@ -101,6 +105,7 @@ pub(crate) fn move_away(call: &Call<'_>) -> Decided {
     let to = Request { namespace, ..from.clone() };
     let plan = Move { from, to, if_missing: true };
     plan.check_modes(&call.router().node)?;
+    call.connection.count_divided(Reason::Namespace);
     let connection = call.connection.clone();
     Ok(uninterrupted(call, async move {
         let moved = plan.rename(&connection).await;

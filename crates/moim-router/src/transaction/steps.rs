@@ -20,6 +20,7 @@ use moim_core::NamespaceId;
 use moim_protocol::Request;
 use moim_protocol::api::Action;
 use moim_protocol::outcome::outcome_of;
+use moim_protocol::route::Reason;
 
 use crate::answer::{Shape, mismatch};
 use crate::call::run_at_once;
@@ -140,6 +141,7 @@ pub(crate) async fn run(
         return reply;
     }
     execution.run_rest(execution.items.len()).await;
+    execution.count_if_divided();
     Reply::Array(
         execution.items.into_iter().map(|item| item.reply.unwrap_or_else(mismatch)).collect(),
     )
@@ -252,6 +254,17 @@ impl Execution<'_> {
         let keys: BTreeSet<&[u8]> =
             items.flat_map(Item::keys).chain(watched.iter().map(|it| &*it.key)).collect();
         keys.len() > KEYS_MAX
+    }
+
+    /// Counts a transaction whose keys did not fit into one step.
+    fn count_if_divided(&self) {
+        let kinds = self.items.iter().map(|it| it.kind);
+        let mut scopes = kinds.filter(|it| matches!(it, Kind::Slot(_) | Kind::Wide));
+        if self.division == Division::BySlot {
+            self.connection.count_divided(Reason::Size);
+        } else if scopes.next().is_some_and(|first| scopes.any(|it| it != first)) {
+            self.connection.count_divided(Reason::Namespace);
+        }
     }
 
     /// Switches to [`Division::BySlot`]. Returns false if that changes no step.

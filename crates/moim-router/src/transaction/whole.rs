@@ -9,6 +9,7 @@ use moim_commands::{Flag, KEYS_MAX, Reply, WRITTEN_BYTES_MAX, check_flush};
 use moim_protocol::Request;
 use moim_protocol::namespace::{Conflict, Namespace};
 use moim_protocol::pubsub::Publication;
+use moim_protocol::route::{self, Spread};
 
 use super::steps::{Item, Kind, elements};
 use crate::divided::atomic::uses_keys;
@@ -93,8 +94,13 @@ async fn run_in_new_generation(connection: &Connection, members: &[&Item]) -> Op
         Box::pin(plan.ignoring_limit().run(connection))
     });
     let walk = Walk::of(connection, template.clone()).ok()?;
+    let mut facts = connection.facts_across_slots(template, route::Kind::Update)?;
+    // The flush deletes the keys of all groups.
+    if facts.spread == Spread::Unknown {
+        facts.spread = Spread::Groups;
+    }
     // A step is preferred, because it takes effect on all servers at the same moment.
-    let few_keys = connection.quick_keys_max(template.namespace) as u64;
+    let few_keys = facts.locked_keys_max().min(connection.atomic_keys_max()) as u64;
     connection
         .client
         .replace_keys(walk, few_keys, fill)

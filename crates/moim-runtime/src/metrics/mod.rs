@@ -6,7 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `node`, `groups`, `namespaces`, `staleness`, `background`, `storage`, `process` | names and descriptions, by source |
+//! | `node`, `routes`, `groups`, `namespaces`, `staleness`, `background`, `storage`, `process` | names and descriptions, by source |
 //! | `histogram` | histograms of durations |
 //! | `rates` | requests per second, for `/v1/status` |
 //! | `text` | the text format |
@@ -18,6 +18,7 @@ mod namespaces;
 mod node;
 mod process;
 mod rates;
+mod routes;
 mod staleness;
 mod storage;
 mod text;
@@ -31,6 +32,7 @@ pub use node::of_node;
 pub(crate) use process::program_bytes;
 pub use process::{cpu_time, memory_bytes, of_process, open_files};
 pub use rates::{RecentTotals, Totals};
+pub use routes::of_routes;
 pub use staleness::of_staleness;
 pub use storage::of_engine;
 pub use text::{CONTENT_TYPE, print};

@@ -17,6 +17,7 @@
 //! | `clients` | sending requests and recording replies |
 //! | `commands` | translating requests into programs of Redis commands |
 //! | `routers` | connections that take Redis commands and return Redis replies |
+//! | `routes` | counting the routes of requests, and sending commands on the rare ones |
 //! | `faults` | injecting and healing faults |
 //! | `upgrade` | founding a cluster at feature level 4, and raising the level |
 //! | `disaster` | losing a majority and forcing a recovery |
@@ -75,6 +76,7 @@ mod queue;
 mod queues;
 mod races;
 mod routers;
+mod routes;
 mod rows;
 #[cfg(test)]
 mod scenarios;
@@ -91,6 +93,7 @@ use moim_protocol::membership::{ClusterRecord, Hello};
 use moim_protocol::message::Message;
 use moim_protocol::namespace::{Conflict, Namespace, Namespaces, Slots};
 use moim_protocol::options::Options;
+use moim_protocol::route::RouteCounts;
 use moim_protocol::{Input, Outcome, Request, RequestId};
 
 use crate::history::{Moment, Operation};
@@ -243,6 +246,8 @@ pub(crate) struct World {
     pub(crate) faults: std::collections::BTreeMap<&'static str, u64>,
     /// How often each other kind of thing happened.
     pub(crate) tally: std::collections::BTreeMap<&'static str, u64>,
+    /// The routes that nodes had counted when they crashed.
+    earlier_routes: RouteCounts,
     pub(crate) trace: Trace,
 }
 
@@ -346,6 +351,7 @@ impl World {
             chance: Chance::new(&random),
             faults: std::collections::BTreeMap::new(),
             tally: std::collections::BTreeMap::new(),
+            earlier_routes: RouteCounts::default(),
             trace: if settings.trace { Trace::kept() } else { Trace::dropped() },
             plan,
         };

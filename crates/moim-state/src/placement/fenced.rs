@@ -11,13 +11,14 @@ use moim_core::merkle::Place;
 use moim_core::ring::{Partition, PartitionCount, Slot};
 use moim_core::{MachineId, NodeId};
 use moim_protocol::api::Request;
-use moim_protocol::namespace::{Conflict, Namespace};
+use moim_protocol::namespace::Namespace;
 use moim_protocol::program::Program;
+use moim_protocol::route::{Replication, Spread};
 use moim_protocol::scope::{GroupId, Scope};
 use moim_protocol::target::Target;
 
-use super::{Placement, is_by_centre};
-use crate::owners::{OwnerSets, Owners, majority};
+use super::Placement;
+use crate::owners::{OwnerSets, Owners};
 
 /// The groups of all namespaces with the same replication factors.
 #[derive(Clone, Debug)]
@@ -109,10 +110,7 @@ fn balance(groups: &mut [Group], machines: &VecMap<NodeId, MachineId>) {
 
 /// Whether groups decide the steps of a namespace whose keys have this many copies.
 pub fn has_fenced_steps(policy: &Namespace, copies: u8) -> bool {
-    policy.conflict == Conflict::Lww
-        && !policy.is_consistent()
-        && policy.w.resolve(copies) >= majority(copies)
-        && !(policy.w.is_local() && is_by_centre(policy))
+    !policy.is_consistent() && Replication::of(policy, copies).has_fenced_steps()
 }
 
 impl Placement {
@@ -170,12 +168,24 @@ impl Placement {
             && self.policy(request.namespace).is_some_and(Namespace::has_wide_steps)
     }
 
+    /// The groups of a request across slots, whose first key is at `place`.
+    pub fn spread_of(&self, request: &Request, place: Place) -> Spread {
+        let (Some(group), Some(ring)) = (self.owner_set(place), self.ring()) else {
+            return Spread::Groups;
+        };
+        let mut keys = request.action.programs().iter().flat_map(|program| &program.keys);
+        if group.scope.partitions().len() == usize::from(ring.partitions().get()) {
+            Spread::OnlyGroup
+        } else if keys.all(|key| group.scope.contains(ring.partition_of(key))) {
+            Spread::Group
+        } else {
+            Spread::Groups
+        }
+    }
+
     /// Whether all keys that a request names are in the same group as `place`.
     pub fn is_within_group(&self, request: &Request, place: Place) -> bool {
-        let (Some(group), Some(ring)) = (self.owner_set(place), self.ring()) else { return false };
-        let mut keys = request.action.programs().iter().flat_map(|program| &program.keys);
-        group.scope.partitions().len() == usize::from(ring.partitions().get())
-            || keys.all(|key| group.scope.contains(ring.partition_of(key)))
+        self.spread_of(request, place) != Spread::Groups
     }
 }
 

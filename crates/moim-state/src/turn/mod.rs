@@ -68,6 +68,7 @@ use moim_core::NodeId;
 use moim_core::clock::{Hlc, HlcClock};
 use moim_core::merkle::Place;
 use moim_core::ring::{Partition, PartitionCount};
+use moim_protocol::route::RouteCounts;
 use moim_storage::Family;
 
 use deadlines::Deadlines;
@@ -127,6 +128,7 @@ pub struct Turn {
     pub queued_ms: u32,
     pub options: Options,
     pub stats: NodeStats,
+    pub routes: RouteCounts,
 
     /// This node's identity and addresses.
     pub info: MemberInfo,
@@ -277,6 +279,7 @@ impl Turn {
             ring_record_mono_ms: None,
             marks: Marks::default(),
             stats: NodeStats::default(),
+            routes: RouteCounts::default(),
             peers: Peers::default(),
             pulses: Pulses::default(),
             fetches: fetches::Fetches::default(),

@@ -109,8 +109,8 @@ impl Coordinator {
                 delivery.write_and_announce(id, write, messages, turn);
             }
             Some(Referral::Moved(job, request)) => delivery.forward_moved(job, request, turn),
-            Some(Referral::Wide(job, request)) => {
-                wide.begin_wide(job, request, &mut Cx { delivery, turn });
+            Some(Referral::Wide(job, request, refused)) => {
+                wide.begin_wide(job, request, refused, &mut Cx { delivery, turn });
             }
             Some(Referral::LockedRead(job)) => {
                 Wide::read_after_lock(job, &mut Cx { delivery, turn });

@@ -12,6 +12,7 @@ use moim_protocol::consensus::RequestKey;
 use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody, Doubt};
+use moim_protocol::route::{Reason, Refusal, choose};
 use moim_protocol::rule::FenceRule;
 use moim_replication::quorums::{Job, Origin, Quorums, Referral, is_witness};
 use moim_state::admitted::{AdmittedRequest, unavailable};
@@ -20,6 +21,7 @@ use moim_state::turn::{Timer, Turn};
 
 use super::leaders;
 use super::{Delivery, Operation};
+use crate::route_facts;
 
 /// The interval at which a leader is asked whether it still has an attempt, in milliseconds.
 const POLL_MS: u64 = 200;
@@ -375,17 +377,31 @@ impl Delivery {
             (op.declined, op.has_able_owner, op.insists) = (Owners::new(), false, true);
             self.wait_for_attempt(op, PAUSE_MS, turn);
         } else if has_time && op.may_go_wide(turn) {
-            self.quorums.refer(Referral::Wide(op.job, op.request), turn);
+            self.go_wide(*op, Reason::Owners, turn);
         } else if has_time && !op.has_able_owner && op.may_merge(turn) {
             turn.stats.unfenced_requests += 1;
             if op.must_read_twice(turn) {
-                return self.quorums.refer(Referral::Wide(op.job, op.request), turn);
+                return self.go_wide(*op, Reason::Owners, turn);
             }
-            self.serve_or_forward(op.job, op.request, turn);
+            self.merge(*op, turn);
         } else {
             let outcome = op.lack_of_leader(turn);
             self.fail_attempts(*op, outcome, turn);
         }
+    }
+
+    /// Passes a request that its group has refused to the wide steps, which choose its next route.
+    fn go_wide(&mut self, op: AttemptOp, reason: Reason, turn: &mut Turn) {
+        self.quorums.refer(Referral::Wide(op.job, op.request, Some(reason)), turn);
+    }
+
+    /// Runs a request in a merging step, because its slot has no leader.
+    fn merge(&mut self, op: AttemptOp, turn: &mut Turn) {
+        if op.job.origin.is_of_client() {
+            let facts = route_facts::within_slot(&op.request, &op.job.admitted, turn);
+            turn.routes.add(choose(&facts.after(Refusal::NoMajority)), 1);
+        }
+        self.serve_or_forward(op.job, op.request, turn);
     }
 
     fn take_attempt(&mut self, id: OpId) -> Option<Box<AttemptOp>> {
@@ -409,7 +425,7 @@ impl Delivery {
             Answer::Done(Outcome::Ran(ProgramResult::Needs(Need::Key(_))))
                 if turn.placement.spans_slots(&op.request) =>
             {
-                return self.quorums.refer(Referral::Wide(op.job, op.request), turn);
+                return self.go_wide(*op, Reason::Owners, turn);
             }
             Answer::Done(outcome) => return self.quorums.finish(op.job.origin, outcome, turn),
             Answer::Failed(failure) => return self.on_attempt_failed(op, failure, turn),
@@ -444,7 +460,7 @@ impl Delivery {
             // Only a wide step gets several slots in turn. A step could wait for ever until all are free at once.
             Answer::Locked if op.doubted.is_none() && turn.placement.spans_slots(&op.request) => {
                 op.job.admitted.wait_longer(&op.request, turn);
-                return self.quorums.refer(Referral::Wide(op.job, op.request), turn);
+                return self.go_wide(*op, Reason::Conflict, turn);
             }
             Answer::Locked => {
                 let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);
@@ -469,11 +485,11 @@ impl Delivery {
     /// Continues a request that its group cannot run. No earlier attempt may have run.
     fn run_without_group(&mut self, op: AttemptOp, turn: &mut Turn) {
         if turn.placement.spans_slots(&op.request) {
-            self.quorums.refer(Referral::Wide(op.job, op.request), turn);
+            self.go_wide(op, Reason::Owners, turn);
         } else if op.job.origin.is_deadline() {
             self.examine_here(op.job, op.request.action, turn);
         } else {
-            self.serve_or_forward(op.job, op.request, turn);
+            self.merge(op, turn);
         }
     }
 

@@ -1,23 +1,21 @@
 //! Admits a request, and chooses its route.
 
-use moim_commands::transfer::copy::StagedCopy;
 use moim_core::hidden::is_hidden;
 use moim_core::quorum::Level;
 use moim_protocol::api::{
     Action, Failure, Intent, NotReady, Outcome, Queue, ReplicaError, Request, RequestId,
 };
 use moim_protocol::namespace::PAIR_BYTES_MAX;
-use moim_protocol::program::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
-use moim_protocol::rule::FenceRule;
+use moim_protocol::route::{Refusal, Route, choose};
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin, QueueId, Referral, check_limit};
 use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::fence_tasks::Admitted;
-use moim_state::owners::majority;
 use moim_state::turn::Turn;
 
 use super::Delivery;
 use super::forward::ForwardOp;
+use crate::route_facts;
 use crate::slot::{Task, use_majority};
 
 impl Delivery {
@@ -60,25 +58,27 @@ impl Delivery {
         if let Action::GetEach(_) = request.action {
             return self.get_each(Job { origin, admitted }, request, turn);
         }
-        if origin.is_of_client() && request.action.is_of_key() {
+        let route = if origin.is_of_client() && request.action.is_of_key() {
             turn.heat.count(&admitted.target);
-            let mut is_wide = needs_wide_step(&request, &admitted, turn);
-            if is_wide && super::pipelines::shorten(&mut request, &admitted, turn) {
-                is_wide = needs_wide_step(&request, &admitted, turn);
-            }
+            let route = route_for_client(&mut request, &admitted, turn);
             count_later_keys(&request, turn);
             if let Err(failure) = check_limit(&request, turn) {
                 return self.quorums.finish(origin, Outcome::Failed(failure), turn);
             }
-            if is_wide {
-                return self.quorums.refer(Referral::Wide(Job { origin, admitted }, request), turn);
-            }
-        }
+            let Some(route) = route else {
+                let referral = Referral::Wide(Job { origin, admitted }, request, None);
+                return self.quorums.refer(referral, turn);
+            };
+            turn.routes.add(route, 1);
+            route
+        } else {
+            route_in_slot(&origin, &request, &admitted, turn)
+        };
         if turn.avoids_stamps() && !request.action.is_read() && admitted.needs_w() > 1 {
             return self.quorums.finish(origin, without_peers(&admitted, turn), turn);
         }
         let job = Job { origin, admitted };
-        if turn.placement.is_consistent(request.namespace) && request.action.needs_leader() {
+        if route == Route::Log && request.action.needs_leader() {
             // Only a node with another policy forwards such a request, and it could not decode the outcome.
             if let Origin::Forwarded(..) = job.origin {
                 return self.quorums.finish(
@@ -101,29 +101,13 @@ impl Delivery {
             turn.stats.writes += 1;
             self.quorums.begin_reads_before(&job.admitted.target, turn);
         }
-        if Self::needs_fence(&job, &request.action, turn) {
+        if route == Route::Group {
             return match self.snapshot_peer(&job, &request, turn) {
                 Some(peer) => self.begin_snapshot(job, request, peer, turn),
                 None => self.begin_attempts(job, request, turn),
             };
         }
         self.serve_or_forward(job, request, turn);
-    }
-
-    /// Whether a request goes to the leader of a fenced group. A node forwards only those that it has found no leader for.
-    pub(crate) fn needs_fence(job: &Job, action: &Action, turn: &Turn) -> bool {
-        let admitted = &job.admitted;
-        // The steps may merge in the sender's older ring. Version 0.5.0 seeks no leader for a
-        // single copy.
-        let has_sought_leader = |from| {
-            turn.placement.is_known_at(turn.peers.record_of(from), admitted.target.partition)
-                && (admitted.sets.in_force > 1 || admitted.owners[0] != turn.own())
-        };
-        action.is_serialised()
-            && admitted.has_fenced_steps()
-            && !(action.is_read() && admitted.r.is_local() && !admitted.centres.is_empty())
-            && !matches!(job.origin, Origin::Forwarded(from, _) if has_sought_leader(from))
-            && turn.keeps(FenceRule::Fence)
     }
 
     /// Coordinates a plain write or a merging step here, or forwards it to the node that must do so.
@@ -250,27 +234,50 @@ fn count_later_keys(request: &Request, turn: &mut Turn) {
     }
 }
 
-/// Whether a client's request needs a wide step, or names a hidden key.
+/// Chooses the route of a forwarded or internal request, which never takes a wide step.
 #[inline]
-fn needs_wide_step(request: &Request, admitted: &AdmittedRequest, turn: &Turn) -> bool {
-    if request.action.programs().is_empty() {
-        return is_hidden(&request.key);
+pub(super) fn route_in_slot(
+    origin: &Origin,
+    request: &Request,
+    admitted: &AdmittedRequest,
+    turn: &Turn,
+) -> Route {
+    let mut facts = route_facts::within_slot(request, admitted, turn);
+    // A node forwards an update only if it has found no leader. But the steps may merge in its
+    // older ring, and version 0.5.0 seeks no leader for a single copy.
+    if let Origin::Forwarded(from, _) = *origin
+        && request.action.is_serialised()
+        && turn.placement.is_known_at(turn.peers.record_of(from), admitted.target.partition)
+        && (admitted.sets.in_force > 1 || admitted.owners[0] != turn.own())
+    {
+        facts.refusal = Some(Refusal::NoMajority);
     }
-    turn.placement.spans_slots(request) && !fits_one_group(request, admitted, turn)
+    choose(&facts)
 }
 
-/// Whether one fenced step can run a request whose keys are in several slots. A read at a weak level needs no leader.
-fn fits_one_group(request: &Request, admitted: &AdmittedRequest, turn: &Turn) -> bool {
-    let (r, copies) = (admitted.r, admitted.sets.in_force);
-    let is_weak_read =
-        request.action.is_read() && (r.is_local() || r.resolve(copies) < majority(copies));
-    let programs = request.action.programs();
-    admitted.has_fenced_steps()
-        && !is_weak_read
-        && programs.iter().map(|it| it.keys.len()).max() <= Some(GROUP_KEYS_MAX)
-        && programs.iter().map(|it| it.code.weight()).max() <= Some(GROUP_BYTES_MAX)
-        && !turn.placement.is_consistent(request.namespace)
-        && turn.keeps(FenceRule::Fence)
-        && !programs.iter().any(|it| StagedCopy::of_code(&it.code).is_some())
-        && turn.placement.is_within_group(request, admitted.target.place())
+/// Chooses the route of a client's request, and shortens a pipeline if that avoids a wide step.
+/// Returns `None` if the wide steps choose the route. They also reject a request for a hidden key.
+#[inline]
+fn route_for_client(
+    request: &mut Request,
+    admitted: &AdmittedRequest,
+    turn: &Turn,
+) -> Option<Route> {
+    if request.action.programs().is_empty() {
+        if is_hidden(&request.key) {
+            return None;
+        }
+    } else if turn.placement.spans_slots(request) {
+        let route = |request: &Request| choose(&route_facts::across_slots(request, admitted, turn));
+        if route(request) == Route::Group {
+            return Some(Route::Group);
+        }
+        if !super::pipelines::shorten(request, admitted, turn) {
+            return None;
+        }
+        if turn.placement.spans_slots(request) {
+            return (route(request) == Route::Group).then_some(Route::Group);
+        }
+    }
+    Some(choose(&route_facts::within_slot(request, admitted, turn)))
 }

@@ -11,6 +11,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::program::Program;
 use moim_protocol::pubsub::Publication;
+use moim_protocol::route::Route;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Notifying, Origin, messages_of};
 use moim_state::admitted::AdmittedRequest;
@@ -98,7 +99,7 @@ impl Delivery {
         };
         let origin = Origin::Notifying(Box::new(Notifying::Deadline(row)));
         let job = Job { origin, admitted: AdmittedRequest { is_use: false, ..admitted } };
-        if Self::needs_fence(&job, &request.action, turn) {
+        if super::entry::route_in_slot(&job.origin, &request, &job.admitted, turn) == Route::Group {
             self.begin_attempts(job, request, turn);
         } else {
             self.examine_here(job, request.action, turn);

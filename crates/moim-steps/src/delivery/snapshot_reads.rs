@@ -22,6 +22,7 @@ use moim_protocol::api::{Action, BatchId, Failure, Outcome, Request};
 use moim_protocol::digests::{SnapshotDigest, SnapshotKeys};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::program::Program;
+use moim_protocol::route::Route;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin};
@@ -241,6 +242,7 @@ impl SnapshotOp {
         }
         let count = self.values.len() as u64;
         turn.stats.reads += count;
+        turn.routes.add(Route::Plain, count);
         turn.limits.meter(self.request.namespace).traffic.requests += count;
         Some(Outcome::Strings(std::mem::take(&mut self.values)))
     }

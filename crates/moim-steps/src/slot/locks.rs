@@ -112,7 +112,7 @@ impl Step {
 
     /// Whether this is a merging step of a namespace whose steps are usually fenced.
     pub(super) fn lacks_majority(&self) -> bool {
-        self.fencing.is_none() && self.admitted.usually_has_fenced_steps()
+        self.fencing.is_none() && self.admitted.replication().has_fenced_steps()
     }
 
     /// Tells the commands which keys are locked.

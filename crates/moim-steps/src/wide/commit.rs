@@ -114,8 +114,8 @@ impl Wide {
             }
         };
         if step.mode() == Mode::Parts {
-            if !step.begin_preparing(writes, &streams, awaited, cx.turn) {
-                self.lock_instead(step, cx);
+            if let Err(reason) = step.begin_preparing(writes, &streams, awaited, cx.turn) {
+                self.lock_instead(step, reason, cx);
                 self.cancel(step, cx);
             }
             return;

@@ -4,12 +4,13 @@ use moim_core::NodeId;
 use moim_protocol::api::Outcome;
 use moim_protocol::message::OpId;
 use moim_protocol::message::wide::{Delegation, WideMessage};
+use moim_protocol::route::{Reason, Route};
 use moim_protocol::rule::WideRule;
 
 use super::delegation::{POLL_MS, Sent, deadline_at};
 use super::requests::Cx;
 use super::state::Wide;
-use super::work::{Mode, Sender, Work};
+use super::work::{Sender, Work};
 
 impl Wide {
     pub(super) fn on_delegate(
@@ -29,8 +30,11 @@ impl Wide {
             && self.queue.len() < cx.turn.options.updates_per_slot_max;
         let admitted =
             cx.delivery.admit(&request, pair_bytes_max, cx.turn).ok().filter(|_| is_able);
-        let work = admitted.map(|it| Work::new(Sender::Node(from, op), request, &it, cx.turn));
-        let Some(mut work) = work.filter(|work| work.locking == Mode::LockFirst) else {
+        let sender = Sender::Node(from, op);
+        let work =
+            admitted.map(|it| Work::new(sender, request, &it, Some(Reason::Conflict), cx.turn));
+        let Some(mut work) = work.filter(|it| matches!(it.route, Route::Parts | Route::Locks(_)))
+        else {
             return cx.turn.send_wide(from, WideMessage::Declined(op, None));
         };
         if cx.turn.keeps(WideRule::Deadline) {

@@ -19,7 +19,7 @@ const STEP_MS_MAX: u64 = 250;
 impl Work {
     /// Whether the request is a short pipeline that has not competed for a key. Others could take that key meanwhile.
     pub(super) fn may_gather(&self, turn: &Turn) -> bool {
-        self.mode == Mode::Parts
+        self.mode() == Mode::Parts
             && self.keys.len() < ENOUGH_KEYS
             && self.conflicts == 0
             && !self.was_blocked

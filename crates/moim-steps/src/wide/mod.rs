@@ -41,7 +41,7 @@
 //! | `locks` | taking locks, committing at the home, and delivering the writes |
 //! | `parts/calls` | the requests about parts, and their replies |
 //! | `transaction` | the phases and their transitions, which steps and recoveries share |
-//! | `work` | a request across slots, and its mode |
+//! | `work` | a request across slots, and its route |
 //! | `parts/state` | the states of a step's parts, and their verdict |
 //! | `parts/bulk` | the parts of an `MSET` or `DEL` on very many slots |
 //! | `remote_pages` | the pages of a collection on another node |

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use moim_commands::program::ScriptEngine;
 use moim_core::clock::Hlc;
 use moim_core::hidden::is_hidden;
+use moim_protocol::route::{Reason, Refusal};
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::WideCall;
 use moim_state::turn::Turn;
@@ -163,7 +164,10 @@ impl Step {
                 self.load(&key, None, Hlc::ZERO, Hlc::ZERO, turn);
             }
         }
-        self.works.iter_mut().for_each(|work| work.mode = mode);
+        // A request locks first if it shares a hot key and a step with another that does.
+        for work in self.works.iter_mut().filter(|it| it.mode() != mode) {
+            work.reroute(Refusal::NeedsLocks(Reason::Conflict), turn);
+        }
         if matches!(mode, Mode::Optimistic | Mode::Parts) {
             return self.unread.append(&mut keys);
         }

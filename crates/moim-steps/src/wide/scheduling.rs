@@ -8,6 +8,7 @@ use moim_core::ring::Slot;
 use moim_protocol::api::{self, Failure, Intent, Outcome, Request};
 use moim_protocol::message::OpId;
 use moim_protocol::message::wide::{Delegation, WideMessage};
+use moim_protocol::route::{Reason, Refusal, Route};
 use moim_replication::quorums::{Job, WideReceiver};
 use moim_state::locks::key_with_id;
 use moim_state::turn::Turn;
@@ -27,7 +28,13 @@ const DELEGATED_BYTES_MAX: usize = 1 << 20;
 
 impl Wide {
     /// Starts a request that needs a wide step. A request for a hidden key is rejected.
-    pub(crate) fn begin_wide(&mut self, job: Job, request: Request, cx: &mut Cx<'_>) {
+    pub(crate) fn begin_wide(
+        &mut self,
+        job: Job,
+        request: Request,
+        refused: Option<Reason>,
+        cx: &mut Cx<'_>,
+    ) {
         let (programs, limit) = (request.action.programs(), cx.turn.options.updates_per_slot_max);
         let longest =
             programs.iter().flat_map(|it| &it.keys).map(Bytes::len).max().unwrap_or(0) as u64;
@@ -40,7 +47,9 @@ impl Wide {
                 Failure::Overloaded { queue: api::Queue::UpdatesPerSlot, limit: limit as u64 }
             }
             () => {
-                let work = Work::new(Sender::Client(job.origin), request, &job.admitted, cx.turn);
+                let sender = Sender::Client(job.origin);
+                let work = Work::new(sender, request, &job.admitted, refused, cx.turn);
+                work.count_route(cx.turn);
                 return self.queue_work(work, cx);
             }
         };
@@ -51,9 +60,11 @@ impl Wide {
     pub(super) fn queue_work(&mut self, mut work: Work, cx: &mut Cx<'_>) {
         work.outcome = None;
         let is_late = work.deadline_mono_ms <= cx.turn.now.mono_ms;
-        if work.is_too_large_to_lock
-            && (is_late || work.mode != Mode::Parts || self.contested.needs_locks(&work, &[]))
-        {
+        // The router can still divide a bulk command that has used up its time or its conflicts.
+        if work.facts.exceeds_locks() && (is_late || self.contested.needs_locks(&work, &[])) {
+            work.reroute(Refusal::NeedsLocks(Reason::Conflict), cx.turn);
+        }
+        if let Route::Divided(_) = work.route {
             self.reject_work(work, record_too_large(), cx);
         } else if is_late {
             let timeout = work.timeout(cx.turn);
@@ -61,6 +72,12 @@ impl Wide {
         } else if let Some(work) = self.delegate(work, cx.turn) {
             self.queue.new.push_back(work);
         }
+    }
+
+    /// Queues a request for its next route.
+    pub(super) fn queue_refused(&mut self, mut work: Work, refusal: Refusal, cx: &mut Cx<'_>) {
+        work.reroute(refusal, cx.turn);
+        self.queue_work(work, cx);
     }
 
     pub(super) fn start_wide_steps(&mut self, turn: &mut Turn) {
@@ -73,7 +90,7 @@ impl Wide {
         while self.running() + steps.len() < STEPS_MAX
             && let Some(mut work) = self.queue.new.pop_front()
         {
-            if work.mode == Mode::Optimistic {
+            if work.mode() == Mode::Optimistic {
                 let mut step = Step::for_work(self.next_id(turn), &work, turn);
                 step.add(work, &[]);
                 self.add_step(step);
@@ -85,8 +102,8 @@ impl Wide {
                 continue;
             }
             let hashes: Vec<u64> = work.keys.iter().map(|key| work.key_hash(key)).collect();
-            if work.mode == Mode::Parts && self.contested.needs_locks(&work, &hashes) {
-                work.mode = work.locking;
+            if work.mode() == Mode::Parts && self.contested.needs_locks(&work, &hashes) {
+                work.reroute(Refusal::NeedsLocks(Reason::Conflict), turn);
             }
             let open = steps.iter().rposition(|step| step.has_room_for(&work, &hashes, turn));
             let Queue { running_keys, blocked_keys, .. } = &mut self.queue;
@@ -130,25 +147,23 @@ impl Wide {
                 }
                 let Some(work) = self.delegate(work, cx.turn) else { return };
                 let number = self.next_id(cx.turn).number;
-                let age_ms = if work.mode == Mode::Parts { u64::MAX } else { work.age_ms };
+                let age_ms = if work.mode() == Mode::Parts { u64::MAX } else { work.age_ms };
                 let receiver = WideReceiver::Work(number);
                 work.terms(cx.turn).await_unlocked(key, keys, age_ms, receiver, cx);
                 self.queue.waiting.insert(number, work);
             }
-            _ if work.mode == Mode::Parts => {
-                self.queue_work(Work { mode: work.locking, ..work }, cx);
+            Denial::Changed if matches!(work.route, Route::Reread | Route::Parts) => {
+                self.queue_refused(work, Refusal::NeedsLocks(Reason::Conflict), cx);
+            }
+            _ if work.mode() == Mode::Parts => {
+                self.queue_refused(work, Refusal::NeedsLocks(Reason::Owners), cx);
             }
             // A merging step may not see the receipt.
             Denial::NoMajority if work.receipt.is_some() => {
                 let timeout = work.timeout(cx.turn);
                 self.reject_work(work, timeout, cx);
             }
-            Denial::NoMajority => {
-                self.queue_work(Work { mode: Mode::Merging, locking: Mode::Merging, ..work }, cx);
-            }
-            Denial::Changed if work.mode == Mode::Optimistic => {
-                self.queue_work(Work { mode: work.locking, ..work }, cx);
-            }
+            Denial::NoMajority => self.queue_refused(work, Refusal::NoMajority, cx),
             Denial::Changed => {
                 self.queue.failed.push(Work { patience: work.patience.saturating_sub(1), ..work });
             }
@@ -265,7 +280,7 @@ impl Wide {
 
     /// Passes a request on if a better coordinator is known. Otherwise returns it.
     fn delegate(&mut self, mut work: Work, turn: &mut Turn) -> Option<Work> {
-        let may_leave = matches!(work.mode, Mode::Parts | Mode::LockFirst)
+        let may_leave = matches!(work.mode(), Mode::Parts | Mode::LockFirst)
             && work.delegations_left > 0
             && !work.is_alone;
         let coordinator = self.delegations.coordinator_of(&work, turn);

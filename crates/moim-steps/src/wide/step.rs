@@ -118,14 +118,14 @@ impl Step {
     /// Returns an empty step whose home is the slot of this request's first key.
     pub(super) fn for_work(id: RequestKey, work: &Work, turn: &Turn) -> Self {
         let home = Slot::of_key(&work.keys[0]);
-        let mut lock = Lock::new(id, home, work.age_ms, work.mode == Mode::Merging);
+        let mut lock = Lock::new(id, home, work.age_ms, work.mode() == Mode::Merging);
         lock.recoveries = recoveries(turn.placement.version());
         let terms = work.terms(turn);
         let is_consistent = turn.placement.is_consistent(terms.namespace);
         let own_time = turn.clock.last().max(Hlc::from_millis(turn.now.wall_ms)).next();
         Self {
             txn: Transaction::new(id.number, lock, terms, turn),
-            protocol: match work.mode {
+            protocol: match work.mode() {
                 Mode::Optimistic => Protocol::Optimistic(Verification::default()),
                 Mode::Parts => Protocol::Parts { awaited: BTreeSet::new(), is_blind: false },
                 Mode::LockFirst => Protocol::LockFirst { has_sought_spare_home: false },
@@ -169,12 +169,12 @@ impl Step {
         // The requests for a hot key must share one step, even if only some of them lock first.
         let may_mix = || {
             matches!(
-                (self.mode(), work.mode),
+                (self.mode(), work.mode()),
                 (Mode::Parts, Mode::LockFirst) | (Mode::LockFirst, Mode::Parts)
             ) && hashes.iter().any(|it| self.named.contains(it))
         };
         self.txn.terms == work.terms(turn)
-            && (self.mode() == work.mode || may_mix())
+            && (self.mode() == work.mode() || may_mix())
             && !work.is_alone
             && !self.works[0].is_alone
             && (self.mode() != Mode::Parts
@@ -186,7 +186,7 @@ impl Step {
 
     pub(super) fn add(&mut self, work: Work, hashes: &[u64]) {
         assert_eq!(self.rounds, 0, "a step takes requests only before it starts");
-        if work.mode == Mode::LockFirst {
+        if work.mode() == Mode::LockFirst {
             self.protocol = Protocol::LockFirst { has_sought_spare_home: false };
         }
         self.named.extend(hashes);

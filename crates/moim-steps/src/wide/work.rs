@@ -1,4 +1,4 @@
-//! A request across slots, and the choice of its mode.
+//! A request across slots, and its route.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,8 @@ use moim_core::NodeId;
 use moim_core::ring::Slot;
 use moim_protocol::api::{Action, Failure, Outcome, Request};
 use moim_protocol::message::OpId;
-use moim_protocol::program::{ACROSS_GROUPS_KEYS_MAX, GROUP_BYTES_MAX, GROUP_KEYS_MAX, Program};
+use moim_protocol::program::Program;
+use moim_protocol::route::{Facts, Kind, Reason, Refusal, Route, choose};
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::Origin;
 use moim_state::admitted::AdmittedRequest;
@@ -17,6 +18,7 @@ use moim_state::turn::{Deadline, Turn};
 use super::parts::bulk::shares_steps;
 use super::probes::owners_of;
 use super::requests::Terms;
+use crate::route_facts;
 
 /// A request fails when its steps have failed this often. Timeouts do not count.
 pub(super) const FAILURES_MAX: u8 = 2;
@@ -52,7 +54,6 @@ pub(super) enum Sender {
 
 /// A request across slots.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(crate) struct Work {
     pub(super) sender: Sender,
     pub(super) request: Request,
@@ -67,15 +68,13 @@ pub(crate) struct Work {
     pub(super) deadline_mono_ms: u64,
     /// The deadline moves while the request waits or runs, until it has had this many more failures.
     pub(super) patience: u8,
-    pub(super) mode: Mode,
-    /// The mode in which it locks keys.
-    pub(super) locking: Mode,
+    pub(super) facts: Facts,
+    /// The route that follows from the facts.
+    pub(super) route: Route,
     /// Whether its step runs only its first program, because a larger step has met a limit or the program has a staged copy.
     pub(super) is_alone: bool,
     /// Whether its only program is a bulk command. That always has a step of its own.
     pub(super) is_bulk: bool,
-    /// Whether the router should divide it if it cannot commit in parts.
-    pub(super) is_too_large_to_lock: bool,
     /// Whether it has waited for a key of another step of this node.
     pub(super) was_blocked: bool,
     /// How often it may still be delegated.
@@ -88,20 +87,13 @@ pub(crate) struct Work {
     pub(super) outcome: Option<Outcome>,
 }
 
-/// Whether locking each slot would make a bulk command take much longer than dividing it.
-fn is_too_large_to_lock(request: &Request, admitted: &AdmittedRequest, turn: &Turn) -> bool {
-    let keys = request.action.programs()[0].keys.len();
-    let is_one_group = || turn.placement.is_within_group(request, admitted.target.place());
-    !admitted.has_fenced_steps()
-        || keys > GROUP_KEYS_MAX
-        || (keys > ACROSS_GROUPS_KEYS_MAX && !is_one_group())
-}
-
 impl Work {
+    /// `refused` says why the request's group has not run it, if it was sent there.
     pub(super) fn new(
         sender: Sender,
         request: Request,
         admitted: &AdmittedRequest,
+        refused: Option<Reason>,
         turn: &Turn,
     ) -> Self {
         let programs = request.action.programs();
@@ -112,27 +104,29 @@ impl Work {
             .filter(|&key| known.insert(key))
             .cloned()
             .collect();
-        let is_fenced = turn.placement.is_consistent(request.namespace)
-            || admitted.sets.in_force == 1
-            || admitted.has_fenced_steps();
-        let locking = if is_fenced { Mode::LockFirst } else { Mode::Merging };
-        let only_reads =
-            request.action.is_read() && !programs.iter().any(|it| it.code.wants_wake_up);
-        let is_alone = programs.iter().any(|it| StagedCopy::of_code(&it.code).is_some());
-        let is_bulk = matches!(programs, [only] if only.is_bulk());
-        let is_too_large_to_lock = is_bulk && is_too_large_to_lock(&request, admitted, turn);
-        let is_bulk = is_too_large_to_lock || (is_bulk && !shares_steps(&programs[0]));
-        let mode = match () {
-            () if only_reads && matches!(sender, Sender::Client(_)) => Mode::Optimistic,
-            () if !only_reads && !is_alone && may_prepare(&request, admitted, is_bulk, turn) => {
-                Mode::Parts
+        let mut facts = route_facts::across_slots(&request, admitted, turn);
+        facts.is_bulk = matches!(programs, [only] if only.is_bulk());
+        facts.prefers_shared_step = facts.is_bulk && shares_steps(&programs[0]);
+        // A blocking command usually writes nothing.
+        facts.has_unfit_owner = facts.kind == Kind::Update
+            && !facts.is_consistent
+            && !programs.iter().any(|it| it.code.wants_wake_up)
+            && !are_groups_fit(&request, facts.total.keys, turn);
+        facts.refusal = Some(match (&sender, facts.kind) {
+            // A read is delegated only when it needs locks.
+            (Sender::Node(..), Kind::Read) => Refusal::NeedsLocks(Reason::Conflict),
+            (_, Kind::Update | Kind::BlockingRead)
+                if turn.options.locks_at_set_levels && request.w.is_some() =>
+            {
+                Refusal::NeedsLocks(Reason::Level)
             }
-            () => locking,
-        };
+            // A request never returns to its group, even if the owners have just changed.
+            _ => Refusal::Group(refused.unwrap_or(Reason::Owners)),
+        });
+        let is_bulk = facts.needs_bulk_step();
         let deadline_mono_ms = admitted.deadline(turn).for_wide_step(&request);
         Self {
             sender,
-            is_too_large_to_lock,
             was_blocked: false,
             patience: if request.timeout_ms.is_none() && turn.keeps(WideRule::Patience) {
                 FAILURES_MAX
@@ -146,15 +140,44 @@ impl Work {
             age_ms: turn.clock.last().millis().max(turn.now.wall_ms),
             started_mono_ms: admitted.started_mono_ms,
             deadline_mono_ms,
-            mode,
-            locking,
-            is_alone: is_alone || is_bulk,
+            facts,
+            route: choose(&facts),
+            is_alone: facts.has_staged_copy || is_bulk,
             is_bulk,
             delegations_left: DELEGATIONS_MAX,
             failures: 0,
             conflicts: 0,
             step_works_max: usize::MAX,
             outcome: None,
+        }
+    }
+
+    /// The mode of its next step.
+    pub(super) fn mode(&self) -> Mode {
+        match self.route {
+            Route::Reread => Mode::Optimistic,
+            Route::Parts => Mode::Parts,
+            Route::Locks(_) => Mode::LockFirst,
+            Route::Merging(_) => Mode::Merging,
+            Route::Plain | Route::Log | Route::Group | Route::Divided(_) => {
+                unreachable!("no wide step serves the route {}", self.route)
+            }
+        }
+    }
+
+    /// Adds a refusal to the facts, and chooses the route again.
+    pub(super) fn reroute(&mut self, refusal: Refusal, turn: &Turn) {
+        self.facts.refusal = Some(refusal);
+        let previous = std::mem::replace(&mut self.route, choose(&self.facts));
+        if self.route != previous {
+            self.count_route(turn);
+        }
+    }
+
+    /// Counts the request on its route. The router counts the commands that it divides.
+    pub(super) fn count_route(&self, turn: &Turn) {
+        if !matches!(self.route, Route::Divided(_)) {
+            turn.routes.add(self.route, 1);
         }
     }
 
@@ -220,34 +243,6 @@ impl Work {
             _ => results.pop(),
         }
     }
-}
-
-/// Whether a request may commit in parts.
-fn may_prepare(request: &Request, admitted: &AdmittedRequest, is_bulk: bool, turn: &Turn) -> bool {
-    let programs = request.action.programs();
-    let keys: usize = programs.iter().map(|it| it.keys.len()).sum();
-    // If one group has all partitions, one step has already failed to run the request.
-    let partitions = || turn.placement.scope_of(admitted.target.place()).partitions().len();
-    let fits = || {
-        keys <= GROUP_KEYS_MAX
-            && programs.iter().map(|it| it.code.weight()).sum::<usize>() <= GROUP_BYTES_MAX
-            && partitions() < turn.placement.partition_count().into()
-    };
-    !turn.placement.is_consistent(request.namespace)
-        && admitted.has_fenced_steps()
-        && (admitted.sets.in_force > 1 || turn.placement.has_one_server())
-        && may_reply_early(request, admitted)
-        && (is_bulk || fits())
-        // A blocking command usually writes nothing.
-        && (programs.iter().any(|it| it.code.wants_wake_up) || are_groups_fit(request, keys, turn))
-}
-
-/// Whether the reply may precede the writes. A client that sets a write level does not expect that, and a read at a local level
-/// does not wait for a part.
-fn may_reply_early(request: &Request, admitted: &AdmittedRequest) -> bool {
-    request.w.is_none()
-        && admitted.sets.majority_reaches(admitted.w, &admitted.centres)
-        && (admitted.centres.is_empty() || !(admitted.r.is_local() || admitted.usual.0.is_local()))
 }
 
 /// Whether the groups of a request with this many keys should get parts now.

@@ -6,7 +6,7 @@ use super::{Page, code_list, sentence, written};
 
 /// Labels that always have the same values, which the page lists. The values of other labels depend
 /// on the cluster or its clients.
-const FIXED_LABELS: [&str; 6] = ["class", "from", "kind", "le", "part", "reason"];
+const FIXED_LABELS: [&str; 7] = ["class", "from", "kind", "le", "part", "reason", "route"];
 
 const INTRODUCTION: &str = "\
 `GET /metrics` on a server's HTTP port returns these metrics in Prometheus's text format. Counters \

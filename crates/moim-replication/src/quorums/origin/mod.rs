@@ -7,6 +7,7 @@ mod step;
 mod wide;
 
 use moim_core::NodeId;
+use moim_protocol::route::Reason;
 
 pub use self::step::{Lane, QueueId, StepEvent, StepPart};
 pub use self::wide::{KeyRead, LockedWrite, WideCall, WideEvent, WideReceiver};
@@ -98,8 +99,8 @@ pub enum Referral {
     Probed(RequestId, Request, Vec<moim_protocol::pubsub::Publication>),
     /// A request whose slot has moved to other nodes while its step was reading.
     Moved(Job, Request),
-    /// A request that needs a wide step.
-    Wide(Job, Request),
+    /// A request that needs a wide step, with the reason if its group has refused it.
+    Wide(Job, Request, Option<Reason>),
     /// A plain read that must wait until its key is unlocked.
     LockedRead(Job),
 }

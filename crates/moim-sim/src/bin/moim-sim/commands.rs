@@ -41,6 +41,9 @@ pub(crate) fn one(arguments: &Arguments) -> bool {
     for (what, count) in &report.tally {
         say!("  {count:>8} {what}");
     }
+    for (route, count) in report.routes.all().filter(|&(_, count)| count > 0) {
+        say!("  {count:>8} on the route {route}");
+    }
     for (property, count) in &report.unpromised {
         say!("  {count:>8} exceptions to a property that was not promised: {property}");
     }

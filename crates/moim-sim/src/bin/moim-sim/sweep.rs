@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 
+use moim_protocol::route::Route;
 use moim_sim::plan::Settings;
 use moim_sim::run::{LEASED_READS, Report, run};
 
@@ -14,6 +15,9 @@ use crate::commands::{Progress, say, tell, tell_violations};
 
 /// A long sweep saves its totals after this many seeds.
 const SAVE_EVERY: u64 = 50;
+
+/// An unrestricted sweep of this many seeds must take every route for every reason.
+const ALL_ROUTES_SEEDS: u64 = 1_000;
 
 /// Runs many seeds. By default it stops at the first failure.
 pub(crate) fn sweep(arguments: &Arguments) -> bool {
@@ -56,7 +60,12 @@ pub(crate) fn sweep(arguments: &Arguments) -> bool {
     Progress::clear();
     sums.save(arguments);
     sums.tell();
-    sums.failed.is_empty()
+    let default = Settings { operations: arguments.operations, ..Settings::of_seed(0) };
+    let missing = if arguments.settings(0) == default { sums.missing_routes() } else { Vec::new() };
+    for route in &missing {
+        say!("failed: no request took the route {route}");
+    }
+    sums.failed.is_empty() && missing.is_empty()
 }
 
 /// Runs seeds on the requested number of threads until `goes_on` returns false. Reports arrive in
@@ -106,6 +115,7 @@ struct Sums {
     simulated_us: u64,
     seconds: f64,
     faults: BTreeMap<String, u64>,
+    routes: BTreeMap<String, u64>,
 }
 
 impl Sums {
@@ -133,12 +143,27 @@ impl Sums {
         {
             *self.faults.entry(fault.to_owned()).or_default() += count;
         }
+        for (route, count) in report.routes.all() {
+            *self.routes.entry(route.to_string()).or_default() += count;
+        }
+    }
+
+    /// The routes that no request has taken, if the sweep is long enough to take them all.
+    fn missing_routes(&self) -> Vec<Route> {
+        if self.done() < ALL_ROUTES_SEEDS {
+            return Vec::new();
+        }
+        let is_missing = |it: &Route| matches!(self.routes.get(&it.to_string()), None | Some(0));
+        Route::ALL.into_iter().filter(is_missing).collect()
     }
 
     fn tell(&self) {
         let hours = self.simulated_us / 3_600_000_000;
         for (fault, count) in &self.faults {
             say!("  {count:>9} {fault}");
+        }
+        for (route, count) in &self.routes {
+            say!("  {count:>9} on the route {route}");
         }
         say!(
             "{} requests, {} succeeded, {hours} h simulated, in {:.1} s",
@@ -168,6 +193,7 @@ impl Sums {
             format!("seconds {:.1}", self.seconds),
         ];
         lines.extend(self.faults.iter().map(|(fault, count)| format!("fault {count} {fault}")));
+        lines.extend(self.routes.iter().map(|(route, count)| format!("route {count} {route}")));
         lines.join("\n") + "\n"
     }
 
@@ -187,6 +213,10 @@ impl Sums {
                 "fault" => {
                     let (count, fault) = rest.split_once(' ')?;
                     sums.faults.insert(fault.to_owned(), count.parse().ok()?);
+                }
+                "route" => {
+                    let (count, route) = rest.split_once(' ')?;
+                    sums.routes.insert(route.to_owned(), count.parse().ok()?);
                 }
                 _ => return None,
             }
@@ -228,6 +258,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_long_sweep_must_take_every_route() {
+        let routes = Route::ALL.map(|it| (it.to_string(), u64::from(it != Route::Parts))).into();
+        let mut sums = Sums { passed: ALL_ROUTES_SEEDS - 1, routes, ..Sums::default() };
+        assert_eq!(sums.missing_routes(), []);
+        sums.passed += 1;
+        assert_eq!(sums.missing_routes(), [Route::Parts]);
+    }
+
+    #[test]
     fn sums_survive_their_file() {
         let sums = Sums {
             next: 7,
@@ -239,6 +278,7 @@ mod tests {
             simulated_us: 5,
             seconds: 1.5,
             faults: [("one-way cuts".to_owned(), 4)].into(),
+            routes: [("locks (size)".to_owned(), 2)].into(),
         };
         assert_eq!(Sums::of_text(&sums.text()), Some(sums));
         assert_eq!(Sums::of_text("something else"), None);

@@ -76,7 +76,7 @@ pub(crate) struct Act<'world> {
     ordered: Ordered,
     /// The timeout of the next requests, if it is not the default.
     timeout_ms: Option<u32>,
-    /// The write level of the next requests. A request with a level of its own locks its keys before it reads them.
+    /// The write level of the next requests.
     w: Option<Level>,
     rounds: Vec<Round>,
     open: BTreeMap<u64, Sent>,

@@ -123,6 +123,7 @@ impl World {
     pub(in crate::world) fn crash_now(&mut self, node: usize, vanish: bool) {
         self.count_fault("crashes");
         self.turns += 1;
+        self.save_routes(node);
         let lost = self.servers[node].crash();
         self.routers.crash(node);
         self.trace.line(self.now_us, format_args!("n{node} crashed: {lost} batches lost"));

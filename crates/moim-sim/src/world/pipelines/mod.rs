@@ -119,7 +119,7 @@ impl Act<'_> {
         let is_in_run = self.orders_updates && self.random.chance(500);
         let pairs = if is_in_run { &ORDERED_IN_RUNS[..] } else { &ORDERED[..] };
         let (first, second) = *self.random.pick(pairs);
-        // Only a long run takes a wide step, and it commits in parts only at the default level.
+        // Only a long run takes a wide step, and it replies early only at the default level.
         let is_long = self.orders_updates && self.random.chance(500);
         let others = (0..if is_long { 6 } else { 0 }).map(|it| format!("incr other{it}")).collect();
         if is_long && self.random.chance(700) {

@@ -167,7 +167,8 @@ impl World {
         lines: &[impl AsRef<str>],
     ) {
         for line in lines {
-            self.trace.line(self.now_us, format_args!("n{} << {}", connection.node, line.as_ref()));
+            self.trace
+                .line(self.now_us, format_args!("n{} << {:.4096}", connection.node, line.as_ref()));
         }
         connection.push(lines.iter().map(|line| parse(line.as_ref())));
         self.plan_pass(connection.node, self.now_us);

@@ -2,6 +2,8 @@
 
 use moim_commands::Reply;
 use moim_core::NamespaceId;
+use moim_core::quorum::Level;
+use moim_protocol::route::Route;
 
 use super::{SECOND_US, founded_in_shards, poll, wait};
 use crate::world::World;
@@ -55,6 +57,24 @@ fn concurrent_writes_of_the_same_keys_leave_the_values_of_one_client() {
         let reads: Vec<_> = (0..KEYS).step_by(37).map(|at| format!("get k{at}")).collect();
         let values = world.call(&clients[0], &reads);
         assert!(values.iter().all(|it| *it == values[0]), "{servers} x {shards}: {values:?}");
+    }
+}
+
+#[test]
+fn a_connection_at_quorum_commits_in_parts_and_gets_its_reply_after_the_finish() {
+    for keys in [100, KEYS] {
+        let mut world = founded_in_shards(1, 4, 1);
+        let client = world.connect(0, NamespaceId(0)).unwrap();
+        client.set_level(Level::Quorum);
+        let pairs: Vec<_> = (0..keys).map(|at| format!("k{at} v")).collect();
+        world.send_commands(&client, &[format!("mset {}", pairs.join(" "))]);
+        let has_committed = |world: &World| world.nodes().any(|it| it.stats().wide_steps > 0);
+        assert!(world.run_until(10 * SECOND_US, has_committed));
+        assert!(!world.routers.has_outcomes(0) && !client.is_readable(), "{keys} keys");
+        assert!(world.run_until(10 * SECOND_US, |_| client.is_readable()));
+        assert!(matches!(client.receive(), Some(Received::Reply(it)) if !it.is_error()));
+        let taken: Vec<_> = world.routes().all().filter(|&(_, count)| count > 0).collect();
+        assert_eq!(taken, [(Route::Parts, 1)], "{keys} keys");
     }
 }
 

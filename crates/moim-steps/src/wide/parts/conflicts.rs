@@ -12,6 +12,7 @@ use bytes::Bytes;
 use moim_commands::KeySet;
 use moim_core::NodeId;
 use moim_core::ring::Slot;
+use moim_protocol::route::{Reason, Refusal};
 use moim_state::locks::parts::PartReply;
 use moim_state::turn::Turn;
 
@@ -58,7 +59,8 @@ impl Wide {
                     .iter()
                     .for_each(|it| self.contested.add(it.key_hash(&it.keys[0]), cx.turn));
             }
-            return self.lock_instead(step, cx);
+            let reason = if can_retry { Reason::Conflict } else { Reason::Owners };
+            return self.lock_instead(step, reason, cx);
         }
         let named = |work: &Work| work.keys.iter().find_map(|key| conflicts.get_key_value(key));
         // Any script may have found a key that no request names.
@@ -73,7 +75,7 @@ impl Wide {
             work.conflicts += match holder {
                 Some(_) if awaits_its_turn(&work, cx.turn) => 0,
                 // The router must still have time to divide the command.
-                Some(_) if work.is_too_large_to_lock => CONFLICTS_MAX,
+                Some(_) if work.facts.exceeds_locks() => CONFLICTS_MAX,
                 _ => 1,
             };
             if work.is_long_pipeline() {
@@ -112,9 +114,14 @@ impl Wide {
     }
 
     /// Lets the requests of a step start again, and lock their slots.
-    pub(in crate::wide) fn lock_instead(&mut self, step: &mut Step, cx: &mut Cx<'_>) {
+    pub(in crate::wide) fn lock_instead(
+        &mut self,
+        step: &mut Step,
+        reason: Reason,
+        cx: &mut Cx<'_>,
+    ) {
         for work in std::mem::take(&mut step.works) {
-            self.queue_work(Work { mode: work.locking, ..work }, cx);
+            self.queue_refused(work, Refusal::NeedsLocks(reason), cx);
         }
     }
 }

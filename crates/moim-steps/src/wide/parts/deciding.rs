@@ -37,8 +37,17 @@ impl Wide {
             step.txn.finish_slots();
         }
         step.keys.clear();
-        if verdict == Verdict::Committed && step.is_bulk() {
-            step.complete_bulk_outcome(cx.turn);
+        // A client that sets a write level expects that many copies when it gets the reply. After a
+        // bulk command, the client's next command would wait for the parts anyway.
+        let replies_after_finish = step.txn.terms.w.is_some() || step.is_bulk();
+        if verdict == Verdict::Committed && replies_after_finish {
+            if step.is_bulk() {
+                step.complete_bulk_outcome();
+            }
+            // The messages must leave before the next step gets the keys.
+            for outcome in step.works.iter_mut().filter_map(|it| it.outcome.as_mut()) {
+                cx.turn.publish_ticketed(outcome);
+            }
         } else {
             self.answer_works(step, verdict == Verdict::Committed, cx);
         }
@@ -77,9 +86,8 @@ impl Wide {
 }
 
 impl Step {
-    /// Completes the outcome of a committed bulk command. Its client gets the reply only after the parts are finished, because
-    /// the client's next command would wait for them anyway.
-    fn complete_bulk_outcome(&mut self, turn: &mut Turn) {
+    /// Completes the outcome of a committed bulk command.
+    fn complete_bulk_outcome(&mut self) {
         let is_blind = self.is_blind();
         let Some(work) = self.works.first_mut() else { return };
         if is_blind && work.programs()[0].access() != Access::Overwrite {
@@ -89,9 +97,6 @@ impl Step {
                 parts.map(|it| (it.reply == Some(PartReply::Prepared)).then_some(it.deleted)).sum();
             let reply = count.map(|it| ProgramResult::of(format!(":{it}\r\n").into_bytes()));
             work.outcome = reply.and_then(|it| work.outcome_of(vec![Outcome::Ran(it)]));
-        }
-        if let Some(outcome) = &mut work.outcome {
-            turn.publish_ticketed(outcome);
         }
     }
 }

@@ -10,7 +10,7 @@ use moim_core::hidden::is_hidden;
 use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::ring::Slot;
-use moim_protocol::program::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
+use moim_protocol::route::{Reason, Size};
 use moim_protocol::scope::GroupId;
 use moim_replication::quorums::WideCall;
 use moim_state::locks::KeyWrite;
@@ -40,22 +40,25 @@ impl Step {
         edits.iter().filter(is_stream).map(|edit| edit.key.clone()).collect()
     }
 
-    /// Asks each group to prepare its part, or only to confirm its keys if the step writes nothing. Returns false if the
-    /// step must lock its slots instead.
+    /// Asks each group to prepare its part, or only to confirm its keys if the step writes nothing.
+    /// Returns the reason if the step must lock its slots instead.
     pub(in crate::wide) fn begin_preparing(
         &mut self,
         writes: Vec<KeyWrite>,
         streams: &[Bytes],
         awaited: Vec<(Bytes, NodeId)>,
         turn: &Turn,
-    ) -> bool {
+    ) -> Result<(), Reason> {
         assert_eq!(self.mode(), Mode::Parts, "the other modes prepare no parts");
         let (namespace, has_writes) = (self.txn.terms.namespace, !writes.is_empty());
         let bytes = writes.iter().map(KeyWrite::bytes).sum::<u64>()
             + self.keys.keys().map(|key| key.len() as u64).sum::<u64>();
-        let is_large = self.keys.len() > GROUP_KEYS_MAX || bytes > GROUP_BYTES_MAX as u64;
-        if (is_large && !self.is_bulk()) || (has_writes && turn.is_any_full()) {
-            return false;
+        let size = Size { keys: self.keys.len(), bytes: bytes.try_into().unwrap_or(usize::MAX) };
+        if !size.fits_group() && !self.is_bulk() {
+            return Err(Reason::Size);
+        }
+        if has_writes && turn.is_any_full() {
+            return Err(Reason::Owners);
         }
         // Such a command was rejected, whatever its keys hold.
         if self.is_bulk() && !has_writes {
@@ -87,7 +90,7 @@ impl Step {
             groups.entry(part_of(&key)).or_default().1.writes.awaited.push((key, node));
         }
         if has_writes && groups.keys().any(|(_, group)| turn.placement.is_moving(group.first)) {
-            return false;
+            return Err(Reason::Owners);
         }
         let mut by_anchor = VecMap::new();
         for (_, (keys, mut conditions)) in groups {
@@ -101,7 +104,7 @@ impl Step {
         }
         let phase = if has_writes { PartsPhase::Preparing } else { PartsPhase::Confirming };
         self.txn.enter(Phase::Parts(Parts { phase, by_anchor, bulk }));
-        true
+        Ok(())
     }
 
     fn expected(&self, key: &Bytes) -> Expected {

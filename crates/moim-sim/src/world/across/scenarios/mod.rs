@@ -39,7 +39,7 @@ const MOMENT_US: u64 = 40 * MS;
 
 const BOTH: &str = "incr HOME;incr SECOND";
 
-/// A write level that keeps a step from committing in parts.
+/// A write level that keeps a step from committing in parts, because of `locks_at_set_levels`.
 const LOCKS_FIRST: Option<Level> = Some(Level::Quorum);
 
 struct Scene<'world> {
@@ -85,6 +85,7 @@ fn play_with(
         ..Plan::draw(&settings, &mut Random::new(1))
     };
     let mut world = World::with_plan(&settings, plan);
+    world.common.options.locks_at_set_levels = true;
     world.common.options.large_collection_bytes = 600;
     world.common.options.pages = Shape { paged_bytes: 8_000, width: 8, ..Shape::DEFAULT };
     assert!(world.run_until(20_000 * MS, World::is_ready));

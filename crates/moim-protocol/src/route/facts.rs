@@ -1,0 +1,218 @@
+//! The facts about a request from which its route follows.
+
+use moim_core::quorum::Level;
+
+use super::{Reason, Replication};
+use crate::program::{ATOMIC_SLOTS_MAX, GROUP_BYTES_MAX, GROUP_KEYS_MAX};
+
+/// The most keys of a step across groups that is still quick if it must lock each slot.
+const ACROSS_GROUPS_KEYS_MAX: usize = 4_096;
+
+/// The inputs of [`choose`](super::choose). A caller leaves a fact that it does not know as
+/// [`Facts::new`] sets it.
+#[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent of each other")]
+pub struct Facts {
+    /// The namespace's copies and default levels.
+    pub replication: Replication,
+    /// Whether the namespace is consistent.
+    pub is_consistent: bool,
+    /// The read level, if the client has set one.
+    pub r: Option<Level>,
+    /// The write level, if the client has set one.
+    pub w: Option<Level>,
+    /// How the request uses its keys.
+    pub kind: Kind,
+    /// Where its keys are.
+    pub spread: Spread,
+    /// The most keys and bytes of one of its programs.
+    pub largest: Size,
+    /// The size of all its programs.
+    pub total: Size,
+    /// Whether it is one `MGET`, `MSET`, `DEL` or relative on more than [`ATOMIC_SLOTS_MAX`] slots.
+    pub is_bulk: bool,
+    /// Whether such a command is faster in a step that it shares with other requests.
+    pub prefers_shared_step: bool,
+    /// Whether it completes a large `RENAME` or `COPY`.
+    pub has_staged_copy: bool,
+    /// The command, while the router has not yet made a program of it.
+    pub command: Option<Command>,
+    /// Whether the cluster has one server.
+    pub is_one_server: bool,
+    /// Whether the router has seen a ring change in progress.
+    pub is_ring_changing: bool,
+    /// Whether an owner of its keys should not get a part now.
+    pub has_unfit_owner: bool,
+    /// The latest refusal.
+    pub refusal: Option<Refusal>,
+}
+
+/// How a request uses its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// It reads or overwrites one key without a program.
+    Plain,
+    /// Its programs only read.
+    Read,
+    /// Its programs only read, but register a blocked client with the keys.
+    BlockingRead,
+    /// Its programs may write.
+    Update,
+}
+
+/// Where the keys of a request are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spread {
+    /// In one slot.
+    Slot,
+    /// In several slots of a namespace that has only one group.
+    OnlyGroup,
+    /// In several slots of one group among several.
+    Group,
+    /// In several groups.
+    Groups,
+    /// In several slots, whose groups the router does not know.
+    Unknown,
+}
+
+/// The size of commands.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Size {
+    /// The keys that they name.
+    pub keys: usize,
+    /// The bytes of their arguments.
+    pub bytes: usize,
+}
+
+impl Size {
+    /// Whether a step of this size holds up its group only briefly.
+    pub fn fits_group(self) -> bool {
+        self.keys <= GROUP_KEYS_MAX && self.bytes <= GROUP_BYTES_MAX
+    }
+}
+
+/// The facts that decide whether the router divides a command.
+#[derive(Clone, Copy, Debug)]
+pub struct Command {
+    /// Whether it treats its keys independently, as `MGET`, `MSET` and `DEL` do.
+    pub is_per_key: bool,
+    /// Whether it replaces values without reading them.
+    pub overwrites: bool,
+    /// The namespace's `key_by_key`.
+    pub prefers_key_by_key: bool,
+    /// The namespace's `n`.
+    pub n: u8,
+    /// The most keys for which a step has memory.
+    pub keys_max: usize,
+}
+
+/// Why an earlier route has failed. Each refusal also rules out the routes of those above it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// One step of a group could not run the request.
+    Group(Reason),
+    /// A wide step without locks could not run it.
+    NeedsLocks(Reason),
+    /// A group has no majority, and the request may go on without one.
+    NoMajority,
+    /// The node has rejected the program of a [`Command`] because of its size.
+    TooLarge,
+}
+
+impl Facts {
+    /// A small request in one slot of a healthy available namespace, at the default levels.
+    #[inline]
+    pub fn new(replication: Replication, kind: Kind) -> Self {
+        Self {
+            replication,
+            is_consistent: false,
+            r: None,
+            w: None,
+            kind,
+            spread: Spread::Slot,
+            largest: Size::default(),
+            total: Size::default(),
+            is_bulk: false,
+            prefers_shared_step: false,
+            has_staged_copy: false,
+            command: None,
+            is_one_server: false,
+            is_ring_changing: false,
+            has_unfit_owner: false,
+            refusal: None,
+        }
+    }
+
+    /// The same facts after a refusal.
+    #[inline]
+    #[must_use]
+    pub fn after(self, refusal: Refusal) -> Self {
+        Self { refusal: Some(refusal), ..self }
+    }
+
+    /// Whether a bulk command gets a step of its own, with several parts for each group.
+    pub fn needs_bulk_step(&self) -> bool {
+        self.exceeds_locks() || (self.is_bulk && !self.prefers_shared_step)
+    }
+
+    /// The most keys for which locking each slot is not much slower than separate requests.
+    pub fn locked_keys_max(&self) -> usize {
+        let always_locks = !self.levels_allow_parts() && !self.fits_group_step();
+        if !self.has_fenced_steps()
+            || self.replication.copies == 1
+            || self.is_ring_changing
+            || (self.w.is_some() && always_locks)
+        {
+            ATOMIC_SLOTS_MAX
+        } else if self.spread == Spread::Groups {
+            ACROSS_GROUPS_KEYS_MAX
+        } else {
+            GROUP_KEYS_MAX
+        }
+    }
+
+    /// Whether a bulk command is divided if it cannot commit in parts.
+    pub fn exceeds_locks(&self) -> bool {
+        self.is_bulk && self.total.keys > self.locked_keys_max()
+    }
+
+    #[inline]
+    pub(super) fn is_read(&self) -> bool {
+        matches!(self.kind, Kind::Read | Kind::BlockingRead)
+    }
+
+    #[inline]
+    pub(super) fn read_level(&self) -> Level {
+        self.r.unwrap_or(self.replication.r)
+    }
+
+    #[inline]
+    fn write_level(&self) -> Level {
+        self.w.unwrap_or(self.replication.w)
+    }
+
+    #[inline]
+    pub(super) fn has_fenced_steps(&self) -> bool {
+        !self.is_consistent && self.replication.has_fenced_steps_at(self.write_level())
+    }
+
+    /// Whether one step of a group suits a request across slots. A weak read needs no leader.
+    pub(super) fn fits_group_step(&self) -> bool {
+        let r = self.read_level();
+        let is_weak_read = self.is_read() && (r.is_local() || self.replication.is_weak(r));
+        matches!(self.spread, Spread::OnlyGroup | Spread::Group)
+            && self.has_fenced_steps()
+            && self.largest.fits_group()
+            && !is_weak_read
+            && !self.has_staged_copy
+    }
+
+    /// A majority commits a part, and a read at a local level does not wait for a part.
+    pub(super) fn levels_allow_parts(&self) -> bool {
+        let replication = self.replication;
+        self.has_fenced_steps()
+            && !replication.exceeds_majority(self.write_level())
+            && !replication.is_local(self.read_level())
+            && !replication.is_local(replication.r)
+    }
+}
