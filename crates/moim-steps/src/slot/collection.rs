@@ -14,7 +14,7 @@ use moim_protocol::mutations::collections::revised_wrongly;
 use moim_protocol::stored::StoredObject;
 use moim_state::turn::Turn;
 
-use super::commit::floor_of;
+use super::ranks::floor_of;
 use super::step::Part;
 
 /// Returns the counter that stores the edit of a string, if the edit can merge with concurrent ones.

@@ -5,10 +5,16 @@ use std::collections::VecDeque;
 
 use moim_core::hidden::is_hidden;
 use moim_core::ring::Slot;
+use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::program::Program;
+use moim_state::turn::Turn;
 
 use super::step::Step;
 use super::waiter::Waiter;
+
+/// How often a step runs before it gives up. Each repetition means that another node's write came
+/// first.
+const ATTEMPTS_MAX: u32 = 16;
 
 impl Step {
     /// Returns the requests that a failure does not concern to the queue. The step must have had no effect.
@@ -42,5 +48,28 @@ impl Step {
         }
         spared.append(&mut self.postponed);
         (self.pending, self.postponed) = (failing, spared);
+    }
+
+    /// The outcome for all requests of the step, if the step cannot continue.
+    pub(super) fn failure(&mut self, turn: &Turn) -> Option<Outcome> {
+        let halted = turn.halted.as_ref().filter(|_| !self.is_writing);
+        let stopped = || Some(Outcome::Failed(Failure::Stopped(halted?.clone())));
+        match self.failed.take().or_else(stopped) {
+            // These errors promise that nothing was written, but a replica may hold the write of an
+            // earlier attempt.
+            Some(Outcome::Failed(Failure::Overloaded { .. } | Failure::Stopped(_)))
+                if self.attempts > 1 =>
+            {
+                Some(self.outranked(turn))
+            }
+            None if self.attempts > ATTEMPTS_MAX => Some(self.outranked(turn)),
+            failed => failed,
+        }
+    }
+
+    /// The outcome of a step that was superseded and does not run again.
+    pub(super) fn outranked(&self, turn: &Turn) -> Outcome {
+        let waited_ms = self.admitted.waited_ms(turn.now.mono_ms);
+        Outcome::Failed(Failure::Outranked { node: turn.own(), waited_ms })
     }
 }

@@ -9,7 +9,7 @@ use moim_protocol::rule::Safeguard;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::turn::Turn;
 
-use super::step::Step;
+use super::step::{HighRead, Step};
 
 /// The read at the write level may take this part of the step's remaining time, or of the default timeout if that is shorter.
 const READ_TIME_PART: u32 = 4;
@@ -43,12 +43,4 @@ impl Step {
             if missing.iter().any(|(_, why)| matches!(why, ReplicaError::ClockSkew(_))));
         !self.is_writing && self.parts[at].high_read == HighRead::Running && !is_ahead
     }
-}
-
-/// The state of a key's read at the write level. One read suffices, because it writes its result back to a majority.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum HighRead {
-    Untried,
-    Running,
-    Ended,
 }

@@ -3,63 +3,23 @@
 //! A step reads a slot's lock table only if this node or a replica's reply knows of a lock. A request that meets a
 //! lock is *parked* outside the queue, so that the queue goes on serving its other keys.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use moim_commands::{KeySet, Keys};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
-use moim_core::maps::VecMap;
 use moim_core::ring::Slot;
 use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::{Origin, QueueId, Quorums, StepPart};
-use moim_state::locks::{self, Host, LockRequest, SlotWrites, Table};
+use moim_state::locks;
+use moim_state::locks::{Host, LockRequest, SlotWrites, Table};
 use moim_state::turn::Turn;
 
-use super::step::Step;
+use super::queues::{Slots, wake};
+use super::step::{SlotLocks, Step, StepLocks};
 use super::waiter::Waiter;
-use super::{Slots, wake};
 use crate::runner::{Edits, Run, Runner};
-
-/// A step's state concerning locks.
-#[derive(Debug, Default)]
-pub(super) struct StepLocks {
-    slots: VecMap<Slot, SlotLocks>,
-    /// Whether the step has a request that is not a lock request.
-    pub(super) has_commands: bool,
-    /// Whether the step has a request about a part, and whether one has unlocked keys.
-    pub(super) has_parts: bool,
-    pub(super) has_released_part: bool,
-    /// The keys that parts lock.
-    pub(super) prepared: KeySet,
-    /// The keys that wide steps have overwritten, each with the time at which that write ranks.
-    pub(super) overwritten: BTreeMap<Bytes, Hlc>,
-    /// The keys for which wide steps have asked for wake-ups.
-    pub(super) awaited: Vec<(Bytes, NodeId)>,
-}
-
-/// The part of that state that concerns one slot.
-#[derive(Debug, Default)]
-struct SlotLocks {
-    /// The key of the lock table, if the step reads it.
-    table: Option<Bytes>,
-    /// Whether a request waits for a lock of the slot.
-    has_parked: bool,
-    /// The keys that the parked requests need.
-    claimed: KeySet,
-    has_released: bool,
-}
-
-/// The requests that wait for the locks of one slot, and the keys that they need.
-#[derive(Debug, Default)]
-pub(super) struct Parked {
-    pub(super) waiters: Vec<Waiter>,
-    /// When the first of them must get more time or fail.
-    due_mono_ms: Option<u64>,
-    claimed: KeySet,
-}
 
 impl StepLocks {
     fn note_parked(&mut self, slot: Slot, claimed: &KeySet) {
@@ -227,6 +187,29 @@ impl Step {
         let overwrites = writes.writes.iter().filter(|it| it.independent);
         self.locks.overwritten.extend(overwrites.map(|it| (it.key.clone(), it.time(begun))));
         self.locks.awaited.extend_from_slice(&writes.awaited);
+    }
+
+    /// Locks the key at position `at` if this node holds a part that locks it. The keys before `first` have been checked.
+    ///
+    /// A fenced step reads that part too, which tells the other owners that it knows the lock.
+    pub(super) fn want_parts(&mut self, at: usize, first: usize, turn: &Turn) {
+        for ((_, name), part) in turn.parts_locking(self.queue.0, self.parts[at].target.key()) {
+            self.note_prepared(at);
+            let position = self.parts.len();
+            self.want(name, turn);
+            // A repair has brought the part during this step, so the owners must not confirm the earlier keys.
+            let is_earlier = |key| self.positions.get(key).is_some_and(|&it| it < first);
+            if position < self.parts.len() && first > 0 && part.head.keys.iter().any(is_earlier) {
+                self.parts[position].needs_quorum = true;
+            }
+        }
+    }
+
+    /// Records that a part locks the key at this position. A merging step ignores that.
+    pub(super) fn note_prepared(&mut self, at: usize) {
+        if self.checking.is_some() {
+            self.locks.prepared.insert(self.parts[at].target.key());
+        }
     }
 }
 

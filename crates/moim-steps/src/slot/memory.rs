@@ -6,86 +6,19 @@
 //! A step never waits for memory while it holds some, so steps cannot deadlock. It ends instead, and the program goes back
 //! to the front of the queue. The next step runs only that request, and reserves all that it has asked for at once.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use bytes::Bytes;
 use moim_commands::Want;
 use moim_core::object::{Collection, Header};
 use moim_protocol::api::Outcome;
-use moim_protocol::read_window::ReadWindow;
 use moim_protocol::stored::StoredObject;
 use moim_state::turn::{Turn, field_deadline_ms};
 use moim_state::wanted::PREFETCHED_BYTES_MAX;
 
-use super::Budget;
-use super::running::Stop;
-use super::step::{Part, Step};
+use super::budget::Budget;
+use super::step::{Part, Step, Stop};
 use super::waiter::{Task, Waiter};
 use crate::read_limits;
 use crate::runner::outcome_of_miss;
-
-/// A part of the memory that all steps have reserved. Dropping it frees that part.
-#[derive(Debug, Default)]
-pub(super) struct Share {
-    total_bytes: Arc<AtomicU64>,
-    bytes: u64,
-}
-
-impl Share {
-    /// Returns an empty share of the same total.
-    pub(super) fn another(&self) -> Self {
-        Self { total_bytes: Arc::clone(&self.total_bytes), bytes: 0 }
-    }
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        self.total_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
-/// The memory that one step holds.
-#[derive(Debug)]
-pub(super) struct Memory {
-    /// The memory of its large collections.
-    pub(super) share: Share,
-    /// The memory of its other values.
-    pub(super) kept_bytes: u64,
-    pub(super) window: ReadWindow,
-    /// Whether it runs a single request, and keeps only the collections that this request has asked for.
-    pub(super) is_exclusive: bool,
-    /// Whether it has taken several requests.
-    pub(super) has_several: bool,
-    /// The parts that it must read again with their elements.
-    pub(super) rereads: Vec<usize>,
-}
-
-impl Memory {
-    pub(super) fn new(share: Share) -> Self {
-        Self {
-            share,
-            kept_bytes: 0,
-            window: ReadWindow::default(),
-            is_exclusive: false,
-            has_several: false,
-            rereads: Vec::new(),
-        }
-    }
-
-    /// Reserves memory if it fits. The first reservation of the node always does.
-    fn reserve(&mut self, bytes: u64, budget: &Budget, turn: &Turn) -> bool {
-        let total_bytes = self.share.total_bytes.load(Ordering::Relaxed);
-        let needed_bytes = bytes.saturating_add(total_bytes + self.kept_bytes);
-        let fits = !budget.is_memory_awaited
-            && (total_bytes == 0 || needed_bytes <= turn.options.step_bytes_max);
-        if fits {
-            self.share.bytes += bytes;
-            self.share.total_bytes.fetch_add(bytes, Ordering::Relaxed);
-        }
-        fits
-    }
-}
 
 /// The result of [`Step::load_wanted`].
 pub(super) enum Loading {
@@ -214,5 +147,41 @@ impl Step {
             }
             None => self.memory.rereads.push(at),
         }
+    }
+
+    pub(super) fn load(
+        &mut self,
+        at: usize,
+        mut stored: Option<StoredObject>,
+        budget: &Budget,
+        turn: &mut Turn,
+    ) {
+        self.memory.window.note(stored.as_ref().map_or(0, |it| it.encoded.len()));
+        if self.parts[at].is_reserved {
+            self.expiries.forget(at);
+        }
+        if let Some(StoredObject { header: Header::Collection(it), .. }) = &mut stored {
+            let was_indexed = it.is_indexed();
+            self.keep_or_drop_elements(at, it, budget, turn);
+            self.note_large(at, it, was_indexed, turn);
+        }
+        let key = self.parts[at].target.shared_key();
+        let kept_bytes_max = turn.options.kept_bytes_max_of(&key);
+        // A wide step may write a key that has expired since its programs ran.
+        let mut wall_ms =
+            if self.locks.has_parts || self.reads_locks_of(&key) { 0 } else { turn.now.wall_ms };
+        if let Some(StoredObject { header, .. }) = &stored {
+            self.expiries.note(at, header, self.keys.events_need_reads());
+            // A hash whose fields have all expired is loaded too, so that they can be removed. Commands do not see it.
+            let has_room = self.memory.kept_bytes <= kept_bytes_max;
+            wall_ms = if has_room && field_deadline_ms(header).is_some() { 0 } else { wall_ms };
+        }
+        let held =
+            turn.store.held(stored.as_ref(), wall_ms, &mut self.memory.kept_bytes, kept_bytes_max);
+        if let Some(written) = self.written.as_mut().filter(|written| written.key == key) {
+            written.note_read(stored.as_ref());
+        }
+        self.parts[at].held = stored.map(|stored| stored.header);
+        self.keys.load(key, held);
     }
 }

@@ -8,7 +8,7 @@ use moim_protocol::namespace::Conflict;
 use moim_replication::quorums::{Quorums, Referral};
 use moim_state::turn::Turn;
 
-use super::Slots;
+use super::queues::Slots;
 use super::step::Step;
 use super::waiter::Waiter;
 

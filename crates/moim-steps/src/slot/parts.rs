@@ -8,10 +8,11 @@ use bytes::Bytes;
 use moim_commands::{Keys, NewValue};
 use moim_core::NodeId;
 use moim_protocol::rule::WideRule;
+use moim_state::locks;
 use moim_state::locks::parts::{
     Conditions, Expected, PartHead, PartReply, PartRequest, PartState, PartVerb,
 };
-use moim_state::locks::{self, SlotWrites, hidden_edit};
+use moim_state::locks::{SlotWrites, hidden_edit};
 use moim_state::turn::{Turn, expires_between};
 
 use super::step::Step;
@@ -22,29 +23,6 @@ use crate::runner::Run;
 const CONFLICTS_MAX: usize = 64;
 
 impl Step {
-    /// Locks the key at position `at` if this node holds a part that locks it. The keys before `first` have been checked.
-    ///
-    /// A fenced step reads that part too, which tells the other owners that it knows the lock.
-    pub(super) fn want_parts(&mut self, at: usize, first: usize, turn: &Turn) {
-        for ((_, name), part) in turn.parts_locking(self.queue.0, self.parts[at].target.key()) {
-            self.note_prepared(at);
-            let position = self.parts.len();
-            self.want(name, turn);
-            // A repair has brought the part during this step, so the owners must not confirm the earlier keys.
-            let is_earlier = |key| self.positions.get(key).is_some_and(|&it| it < first);
-            if position < self.parts.len() && first > 0 && part.head.keys.iter().any(is_earlier) {
-                self.parts[position].needs_quorum = true;
-            }
-        }
-    }
-
-    /// Records that a part locks the key at this position. A merging step ignores that.
-    pub(super) fn note_prepared(&mut self, at: usize) {
-        if self.checking.is_some() {
-            self.locks.prepared.insert(self.parts[at].target.key());
-        }
-    }
-
     pub(super) fn run_part_request(
         &mut self,
         PartRequest { head, verb }: PartRequest,

@@ -5,23 +5,19 @@ use moim_commands::Edit;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::quorum::Level;
-use moim_protocol::api::{BatchId, Failure, NotReady, Outcome};
-use moim_protocol::consensus::{Ballot, RequestKey};
-use moim_protocol::message::OpId;
-use moim_protocol::message::fence::{FenceMessage, Replies, StepWrite};
-use moim_protocol::rule::FenceRule;
-use moim_protocol::scope::GroupId;
+use moim_protocol::message::fence::{Check, FenceMessage, Replies, StepWrite};
 use moim_protocol::wire::FRAME_BYTES_MAX;
 use moim_protocol::wire::submission::encode_outcome;
-use moim_replication::quorums::{Job, Origin, QueueId, Quorums, StepEvent};
+use moim_replication::quorums::{Job, Origin, Quorums};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::fence_tasks::{Decision, FenceTask, Proposal};
-use moim_state::owners::{Owners, majority};
+use moim_state::fence_tasks::{FenceTask, Proposal};
+use moim_state::owners::majority;
 use moim_state::turn::{NOTHING, Turn};
 
+use super::kind::Checking;
+use super::queues::Slots;
 use super::step::Step;
 use super::waiter::Waiter;
-use super::{Slots, wake};
 
 /// An entry does not keep an outcome that would make it larger than this many bytes. A retry of that request gets a timeout.
 const ENTRY_BYTES_MAX: usize = FRAME_BYTES_MAX - (8 << 20);
@@ -31,37 +27,6 @@ const LONG_WORK_NS: u64 = 20_000_000;
 
 /// The peers allow such a step this many times its estimate.
 const BUSY_FACTOR: u64 = 10;
-
-/// The state of a step that is fenced.
-#[derive(Debug)]
-pub(super) struct Fencing {
-    pub(super) group: GroupId,
-    pub(super) ballot: Ballot,
-    /// The number of requests that ran before the step's first edit.
-    pub(super) before_edits: usize,
-    /// The estimated processor time of the step's commands, in nanoseconds, until the peers have been told of it.
-    pub(super) work_ns: u64,
-    /// The step's writes, if its level may need more owners than a majority.
-    writes: Vec<StepWrite>,
-    /// The owners that had stored the writes when the entry was finished.
-    pub(super) holders: Owners,
-    /// The batch that the replies of a single voter wait for.
-    pub(super) unsynced: BatchId,
-}
-
-impl Fencing {
-    pub(super) fn new(group: GroupId, ballot: Ballot) -> Self {
-        Self {
-            group,
-            ballot,
-            before_edits: 0,
-            work_ns: 0,
-            writes: Vec::new(),
-            holders: Owners::new(),
-            unsynced: NOTHING,
-        }
-    }
-}
 
 impl Step {
     /// Whether the next step of the group may begin while this one waits for further copies. It could replace the state
@@ -87,30 +52,10 @@ impl Step {
 }
 
 impl Waiter {
-    /// The ballot under which the request may run, if its step is fenced.
-    pub(super) fn ballot(&self) -> Option<Ballot> {
-        if let Origin::Fenced(ticket) = &self.origin { Some(ticket.ballot) } else { None }
-    }
-
-    /// Whether a ring change has replaced the request's group. A step would then not read all keys of its requests.
-    pub(super) fn has_lost_group(&self, turn: &Turn) -> bool {
-        matches!(&self.origin, Origin::Fenced(it) if it.ballot.record < turn.placement.version()
-            && it.group != turn.placement.group_of(self.admitted.target.place()))
-    }
-
     /// How long after the deadline the owners may vote for the request's writes, if it can have any.
     fn overtime_ms(&self) -> Option<u32> {
         let Origin::Fenced(ticket) = &self.origin else { return None };
         self.may_write().then_some(ticket.overtime_ms)
-    }
-
-    /// The id under which the entry keeps the request's reply. A request that has changed nothing
-    /// needs that only if another attempt could still run it.
-    pub(super) fn kept_id(&self, has_edits: bool, turn: &Turn) -> Option<RequestKey> {
-        let Origin::Fenced(ticket) = &self.origin else { return None };
-        let is_retry = ticket.is_retry && turn.keeps(FenceRule::KeepRetries);
-        (self.may_write() && ((has_edits && self.results_before_reads() > 0) || is_retry))
-            .then_some(ticket.id)
     }
 }
 
@@ -134,35 +79,6 @@ pub(crate) fn use_majority(admitted: &mut AdmittedRequest, turn: &Turn) {
 }
 
 impl Slots {
-    /// Ends the waiting requests of earlier ballots, and their step if it is still reading. They can no longer take effect,
-    /// and an outage may have lost the step's messages. The requests of the new ballot must not wait for them.
-    pub(crate) fn drop_deposed_step(
-        &mut self,
-        id: QueueId,
-        ballot: Ballot,
-        quorums: &mut Quorums,
-        turn: &mut Turn,
-    ) {
-        let is_deposed = |step: &mut Box<Step>| {
-            step.is_waiting()
-                && !step.is_writing
-                && step.fencing.as_ref().is_some_and(|it| it.ballot < ballot)
-        };
-        let Some(queue) = self.queues.get_mut(&id) else { return };
-        let mut deposed = Vec::new();
-        if let Some(mut step) = queue.step.take_if(is_deposed) {
-            deposed.extend(step.ran.drain(..).chain(step.pending.drain(..)));
-            step.abandon(turn);
-            quorums.step_events().push_back(wake(id));
-        }
-        let is_outdated = |waiter: &mut Waiter| waiter.ballot().is_some_and(|it| it < ballot);
-        deposed.extend(std::iter::from_fn(|| queue.waiting.pop_front_if(is_outdated)));
-        for waiter in deposed {
-            let failure = Failure::NotReady(NotReady::Stopping);
-            self.answer_waiter(waiter, Outcome::Failed(failure), quorums, turn);
-        }
-    }
-
     /// Proposes a fenced step. If its edits were rejected, only the requests that ran before them go on.
     pub(super) fn propose(
         &mut self,
@@ -242,19 +158,6 @@ impl Slots {
         (step.fencing, step.awaited) = (Some(fencing), 1);
     }
 
-    /// Continues a step that the owners have stored or given up.
-    pub fn on_decided(&mut self, op: OpId, decision: Decision, quorums: &mut Quorums) {
-        if let Some(part) = self.awaited.remove(&op) {
-            let event = match decision {
-                Decision::Done(holders) => StepEvent::Finished(holders),
-                Decision::Unsynced(batch) => StepEvent::Unsynced(batch),
-                Decision::Differs(keys) => StepEvent::Differs(keys),
-                Decision::Failed(failed) => StepEvent::Ended(failed),
-            };
-            quorums.note_step(part, event);
-        }
-    }
-
     /// Writes the objects of a finished step again if its level needs more copies. Returns whether the step must wait.
     pub(super) fn complete_level(step: &mut Step, quorums: &mut Quorums, turn: &mut Turn) -> bool {
         let Some(fencing) = step.fencing.take() else { return false };
@@ -288,43 +191,32 @@ impl Slots {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use moim_core::NamespaceId;
-    use moim_protocol::api::{Action, Request};
-    use moim_state::fence_tasks::Ticket;
-
-    use super::*;
-    use crate::slot::waiter::Task;
-
-    #[test]
-    fn a_request_loses_its_group_only_if_a_later_record_has_another() {
-        let mut turn = Turn::first_of_three();
-        let (namespace, key) = (NamespaceId(0), Bytes::from_static(b"k"));
-        let request =
-            Request { namespace, key, action: Action::Get, r: None, w: None, timeout_ms: None };
-        let admitted = Quorums::new(1).admit(&request, 0, 0, &mut turn).unwrap();
-        let has_lost = |group: GroupId, record: u64| {
-            let ticket = Ticket {
-                group,
-                ballot: Ballot { record, ..Ballot::default() },
-                id: RequestKey { origin: (NodeId(1), 1), number: 1 },
-                is_retry: false,
-                checks_expiry: false,
-                may_pass_on: false,
-                overtime_ms: 0,
-                has_run: false,
-                is_patient: false,
-                needs_more_time: false,
-            };
-            let (origin, task) = (Origin::Fenced(Box::new(ticket)), Task::Pipeline(Vec::new()));
-            Waiter::new(origin, admitted.clone(), task, &turn).has_lost_group(&turn)
+impl Checking {
+    /// Returns the reads for the step's proposal.
+    ///
+    /// The reply must wait until the entry is stored if two votes do not make it durable and visible. A vote lacks the
+    /// elements of a large collection. Plain requests find a lock only in a stored table. Full disks cannot settle a vote.
+    /// After an early reply, the next round waits for the leader's disk, so that disk must be fast.
+    pub(super) fn propose(
+        &mut self,
+        writes: &[StepWrite],
+        admitted: &AdmittedRequest,
+        turn: &Turn,
+    ) -> Check {
+        (self.is_proposed, self.proposed_mono_ms) = (true, turn.now.mono_ms);
+        let is_ordinary = |write: &StepWrite| {
+            write.stored.header.large().is_none()
+                && !moim_core::hidden::Hidden::Locks.matches(write.target.key())
         };
-        let (current, version) =
-            (turn.placement.group_of(admitted.target.place()), turn.placement.version());
-        assert!(!has_lost(current, version));
-        assert!(!has_lost(current, version - 1));
-        assert!(has_lost(GroupId { scope: 7, ..current }, version - 1));
+        Check {
+            step: self.step.number,
+            ran_wall_ms: self.ran_wall_ms.unwrap_or(turn.now.wall_ms),
+            reads: std::mem::take(&mut self.reads),
+            replies_early: admitted.sets.are_few()
+                && admitted.sets.majority_reaches(admitted.w, &admitted.centres)
+                && writes.iter().all(is_ordinary)
+                && !turn.has_slow_commit()
+                && !turn.has_full_disk(admitted.owners.iter().copied()),
+        }
     }
 }

@@ -10,14 +10,18 @@ use moim_replication::quorums::{Origin, Quorums};
 use moim_state::locks::LockRequest;
 use moim_state::locks::parts::PartRequest;
 use moim_state::turn::Turn;
-use moim_state::wanted::{self, Wanted};
+use moim_state::wanted;
+use moim_state::wanted::Wanted;
 
+use super::budget::Budget;
 use super::memory::Loading;
-use super::step::Step;
+use super::queues::Slots;
+use super::step::{Step, Stop};
 use super::waiter::{Task, Waiter};
-use super::{Budget, Slots, watch};
-use crate::preview::{self, Stored, Unstored};
-use crate::runner::{self, Edits, Run, Runner, Work};
+use super::watch;
+use crate::preview::{Stored, Unstored};
+use crate::runner::{Edits, Run, Runner, Work};
+use crate::{preview, runner};
 
 /// A step runs no further program once its writes or its replies reach this many bytes.
 const STEP_BYTES: u64 = 4 << 20;
@@ -171,16 +175,6 @@ impl Step {
         }
         None
     }
-}
-
-/// Why a step stops running requests.
-pub(super) enum Stop {
-    /// It must read more keys first.
-    Read,
-    /// The turn's budget is spent, other steps hold the memory or a page is being read, and the step goes on later.
-    Pause,
-    /// It writes what it has, and leaves the other requests to the next step.
-    Full,
 }
 
 impl Slots {

@@ -1,50 +1,31 @@
 //! One step: the requests that it took from a queue, the keys that it reads, and its progress.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use moim_commands::Keys;
-use moim_commands::program::{Access, ScriptEngine};
+use moim_commands::{KeySet, Keys};
+use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
 use moim_core::object::Header;
 use moim_core::ring::Slot;
 use moim_protocol::api::Outcome;
-use moim_protocol::message::fence::StepId;
+use moim_protocol::message::OpId;
 use moim_protocol::mutations::Mutation;
-use moim_protocol::namespace::Conflict;
-use moim_protocol::program::Program;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_replication::quorums::{Job, Lane, Origin, QueueId, Quorums, StepEvent, StepPart};
+use moim_replication::quorums::{Lane, QueueId, StepPart};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::locks::parts::PartRequest;
-use moim_state::turn::{Turn, field_deadline_ms};
+use moim_state::fence_tasks::FenceTask;
+use moim_state::turn::Turn;
 
-use super::checking::Checking;
-use super::commit::SingleWrite;
-use super::expiry::Expiries;
-use super::high_levels::HighRead;
-use super::loading::{Aside, StepLoads};
-use super::locks::StepLocks;
-use super::memory::{Memory, Share};
-use super::proposal::Fencing;
-use super::running::Stop;
-use super::waiter::{Task, Waiter};
-use super::{Budget, SlotQueue, Slots};
-use crate::read_limits::keys_at_once;
+use super::budget::{Memory, Share};
+use super::expiries::Expiries;
+use super::kind::{Checking, Fencing, SingleWrite};
+use super::waiter::Waiter;
 use crate::runner;
-
-/// A step takes no further request once it has this many keys or requests. It also reads at most so many keys at once.
-const STEP_KEYS: usize = 1_024;
-
-/// A step of a group may take that many again for each this many milliseconds that the last round has taken.
-const KEYS_MS: u64 = 4;
-
-/// A step takes no further request once its values probably have this many bytes. It would postpone that request after
-/// reading its keys, and each following step would read them again.
-const READ_BYTES: u64 = 8 << 20;
 
 /// A key that a step reads.
 #[derive(Debug)]
@@ -60,18 +41,6 @@ pub(super) struct Part {
     pub(super) high_read: HighRead,
     /// The next state of a paged collection. It is made before the step's first write, because that can fail.
     pub(super) revised: Option<StoredObject>,
-}
-
-/// Why [`Slots::advance_step`] returned.
-pub(super) enum Progress {
-    /// The step waits for reads or writes.
-    Waits,
-    /// The step waits for the next turn's budget.
-    Paused,
-    /// The step has taken effect, and only waits for the further copies that its level needs.
-    Completes,
-    /// All of its requests are answered or postponed.
-    Ended,
 }
 
 /// A batch of requests from one queue, which share one round of reads and one round of
@@ -98,7 +67,7 @@ pub(super) struct Step {
     pub(super) parts: Vec<Part>,
     pub(super) positions: BTreeMap<Bytes, usize>,
     /// The number of parts whose reads have started.
-    asked: usize,
+    pub(super) asked: usize,
     /// Reads or writes that have not ended.
     pub(super) awaited: usize,
     pub(super) memory: Memory,
@@ -120,71 +89,75 @@ pub(super) struct Step {
     pub(super) culprits: Vec<usize>,
 }
 
-impl Step {
-    /// Takes requests from the front of a queue, which must not be empty. Those that need a collection which is being
-    /// loaded join the step that waits for it.
-    pub(super) fn take(
-        id: QueueId,
-        (number, serial): (u32, u64),
-        queue: &mut SlotQueue,
-        share: Share,
-        turn: &Turn,
-    ) -> Self {
-        let SlotQueue { waiting, aside, round_ms, value_bytes, .. } = queue;
-        let first = waiting.front().expect("a step starts with a request");
-        let mut step = Self::new(id, number, first.admitted.clone(), share, turn);
-        step.memory.is_exclusive = !first.wanted.is_empty() || first.needs_all_memory;
-        if let Origin::Fenced(ticket) = &first.origin {
-            let id = StepId { ballot: ticket.ballot, number: serial };
-            let checking = Some(Checking::new(ticket.group, id, &first.admitted, turn));
-            step.fence(Fencing::new(ticket.group, ticket.ballot), checking, turn);
-        }
-        // A full disk rejects a whole step that adds data. The other requests of a group must still be able to free space.
-        let is_of_group = step.checking.is_some();
-        let is_alone =
-            step.memory.is_exclusive || (is_of_group && Quorums::lacks_room(&step.admitted, turn));
-        // A group has one step for each round, so its steps grow with the time that a round takes.
-        let keys_max = STEP_KEYS * usize::try_from(*round_ms / KEYS_MS + 1).unwrap_or(1);
-        step.until_mono_ms = turn.now.mono_ms + *round_ms / 2;
-        let requests_max = if is_alone { 1 } else { keys_max };
-        let fitting_keys = usize::try_from(READ_BYTES / (*value_bytes).max(1)).unwrap_or(keys_max);
-        let keys_max = keys_max.min(fitting_keys.max(2));
-        // A command that is rejected for lack of room must not make a lock request fail.
-        let terms = |it: &Waiter| {
-            (it.admitted.r, it.admitted.w, it.ballot(), it.is_lock_request() && turn.is_any_full())
-        };
-        let first_terms = terms(first);
-        let mut skipped = Vec::new();
-        let expected = waiting.len().min(requests_max);
-        step.pending.reserve_exact(expected);
-        step.ran.reserve_exact(expected);
-        step.parts.reserve(expected);
-        while step.pending.len() < requests_max
-            && step.parts.len() < keys_max
-            && skipped.len() < if is_of_group { STEP_KEYS } else { 1 }
-            && let Some(waiter) = waiting.pop_front_if(|it| !it.is_late && !it.has_gained_group())
-        {
-            if terms(&waiter) != first_terms {
-                skipped.push(waiter);
-                continue;
-            }
-            let Some(waiter) = Aside::add(aside, waiter) else { continue };
-            let deadline = &mut step.admitted.deadline_mono_ms;
-            *deadline = waiter.admitted.deadline_mono_ms.max(*deadline);
-            step.add(waiter, turn);
-        }
-        skipped.into_iter().rev().for_each(|waiter| waiting.push_front(waiter));
-        step.memory.has_several = step.pending.len() > 1;
-        if let Lane::Slot(slot) = id.1
-            && turn.store.locks.has_locks(id.0, slot)
-        {
-            step.want_locks(slot, turn);
-        }
-        step
-    }
+/// The state of a key's read at the write level. One read suffices, because it writes its result back to a majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum HighRead {
+    Untried,
+    Running,
+    Ended,
+}
 
+/// A step's state concerning large collections.
+#[derive(Debug, Default)]
+pub(super) struct StepLoads {
+    /// Whether one of the step's requests may write.
+    pub(super) may_write: bool,
+    /// The positions of the large collections whose elements the step has.
+    pub(super) large: BTreeSet<usize>,
+    /// The states that the owners were asked to load: the position, the digest and the operation.
+    pub(super) asked: Vec<(usize, u128, OpId)>,
+    /// The step does not run in the turns of this millisecond.
+    pub(super) stale_mono_ms: Option<u64>,
+    /// Whether a request was rejected for lack of time. Its client will probably retry.
+    pub(super) has_rejected: bool,
+    /// Whether the step has stopped waiting for a load, and only writes what it has run.
+    pub(super) is_cut_short: bool,
+    /// Since when the step's first request has waited for pages.
+    pub(super) deferred_mono_ms: Option<u64>,
+}
+
+/// A step's state concerning locks.
+#[derive(Debug, Default)]
+pub(super) struct StepLocks {
+    pub(super) slots: VecMap<Slot, SlotLocks>,
+    /// Whether the step has a request that is not a lock request.
+    pub(super) has_commands: bool,
+    /// Whether the step has a request about a part, and whether one has unlocked keys.
+    pub(super) has_parts: bool,
+    pub(super) has_released_part: bool,
+    /// The keys that parts lock.
+    pub(super) prepared: KeySet,
+    /// The keys that wide steps have overwritten, each with the time at which that write ranks.
+    pub(super) overwritten: BTreeMap<Bytes, Hlc>,
+    /// The keys for which wide steps have asked for wake-ups.
+    pub(super) awaited: Vec<(Bytes, NodeId)>,
+}
+
+/// The part of that state that concerns one slot.
+#[derive(Debug, Default)]
+pub(super) struct SlotLocks {
+    /// The key of the lock table, if the step reads it.
+    pub(super) table: Option<Bytes>,
+    /// Whether a request waits for a lock of the slot.
+    pub(super) has_parked: bool,
+    /// The keys that the parked requests need.
+    pub(super) claimed: KeySet,
+    pub(super) has_released: bool,
+}
+
+/// Why a step stops running requests.
+pub(super) enum Stop {
+    /// It must read more keys first.
+    Read,
+    /// The turn's budget is spent, other steps hold the memory or a page is being read, and the step goes on later.
+    Pause,
+    /// It writes what it has, and leaves the other requests to the next step.
+    Full,
+}
+
+impl Step {
     /// Makes this a fenced step of a request's group.
-    fn fence(&mut self, fencing: Fencing, checking: Option<Box<Checking>>, turn: &Turn) {
+    pub(super) fn fence(&mut self, fencing: Fencing, checking: Option<Box<Checking>>, turn: &Turn) {
         self.fencing = Some(Box::new(fencing));
         // A fenced write is never restamped, so it must see the version that it replaces.
         if turn.keeps(FenceRule::Undeclared) {
@@ -199,7 +172,7 @@ impl Step {
         self.checking = checking;
     }
 
-    fn new(
+    pub(super) fn new(
         queue: QueueId,
         number: u32,
         admitted: AdmittedRequest,
@@ -236,65 +209,6 @@ impl Step {
             attempts: 1,
             failed: None,
             culprits: Vec::new(),
-        }
-    }
-
-    /// Starts the step again with the same requests. They keep their results until they run again.
-    pub(super) fn restart(&mut self, turn: &Turn) {
-        let fresh = Self::new(
-            self.queue,
-            self.number,
-            self.admitted.clone(),
-            self.memory.share.another(),
-            turn,
-        );
-        let old = std::mem::replace(self, fresh);
-        (self.written, self.attempts) = (old.written, old.attempts);
-        self.memory.has_several = old.memory.has_several;
-        if let Some(fencing) = old.fencing {
-            self.fence(Fencing::new(fencing.group, fencing.ballot), old.checking, turn);
-        }
-        old.ran.into_iter().for_each(|waiter| self.add(waiter, turn));
-        if let Some(key) = self.written.as_ref().map(|written| written.key.clone()) {
-            self.want(&key, turn);
-        }
-    }
-
-    fn add(&mut self, mut waiter: Waiter, turn: &Turn) {
-        self.cut_at_other_slot(&mut waiter);
-        if let Task::Update(_) = waiter.task {
-            self.want(&waiter.admitted.target.shared_key(), turn);
-        }
-        let needs_reads = self.fencing.is_some()
-            || self.admitted.conflict != Conflict::Lww
-            || self.keys.events_need_reads();
-        self.expiries.removes_fields |= waiter.origin.is_deadline();
-        for program in waiter.task.programs() {
-            self.expiries.removes_fields |= program.access() != Access::Read;
-            if needs_reads || program.access() != Access::Overwrite {
-                for key in &program.keys {
-                    self.want(key, turn);
-                }
-            }
-        }
-        waiter.wanted.keys().for_each(|key| self.want(key, turn));
-        self.loads.may_write |= waiter.may_write();
-        if waiter.programs().first().is_some_and(PartRequest::is_in) {
-            self.locks.has_parts = true;
-        } else if waiter.is_lock_request() {
-            self.want_locks(self.slot_of(waiter.admitted.target.key()), turn);
-        } else {
-            self.locks.has_commands = true;
-        }
-        self.pending.push_back(waiter);
-    }
-
-    /// Ends a pipeline in a slot's queue before its first other slot. The router sends the rest again.
-    fn cut_at_other_slot(&self, waiter: &mut Waiter) {
-        if let (Lane::Slot(own), Task::Pipeline(programs)) = (self.queue.1, &mut waiter.task) {
-            let is_inside = |it: &&Program| !it.code.may_span || Slot::of_key(&it.keys[0]) == own;
-            let later = programs.iter().skip(1).take_while(is_inside).count();
-            programs.truncate(1 + later);
         }
     }
 
@@ -374,208 +288,14 @@ impl Step {
         std::mem::take(&mut self.postponed).into_iter()
     }
 
-    /// Records the end of one read or write.
-    pub(super) fn take_event(
-        &mut self,
-        at: usize,
-        event: StepEvent,
-        budget: &Budget,
-        turn: &mut Turn,
-    ) {
-        match event {
-            StepEvent::Wake | StepEvent::Slow | StepEvent::Differs(_) => return,
-            StepEvent::Own(copy) => self.take_own_copy(at, copy, budget, turn),
-            StepEvent::Read(stored, complete) => {
-                self.parts[at].complete = complete;
-                self.parts[at].high_read = HighRead::Ended;
-                self.load(at, stored, budget, turn);
-                self.avoid_unread_ids(at, turn);
-            }
-            StepEvent::Loaded | StepEvent::Ended(Outcome::Written { .. }) => {}
-            StepEvent::Finished(holders) => {
-                if let Some(fencing) = &mut self.fencing {
-                    fencing.holders = holders;
-                }
-            }
-            StepEvent::Unsynced(batch) => {
-                if let Some(fencing) = &mut self.fencing {
-                    fencing.unsynced = batch;
-                }
-            }
-            StepEvent::Ended(failed) if self.may_read_again(at, &failed) => {
-                self.parts[at].high_read = HighRead::Ended;
-                self.memory.rereads.push(at);
-            }
-            StepEvent::Ended(failed) => {
-                self.failed.get_or_insert(failed);
-                self.culprits.extend((!self.is_writing).then_some(at));
-            }
-            StepEvent::Outranked { may_be_read } => {
-                self.written.iter_mut().for_each(|written| written.may_be_read |= may_be_read);
-                self.attempts += 1;
-                return self.restart(turn);
-            }
-        }
-        self.awaited -= 1;
+    pub(super) fn held(&self, key: &[u8]) -> Option<&Header> {
+        self.part(key)?.held.as_ref()
     }
 
-    pub(super) fn load(
-        &mut self,
-        at: usize,
-        mut stored: Option<StoredObject>,
-        budget: &Budget,
-        turn: &mut Turn,
-    ) {
-        self.memory.window.note(stored.as_ref().map_or(0, |it| it.encoded.len()));
-        if self.parts[at].is_reserved {
-            self.expiries.forget(at);
-        }
-        if let Some(StoredObject { header: Header::Collection(it), .. }) = &mut stored {
-            let was_indexed = it.is_indexed();
-            self.keep_or_drop_elements(at, it, budget, turn);
-            self.note_large(at, it, was_indexed, turn);
-        }
-        let key = self.parts[at].target.shared_key();
-        let kept_bytes_max = turn.options.kept_bytes_max_of(&key);
-        // A wide step may write a key that has expired since its programs ran.
-        let mut wall_ms =
-            if self.locks.has_parts || self.reads_locks_of(&key) { 0 } else { turn.now.wall_ms };
-        if let Some(StoredObject { header, .. }) = &stored {
-            self.expiries.note(at, header, self.keys.events_need_reads());
-            // A hash whose fields have all expired is loaded too, so that they can be removed. Commands do not see it.
-            let has_room = self.memory.kept_bytes <= kept_bytes_max;
-            wall_ms = if has_room && field_deadline_ms(header).is_some() { 0 } else { wall_ms };
-        }
-        let held =
-            turn.store.held(stored.as_ref(), wall_ms, &mut self.memory.kept_bytes, kept_bytes_max);
-        if let Some(written) = self.written.as_mut().filter(|written| written.key == key) {
-            written.note_read(stored.as_ref());
-        }
-        self.parts[at].held = stored.map(|stored| stored.header);
-        self.keys.load(key, held);
-    }
-}
-
-impl Slots {
-    /// Reads, runs and writes until the step has to wait or has ended.
-    pub(super) fn advance_step(
-        &mut self,
-        step: &mut Step,
-        scripts: &mut dyn ScriptEngine,
-        quorums: &mut Quorums,
-        turn: &mut Turn,
-    ) -> Progress {
-        loop {
-            if step.is_waiting() {
-                return Progress::Waits;
-            }
-            if let Some(failed) = step.failure(turn) {
-                step.spare_others();
-                let unanswered = step.ran.drain(..).chain(step.pending.drain(..));
-                unanswered
-                    .for_each(|waiter| self.answer_waiter(waiter, failed.clone(), quorums, turn));
-                return Progress::Ended;
-            }
-            if step.is_writing {
-                if self.hold_replies(step, turn) {
-                    return Progress::Ended;
-                }
-                let leaves_queue = step.may_leave_queue();
-                if !Self::complete_level(step, quorums, turn) {
-                    self.answer_written(step, quorums, turn);
-                    return Progress::Ended;
-                }
-                if leaves_queue {
-                    step.expiries.publish(turn);
-                    return Progress::Completes;
-                }
-                continue;
-            }
-            if step.loads.is_cut_short {
-                step.ran.extend(step.pending.pop_front_if(|waiter| !waiter.results.is_empty()));
-                step.postponed = std::mem::take(&mut step.pending);
-                if self.pass_on_edits(step, quorums, turn) {
-                    return Progress::Ended;
-                }
-                self.commit(step, quorums, turn);
-            } else if step.asked < step.parts.len() || !step.memory.rereads.is_empty() {
-                self.read_parts(step, quorums, turn);
-            } else if let Some(version) = step.written.as_mut().and_then(SingleWrite::take_own) {
-                step.ran.extend(step.pending.drain(..));
-                Self::write_again(step, version, quorums, turn);
-            } else if let Some(written) = step.written.take() {
-                step.pending.iter_mut().for_each(|waiter| waiter.results.clear());
-                step.failed = written.may_be_read.then(|| step.outranked(turn));
-            } else if Self::load_what_was_read(step, quorums, turn) {
-                return Progress::Waits;
-            } else if step.has_stale_clock(turn) {
-                return Progress::Paused;
-            } else {
-                match self.run_pending(step, scripts, quorums, turn) {
-                    Some(Stop::Read) => {}
-                    Some(Stop::Pause) => return Progress::Paused,
-                    Some(Stop::Full) | None if self.pass_on_edits(step, quorums, turn) => {
-                        return Progress::Ended;
-                    }
-                    Some(Stop::Full) | None if step.announces_long_commit(turn) => {
-                        return Progress::Paused;
-                    }
-                    Some(Stop::Full) | None => self.commit(step, quorums, turn),
-                }
-            }
-        }
-    }
-
-    /// Answers the requests of a step whose writes have ended.
-    pub(super) fn answer_written(
-        &mut self,
-        step: &mut Step,
-        quorums: &mut Quorums,
-        turn: &mut Turn,
-    ) {
-        let failed = step.failure(turn);
-        step.expiries.publish(turn);
-        for mut waiter in step.ran.drain(..) {
-            let outcome = failed.clone().unwrap_or_else(|| waiter.take_outcome());
-            self.answer_waiter(waiter, outcome, quorums, turn);
-        }
-    }
-
-    fn read_parts(&mut self, step: &mut Step, quorums: &mut Quorums, turn: &mut Turn) {
-        if let Some(rejection) = step.early_rejection(turn) {
-            step.failed = Some(rejection);
-            return;
-        }
-        let keys_max = STEP_KEYS.min(keys_at_once(&step.memory.window, 1, turn));
-        step.want_known_locks(step.asked, turn);
-        let end = step.parts.len().min(step.asked + keys_max);
-        let unread = std::mem::replace(&mut step.asked, end)..end;
-        let rereads = step.memory.rereads.len().min(keys_max - unread.len());
-        let rereads: Vec<usize> = step.memory.rereads.drain(..rereads).collect();
-        let mut is_first = true;
-        for at in unread.chain(rereads) {
-            let is_high = step.needs_high_read(at, turn);
-            if !is_high && self.read_own_copy(step, at, turn) {
-                continue;
-            }
-            let origin = Origin::Step(step.part_at(at, false));
-            step.awaited += 1;
-            step.parts[at].needs_quorum = true;
-            let mut admitted = AdmittedRequest {
-                target: step.target_at(at),
-                counts_misses: std::mem::take(&mut is_first),
-                wants_elements: step.parts[at].is_reserved,
-                pass: step.checking.as_mut().map(|checking| checking.pass()),
-                ..step.admitted.clone()
-            };
-            if is_high {
-                step.begin_high_read(at, &mut admitted, turn);
-            }
-            quorums.begin_read(Job { origin, admitted }, turn);
-            // A failed load could not be told from a failed read.
-            if !is_high {
-                Self::load_ahead(step, at, quorums, turn);
-            }
+    /// Ends the marks of a step that the leader has never seen.
+    pub(super) fn abandon(&mut self, turn: &mut Turn) {
+        if let Some(checking) = self.checking.take().filter(|it| !it.is_proposed) {
+            turn.queue_fence(FenceTask::Abandoned(checking.group, checking.step));
         }
     }
 }

@@ -1,26 +1,12 @@
 //! Holds the replies of a single voter's steps until its disk has what they reveal. The queue goes on
 //! meanwhile, so steps share syncs, and a read of other keys waits for none.
 
-use moim_core::NamespaceId;
-use moim_protocol::api::{BatchId, Failure, Outcome};
+use moim_protocol::api::{Failure, Outcome};
 use moim_replication::quorums::Quorums;
 use moim_state::turn::Turn;
 
-use super::Slots;
-use super::expiry::Expiries;
+use super::queues::{Slots, Unsynced};
 use super::step::Step;
-use super::waiter::Waiter;
-
-/// The requests of a step that has ended, and whose batch is not durable yet.
-#[derive(Debug)]
-pub(super) struct Unsynced {
-    pub(super) namespace: NamespaceId,
-    batch: BatchId,
-    waiters: Vec<Waiter>,
-    /// The number of requests that ran before the step's first edit.
-    before_edits: usize,
-    expiries: Expiries,
-}
 
 impl Slots {
     /// Takes the requests of a decided step if their replies must wait. Returns whether it does.

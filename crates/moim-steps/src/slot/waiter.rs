@@ -1,16 +1,20 @@
 //! A request in a slot's queue or step, with the results of its programs so far.
 
+use std::sync::Arc;
+
 use moim_commands::program::Access;
+use moim_core::object::Collection;
 use moim_protocol::api::{Action, Failure, Outcome, Request};
+use moim_protocol::consensus::{Ballot, RequestKey};
 use moim_protocol::program::Program;
 use moim_protocol::pushes;
+use moim_protocol::rule::FenceRule;
 use moim_protocol::update::Update;
 use moim_replication::quorums::{Job, Origin};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::turn::Turn;
 use moim_state::wanted::Wanted;
 
-use super::loading::WaiterLoads;
 use crate::runner;
 
 /// Logging a reply of this many bytes on all owners takes about as long as another step.
@@ -175,5 +179,73 @@ impl Waiter {
     pub(super) fn has_more(&self) -> bool {
         runner::next_program(self.task.programs(), &self.results).is_some()
             && !self.would_log_large_read()
+    }
+
+    /// The ballot under which the request may run, if its step is fenced.
+    pub(super) fn ballot(&self) -> Option<Ballot> {
+        if let Origin::Fenced(ticket) = &self.origin { Some(ticket.ballot) } else { None }
+    }
+
+    /// Whether a ring change has replaced the request's group. A step would then not read all keys of its requests.
+    pub(super) fn has_lost_group(&self, turn: &Turn) -> bool {
+        matches!(&self.origin, Origin::Fenced(it) if it.ballot.record < turn.placement.version()
+            && it.group != turn.placement.group_of(self.admitted.target.place()))
+    }
+
+    /// The id under which the entry keeps the request's reply. A request that has changed nothing
+    /// needs that only if another attempt could still run it.
+    pub(super) fn kept_id(&self, has_edits: bool, turn: &Turn) -> Option<RequestKey> {
+        let Origin::Fenced(ticket) = &self.origin else { return None };
+        let is_retry = ticket.is_retry && turn.keeps(FenceRule::KeepRetries);
+        (self.may_write() && ((has_edits && self.results_before_reads() > 0) || is_retry))
+            .then_some(ticket.id)
+    }
+}
+
+/// A request's state concerning large collections.
+#[derive(Debug, Default)]
+pub(super) struct WaiterLoads {
+    pub(super) times_set_aside: u8,
+    /// The collections that were loaded for the request. They stay in memory until it ends.
+    pub(super) kept: Option<Arc<[Collection]>>,
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use moim_core::{NamespaceId, NodeId};
+    use moim_protocol::scope::GroupId;
+    use moim_state::fence_tasks::Ticket;
+
+    use super::*;
+
+    #[test]
+    fn a_request_loses_its_group_only_if_a_later_record_has_another() {
+        let mut turn = Turn::first_of_three();
+        let (namespace, key) = (NamespaceId(0), Bytes::from_static(b"k"));
+        let request =
+            Request { namespace, key, action: Action::Get, r: None, w: None, timeout_ms: None };
+        let admitted = Quorums::new(1).admit(&request, 0, 0, &mut turn).unwrap();
+        let has_lost = |group: GroupId, record: u64| {
+            let ticket = Ticket {
+                group,
+                ballot: Ballot { record, ..Ballot::default() },
+                id: RequestKey { origin: (NodeId(1), 1), number: 1 },
+                is_retry: false,
+                checks_expiry: false,
+                may_pass_on: false,
+                overtime_ms: 0,
+                has_run: false,
+                is_patient: false,
+                needs_more_time: false,
+            };
+            let (origin, task) = (Origin::Fenced(Box::new(ticket)), Task::Pipeline(Vec::new()));
+            Waiter::new(origin, admitted.clone(), task, &turn).has_lost_group(&turn)
+        };
+        let (current, version) =
+            (turn.placement.group_of(admitted.target.place()), turn.placement.version());
+        assert!(!has_lost(current, version));
+        assert!(!has_lost(current, version - 1));
+        assert!(has_lost(GroupId { scope: 7, ..current }, version - 1));
     }
 }
