@@ -154,7 +154,7 @@ impl Delivery {
                 self.slots.queue_update(job, Task::Update(update), &mut self.quorums, turn);
             }
             Action::Run(program) => {
-                self.slots.queue_update(job, Task::Program(program), &mut self.quorums, turn);
+                self.slots.queue_update(job, Task::of_program(program), &mut self.quorums, turn);
             }
             Action::Pipeline(programs) => {
                 self.slots.queue_update(job, Task::Pipeline(programs), &mut self.quorums, turn);

@@ -12,6 +12,7 @@ use moim_core::object::Collection;
 use moim_replication::quorums::{QueueId, Quorums, SLOW_MS, StepEvent, StepPart};
 use moim_state::turn::{Timer, Turn};
 
+use super::kind::Phase;
 use super::queues::{Aside, Slots, wake};
 use super::step::Step;
 use super::waiter::Waiter;
@@ -38,13 +39,15 @@ impl Slots {
         turn: &mut Turn,
     ) -> Option<Box<Step>> {
         let is_worn = |waiter: &Waiter| waiter.loads.times_set_aside >= SET_ASIDE_MAX;
-        if step.attempts > 1 || (!step.has_results && step.pending.front().is_none_or(is_worn)) {
+        if step.kind.superseded() > 0
+            || (!step.has_results && step.pending.front().is_none_or(is_worn))
+        {
             return Some(step);
         }
         if step.has_results {
             // The request that needs the collection starts the next step, which can be set aside.
             (step.number, step.awaited) = (self.next_step_number(), 0);
-            step.loads.is_cut_short = true;
+            step.enter(Phase::CutShort);
             return Some(step);
         }
         step.loads.deferred_mono_ms = None;
@@ -61,7 +64,7 @@ impl Slots {
     ) -> Option<Box<Step>> {
         let is_slow = |since_ms| since_ms + DEFERRED_MS <= turn.now.mono_ms;
         let has_others = || step.pending.len() > 1 || !self.queues[&step.queue].waiting.is_empty();
-        if step.checking.is_none()
+        if !step.kind.is_fenced()
             || step.has_results
             || !step.loads.deferred_mono_ms.is_some_and(is_slow)
             || !has_others()
@@ -164,7 +167,7 @@ impl Slots {
 
     /// Returns the requests of a step to its queue. If the step has failed, so do those that it began with.
     fn end_aside(&mut self, id: QueueId, mut step: Step, quorums: &mut Quorums, turn: &mut Turn) {
-        if step.is_writing {
+        if step.phase().is_writing() {
             return self.answer_written(&mut step, quorums, turn);
         }
         let large = step.loads.large.iter().filter_map(|&at| step.large_at(at));

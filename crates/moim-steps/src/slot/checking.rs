@@ -12,6 +12,7 @@ use moim_state::marks::Reason;
 use moim_state::turn::{Timer, Turn};
 
 use super::budget::Budget;
+use super::kind::{Phase, Reads, StepKind};
 use super::queues::Slots;
 use super::step::Step;
 
@@ -34,7 +35,10 @@ impl Step {
         budget: &Budget,
         turn: &mut Turn,
     ) {
-        let Some(checking) = &mut self.checking else { return };
+        if let Phase::Abandoned = self.phase() {
+            return;
+        }
+        let StepKind::Fenced(fenced) = &mut self.kind else { return };
         let part = &mut self.parts[at];
         let is_confirmable = |copy: &OwnCopy| {
             copy.stored.as_ref().is_none_or(|it| {
@@ -50,8 +54,8 @@ impl Step {
         let (target, header) = (&part.target, stored.as_ref().map(|it| &it.header));
         let is_live = stored.as_ref().is_some_and(|it| it.is_live(turn.now.wall_ms));
         part.complete = turn.seen_until(target, header);
-        checking.reveals = checking.reveals.max(batch);
-        checking.reads.push(CheckedRead {
+        fenced.reveals = fenced.reveals.max(batch);
+        fenced.reads.push(CheckedRead {
             key: target.shared_key(),
             digest: header.map(moim_core::object::Header::digest),
             complete: (!is_live).then_some(part.complete),
@@ -68,14 +72,14 @@ impl Step {
 impl Slots {
     /// Reads a key from this node's replica, if the step may. Returns whether it does.
     pub(super) fn read_own_copy(&mut self, step: &mut Step, at: usize, turn: &mut Turn) -> bool {
-        let Some(checking) = step.checking.as_mut().filter(|it| it.uses_own_copies) else {
+        let Some(fenced) = step.kind.fenced_mut().filter(|it| it.reading != Reads::Majority) else {
             return false;
         };
         let part = &step.parts[at];
         let target = &part.target;
-        checking.key_bytes += target.data_key.len();
+        fenced.key_bytes += target.data_key.len();
         if part.needs_quorum
-            || checking.key_bytes > KEY_BYTES_MAX
+            || fenced.key_bytes > KEY_BYTES_MAX
             || self.contested.has(target, turn)
             || !turn.copies.serves(target.partition, target.namespace)
             || !turn.placement.owns(target)
@@ -83,7 +87,7 @@ impl Slots {
             return false;
         }
         if turn.keeps(FenceRule::LeaderMarks) {
-            let owner = (checking.group, Reason::Step(checking.step));
+            let owner = (fenced.group, Reason::Step(fenced.step));
             turn.marks.add(owner, std::iter::once(target), turn.now.mono_ms);
         }
         if let Some(copy) = turn.cached_copy(target) {
@@ -91,7 +95,7 @@ impl Slots {
         } else {
             let (op, until_ms) =
                 (turn.next_op(), (turn.now.mono_ms + LOAD_MS).next_multiple_of(LOAD_MS));
-            if *checking.loads_until_mono_ms.get_or_insert(until_ms) == until_ms
+            if *fenced.loads_until_mono_ms.get_or_insert(until_ms) == until_ms
                 && self.aside_timers.insert((until_ms, step.queue))
             {
                 turn.timers.set(until_ms, Timer::Updates);
@@ -105,8 +109,11 @@ impl Slots {
 
     /// Lets a step read its keys from a majority if this node's disk is too slow. Such a read has a deadline.
     pub(super) fn watch_own_loads(&mut self, step: &mut Step, quorums: &mut Quorums, turn: &Turn) {
-        let Some(checking) = step.checking.as_mut().filter(|it| !it.is_proposed) else { return };
-        if checking.loads_until_mono_ms.take_if(|it| *it <= turn.now.mono_ms).is_some() {
+        if step.phase().is_writing() {
+            return;
+        }
+        let StepKind::Fenced(fenced) = &mut step.kind else { return };
+        if fenced.loads_until_mono_ms.take_if(|it| *it <= turn.now.mono_ms).is_some() {
             for (_, part) in self.awaited.extract_if(.., |_, part| part.step == step.number) {
                 quorums.note_step(part, StepEvent::Own(None));
             }

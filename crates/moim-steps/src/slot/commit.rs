@@ -15,7 +15,7 @@ use moim_replication::quorums::{Job, Origin, Quorums, seen_in};
 use moim_state::admitted::{AdmittedRequest, NewVersion, unavailable};
 use moim_state::turn::{Task, Turn};
 
-use super::kind::SingleWrite;
+use super::kind::{Phase, SingleWrite, StepKind};
 use super::queues::Slots;
 use super::stamping::{is_collection, observe, version_of};
 use super::step::{Part, Step};
@@ -63,7 +63,6 @@ impl Step {
 impl Slots {
     /// Starts the writes of everything that the step's requests have changed.
     pub(super) fn commit(&mut self, step: &mut Step, quorums: &mut Quorums, turn: &mut Turn) {
-        assert!(!step.is_writing, "a step commits once in each attempt");
         debug_assert!(!step.is_waiting(), "a step commits only after its reads have ended");
         let conflict = step.admitted.conflict;
         step.release_unchanged(turn);
@@ -72,7 +71,7 @@ impl Slots {
         let is_stored = |edit: &Edit| edit.changed || conflict == Conflict::Lww;
         let edits = std::mem::take(&mut step.keys).into_edits().filter(is_stored);
         let edits: Vec<Edit> = edits.map(|edit| step.as_counter(edit, turn)).collect();
-        step.is_writing = true;
+        step.enter(Phase::Stamping);
         step.failed =
             Self::rejection(step, &edits, turn).or_else(|| step.revise_paged(&edits, turn));
         if step.failed.is_none() {
@@ -80,7 +79,7 @@ impl Slots {
             let filled = edits.iter().filter(|edit| edit.value != NewValue::Deleted);
             self.wake_ups.wake(step.queue.0, filled.map(|edit| &edit.key), turn);
         }
-        if step.fencing.is_some() {
+        if step.kind.is_fenced() {
             self.propose(step, edits, quorums, turn);
         } else if step.failed.is_none() {
             Self::write_edits(step, edits, quorums, turn);
@@ -89,7 +88,7 @@ impl Slots {
 
     /// Sends the edits of a merging step to the replicas.
     fn write_edits(step: &mut Step, edits: Vec<Edit>, quorums: &mut Quorums, turn: &mut Turn) {
-        debug_assert!(!step.admitted.is_fenced, "a fenced step writes only after a vote");
+        step.enter(Phase::Writing);
         let is_atomic = edits.len() > 1 && !turn.has_bug(Mutation::StepsKeyByKey);
         let atomic = is_atomic.then(|| quorums.next_atomic_write());
         let frees_room = step.frees_room(&edits, turn);
@@ -102,7 +101,9 @@ impl Slots {
             job.admitted.frees_room = frees_room;
             if step.admitted.conflict == Conflict::Lww {
                 let dot = quorums.next_lww_dot(turn);
-                step.written = runs_again.then(|| SingleWrite::new(edit.key.clone(), dot));
+                if let StepKind::Merging(merging) = &mut step.kind {
+                    merging.written = runs_again.then(|| SingleWrite::new(edit.key.clone(), dot));
+                }
                 let key = (&job.admitted.target, step.part(&edit.key));
                 let stored = Self::lww_object(step, key, edit, quorums, turn);
                 quorums.begin_write(job, stored, None, turn);
@@ -136,7 +137,8 @@ impl Slots {
         quorums: &mut Quorums,
         turn: &mut Turn,
     ) {
-        let Some(written) = &mut step.written else { return };
+        step.enter(Phase::Stamping);
+        let Some(written) = step.kind.written() else { return };
         written.dot = quorums.next_lww_dot(turn);
         let key = written.key.clone();
         let mut new = NewVersion::deletion();
@@ -144,7 +146,8 @@ impl Slots {
             (new.content, new.expires_ms, new.item) = (own.content, own.expires_ms, own.item);
         }
         new.base = own.base.map(|base| *base);
-        (step.is_writing, step.awaited) = (true, 1);
+        step.enter(Phase::Writing);
+        step.awaited = 1;
         quorums.begin_lww(step.job(&key, true, turn), new, turn);
     }
 }

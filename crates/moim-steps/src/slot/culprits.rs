@@ -19,7 +19,7 @@ const ATTEMPTS_MAX: u32 = 16;
 impl Step {
     /// Returns the requests that a failure does not concern to the queue. The step must have had no effect.
     pub(super) fn spare_others(&mut self) {
-        if self.culprits.is_empty() || self.checking.is_none() {
+        if self.culprits.is_empty() || !self.kind.is_fenced() {
             return;
         }
         let (mut keys, mut slots) = (Vec::new(), Vec::new());
@@ -52,17 +52,17 @@ impl Step {
 
     /// The outcome for all requests of the step, if the step cannot continue.
     pub(super) fn failure(&mut self, turn: &Turn) -> Option<Outcome> {
-        let halted = turn.halted.as_ref().filter(|_| !self.is_writing);
+        let halted = turn.halted.as_ref().filter(|_| !self.phase().is_writing());
         let stopped = || Some(Outcome::Failed(Failure::Stopped(halted?.clone())));
         match self.failed.take().or_else(stopped) {
             // These errors promise that nothing was written, but a replica may hold the write of an
             // earlier attempt.
             Some(Outcome::Failed(Failure::Overloaded { .. } | Failure::Stopped(_)))
-                if self.attempts > 1 =>
+                if self.kind.superseded() > 0 =>
             {
                 Some(self.outranked(turn))
             }
-            None if self.attempts > ATTEMPTS_MAX => Some(self.outranked(turn)),
+            None if self.kind.superseded() >= ATTEMPTS_MAX => Some(self.outranked(turn)),
             failed => failed,
         }
     }

@@ -7,6 +7,7 @@ use moim_replication::quorums::{Job, Lane, QueueId, Quorums, StepEvent};
 use moim_state::turn::Turn;
 
 use super::budget::Budget;
+use super::kind::Phase;
 use super::progress::Progress;
 use super::queues::{Aside, SlotQueue, Slots, wake};
 use super::step::Step;
@@ -70,9 +71,9 @@ impl Slots {
             let Some(queue) = self.queues.get_mut(&part.queue) else { continue };
             let mut step = queue.step.take();
             if let (Some(step), StepEvent::Finished(_)) = (&step, &event)
-                && let Some(checking) = &step.checking
+                && let Phase::Proposed { mono_ms } = *step.phase()
             {
-                queue.round_ms = ROUND_MS_MAX.min(turn.now.mono_ms - checking.proposed_mono_ms);
+                queue.round_ms = ROUND_MS_MAX.min(turn.now.mono_ms - mono_ms);
             }
             match (step.as_mut().filter(|step| step.number == part.step), event) {
                 (_, StepEvent::Wake) => {
@@ -196,8 +197,8 @@ impl Slots {
     ) {
         let is_deposed = |step: &mut Box<Step>| {
             step.is_waiting()
-                && !step.is_writing
-                && step.fencing.as_ref().is_some_and(|it| it.ballot < ballot)
+                && !step.phase().is_writing()
+                && step.kind.fenced().is_some_and(|it| it.step.ballot < ballot)
         };
         let Some(queue) = self.queues.get_mut(&id) else { return };
         let mut deposed = Vec::new();

@@ -8,6 +8,7 @@ use moim_state::fence_tasks::{Decision, OwnCopy};
 use moim_state::turn::Turn;
 
 use super::budget::Budget;
+use super::kind::{Phase, StepKind};
 use super::queues::Slots;
 use super::step::{HighRead, Step};
 
@@ -30,27 +31,22 @@ impl Step {
                 self.avoid_unread_ids(at, turn);
             }
             StepEvent::Loaded | StepEvent::Ended(Outcome::Written { .. }) => {}
-            StepEvent::Finished(holders) => {
-                if let Some(fencing) = &mut self.fencing {
-                    fencing.holders = holders;
-                }
-            }
-            StepEvent::Unsynced(batch) => {
-                if let Some(fencing) = &mut self.fencing {
-                    fencing.unsynced = batch;
-                }
-            }
+            StepEvent::Finished(holders) => self.enter(Phase::Decided(holders)),
+            StepEvent::Unsynced(batch) => self.enter(Phase::Unsynced(batch)),
             StepEvent::Ended(failed) if self.may_read_again(at, &failed) => {
                 self.parts[at].high_read = HighRead::Ended;
                 self.memory.rereads.push(at);
             }
             StepEvent::Ended(failed) => {
                 self.failed.get_or_insert(failed);
-                self.culprits.extend((!self.is_writing).then_some(at));
+                self.culprits.extend((!self.phase().is_writing()).then_some(at));
             }
             StepEvent::Outranked { may_be_read } => {
-                self.written.iter_mut().for_each(|written| written.may_be_read |= may_be_read);
-                self.attempts += 1;
+                let StepKind::Merging(merging) = &mut self.kind else {
+                    unreachable!("a fenced write never runs again")
+                };
+                merging.written.iter_mut().for_each(|written| written.may_be_read |= may_be_read);
+                merging.superseded += 1;
                 return self.restart(turn);
             }
         }
@@ -83,7 +79,7 @@ impl Slots {
     pub(super) fn run_again(&mut self, step: &mut Step, keys: &[Bytes], turn: &Turn) {
         let parts = keys.iter().filter_map(|key| step.part(key));
         self.contested.add(parts.map(|part| &part.target), turn);
-        step.checking.iter_mut().for_each(|checking| checking.refuse());
+        step.kind.fenced_mut().expect("only a fenced step is checked").refuse();
         step.ran.iter_mut().for_each(|waiter| waiter.results.clear());
         step.restart(turn);
         for key in keys {

@@ -41,6 +41,6 @@ impl Step {
     pub(super) fn may_read_again(&self, at: usize, failed: &Outcome) -> bool {
         let is_ahead = matches!(failed, Outcome::Failed(Failure::Unavailable { missing, .. })
             if missing.iter().any(|(_, why)| matches!(why, ReplicaError::ClockSkew(_))));
-        !self.is_writing && self.parts[at].high_read == HighRead::Running && !is_ahead
+        !self.phase().is_writing() && self.parts[at].high_read == HighRead::Running && !is_ahead
     }
 }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use moim_core::clock::Dot;
 use moim_core::object::{Object, Version};
 use moim_protocol::api::BatchId;
-use moim_protocol::consensus::Ballot;
 use moim_protocol::message::fence::{CheckedRead, Pass, StepId, StepWrite};
 use moim_protocol::scope::{GroupId, Scope};
 use moim_protocol::stored::StoredObject;
@@ -14,15 +13,101 @@ use moim_state::admitted::AdmittedRequest;
 use moim_state::owners::Owners;
 use moim_state::turn::{NOTHING, Turn};
 
-/// The state of a step that marks its keys.
+/// How a step is kept apart from the steps of other nodes.
 #[derive(Debug)]
-pub(super) struct Checking {
+pub(super) enum StepKind {
+    /// The step serves a group, whose owners vote on its writes.
+    Fenced(Box<Fenced>),
+    /// The step serves one slot, and writes without a vote.
+    Merging(Merging),
+}
+
+/// How a fenced step reads its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reads {
+    /// It reads this node's copies where it can, and the other owners check them when they vote.
+    Checked,
+    /// The same, but the owners have refused the step once.
+    CheckedAgain,
+    Majority,
+}
+
+/// The progress of a step. [`Self::may_follow`] has the transitions.
+#[derive(Debug)]
+pub(super) enum Phase {
+    /// The step reads its keys and runs its requests.
+    Running,
+    /// It has stopped waiting for a load, and only writes what it has run.
+    CutShort,
+    /// It has left its queue without any effect. It may still wait for a load.
+    Abandoned,
+    /// It turns its edits into objects. It ends here if they are rejected.
+    Stamping,
+    /// The replicas store the writes of a merging step.
+    Writing,
+    /// The leader has had the step since this time, and will end its marks.
+    Proposed { mono_ms: u64 },
+    /// The step has taken effect, and these owners have stored it.
+    Decided(Owners),
+    /// A single voter has decided the step, whose replies reveal this batch.
+    Unsynced(BatchId),
+    /// The step writes the further copies that its level needs.
+    Completing,
+}
+
+impl Phase {
+    /// Whether a step may enter this phase from `last`.
+    pub(super) fn may_follow(&self, last: &Self, is_fenced: bool) -> bool {
+        match self {
+            Self::Running => matches!(last, Self::Writing | Self::Proposed { .. }),
+            Self::CutShort => matches!(last, Self::Running),
+            Self::Abandoned => matches!(last, Self::Running | Self::CutShort | Self::Stamping),
+            Self::Stamping => matches!(last, Self::Running | Self::CutShort),
+            Self::Writing => matches!(last, Self::Stamping) && !is_fenced,
+            Self::Proposed { .. } => matches!(last, Self::Stamping) && is_fenced,
+            Self::Decided(_) | Self::Unsynced(_) => matches!(last, Self::Proposed { .. }),
+            Self::Completing => matches!(last, Self::Decided(_)),
+        }
+    }
+
+    /// Whether the step has run its last request, and has begun to write.
+    pub(super) fn is_writing(&self) -> bool {
+        !matches!(self, Self::Running | Self::CutShort | Self::Abandoned)
+    }
+}
+
+impl StepKind {
+    pub(super) fn fenced(&self) -> Option<&Fenced> {
+        if let Self::Fenced(it) = self { Some(it) } else { None }
+    }
+
+    pub(super) fn fenced_mut(&mut self) -> Option<&mut Fenced> {
+        if let Self::Fenced(it) = self { Some(it) } else { None }
+    }
+
+    pub(super) fn is_fenced(&self) -> bool {
+        matches!(self, Self::Fenced(_))
+    }
+
+    /// How often another node's revision has superseded the write of a merging step.
+    pub(super) fn superseded(&self) -> u32 {
+        if let Self::Merging(it) = self { it.superseded } else { 0 }
+    }
+
+    /// The last write of a merging step that may run again.
+    pub(super) fn written(&mut self) -> Option<&mut SingleWrite> {
+        if let Self::Merging(it) = self { it.written.as_mut() } else { None }
+    }
+}
+
+/// The state of a fenced step.
+#[derive(Debug)]
+pub(super) struct Fenced {
     pub(super) group: GroupId,
     pub(super) scope: Scope,
     pub(super) step: StepId,
-    pub(super) uses_own_copies: bool,
-    /// How often the owners have refused the step.
-    pub(super) refusals: u8,
+    pub(super) reading: Reads,
+    /// The reads that the other owners must confirm, and the size of their keys.
     pub(super) reads: Vec<CheckedRead>,
     pub(super) key_bytes: usize,
     /// The last batch that has written one of the copies in `reads`.
@@ -30,15 +115,18 @@ pub(super) struct Checking {
     /// When the first program ran, in Unix milliseconds.
     pub(super) ran_wall_ms: Option<u64>,
     /// The pass of its quorum reads, if it has made any.
-    pub(super) pass: Option<Arc<Pass>>,
-    /// Whether the leader has the step, and will therefore end its marks.
-    pub(super) is_proposed: bool,
-    pub(super) proposed_mono_ms: u64,
+    pass: Option<Arc<Pass>>,
     /// When the step stops waiting for the keys that it reads from this node's disk.
     pub(super) loads_until_mono_ms: Option<u64>,
+    /// The number of requests that ran before the step's first edit.
+    pub(super) before_edits: usize,
+    /// The estimated processor time of the step's commands, until the peers have been told of it.
+    pub(super) work_ns: u64,
+    /// The step's writes, if its level may need more owners than a majority.
+    pub(super) writes: Vec<StepWrite>,
 }
 
-impl Checking {
+impl Fenced {
     pub(super) fn new(
         group: GroupId,
         step: StepId,
@@ -46,24 +134,25 @@ impl Checking {
         turn: &Turn,
     ) -> Box<Self> {
         let AdmittedRequest { target, sets, centres, r, .. } = admitted;
+        let is_checked = sets.is_single()
+            || (sets.are_few()
+                && sets.majority_reaches(*r, centres)
+                && !turn.is_full(turn.own())
+                && !turn.has_slow_commit());
         Box::new(Self {
             group,
             scope: turn.placement.scope_of(target.place()),
             step,
-            uses_own_copies: sets.is_single()
-                || (sets.are_few()
-                    && sets.majority_reaches(*r, centres)
-                    && !turn.is_full(turn.own())
-                    && !turn.has_slow_commit()),
-            refusals: 0,
+            reading: if is_checked { Reads::Checked } else { Reads::Majority },
             reads: Vec::new(),
             key_bytes: 0,
             reveals: NOTHING,
             ran_wall_ms: None,
             pass: None,
-            is_proposed: false,
-            proposed_mono_ms: 0,
             loads_until_mono_ms: None,
+            before_edits: 0,
+            work_ns: 0,
+            writes: Vec::new(),
         })
     }
 
@@ -82,41 +171,22 @@ impl Checking {
 
     /// Prepares the step to run again. Its marks stay, so this node's copies are still the same.
     pub(super) fn refuse(&mut self) {
-        self.refusals += 1;
-        self.uses_own_copies &= self.refusals < 2;
-        (self.key_bytes, self.ran_wall_ms, self.is_proposed) = (0, None, false);
+        self.reading =
+            if self.reading == Reads::Checked { Reads::CheckedAgain } else { Reads::Majority };
+        self.key_bytes = 0;
+        self.ran_wall_ms = None;
+        self.before_edits = 0;
+        self.work_ns = 0;
+        self.writes.clear();
     }
 }
 
-/// The state of a step that is fenced.
-#[derive(Debug)]
-pub(super) struct Fencing {
-    pub(super) group: GroupId,
-    pub(super) ballot: Ballot,
-    /// The number of requests that ran before the step's first edit.
-    pub(super) before_edits: usize,
-    /// The estimated processor time of the step's commands, in nanoseconds, until the peers have been told of it.
-    pub(super) work_ns: u64,
-    /// The step's writes, if its level may need more owners than a majority.
-    writes: Vec<StepWrite>,
-    /// The owners that had stored the writes when the entry was finished.
-    pub(super) holders: Owners,
-    /// The batch that the replies of a single voter wait for.
-    pub(super) unsynced: BatchId,
-}
-
-impl Fencing {
-    pub(super) fn new(group: GroupId, ballot: Ballot) -> Self {
-        Self {
-            group,
-            ballot,
-            before_edits: 0,
-            work_ns: 0,
-            writes: Vec::new(),
-            holders: Owners::new(),
-            unsynced: NOTHING,
-        }
-    }
+/// The state of a merging step.
+#[derive(Debug, Default)]
+pub(super) struct Merging {
+    /// The last write, if the step writes one key and runs again when that write is superseded.
+    pub(super) written: Option<SingleWrite>,
+    pub(super) superseded: u32,
 }
 
 /// The write of a step that changes a single key and may therefore run again.

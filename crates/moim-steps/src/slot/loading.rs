@@ -70,7 +70,7 @@ impl Step {
     /// The failure for a request whose write could outlast its deadline.
     pub(super) fn lack_of_time(&self, waiter: &Waiter, turn: &Turn) -> Option<Outcome> {
         // After an earlier attempt, no failure may say that nothing was written.
-        if self.loads.asked.is_empty() || self.attempts > 1 || !waiter.may_write() {
+        if self.loads.asked.is_empty() || self.kind.superseded() > 0 || !waiter.may_write() {
             return None;
         }
         (turn.now.mono_ms > waiter.latest_start_mono_ms()).then(|| waiter.still_loading(turn))

@@ -16,6 +16,7 @@ use moim_state::locks;
 use moim_state::locks::{Host, LockRequest, SlotWrites, Table};
 use moim_state::turn::Turn;
 
+use super::kind::StepKind;
 use super::queues::{Slots, wake};
 use super::step::{SlotLocks, Step, StepLocks};
 use super::waiter::Waiter;
@@ -41,7 +42,7 @@ impl Step {
 
     /// Adds the tables and parts in which this node knows a lock, for the keys from position `first`.
     pub(super) fn want_known_locks(&mut self, first: usize, turn: &Turn) {
-        if self.checking.is_none() || turn.store.locks.is_empty() {
+        if !self.kind.is_fenced() || turn.store.locks.is_empty() {
             return;
         }
         for at in first..self.parts.len() {
@@ -72,7 +73,7 @@ impl Step {
 
     /// Whether this is a merging step of a namespace whose steps are usually fenced.
     pub(super) fn lacks_majority(&self) -> bool {
-        self.fencing.is_none() && self.admitted.replication().has_fenced_steps()
+        !self.kind.is_fenced() && self.admitted.replication().has_fenced_steps()
     }
 
     /// Tells the commands which keys are locked.
@@ -130,7 +131,7 @@ impl Step {
             .named_keys()
             .find(|key| self.keys.is_locked(key))
             .filter(|_| !waiter.is_lock_request());
-        let found = self.keys.locked_slot().filter(|_| self.checking.is_some());
+        let found = self.keys.locked_slot().filter(|_| self.kind.is_fenced());
         found.unwrap_or_else(|| self.slot_of(named.unwrap_or_else(|| waiter.admitted.target.key())))
     }
 
@@ -181,7 +182,9 @@ impl Step {
 
     /// Records the writes of a wide step that the last run has applied.
     pub(super) fn note_delivered(&mut self, writes: &SlotWrites) {
-        self.fencing.iter_mut().for_each(|it| it.work_ns += self.keys.spent_ns());
+        if let StepKind::Fenced(fenced) = &mut self.kind {
+            fenced.work_ns += self.keys.spent_ns();
+        }
         // A command of this step may overwrite the key again, and must then rank at the present.
         let begun = if self.locks.has_commands { Hlc::from_u64(u64::MAX) } else { writes.begun };
         let overwrites = writes.writes.iter().filter(|it| it.independent);
@@ -207,7 +210,7 @@ impl Step {
 
     /// Records that a part locks the key at this position. A merging step ignores that.
     pub(super) fn note_prepared(&mut self, at: usize) {
-        if self.checking.is_some() {
+        if self.kind.is_fenced() {
             self.locks.prepared.insert(self.parts[at].target.key());
         }
     }

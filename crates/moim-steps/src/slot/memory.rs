@@ -39,7 +39,7 @@ impl Step {
     /// Returns the error for the step's only request, if further reads cannot help it.
     pub(super) fn early_rejection(&self, turn: &Turn) -> Option<Outcome> {
         let waiter = self.pending.front()?;
-        if self.memory.has_several || !matches!(waiter.task, Task::Program(_)) {
+        if self.memory.has_several || matches!(waiter.task, Task::Update(_) | Task::Pipeline(_)) {
             return None;
         }
         let held = |key: &Bytes| self.keys.stored(key);
@@ -178,7 +178,7 @@ impl Step {
         }
         let held =
             turn.store.held(stored.as_ref(), wall_ms, &mut self.memory.kept_bytes, kept_bytes_max);
-        if let Some(written) = self.written.as_mut().filter(|written| written.key == key) {
+        if let Some(written) = self.kind.written().filter(|written| written.key == key) {
             written.note_read(stored.as_ref());
         }
         self.parts[at].held = stored.map(|stored| stored.header);

@@ -2,8 +2,6 @@
 //!
 //! A key that is locked at any point of a step stays locked until the step ends. A request about a part never waits for a lock.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use moim_commands::{Keys, NewValue};
 use moim_core::NodeId;
@@ -25,7 +23,7 @@ const CONFLICTS_MAX: usize = 64;
 impl Step {
     pub(super) fn run_part_request(
         &mut self,
-        PartRequest { head, verb }: PartRequest,
+        PartRequest { head, verb }: &PartRequest,
         waiter: &mut Waiter,
         turn: &Turn,
     ) -> Run {
@@ -58,11 +56,11 @@ impl Step {
                 return Run::Deferred;
             }
             (PartVerb::Prepare(conditions), None) => {
-                self.prepare_part(&key, head, Arc::unwrap_or_clone(conditions), turn)
+                self.prepare_part(&key, head.clone(), Conditions::clone(conditions), turn)
             }
             (PartVerb::Confirm(conditions), None) => {
                 self.locks.awaited.extend_from_slice(&conditions.writes.awaited);
-                self.objection(&head, &conditions, false, turn).unwrap_or(PartReply::Prepared)
+                self.objection(head, conditions, false, turn).unwrap_or(PartReply::Prepared)
             }
             (PartVerb::Ask { records_abort: true }, None) if turn.keeps(WideRule::AbortRecord) => {
                 self.edit_part(
@@ -134,7 +132,7 @@ impl Step {
     ) -> Option<PartReply> {
         let mut conflicts: Vec<(Bytes, Option<NodeId>)> = Vec::new();
         for (key, &expected) in head.keys.iter().zip(&conditions.expected) {
-            let Some(part) = self.part(key).filter(|_| self.checking.is_some()) else {
+            let Some(part) = self.part(key).filter(|_| self.kind.is_fenced()) else {
                 return Some(PartReply::Unfit);
             };
             let (held, is_read) = (part.held.as_ref(), expected != Expected::Unread);

@@ -4,7 +4,7 @@ use moim_commands::program::ScriptEngine;
 use moim_replication::quorums::Quorums;
 use moim_state::turn::Turn;
 
-use super::kind::SingleWrite;
+use super::kind::{Phase, SingleWrite, StepKind};
 use super::queues::Slots;
 use super::step::{Step, Stop};
 
@@ -40,7 +40,7 @@ impl Slots {
                     .for_each(|waiter| self.answer_waiter(waiter, failed.clone(), quorums, turn));
                 return Progress::Ended;
             }
-            if step.is_writing {
+            if step.phase().is_writing() {
                 if self.hold_replies(step, turn) {
                     return Progress::Ended;
                 }
@@ -55,7 +55,7 @@ impl Slots {
                 }
                 continue;
             }
-            if step.loads.is_cut_short {
+            if let Phase::CutShort = step.phase() {
                 step.ran.extend(step.pending.pop_front_if(|waiter| !waiter.results.is_empty()));
                 step.postponed = std::mem::take(&mut step.pending);
                 if self.pass_on_edits(step, quorums, turn) {
@@ -64,10 +64,12 @@ impl Slots {
                 self.commit(step, quorums, turn);
             } else if step.asked < step.parts.len() || !step.memory.rereads.is_empty() {
                 self.read_parts(step, quorums, turn);
-            } else if let Some(version) = step.written.as_mut().and_then(SingleWrite::take_own) {
+            } else if let Some(version) = step.kind.written().and_then(SingleWrite::take_own) {
                 step.ran.extend(step.pending.drain(..));
                 Self::write_again(step, version, quorums, turn);
-            } else if let Some(written) = step.written.take() {
+            } else if let StepKind::Merging(merging) = &mut step.kind
+                && let Some(written) = merging.written.take()
+            {
                 step.pending.iter_mut().for_each(|waiter| waiter.results.clear());
                 step.failed = written.may_be_read.then(|| step.outranked(turn));
             } else if Self::load_what_was_read(step, quorums, turn) {

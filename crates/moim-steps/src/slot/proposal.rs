@@ -12,9 +12,9 @@ use moim_replication::quorums::{Job, Origin, Quorums};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::fence_tasks::{FenceTask, Proposal};
 use moim_state::owners::majority;
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::turn::Turn;
 
-use super::kind::Checking;
+use super::kind::{Fenced, Phase, StepKind};
 use super::queues::Slots;
 use super::step::Step;
 use super::waiter::Waiter;
@@ -32,14 +32,14 @@ impl Step {
     /// Whether the next step of the group may begin while this one waits for further copies. It could replace the state
     /// of a large collection that an owner still has to fetch.
     pub(super) fn may_leave_queue(&self) -> bool {
-        let mut writes = self.fencing.iter().flat_map(|it| &it.writes);
-        self.checking.is_some() && writes.all(|it| it.stored.header.large().is_none())
+        let is_small = |write: &StepWrite| write.stored.header.large().is_none();
+        self.kind.fenced().is_some_and(|it| it.writes.iter().all(is_small))
     }
 
     /// Tells the peers if making and storing the step's objects will take long, so that they do not depose this node.
     /// Returns whether the step must pause, because the message leaves only when the turn ends.
     pub(super) fn announces_long_commit(&mut self, turn: &mut Turn) -> bool {
-        let work_ns = self.fencing.as_mut().map_or(0, |it| std::mem::take(&mut it.work_ns));
+        let work_ns = self.kind.fenced_mut().map_or(0, |it| std::mem::take(&mut it.work_ns));
         let is_long = work_ns >= LONG_WORK_NS && self.keys.has_edits();
         if is_long {
             let busy_ms = u32::try_from(work_ns / 1_000_000 * BUSY_FACTOR).unwrap_or(u32::MAX);
@@ -78,6 +78,18 @@ pub(crate) fn use_majority(admitted: &mut AdmittedRequest, turn: &Turn) {
     admitted.is_fenced = true;
 }
 
+/// Drops the outcomes that would make an entry too large.
+fn limit_replies(replies: &mut Replies, writes: &[StepWrite]) {
+    let mut bytes: usize =
+        writes.iter().map(|it| it.target.data_key.len() + it.stored.encoded.len()).sum();
+    for (_, outcome) in replies {
+        if bytes + outcome.len() > ENTRY_BYTES_MAX {
+            outcome.clear();
+        }
+        bytes += outcome.len();
+    }
+}
+
 impl Slots {
     /// Proposes a fenced step. If its edits were rejected, only the requests that ran before them go on.
     pub(super) fn propose(
@@ -87,15 +99,17 @@ impl Slots {
         quorums: &mut Quorums,
         turn: &mut Turn,
     ) {
-        let Some(mut fencing) = step.fencing.take() else { return };
+        let Some(&Fenced { group, step: id, before_edits, .. }) = step.kind.fenced() else {
+            return;
+        };
         debug_assert!(step.admitted.is_fenced, "a fenced step reads a majority");
         debug_assert!(
-            step.ran.iter().all(|waiter| waiter.ballot() == Some(fencing.ballot)),
+            step.ran.iter().all(|waiter| waiter.ballot() == Some(id.ballot)),
             "the requests of a step were admitted under its ballot"
         );
-        let spares_others = step.checking.is_some() && !step.culprits.is_empty();
-        if let Some(failed) = step.failed.take_if(|_| fencing.before_edits > 0 && !spares_others) {
-            for waiter in step.ran.split_off(fencing.before_edits) {
+        let spares_others = !step.culprits.is_empty();
+        if let Some(failed) = step.failed.take_if(|_| before_edits > 0 && !spares_others) {
+            for waiter in step.ran.split_off(before_edits) {
                 self.answer_waiter(waiter, failed.clone(), quorums, turn);
             }
             step.expiries.discard_messages();
@@ -109,7 +123,7 @@ impl Slots {
             let part = step.part(&edit.key);
             let target =
                 part.map_or_else(|| step.target_of(&edit.key, turn), |it| it.target.clone());
-            let read = (edit.independent && step.checking.is_some()).then(|| {
+            let read = edit.independent.then(|| {
                 let base = part.and_then(|part| part.held.as_ref()?.base());
                 base.map_or((Hlc::ZERO, NodeId(0)), |it| (it.written, it.dot.actor.node))
             });
@@ -118,60 +132,54 @@ impl Slots {
         };
         let writes: Vec<StepWrite> = edits.into_iter().map(write).collect();
         let reply = |(at, waiter): (usize, &Waiter)| {
-            let id = waiter.kept_id(at >= fencing.before_edits, turn)?;
+            let id = waiter.kept_id(at >= before_edits, turn)?;
             Some((id, encode_outcome(&waiter.kept_outcome())))
         };
         let mut replies: Replies = step.ran.iter().enumerate().filter_map(reply).collect();
-        let mut bytes: usize =
-            writes.iter().map(|it| it.target.data_key.len() + it.stored.encoded.len()).sum();
-        for (_, outcome) in &mut replies {
-            if bytes + outcome.len() > ENTRY_BYTES_MAX {
-                outcome.clear();
-            }
-            bytes += outcome.len();
-        }
+        limit_replies(&mut replies, &writes);
+        let part = step.part_at(0, false);
         let admitted = &step.admitted;
+        let fenced = step.kind.fenced_mut().expect("a step keeps its kind");
         if !admitted.sets.is_single()
             && !admitted.sets.majority_reaches(admitted.w, &admitted.centres)
         {
-            fencing.writes.clone_from(&writes);
+            fenced.writes.clone_from(&writes);
         }
         let overtime_ms = step.ran.iter().filter_map(Waiter::overtime_ms).min();
-        let checking = step.checking.as_mut().expect("a fenced step marks its keys");
-        let mut check = checking.propose(&writes, admitted, turn);
+        let mut check = fenced.propose(&writes, admitted, turn);
         check.replies_early &= !writes.is_empty() || !replies.is_empty();
         let op = turn.next_op();
-        self.awaited.insert(op, step.part_at(0, false));
+        self.awaited.insert(op, part);
         turn.queue_fence(FenceTask::Propose(Proposal {
             op,
-            group: fencing.group,
-            ballot: fencing.ballot,
+            group,
+            ballot: id.ballot,
             begun: admitted.begun,
             deadline_mono_ms: admitted.deadline_mono_ms + u64::from(overtime_ms.unwrap_or(0)),
             keys_read: step.parts.len(),
-            reveals: step.checking.as_ref().map_or(NOTHING, |it| it.reveals),
-            has_remote_marks: step.checking.as_ref().is_some_and(|it| it.has_remote_marks()),
+            reveals: fenced.reveals,
+            has_remote_marks: fenced.has_remote_marks(),
             check,
             writes,
             replies,
         }));
-        (step.fencing, step.awaited) = (Some(fencing), 1);
+        step.enter(Phase::Proposed { mono_ms: turn.now.mono_ms });
+        step.awaited = 1;
     }
 
     /// Writes the objects of a finished step again if its level needs more copies. Returns whether the step must wait.
     pub(super) fn complete_level(step: &mut Step, quorums: &mut Quorums, turn: &mut Turn) -> bool {
-        let Some(fencing) = step.fencing.take() else { return false };
+        let StepKind::Fenced(fenced) = &mut step.kind else { return false };
+        let writes = std::mem::take(&mut fenced.writes);
+        let Phase::Decided(holders) = step.phase() else { return false };
         let AdmittedRequest { owners, sets, centres, w, .. } = &step.admitted;
-        if fencing.writes.is_empty()
-            || sets.is_reached(*w, centres, owners, |it| fencing.holders.contains(&it))
-        {
+        if writes.is_empty() || sets.is_reached(*w, centres, owners, |it| holders.contains(&it)) {
             return false;
         }
-        let atomic = (fencing.writes.len() > 1).then(|| quorums.next_atomic_write());
-        step.awaited = fencing.writes.len();
-        for (at, StepWrite { target, stored, frees_room, .. }) in
-            fencing.writes.into_iter().enumerate()
-        {
+        step.enter(Phase::Completing);
+        let atomic = (writes.len() > 1).then(|| quorums.next_atomic_write());
+        step.awaited = writes.len();
+        for (at, StepWrite { target, stored, frees_room, .. }) in writes.into_iter().enumerate() {
             let counts_misses = at == 0;
             let admitted = AdmittedRequest {
                 target,
@@ -191,7 +199,7 @@ impl Slots {
     }
 }
 
-impl Checking {
+impl Fenced {
     /// Returns the reads for the step's proposal.
     ///
     /// The reply must wait until the entry is stored if two votes do not make it durable and visible. A vote lacks the
@@ -203,7 +211,6 @@ impl Checking {
         admitted: &AdmittedRequest,
         turn: &Turn,
     ) -> Check {
-        (self.is_proposed, self.proposed_mono_ms) = (true, turn.now.mono_ms);
         let is_ordinary = |write: &StepWrite| {
             write.stored.header.large().is_none()
                 && !moim_core::hidden::Hidden::Locks.matches(write.target.key())

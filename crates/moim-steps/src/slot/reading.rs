@@ -4,6 +4,7 @@ use moim_replication::quorums::{Job, Origin, Quorums};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::turn::Turn;
 
+use super::kind::Fenced;
 use super::queues::Slots;
 use super::step::Step;
 use super::taking::STEP_KEYS;
@@ -34,7 +35,7 @@ impl Slots {
                 target: step.target_at(at),
                 counts_misses: std::mem::take(&mut is_first),
                 wants_elements: step.parts[at].is_reserved,
-                pass: step.checking.as_mut().map(|checking| checking.pass()),
+                pass: step.kind.fenced_mut().map(Fenced::pass),
                 ..step.admitted.clone()
             };
             if is_high {

@@ -1,5 +1,7 @@
 //! Runs the requests of a step on the keys that it has read.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use moim_commands::Refusal;
 use moim_commands::program::ScriptEngine;
@@ -7,13 +9,12 @@ use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::outcome::outcome_of;
 use moim_protocol::program::{Program, Watched};
 use moim_replication::quorums::{Origin, Quorums};
-use moim_state::locks::LockRequest;
-use moim_state::locks::parts::PartRequest;
 use moim_state::turn::Turn;
 use moim_state::wanted;
 use moim_state::wanted::Wanted;
 
 use super::budget::Budget;
+use super::kind::{Reads, StepKind};
 use super::memory::Loading;
 use super::queues::Slots;
 use super::step::{Step, Stop};
@@ -41,15 +42,15 @@ impl Step {
     ) -> Run {
         let first_key = waiter.next_program().and_then(|program| program.keys.first());
         self.keys.run_in(first_key.map_or_else(|| waiter.admitted.target.key(), Bytes::as_ref));
-        if let Some(request) = waiter.next_program().and_then(LockRequest::of) {
-            let run = self.run_lock_request(&request, waiter, turn);
-            return self.unless_too_large(run, waiter);
-        }
-        if let Some(request) = waiter.next_program().and_then(PartRequest::of) {
-            let run = self.run_part_request(request, waiter, turn);
-            return self.unless_too_large(run, waiter);
-        }
         let work = match &waiter.task {
+            Task::Lock(_, request) => {
+                let run = self.run_lock_request(&Arc::clone(request), waiter, turn);
+                return self.unless_too_large(run, waiter);
+            }
+            Task::Part(_, request) => {
+                let run = self.run_part_request(&Arc::clone(request), waiter, turn);
+                return self.unless_too_large(run, waiter);
+            }
             Task::Update(update) => Work::Update(update, waiter.admitted.target.key()),
             task => match task.programs().get(waiter.results.len()) {
                 Some(program) => Work::Program(program),
@@ -79,11 +80,11 @@ impl Step {
             runner.run(work, (&mut self.keys, &mut waiter.wanted), &is_unchanged, scripts, turn);
         *spent_ns += self.keys.spent_ns();
         // The server pings the peers while a script runs.
-        if let Some(fencing) = &mut self.fencing
+        if let StepKind::Fenced(fenced) = &mut self.kind
             && !waiter.next_program().is_some_and(Program::has_script)
         {
             let keys = waiter.next_program().map_or(0, |it| it.keys.len() as u64);
-            fencing.work_ns += self.keys.spent_ns() + keys.saturating_sub(FEW_KEYS) * KEY_NS;
+            fenced.work_ns += self.keys.spent_ns() + keys.saturating_sub(FEW_KEYS) * KEY_NS;
         }
         self.unless_too_large(run, waiter)
     }
@@ -99,7 +100,7 @@ impl Step {
 
     /// Whether the next requests may run while this one waits for a quorum read of its undeclared keys.
     fn may_yield(&self, waiter: &Waiter) -> bool {
-        self.checking.as_ref().is_some_and(|it| !it.uses_own_copies)
+        self.kind.fenced().is_some_and(|it| it.reading == Reads::Majority)
             && self.rounds == 1
             && !waiter.has_yielded
             && waiter.results.is_empty()
@@ -186,7 +187,9 @@ impl Slots {
         turn: &mut Turn,
     ) -> Option<Stop> {
         self.show_parked(step);
-        step.checking.iter_mut().for_each(|checking| checking.note_run(turn));
+        if let StepKind::Fenced(fenced) = &mut step.kind {
+            fenced.note_run(turn);
+        }
         step.show_locks(turn);
         step.pass_deadlines(turn);
         // The first requests have found undeclared keys, which one read can fetch together.
@@ -225,8 +228,8 @@ impl Slots {
                 step.pending.push_front(waiter);
             } else if step.keys.has_edits() {
                 step.ran.push(waiter);
-            } else if let Some(fencing) = &mut step.fencing {
-                fencing.before_edits += 1;
+            } else if let StepKind::Fenced(fenced) = &mut step.kind {
+                fenced.before_edits += 1;
                 step.ran.push(waiter);
             } else {
                 // The request has seen only stored data, so it need not wait for the writes of

@@ -36,7 +36,7 @@ impl Step {
     pub(super) fn as_counter(&self, mut edit: Edit, turn: &Turn) -> Edit {
         let held = self.held(&edit.key);
         // A step that never runs again writes an ordinary counter directly. Full disks need to know that it is a collection.
-        if self.fencing.is_some()
+        if self.kind.is_fenced()
             && !turn.is_any_full()
             && collection::increment(held, &edit, turn).is_some()
         {

@@ -23,7 +23,7 @@ use moim_state::turn::Turn;
 
 use super::budget::{Memory, Share};
 use super::expiries::Expiries;
-use super::kind::{Checking, Fencing, SingleWrite};
+use super::kind::{Merging, Phase, StepKind};
 use super::waiter::Waiter;
 use crate::runner;
 
@@ -58,8 +58,8 @@ pub(super) struct Step {
     pub(super) ran: Vec<Waiter>,
     /// Requests that go back to the front of the queue.
     pub(super) postponed: VecDeque<Waiter>,
-    pub(super) fencing: Option<Box<Fencing>>,
-    pub(super) checking: Option<Box<Checking>>,
+    pub(super) kind: StepKind,
+    phase: Phase,
     pub(super) keys: Keys,
     pub(super) expiries: Expiries,
     pub(super) loads: StepLoads,
@@ -78,11 +78,6 @@ pub(super) struct Step {
     pub(super) rounds: u32,
     /// Until this time, the step waits for a new budget instead of postponing its requests.
     pub(super) until_mono_ms: u64,
-    pub(super) is_writing: bool,
-    /// The write of the last attempt, if the step writes one key and runs again when that write is
-    /// superseded.
-    pub(super) written: Option<SingleWrite>,
-    pub(super) attempts: u32,
     /// The outcome of the first read or write that failed.
     pub(super) failed: Option<Outcome>,
     /// The positions of the keys that have made the step fail before it could have any effect.
@@ -110,8 +105,6 @@ pub(super) struct StepLoads {
     pub(super) stale_mono_ms: Option<u64>,
     /// Whether a request was rejected for lack of time. Its client will probably retry.
     pub(super) has_rejected: bool,
-    /// Whether the step has stopped waiting for a load, and only writes what it has run.
-    pub(super) is_cut_short: bool,
     /// Since when the step's first request has waited for pages.
     pub(super) deferred_mono_ms: Option<u64>,
 }
@@ -156,20 +149,29 @@ pub(super) enum Stop {
 }
 
 impl Step {
-    /// Makes this a fenced step of a request's group.
-    pub(super) fn fence(&mut self, fencing: Fencing, checking: Option<Box<Checking>>, turn: &Turn) {
-        self.fencing = Some(Box::new(fencing));
-        // A fenced write is never restamped, so it must see the version that it replaces.
-        if turn.keeps(FenceRule::Undeclared) {
-            self.keys.read_before_writes();
+    pub(super) fn phase(&self) -> &Phase {
+        &self.phase
+    }
+
+    pub(super) fn enter(&mut self, phase: Phase) {
+        let last = &self.phase;
+        assert!(phase.may_follow(last, self.kind.is_fenced()), "{phase:?} cannot follow {last:?}");
+        self.phase = phase;
+    }
+
+    /// Gives a new step its kind.
+    pub(super) fn set_kind(&mut self, kind: StepKind, turn: &Turn) {
+        if let StepKind::Fenced(fenced) = &kind {
+            // A fenced write is never restamped, so it must see the version that it replaces.
+            if turn.keeps(FenceRule::Undeclared) {
+                self.keys.read_before_writes();
+            }
+            if turn.placement.policy(self.queue.0).is_some_and(|it| it.only_slot().is_none()) {
+                let partitions = Arc::clone(fenced.scope.partitions());
+                self.keys.serve_group(turn.partitions_in_force(), partitions);
+            }
         }
-        let has_slots =
-            turn.placement.policy(self.queue.0).is_some_and(|it| it.only_slot().is_none());
-        if let Some(checking) = checking.as_ref().filter(|_| has_slots) {
-            self.keys
-                .serve_group(turn.partitions_in_force(), Arc::clone(checking.scope.partitions()));
-        }
-        self.checking = checking;
+        self.kind = kind;
     }
 
     pub(super) fn new(
@@ -189,8 +191,8 @@ impl Step {
             pending: VecDeque::new(),
             ran: Vec::new(),
             postponed: VecDeque::new(),
-            fencing: None,
-            checking: None,
+            kind: StepKind::Merging(Merging::default()),
+            phase: Phase::Running,
             keys,
             expiries: Expiries::default(),
             loads: StepLoads::default(),
@@ -204,9 +206,6 @@ impl Step {
             has_results: false,
             rounds: 0,
             until_mono_ms: 0,
-            is_writing: false,
-            written: None,
-            attempts: 1,
             failed: None,
             culprits: Vec::new(),
         }
@@ -220,15 +219,15 @@ impl Step {
     /// Adds a key to the step's reads. A key outside the step's slot or group is skipped, and the program that uses it is
     /// rejected.
     pub(super) fn want(&mut self, key: &Bytes, turn: &Turn) {
-        if self.positions.contains_key(key) || (self.checking.is_none() && !self.keys.allows(key)) {
+        if self.positions.contains_key(key) || (!self.kind.is_fenced() && !self.keys.allows(key)) {
             return;
         }
         let first = &self.admitted.target;
-        let target = match &self.checking {
+        let target = match self.kind.fenced() {
             _ if first.key() == key => first.clone(),
             None => Target::new(first.namespace, key, first.partition),
-            Some(checking) => match turn.placement.locate(first.namespace, key) {
-                Some(target) if checking.scope.contains(target.partition) => target,
+            Some(fenced) => match turn.placement.locate(first.namespace, key) {
+                Some(target) if fenced.scope.contains(target.partition) => target,
                 _ => return,
             },
         };
@@ -251,7 +250,7 @@ impl Step {
         }
         let first = &self.admitted.target;
         let partition =
-            turn.placement.partition_of(first.namespace, key).filter(|_| self.checking.is_some());
+            turn.placement.partition_of(first.namespace, key).filter(|_| self.kind.is_fenced());
         Target::new(first.namespace, key, partition.unwrap_or(first.partition))
     }
 
@@ -292,10 +291,14 @@ impl Step {
         self.part(key)?.held.as_ref()
     }
 
-    /// Ends the marks of a step that the leader has never seen.
+    /// Ends the marks of a step that has sent no write and no proposal.
     pub(super) fn abandon(&mut self, turn: &mut Turn) {
-        if let Some(checking) = self.checking.take().filter(|it| !it.is_proposed) {
-            turn.queue_fence(FenceTask::Abandoned(checking.group, checking.step));
+        if !matches!(self.phase, Phase::Running | Phase::CutShort | Phase::Stamping) {
+            return;
+        }
+        self.enter(Phase::Abandoned);
+        if let StepKind::Fenced(fenced) = &self.kind {
+            turn.queue_fence(FenceTask::Abandoned(fenced.group, fenced.step));
         }
     }
 }

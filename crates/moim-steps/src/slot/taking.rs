@@ -6,11 +6,10 @@ use moim_protocol::message::fence::StepId;
 use moim_protocol::namespace::Conflict;
 use moim_protocol::program::Program;
 use moim_replication::quorums::{Lane, Origin, QueueId, Quorums};
-use moim_state::locks::parts::PartRequest;
 use moim_state::turn::Turn;
 
 use super::budget::Share;
-use super::kind::{Checking, Fencing};
+use super::kind::{Fenced, Phase, StepKind};
 use super::queues::{Aside, SlotQueue};
 use super::step::Step;
 use super::waiter::{Task, Waiter};
@@ -41,11 +40,11 @@ impl Step {
         step.memory.is_exclusive = !first.wanted.is_empty() || first.needs_all_memory;
         if let Origin::Fenced(ticket) = &first.origin {
             let id = StepId { ballot: ticket.ballot, number: serial };
-            let checking = Some(Checking::new(ticket.group, id, &first.admitted, turn));
-            step.fence(Fencing::new(ticket.group, ticket.ballot), checking, turn);
+            let fenced = Fenced::new(ticket.group, id, &first.admitted, turn);
+            step.set_kind(StepKind::Fenced(fenced), turn);
         }
         // A full disk rejects a whole step that adds data. The other requests of a group must still be able to free space.
-        let is_of_group = step.checking.is_some();
+        let is_of_group = step.kind.is_fenced();
         let is_alone =
             step.memory.is_exclusive || (is_of_group && Quorums::lacks_room(&step.admitted, turn));
         // A group has one step for each round, so its steps grow with the time that a round takes.
@@ -90,6 +89,7 @@ impl Step {
 
     /// Starts the step again with the same requests. They keep their results until they run again.
     pub(super) fn restart(&mut self, turn: &Turn) {
+        self.enter(Phase::Running);
         let fresh = Self::new(
             self.queue,
             self.number,
@@ -98,13 +98,10 @@ impl Step {
             turn,
         );
         let old = std::mem::replace(self, fresh);
-        (self.written, self.attempts) = (old.written, old.attempts);
         self.memory.has_several = old.memory.has_several;
-        if let Some(fencing) = old.fencing {
-            self.fence(Fencing::new(fencing.group, fencing.ballot), old.checking, turn);
-        }
+        self.set_kind(old.kind, turn);
         old.ran.into_iter().for_each(|waiter| self.add(waiter, turn));
-        if let Some(key) = self.written.as_ref().map(|written| written.key.clone()) {
+        if let Some(key) = self.kind.written().map(|written| written.key.clone()) {
             self.want(&key, turn);
         }
     }
@@ -114,7 +111,7 @@ impl Step {
         if let Task::Update(_) = waiter.task {
             self.want(&waiter.admitted.target.shared_key(), turn);
         }
-        let needs_reads = self.fencing.is_some()
+        let needs_reads = self.kind.is_fenced()
             || self.admitted.conflict != Conflict::Lww
             || self.keys.events_need_reads();
         self.expiries.removes_fields |= waiter.origin.is_deadline();
@@ -128,12 +125,10 @@ impl Step {
         }
         waiter.wanted.keys().for_each(|key| self.want(key, turn));
         self.loads.may_write |= waiter.may_write();
-        if waiter.programs().first().is_some_and(PartRequest::is_in) {
-            self.locks.has_parts = true;
-        } else if waiter.is_lock_request() {
-            self.want_locks(self.slot_of(waiter.admitted.target.key()), turn);
-        } else {
-            self.locks.has_commands = true;
+        match waiter.task {
+            Task::Part(..) => self.locks.has_parts = true,
+            Task::Lock(..) => self.want_locks(self.slot_of(waiter.admitted.target.key()), turn),
+            _ => self.locks.has_commands = true,
         }
         self.pending.push_back(waiter);
     }

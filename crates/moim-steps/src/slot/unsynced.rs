@@ -5,22 +5,25 @@ use moim_protocol::api::{Failure, Outcome};
 use moim_replication::quorums::Quorums;
 use moim_state::turn::Turn;
 
+use super::kind::{Phase, StepKind};
 use super::queues::{Slots, Unsynced};
 use super::step::Step;
 
 impl Slots {
     /// Takes the requests of a decided step if their replies must wait. Returns whether it does.
     pub(super) fn hold_replies(&mut self, step: &mut Step, turn: &mut Turn) -> bool {
-        let Some(fencing) = step.fencing.as_ref().filter(|it| turn.holds_back(it.unsynced)) else {
+        let (&Phase::Unsynced(batch), StepKind::Fenced(fenced)) = (step.phase(), &step.kind) else {
             return false;
         };
-        let batch = fencing.unsynced;
+        if !turn.holds_back(batch) {
+            return false;
+        }
         turn.store.hurry(batch);
         let unsynced = Unsynced {
             namespace: step.queue.0,
             batch,
             waiters: std::mem::take(&mut step.ran),
-            before_edits: fencing.before_edits,
+            before_edits: fenced.before_edits,
             expiries: std::mem::take(&mut step.expiries),
         };
         self.unsynced.insert(self.unsynced.partition_point(|it| it.batch <= batch), unsynced);

@@ -12,6 +12,8 @@ use moim_protocol::rule::FenceRule;
 use moim_protocol::update::Update;
 use moim_replication::quorums::{Job, Origin};
 use moim_state::admitted::AdmittedRequest;
+use moim_state::locks::LockRequest;
+use moim_state::locks::parts::PartRequest;
 use moim_state::turn::Turn;
 use moim_state::wanted::Wanted;
 
@@ -30,15 +32,31 @@ fn is_repeatable(program: &Program) -> bool {
 pub(crate) enum Task {
     Update(Update),
     Program(Box<Program>),
+    /// A request of a wide step about a lock table, with the program that has carried it.
+    Lock(Box<Program>, Arc<LockRequest>),
+    /// The same for a request about a part.
+    Part(Box<Program>, Arc<PartRequest>),
     /// A step may run only a prefix of these. The client's node then sends the rest again.
     Pipeline(Vec<Program>),
 }
 
 impl Task {
+    pub(crate) fn of_program(program: Box<Program>) -> Self {
+        if let Some(request) = LockRequest::of(&program) {
+            Self::Lock(program, Arc::new(request))
+        } else if let Some(request) = PartRequest::of(&program) {
+            Self::Part(program, Arc::new(request))
+        } else {
+            Self::Program(program)
+        }
+    }
+
     pub(super) fn programs(&self) -> &[Program] {
         match self {
             Self::Update(_) => &[],
-            Self::Program(program) => std::slice::from_ref(program),
+            Self::Program(program) | Self::Lock(program, _) | Self::Part(program, _) => {
+                std::slice::from_ref(program)
+            }
             Self::Pipeline(programs) => programs,
         }
     }
@@ -93,7 +111,7 @@ impl Waiter {
     }
 
     pub(super) fn is_lock_request(&self) -> bool {
-        self.programs().first().is_some_and(Program::is_lock_request)
+        matches!(self.task, Task::Lock(..) | Task::Part(..))
     }
 
     /// Whether the request declares this key.
@@ -163,7 +181,9 @@ impl Waiter {
         let Self { origin, admitted, task, .. } = self;
         let action = match task {
             Task::Update(update) => Action::Update(update),
-            Task::Program(program) => Action::Run(program),
+            Task::Program(program) | Task::Lock(program, _) | Task::Part(program, _) => {
+                Action::Run(program)
+            }
             Task::Pipeline(programs) => Action::Pipeline(programs),
         };
         let (namespace, key) = (admitted.target.namespace, admitted.target.shared_key());
@@ -215,6 +235,7 @@ mod tests {
     use bytes::Bytes;
     use moim_core::{NamespaceId, NodeId};
     use moim_protocol::scope::GroupId;
+    use moim_replication::quorums::Quorums;
     use moim_state::fence_tasks::Ticket;
 
     use super::*;
