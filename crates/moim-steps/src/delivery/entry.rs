@@ -178,7 +178,10 @@ impl Delivery {
     pub fn run_fenced(&mut self, it: Admitted, turn: &mut Turn) {
         let Admitted { ticket, request, pair_bytes_max } = it;
         let origin = Origin::Fenced(Box::new(ticket));
-        match self.admit(&request, pair_bytes_max, turn) {
+        // This node's own attempt has passed the limit of operations already.
+        let is_own = ticket.id.origin.0 == turn.own();
+        let others = if is_own { 0 } else { self.operations.len() + self.slots.len() };
+        match self.quorums.admit(&request, pair_bytes_max, others, turn) {
             Ok(mut admitted) => {
                 use_majority(&mut admitted, turn);
                 admitted.is_use = !ticket.checks_expiry;

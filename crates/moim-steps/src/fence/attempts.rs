@@ -212,7 +212,10 @@ impl FencedGroup {
         if (cx.turn.is_ahead() && !attempt.insists) || yields {
             return caller.answer(Answer::Declined(Failure::NotReady(NotReady::Stopping)), cx.turn);
         }
-        if let Some(failure) = cx.turn.disk_stall().filter(|_| !attempt.insists) {
+        if !attempt.insists
+            && !self.has_single_voter()
+            && let Some(failure) = cx.turn.disk_stall()
+        {
             return caller.answer(Answer::Declined(failure), cx.turn);
         }
         if let Some(why) = self.lack_of_keys(&attempt, cx.turn) {

@@ -44,7 +44,9 @@ impl Step {
             copy.stored.as_ref().is_none_or(|it| {
                 it.header.large().is_none()
                     && !turn.may_announce_expiry(&part.target, &it.header)
-                    && !(self.loads.may_write && turn.expires_within(&it.header, EXPIRING_MS))
+                    && !(self.loads.may_write
+                        && !self.admitted.sets.is_single()
+                        && turn.expires_within(&it.header, EXPIRING_MS))
             })
         };
         let Some(OwnCopy { stored, batch }) = copy.filter(is_confirmable) else {

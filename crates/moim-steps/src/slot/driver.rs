@@ -42,8 +42,9 @@ impl Slots {
         if queue.step.is_none() && queue.waiting.is_empty() {
             quorums.step_events().push_back(wake(id));
         }
-        queue.waiting.push_back(Waiter::new(origin, admitted, task, turn));
-        self.requests += 1;
+        let waiter = Waiter::new(origin, admitted, task, turn);
+        self.requests += usize::from(!waiter.is_own_attempt(turn));
+        queue.waiting.push_back(waiter);
     }
 
     /// Starts, runs and ends steps as far as their events allow. Returns whether anything happened, in which case there
@@ -146,7 +147,7 @@ impl Slots {
         loop {
             let queue = self.queues.get_mut(&id)?;
             let Some(first) = queue.waiting.front() else {
-                if queue.aside.is_empty() {
+                if queue.aside.is_empty() && queue.syncing.is_empty() {
                     self.queues.remove(&id);
                 }
                 return None;

@@ -124,6 +124,8 @@ pub(super) struct Fenced {
     pub(super) work_ns: u64,
     /// The step's writes, if its level may need more owners than a majority.
     pub(super) writes: Vec<StepWrite>,
+    /// The large collections that the step of a single voter writes.
+    pub(super) large_keys: Vec<Bytes>,
 }
 
 impl Fenced {
@@ -153,6 +155,7 @@ impl Fenced {
             before_edits: 0,
             work_ns: 0,
             writes: Vec::new(),
+            large_keys: Vec::new(),
         })
     }
 

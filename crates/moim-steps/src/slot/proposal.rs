@@ -140,9 +140,10 @@ impl Slots {
         let part = step.part_at(0, false);
         let admitted = &step.admitted;
         let fenced = step.kind.fenced_mut().expect("a step keeps its kind");
-        if !admitted.sets.is_single()
-            && !admitted.sets.majority_reaches(admitted.w, &admitted.centres)
-        {
+        if admitted.sets.is_single() {
+            let large = writes.iter().filter(|it| it.stored.header.large().is_some());
+            fenced.large_keys = large.map(|it| it.target.shared_key()).collect();
+        } else if !admitted.sets.majority_reaches(admitted.w, &admitted.centres) {
             fenced.writes.clone_from(&writes);
         }
         let overtime_ms = step.ran.iter().filter_map(Waiter::overtime_ms).min();

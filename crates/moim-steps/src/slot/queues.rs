@@ -40,7 +40,7 @@ pub struct Slots {
     /// The memory of the large collections that steps hold. Each step has a share of it.
     pub(super) memory: Share,
     pub(super) wake_ups: moim_state::turn::wake_ups::WakeUps,
-    /// Requests that are not answered yet, in all queues and steps.
+    /// Requests that are not answered yet, in all queues and steps, without this node's attempts.
     pub(super) requests: usize,
     /// Whether steps of the slots that this node owns may start (see `handover`).
     pub(super) released: bool,
@@ -52,6 +52,9 @@ pub(super) struct SlotQueue {
     pub(super) step: Option<Box<Step>>,
     /// The steps that wait for large collections.
     pub(super) aside: Vec<Aside>,
+    /// The large collections that a single voter is syncing, and the requests that name them. Their
+    /// read would wait for the disk, and hold up the queue.
+    pub(super) syncing: BTreeMap<Bytes, Vec<Waiter>>,
     /// The time that the group's last round has taken, up to [`ROUND_MS_MAX`].
     pub(super) round_ms: u64,
     /// The average size of the values that the last step has read.
@@ -86,7 +89,8 @@ pub(super) struct Parked {
 /// The requests of a step that has ended, and whose batch is not durable yet.
 #[derive(Debug)]
 pub(super) struct Unsynced {
-    pub(super) namespace: NamespaceId,
+    pub(super) queue: QueueId,
+    pub(super) large_keys: Vec<Bytes>,
     pub(super) batch: BatchId,
     pub(super) waiters: Vec<Waiter>,
     /// The number of requests that ran before the step's first edit.
@@ -119,7 +123,7 @@ impl Slots {
     /// Whether a request of this namespace waits or runs.
     pub fn has_any_of(&self, namespace: NamespaceId) -> bool {
         self.queues.keys().any(|id| id.0 == namespace)
-            || self.unsynced.iter().any(|it| it.namespace == namespace)
+            || self.unsynced.iter().any(|it| it.queue.0 == namespace)
     }
 
     pub(crate) fn has_any_between(&self, namespace: NamespaceId, first: Slot, last: Slot) -> bool {
@@ -183,7 +187,7 @@ impl Slots {
     pub(crate) fn gets_on(&self) -> bool {
         self.queues.iter().all(|(id, queue)| match &queue.step {
             Some(step) => step.is_waiting() || self.paused.contains(id),
-            None => !self.released || !queue.aside.is_empty(),
+            None => !self.released || !queue.aside.is_empty() || !queue.syncing.is_empty(),
         })
     }
 
@@ -203,7 +207,7 @@ impl Slots {
         turn: &mut Turn,
     ) {
         debug_assert!(!matches!(waiter.origin, Origin::Step(_)), "steps are not nested");
-        self.requests -= 1;
+        self.requests -= usize::from(!waiter.is_own_attempt(turn));
         // The leader's `fence` knows whether a fenced request can still run again.
         if !matches!(waiter.origin, Origin::Fenced(_)) {
             turn.publish_ticketed(&mut outcome);

@@ -1,5 +1,8 @@
 //! Takes the requests of a step from their queue, and finds the keys that they need.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use moim_commands::program::Access;
 use moim_core::ring::Slot;
 use moim_protocol::message::fence::StepId;
@@ -34,7 +37,7 @@ impl Step {
         share: Share,
         turn: &Turn,
     ) -> Self {
-        let SlotQueue { waiting, aside, round_ms, value_bytes, .. } = queue;
+        let SlotQueue { waiting, aside, syncing, round_ms, value_bytes, .. } = queue;
         let first = waiting.front().expect("a step starts with a request");
         let mut step = Self::new(id, number, first.admitted.clone(), share, turn);
         step.memory.is_exclusive = !first.wanted.is_empty() || first.needs_all_memory;
@@ -55,7 +58,10 @@ impl Step {
         let keys_max = keys_max.min(fitting_keys.max(2));
         // A command that is rejected for lack of room must not make a lock request fail.
         let terms = |it: &Waiter| {
-            (it.admitted.r, it.admitted.w, it.ballot(), it.is_lock_request() && turn.is_any_full())
+            let is_spared = it.is_lock_request() && turn.is_any_full();
+            // The reads of a single voter must not wait for the sync of other keys.
+            let syncs = is_of_group && it.admitted.sets.is_single() && it.may_write();
+            (it.admitted.r, it.admitted.w, it.ballot(), is_spared, syncs)
         };
         let first_terms = terms(first);
         let mut skipped = Vec::new();
@@ -73,6 +79,7 @@ impl Step {
                 continue;
             }
             let Some(waiter) = Aside::add(aside, waiter) else { continue };
+            let Some(waiter) = wait_for_sync(syncing, waiter) else { continue };
             let deadline = &mut step.admitted.deadline_mono_ms;
             *deadline = waiter.admitted.deadline_mono_ms.max(*deadline);
             step.add(waiter, turn);
@@ -155,4 +162,16 @@ impl Aside {
         aside.step.pending.push_back(waiter);
         None
     }
+}
+
+/// Lets a request wait for a collection that is being synced. Returns the request if it names none.
+fn wait_for_sync(syncing: &mut BTreeMap<Bytes, Vec<Waiter>>, mut waiter: Waiter) -> Option<Waiter> {
+    if syncing.is_empty() || waiter.loads.has_awaited_sync {
+        return Some(waiter);
+    }
+    let key = waiter.named_keys().find(|&key| syncing.contains_key(key));
+    let Some(waiting) = key.and_then(|key| syncing.get_mut(key)) else { return Some(waiter) };
+    waiter.loads.has_awaited_sync = true;
+    waiting.push(waiter);
+    None
 }

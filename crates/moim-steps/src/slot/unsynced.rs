@@ -6,7 +6,7 @@ use moim_replication::quorums::Quorums;
 use moim_state::turn::Turn;
 
 use super::kind::{Phase, StepKind};
-use super::queues::{Slots, Unsynced};
+use super::queues::{Slots, Unsynced, wake};
 use super::step::Step;
 
 impl Slots {
@@ -19,8 +19,13 @@ impl Slots {
             return false;
         }
         turn.store.hurry(batch);
+        let queue = self.queues.get_mut(&step.queue).expect("a step has a queue");
+        for key in &fenced.large_keys {
+            queue.syncing.entry(key.clone()).or_default();
+        }
         let unsynced = Unsynced {
-            namespace: step.queue.0,
+            queue: step.queue,
+            large_keys: fenced.large_keys.clone(),
             batch,
             waiters: std::mem::take(&mut step.ran),
             before_edits: fenced.before_edits,
@@ -36,6 +41,7 @@ impl Slots {
         while let Some(mut step) =
             self.unsynced.pop_front_if(|it| turn.halted.is_some() || !turn.holds_back(it.batch))
         {
+            self.resume_large_keys(&step, quorums, turn);
             if turn.halted.is_none() {
                 step.expiries.publish(turn);
             }
@@ -55,5 +61,19 @@ impl Slots {
             }
         }
         self.unsynced.len() < before
+    }
+
+    /// Returns the requests that have waited for a step's large collections to their queue.
+    fn resume_large_keys(&mut self, step: &Unsynced, quorums: &mut Quorums, turn: &Turn) {
+        let Some(queue) = self.queues.get_mut(&step.queue) else { return };
+        for key in &step.large_keys {
+            for mut waiter in queue.syncing.remove(key).into_iter().flatten().rev() {
+                Quorums::follow_ring(&mut waiter.admitted, turn);
+                queue.waiting.push_front(waiter);
+            }
+        }
+        if !step.large_keys.is_empty() {
+            quorums.step_events().push_back(wake(step.queue));
+        }
     }
 }

@@ -110,6 +110,11 @@ impl Waiter {
         self.had_no_group && !self.origin.is_deadline() && self.admitted.has_fenced_steps()
     }
 
+    /// Whether this node's delivery counts the request already, because it waits for the answer.
+    pub(super) fn is_own_attempt(&self, turn: &Turn) -> bool {
+        matches!(&self.origin, Origin::Fenced(it) if it.id.origin.0 == turn.own())
+    }
+
     pub(super) fn is_lock_request(&self) -> bool {
         matches!(self.task, Task::Lock(..) | Task::Part(..))
     }
@@ -149,6 +154,7 @@ impl Waiter {
     fn would_log_large_read(&self) -> bool {
         let is_large = |it: &Outcome| runner::reply_bytes(it) >= LARGE_READ_BYTES;
         matches!(self.origin, Origin::Fenced(_))
+            && !self.admitted.sets.is_single()
             && self.next_program().is_some_and(|it| !is_repeatable(it))
             && self.results[self.results_before_reads()..].iter().any(is_large)
             // The router would mistake the cut for one that serves blocked clients.
@@ -226,6 +232,8 @@ impl Waiter {
 #[derive(Debug, Default)]
 pub(super) struct WaiterLoads {
     pub(super) times_set_aside: u8,
+    /// Whether the request has waited for the sync of a collection. It does so only once.
+    pub(super) has_awaited_sync: bool,
     /// The collections that were loaded for the request. They stay in memory until it ends.
     pub(super) kept: Option<Arc<[Collection]>>,
 }
