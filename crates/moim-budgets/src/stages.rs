@@ -25,11 +25,11 @@ const NODE_CRATES: [&str; 5] =
 const STAGES: &[(&str, &[&str])] = &[
     ("connection and loop", &["moim_budgets"]),
     ("router", &["moim_router"]),
-    ("turn", &["node", "turn"]),
+    ("turn", &["node", "node_state"]),
     ("quorums", &["quorums", "node::batched_reads", "node::local_reads"]),
-    ("leases", &["leases", "node::leases", "turn::lease_gate"]),
+    ("leases", &["leases", "node::leases", "node_state::lease_gate"]),
     ("delivery", &["delivery", "coordinator", "fence::attempts"]),
-    ("slot", &["slot", "runner"]),
+    ("executor", &["executor", "runner"]),
     ("wide steps", &["wide", "locks"]),
     ("votes", &["fence"]),
     ("consensus", &["consensus"]),
@@ -113,10 +113,10 @@ mod tests {
     fn the_innermost_module_decides_the_stage() {
         assert_eq!(stage_of("moim_state::store::Store::put"), Some("store and cache"));
         assert_eq!(stage_of("moim_state::store::sizes::add"), Some("Merkle trees and sizes"));
-        assert_eq!(stage_of("<moim_steps::slot::Step as core::ops::Drop>::drop"), Some("slot"));
+        assert_eq!(stage_of("<moim_steps::executor::Step as core::ops::Drop>::drop"), Some("executor"));
         assert_eq!(stage_of("moim_state::stored::StoredObject::new"), None);
         assert_eq!(stage_of("moim_core::ring::slot::hash_tag"), None);
-        assert_eq!(stage_of("core::ptr::drop_in_place<moim_steps::slot::Step>"), None);
+        assert_eq!(stage_of("core::ptr::drop_in_place<moim_steps::executor::Step>"), None);
     }
 
     #[test]

@@ -15,11 +15,11 @@
 //! | `ring_change` | agreeing on the next cluster record: members, feature level and slots |
 //! | `channels` | pub/sub |
 //! | `invalidation` | reporting changed keys for client-side caching |
-//! | `mending` | merging the damaged copies of several owners after a forced recovery |
+//! | `salvage_merge` | merging the damaged copies of several owners after a forced recovery |
 
 mod channels;
 mod invalidation;
-mod mending;
+mod salvage_merge;
 mod node;
 mod ring_change;
 

@@ -73,7 +73,8 @@ pub struct Options {
     /// header take about a quarter of this size.
     pub cached_value_large_bytes: usize,
     /// A collection whose elements take more than this many bytes is *large*. It is stored as one
-    /// row for each element, and its writes travel as deltas. Most collections have a lower limit (see `turn/paging`).
+    /// row for each element, and its writes travel as deltas. Most collections have a lower limit
+    /// (see `node_state/paging`).
     pub large_collection_bytes: u64,
     /// The sizes of pages, and of the collections that are stored in them.
     pub pages: moim_core::object::paged::Shape,

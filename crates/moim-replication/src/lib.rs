@@ -1,5 +1,5 @@
 //! The parts of a node that keep copies of keys: quorum reads and writes, the replica, and repair. They know nothing about steps.
-//! Follow a write through `quorums/write`, `replica`, and `turn/gate` in `moim-state`.
+//! Follow a write through `quorums/write`, `replica`, and `node_state/gate` in `moim-state`.
 //!
 //! This crate uses no clock, randomness, thread or socket (INV-1). A module imports only the modules below it in this table.
 //!

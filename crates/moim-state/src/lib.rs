@@ -1,10 +1,11 @@
-//! The state that all parts of a node share. Every part gets the [`turn::Turn`] as an argument, and reaches the rest through it.
+//! The state that all parts of a node share. Every part gets the [`node_state::Turn`] as an
+//! argument, and reaches the rest through it.
 //!
 //! This crate uses no clock, randomness, thread or socket (INV-1). A module imports only the modules below it in this table.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `turn` | time, limits, timers, the durability gate, and the tasks that parts queue for each other |
+//! | `node_state` | time, limits, timers, the durability gate, and the tasks that parts queue for each other |
 //! | `founding` | agreeing on the first cluster record |
 //! | `store` | cached objects, and writes that are not durable yet |
 //! | `cache` | the objects in memory |
@@ -15,7 +16,7 @@
 //! | `locks` | the parts, lock tables and commit records of wide steps |
 //! | `completeness` | whether this node's partitions are filled, compared, complete and stable |
 //! | `epochs` | the epochs under which this node writes siblings and collections |
-//! | `marks` | the keys that running steps have read |
+//! | `read_latches` | the keys that running steps have read |
 //! | `placement` | which nodes own which partitions |
 //! | `gossip` | which members are alive |
 //! | `peers` | which members are reachable |
@@ -43,7 +44,7 @@ mod heat;
 pub mod latency;
 pub mod locks;
 pub mod lost_writes;
-pub mod marks;
+pub mod read_latches;
 pub mod overload;
 pub mod owners;
 pub mod pages;
@@ -53,5 +54,5 @@ pub mod rate_limiter;
 pub mod rows;
 pub mod store;
 pub mod time;
-pub mod turn;
+pub mod node_state;
 pub mod wanted;

@@ -1,7 +1,8 @@
 //! Records which writes a damaged copy may have lost.
 //!
-//! The removal of an element, or of a key of a consistent group, leaves no tombstone. `mending` therefore needs these
-//! records to tell a lost item from a removed one. `node/salvage` writes them.
+//! The removal of an element, or of a key of a consistent group, leaves no tombstone.
+//! `salvage_merge` therefore needs these records to tell a lost item from a removed one.
+//! `node/salvage` writes them.
 //!
 //! A *scope* is a range of the data family: the keys of one group, or the rows of one large collection. Its summary is stored
 //! under its start, and each known deletion under the deleted key. A scope without a summary may have lost any write.

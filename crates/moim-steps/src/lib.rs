@@ -7,7 +7,7 @@
 //! | `coordinator` | owns the three parts below and the quorums, and has the calls that concern several of them |
 //! | `wide` | programs across slots |
 //! | `delivery` | taking a request to the node and the part that serve it |
-//! | `slot` | the queue and the steps of each slot |
+//! | `executor` | the queue and the steps of each slot |
 //! | `fence` | deciding the steps of available namespaces by a majority |
 //! | `consensus` | the groups of consistent namespaces |
 //! | `route_facts` | the node's facts for the choice of a request's route |
@@ -25,5 +25,5 @@ mod preview;
 mod read_limits;
 mod route_facts;
 mod runner;
-mod slot;
+mod executor;
 mod wide;

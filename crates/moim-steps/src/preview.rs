@@ -16,7 +16,7 @@ use moim_protocol::keyspace::data_key;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::stored::StoredObject;
 use moim_state::store::{CacheLookup, SharedCache};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 /// A script gets a preview after this many rounds of reading. A preview can wait for the disk within a turn.
 const ROUNDS_MIN: u32 = 8;

@@ -7,7 +7,7 @@ use moim_protocol::api::Outcome;
 use moim_protocol::outcome::outcome_of;
 use moim_protocol::program::Program;
 use moim_protocol::read_window::ReadWindow;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 /// The values in flight may take this part of a step's memory, and at least [`ROOM_BYTES_MIN`].
 const ROOM_PART: u64 = 12;

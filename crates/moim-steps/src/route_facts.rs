@@ -5,7 +5,7 @@ use moim_protocol::api::Request;
 use moim_protocol::route::{Facts, Kind, Reason, Refusal};
 use moim_protocol::rule::FenceRule;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 /// The facts about a request in one slot. Every request needs them, so they must stay cheap.
 #[inline]

@@ -15,7 +15,7 @@ use moim_protocol::options::Options;
 use moim_protocol::outcome::outcome_of;
 use moim_protocol::program::{Program, Watched};
 use moim_protocol::update::Update;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_state::wanted::Wanted;
 
 /// How often one program may run again because it used keys that it did not declare. It gets more rounds while it has time.

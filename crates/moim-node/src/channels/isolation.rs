@@ -1,6 +1,6 @@
 //! Notices that this node is cut off, so that its subscribers can move to another node before the network heals.
 
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::routes::Route;
 

@@ -8,7 +8,7 @@
 //! of a loss. The last messages of a node that crashes can be lost without notice.
 //!
 //! A batch also names the items of other publishers that it follows. The node that runs a step publishes its
-//! messages (`moim_state::turn::outbox`), so they arrive in the order of their writes.
+//! messages (`moim_state::node_state::outbox`), so they arrive in the order of their writes.
 //!
 //! | file | contents |
 //! |---|---|
@@ -40,7 +40,7 @@ use moim_core::NodeId;
 use moim_protocol::api::{Effect, Failure, Queue, RequestId};
 use moim_protocol::message::Message;
 use moim_protocol::pubsub::{ChannelEvent, ChannelMessage, ChannelRequest, Subscriptions};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use census::Censuses;
 use isolation::Isolation;

@@ -8,7 +8,7 @@ use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::api::RequestId;
 use moim_protocol::pubsub::{ChannelEvent, ChannelMessage, Subscriptions};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{emit, send};
 

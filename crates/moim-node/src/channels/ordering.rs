@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use moim_core::maps::VecMap;
 use moim_protocol::pubsub::{Batch, Publisher};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::routes::Route;
 use super::streams::Streams;

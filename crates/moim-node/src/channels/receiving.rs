@@ -12,7 +12,7 @@ use moim_protocol::pubsub::{
     Batch, ChannelEvent, ChannelMessage, Item, MessageTicket, Publication, Publisher,
     SURVEY_ENTRY_BYTES, Selection, Subscriptions, Survey,
 };
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use super::ordering::{Arrival, Held};
 use super::routes::{Route, is_heard};

@@ -3,7 +3,7 @@
 use moim_core::NodeId;
 use moim_protocol::pubsub::ChannelMessage;
 use moim_protocol::status::PeerState;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::send;
 

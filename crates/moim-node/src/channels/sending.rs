@@ -7,7 +7,7 @@ use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::api::RequestId;
 use moim_protocol::pubsub::{Batch, ChannelEvent, ChannelMessage, Publication, Topic};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::backlog::Backlog;
 use super::muting::{MUTE_MS, Mute};

@@ -10,7 +10,7 @@ use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::message::fence::ClockReading;
 use moim_protocol::pubsub::{ChannelMessage, Publisher};
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use super::census::PATIENCE;
 use super::ordering::{Arrival, Held};

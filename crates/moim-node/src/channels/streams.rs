@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::pubsub::{MessageTicket, Publisher};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 /// The number of serials in one block of a bitmap.
 const BLOCK_SERIALS: u64 = 128;

@@ -9,7 +9,7 @@ use moim_core::maps::SlabMap;
 use moim_protocol::pubsub::{
     ChannelEvent, ChannelMessage, SURVEY_BYTES_MAX, SURVEY_ENTRY_BYTES, Survey, SurveyResult, Topic,
 };
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::routes::Route;
 use super::{Awaited, GivesUp, census, emit};

@@ -24,7 +24,7 @@ use moim_protocol::api::Effect;
 use moim_protocol::message::Message;
 use moim_protocol::pubsub::ChannelEvent;
 use moim_protocol::tracking::{TrackingEvent, TrackingMessage, TrackingRequest};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use publisher::Publisher;
 use subscriber::Subscriber;

@@ -6,7 +6,7 @@ use moim_core::maps::VecMap;
 use moim_protocol::keyspace;
 use moim_protocol::tracking::{Notice, TrackingMessage, VersionHash};
 use moim_state::store::{Observation, Observed};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::expiries::Expiries;
 use super::{is_linked, patience_ms, send};

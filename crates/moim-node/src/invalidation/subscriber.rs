@@ -4,7 +4,7 @@ use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::status::MemberState;
 use moim_protocol::tracking::{Notice, TrackingEvent, TrackingMessage};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{RENEWAL_MS, emit, is_linked, patience_ms, send};
 

@@ -26,7 +26,7 @@ use moim_protocol::api::Intent;
 use moim_protocol::membership::ClusterRecord;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::status::Outage;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::redundancy::partitions_of;
 

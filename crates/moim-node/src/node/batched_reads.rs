@@ -12,7 +12,7 @@ use moim_protocol::target::Target;
 use moim_replication::leases::Leases;
 use moim_replication::quorums::CachedCopy;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_steps::fence::Fence;
 
 use super::Node;

@@ -14,7 +14,7 @@ use moim_replication::anti_entropy::check_terms;
 use moim_replication::replica::{HintRequest, LoadResult, Replica, Work};
 use moim_replication::stability::to_forget;
 use moim_state::overload::prefers_waiting;
-use moim_state::turn::{NOTHING, Task, Timer};
+use moim_state::node_state::{NOTHING, Task, Timer};
 
 use super::Node;
 

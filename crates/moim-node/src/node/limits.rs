@@ -10,7 +10,7 @@ use moim_protocol::api::{ListedPage, ReadId};
 use moim_protocol::limits::{EvictedPage, LimitMessage, NamespaceUsage};
 use moim_protocol::rule::EvictionRule;
 use moim_replication::eviction::{self, Steps};
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 use moim_steps::coordinator::Coordinator;
 use moim_steps::fence::Fence;
 

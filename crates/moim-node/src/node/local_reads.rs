@@ -12,7 +12,7 @@ use moim_protocol::rule::LeaseRule;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::owners::{Owners, majority};
-use moim_state::turn::expires_between;
+use moim_state::node_state::expires_between;
 
 use super::Node;
 

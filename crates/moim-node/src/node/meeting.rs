@@ -12,7 +12,7 @@ use moim_protocol::rule::Safeguard;
 use moim_protocol::{keyspace, wire};
 use moim_state::completeness::RejoinCheck;
 use moim_state::founding::FoundingStep;
-use moim_state::turn::{KeptRecord, NOTHING, Timer, Turn};
+use moim_state::node_state::{KeptRecord, NOTHING, Timer, Turn};
 use moim_storage::{Family, Write};
 
 use super::Node;

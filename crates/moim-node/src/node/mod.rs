@@ -76,14 +76,14 @@ use moim_replication::replica::Replica;
 use moim_replication::stability::Stability;
 use moim_state::completeness::Refill;
 use moim_state::founding::AnnouncedDigests;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 use moim_steps::consensus::Consensus;
 use moim_steps::coordinator::Coordinator;
 use moim_steps::fence::Fence;
 
 use crate::channels::Channels;
 use crate::invalidation::Invalidation;
-use crate::mending::Mending;
+use crate::salvage_merge::Mending;
 use crate::ring_change::{Recovery, RingChange};
 use settings::PeerSettings;
 use transfers::Transfers;

@@ -8,7 +8,7 @@ use moim_protocol::membership::{FeatureLevel, Hello, RunMark};
 use moim_protocol::message::gossip::GossipEntry;
 use moim_protocol::rule::Safeguard;
 use moim_replication::stability::Stability;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Node;
 

@@ -15,7 +15,7 @@ use moim_protocol::message::{Message, OverviewMessage, Vote};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::{keyspace, wire};
 use moim_state::placement::OwnershipChange;
-use moim_state::turn::KeptRecord;
+use moim_state::node_state::KeptRecord;
 use moim_storage::{Family, Write};
 
 use super::Node;

@@ -13,10 +13,10 @@ use moim_protocol::membership::{
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::recovery::{RawRecords, RecoveryMessage, RecoveryOutcome, RemovalView};
 use moim_replication::stability::Stability;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Node;
-use crate::mending::{self, Action};
+use crate::salvage_merge::{self, Action};
 
 impl Node {
     /// Returns the outcome of the [`moim_protocol::recovery::RecoveryRequest`] with this id, once there is
@@ -64,7 +64,7 @@ impl Node {
         match self.mending.advance(|place| consensus.copy_of(place), turn) {
             Some(Action::Join(op, key, object)) => {
                 if let Some((place, _, key)) = keyspace::place_of(&key) {
-                    let asker = turn.asker(turn.own(), op, mending::ANSWER_MS);
+                    let asker = turn.asker(turn.own(), op, salvage_merge::ANSWER_MS);
                     self.replica.on_exchanged(asker, (place.namespace, key), object, turn);
                 }
             }

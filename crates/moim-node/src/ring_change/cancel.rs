@@ -10,7 +10,7 @@
 
 use moim_protocol::membership::{Change, SHARED_WEIGHT};
 use moim_protocol::message::{MembershipMessage, Message};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{RingChange, plan, waiting};
 

@@ -16,7 +16,7 @@ use moim_protocol::api::{Effect, Failure};
 use moim_protocol::message::{MembershipMessage, Message, Vote};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::{Outcome, RequestId};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 /// The round of a ballot that only asks for a voter's state.
 pub(super) const QUERY_ROUND: u64 = 0;

@@ -11,7 +11,7 @@ use moim_protocol::membership::{Change, ClusterRecord};
 use moim_protocol::message::{MembershipMessage, Message, OpId, OverviewMessage};
 use moim_protocol::status::changes::Survey;
 use moim_protocol::status::heat::HeatReport;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{RingChange, assess};
 

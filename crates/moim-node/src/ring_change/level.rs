@@ -8,7 +8,7 @@
 use moim_core::NodeId;
 use moim_protocol::membership::{ClusterRecord, FeatureLevel};
 use moim_protocol::status::{LevelBlocker, LevelView};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 /// The current level, and the nodes that keep the cluster from reaching the latest one.
 pub(crate) fn level_view(turn: &Turn) -> LevelView {

@@ -24,7 +24,7 @@ use moim_protocol::membership::{
 };
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::rule::Safeguard;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::plan;
 

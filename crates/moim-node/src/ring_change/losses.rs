@@ -9,7 +9,7 @@ use moim_core::NamespaceId;
 use moim_core::maps::VecMap;
 use moim_core::ring::Copies;
 use moim_protocol::membership::{ClusterRecord, LOSS_WAIT_MS, LOSSES_MAX, Loss};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 /// Returns `ended`, the record that ends the change in `before`, with the partitions whose owners
 /// were all removed.

@@ -60,7 +60,7 @@ use moim_protocol::status::{MemberState, MoveProgress, RingChangeView};
 use moim_protocol::wire::StoredVotes;
 use moim_state::completeness::Refill;
 use moim_state::peers::Rotation;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use confirmation::Confirmations;
 use join::JoinState;

@@ -31,7 +31,7 @@ use moim_protocol::keyspace;
 use moim_protocol::membership::ClusterRecord;
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::status::changes::holds_keys;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::plan;
 

@@ -3,7 +3,7 @@
 //! Attempts that overlap cancel each other. So each member waits longer than the one before it in the ring.
 
 use moim_protocol::membership::{Change, ClusterRecord};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::RingChange;
 

@@ -34,7 +34,7 @@ use moim_protocol::recovery::{
 };
 use moim_protocol::rule::Safeguard;
 use moim_protocol::status::PeerState;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::forced::Survey;
 

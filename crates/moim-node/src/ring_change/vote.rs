@@ -14,7 +14,7 @@ use moim_protocol::membership::{Change, ClusterRecord, FeatureLevel};
 use moim_protocol::message::{MembershipMessage, Message, Vote};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::{keyspace, wire};
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 use moim_storage::{Family, Write};
 
 use super::confirmation::QUERY_ROUND;

@@ -11,7 +11,7 @@ use moim_core::maps::VecMap;
 use moim_protocol::membership::{Change, ClusterRecord, MemberInfo};
 use moim_protocol::status::changes::{Obstacle, Waiting};
 use moim_protocol::status::{MemberState, MoveProgress, PeerState, STALLED_MS};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::join::Room;
 use super::{RingChange, plan};

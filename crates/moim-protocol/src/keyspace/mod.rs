@@ -358,7 +358,8 @@ pub struct RefillTerms {
     pub accepts_loss: bool,
     /// Whether the node has kept the undamaged records of its partitions.
     pub is_salvaged: bool,
-    /// Whether the salvage has set objects aside. `mending` must restore or discard them before their partition serves.
+    /// Whether the salvage has set objects aside. `salvage_merge` must restore or discard them
+    /// before their partition serves.
     pub has_set_aside: bool,
     /// Whether the disk is known to be lost or old. A founder that gets its first record late also refills, but has lost nothing.
     pub is_disk_lost: bool,

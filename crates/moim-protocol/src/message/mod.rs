@@ -299,7 +299,7 @@ impl Message {
     }
 
     /// The same, if this is a request that must not take effect late. Between nodes it may hold a deadline instead (see
-    /// `turn/pulses`).
+    /// `node_state/clock_reports`).
     #[inline]
     pub fn write_budget_ms_mut(&mut self) -> Option<&mut u32> {
         match self {

@@ -13,7 +13,7 @@ use moim_protocol::exchange::{
 use moim_protocol::keyspace;
 use moim_protocol::message::Message;
 use moim_protocol::target::Asker;
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::entries::{ChunkEntry, entries_of};
 use super::schedule::keeps_passed_slices;

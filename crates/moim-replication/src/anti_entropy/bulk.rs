@@ -30,7 +30,7 @@ use moim_protocol::status::background::Reason;
 use moim_protocol::target::Asker;
 use moim_state::completeness::ScanNeed;
 use moim_state::rate_limiter::Grant;
-use moim_state::turn::{NOTHING, Timer, Turn};
+use moim_state::node_state::{NOTHING, Timer, Turn};
 
 use super::entries::ObjectTransfer;
 use super::{

@@ -6,7 +6,7 @@ use moim_core::NodeId;
 use moim_core::maps::VecSet;
 use moim_protocol::exchange::Repair;
 use moim_protocol::status::{ExchangeReason, ExchangeView, RepairView};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::AntiEntropy;
 

@@ -16,7 +16,7 @@ use moim_protocol::keyspace;
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::rule::EvictionRule;
 use moim_protocol::status::{ExchangeReason, ExchangeView};
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::bulk::BulkTransfer;
 use super::entries::{Chunk, HashRange, ObjectTransfer};

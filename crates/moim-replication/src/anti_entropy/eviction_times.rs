@@ -15,7 +15,7 @@ use moim_protocol::keyspace;
 use moim_protocol::limits::EvictionTime;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::rule::EvictionRule;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::AntiEntropy;
 

@@ -63,7 +63,7 @@ use moim_protocol::api::{ListedPage, ReadId};
 use moim_protocol::exchange::{BulkChunk, ChunkOfEntries, QuestionKind, Terms};
 use moim_protocol::message::OpId;
 use moim_protocol::target::Asker;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use demands::Demands;
 use descent::Exchange;

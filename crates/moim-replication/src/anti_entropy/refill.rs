@@ -7,7 +7,7 @@ use moim_protocol::exchange::RUN_PARTITIONS;
 use moim_protocol::keyspace;
 use moim_protocol::status::ExchangeReason;
 use moim_state::completeness::{Copies, Refill};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{AntiEntropy, Exchange};
 

@@ -7,7 +7,7 @@
 use moim_core::NodeId;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::exchange::QuestionKind;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use super::AntiEntropy;
 

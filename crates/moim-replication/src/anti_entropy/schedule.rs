@@ -18,7 +18,7 @@ use moim_protocol::exchange::{ExchangeQuestion, RUN_PARTITIONS, Repair, Terms};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::status::{ComparisonView, ExchangeReason, ExchangeView};
 use moim_state::completeness::Refill;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use super::bulk::BulkAnswers;
 use super::{AntiEntropy, EXCHANGES_MAX, Exchange, FILLS_MAX, Question};

@@ -5,7 +5,7 @@ use moim_core::NodeId;
 use moim_core::ring::Partition;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::rule::Safeguard;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::AntiEntropy;
 use super::entries::ObjectTransfer;

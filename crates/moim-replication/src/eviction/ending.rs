@@ -11,7 +11,7 @@
 use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_protocol::limits::EvictionTime;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Eviction;
 

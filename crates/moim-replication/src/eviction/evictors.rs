@@ -10,7 +10,7 @@ use moim_core::ring::Partition;
 use moim_protocol::limits::LimitMessage;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::rule::EvictionRule;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 /// How long a starting node waits for the reports of the other owners before it evicts, in milliseconds.
 const START_MS: u64 = 2_000;

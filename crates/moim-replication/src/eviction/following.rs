@@ -10,7 +10,7 @@ use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::limits::{EvictedPage, EvictionTime, LimitMessage};
 use moim_protocol::rule::EvictionRule;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::evictors::Evictors;
 use super::{Steps, may_evict, remove_keys};

@@ -8,7 +8,7 @@ use moim_protocol::api::{BatchId, ListedPage, ReadId};
 use moim_protocol::keyspace;
 use moim_protocol::limits::EvictedPage;
 use moim_protocol::stored::StoredObject;
-use moim_state::turn::{Task, Turn, Victim};
+use moim_state::node_state::{Task, Turn, Victim};
 
 use super::hand::Visit;
 use super::{Steps, evict};

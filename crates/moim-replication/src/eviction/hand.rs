@@ -18,7 +18,7 @@ use moim_protocol::keyspace;
 use moim_protocol::limits::{EvictedPage, latest_time, scaled};
 use moim_protocol::stored::StoredObject;
 use moim_state::store::Footprint;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_storage::Family;
 
 use super::share::Excess;

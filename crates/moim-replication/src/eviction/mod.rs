@@ -31,7 +31,7 @@ use moim_protocol::api::{ListedPage, ReadId};
 use moim_protocol::limits::{EvictedPage, EvictionTime, LimitMessage};
 use moim_protocol::namespace::Namespace;
 use moim_protocol::target::Target;
-use moim_state::turn::{Task, Turn, Victim};
+use moim_state::node_state::{Task, Turn, Victim};
 
 use self::evictors::Evictors;
 use self::following::Following;

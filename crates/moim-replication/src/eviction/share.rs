@@ -12,7 +12,7 @@ use moim_core::merkle::Place;
 use moim_protocol::limits::scaled;
 use moim_protocol::options::Options;
 use moim_state::store::NamespaceSizes;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::evictors::Evictors;
 

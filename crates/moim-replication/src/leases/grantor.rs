@@ -12,7 +12,7 @@ use moim_core::object::Header;
 use moim_protocol::lease::{Ask, GRANT_MS, Grant, LEASE_MS, LeaseMessage};
 use moim_protocol::rule::LeaseRule;
 use moim_protocol::target::Target;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::recalls::{Recall, Recalls};
 use super::{

@@ -11,7 +11,7 @@ use moim_protocol::lease::{Ask, Grant, LEASE_MS, LeaseMessage};
 use moim_protocol::rule::{LeaseRule, Safeguard};
 use moim_protocol::target::Target;
 use moim_state::owners::Owners;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{
     ByKeyHash, KEY_BYTES_MAX, Leases, UNUSED_MS_MAX, WANTED_MAX, copy_hash, hash_in, key_hash,

@@ -30,7 +30,7 @@ use moim_protocol::membership::ClusterRecord;
 use moim_protocol::message::Message;
 use moim_protocol::rule::LeaseRule;
 use moim_protocol::target::Target;
-use moim_state::turn::{QuorumReply, Timer, Turn};
+use moim_state::node_state::{QuorumReply, Timer, Turn};
 
 use self::grantor::Granted;
 use self::holder::Lease;

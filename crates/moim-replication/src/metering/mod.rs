@@ -15,7 +15,7 @@ use moim_core::ring::{Copies, Partition};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::limits::{LimitMessage, NamespaceUsage, Traffic, UsageReport, scaled};
 use moim_protocol::namespace::Namespace;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use self::recounts::Recounts;
 

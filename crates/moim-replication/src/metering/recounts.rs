@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use moim_core::merkle::Place;
 use moim_protocol::api::{Effect, ListedPage, ReadId};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_storage::Family;
 
 use super::Metering;

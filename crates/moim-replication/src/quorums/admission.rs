@@ -13,7 +13,7 @@ use moim_protocol::program::Program;
 use moim_protocol::target::Target;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::owners::{OwnerSets, Owners, Voters, majority};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use smallvec::SmallVec;
 
 use super::{Operation, Quorums};

@@ -12,7 +12,7 @@ use moim_core::NodeId;
 use moim_protocol::api::BatchId;
 use moim_protocol::message::{AtomicWrite, KeyWrite, Message, OpId};
 use moim_state::admitted::AtomicWriteId;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Quorums;
 use crate::quorums::write::WriteOp;

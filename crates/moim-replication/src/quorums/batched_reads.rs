@@ -14,7 +14,7 @@ use moim_protocol::message::{Message, OpId, ReadPart, ReadResult};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::{AdmittedRequest, LockState};
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use super::hedge::Pace;
 use super::holders::{DigestedObject, HolderReply, ReadOp};

@@ -15,7 +15,7 @@ use moim_core::{MachineId, NodeId};
 use moim_protocol::api::{CountsPage, Intent, Outcome, PartitionValues, ReplicaError};
 use moim_protocol::message::{Message, OpId, OverviewMessage, ValueSums};
 use moim_state::admitted::unavailable;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{Job, Operation, Quorums};
 

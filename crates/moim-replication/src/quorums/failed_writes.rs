@@ -7,7 +7,7 @@
 use moim_protocol::api::{Intent, ReplicaError};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::rule::FenceRule;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::votes::Vote;
 use super::write::WriteOp;

@@ -18,7 +18,7 @@ use moim_protocol::message::{Message, OpId, ReadPart};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::{FenceRule, LeaseRule};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use super::failed_writes::OwnCopy;
 use super::holders::{CopyState, Holder, HolderReply, ReadOp};

@@ -15,7 +15,7 @@ use moim_protocol::api::{Intent, Outcome, ReplicaError};
 use moim_protocol::message::OpId;
 use moim_protocol::namespace::Conflict;
 use moim_state::admitted::{AdmittedRequest, unavailable};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::write::WriteOp;
 use super::{Operation, Origin, Quorums};

@@ -6,7 +6,7 @@ use moim_core::NodeId;
 use moim_protocol::api::{HeatAnswer, Outcome, ReplicaError};
 use moim_protocol::message::{Message, OpId, OverviewMessage};
 use moim_protocol::status::heat::{Fitness, HeatReport};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{Operation, Origin, Quorums};
 

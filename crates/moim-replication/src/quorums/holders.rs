@@ -15,7 +15,7 @@ use moim_protocol::message::fence::Pass;
 use moim_protocol::message::{ReadPart, ReadResult};
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use smallvec::SmallVec;
 
 use super::Job;

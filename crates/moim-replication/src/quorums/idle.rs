@@ -8,7 +8,7 @@ use moim_core::NodeId;
 use moim_protocol::api::Outcome;
 use moim_protocol::message::{Message, OpId, ReadPart, ReadResult};
 use moim_state::owners::Owners;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{Job, Operation, Quorums};
 

@@ -21,7 +21,7 @@ use moim_protocol::stored::without_bytes;
 use moim_protocol::target::Target;
 use moim_state::admitted::unavailable;
 use moim_state::owners::Owners;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{Job, Operation, Quorums};
 

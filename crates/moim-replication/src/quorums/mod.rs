@@ -97,7 +97,7 @@ use moim_protocol::status::StalenessView;
 use moim_protocol::target::Target;
 use moim_state::admitted::OwnWrite;
 use moim_state::overload::Shedding;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use admission::seen_by;
 use atomic_write::Outbox;

@@ -10,7 +10,7 @@ use moim_commands::events::{Class, Notifier, events_of_set};
 use moim_protocol::api::{Action, Effect, Expiry, Outcome, Request, RequestId};
 use moim_protocol::outcome::each_result;
 use moim_protocol::pubsub::Publication;
-use moim_state::turn::{CheckResult, Turn};
+use moim_state::node_state::{CheckResult, Turn};
 
 use super::Quorums;
 use crate::quorums::Referral;

@@ -9,7 +9,7 @@ use moim_core::quorum::Level;
 use moim_protocol::message::OpId;
 use moim_protocol::rule::FenceRule;
 use moim_state::owners::{Owners, majority};
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use super::fallback::is_settled;
 use super::votes::Vote;

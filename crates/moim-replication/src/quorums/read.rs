@@ -21,7 +21,7 @@ use moim_protocol::stored::StoredObject;
 use moim_state::admitted::{LockState, passing, unavailable};
 use moim_state::owners::{Owners, Voters};
 use moim_state::peers::Peer;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 use smallvec::SmallVec;
 
 use super::elements::Unreadable;

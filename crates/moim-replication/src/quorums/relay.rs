@@ -7,7 +7,7 @@
 
 use moim_core::NodeId;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use smallvec::SmallVec;
 
 use super::Quorums;

@@ -15,7 +15,7 @@
 //! timestamp the value could appear twice. With its own timestamp it could lose to an earlier write.
 //!
 //! Two kinds of writes are not restamped. A revision, which depends on the value that was read, is
-//! decided again (`slot`). A read whose write-back is superseded reads again.
+//! decided again (`executor`). A read whose write-back is superseded reads again.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::rule::Safeguard;
 use moim_protocol::stored::StoredObject;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use super::votes::Vote;
 use super::write::{WriteOp, votes_of};

@@ -1,11 +1,12 @@
 //! Repeats the reads and writes that have failed only because the owners are changing
-//! (`turn/ring_waits`). A fenced step fails instead, and the client's node repeats its requests.
+//! (`node_state/ring_waits`). A fenced step fails instead, and the client's node repeats its
+//! requests.
 
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::OpId;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::ring_waits::RETRY_MS;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::ring_waits::RETRY_MS;
+use moim_state::node_state::{Timer, Turn};
 
 use super::holders::{HolderReply, ReadOp};
 use super::write::WriteOp;

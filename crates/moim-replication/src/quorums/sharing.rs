@@ -20,7 +20,7 @@ use moim_protocol::message::OpId;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::target::Target;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{Job, Operation, Origin, Quorums};
 

@@ -7,7 +7,7 @@ use moim_protocol::api::Outcome;
 use moim_protocol::namespace::Conflict;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::NewVersion;
-use moim_state::turn::{CreatedSibling, NewSibling, Task, Turn};
+use moim_state::node_state::{CreatedSibling, NewSibling, Task, Turn};
 
 use super::{Job, Origin, Quorums, seen_by};
 

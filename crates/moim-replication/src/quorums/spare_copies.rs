@@ -4,7 +4,7 @@
 //! complete the write before that copy is durable, so its own sync gains nothing. If they are not, the client needs that
 //! sync. So a copy waits only after many writes in a row that did not need it. A read of the key ends the wait.
 
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::failed_writes::OwnCopy;
 use super::write::WriteOp;

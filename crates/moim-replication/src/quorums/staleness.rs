@@ -23,7 +23,7 @@ use moim_protocol::status::{LAG_BOUNDS_MS, StalenessView};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{Operation, Quorums};
 

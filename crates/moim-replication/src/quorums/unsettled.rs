@@ -8,7 +8,7 @@ use moim_protocol::api::Intent;
 use moim_protocol::message::OpId;
 use moim_protocol::rule::FenceRule;
 use moim_state::owners::majority;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{Operation, Quorums};
 

@@ -21,7 +21,7 @@ use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::admitted::{AdmittedRequest, NewVersion, passing, unavailable};
 use moim_state::owners::{Centres, Owners, Voters};
-use moim_state::turn::{NOTHING, Task, Timer, Turn};
+use moim_state::node_state::{NOTHING, Task, Timer, Turn};
 use smallvec::SmallVec;
 
 use super::failed_writes::OwnCopy;

@@ -1,5 +1,5 @@
 //! Stores the writes of one step in one batch, or rejects them all. A step is a batch of
-//! read-modify-write requests (see `slot`).
+//! read-modify-write requests (see `executor`).
 //!
 //! Joining a write needs the header of the replica's copy. An atomic write therefore waits until the
 //! headers of all its keys are in memory, and pins them there meanwhile. In a `siblings` namespace,
@@ -19,7 +19,7 @@ use moim_protocol::message::{AtomicWrite, KeyWrite, Message, OpId, WriteResult};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
 use moim_state::fence_tasks::{FenceTask, VoteRef};
-use moim_state::turn::{NOTHING, NewSibling, Purpose, Turn};
+use moim_state::node_state::{NOTHING, NewSibling, Purpose, Turn};
 
 use super::collections::{Need, Waiter};
 use super::entries::entry_refusal;

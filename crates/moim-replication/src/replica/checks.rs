@@ -9,7 +9,7 @@ use moim_protocol::namespace::Conflict;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
 use moim_state::admitted::OwnWrite;
-use moim_state::turn::{Purpose, Turn};
+use moim_state::node_state::{Purpose, Turn};
 
 use super::Replica;
 

@@ -13,7 +13,7 @@ use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_state::fence_tasks::{FenceTask, ReplicaJob};
 use moim_state::locks::table_key;
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::{Replica, Work};
 

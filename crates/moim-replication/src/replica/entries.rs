@@ -6,8 +6,8 @@ use moim_protocol::message::{OpId, WriteResult};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_state::fence_tasks::{FenceTask, Marking, ReplicaJob, Storing};
-use moim_state::marks::Reason;
-use moim_state::turn::{NOTHING, Purpose, Turn};
+use moim_state::read_latches::Reason;
+use moim_state::node_state::{NOTHING, Purpose, Turn};
 
 use super::Replica;
 use super::atomic_write::{Sender, Writes};

@@ -12,7 +12,7 @@ use moim_protocol::limits::{latest_time, tombstone};
 use moim_protocol::rule::EvictionRule;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::turn::{Turn, Victim};
+use moim_state::node_state::{Turn, Victim};
 
 use super::{Replica, Work};
 

@@ -13,7 +13,7 @@ use moim_protocol::namespace::SCRIPTS;
 use moim_protocol::rule::{EvictionRule, Safeguard};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Replica;
 

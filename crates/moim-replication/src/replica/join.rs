@@ -12,8 +12,8 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::{EvictionRule, Safeguard};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::marks::{Hold, Reason};
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::read_latches::{Hold, Reason};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::Replica;
 use super::refusal::Admission;

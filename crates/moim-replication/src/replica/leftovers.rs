@@ -17,7 +17,7 @@ use moim_core::merkle::Place;
 use moim_protocol::api::BatchId;
 use moim_protocol::keyspace;
 use moim_protocol::rule::Safeguard;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_storage::{Family, Write};
 
 use super::Replica;

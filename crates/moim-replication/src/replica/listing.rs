@@ -14,7 +14,7 @@ use moim_protocol::exchange::last_whole_hash;
 use moim_protocol::keyspace;
 use moim_protocol::message::{KeyEntries, Message, OverviewMessage, ValueSums, clamp_limit};
 use moim_protocol::target::Asker;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Replica;
 

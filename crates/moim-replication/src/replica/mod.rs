@@ -13,7 +13,7 @@
 //! | `entries` | checking and storing the entries of fenced steps |
 //! | `comparisons` | comparing a step's reads with the local copies |
 //! | `early_writes` | writes that began before this owner had recovered from its restart |
-//! | `marked` | work that is waiting for a step's marks to end |
+//! | `latched` | work that is waiting for a step's marks to end |
 //! | `orphans` | the last keys that each peer has written |
 //! | `refusal` | rejecting versions that were deleted and forgotten |
 //! | `forget` | removing tombstones and pruning vector clocks |
@@ -41,7 +41,7 @@ mod join;
 mod leftovers;
 mod listing;
 mod loads;
-mod marked;
+mod latched;
 mod objects;
 mod orphans;
 mod recent;
@@ -65,7 +65,7 @@ use moim_protocol::message::{Message, OpId, ReadPart, ReadResult, WriteBack, Wri
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
 use moim_state::admitted::OwnWrite;
-use moim_state::turn::{NOTHING, Purpose, Turn};
+use moim_state::node_state::{NOTHING, Purpose, Turn};
 
 use atomic_write::AtomicWrites;
 use collections::CatchUps;
@@ -74,7 +74,7 @@ use early_writes::EarlyWrites;
 use handoff::{Delivery, Ledger, WriteRetries};
 use leftovers::Leftovers;
 use loads::Loads;
-use marked::Marked;
+use latched::Marked;
 use objects::ObjectListing;
 use orphans::LastWrites;
 use recent::RecentVersions;

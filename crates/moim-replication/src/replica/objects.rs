@@ -13,7 +13,7 @@ use moim_protocol::message::{Message, OverviewMessage, clamp_limit};
 use moim_protocol::objects::{Answer, Listed, Listing, Part, Question, Span};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Asker;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Replica;
 

@@ -9,7 +9,7 @@ use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Replica;
 

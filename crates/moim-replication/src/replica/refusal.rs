@@ -12,7 +12,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::mutations::collections::without_elements_until;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Replica;
 

@@ -28,7 +28,7 @@ use moim_protocol::message::{Message, OpId, WriteResult};
 use moim_protocol::namespace::Namespaces;
 use moim_protocol::recovery::{RemovalView, RemovalWait};
 use moim_protocol::{keyspace, wire};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_storage::{Family, Write};
 
 use super::Replica;

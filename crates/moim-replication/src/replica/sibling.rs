@@ -15,7 +15,7 @@ use moim_protocol::api::{Failure, Intent, NotReady, Outcome, Queue, ReplicaError
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::{AdmittedRequest, NewVersion, unavailable};
-use moim_state::turn::{CreatedSibling, NewSibling, Task, Turn};
+use moim_state::node_state::{CreatedSibling, NewSibling, Task, Turn};
 
 use super::Replica;
 

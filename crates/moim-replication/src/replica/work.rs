@@ -13,12 +13,12 @@ use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
 use moim_state::fence_tasks::{FenceTask, OwnCopy};
 use moim_state::store::CacheLookup;
-use moim_state::turn::{NOTHING, NewSibling, Turn, Victim};
+use moim_state::node_state::{NOTHING, NewSibling, Turn, Victim};
 use moim_storage::Family;
 
 use super::handoff::HintTransfer;
 use super::loads::WaitingWork;
-use super::marked::unsettled;
+use super::latched::unsettled;
 use super::{Replica, evicted};
 
 /// The result of a disk read.

@@ -73,7 +73,7 @@ use moim_protocol::message::Message;
 use moim_protocol::options::Options;
 use moim_protocol::status::StabilityView;
 use moim_state::completeness::{Progress, Track};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_storage::{Family, Write};
 
 use sweep::Sweep;

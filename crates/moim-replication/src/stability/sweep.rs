@@ -16,7 +16,7 @@ use moim_core::object::Header;
 use moim_protocol::api::{Effect, ListedPage, ReadId};
 use moim_protocol::keyspace;
 use moim_protocol::target::Target;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_storage::Family;
 
 use super::Stability;

@@ -1,7 +1,8 @@
 //! The positions of the bulk transfers of a refill or a move: one *cursor* for each peer and run of partitions.
 //!
-//! A cursor outlives the exchange that advances it, and `turn/bookmarks` persists it. A transfer therefore resumes at
-//! its last chunk after a timeout, and after a restart of either node.
+//! A cursor outlives the exchange that advances it, and `node_state/bookmarks` persists it. A
+//! transfer therefore resumes at its last chunk after a timeout, and after a restart of either
+//! node.
 //!
 //! A finished scan does not always let a tree comparison count towards the refill:
 //!

@@ -1,4 +1,4 @@
-//! The state from which a node decides that one peer is *late*. `turn/late` has the rules.
+//! The state from which a node decides that one peer is *late*. `node_state/late` has the rules.
 
 use moim_core::NodeId;
 use moim_protocol::message::fence::DiskReport;

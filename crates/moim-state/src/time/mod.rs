@@ -1,6 +1,6 @@
 //! Decides which time a node uses. One wrong clock must change no deadline, value or reply.
 //!
-//! A node asks a few other machines for their clocks (`turn/time`), and finds a *reference*:
+//! A node asks a few other machines for their clocks (`node_state/time`), and finds a *reference*:
 //!
 //! 1. If most machines agree, the reference is the median of their clocks.
 //! 2. Otherwise it is the time of the nodes with the best evidence ([`Trust`]). So a node that has

@@ -16,7 +16,7 @@ use moim_core::merkle::Place;
 use moim_protocol::api::{DiskRoom, ListedPage};
 use moim_protocol::consensus::{Entry, GroupMessage, Round};
 use moim_protocol::keyspace;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_storage::{Family, Write};
 
 use super::catch_up::{ENTRIES_BYTES, first_entries};

@@ -8,7 +8,7 @@ use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_protocol::consensus::{Entry, GroupMessage};
 use moim_state::owners::Owners;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Consensus;
 use super::group::Group;

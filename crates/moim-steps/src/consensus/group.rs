@@ -9,7 +9,7 @@ use moim_protocol::api::{BatchId, DiskRoom};
 use moim_protocol::consensus::{Entry, Round};
 use moim_protocol::rule::Safeguard;
 use moim_state::owners::Owners;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::archive::Archive;
 use super::batch::Batch;

@@ -8,7 +8,7 @@ use moim_protocol::consensus::{Answer, Ballot, Entry, GroupMessage, Promise, Rou
 use moim_protocol::membership::recoveries;
 use moim_protocol::rule::Rule;
 use moim_state::owners::Owners;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use super::batch::{Batch, Conversion, Progress, Proposal};
 use super::group::{Group, Wants};

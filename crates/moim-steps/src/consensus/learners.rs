@@ -9,7 +9,7 @@
 
 use moim_core::NodeId;
 use moim_protocol::membership::recoveries;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::group::Group;
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_protocol::consensus::{Entry, RequestKey};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Consensus;
 

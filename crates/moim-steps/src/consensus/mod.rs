@@ -63,7 +63,7 @@ use moim_core::object::Collection;
 use moim_protocol::api::{ListedPage, ReadId, ReplicaError};
 use moim_protocol::consensus::GroupMessage;
 use moim_protocol::message::OpId;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use self::group::Group;
 use self::ownership::Ownership;

@@ -12,7 +12,7 @@ use moim_core::merkle::Place;
 use moim_protocol::api::ListedPage;
 use moim_protocol::keyspace;
 use moim_protocol::rule::Rule;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_storage::{Family, Write};
 
 use super::Consensus;

@@ -4,7 +4,7 @@
 //! disk is behind neither votes, fetches nor starts a batch. It continues when a batch has become durable.
 
 use moim_protocol::consensus::Answer;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Consensus;
 use super::group::Group;

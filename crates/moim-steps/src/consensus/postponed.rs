@@ -13,7 +13,7 @@ use moim_core::object::paged::{NAME_BYTES, Name, Volume};
 use moim_protocol::consensus::RowWrite;
 use moim_protocol::keyspace;
 use moim_protocol::mutations::{Mutation, PageMutation};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_storage::{Family, Write};
 
 use super::acceptor::row_write;

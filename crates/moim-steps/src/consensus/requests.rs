@@ -14,7 +14,7 @@ use moim_protocol::consensus::{Answer, ConsensusMessage, Route, Submission};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::rule::Rule;
 use moim_protocol::target::Asker;
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 use moim_state::wanted::Wanted;
 
 use super::Consensus;

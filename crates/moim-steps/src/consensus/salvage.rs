@@ -3,8 +3,9 @@
 //! The owner of such keys neither serves nor supplies them, and does not vote. It keeps them until another owner has
 //! applied at least as much, and then takes a copy.
 //!
-//! If no such owner exists, the group waits for a forced recovery. `mending` then completes the keys of the most advanced
-//! owner from the other copies, and that owner adopts them under a new history. The other owners take a copy of it.
+//! If no such owner exists, the group waits for a forced recovery. `salvage_merge` then completes
+//! the keys of the most advanced owner from the other copies, and that owner adopts them under a
+//! new history. The other owners take a copy of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use moim_protocol::recovery::GroupCopy;
 use moim_protocol::stored::StoredObject;
 use moim_state::lost_writes;
 use moim_state::owners::Owners;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_storage::{Batch, Family, Write};
 
 use super::Consensus;

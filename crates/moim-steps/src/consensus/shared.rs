@@ -11,8 +11,8 @@ use moim_protocol::api::{BatchId, Effect, ReadId};
 use moim_protocol::consensus::{Answer, ConsensusMessage, GroupMessage};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::target::Target;
-use moim_state::turn::wake_ups::WakeUps;
-use moim_state::turn::{NOTHING, Timer, Turn};
+use moim_state::node_state::wake_ups::WakeUps;
+use moim_state::node_state::{NOTHING, Timer, Turn};
 use moim_storage::Family;
 
 use super::catch_up::Slots;

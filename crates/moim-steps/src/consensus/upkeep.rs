@@ -9,7 +9,7 @@ use moim_core::merkle::Place;
 use moim_protocol::consensus::{ConsensusMessage, GroupMessage};
 use moim_protocol::membership::recoveries;
 use moim_protocol::message::Message;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use super::Consensus;
 use super::group::Group;

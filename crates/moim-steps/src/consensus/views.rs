@@ -10,7 +10,7 @@ use moim_protocol::consistent::GroupsView;
 use moim_protocol::message::ValueSums;
 use moim_protocol::status::heat::Fitness;
 use moim_protocol::status::{TransferReason, TransferView};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Consensus;
 use super::group::Group;

@@ -8,7 +8,7 @@ use moim_protocol::api::{Failure, Outcome, Queue};
 use moim_protocol::consensus::{Answer, Entry, LoggedChange, LoggedKind, Reply};
 use moim_protocol::consistent::{Change, ChangeKind, Changes, Watch};
 use moim_protocol::rule::Rule;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::group::Group;
 use super::log::Log;

@@ -18,10 +18,10 @@ use moim_protocol::api::ReplicaError;
 use moim_protocol::message::OpId;
 use moim_protocol::message::wide::WideMessage;
 use moim_replication::quorums::{Quorums, Referral, WideEvent};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use crate::delivery::Delivery;
-use crate::slot::Slots;
+use crate::executor::Slots;
 use crate::wide::{Cx, Wide};
 
 /// The state of all requests that this node coordinates.

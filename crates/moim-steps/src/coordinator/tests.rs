@@ -12,7 +12,7 @@ use moim_protocol::message::{Message, WriteResult};
 use moim_protocol::namespace::{Conflict, Namespace, Namespaces};
 use moim_protocol::wire;
 use moim_replication::quorums::READERS_MAX;
-use moim_state::turn::Task;
+use moim_state::node_state::Task;
 
 use super::*;
 

@@ -10,7 +10,7 @@ use moim_protocol::api::Failure;
 use moim_protocol::rule::Safeguard;
 use moim_protocol::{Outcome, RequestId};
 use moim_replication::quorums::Job;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Delivery;
 use super::operations::Operation;

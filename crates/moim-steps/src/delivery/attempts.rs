@@ -17,7 +17,7 @@ use moim_protocol::rule::FenceRule;
 use moim_replication::quorums::{Job, Origin, Quorums, Referral, is_witness};
 use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::owners::{Owners, majority};
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use super::leaders;
 use super::{Delivery, Operation};

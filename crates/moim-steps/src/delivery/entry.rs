@@ -11,12 +11,12 @@ use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin, QueueId, Referral, check_limit};
 use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::fence_tasks::Admitted;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Delivery;
 use super::forward::ForwardOp;
 use crate::route_facts;
-use crate::slot::{Task, use_majority};
+use crate::executor::{Task, use_majority};
 
 impl Delivery {
     /// Handles a client's request.

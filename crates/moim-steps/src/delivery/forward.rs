@@ -7,10 +7,10 @@
 //! stopping or still starting.
 //!
 //! Stopping a node never makes two nodes update one key at once. The stopping node first finishes
-//! the updates that it has accepted (see [`crate::slot`]). It then rejects late updates, and their
-//! senders try the next owner. Only then does it tell its peers ([`moim_state::drain`]). Starting a node
-//! is safe too ([`super::handover`]): an owner forwards an update to an earlier owner if it can
-//! reach one.
+//! the updates that it has accepted (see [`crate::executor`]). It then rejects late updates, and
+//! their senders try the next owner. Only then does it tell its peers ([`moim_state::drain`]).
+//! Starting a node is safe too ([`super::handover`]): an owner forwards an update to an earlier
+//! owner if it can reach one.
 
 use std::collections::VecDeque;
 
@@ -19,7 +19,7 @@ use moim_protocol::api::{Failure, Intent, NotReady, Outcome, ReplicaError, Reque
 use moim_protocol::message::{Message, OpId};
 use moim_replication::quorums::{Job, Origin, Quorums};
 use moim_state::admitted::{AdmittedRequest, unavailable};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{Delivery, Operation};
 

@@ -15,7 +15,7 @@ use moim_core::NodeId;
 use moim_core::maps::{VecMap, VecSet};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::mutations::Mutation;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Delivery;
 

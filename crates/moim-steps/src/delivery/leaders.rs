@@ -1,13 +1,14 @@
 //! The rules that all requests for a leader share, in fenced groups (`attempts`) and in consistent ones (`submission`).
 //!
-//! A request asks the owners in order, and an owner that has stalled or yields last (`turn/late`). While it waits, it probes
-//! a quiet leader, and leaves one that turns out to have stalled. It keeps its id, by which a leader recognises a retry.
+//! A request asks the owners in order, and an owner that has stalled or yields last
+//! (`node_state/late`). While it waits, it probes a quiet leader, and leaves one that turns out to
+//! have stalled. It keeps its id, by which a leader recognises a retry.
 
 use moim_core::NodeId;
 use moim_protocol::api::Action;
 use moim_protocol::consensus::RequestKey;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{Delivery, Operation};
 

@@ -40,12 +40,12 @@ use moim_protocol::message::OpId;
 use moim_protocol::message::fence::Answer;
 use moim_replication::quorums::Quorums;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use self::forward::RecentForwards;
 use self::handover::Handover;
 use self::operations::{Operation, Operations};
-use crate::slot::Slots;
+use crate::executor::Slots;
 
 /// The requests that are on their way to another node, and the parts that serve the others.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use moim_protocol::program::Program;
 use moim_protocol::pushes;
 use moim_protocol::rule::Safeguard;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 /// This many ordinary steps in a row take about as long as one wide step, and lock nothing.
 const STEPS_MAX: usize = 3;

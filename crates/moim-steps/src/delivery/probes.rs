@@ -15,10 +15,10 @@ use moim_protocol::route::Route;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Notifying, Origin, messages_of};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::{CheckResult, Turn};
+use moim_state::node_state::{CheckResult, Turn};
 
 use super::Delivery;
-use crate::slot::Task;
+use crate::executor::Task;
 
 /// The action that asks whether a key exists, in the queue of its slot.
 fn probe_of(key: &[u8]) -> Action {

@@ -12,10 +12,10 @@ use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin};
 use moim_state::fence_tasks::{FenceTask, RecoveryRef};
 use moim_state::locks::{Lock, LockRequest, Verb};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Delivery;
-use crate::slot::use_majority;
+use crate::executor::use_majority;
 
 impl Delivery {
     /// Reads keys from this owner and a majority. The reads repair this owner's copies.

@@ -8,7 +8,7 @@ use moim_protocol::namespace::Conflict;
 use moim_protocol::rule::Safeguard;
 use moim_replication::quorums::{Job, Origin, Quorums};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Delivery;
 

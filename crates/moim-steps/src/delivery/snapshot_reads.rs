@@ -27,7 +27,7 @@ use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin};
 use moim_state::store::{CacheEntry, CacheHints};
-use moim_state::turn::{Task, Timer, Turn, expires_between};
+use moim_state::node_state::{Task, Timer, Turn, expires_between};
 
 use super::{Delivery, Operation};
 

@@ -22,7 +22,7 @@ use moim_protocol::stored::StoredObject;
 use moim_replication::quorums::{Job, Quorums};
 use moim_state::admitted::unavailable;
 use moim_state::owners::{OwnerSets, Owners, majority};
-use moim_state::turn::{Deadline, Task, Timer, Turn};
+use moim_state::node_state::{Deadline, Task, Timer, Turn};
 
 use super::leaders;
 use super::{Delivery, Operation};

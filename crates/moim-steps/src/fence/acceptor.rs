@@ -8,7 +8,7 @@ use moim_protocol::api::{BatchId, DiskRoom, ReplicaError};
 use moim_protocol::consensus::Ballot;
 use moim_protocol::message::fence::{Entry, GroupMessage, Promise, RoundId, StepId, StepWrite};
 use moim_protocol::rule::FenceRule;
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::Context;
 use super::group::FencedGroup;

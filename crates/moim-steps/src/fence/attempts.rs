@@ -14,7 +14,7 @@ use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody};
 use moim_protocol::rule::{FenceRule, Safeguard};
 use moim_state::fence_tasks::{Admitted, FenceTask, Ticket};
 use moim_state::placement::has_fenced_steps;
-use moim_state::turn::{Deadline, Turn};
+use moim_state::node_state::{Deadline, Turn};
 
 use super::group::FencedGroup;
 use super::{Context, Fence};

@@ -19,7 +19,7 @@ use moim_protocol::rule::{FenceRule, WideRule};
 use moim_protocol::scope::GroupId;
 use moim_state::fence_tasks::FenceTask;
 use moim_state::locks::parts::{Outlook, PartId};
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::Fence;
 use super::group::FencedGroup;

@@ -14,7 +14,7 @@ use moim_protocol::message::fence::{
 };
 use moim_protocol::rule::FenceRule;
 use moim_state::fence_tasks::{FenceTask, Marking, ReplicaJob, VoteRef};
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::acceptor::{Stage, Vote};
 use super::group::FencedGroup;

@@ -8,7 +8,7 @@ use moim_protocol::consensus::Ballot;
 use moim_protocol::message::fence::{Answer, Entry, RoundId};
 use moim_protocol::rule::FenceRule;
 use moim_state::fence_tasks::{Decision, FenceTask};
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use super::Context;
 use super::group::FencedGroup;

@@ -12,14 +12,14 @@ use moim_protocol::message::fence::{
 };
 use moim_protocol::scope::{GroupId, Scope};
 use moim_protocol::target::Target;
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::Shared;
 use super::acceptor::Vote;
 use super::candidate::Candidate;
 use super::held_reads::HeldRead;
 use super::leader::Lead;
-use super::marking_reads::MarkingReads;
+use super::latching_reads::MarkingReads;
 use super::publications::LastEntries;
 use super::recovery::Recovery;
 use super::settling::Settling;

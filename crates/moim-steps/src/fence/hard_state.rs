@@ -13,7 +13,7 @@ use moim_protocol::message::fence::{Entry, GroupRef, RoundId};
 use moim_protocol::scope::{GroupId, Scope};
 use moim_protocol::stored_vote::{self, Values};
 use moim_protocol::wire::consensus;
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 use moim_storage::{Family, Write};
 
 use super::acceptor::Vote;

@@ -15,7 +15,7 @@ use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::GroupId;
 use moim_protocol::target::{Asker, Target};
 use moim_state::fence_tasks::FenceTask;
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::group::FencedGroup;
 use super::{Context, Fence};

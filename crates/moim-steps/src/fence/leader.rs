@@ -15,12 +15,12 @@ use moim_protocol::message::fence::{
 use moim_protocol::rule::FenceRule;
 use moim_state::fence_tasks::{Decision, Proposal};
 use moim_state::owners::Owners;
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::attempts::Pending;
 use super::failed_rounds::deposed;
 use super::group::FencedGroup;
-use super::marks::Releases;
+use super::read_latches::Releases;
 use super::publications::publish_adopted;
 use super::recall::Retries;
 use super::round::{Batch, Phase, Round, decide};

@@ -12,7 +12,7 @@ use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::Message;
 use moim_protocol::message::fence::{FenceMessage, VoteLoss};
 use moim_protocol::rule::FenceRule;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Fence;
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::fence::{Entry, Recollection};
 use moim_protocol::wire::FRAME_BYTES_MAX;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 /// Replies are remembered for this many request timeouts.
 const MEMORY_TIMEOUTS: u64 = 4;

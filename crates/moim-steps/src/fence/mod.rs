@@ -26,8 +26,8 @@
 //! | `held_reads` | reads that wait for a vote on their key |
 //! | `barrier` | listings and refills that wait for votes |
 //! | `parts` | votes that prepare the parts of wide steps |
-//! | `marks` | ending the marks of steps |
-//! | `marking_reads` | repairing the marked keys of an entry that this owner may have skipped |
+//! | `read_latches` | ending the marks of steps |
+//! | `latching_reads` | repairing the marked keys of an entry that this owner may have skipped |
 //! | `recovery` | holding keys after a restart or a dropped vote |
 //! | `settling` | having a vote finished whose leader is gone |
 //! | `attempts` | admitting requests at the leader, and answering them |
@@ -53,8 +53,8 @@ mod hard_state;
 mod held_reads;
 mod leader;
 mod lost_votes;
-mod marking_reads;
-mod marks;
+mod latching_reads;
+mod read_latches;
 mod memory;
 mod overlaps;
 mod ownership;
@@ -79,12 +79,12 @@ use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
 use moim_protocol::message::fence::{GroupMessage, GroupRef, RoundId};
 use moim_protocol::scope::{GroupId, Scope};
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 pub use self::attempts::Caller;
 use self::barrier::Barrier;
 use self::group::FencedGroup;
-pub use self::marks::MarkingRead;
+pub use self::read_latches::MarkingRead;
 use self::memory::Memory;
 use self::overlaps::Neighbours;
 use self::ownership::Ownership;

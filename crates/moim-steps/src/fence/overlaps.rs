@@ -13,7 +13,7 @@ use moim_protocol::consensus::Ballot;
 use moim_protocol::message::fence::StepId;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::GroupId;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::group::FencedGroup;
 use super::table::Groups;

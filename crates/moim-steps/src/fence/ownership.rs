@@ -9,7 +9,7 @@ use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::{GroupId, Scope};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::group::FencedGroup;
 use super::overlaps::Neighbours;

@@ -8,7 +8,7 @@ use moim_core::ring::Slot;
 use moim_protocol::message::fence::{Entry, EntryWrite};
 use moim_protocol::rule::WideRule;
 use moim_state::locks::parts::{PartHead, PartState};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::group::FencedGroup;
 

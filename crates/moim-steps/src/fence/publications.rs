@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use moim_protocol::message::fence::Entry;
 use moim_protocol::wire::submission::decode_outcome;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Context;
 use super::group::FencedGroup;
@@ -75,7 +75,7 @@ mod tests {
     use moim_protocol::scope::GroupId;
     use moim_protocol::wire::submission::encode_outcome;
     use moim_state::fence_tasks::VoteRef;
-    use moim_state::turn::NOTHING;
+    use moim_state::node_state::NOTHING;
 
     use super::*;
     use crate::fence::Fence;

@@ -16,7 +16,7 @@ use moim_protocol::message::fence::{
 use moim_protocol::rule::FenceRule;
 use moim_protocol::wire::submission::decode_outcome;
 use moim_state::owners::Owners;
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::Context;
 use super::group::FencedGroup;

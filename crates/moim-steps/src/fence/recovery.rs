@@ -11,8 +11,8 @@ use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::GroupId;
 use moim_protocol::target::Target;
 use moim_state::fence_tasks::{FenceTask, RecoveryRef};
-use moim_state::marks::Reason;
-use moim_state::turn::Turn;
+use moim_state::read_latches::Reason;
+use moim_state::node_state::Turn;
 
 use super::acceptor::Vote;
 use super::group::FencedGroup;
@@ -191,7 +191,7 @@ impl FencedGroup {
     /// Ends all marks of the group, because no step of it can be settled here any more.
     pub(super) fn drop_marks(&mut self, turn: &mut Turn) {
         self.recoveries.clear();
-        self.marking_reads = super::marking_reads::MarkingReads::default();
+        self.marking_reads = super::latching_reads::MarkingReads::default();
         turn.end_marks(self.id, |_| true);
     }
 }
@@ -199,7 +199,7 @@ impl FencedGroup {
 #[cfg(test)]
 mod tests {
     use moim_core::NamespaceId;
-    use moim_state::turn::Task;
+    use moim_state::node_state::Task;
 
     use super::*;
 

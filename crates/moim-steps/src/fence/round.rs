@@ -9,7 +9,7 @@ use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Check, Entry, Promise, RoundId, StepWrite};
 use moim_state::fence_tasks::{Decision, FenceTask};
 use moim_state::owners::Owners;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 /// The answers in the current round.
 #[derive(Debug, Default)]

@@ -8,7 +8,7 @@ use moim_protocol::message::Message;
 use moim_protocol::message::fence::{FenceMessage, GroupMessage, RoundId};
 use moim_protocol::rule::{FenceRule, Safeguard};
 use moim_state::owners::Owners;
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::group::FencedGroup;
 use super::{Context, Shared};

@@ -10,7 +10,7 @@
 
 use moim_protocol::api::BatchId;
 use moim_protocol::message::fence::RoundId;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Context;
 use super::group::FencedGroup;

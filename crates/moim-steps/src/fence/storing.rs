@@ -6,7 +6,7 @@ use moim_protocol::api::{BatchId, DiskRoom, ReplicaError};
 use moim_protocol::message::fence::{Entry, GroupMessage, Previous, RoundId, StepId};
 use moim_protocol::scope::GroupId;
 use moim_state::fence_tasks::{FenceTask, ReplicaJob, Storing, VoteRef};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::acceptor::{Stage, Vote};
 use super::group::FencedGroup;

@@ -4,7 +4,7 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_protocol::message::fence::{RoundId, StepWrite};
 use moim_state::owners::Owners;
-use moim_state::turn::{Task, Turn};
+use moim_state::node_state::{Task, Turn};
 
 use super::group::FencedGroup;
 

@@ -7,7 +7,7 @@ use moim_protocol::api::ReplicaError;
 use moim_protocol::consensus::Ballot;
 use moim_protocol::message::fence::{Entry, Promise, RoundId};
 use moim_protocol::rule::FenceRule;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Context;
 use super::group::FencedGroup;

@@ -9,7 +9,7 @@ use moim_core::NodeId;
 use moim_protocol::api::{BatchId, ReplicaError};
 use moim_protocol::message::fence::{Entry, GroupMessage, RoundId, StepWrite};
 use moim_state::owners::Owners;
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::Context;
 use super::failed_rounds::ROUND_TIMEOUTS_MAX;

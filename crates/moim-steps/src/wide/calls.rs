@@ -13,14 +13,14 @@ use moim_protocol::rule::WideRule;
 use moim_protocol::stored::StoredObject;
 use moim_replication::quorums::{Job, KeyRead, Origin, WideCall, WideEvent};
 use moim_state::locks::{Lock, LockReply, LockRequest, Values, Verb};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::requests::{Cx, Denial, denial_of, named_for_parts};
 use super::state::Wide;
 use super::step::{Key, Step};
 use super::transaction::{Phase, Transaction};
 use super::work::Mode;
-use crate::slot::use_majority;
+use crate::executor::use_majority;
 
 impl Wide {
     pub(super) fn send_call(&mut self, step: &Step, call: WideCall, cx: &mut Cx<'_>) {

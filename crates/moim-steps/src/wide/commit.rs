@@ -13,7 +13,7 @@ use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::{Quorums, WideCall};
 use moim_state::locks::{CommitRecord, KeyWrite};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::requests::{Cx, RECORD_BYTES_MAX, SLOT_WRITES_MAX, record_too_large};
 use super::state::Wide;

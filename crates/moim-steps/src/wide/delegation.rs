@@ -17,7 +17,7 @@ use moim_protocol::message::OpId;
 use moim_protocol::message::fence::ClockReading;
 use moim_protocol::message::wide::WideMessage;
 use moim_protocol::rule::WideRule;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::work::{Sender, Work};
 

@@ -5,7 +5,7 @@ use moim_core::NodeId;
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::wide::WideMessage;
 use moim_replication::quorums::{WideEvent, WideReceiver};
-use moim_state::turn::Timer;
+use moim_state::node_state::Timer;
 
 use super::elements::supply;
 use super::recovery::Recovery;

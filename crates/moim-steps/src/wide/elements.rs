@@ -16,7 +16,7 @@ use moim_protocol::keyspace;
 use moim_protocol::message::wide::WideMessage;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{WideCall, WideEvent};
-use moim_state::turn::{Task, Turn};
+use moim_state::node_state::{Task, Turn};
 
 use super::remote_pages::{Elements, RemotePages};
 use super::requests::{Cx, Denial};

@@ -3,7 +3,7 @@
 //! A step costs each shard two syncs and a part, however few keys it has. So short pipelines wait until the previous step of
 //! such pipelines has ended. With several servers, that wait would include round trips over the network.
 
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::parts::state::PartsPhase;
 use super::step::{Protocol, Step};

@@ -10,7 +10,7 @@ use moim_protocol::consensus::RequestKey;
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::WideCall;
 use moim_state::locks::{CommitRecord, Lock, LockReply, SlotWrites, Verb};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::probes::HOME_MS_MAX;
 use super::requests::{Denial, SlotReply, denial_of, failures_max, has_had_no_effect};

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use moim_commands::Held;
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::WideCall;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::requests::{Cx, Denial};
 use super::state::Wide;

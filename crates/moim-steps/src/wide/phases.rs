@@ -8,7 +8,7 @@ use moim_core::hidden::is_hidden;
 use moim_protocol::route::{Reason, Refusal};
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::WideCall;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::parts::state::PartsPhase;
 use super::recovery::{Goal, Recovery};

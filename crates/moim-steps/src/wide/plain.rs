@@ -13,7 +13,7 @@ use moim_protocol::stored::StoredObject;
 use moim_replication::quorums::{Job, LockedWrite, Origin, WideEvent, WideReceiver};
 use moim_state::admitted::{AdmittedRequest, LockState};
 use moim_state::locks::overwrite;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::requests::{Cx, Terms};
 use super::state::Wide;

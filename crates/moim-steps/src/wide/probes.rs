@@ -7,7 +7,7 @@ use moim_core::ring::Slot;
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::wide::WideMessage;
 use moim_state::owners::{Owners, majority};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 /// A coordinator must lock its home within this many milliseconds. The home remembers a closed step
 /// for twice as long.

@@ -6,7 +6,7 @@ use moim_protocol::api::Effect;
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::membership::recoveries;
 use moim_state::locks::{CommitRecord, Lock, LockReply, SlotWrites, State, Verb};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::transaction::{SlotLocks, Transaction};
 

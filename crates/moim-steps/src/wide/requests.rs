@@ -14,7 +14,7 @@ use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::outcome::outcome_of;
 use moim_replication::quorums::{Origin, WideReceiver};
 use moim_state::locks::{Lock, LockReply, LockRequest, Verb};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use crate::delivery::Delivery;
 

@@ -11,7 +11,7 @@ use moim_protocol::message::wide::{Delegation, WideMessage};
 use moim_protocol::route::{Reason, Refusal, Route};
 use moim_replication::quorums::{Job, WideReceiver};
 use moim_state::locks::key_with_id;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::delegation::{POLL_MS, Sent, deadline_at};
 use super::queue::Queue;

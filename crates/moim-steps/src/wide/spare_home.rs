@@ -11,7 +11,7 @@ use moim_core::hidden::Hidden;
 use moim_core::ring::Slot;
 use moim_protocol::outcome::each_result;
 use moim_state::locks::key_with_id;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::state::Wide;
 use super::step::{Protocol, Step};

@@ -9,7 +9,7 @@ use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::OpId;
 use moim_replication::quorums::{WideCall, WideEvent, WideReceiver};
 use moim_state::locks::parts::PartId;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use super::delegation::Delegations;
 use super::parts::hot_keys::Contested;

@@ -12,7 +12,7 @@ use moim_protocol::membership::recoveries;
 use moim_protocol::read_window::ReadWindow;
 use moim_replication::quorums::{KeyRead, WideCall};
 use moim_state::locks::Lock;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::parts::state::PartsPhase;
 use super::remote_pages::Elements;

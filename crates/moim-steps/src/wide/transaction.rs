@@ -9,7 +9,7 @@ use moim_core::NodeId;
 use moim_core::ring::Slot;
 use moim_replication::quorums::{Origin, WideCall, WideReceiver};
 use moim_state::locks::{CommitRecord, Lock, Verb};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::parts::state::{Parts, PartsPhase};
 use super::requests::{Denial, SlotReply, Terms};

@@ -18,8 +18,8 @@ use moim_protocol::program::{Program, Watched};
 use moim_protocol::rule::WideRule;
 use moim_protocol::wire::submission::{decode_outcome, encode_outcome};
 use moim_state::locks::hidden_edit;
-use moim_state::turn::Turn;
-use moim_state::turn::wake_ups::has_elements;
+use moim_state::node_state::Turn;
+use moim_state::node_state::wake_ups::has_elements;
 use moim_state::wanted::{self, Wanted};
 
 use super::requests::Cx;
@@ -29,7 +29,7 @@ use super::transaction::Phase;
 use super::work::{Mode, Work};
 use crate::preview::{self, Stored, Unstored};
 use crate::runner::{self, Edits, Run, Runner};
-use crate::slot::is_unchanged;
+use crate::executor::is_unchanged;
 
 /// After this many rounds of locks, a step commits its first programs if they lack nothing.
 const BATCH_ROUNDS_MAX: u32 = 6;

@@ -16,7 +16,7 @@ use moim_protocol::consensus::RequestKey;
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::{Origin, WideCall};
 use moim_state::locks::{Lock, LockRequest, State, Verb, table_key};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::probes::{HOME_MS_MAX, SECOND_MS, Watch, has_majority, is_first_linked_owner};
 use super::recovery::Goal;

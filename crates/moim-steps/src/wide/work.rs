@@ -13,7 +13,7 @@ use moim_protocol::route::{Facts, Kind, Reason, Refusal, Route, choose};
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::Origin;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::{Deadline, Turn};
+use moim_state::node_state::{Deadline, Turn};
 
 use super::parts::bulk::shares_steps;
 use super::probes::owners_of;

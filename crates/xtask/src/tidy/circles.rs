@@ -10,7 +10,7 @@ use super::layers::order;
 use super::tree::Tree;
 
 /// The checked folders, each as a crate and a module.
-const FOLDERS: &[(&str, &str)] = &[("moim-steps", "wide")];
+const FOLDERS: &[(&str, &str)] = &[("moim-steps", "executor"), ("moim-steps", "wide")];
 
 pub(super) fn files_import_in_no_circle(tree: &Tree) -> Findings {
     FOLDERS.iter().flat_map(|(name, module)| check_folder(tree, name, module)).collect()

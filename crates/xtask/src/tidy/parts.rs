@@ -21,16 +21,16 @@ const PARTS: [(&str, &str, &str); 17] = [
     ("steps", "coordinator", "Coordinator"),
     ("steps", "delivery", "Delivery"),
     ("steps", "fence", "Fence"),
-    ("steps", "slot", "Slots"),
+    ("steps", "executor", "Slots"),
     ("steps", "wide", "Wide"),
     ("node", "channels", "Channels"),
     ("node", "invalidation", "Invalidation"),
-    ("node", "mending", "Mending"),
+    ("node", "salvage_merge", "Mending"),
     ("node", "ring_change", "RingChange"),
 ];
 
 /// The parts of the coordinator. Each may use those after it.
-const STACK: [&str; 5] = ["coordinator", "wide", "delivery", "slot", "quorums"];
+const STACK: [&str; 5] = ["coordinator", "wide", "delivery", "executor", "quorums"];
 
 /// Whether code of the module `from` may name the module `to`.
 fn may_see(from: &str, to: &str) -> bool {
@@ -99,26 +99,26 @@ mod tests {
     #[test]
     fn parts_see_the_turn_and_not_each_other() {
         let of_replica = |text| found("replication", "replica/mod.rs", text);
-        assert_eq!(of_replica("use moim_state::turn::Turn;"), 0);
+        assert_eq!(of_replica("use moim_state::node_state::Turn;"), 0);
         assert_eq!(of_replica("use crate::quorums::Quorums;"), 1);
         assert_eq!(of_replica("use crate::{quorums, leases};"), 1);
         assert_eq!(of_replica("// as crate::quorums does"), 0);
         assert_eq!(found("steps", "fence/mod.rs", "use moim_replication::replica::Work;"), 1);
-        assert_eq!(found("node", "mending/mod.rs", "crate::mending::f(crate::node::Node);"), 1);
+        assert_eq!(found("node", "salvage_merge/mod.rs", "crate::salvage_merge::f(crate::node::Node);"), 1);
         assert_eq!(found("node", "node/inputs.rs", "use moim_steps::fence::Fence;"), 0);
     }
 
     #[test]
     fn a_part_of_the_coordinator_sees_only_the_parts_below_it() {
-        assert_eq!(found("steps", "slot/mod.rs", "use moim_replication::quorums::Job;"), 0);
-        assert_eq!(found("steps", "slot/mod.rs", "use crate::delivery::Delivery;"), 1);
+        assert_eq!(found("steps", "executor/mod.rs", "use moim_replication::quorums::Job;"), 0);
+        assert_eq!(found("steps", "executor/mod.rs", "use crate::delivery::Delivery;"), 1);
         assert_eq!(found("steps", "wide/mod.rs", "use crate::fence::Fence;"), 1);
     }
 
     #[test]
     fn shared_modules_see_no_part() {
-        assert_eq!(found("steps", "runner.rs", "use crate::slot::Slots;"), 1);
-        assert_eq!(found("steps", "slot/step.rs", "use crate::runner::Runner;"), 0);
+        assert_eq!(found("steps", "runner.rs", "use crate::executor::Slots;"), 1);
+        assert_eq!(found("steps", "executor/step.rs", "use crate::runner::Runner;"), 0);
     }
 
     #[test]
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn only_the_node_extends_itself() {
-        assert_eq!(found("node", "mending/mod.rs", "impl Node {"), 1);
+        assert_eq!(found("node", "salvage_merge/mod.rs", "impl Node {"), 1);
         assert_eq!(found("node", "node/status.rs", "impl Node {"), 0);
     }
 }

@@ -15,8 +15,9 @@
 //!
 //! A large collection has no checksum over its rows. A copy with a missing and an outdated row would look complete, and
 //! a join would remove the missing element from the other owners. So the suspicion of a lost row is enough.
-//! `mending` restores an object that was set aside if the refill does not replace it. An object without another owner
-//! stays in place, with the rows that are left. `replay` records which writes each damaged copy may have lost.
+//! `salvage_merge` restores an object that was set aside if the refill does not replace it. An
+//! object without another owner stays in place, with the rows that are left. `replay` records which
+//! writes each damaged copy may have lost.
 //!
 //! No counter is reused. Epochs and ids of rows include a random number of the run. The node's peers raise its
 //! generation and its batch number, as after the loss of a whole disk.

@@ -13,7 +13,7 @@ use moim_core::ring::Partition;
 use moim_protocol::keyspace;
 use moim_protocol::keyspace::RefillTerms;
 use moim_protocol::stored::StoredObject;
-use moim_state::turn::field_deadline_ms;
+use moim_state::node_state::field_deadline_ms;
 use moim_steps::consensus::salvage::{self as groups, Census};
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, StorageError, Write};
 

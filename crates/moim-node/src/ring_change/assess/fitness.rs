@@ -7,7 +7,7 @@ use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::status::heat::Fitness;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use crate::ring_change::RingChange;
 

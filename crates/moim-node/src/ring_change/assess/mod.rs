@@ -31,7 +31,7 @@ use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_protocol::status::MoveProgress;
 use moim_protocol::status::changes::{self, Assessment, Obstacle, Survey};
 use moim_protocol::status::heat::HeatReport;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{RingChange, plan, waiting};
 

@@ -86,7 +86,7 @@ impl From<GroupId> for GroupRef {
     }
 }
 
-/// A message about a node that has stalled. `turn/late` has the protocol.
+/// A message about a node that has stalled. `node_state/late` has the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LateMessage {
     /// Asks the receiver to probe this node.
@@ -103,7 +103,7 @@ pub enum LateMessage {
     Disk(DiskReport),
 }
 
-/// The speed of a node's disk. `turn/slow_disk` has the protocol.
+/// The speed of a node's disk. `node_state/slow_disk` has the protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskReport {
     /// How long its commits take, in milliseconds. Zero if they are fast.

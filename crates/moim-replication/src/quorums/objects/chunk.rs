@@ -13,7 +13,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::objects::{Chunk, Listed, Listing, Objects, Part, Span, found};
 use moim_protocol::target::Target;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{NextAction, Silence, members};
 

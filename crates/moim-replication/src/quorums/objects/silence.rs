@@ -9,7 +9,7 @@ use moim_protocol::api::{Intent, Outcome, ReplicaError};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::objects::Coverage;
 use moim_state::admitted::{AdmittedRequest, unavailable};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 /// The nodes that have failed in an operation, and the number that it tolerates.
 #[derive(Debug)]

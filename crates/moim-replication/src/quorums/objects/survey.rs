@@ -10,7 +10,7 @@ use moim_core::ring::Partition;
 use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::objects::{Objects, Part, Summary};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::{NextAction, Silence, members};
 

@@ -11,7 +11,7 @@ use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::fence_tasks::OwnCopy;
 use moim_state::owners::Owners;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Origin;
 use crate::quorums::Quorums;

@@ -9,7 +9,7 @@ use moim_core::object::paged::{Allowance, Mirror, Miss, PagedDraft, PagedVersion
 use moim_core::object::{Collection, Header};
 use moim_protocol::api::ReplicaError;
 use moim_protocol::keyspace;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::mirror::Mirroring;
 use super::progress::Source;

@@ -10,7 +10,7 @@ use moim_core::object::paged::{Allowance, Miss, Rebuild};
 use moim_core::object::{Collection, Header};
 use moim_protocol::mutations::{Mutation, PageMutation};
 use moim_protocol::stored::StoredObject;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::build::start_for;
 use super::stage::is_disk_behind;

@@ -12,7 +12,7 @@ use moim_protocol::api::ReplicaError;
 use moim_protocol::message::{CatchUpMessage, ChunkRequest, ElementChunk, Message, OpId};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::target::Target;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::progress::Source;
 use super::room::Reservation;

@@ -11,7 +11,7 @@ use moim_core::object::{Collection, Header};
 use moim_protocol::api::{DiskRoom, ReplicaError};
 use moim_protocol::message::{LoadRequest, Message, OpId, WriteResult};
 use moim_protocol::target::{Asker, Target};
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::{Need, Waiter, stub_of};
 use crate::replica::Replica;

@@ -14,7 +14,7 @@ use moim_core::object::{AddedRow, Assembly, Collection, Header, RowName};
 use moim_protocol::api::{Effect, ListedPage, ReadId};
 use moim_protocol::keyspace;
 use moim_state::store::ChangedRows;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_storage::Family;
 
 use super::Transfer;

@@ -6,7 +6,7 @@ use moim_core::object::paged::{Mirror, attempt};
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::{CatchUpMessage, ChunkRequest, ElementChunk, Message, OpId};
 use moim_protocol::target::Target;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::build::Goal;
 use super::fetch::Request;

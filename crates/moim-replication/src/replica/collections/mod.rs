@@ -44,7 +44,7 @@ use moim_protocol::api::{ReadId, ReplicaError};
 use moim_protocol::message::{CatchUpMessage, OpId};
 use moim_protocol::status::TransferView;
 use moim_protocol::target::{Asker, Target};
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 
 use super::{Replica, Work};
 use fetch::{Fetch, Interrupted};

@@ -8,7 +8,7 @@ use moim_protocol::api::ReplicaError;
 use moim_protocol::message::OpId;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::turn::{Task, Turn};
+use moim_state::node_state::{Task, Turn};
 
 use super::{Job, JobResult, Waiter};
 use crate::replica::{Replica, Work};

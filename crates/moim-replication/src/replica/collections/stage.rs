@@ -5,7 +5,7 @@ use bytes::Bytes;
 use moim_core::object::{Collection, Header};
 use moim_protocol::api::{DiskRoom, Effect, ListedPage, ReadId, ReplicaError};
 use moim_protocol::keyspace;
-use moim_state::turn::{Purpose, Turn};
+use moim_state::node_state::{Purpose, Turn};
 use moim_storage::Family;
 
 use super::progress::Source;

@@ -8,7 +8,7 @@ use moim_core::object::{Collection, Header};
 use moim_protocol::api::BatchId;
 use moim_protocol::message::{CatchUpMessage, ChunkRequest, ElementChunk, Message};
 use moim_protocol::target::{Asker, Target};
-use moim_state::turn::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, Turn};
 
 use super::build::Goal;
 use super::{Need, TICK_MS, Transfer, Waiter, encode, stub_of};

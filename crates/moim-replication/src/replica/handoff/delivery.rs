@@ -12,7 +12,7 @@ use moim_protocol::status::background::Reason;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::rate_limiter::Grant;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 use moim_storage::{Family, Write};
 
 use super::Delivery;

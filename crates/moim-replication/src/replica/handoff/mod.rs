@@ -46,7 +46,7 @@ use moim_protocol::mutations::{Mutation, PageMutation};
 use moim_protocol::status::{NodeStats, WriteRetryView};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
-use moim_state::turn::{NOTHING, Purpose, Timer, Turn};
+use moim_state::node_state::{NOTHING, Purpose, Timer, Turn};
 use moim_storage::{Family, Write};
 
 use super::{Replica, Work};

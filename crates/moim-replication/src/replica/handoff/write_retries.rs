@@ -29,7 +29,7 @@ use moim_protocol::options::Options;
 use moim_protocol::status::{NodeStats, WriteRetryView};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::turn::{Timer, Turn};
+use moim_state::node_state::{Timer, Turn};
 use moim_storage::Reclaim;
 
 use super::Delivery;

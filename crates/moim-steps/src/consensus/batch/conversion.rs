@@ -15,7 +15,7 @@ use moim_protocol::keyspace;
 use moim_protocol::mutations::{Mutation, PageMutation};
 use moim_protocol::stored::StoredObject;
 use moim_state::pages;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::keys::Key;
 use super::{BYTES_MAX, Batch};

@@ -12,7 +12,7 @@ use moim_protocol::api::ListedPage;
 use moim_protocol::consensus::LoggedKind;
 use moim_protocol::keyspace;
 use moim_protocol::rule::Rule;
-use moim_state::turn::{field_deadline_ms, key_deadline_ms};
+use moim_state::node_state::{field_deadline_ms, key_deadline_ms};
 use moim_storage::Family;
 
 use super::Batch;

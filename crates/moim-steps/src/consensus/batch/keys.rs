@@ -14,7 +14,7 @@ use moim_protocol::keyspace::LOGGED_SERIAL;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::store::CacheLookup;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_storage::Family;
 
 use super::Batch;

@@ -15,7 +15,7 @@ use moim_protocol::consensus::Answer;
 use moim_protocol::consistent::STAMP_STEP;
 use moim_protocol::rule::WideRule;
 use moim_state::locks::{self, Host, KeyValue, LockRequest, Table, Values};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Batch;
 use super::keys::Key;

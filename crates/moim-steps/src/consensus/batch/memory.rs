@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use moim_commands::{Keys, Refusal, Want};
 use moim_core::object::Header;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_state::wanted::{self, PREFETCHED_BYTES_MAX};
 
 use super::Batch;

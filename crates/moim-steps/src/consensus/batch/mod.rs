@@ -39,7 +39,7 @@ use moim_protocol::consensus::{Answer, LoggedChange, RequestKey, RowWrite, State
 use moim_protocol::consistent::STAMP_STEP;
 use moim_protocol::pubsub::Publication;
 use moim_protocol::rule::Rule;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_state::wanted::Wanted;
 
 use super::group::Wants;

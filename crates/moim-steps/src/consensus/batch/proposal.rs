@@ -14,7 +14,7 @@ use moim_protocol::pubsub::Publication;
 use moim_protocol::rule::Safeguard;
 use moim_protocol::wire::FRAME_BYTES_MAX;
 use moim_state::pages;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::Batch;
 use super::expiry::deadline_ms;

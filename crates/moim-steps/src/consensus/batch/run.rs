@@ -22,7 +22,7 @@ use moim_protocol::program::{Program, Watched};
 use moim_protocol::rule::Rule;
 use moim_protocol::wire::submission::{decode_outcome, encode_outcome};
 use moim_state::locks::{LockReply, LockRequest, Verb};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 use moim_state::wanted::Wanted;
 
 use super::Batch;

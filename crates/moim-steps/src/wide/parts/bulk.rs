@@ -14,7 +14,7 @@ use moim_core::ring::Slot;
 use moim_protocol::program::Program;
 use moim_protocol::scope::GroupId;
 use moim_state::locks::KeyWrite;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 /// A part takes no further slot if its writes would exceed this many bytes. Each write counts at least [`WRITE_BYTES_MIN`].
 const PART_BYTES: u64 = 512 << 10;

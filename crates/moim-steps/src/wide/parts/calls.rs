@@ -5,7 +5,7 @@ use moim_protocol::api::{Action, Outcome};
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_replication::quorums::{Origin, WideCall};
 use moim_state::locks::parts::{PartHead, PartReply, PartRequest, PartState, PartVerb};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::bulk::retries_max;
 use super::state::{PartsPhase, Verdict, is_prepared, may_be_prepared};

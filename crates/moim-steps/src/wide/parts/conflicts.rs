@@ -14,7 +14,7 @@ use moim_core::NodeId;
 use moim_core::ring::Slot;
 use moim_protocol::route::{Reason, Refusal};
 use moim_state::locks::parts::PartReply;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::hot_keys::CONFLICTS_MAX;
 use crate::wide::requests::{Cx, Denial};

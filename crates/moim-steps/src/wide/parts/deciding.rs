@@ -6,7 +6,7 @@ use moim_protocol::api::{Action, Outcome};
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_replication::quorums::Origin;
 use moim_state::locks::parts::{PartReply, part_key};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::state::Verdict;
 use crate::wide::requests::{Cx, Terms};

@@ -6,7 +6,7 @@
 use moim_core::ring::Slot;
 use moim_protocol::consensus::RequestKey;
 use moim_state::locks::{CommitRecord, Lock, SlotWrites};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use crate::wide::recovery::{Goal, Recovery};
 use crate::wide::requests::by_slot;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::ring::Slot;
 use moim_protocol::api::Action;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use crate::wide::requests::by_slot;
 use crate::wide::step::Step;

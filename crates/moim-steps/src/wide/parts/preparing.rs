@@ -15,7 +15,7 @@ use moim_protocol::scope::GroupId;
 use moim_replication::quorums::WideCall;
 use moim_state::locks::KeyWrite;
 use moim_state::locks::parts::{Conditions, Expected, PartVerb};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::bulk::Bulk;
 use super::state::{Parts, PartsPhase, SentPart};

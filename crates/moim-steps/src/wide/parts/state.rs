@@ -8,7 +8,7 @@ use moim_core::maps::VecMap;
 use moim_core::ring::Slot;
 use moim_protocol::rule::WideRule;
 use moim_state::locks::parts::PartReply;
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::bulk::Bulk;
 

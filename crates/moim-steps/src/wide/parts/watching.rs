@@ -13,7 +13,7 @@ use moim_protocol::rule::WideRule;
 use moim_replication::quorums::WideCall;
 use moim_state::locks::Lock;
 use moim_state::locks::parts::{Outlook, PartId, PartReply, PartVerb};
-use moim_state::turn::Turn;
+use moim_state::node_state::Turn;
 
 use super::state::{Parts, PartsPhase, SentPart, Verdict, is_prepared};
 use crate::wide::probes::{

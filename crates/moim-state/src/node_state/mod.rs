@@ -1,0 +1,681 @@
+//! The state that all parts of a node share: the time, the settings, the cluster's members, the
+//! local store, and the effects to return at the end of the turn.
+//!
+//! Each part (`moim_replication::replica`, `moim_steps::coordinator`, `moim_replication::anti_entropy`,
+//! `moim_replication::stability`) owns its own state and receives the [`Turn`] as its last argument. Parts
+//! never call each other. A part that needs another returns a value or queues a [`Task`].
+//!
+//! | file | contents |
+//! |---|---|
+//! | `gate` | holding messages until their data is durable |
+//! | `calls` | sending attempts and answers in lists |
+//! | `lease_gate` | passing replies and votes to the read leases |
+//! | `bookmarks` | the persisted positions of long jobs |
+//! | `clock_bound` | the persisted upper bound of the clock |
+//! | `time` | asking other machines for their clocks |
+//! | `peer_clocks` | the peers' clocks below feature level 5 |
+//! | `deadlines` | the index of keys by the time at which they or their fields expire |
+//! | `disk_room` | which requests are rejected while the disk is full |
+//! | `late` | finding stalled peers, and moving leaders away from them |
+//! | `slow_disk` | timing the disk, and moving leaders away from a slow one |
+//! | `limits` | the counters of each namespace, and whether it is full |
+//! | `locks` | the queries and messages of wide steps that several parts use |
+//! | `read_latches` | whether a request must wait for a step, and the copies that steps compare |
+//! | `outbox` | the messages that this node publishes, and their order |
+//! | `paging` | whether a collection is stored as rows or in pages |
+//! | `patience` | more time for requests that wait for a wide step |
+//! | `ring_waits` | retries and more time for requests that a ring change delays |
+//! | `request_deadline` | the rules that give a request more time, and the longest wait |
+//! | `prefetch` | loading a turn's data into the CPU cache early |
+//! | `fetches` | the large collections that this node is fetching |
+//! | `clock_reports` | the peers' monotonic clocks, and the members that they cannot reach |
+//! | `task` | requests from one part to another |
+//! | `timer` | timers and deadlines |
+//! | `wake_ups` | telling nodes that a key has received an element for their blocked clients |
+
+mod bookmarks;
+mod calls;
+mod clock_bound;
+mod deadlines;
+mod disk_room;
+mod fetches;
+#[cfg(any(test, feature = "fixtures"))]
+mod fixture;
+mod gate;
+mod late;
+mod lease_gate;
+mod limits;
+mod locks;
+mod read_latches;
+mod outbox;
+mod paging;
+mod patience;
+mod peer_clocks;
+mod prefetch;
+mod clock_reports;
+mod request_deadline;
+pub mod ring_waits;
+mod slow_disk;
+mod task;
+mod time;
+mod timer;
+pub mod wake_ups;
+
+use std::collections::{BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_core::clock::{Hlc, HlcClock};
+use moim_core::merkle::Place;
+use moim_core::ring::{Partition, PartitionCount};
+use moim_protocol::route::RouteCounts;
+use moim_storage::Family;
+
+use deadlines::Deadlines;
+pub use deadlines::{CheckResult, field_deadline_ms, key_deadline_ms};
+use disk_room::FullDisks;
+pub use disk_room::Purpose;
+pub use gate::{KeptRecord, NOTHING};
+pub use lease_gate::QuorumReply;
+pub use limits::Victim;
+pub use read_latches::expires_between;
+use peer_clocks::PeerClocks;
+pub use request_deadline::Deadline;
+pub use task::{CreatedSibling, NewSibling, Task};
+pub use timer::Timer;
+
+use moim_protocol::api::{
+    Action, BatchId, DiskRoom, Effect, Failure, NotReady, Now, Outcome, Queue, ReadId,
+    ReplicaError, Request, RequestId,
+};
+use moim_protocol::boot::{Boot, BootError};
+use moim_protocol::membership::{ClusterRecord, FeatureLevel, MemberInfo};
+use moim_protocol::message::{Message, OpId};
+use moim_protocol::mutations::{Mutation, ProtocolRule};
+use moim_protocol::options::Options;
+use moim_protocol::rule::Safeguard;
+use moim_protocol::status::{NodeStats, PeerState};
+use moim_protocol::target::{Asker, Passage, Target};
+
+use crate::completeness::{Copies, DiskHistory, PeerDisks, Refill, RejoinCheck};
+use crate::drain::Drain;
+use crate::epochs::Epochs;
+use crate::fence_tasks::FenceTask;
+use crate::founding::Founding;
+use crate::gossip::{Gossip, first_generation};
+use crate::heat::Heat;
+use crate::read_latches::Marks;
+use crate::overload::held_while_stalled_max;
+use crate::peers::{Peers, Recipients};
+use crate::placement::Placement;
+use crate::rate_limiter::RateLimiter;
+use crate::store::Store;
+use crate::time::NodeTime;
+use bookmarks::Bookmarks;
+use clock_bound::ClockBound;
+use gate::Gate;
+use prefetch::Prefetcher;
+use clock_reports::Pulses;
+use timer::Timers;
+
+/// The state that all parts of a node share.
+#[derive(Debug)]
+pub struct Turn {
+    /// The node's time, which is the machine's unless the majority of machines disagrees.
+    pub now: Now,
+    started_mono_ms: u64,
+    /// How long the oldest input of this turn had been waiting, in milliseconds.
+    pub queued_ms: u32,
+    pub options: Options,
+    pub stats: NodeStats,
+    pub routes: RouteCounts,
+
+    /// This node's identity and addresses.
+    pub info: MemberInfo,
+    pub run: u64,
+    /// The number of partitions to use if this node founds a cluster.
+    pub partitions: PartitionCount,
+    pub placement: Placement,
+    /// Whether the cluster record is durable, so that the node serves requests.
+    pub adopted: bool,
+    pub founding: Option<Founding>,
+    /// Whether this server has founded a cluster alone, but is meant to be in another one.
+    pub is_in_wrong_cluster: bool,
+    pub peers: Peers,
+    pulses: Pulses,
+    pub late: late::LatePeers,
+    slow_disk: slow_disk::SlowDisk,
+    pub gossip: Gossip,
+    /// The batch that persists the generation.
+    pub generation_batch: BatchId,
+    pub drain: Drain,
+
+    pub store: Store,
+    pub deadlines: Deadlines,
+    pub copies: Copies,
+    pub bookmarks: Bookmarks,
+    pub fetches: fetches::Fetches,
+    /// The number of moving groups in which this node has yet to apply an entry of the current record.
+    pub groups_moving: u64,
+    /// The number of votes on fenced steps that must be settled before the ring change ends.
+    pub votes_moving: u64,
+    /// At this Unix millisecond, no version of the record was later than the adopted one.
+    pub record_latest_ms: u64,
+    /// When this node last adopted a record that began, continued or ended a ring change.
+    pub ring_record_mono_ms: Option<u64>,
+    pub marks: Marks,
+    pub epochs: Epochs,
+    pub disk_room: DiskRoom,
+    full_disks: FullDisks,
+    /// Why the node has halted, if it has.
+    pub halted: Option<String>,
+
+    pub clock: HlcClock,
+    /// The highest wall-clock time seen so far, in Unix milliseconds. The clock may have been set
+    /// back since.
+    latest_wall_ms: u64,
+    pub time: NodeTime,
+    time_sources: time::TimeSources,
+    peer_clocks: PeerClocks,
+    /// The clock bounds that are still in use, in order.
+    clock_bounds: Vec<ClockBound>,
+    /// Whether the node has started with a bound on its clock, from a disk that needed no refill.
+    had_clock_bound: bool,
+    gate: Gate,
+    pub timers: Timers,
+    pub rate_limiter: RateLimiter,
+    pub heat: Heat,
+    pub limits: limits::Limits,
+    prefetcher: Prefetcher,
+    /// The page reads in progress.
+    listings: BTreeSet<ReadId>,
+    /// The last operation id that was issued.
+    last_op: OpId,
+
+    /// The tasks that parts have queued for each other.
+    pub tasks: VecDeque<Task>,
+    /// Messages to this node's own replica and coordinator.
+    pub local: VecDeque<Message>,
+    pub outbox: outbox::Outbox,
+    /// The peers that this turn has sent messages to.
+    pub addressed: Recipients,
+    pub effects: Vec<Effect>,
+}
+
+/// The stored record. The node may have been restarted with other addresses than those in it.
+fn record_with_own_addresses(boot: &Boot) -> Result<Option<ClusterRecord>, BootError> {
+    let mut record = boot.record()?;
+    for member in record.iter_mut().flat_map(|record| &mut record.members) {
+        if member.member.node == boot.info.member.node {
+            member.take_addresses(&boot.info);
+        }
+    }
+    Ok(record)
+}
+
+impl Turn {
+    /// Creates the shared state from the persisted state.
+    #[expect(clippy::too_many_lines, reason = "each field takes a line")]
+    pub fn new(now: Now, mut boot: Boot) -> Result<Self, BootError> {
+        boot.stored_trees.replay_journal().map_err(|error| {
+            BootError(format!("the journal of the stored Merkle trees cannot be read: {error}"))
+        })?;
+        let (own, record) = (boot.info.member.node, record_with_own_addresses(&boot)?);
+        let (bound_ms, stored_batch) = (boot.clock_bound_ms()?, boot.batch()?);
+        let (last_generation, adopted) = (boot.generation()?, record.is_some());
+        let mut history = DiskHistory::restore(&boot)?;
+        let peer_disks = PeerDisks::restore(&boot)?;
+        let generation =
+            first_generation(last_generation.max(history.unlisted_generation()), now.wall_ms);
+        let gossip = Gossip::new(boot.info.clone(), generation, boot.run, boot.seed, &boot.options)
+            .with_durable(stored_batch);
+        let rejoin_check = RejoinCheck::new(own, record.as_ref(), now.mono_ms);
+        let placement = Placement::new(own, record, boot.namespaces);
+        let founding = (!adopted && boot.founding_members > 0).then(|| {
+            let (members, copies) = (boot.founding_members, placement.copies_max());
+            Founding::new(boot.info.clone(), members, boot.partitions, copies)
+                .with_one_slot(placement.configured().one_slot())
+                .with_wait(boot.options.founding_wait_ms)
+                .with_namespaces(placement.configured().clone())
+        });
+        let refill = Refill::stored(boot.stored_refill.as_ref());
+        let had_clock_bound = bound_ms > 0 && refill.is_none();
+        let mut copies = Copies::new(refill, rejoin_check, &placement);
+        history.begin_run(gossip.own_mark());
+        copies.history = history;
+        copies.peer_disks = peer_disks;
+        copies.lost = moim_protocol::keyspace::decode_lost_places(boot.stored_refill.as_deref());
+        copies.resume(boot.stored_complete.as_ref(), &placement);
+        let bookmarks =
+            Bookmarks::resume(boot.stored_bookmarks, last_generation, &placement, &mut copies);
+        Ok(Self {
+            clock: HlcClock::starting_above(Hlc::from_millis(bound_ms)),
+            latest_wall_ms: bound_ms,
+            time: NodeTime::new(now, bound_ms),
+            time_sources: time::TimeSources::default(),
+            peer_clocks: PeerClocks::new(now, boot.options.max_clock_skew_ms),
+            clock_bounds: vec![ClockBound::stored(bound_ms)],
+            had_clock_bound,
+            deadlines: Deadlines::new(&boot.stored_trees, &boot.options),
+            store: Store::new(boot.seed, &boot.options, stored_batch)
+                .with_origin(own, boot.run, std::sync::Arc::clone(&boot.pages), &boot.options)
+                .with_limits(&boot.stored_trees.limits)
+                .with_journal(&boot.stored_trees.journal, boot.options.keeps(Safeguard::LapRows))
+                .with_trees(boot.stored_trees.into_trees()),
+            gate: Gate::new(speaks_early(&boot.options), stored_batch),
+            epochs: Epochs::new(boot.run),
+            timers: Timers::default(),
+            rate_limiter: RateLimiter::new(now.mono_ms, &boot.options),
+            heat: Heat::default(),
+            limits: limits::Limits::default(),
+            prefetcher: Prefetcher::default(),
+            listings: BTreeSet::new(),
+            last_op: OpId(boot.run),
+            started_mono_ms: now.mono_ms,
+            queued_ms: 0,
+            groups_moving: 0,
+            votes_moving: 0,
+            record_latest_ms: 0,
+            ring_record_mono_ms: None,
+            marks: Marks::default(),
+            stats: NodeStats::default(),
+            routes: RouteCounts::default(),
+            peers: Peers::default(),
+            pulses: Pulses::default(),
+            fetches: fetches::Fetches::default(),
+            late: late::LatePeers::default(),
+            slow_disk: slow_disk::SlowDisk::default(),
+            drain: Drain::default(),
+            generation_batch: BatchId::default(),
+            disk_room: DiskRoom::Enough,
+            full_disks: FullDisks::default(),
+            halted: None,
+            tasks: VecDeque::new(),
+            local: VecDeque::new(),
+            outbox: outbox::Outbox::default(),
+            addressed: Recipients::default(),
+            effects: Vec::new(),
+            info: boot.info,
+            run: boot.run,
+            partitions: boot.partitions,
+            options: boot.options,
+            now,
+            placement,
+            adopted,
+            founding,
+            is_in_wrong_cluster: false,
+            gossip,
+            copies,
+            bookmarks,
+        })
+    }
+
+    /// Milliseconds since this node started.
+    #[inline]
+    pub fn uptime_ms(&self) -> u64 {
+        self.now.mono_ms - self.started_mono_ms
+    }
+
+    /// Whether a rule is in force. Only the simulator switches one off.
+    #[inline]
+    pub fn keeps(&self, rule: impl ProtocolRule) -> bool {
+        self.options.keeps(rule)
+    }
+
+    /// Whether a deliberate bug is enabled. Only the simulator enables one.
+    #[inline]
+    pub fn has_bug(&self, bug: Mutation) -> bool {
+        self.options.has_bug(bug)
+    }
+
+    pub fn queue_fence(&mut self, task: FenceTask) {
+        self.tasks.push_back(Task::Fence(task));
+    }
+
+    /// This node's id.
+    #[inline]
+    pub fn own(&self) -> NodeId {
+        self.info.member.node
+    }
+
+    /// The adopted cluster record.
+    #[inline]
+    pub fn record(&self) -> Option<&ClusterRecord> {
+        self.placement.record().filter(|_| self.adopted)
+    }
+
+    /// The level at which this node runs. A retired level counts as the base level.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.record().map_or(FeatureLevel::BASE, |record| record.level.max(FeatureLevel::BASE))
+    }
+
+    /// Whether this node has no cluster yet and is joining an existing one.
+    pub fn joins(&self) -> bool {
+        self.founding.is_none() && self.placement.record().is_none()
+    }
+
+    /// The number of partitions in the cluster record, or the configured one without a record.
+    pub fn partitions_in_force(&self) -> PartitionCount {
+        self.placement.record().map_or(self.partitions, |record| record.ring.partitions())
+    }
+
+    /// Replaces the tolerated clock difference with that of the cluster that this node joins.
+    pub fn set_max_clock_skew(&mut self, skew_ms: u64) {
+        self.options.max_clock_skew_ms = skew_ms;
+        self.peer_clocks = PeerClocks::new(self.now, skew_ms);
+    }
+
+    /// Whether this node has been removed from the cluster.
+    pub fn has_left(&self) -> bool {
+        self.record().is_some_and(|record| record.is_outsider(self.own()))
+    }
+
+    /// Whether the server is stopping, so that the node accepts no new requests.
+    pub fn is_stopping(&self) -> bool {
+        self.drain.is_stopping()
+    }
+
+    /// Checks that this node can coordinate requests. A refilling node can, using the other owners.
+    pub fn admission(&self) -> Result<(), Failure> {
+        if let Some(reason) = &self.halted {
+            return Err(Failure::Stopped(reason.clone()));
+        }
+        if self.is_stopping() || self.record().is_some_and(|it| it.is_excluded(self.own())) {
+            return Err(Failure::NotReady(NotReady::Stopping));
+        }
+        if self.is_in_wrong_cluster {
+            return Err(Failure::NotReady(NotReady::OtherCluster));
+        }
+        if self.adopted {
+            return Ok(());
+        }
+        if self.joins() {
+            return Err(Failure::NotReady(NotReady::Joining));
+        }
+        // Without a founding, the first record is on its way to the disk.
+        let storing = NotReady::Founding { met: 0, expected: 0 };
+        Err(Failure::NotReady(self.founding.as_ref().map_or(storing, Founding::not_ready)))
+    }
+
+    /// Whether a client's request would use keys of a namespace that is being restored.
+    #[inline]
+    pub fn awaits_restore(&self, request: &Request) -> bool {
+        let restores = self.placement.record().map(|record| &record.backups.restores);
+        restores.is_some_and(|restores| restores.contains_key(&request.namespace))
+            && !matches!(request.action, Action::Count { .. } | Action::Inspect | Action::Heat)
+    }
+
+    /// Rejects a request for which [`Self::awaits_restore`] holds.
+    pub fn reject_as_restoring(&mut self, id: RequestId) {
+        let failure = Failure::NotReady(NotReady::Restoring);
+        self.effects.push(Effect::Reply(id, Outcome::Failed(failure)));
+    }
+
+    /// Checks that this node serves all its partitions. The error says what it is waiting for.
+    pub fn readiness(&self) -> Result<(), Failure> {
+        self.admission()?;
+        if self.has_left() {
+            return Err(Failure::NotReady(NotReady::Stopping));
+        }
+        if let Some(check) = &self.copies.rejoin_check {
+            let awaited = u32::try_from(check.awaited()).unwrap_or(u32::MAX);
+            return Err(Failure::NotReady(NotReady::Rejoining { awaited }));
+        }
+        if self.lacks_time() && self.awaits_time() {
+            return Err(Failure::NotReady(NotReady::Rejoining { awaited: 1 }));
+        }
+        match &self.copies.refill {
+            None => Ok(()),
+            Some(refill) => {
+                let count = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+                let view = refill.view();
+                let (filled, partitions) = (count(view.filled), count(view.partitions));
+                Err(Failure::NotReady(NotReady::Refilling { filled, partitions }))
+            }
+        }
+    }
+
+    /// Returns the time up to which replaced versions in a tree cannot come back (see `stability`).
+    /// Nothing is forgotten while the tree moves, or while the cluster waits for its only copy to
+    /// return.
+    pub fn stable_until(&self, place: Place) -> Hlc {
+        let is_open = self.placement.is_moving(place.partition) || self.placement.is_lost(place);
+        if is_open { Hlc::ZERO } else { self.copies.stable_until(place.partition) }
+    }
+
+    /// Issues an operation id.
+    #[inline]
+    pub fn next_op(&mut self) -> OpId {
+        self.last_op = OpId(self.last_op.0.wrapping_add(1));
+        self.last_op
+    }
+
+    /// The last operation id that was issued.
+    #[inline]
+    pub fn last_op(&self) -> OpId {
+        self.last_op
+    }
+
+    /// Describes the sender of a request. Its deadline is the time in the message minus the time
+    /// that the message was queued on this node.
+    #[inline]
+    pub fn asker(&self, node: NodeId, op: OpId, budget_ms: u32) -> Asker {
+        let queued_ms = if node == self.own() { 0 } else { self.queued_ms };
+        let left_ms = budget_ms.saturating_sub(queued_ms);
+        let until_mono_ms = self.now.mono_ms + u64::from(left_ms);
+        Asker { node, op, until_mono_ms, passage: Passage::Plain }
+    }
+
+    /// The milliseconds left until a deadline, to include in a request to a peer.
+    #[inline]
+    pub fn budget_ms(&self, deadline_mono_ms: u64) -> u32 {
+        u32::try_from(deadline_mono_ms.saturating_sub(self.now.mono_ms)).unwrap_or(u32::MAX)
+    }
+
+    /// Whether `node` is this node or a reachable peer.
+    #[inline]
+    pub fn can_ask(&self, node: NodeId) -> bool {
+        node == self.own() || self.peers.is_reachable(node)
+    }
+
+    /// Whether a peer can supply the elements of a large collection. A peer that is stopping or was removed can, because it
+    /// still hands over its writes, and their stubs name it as the source.
+    pub fn can_supply(&self, node: NodeId) -> bool {
+        self.peers.state(node) == PeerState::Up
+    }
+
+    pub fn why_not(&self, node: NodeId) -> ReplicaError {
+        match self.peers.state(node) {
+            PeerState::Silent => ReplicaError::NoAnswer(self.options.silence_ms),
+            PeerState::Skipped => ReplicaError::NoAnswer(self.options.request_timeout_ms),
+            _ => ReplicaError::Unreachable,
+        }
+    }
+
+    pub fn missed_deadline(&mut self, node: NodeId) {
+        if node != self.own() {
+            self.peers.missed(node, self.now.mono_ms, &self.options);
+        }
+    }
+
+    /// Whether this node can advance its clock to `time` without getting its own timestamps
+    /// rejected.
+    #[inline]
+    pub fn is_plausible(&self, time: Hlc) -> bool {
+        self.ahead_ms(time) <= self.options.max_clock_skew_ms
+    }
+
+    /// How far `time` is ahead of the highest wall-clock time that this node has seen, from which
+    /// its timestamps continue.
+    #[inline]
+    pub fn ahead_ms(&self, time: Hlc) -> u64 {
+        time.millis().saturating_sub(self.now.wall_ms.max(self.latest_wall_ms))
+    }
+
+    /// Whether a timestamp is so far ahead that no owner with an acceptable clock skew can have
+    /// stored it.
+    pub fn is_early(&self, stamp: Hlc) -> bool {
+        self.is_beyond(stamp, 2 * self.options.max_clock_skew_ms)
+    }
+
+    /// Whether a timestamp is more than `ahead_ms` ahead of this node's clock, and some peer's
+    /// clock agrees with this node's.
+    fn is_beyond(&self, stamp: Hlc, ahead_ms: u64) -> bool {
+        let until_ms = self.now.wall_ms.saturating_add(ahead_ms);
+        let keeps_time = |peer: NodeId| {
+            let oldest = self.gossip.low_watermark([peer]);
+            oldest != Hlc::ZERO && oldest.millis() <= until_ms
+        };
+        stamp.millis() > until_ms && self.peers.connected().into_iter().any(keeps_time)
+    }
+
+    /// Whether this node's clock was set back so far that peers reject its timestamps. Other nodes
+    /// coordinate its writes meanwhile. This is false if the peers are equally far ahead, or if
+    /// there are none.
+    pub fn is_ahead(&self) -> bool {
+        self.is_beyond(self.clock.last(), self.options.max_clock_skew_ms)
+    }
+
+    /// Whether the disk is so far behind that a new write is unlikely to be durable by
+    /// `until_mono_ms`, because the oldest batch has already waited that long.
+    ///
+    /// A write with a long timeout is also rejected if the disk is more than the default timeout
+    /// behind and too many replies are waiting for it. Each of those replies keeps an operation
+    /// open on its coordinator.
+    #[inline]
+    pub fn sync_outlasts(&self, until_mono_ms: u64) -> bool {
+        let behind_ms = self.store.sync_behind_ms(self.now.mono_ms);
+        let is_crowded = behind_ms >= u64::from(self.options.request_timeout_ms)
+            && self.gate.len() >= held_while_stalled_max(&self.options);
+        behind_ms > 0 && (is_crowded || behind_ms >= until_mono_ms.saturating_sub(self.now.mono_ms))
+    }
+
+    /// Rejects a write that would wait too long for the disk. A full disk does not count as
+    /// overload here. In that case another node coordinates the write, or `serve` rejects it with
+    /// its own error.
+    pub fn admit_write(
+        &self,
+        deadline_mono_ms: u64,
+        bytes: impl FnOnce() -> usize,
+    ) -> Result<(), Failure> {
+        if self.disk_room == DiskRoom::Exhausted {
+            return Ok(());
+        }
+        if self.store.is_queue_full(self.options.unsynced_bytes_max, bytes) {
+            let limit = self.options.unsynced_bytes_max;
+            return Err(Failure::Overloaded { queue: Queue::UnsyncedBytes, limit });
+        }
+        if self.sync_outlasts(deadline_mono_ms) {
+            let limit = deadline_mono_ms.saturating_sub(self.now.mono_ms);
+            return Err(Failure::Overloaded { queue: Queue::SyncDelay, limit });
+        }
+        Ok(())
+    }
+
+    /// The failure of a write, if the disk is so far behind that another owner should lead. That owner gets half a timeout.
+    pub fn disk_stall(&self) -> Option<Failure> {
+        let deadline_ms = self.now.mono_ms + u64::from(self.options.request_timeout_ms / 2);
+        self.admit_write(deadline_ms, || usize::MAX).err()
+    }
+
+    /// How close the disk is to having writes refused, in percent. It is 0 if a write with this
+    /// timeout gains nothing by waiting, because the disk is full or has made no progress for that
+    /// long.
+    pub fn disk_backlog_percent(&self, timeout_ms: u32) -> u64 {
+        let behind_ms = self.store.sync_behind_ms(self.now.mono_ms);
+        if self.disk_room == DiskRoom::Exhausted || behind_ms >= u64::from(timeout_ms) {
+            return 0;
+        }
+        let bytes = self.store.unsynced_bytes() * 100 / self.options.unsynced_bytes_max.max(1);
+        if behind_ms < u64::from(self.options.request_timeout_ms / 2) {
+            return bytes;
+        }
+        bytes.max((self.gate.len() * 100 / held_while_stalled_max(&self.options)) as u64)
+    }
+
+    /// Whether another page read may start. Pages use memory until they are answered.
+    pub fn may_list(&self) -> bool {
+        self.listings.len() < self.options.listings_max
+    }
+
+    /// Starts reading a page of data.
+    pub fn list(&mut self, (from, to): (Bytes, Bytes), limit: usize) -> ReadId {
+        let id = self.store.next_read();
+        let is_new = self.listings.insert(id);
+        assert!(is_new, "a read id was used twice");
+        self.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
+        id
+    }
+
+    /// Whether a page read that began before the read `id` is still in progress.
+    pub fn is_listing_before(&self, id: ReadId) -> bool {
+        self.listings.first().is_some_and(|&oldest| oldest < id)
+    }
+
+    /// Whether this node may list a tree's keys. In a consistent namespace, the group has been asked already.
+    pub fn is_filled(&self, place: Place) -> bool {
+        self.placement.is_consistent(place.namespace)
+            || self.copies.serves(place.partition, place.namespace)
+    }
+
+    /// Records that a page read has finished.
+    pub fn listed(&mut self, id: ReadId) {
+        self.listings.remove(&id);
+    }
+
+    /// Persists the partitions that still need a refill and the lost places, if they have changed.
+    pub fn keep_refill(&mut self) {
+        self.clear_doubtful_trees();
+        if let Some(refill) = &mut self.copies.refill {
+            refill.terms.accepts_loss |= self.options.is_volatile;
+        }
+        if self.options.is_volatile {
+            self.copies.keep_lost(|_| false);
+        }
+        let is_lost_changed = std::mem::take(&mut self.copies.is_lost_changed);
+        let pending = match self.copies.refill.as_mut().and_then(Refill::take_change) {
+            Some(pending) => pending,
+            None if is_lost_changed => {
+                self.copies.refill.iter().flat_map(Refill::pending).collect()
+            }
+            None => return,
+        };
+        let terms = self.copies.refill.as_ref().map(|refill| refill.terms).unwrap_or_default();
+        if pending.is_empty() {
+            self.copies.refill = None;
+        }
+        self.store.write(moim_protocol::keyspace::refill_write(pending, terms, &self.copies.lost));
+    }
+
+    /// The partitions that wait for a forced recovery in some namespace, because too few other copies are intact.
+    pub fn blocked_partitions(&self) -> BTreeSet<Partition> {
+        self.copies.blocked(|peer| self.gossip.is_refilling(peer))
+    }
+
+    /// Locates a key, using the prefetched result if there is one. Returns `None` if there is no
+    /// ring.
+    pub fn target(&mut self, namespace: moim_core::NamespaceId, key: &[u8]) -> Option<Target> {
+        let prefetched = self.prefetcher.take(namespace, key);
+        let is_right = |it: &Target| self.placement.locate(namespace, key).as_ref() == Some(it);
+        debug_assert!(prefetched.as_ref().is_none_or(is_right), "prefetching has changed a key");
+        prefetched.or_else(|| self.placement.locate(namespace, key))
+    }
+
+    /// Commits the current batch, so that later writes go into a new one.
+    #[inline]
+    pub fn end_batch(&mut self) {
+        self.store.end_expiring_loans(self.now.wall_ms);
+        self.store.pages.set_disk_room(self.disk_room);
+        self.store.commit(self.now.mono_ms, &mut self.effects, &mut self.stats);
+    }
+
+    /// The highest durable batch.
+    pub fn durable(&self) -> BatchId {
+        self.gate.durable()
+    }
+}
+
+/// Whether a deliberate bug that acknowledges data before it is durable is enabled.
+fn speaks_early(options: &Options) -> bool {
+    options.has_bug(Mutation::AckBeforeSync) || options.has_bug(Mutation::FsyncSkippedOnOneNode)
+}

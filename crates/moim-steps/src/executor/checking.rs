@@ -1,0 +1,124 @@
+//! The reads of a step that serves a whole group.
+//!
+//! Such a step marks every key that it reads. In a group of up to three owners it reads this node's copy, and the other
+//! owners confirm the read when they vote. If they cannot, the step runs again and reads those keys from a majority. Large
+//! collections always take that path, because their owners must load them first.
+
+use moim_protocol::message::fence::CheckedRead;
+use moim_protocol::rule::FenceRule;
+use moim_replication::quorums::{Quorums, StepEvent};
+use moim_state::fence_tasks::{FenceTask, OwnCopy};
+use moim_state::read_latches::Reason;
+use moim_state::node_state::{Timer, Turn};
+
+use super::budget::Budget;
+use super::kind::{Phase, Reads, StepKind};
+use super::queues::Slots;
+use super::step::Step;
+
+/// The keys that the owners confirm may take this many bytes. They share a message with the entry.
+const KEY_BYTES_MAX: usize = 4 << 20;
+
+/// A step that writes reads a key from a majority if it expires within this many milliseconds. The other owners would
+/// probably refuse it.
+const EXPIRING_MS: u64 = 20;
+
+/// A step waits between one and two times this many milliseconds for this node's disk. Steps share the timers.
+const LOAD_MS: u64 = 100;
+
+impl Step {
+    /// Uses this node's copy of a key, or has the key read from a majority if the owners cannot confirm such a copy.
+    pub(super) fn take_own_copy(
+        &mut self,
+        at: usize,
+        copy: Option<OwnCopy>,
+        budget: &Budget,
+        turn: &mut Turn,
+    ) {
+        if let Phase::Abandoned = self.phase() {
+            return;
+        }
+        let StepKind::Fenced(fenced) = &mut self.kind else { return };
+        let part = &mut self.parts[at];
+        let is_confirmable = |copy: &OwnCopy| {
+            copy.stored.as_ref().is_none_or(|it| {
+                it.header.large().is_none()
+                    && !turn.may_announce_expiry(&part.target, &it.header)
+                    && !(self.loads.may_write
+                        && !self.admitted.sets.is_single()
+                        && turn.expires_within(&it.header, EXPIRING_MS))
+            })
+        };
+        let Some(OwnCopy { stored, batch }) = copy.filter(is_confirmable) else {
+            part.needs_quorum = true;
+            return self.memory.rereads.push(at);
+        };
+        let (target, header) = (&part.target, stored.as_ref().map(|it| &it.header));
+        let is_live = stored.as_ref().is_some_and(|it| it.is_live(turn.now.wall_ms));
+        part.complete = turn.seen_until(target, header);
+        fenced.reveals = fenced.reveals.max(batch);
+        fenced.reads.push(CheckedRead {
+            key: target.shared_key(),
+            digest: header.map(moim_core::object::Header::digest),
+            complete: (!is_live).then_some(part.complete),
+        });
+        turn.stats.replica_requests += 1;
+        if self.admitted.is_use {
+            turn.store.note_read(&target.data_key, turn.uptime_ms());
+            turn.limits.note_use(target, is_live, 0);
+        }
+        self.load(at, stored, budget, turn);
+    }
+}
+
+impl Slots {
+    /// Reads a key from this node's replica, if the step may. Returns whether it does.
+    pub(super) fn read_own_copy(&mut self, step: &mut Step, at: usize, turn: &mut Turn) -> bool {
+        let Some(fenced) = step.kind.fenced_mut().filter(|it| it.reading != Reads::Majority) else {
+            return false;
+        };
+        let part = &step.parts[at];
+        let target = &part.target;
+        fenced.key_bytes += target.data_key.len();
+        if part.needs_quorum
+            || fenced.key_bytes > KEY_BYTES_MAX
+            || self.contested.has(target, turn)
+            || !turn.copies.serves(target.partition, target.namespace)
+            || !turn.placement.owns(target)
+        {
+            return false;
+        }
+        if turn.keeps(FenceRule::LeaderMarks) {
+            let owner = (fenced.group, Reason::Step(fenced.step));
+            turn.marks.add(owner, std::iter::once(target), turn.now.mono_ms);
+        }
+        if let Some(copy) = turn.cached_copy(target) {
+            step.take_own_copy(at, Some(copy), &self.budget, turn);
+        } else {
+            let (op, until_ms) =
+                (turn.next_op(), (turn.now.mono_ms + LOAD_MS).next_multiple_of(LOAD_MS));
+            if *fenced.loads_until_mono_ms.get_or_insert(until_ms) == until_ms
+                && self.aside_timers.insert((until_ms, step.queue))
+            {
+                turn.timers.set(until_ms, Timer::Updates);
+            }
+            turn.queue_fence(FenceTask::Load(op, target.clone()));
+            self.awaited.insert(op, step.part_at(at, false));
+            step.awaited += 1;
+        }
+        true
+    }
+
+    /// Lets a step read its keys from a majority if this node's disk is too slow. Such a read has a deadline.
+    pub(super) fn watch_own_loads(&mut self, step: &mut Step, quorums: &mut Quorums, turn: &Turn) {
+        if step.phase().is_writing() {
+            return;
+        }
+        let StepKind::Fenced(fenced) = &mut step.kind else { return };
+        if fenced.loads_until_mono_ms.take_if(|it| *it <= turn.now.mono_ms).is_some() {
+            for (_, part) in self.awaited.extract_if(.., |_, part| part.step == step.number) {
+                quorums.note_step(part, StepEvent::Own(None));
+            }
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Turns a step's change of a hash, set, sorted set, list, stream or counter into the collection that the replicas join.
+//!
+//! A replica stores a collection whatever it holds, because collections merge and never outrank each other. The write is
+//! therefore never restamped, and its step never runs again because of it.
+
+use moim_commands::{Edit, NewValue};
+use moim_core::clock::{Actor, Dot, Hlc};
+use moim_core::object::{
+    Amount, Author, Collection, Contents, Header, Increment, Increments, ItemMeta, Kind, Object,
+    Stamp,
+};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::mutations::collections::revised_wrongly;
+use moim_protocol::stored::StoredObject;
+use moim_state::node_state::Turn;
+
+use super::ranks::floor_of;
+use super::step::Part;
+
+/// Returns the counter that stores the edit of a string, if the edit can merge with concurrent ones.
+pub(super) fn counter(held: Option<&Header>, edit: &Edit, turn: &Turn) -> Option<Contents> {
+    let wall_ms = turn.now.wall_ms;
+    let live = held.and_then(|held| held.collection(wall_ms));
+    // `GETDEL` and `GETSET key 0` take the count that they have read, and leave concurrent increments.
+    let takes_count = || !edit.independent && live.is_some_and(Collection::has_counted);
+    let value = match &edit.value {
+        NewValue::String(value) => value,
+        NewValue::Deleted => return takes_count().then(|| Contents::new(Kind::Counter)),
+        NewValue::Collection(_) => return None,
+    };
+    let increments = match edit.increments {
+        Some(increments) => increments,
+        None if value.bytes == "0" && value.item == ItemMeta::NONE && takes_count() => {
+            Increments::from_zero().plus(Amount::Integer(0))?
+        }
+        _ => return None,
+    };
+    Contents::counter(held, increments, (value.bytes.clone(), value.expires_ms), wall_ms)
+}
+
+/// Returns the increment of an ordinary counter that the edit makes, which needs no [`counter`].
+pub(super) fn increment<'a>(
+    held: Option<&'a Header>,
+    edit: &Edit,
+    turn: &Turn,
+) -> Option<Increment<'a>> {
+    // Deliberate bugs are only in the general path. An independent edit may have to rank at the time of a wide step.
+    if edit.independent || turn.options.bugs().enabled().is_some() {
+        return None;
+    }
+    Increment::of(held, edit.increments?)
+}
+
+/// Returns the next state of the counter that `part` has read, if the edit is an [`increment`].
+pub(super) fn incremented(part: &Part, edit: &Edit, turn: &mut Turn) -> Option<StoredObject> {
+    let NewValue::String(value) = &edit.value else { return None };
+    let increment = increment(part.held.as_ref(), edit, turn)?;
+    let (counter, encoded) =
+        increment.write(value.bytes.clone(), value.expires_ms, &author(part, false, turn));
+    turn.epochs.note_write((&part.target.data_key, turn.own()), &counter);
+    Some(StoredObject { header: Header::Collection(counter), encoded })
+}
+
+/// Stamps the write of the key that `part` has read, and chooses its epoch.
+fn author(part: &Part, independent: bool, turn: &mut Turn) -> Author {
+    let (key, held, node) = (&part.target.data_key, part.held.as_ref(), turn.own());
+    turn.clock.observe(held.map_or(Hlc::ZERO, Header::written).max(part.complete));
+    let floor = floor_of(part.target.place(), part.target.key(), part.complete, turn);
+    let own_copy = turn.store.peek_header(key).filter(|_| turn.placement.owns(&part.target));
+    let kept = turn.epochs.continued(key, node, held, own_copy.as_ref());
+    let may_pool = turn.is_clock_above_earlier_runs();
+    Author {
+        time: turn.stamp(),
+        wall_ms: turn.now.wall_ms,
+        complete: part.complete,
+        floor: floor.unwrap_or(Stamp { written: Hlc::ZERO, dot: Dot::LAST }),
+        independent: independent || (held.is_none() && floor.is_none()),
+        kept: kept.map(|epoch| Actor { node, epoch }),
+        fresh: Actor { node, epoch: turn.epochs.unused() },
+        writers_max: may_pool.then_some(turn.options.collection_writers_max),
+    }
+}
+
+/// Returns the next state of the key that `part` has read. An `independent` write replaces the key as `DEL` would.
+pub(super) fn revised(
+    part: &Part,
+    contents: &Contents,
+    independent: bool,
+    turn: &mut Turn,
+) -> StoredObject {
+    let (key, held, node) = (&part.target.data_key, part.held.as_ref(), turn.own());
+    let author = author(part, independent, turn);
+    let stable = Some(turn.stable_until(part.target.place()));
+    let collection = match turn.options.bugs().enabled() {
+        None => Collection::revise_with_history(held, contents, &author, stable),
+        Some(mutation) => revised_wrongly(mutation, held, contents, author, stable),
+    };
+    turn.epochs.note_write((key, node), &collection);
+    if turn.has_bug(Mutation::OwnCopyAssumed) {
+        turn.epochs.confirm(key, node, &collection);
+    }
+    // Hidden elements count too. Their size takes O(n), so it is computed only if the visible elements are few.
+    let is_large = |bytes| turn.is_large(contents, bytes, held);
+    if collection.can_be_large()
+        && !moim_protocol::keyspace::is_hidden(key)
+        && ((collection.is_paged() && turn.options.pages.is_paged(collection.size(), true))
+            || is_large(contents.bytes())
+            || is_large(collection.size().bytes))
+    {
+        let before = held.and_then(Header::large).filter(|_| !contents.is_new());
+        return turn.store.large.encode_write(
+            key,
+            &collection.indexed_after(contents.clone()),
+            before,
+        );
+    }
+    let collection = collection.resident();
+    if let Some(Header::Collection(read)) = held {
+        turn.store.indexed.note_write(read, &collection, contents.clone());
+    }
+    StoredObject::new(Object::Collection(collection))
+}

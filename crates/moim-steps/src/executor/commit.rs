@@ -1,0 +1,153 @@
+//! Writes the changes that a step has made.
+//!
+//! While two nodes serve the same slot, the other node's revision may supersede this step's write.
+//! A step that writes one key then runs again on the current value. If a reader may have seen the
+//! step's write, the current value may be based on it, so the step ends with an unknown outcome
+//! instead. A step that writes several keys never runs again, because it would apply its other
+//! writes twice. Its superseded write gets a later timestamp.
+
+use moim_commands::{Edit, NewValue};
+use moim_core::object::{Header, Version};
+use moim_protocol::api::{Intent, Outcome, ReplicaError};
+use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::Conflict;
+use moim_replication::quorums::{Job, Origin, Quorums, seen_in};
+use moim_state::admitted::{AdmittedRequest, NewVersion, unavailable};
+use moim_state::node_state::{Task, Turn};
+
+use super::kind::{Phase, SingleWrite, StepKind};
+use super::queues::Slots;
+use super::stamping::{is_collection, observe, version_of};
+use super::step::{Part, Step};
+
+impl Step {
+    /// The failure for a revision of a version that is stamped too far ahead. The revision would
+    /// need a later stamp, and this node's clock must not follow that far.
+    fn ahead_of_clock(&mut self, edits: &[Edit], turn: &Turn) -> Option<Outcome> {
+        let admitted = &self.admitted;
+        let revised = edits.iter().filter(|edit| {
+            admitted.conflict == Conflict::Lww
+                && (admitted.is_fenced || !edit.independent || is_collection(edit))
+        });
+        let is_ahead =
+            |part: &Part| part.held.as_ref().is_some_and(|it| !turn.is_plausible(it.written()));
+        if !self.parts.iter().any(is_ahead) {
+            return None;
+        }
+        let mut stamps =
+            revised.filter_map(|edit| Some((&edit.key, self.held(&edit.key)?.written())));
+        let (key, ahead) = stamps.find(|&(_, written)| !turn.is_plausible(written))?;
+        self.culprits.push(self.positions[key]);
+        let why = ReplicaError::ClockSkew(ahead.millis().saturating_sub(turn.now.wall_ms));
+        let needed = admitted.w.resolve(admitted.sets.in_force);
+        Some(unavailable(
+            Intent::Write,
+            admitted.w,
+            (needed, 0),
+            std::iter::once((turn.own(), why)),
+        ))
+    }
+
+    fn job(&self, key: &[u8], runs_again: bool, turn: &Turn) -> Job {
+        let origin = Origin::Step(self.part_at(0, runs_again));
+        Job {
+            origin,
+            admitted: AdmittedRequest {
+                target: self.target_of(key, turn),
+                ..self.admitted.clone()
+            },
+        }
+    }
+}
+
+impl Slots {
+    /// Starts the writes of everything that the step's requests have changed.
+    pub(super) fn commit(&mut self, step: &mut Step, quorums: &mut Quorums, turn: &mut Turn) {
+        debug_assert!(!step.is_waiting(), "a step commits only after its reads have ended");
+        let conflict = step.admitted.conflict;
+        step.release_unchanged(turn);
+        // In `siblings` a deletion covers the versions that were read, so deleting nothing writes
+        // nothing.
+        let is_stored = |edit: &Edit| edit.changed || conflict == Conflict::Lww;
+        let edits = std::mem::take(&mut step.keys).into_edits().filter(is_stored);
+        let edits: Vec<Edit> = edits.map(|edit| step.as_counter(edit, turn)).collect();
+        step.enter(Phase::Stamping);
+        step.failed =
+            Self::rejection(step, &edits, turn).or_else(|| step.revise_paged(&edits, turn));
+        if step.failed.is_none() {
+            self.wake_ups.note_keys(step.queue.0, &step.locks.awaited, turn);
+            let filled = edits.iter().filter(|edit| edit.value != NewValue::Deleted);
+            self.wake_ups.wake(step.queue.0, filled.map(|edit| &edit.key), turn);
+        }
+        if step.kind.is_fenced() {
+            self.propose(step, edits, quorums, turn);
+        } else if step.failed.is_none() {
+            Self::write_edits(step, edits, quorums, turn);
+        }
+    }
+
+    /// Sends the edits of a merging step to the replicas.
+    fn write_edits(step: &mut Step, edits: Vec<Edit>, quorums: &mut Quorums, turn: &mut Turn) {
+        step.enter(Phase::Writing);
+        let is_atomic = edits.len() > 1 && !turn.has_bug(Mutation::StepsKeyByKey);
+        let atomic = is_atomic.then(|| quorums.next_atomic_write());
+        let frees_room = step.frees_room(&edits, turn);
+        step.awaited = edits.len();
+        let (is_alone, mut siblings) = (edits.len() == 1, Vec::new());
+        for (at, edit) in edits.into_iter().enumerate() {
+            let runs_again = is_alone && !edit.independent && !is_collection(&edit);
+            let mut job = step.job(&edit.key, runs_again, turn);
+            (job.admitted.atomic, job.admitted.counts_misses) = (atomic, at == 0);
+            job.admitted.frees_room = frees_room;
+            if step.admitted.conflict == Conflict::Lww {
+                let dot = quorums.next_lww_dot(turn);
+                if let StepKind::Merging(merging) = &mut step.kind {
+                    merging.written = runs_again.then(|| SingleWrite::new(edit.key.clone(), dot));
+                }
+                let key = (&job.admitted.target, step.part(&edit.key));
+                let stored = Self::lww_object(step, key, edit, quorums, turn);
+                quorums.begin_write(job, stored, None, turn);
+                continue;
+            }
+            let (held, new) = (step.held(&edit.key), version_of(edit.value));
+            observe(held, turn);
+            if is_atomic {
+                siblings.push(quorums.want_sibling(job, new, seen_in(held), turn));
+            } else {
+                quorums.begin_sibling_write(job, new, held.map(Header::context), turn);
+            }
+        }
+        if !siblings.is_empty() {
+            turn.tasks.push_back(Task::MakeSiblings(siblings));
+        }
+    }
+
+    /// The failure for edits that cannot be written now.
+    fn rejection(step: &mut Step, edits: &[Edit], turn: &mut Turn) -> Option<Outcome> {
+        let adds = step.needs_room(edits);
+        step.ahead_of_clock(edits, turn)
+            .or_else(|| adds.then(|| Quorums::lack_of_room(&step.admitted, turn)).flatten())
+    }
+
+    /// Writes the previous attempt's version again with a new timestamp. It is the current version,
+    /// but too few replicas stored it.
+    pub(super) fn write_again(
+        step: &mut Step,
+        own: Version,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) {
+        step.enter(Phase::Stamping);
+        let Some(written) = step.kind.written() else { return };
+        written.dot = quorums.next_lww_dot(turn);
+        let key = written.key.clone();
+        let mut new = NewVersion::deletion();
+        if own.is_live(turn.now.wall_ms) {
+            (new.content, new.expires_ms, new.item) = (own.content, own.expires_ms, own.item);
+        }
+        new.base = own.base.map(|base| *base);
+        step.enter(Phase::Writing);
+        step.awaited = 1;
+        quorums.begin_lww(step.job(&key, true, turn), new, turn);
+    }
+}

@@ -1,0 +1,218 @@
+//! Queues requests, and advances the queues whose steps have events.
+
+use moim_commands::program::ScriptEngine;
+use moim_protocol::api::{Failure, NotReady, Outcome, Queue};
+use moim_protocol::consensus::Ballot;
+use moim_replication::quorums::{Job, Lane, QueueId, Quorums, StepEvent};
+use moim_state::node_state::Turn;
+
+use super::budget::Budget;
+use super::kind::Phase;
+use super::progress::Progress;
+use super::queues::{Aside, SlotQueue, Slots, wake};
+use super::step::Step;
+use super::waiter::{Task, Waiter};
+
+/// A longer round than this many milliseconds does not make a group's steps grow any further.
+const ROUND_MS_MAX: u64 = 60;
+
+impl Slots {
+    /// Appends a request to its queue.
+    pub(crate) fn queue_update(
+        &mut self,
+        job: Job,
+        mut task: Task,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) {
+        let Job { origin, admitted } = job;
+        if let Task::Pipeline(programs) = &mut task {
+            programs.truncate(self.wake_ups.runnable(admitted.target.namespace, programs, turn));
+        }
+        let id = QueueId::of(&origin, &admitted.target, turn);
+        let limit = turn.options.updates_per_slot_max;
+        // The leader limits the requests of a group.
+        if !matches!(id.1, Lane::Group(_))
+            && self.queues.get(&id).map_or(0, SlotQueue::len) >= limit
+        {
+            let failure = Failure::Overloaded { queue: Queue::UpdatesPerSlot, limit: limit as u64 };
+            return quorums.finish(origin, Outcome::Failed(failure), turn);
+        }
+        let queue = self.queues.entry(id).or_default();
+        if queue.step.is_none() && queue.waiting.is_empty() {
+            quorums.step_events().push_back(wake(id));
+        }
+        let waiter = Waiter::new(origin, admitted, task, turn);
+        self.requests += usize::from(!waiter.is_own_attempt(turn));
+        queue.waiting.push_back(waiter);
+    }
+
+    /// Starts, runs and ends steps as far as their events allow. Returns whether anything happened, in which case there
+    /// may be messages for this node's own replica.
+    pub(crate) fn advance_updates(
+        &mut self,
+        scripts: &mut dyn ScriptEngine,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) -> bool {
+        let Self { budget, paused, aside_timers, .. } = self;
+        let events = quorums.step_events();
+        if budget.mono_ms != turn.now.mono_ms {
+            *budget = Budget { mono_ms: turn.now.mono_ms, ..Budget::default() };
+            paused.drain(..).rev().for_each(|id| events.push_front(wake(id)));
+            while let Some(&(_, id)) = aside_timers.first().filter(|it| it.0 <= turn.now.mono_ms) {
+                aside_timers.pop_first();
+                events.push_back(wake(id));
+            }
+        }
+        let has_work = self.answer_synced(quorums, turn)
+            || !quorums.step_events().is_empty()
+            || quorums.has_unsent_writes();
+        while let Some((part, event)) = quorums.step_events().pop_front() {
+            let Some(queue) = self.queues.get_mut(&part.queue) else { continue };
+            let mut step = queue.step.take();
+            if let (Some(step), StepEvent::Finished(_)) = (&step, &event)
+                && let Phase::Proposed { mono_ms } = *step.phase()
+            {
+                queue.round_ms = ROUND_MS_MAX.min(turn.now.mono_ms - mono_ms);
+            }
+            match (step.as_mut().filter(|step| step.number == part.step), event) {
+                (_, StepEvent::Wake) => {
+                    if let Some(step) = &mut step {
+                        self.watch_own_loads(step, quorums, turn);
+                    }
+                }
+                (Some(_), StepEvent::Slow) => {
+                    step = step.and_then(|it| self.set_aside(it, part.at, turn));
+                }
+                (Some(step), StepEvent::Differs(keys)) => self.run_again(step, &keys, turn),
+                (Some(step), event) => {
+                    step.note_reported_locks(part, turn);
+                    step.take_event(part.at, event, &self.budget, turn);
+                }
+                (None, event) => self.take_aside_event(part, event, quorums, turn),
+            }
+            self.advance_queue(part.queue, step, scripts, quorums, turn);
+            self.watch_aside(part.queue, quorums, turn);
+            self.resume_deferred(part.queue, quorums, turn);
+        }
+        quorums.send_atomic_writes(turn);
+        has_work
+    }
+
+    /// Advances a queue until it has to wait.
+    fn advance_queue(
+        &mut self,
+        id: QueueId,
+        mut running: Option<Box<Step>>,
+        scripts: &mut dyn ScriptEngine,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) {
+        while let Some(mut step) = running.take().or_else(|| self.next_step(id, quorums, turn)) {
+            let progress = self.advance_step(&mut step, scripts, quorums, turn);
+            let queue = self.queues.get_mut(&id).expect("a step has a queue");
+            queue.value_bytes = step.memory.kept_bytes / step.parts.len().max(1) as u64;
+            step.take_postponed().rev().for_each(|waiter| queue.waiting.push_front(waiter));
+            match progress {
+                Progress::Ended => {
+                    step.abandon(turn);
+                    self.unpark_after(&step, turn);
+                }
+                Progress::Completes => {
+                    self.unpark_after(&step, turn);
+                    let queue = self.queues.get_mut(&id).expect("a step has a queue");
+                    queue.aside.push(Aside::completing(step));
+                }
+                Progress::Waits => return queue.step = Some(step),
+                Progress::Paused => {
+                    self.pause(id, turn);
+                    if let Some(step) = self.set_deferred_aside(step, turn) {
+                        self.queues.get_mut(&id).expect("a step has a queue").step = Some(step);
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Takes the requests of the next step from a queue. Removes the queue if it is empty.
+    fn next_step(
+        &mut self,
+        id: QueueId,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) -> Option<Box<Step>> {
+        let number = self.next_step_number();
+        loop {
+            let queue = self.queues.get_mut(&id)?;
+            let Some(first) = queue.waiting.front() else {
+                if queue.aside.is_empty() && queue.syncing.is_empty() {
+                    self.queues.remove(&id);
+                }
+                return None;
+            };
+            if first.has_gained_group() {
+                let waiter = queue.waiting.pop_front()?;
+                self.pass_on(waiter, quorums, turn);
+                continue;
+            }
+            // A group's ballot keeps two leaders apart, so it needs no handover.
+            let is_held = !self.released
+                && !matches!(id.1, Lane::Group(_))
+                && first.admitted.owners.contains(&turn.own());
+            if is_held || (first.is_late && !queue.aside.is_empty()) {
+                return None;
+            }
+            // A stopping node rejects late requests only now, when the earlier ones are done.
+            // Otherwise the next owner would serve the slot while this node still does.
+            let refusal = match &turn.halted {
+                _ if first.is_late || first.has_lost_group(turn) => {
+                    Some(Failure::NotReady(NotReady::Stopping))
+                }
+                Some(reason) => Some(Failure::Stopped(reason.clone())),
+                None => first.timeout(turn),
+            };
+            let Some(refusal) = refusal else {
+                let share = self.memory.another();
+                self.last_serial += 1;
+                let step = Step::take(id, (number, self.last_serial), queue, share, turn);
+                if step.pending.is_empty() {
+                    continue;
+                }
+                return Some(Box::new(step));
+            };
+            let waiter = queue.waiting.pop_front()?;
+            self.answer_waiter(waiter, Outcome::Failed(refusal), quorums, turn);
+        }
+    }
+
+    /// Ends the waiting requests of earlier ballots, and their step if it is still reading. They can no longer take effect,
+    /// and an outage may have lost the step's messages. The requests of the new ballot must not wait for them.
+    pub(crate) fn drop_deposed_step(
+        &mut self,
+        id: QueueId,
+        ballot: Ballot,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) {
+        let is_deposed = |step: &mut Box<Step>| {
+            step.is_waiting()
+                && !step.phase().is_writing()
+                && step.kind.fenced().is_some_and(|it| it.step.ballot < ballot)
+        };
+        let Some(queue) = self.queues.get_mut(&id) else { return };
+        let mut deposed = Vec::new();
+        if let Some(mut step) = queue.step.take_if(is_deposed) {
+            deposed.extend(step.ran.drain(..).chain(step.pending.drain(..)));
+            step.abandon(turn);
+            quorums.step_events().push_back(wake(id));
+        }
+        let is_outdated = |waiter: &mut Waiter| waiter.ballot().is_some_and(|it| it < ballot);
+        deposed.extend(std::iter::from_fn(|| queue.waiting.pop_front_if(is_outdated)));
+        for waiter in deposed {
+            let failure = Failure::NotReady(NotReady::Stopping);
+            self.answer_waiter(waiter, Outcome::Failed(failure), quorums, turn);
+        }
+    }
+}

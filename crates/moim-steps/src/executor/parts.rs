@@ -1,0 +1,194 @@
+//! The requests about the parts of wide steps, and the keys that those parts lock ([`moim_state::locks::parts`]).
+//!
+//! A key that is locked at any point of a step stays locked until the step ends. A request about a part never waits for a lock.
+
+use bytes::Bytes;
+use moim_commands::{Keys, NewValue};
+use moim_core::NodeId;
+use moim_protocol::rule::WideRule;
+use moim_state::locks;
+use moim_state::locks::parts::{
+    Conditions, Expected, PartHead, PartReply, PartRequest, PartState, PartVerb,
+};
+use moim_state::locks::{SlotWrites, hidden_edit};
+use moim_state::node_state::{Turn, expires_between};
+
+use super::step::Step;
+use super::waiter::Waiter;
+use crate::runner::Run;
+
+/// The most conflicts that one reply names.
+const CONFLICTS_MAX: usize = 64;
+
+impl Step {
+    pub(super) fn run_part_request(
+        &mut self,
+        PartRequest { head, verb }: &PartRequest,
+        waiter: &mut Waiter,
+        turn: &Turn,
+    ) -> Run {
+        let key = waiter.admitted.target.shared_key();
+        let reply = match (verb, PartHead::read(&self.keys, &key)) {
+            _ if self.lacks_majority() => PartReply::NoMajority,
+            (_, Some((stored, _))) if stored.state == PartState::Finished => PartReply::Finished,
+            (_, Some((stored, _))) if stored.state == PartState::AbortRecord => PartReply::Absent,
+            (PartVerb::Finish, Some((stored, writes))) => {
+                return self.finish_part(&stored, writes, waiter, turn);
+            }
+            (PartVerb::Abort, Some(_)) => {
+                self.locks.has_released_part = true;
+                self.edit_part(|keys| keys.apply(hidden_edit(key, NewValue::Deleted)), turn);
+                PartReply::Absent
+            }
+            (PartVerb::Suspend, Some((stored, writes))) if stored.state == PartState::Prepared => {
+                self.locks.has_released_part = true;
+                let suspended = PartHead { state: PartState::Suspended, ..stored };
+                self.edit_part(|keys| suspended.store(keys, &key, Some(writes)), turn);
+                PartReply::Prepared
+            }
+            (_, Some((_, writes))) => PartReply::prepared(&writes),
+            // An earlier request of this step has written a key. A blind part has no conflict with it in the next step.
+            (PartVerb::Prepare(conditions), None)
+                if self.has_results
+                    && conditions.expected.iter().all(|&it| it == Expected::Unread)
+                    && head.keys.iter().any(|key| self.keys.is_edited(key)) =>
+            {
+                return Run::Deferred;
+            }
+            (PartVerb::Prepare(conditions), None) => {
+                self.prepare_part(&key, head.clone(), Conditions::clone(conditions), turn)
+            }
+            (PartVerb::Confirm(conditions), None) => {
+                self.locks.awaited.extend_from_slice(&conditions.writes.awaited);
+                self.objection(head, conditions, false, turn).unwrap_or(PartReply::Prepared)
+            }
+            (PartVerb::Ask { records_abort: true }, None) if turn.keeps(WideRule::AbortRecord) => {
+                self.edit_part(
+                    |keys| head.in_state(PartState::AbortRecord).store(keys, &key, None),
+                    turn,
+                );
+                PartReply::Absent
+            }
+            (_, None) => PartReply::Absent,
+        };
+        Run::Done(reply.to_outcome())
+    }
+
+    fn edit_part(&mut self, edit: impl FnOnce(&mut Keys), turn: &Turn) {
+        self.keys.begin(turn.now.wall_ms);
+        edit(&mut self.keys);
+        self.keys.end().expect("an unchecked write cannot be refused");
+    }
+
+    fn prepare_part(
+        &mut self,
+        key: &Bytes,
+        head: PartHead,
+        mut conditions: Conditions,
+        turn: &Turn,
+    ) -> PartReply {
+        // The next owners of a key would not get a part that is anchored in another partition.
+        let is_first_owner = turn.placement.is_first_leader(self.admitted.target.place());
+        if self.admitted.sets.is_moving() || (conditions.needs_first_owner && !is_first_owner) {
+            return PartReply::Unfit;
+        }
+        // The client gets its reply before the writes, so they must be possible.
+        let mut replaced = conditions.writes.writes.iter().filter_map(|it| self.held(&it.key));
+        if !replaced.all(|it| turn.is_plausible(it.written())) {
+            return PartReply::Unfit;
+        }
+        if let Some(objection) = self.objection(&head, &conditions, true, turn) {
+            return objection;
+        }
+        for (write, expected) in conditions.writes.writes.iter_mut().zip(conditions.expected) {
+            if expected == Expected::Unread {
+                write.replace(self.held(&write.key), turn.now.wall_ms);
+            }
+        }
+        head.keys.iter().for_each(|key| self.locks.prepared.insert(key));
+        self.show_prepared(turn);
+        let head = PartHead { state: PartState::Prepared, ..head };
+        let tables = self.lock_tables();
+        let reply = PartReply::prepared(&conditions.writes);
+        let store = |keys: &mut Keys| {
+            head.store(keys, key, Some(conditions.writes));
+            // The part replaces the locks of its step's hot keys.
+            for table in &tables {
+                locks::remove(keys, table, head.id);
+            }
+        };
+        self.edit_part(store, turn);
+        reply
+    }
+
+    /// The reply if the transaction coordinator's run is not valid here. `locks` says whether the
+    /// part would lock its keys.
+    fn objection(
+        &self,
+        head: &PartHead,
+        conditions: &Conditions,
+        locks: bool,
+        turn: &Turn,
+    ) -> Option<PartReply> {
+        let mut conflicts: Vec<(Bytes, Option<NodeId>)> = Vec::new();
+        for (key, &expected) in head.keys.iter().zip(&conditions.expected) {
+            let Some(part) = self.part(key).filter(|_| self.kind.is_fenced()) else {
+                return Some(PartReply::Unfit);
+            };
+            let (held, is_read) = (part.held.as_ref(), expected != Expected::Unread);
+            let has_changed =
+                self.keys.is_edited(key) || (is_read && Expected::of(held) != expected);
+            // A read may have reported the expiry already, and the step could bring the key back.
+            let has_expired = is_read
+                && locks
+                && held.is_some_and(|it| expires_between(it, conditions.ran_ms, turn.now.wall_ms));
+            let is_locked = self.keys.is_locked(key);
+            if is_locked && !self.is_locked_only_by(head.id, key) {
+                let holder = self.holder_of(key, turn).unwrap_or(head.id.origin.0);
+                conflicts.push((key.clone(), Some(holder)));
+            } else if (has_changed && turn.keeps(WideRule::Unchanged))
+                || (has_expired && turn.keeps(WideRule::Unexpired))
+                || (locks && !is_locked && self.is_claimed(key))
+            {
+                conflicts.push((key.clone(), None));
+            }
+            if conflicts.len() == CONFLICTS_MAX {
+                break;
+            }
+        }
+        (!conflicts.is_empty()).then_some(PartReply::Conflicts(conflicts))
+    }
+
+    fn finish_part(
+        &mut self,
+        head: &PartHead,
+        writes: SlotWrites,
+        waiter: &mut Waiter,
+        turn: &Turn,
+    ) -> Run {
+        let known = self.parts.len();
+        for key in &head.keys {
+            self.want(key, turn);
+        }
+        if self.parts.len() > known {
+            return Run::Load(Vec::new());
+        }
+        if !head.keys.iter().all(|key| self.positions.contains_key(key)) {
+            return Run::Done(PartReply::Divided(writes).to_outcome());
+        }
+        let run = self.run_as_host(waiter, turn, |keys, host| {
+            // The runner discards the edits and the outcome of a run that was refused.
+            if writes.write(keys, host).is_ok() && host.options.keeps(WideRule::Remember) {
+                head.in_state(PartState::Finished).store(keys, host.table, None);
+            } else {
+                keys.apply(hidden_edit(host.table.clone(), NewValue::Deleted));
+            }
+            PartReply::Finished.to_outcome()
+        });
+        if let Run::Done(_) = run {
+            self.locks.has_released_part = true;
+            self.note_delivered(&writes);
+        }
+        run
+    }
+}

@@ -1,0 +1,191 @@
+//! Turns a step's edits into the objects that the replicas store.
+
+use moim_commands::{Contents, Edit, NewValue};
+use moim_core::clock::Hlc;
+use moim_core::object::paged::attempt;
+use moim_core::object::{Content, Header, Object, Stamp};
+use moim_protocol::api::Outcome;
+use moim_protocol::mutations::Mutation;
+use moim_protocol::stored::StoredObject;
+use moim_protocol::target::Target;
+use moim_replication::quorums::Quorums;
+use moim_state::admitted::NewVersion;
+use moim_state::locks::overwrite;
+use moim_state::node_state::Turn;
+
+use super::collection;
+use super::queues::Slots;
+use super::ranks::base_of;
+use super::step::{Part, Step};
+use crate::runner::{adds_data, outcome_of_miss};
+
+impl Step {
+    /// Whether the edits may use the margins of full disks. Even a write that only removes elements of a collection needs
+    /// room. The executor of a wide step has checked the room for its writes.
+    pub(super) fn frees_room(&self, edits: &[Edit], turn: &Turn) -> bool {
+        turn.is_any_full()
+            && (self.locks.has_parts || edits.iter().any(is_collection))
+            && !self.needs_room(edits)
+    }
+
+    pub(super) fn needs_room(&self, edits: &[Edit]) -> bool {
+        self.locks.has_commands && edits.iter().any(adds_data)
+    }
+
+    /// Turns the edit of a string that was only incremented into the edit of a counter, which is a collection.
+    pub(super) fn as_counter(&self, mut edit: Edit, turn: &Turn) -> Edit {
+        let held = self.held(&edit.key);
+        // A step that never runs again writes an ordinary counter directly. Full disks need to know that it is a collection.
+        if self.kind.is_fenced()
+            && !turn.is_any_full()
+            && collection::increment(held, &edit, turn).is_some()
+        {
+            return edit;
+        }
+        if let Some(counter) = collection::counter(held, &edit, turn) {
+            edit.value = NewValue::Collection(counter);
+        }
+        edit
+    }
+
+    /// Whether a wide step has replaced the key with a new collection, whose write needs no pages.
+    fn is_replaced_by_wide_step(&self, edit: &Edit, contents: &Contents) -> bool {
+        edit.independent
+            && self.locks.overwritten.contains_key(&edit.key)
+            && contents.is_new()
+            && !contents.is_paged()
+    }
+
+    /// Makes the next states of the paged collections. Returns the failure if a page cannot be read.
+    pub(super) fn revise_paged(&mut self, edits: &[Edit], turn: &mut Turn) -> Option<Outcome> {
+        for edit in edits {
+            let NewValue::Collection(contents) = &edit.value else { continue };
+            if self.is_replaced_by_wide_step(edit, contents) {
+                continue;
+            }
+            let part = &mut self.parts[self.positions[&edit.key]];
+            if contents.is_paged()
+                || part
+                    .held
+                    .as_ref()
+                    .and_then(Header::large)
+                    .is_some_and(moim_core::object::Collection::is_paged)
+            {
+                match attempt(|| collection::revised(part, contents, edit.independent, turn)) {
+                    Ok(revised) => part.revised = Some(revised),
+                    Err(miss) => {
+                        self.culprits.push(self.positions[&edit.key]);
+                        return Some(outcome_of_miss(miss, turn.own(), &turn.options));
+                    }
+                }
+            }
+        }
+        None
+    }
+}
+
+impl Slots {
+    /// Stamps the object that stores an edit in an `lww` namespace. `part` is the step's read of the key.
+    pub(super) fn lww_object(
+        step: &Step,
+        (target, part): (&Target, Option<&Part>),
+        edit: Edit,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) -> StoredObject {
+        let author = edit.author;
+        let stored = Self::stamp_edit(step, (target, part), edit, quorums, turn);
+        if let Some(author) = author {
+            turn.store.observed.note_author(author, &target.data_key, stored.header.digest());
+        }
+        stored
+    }
+
+    fn stamp_edit(
+        step: &Step,
+        (target, part): (&Target, Option<&Part>),
+        edit: Edit,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) -> StoredObject {
+        let held = part.and_then(|part| part.held.as_ref());
+        observe(held, turn);
+        if let Some(counter) = part.and_then(|part| collection::incremented(part, &edit, turn)) {
+            return counter;
+        }
+        if let NewValue::Collection(contents) = &edit.value
+            && !(contents.is_empty() && turn.has_bug(Mutation::EmptiedIsDeleted))
+        {
+            let part = part.expect("a collection is read before it is written");
+            if step.is_replaced_by_wide_step(&edit, contents)
+                && let Some(base) =
+                    Self::wide_base(step, &edit, held.and_then(Header::base), quorums, turn)
+            {
+                // The collection follows a deletion with that base.
+                let deletion =
+                    NewVersion { base: Some(base), ..NewVersion::independent(Content::Deleted, 0) };
+                let held = Some(Header::Lww(quorums.new_version(target, deletion, turn)));
+                let part = Part { target: target.clone(), held, revised: None, ..*part };
+                return collection::revised(&part, contents, false, turn);
+            }
+            return part
+                .revised
+                .clone()
+                .unwrap_or_else(|| collection::revised(part, contents, edit.independent, turn));
+        }
+        let complete = part.map_or(Hlc::ZERO, |part| part.complete);
+        turn.clock.observe(complete);
+        let base = base_of(target.place(), &edit.key, held, complete, turn);
+        let base = Self::wide_base(step, &edit, base, quorums, turn)
+            .or_else(|| base.filter(|_| !edit.independent));
+        let new = NewVersion {
+            base,
+            unchanged_since: (!edit.changed).then(|| unchanged_since(held)),
+            ..version_of(edit.value)
+        };
+        let version = quorums.new_version(target, new, turn);
+        debug_assert!(
+            !step.admitted.is_fenced || held.is_none_or(|held| held.written() < version.written),
+            "a fenced write is stamped later than the version that it replaces"
+        );
+        StoredObject::new(Object::Lww(version))
+    }
+
+    /// The base for a key that a wide step overwrites. It ranks at the time of that step.
+    fn wide_base(
+        step: &Step,
+        edit: &Edit,
+        replaced: Option<Stamp>,
+        quorums: &mut Quorums,
+        turn: &mut Turn,
+    ) -> Option<Stamp> {
+        let time = *step.locks.overwritten.get(&edit.key).filter(|_| edit.independent)?;
+        Some(overwrite::base(time.min(turn.stamp()), replaced, quorums.next_lww_dot(turn)))
+    }
+}
+
+/// The version that stores a string. Any other value is a deletion here.
+pub(super) fn version_of(value: NewValue) -> NewVersion {
+    match value {
+        NewValue::String(value) => {
+            NewVersion { item: value.item, ..NewVersion::value(value.bytes, value.expires_ms) }
+        }
+        NewValue::Deleted | NewValue::Collection(_) => NewVersion::deletion(),
+    }
+}
+
+/// Advances the clock past an object, unless its timestamp is implausible. The replicas will reject a deletion below it.
+pub(super) fn observe(held: Option<&Header>, turn: &mut Turn) {
+    if let Some(held) = held.filter(|held| turn.is_plausible(held.written())) {
+        turn.clock.observe(held.written());
+    }
+}
+
+pub(super) fn is_collection(edit: &Edit) -> bool {
+    matches!(edit.value, NewValue::Collection(_))
+}
+
+/// The mark of a deletion that finds nothing: the time of the last write that changed the key.
+fn unchanged_since(held: Option<&Header>) -> Hlc {
+    held.map_or(Hlc::ZERO, Header::last_change)
+}

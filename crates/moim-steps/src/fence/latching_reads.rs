@@ -1,0 +1,102 @@
+//! Repairs the keys that a step has read on this owner, if the owner may have skipped that step's entry.
+//!
+//! A plain write that the step has missed may already be on an owner that the step has not read. If this owner stored it
+//! before the step's own write, it would be acknowledged with a timestamp below that write, and would be lost.
+
+use moim_protocol::consensus::Ballot;
+use moim_protocol::message::fence::{Entry, Previous, RoundId, StepId};
+use moim_protocol::rule::FenceRule;
+use moim_protocol::target::Target;
+use moim_state::node_state::Turn;
+
+use super::group::FencedGroup;
+use super::round::Batch;
+
+/// The marked keys that a step may write without this owner.
+#[derive(Debug, Default)]
+pub(super) struct MarkingReads {
+    keys: Vec<(StepId, Target)>,
+    /// The end of the marks up to this step does not show whether this owner has missed an entry.
+    doubtful: StepId,
+    /// The number of repairs that these reads have caused.
+    pub(super) repairs: u64,
+}
+
+impl MarkingReads {
+    pub(super) fn add(&mut self, step: StepId, target: &Target) {
+        self.keys.push((step, target.apart()));
+    }
+
+    /// Records that this owner asks about a step. The answer does not say whether that step had an entry.
+    pub(super) fn note_question(&mut self, step: StepId) {
+        self.doubtful = self.doubtful.max(step);
+    }
+
+    /// Records that this owner advances to a round without having seen the rounds before it.
+    pub(super) fn note_gap(&mut self) {
+        self.doubtful = self.keys.iter().map(|it| it.0).fold(self.doubtful, StepId::max);
+    }
+
+    /// Forgets the reads of a step that had no entry, or whose entry this owner has stored.
+    pub(super) fn settle(&mut self, step: StepId) {
+        self.keys.retain(|it| it.0 != step);
+    }
+
+    /// Forgets the entries that this leader has given up, because it has replaced them.
+    pub(super) fn settle_own(&mut self, ballot: Ballot) {
+        self.keys.retain(|it| it.0.ballot != ballot);
+    }
+}
+
+impl FencedGroup {
+    /// Records the keys that an entry overwrites. Its other writes rank below every plain write that the step has missed.
+    pub(super) fn note_overwrites(&mut self, step: StepId, entry: &Entry, turn: &Turn) {
+        for write in entry.writes.iter().filter(|it| it.read.is_some()) {
+            let target = self.locate(&write.key, turn);
+            self.marking_reads.add(step, &target);
+        }
+    }
+
+    /// Records that this leader gives up a round. Another leader may still finish the round's entry.
+    pub(super) fn note_given_up(&mut self, ballot: Ballot, batch: Option<&Batch>, turn: &Turn) {
+        let Some(batch) = batch else { return };
+        let batch = batch.refusal.as_ref().map_or(batch, |refusal| &refusal.batch);
+        let step = batch.serial().map(|number| StepId { ballot, number });
+        if let (Some(step), Some(entry)) = (step.filter(|&it| it > self.released), &batch.entry) {
+            self.note_overwrites(step, entry, turn);
+        }
+    }
+
+    /// Ends the marks of a step. The leader sends this unasked only for a step without an entry.
+    pub(super) fn on_release(&mut self, step: StepId, turn: &mut Turn) {
+        if step > self.marking_reads.doubtful {
+            self.marking_reads.settle(step);
+        }
+        self.release(step, turn);
+    }
+
+    /// Ends the marks that a round names.
+    pub(super) fn release_previous(&mut self, round: RoundId, previous: Previous, turn: &mut Turn) {
+        let Some(number) = previous.released else { return };
+        let (step, chosen) =
+            (StepId { number, ..round }, RoundId { number: previous.chosen, ..round });
+        if previous.chosen == 0 || (self.voted >= chosen && self.open_vote().is_none()) {
+            let MarkingReads { keys, doubtful, .. } = &mut self.marking_reads;
+            keys.retain(|it| it.0.ballot != round.ballot || it.0 > step || it.0 <= *doubtful);
+        }
+        self.release(step, turn);
+    }
+
+    /// Holds and repairs the keys of the unsettled steps whose marks end.
+    pub(super) fn repair_skipped(&mut self, ends: impl Fn(StepId) -> bool, turn: &mut Turn) {
+        let reads = &mut self.marking_reads;
+        let keys = reads.keys.extract_if(.., |it| ends(it.0)).map(|it| it.1);
+        let keys: Vec<Target> = keys.filter(|it| turn.placement.owns(it)).collect();
+        if !keys.is_empty() && turn.keeps(FenceRule::RepairFirst) {
+            // These numbers count down, so that they differ from those of votes.
+            reads.repairs += 1;
+            let serial = u64::MAX - reads.repairs;
+            self.hold_for_repair(serial, keys, turn);
+        }
+    }
+}
