@@ -7,7 +7,7 @@
 //! | `coordinator` | owns the three parts below and the quorums, and has the calls that concern several of them |
 //! | `wide` | programs across slots |
 //! | `delivery` | taking a request to the node and the part that serve it |
-//! | `executor` | the queue and the steps of each slot |
+//! | `executor` | the queues of groups and slots, and their steps |
 //! | `fence` | deciding the steps of available namespaces by a majority |
 //! | `consensus` | the groups of consistent namespaces |
 //! | `route_facts` | the node's facts for the choice of a request's route |

@@ -180,8 +180,8 @@ impl Node {
             FenceTask::Run(admitted) => self.coordinator.delivery_mut().run_fenced(admitted, turn),
             FenceTask::Load(op, target) => self.replica.work(Work::Load { op, target }, turn),
             FenceTask::Loaded(op, copy) => {
-                let (slots, quorums) = self.coordinator.slots_mut();
-                slots.on_loaded(op, copy, quorums);
+                let (queues, quorums) = self.coordinator.queues_mut();
+                queues.on_loaded(op, copy, quorums);
             }
             FenceTask::Propose(proposal) => self.fence.on_proposal(proposal, turn),
             FenceTask::Abandoned(group, step) => self.fence.on_abandoned(group, step, turn),
@@ -192,8 +192,8 @@ impl Node {
             FenceTask::Store(job, storing) => self.replica.store_entry(job, storing, turn),
             FenceTask::Stored(vote, result) => self.fence.on_stored(vote, result, turn),
             FenceTask::Decided(op, decision) => {
-                let (slots, quorums) = self.coordinator.slots_mut();
-                slots.on_decided(op, decision, quorums);
+                let (queues, quorums) = self.coordinator.queues_mut();
+                queues.on_decided(op, decision, quorums);
             }
             FenceTask::Ended(ticket, outcome) => self.fence.on_ended(ticket, outcome, turn),
             FenceTask::Read(asker, namespace, key, want) => {

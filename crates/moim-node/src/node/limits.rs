@@ -29,7 +29,7 @@ struct RunningSteps<'a> {
 impl Steps for RunningSteps<'_> {
     fn is_busy(&self, place: Place, turn: &Turn) -> bool {
         (self.fence.has_open_step(place, turn)
-            || self.coordinator.slots().has_any_in(place, turn)
+            || self.coordinator.queues().has_any_in(place, turn)
             || turn.store.locks.tables().any(|(locked, ..)| locked == place)
             || turn.store.locks.parts.open().any(|part| {
                 part.place.namespace == place.namespace

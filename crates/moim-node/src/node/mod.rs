@@ -237,7 +237,7 @@ impl Node {
         self.follow_late_peers();
         self.run_local();
         // A group's answer can start a step, and the other way round.
-        while self.coordinator.advance_slots(scripts, &mut self.turn)
+        while self.coordinator.advance_queues(scripts, &mut self.turn)
             || self.fence.advance(&mut self.turn)
             || self.consensus.advance(scripts, &mut self.turn)
             || self.coordinator.advance_wide(scripts, &mut self.turn)

@@ -274,7 +274,7 @@ impl Node {
         let owed = self.replica.owed_among(&record.switching, &self.turn);
         let oldest = [self.coordinator.quorums().oldest(), self.replica.oldest_load()];
         let queued = record.switching.iter().filter(|&&id| {
-            self.coordinator.slots().has_any_of(id)
+            self.coordinator.queues().has_any_of(id)
                 || self.fence.has_open_votes_in(id)
                 || self.turn.store.locks.tables().any(|(place, ..)| place.namespace == id)
                 || self.turn.store.locks.parts.open().any(|it| it.place.namespace == id)

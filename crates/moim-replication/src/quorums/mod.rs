@@ -77,7 +77,7 @@ pub use admission::check_limit;
 pub use batched_reads::CachedCopy;
 pub use notifying::{Notifying, messages_of};
 pub use origin::{
-    Job, KeyRead, Lane, LockedWrite, Origin, QueueId, Referral, StepEvent, StepPart, WideCall,
+    Job, KeyRead, Lane, LockedWrite, Origin, QueueId, Referral, StepEvent, StepKeyId, WideCall,
     WideEvent, WideReceiver,
 };
 pub use owner_loads::SLOW_MS;
@@ -110,7 +110,7 @@ use sharing::Sharing;
 pub struct Quorums {
     operations: Operations,
     outbox: Outbox,
-    step_events: VecDeque<(StepPart, StepEvent)>,
+    step_events: VecDeque<(StepKeyId, StepEvent)>,
     wide_events: VecDeque<(WideReceiver, WideEvent)>,
     referrals: VecDeque<Referral>,
     /// The origins of the writes whose sibling the local replica is creating, by sibling number.

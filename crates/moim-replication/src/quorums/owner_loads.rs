@@ -17,7 +17,7 @@ use moim_state::node_state::{Timer, Turn};
 use super::ring_retries::is_repeated;
 use super::votes::{Vote, Votes};
 use super::write::votes_of;
-use super::{Operation, Origin, Quorums, StepEvent, StepPart};
+use super::{Operation, Origin, Quorums, StepEvent, StepKeyId};
 
 /// A step lets other requests go first when a load has taken this many milliseconds.
 pub const SLOW_MS: u64 = 50;
@@ -28,7 +28,7 @@ const CHECK_MS: u64 = 100;
 /// The owners are loading one collection.
 #[derive(Debug)]
 pub(crate) struct LoadOp {
-    part: StepPart,
+    key_id: StepKeyId,
     admitted: AdmittedRequest,
     wanted: bytes::Bytes,
     votes: Votes,
@@ -98,7 +98,7 @@ impl Quorums {
     /// for. `expects_load` says whether a late answer probably means a load.
     pub fn begin_owner_loads(
         &mut self,
-        part: StepPart,
+        key_id: StepKeyId,
         mut admitted: AdmittedRequest,
         wanted: &Collection,
         expects_load: bool,
@@ -111,7 +111,7 @@ impl Quorums {
         let repeat_mono_ms = admitted
             .is_fenced
             .then(|| turn.now.mono_ms + u64::from(turn.options.stand_in_after_ms));
-        let mut op = LoadOp { part, admitted, wanted, votes, repeat_mono_ms };
+        let mut op = LoadOp { key_id, admitted, wanted, votes, repeat_mono_ms };
         let id = turn.next_op();
         op.ask_owners(id, turn);
         let wait_ms = if expects_load && !is_shared {
@@ -184,7 +184,7 @@ impl Quorums {
             }
             Verdict::Impossible => op.failure(),
         };
-        self.step_events.push_back((op.part, event));
+        self.step_events.push_back((op.key_id, event));
         self.operations.remove(id);
     }
 
@@ -192,8 +192,8 @@ impl Quorums {
     pub fn on_slow_load(&mut self, id: OpId, turn: &mut Turn) {
         match self.operations.get_mut(id) {
             Some(Operation::Read(read)) => {
-                if let (Origin::Step(part), true) = (&read.job.origin, read.is_fetching) {
-                    self.step_events.push_back((*part, StepEvent::Slow));
+                if let (Origin::Step(key_id), true) = (&read.job.origin, read.is_fetching) {
+                    self.step_events.push_back((*key_id, StepEvent::Slow));
                 }
             }
             Some(Operation::Load(op)) => {
@@ -213,7 +213,7 @@ impl Quorums {
                         op.ask(id, owner, turn);
                     }
                 }
-                self.step_events.push_back((op.part, StepEvent::Slow));
+                self.step_events.push_back((op.key_id, StepEvent::Slow));
                 Self::check_load_at(id, CHECK_MS, op, turn);
                 self.judge_loads(id, turn);
             }
@@ -224,6 +224,6 @@ impl Quorums {
     /// Fails the step. An owner that is loading has not failed, so the timeout does not count against it.
     pub(super) fn load_deadline(&mut self, mut op: LoadOp) {
         op.votes.close(&ReplicaError::CatchUp);
-        self.note_step(op.part, op.failure());
+        self.note_step(op.key_id, op.failure());
     }
 }

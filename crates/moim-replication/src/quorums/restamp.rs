@@ -124,7 +124,7 @@ impl Quorums {
     pub(super) fn is_in_doubt(&self, id: OpId) -> bool {
         let Some(Operation::Write(op)) = self.operations.get(id) else { return false };
         let least = Self::least_read(&op.admitted);
-        matches!(op.origin, Some(Origin::Step(part)) if part.runs_again)
+        matches!(op.origin, Some(Origin::Step(key_id)) if key_id.runs_again)
             && op.votes.got() < least
             && op.votes.may_hold() >= least
     }
@@ -142,9 +142,9 @@ impl Quorums {
         }
         match op.origin.take() {
             Some(origin) if op.intent == Intent::Read => return self.read_again(origin, *op, turn),
-            Some(Origin::Step(part)) if part.runs_again => {
+            Some(Origin::Step(key_id)) if key_id.runs_again => {
                 let may_be_read = op.votes.may_hold() >= Self::least_read(&op.admitted);
-                return self.note_step(part, StepEvent::Outranked { may_be_read });
+                return self.note_step(key_id, StepEvent::Outranked { may_be_read });
             }
             origin => op.origin = origin,
         }

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `Wide` | runs programs across slots |
 //! | `Delivery` | takes a request to the node and the part that serve it |
-//! | `Slots` | runs the read-modify-write requests of each slot in steps |
+//! | `Queues` | runs the read-modify-write requests of each group or slot in steps |
 //! | `Quorums` | reads and writes one key at its replicas |
 //!
 //! This module has the calls that concern several of them.
@@ -21,7 +21,7 @@ use moim_replication::quorums::{Quorums, Referral, WideEvent};
 use moim_state::node_state::Turn;
 
 use crate::delivery::Delivery;
-use crate::executor::Slots;
+use crate::executor::Queues;
 use crate::wide::{Cx, Wide};
 
 /// The state of all requests that this node coordinates.
@@ -47,14 +47,14 @@ impl Coordinator {
     }
 
     #[inline]
-    pub fn slots(&self) -> &Slots {
-        self.delivery.slots()
+    pub fn queues(&self) -> &Queues {
+        self.delivery.queues()
     }
 
-    /// The slots, and the quorums that their steps use.
+    /// The queues, and the quorums that their steps use.
     #[inline]
-    pub fn slots_mut(&mut self) -> (&mut Slots, &mut Quorums) {
-        self.delivery.slots_mut()
+    pub fn queues_mut(&mut self) -> (&mut Queues, &mut Quorums) {
+        self.delivery.queues_mut()
     }
 
     #[inline]
@@ -73,7 +73,7 @@ impl Coordinator {
 
     /// Whether any updates are queued or running on this node.
     pub fn has_updates(&self) -> bool {
-        !self.slots().is_empty() || self.wide.is_busy()
+        !self.queues().is_empty() || self.wide.is_busy()
     }
 
     /// Called when a turn begins.
@@ -82,10 +82,10 @@ impl Coordinator {
         self.delivery.advance_handover(turn);
     }
 
-    /// Starts, runs and ends the steps of slots. Returns whether anything happened.
-    pub fn advance_slots(&mut self, scripts: &mut dyn ScriptEngine, turn: &mut Turn) -> bool {
-        let (slots, quorums) = self.slots_mut();
-        slots.advance_updates(scripts, quorums, turn)
+    /// Starts, runs and ends the steps of all queues. Returns whether anything happened.
+    pub fn advance_queues(&mut self, scripts: &mut dyn ScriptEngine, turn: &mut Turn) -> bool {
+        let (queues, quorums) = self.queues_mut();
+        queues.advance_steps(scripts, quorums, turn)
     }
 
     /// Starts and continues wide steps. Returns whether anything happened.

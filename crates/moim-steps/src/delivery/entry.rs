@@ -151,13 +151,13 @@ impl Delivery {
             }
             Action::Delete { context } => self.quorums.begin_delete(job, context, turn),
             Action::Update(update) => {
-                self.slots.queue_update(job, Task::Update(update), &mut self.quorums, turn);
+                self.queues.queue_update(job, Task::Update(update), &mut self.quorums, turn);
             }
             Action::Run(program) => {
-                self.slots.queue_update(job, Task::of_program(program), &mut self.quorums, turn);
+                self.queues.queue_update(job, Task::of_program(program), &mut self.quorums, turn);
             }
             Action::Pipeline(programs) => {
-                self.slots.queue_update(job, Task::Pipeline(programs), &mut self.quorums, turn);
+                self.queues.queue_update(job, Task::Pipeline(programs), &mut self.quorums, turn);
             }
             Action::Inspect => self.quorums.begin_inspect(job, turn),
             Action::Keys { from_hash, limit, .. } => {
@@ -180,12 +180,12 @@ impl Delivery {
         let origin = Origin::Fenced(Box::new(ticket));
         // This node's own attempt has passed the limit of operations already.
         let is_own = ticket.id.origin.0 == turn.own();
-        let others = if is_own { 0 } else { self.operations.len() + self.slots.len() };
+        let others = if is_own { 0 } else { self.operations.len() + self.queues.len() };
         match self.quorums.admit(&request, pair_bytes_max, others, turn) {
             Ok(mut admitted) => {
                 use_majority(&mut admitted, turn);
                 admitted.is_use = !ticket.checks_expiry;
-                self.slots.drop_deposed_step(
+                self.queues.drop_deposed_step(
                     QueueId::of(&origin, &admitted.target, turn),
                     ticket.ballot,
                     &mut self.quorums,

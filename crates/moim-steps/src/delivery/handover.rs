@@ -72,7 +72,7 @@ impl Delivery {
         peers.retain(|&peer| turn.peers.is_reachable(peer));
         if peers.is_empty() || *until_mono_ms <= turn.now.mono_ms {
             self.handover.stage = Stage::Done;
-            self.slots.release(&mut self.quorums);
+            self.queues.release(&mut self.quorums);
         }
     }
 
@@ -82,7 +82,7 @@ impl Delivery {
     /// A large cluster asks only the co-owners, if `former` has those of the previous record.
     pub fn claim_keys_again(&mut self, former: Option<&[NodeId]>, turn: &mut Turn) {
         if !matches!(self.handover.stage, Stage::Starting) {
-            self.slots.hold();
+            self.queues.hold();
             let mut peers = turn.peers.connected();
             if let Some(former) = former.filter(|_| turn.peers.is_large()) {
                 peers.retain(|it| former.contains(it) || turn.placement.co_owners().contains(it));
@@ -110,7 +110,7 @@ impl Delivery {
 
     /// Makes the clients that wait for keys on this node ask again, because some groups have another leader.
     pub fn renew_wake_ups(&mut self, turn: &mut Turn) {
-        self.slots.wake_all(turn);
+        self.queues.wake_all(turn);
     }
 
     /// Records that a peer has finished its updates of this node's keys.
@@ -135,9 +135,9 @@ impl Delivery {
     /// the end of each turn.
     pub fn hand_over_keys(&mut self, turn: &mut Turn) {
         let own = turn.own();
-        debug_assert!(self.slots.gets_on(), "a slot's queue is stuck");
-        let Self { handover, slots, .. } = self;
-        let is_done = |peer: NodeId| !slots.has_any(|owners| comes_before(peer, own, owners));
+        debug_assert!(self.queues.gets_on(), "a queue is stuck");
+        let Self { handover, queues, .. } = self;
+        let is_done = |peer: NodeId| !queues.has_any(|owners| comes_before(peer, own, owners));
         let claims = handover.claims.iter().filter(|&(&peer, _)| is_done(peer));
         let done: Vec<(NodeId, OpId)> = claims.map(|(&peer, &op)| (peer, op)).collect();
         for (peer, op) in done {

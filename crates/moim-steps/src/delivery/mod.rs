@@ -1,8 +1,9 @@
-//! Takes a request to the place where it runs: a quorum read or write, a slot's queue on this node, another coordinator, or
-//! the leader of a group.
+//! Takes a request to the place where it runs: a quorum read or write, a step queue on this node,
+//! another coordinator, or the leader of a group.
 //!
-//! [`Delivery`] owns the two parts that serve requests on this node, [`Quorums`] and [`Slots`]. They never call it. They
-//! return a request that needs another route as a [`Referral`](moim_replication::quorums::Referral).
+//! [`Delivery`] owns the two parts that serve requests on this node, [`Quorums`] and [`Queues`].
+//! They never call it. They return a request that needs another route as a
+//! [`Referral`](moim_replication::quorums::Referral).
 //!
 //! | file | contents |
 //! |---|---|
@@ -45,13 +46,13 @@ use moim_state::node_state::{Timer, Turn};
 use self::forward::RecentForwards;
 use self::handover::Handover;
 use self::operations::{Operation, Operations};
-use crate::executor::Slots;
+use crate::executor::Queues;
 
 /// The requests that are on their way to another node, and the parts that serve the others.
 #[derive(Debug)]
 pub struct Delivery {
     quorums: Quorums,
-    slots: Slots,
+    queues: Queues,
     operations: Operations,
     handover: Handover,
     forwarded: RecentForwards,
@@ -65,7 +66,7 @@ impl Delivery {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             quorums: Quorums::new(seed),
-            slots: Slots::default(),
+            queues: Queues::default(),
             operations: Operations::new(seed),
             handover: Handover::default(),
             forwarded: RecentForwards::default(),
@@ -85,14 +86,14 @@ impl Delivery {
     }
 
     #[inline]
-    pub(crate) fn slots(&self) -> &Slots {
-        &self.slots
+    pub(crate) fn queues(&self) -> &Queues {
+        &self.queues
     }
 
-    /// The slots, and the quorums that their steps use.
+    /// The queues, and the quorums that their steps use.
     #[inline]
-    pub(crate) fn slots_mut(&mut self) -> (&mut Slots, &mut Quorums) {
-        (&mut self.slots, &mut self.quorums)
+    pub(crate) fn queues_mut(&mut self) -> (&mut Queues, &mut Quorums) {
+        (&mut self.queues, &mut self.quorums)
     }
 
     /// The number of requests that wait for replicas or for another node.
@@ -108,7 +109,7 @@ impl Delivery {
         allowed_bytes: u64,
         turn: &mut Turn,
     ) -> Result<AdmittedRequest, Failure> {
-        self.quorums.admit(request, allowed_bytes, self.operations.len() + self.slots.len(), turn)
+        self.quorums.admit(request, allowed_bytes, self.operations.len() + self.queues.len(), turn)
     }
 
     /// Gives the running requests their new owners after a ring change since record version `before`.
@@ -119,7 +120,7 @@ impl Delivery {
                 Quorums::place_anew(admitted, turn);
             }
         };
-        self.slots.place_anew(place, &mut self.quorums);
+        self.queues.place_anew(place, &mut self.quorums);
         self.quorums.ring_changed(before, turn);
     }
 

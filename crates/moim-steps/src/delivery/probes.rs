@@ -109,7 +109,7 @@ impl Delivery {
     /// Examines a key whose deadline row is due in a merging step on this node.
     pub(super) fn examine_here(&mut self, job: Job, probe: Action, turn: &mut Turn) {
         if let Action::Run(program) = probe {
-            self.slots.queue_update(job, Task::Program(program), &mut self.quorums, turn);
+            self.queues.queue_update(job, Task::Program(program), &mut self.quorums, turn);
         }
     }
 }

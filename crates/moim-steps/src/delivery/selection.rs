@@ -20,7 +20,7 @@ impl Delivery {
         action: &Action,
         turn: &Turn,
     ) -> Option<Failure> {
-        let is_queued = action.is_serialised() && self.slots.has(&admitted.target, turn);
+        let is_queued = action.is_serialised() && self.queues.has(&admitted.target, turn);
         if turn.is_ahead() || (turn.is_stopping() && !is_queued) {
             return Some(Failure::NotReady(NotReady::Stopping));
         }

@@ -9,11 +9,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use moim_core::object::Collection;
-use moim_replication::quorums::{QueueId, Quorums, SLOW_MS, StepEvent, StepPart};
+use moim_replication::quorums::{QueueId, Quorums, SLOW_MS, StepEvent, StepKeyId};
 use moim_state::node_state::{Timer, Turn};
 
 use super::kind::Phase;
-use super::queues::{Aside, Slots, wake};
+use super::queues::{Aside, Queues, wake};
 use super::step::Step;
 use super::waiter::Waiter;
 
@@ -30,7 +30,7 @@ impl Aside {
     }
 }
 
-impl Slots {
+impl Queues {
     /// Handles a slow load of the key at position `at`. Returns the step unless it was set aside.
     pub(super) fn set_aside(
         &mut self,
@@ -72,7 +72,7 @@ impl Slots {
             return Some(step);
         }
         let is_needed = |&&at: &&usize| {
-            step.pending.front().is_some_and(|it| it.names(step.parts[at].target.key()))
+            step.pending.front().is_some_and(|it| it.names(step.step_keys[at].target.key()))
         };
         let large = &step.loads.large;
         let at = large.iter().find(is_needed).or_else(|| large.last()).copied().unwrap_or(0);
@@ -149,19 +149,19 @@ impl Slots {
     /// Passes an event to a step that was set aside, and ends that step after its last one.
     pub(super) fn take_aside_event(
         &mut self,
-        part: StepPart,
+        key_id: StepKeyId,
         event: StepEvent,
         quorums: &mut Quorums,
         turn: &mut Turn,
     ) {
-        let Some(queue) = self.queues.get_mut(&part.queue) else { return };
-        let Some(at) = queue.aside.iter().position(|it| it.step.number == part.step) else {
+        let Some(queue) = self.queues.get_mut(&key_id.queue) else { return };
+        let Some(at) = queue.aside.iter().position(|it| it.step.number == key_id.step) else {
             return;
         };
-        queue.aside[at].step.take_event(part.at, event, &self.budget, turn);
+        queue.aside[at].step.take_event(key_id.at, event, &self.budget, turn);
         if !queue.aside[at].step.is_waiting() {
             let step = queue.aside.remove(at).step;
-            self.end_aside(part.queue, *step, quorums, turn);
+            self.end_aside(key_id.queue, *step, quorums, turn);
         }
     }
 

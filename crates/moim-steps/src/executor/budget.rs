@@ -62,7 +62,7 @@ pub(super) struct Memory {
     pub(super) is_exclusive: bool,
     /// Whether it has taken several requests.
     pub(super) has_several: bool,
-    /// The parts that it must read again with their elements.
+    /// The keys that it must read again with their elements.
     pub(super) rereads: Vec<usize>,
 }
 

@@ -13,7 +13,7 @@ use moim_state::node_state::{Timer, Turn};
 
 use super::budget::Budget;
 use super::kind::{Phase, Reads, StepKind};
-use super::queues::Slots;
+use super::queues::Queues;
 use super::step::Step;
 
 /// The keys that the owners confirm may take this many bytes. They share a message with the entry.
@@ -39,28 +39,28 @@ impl Step {
             return;
         }
         let StepKind::Fenced(fenced) = &mut self.kind else { return };
-        let part = &mut self.parts[at];
+        let step_key = &mut self.step_keys[at];
         let is_confirmable = |copy: &OwnCopy| {
             copy.stored.as_ref().is_none_or(|it| {
                 it.header.large().is_none()
-                    && !turn.may_announce_expiry(&part.target, &it.header)
+                    && !turn.may_announce_expiry(&step_key.target, &it.header)
                     && !(self.loads.may_write
                         && !self.admitted.sets.is_single()
                         && turn.expires_within(&it.header, EXPIRING_MS))
             })
         };
         let Some(OwnCopy { stored, batch }) = copy.filter(is_confirmable) else {
-            part.needs_quorum = true;
+            step_key.needs_quorum = true;
             return self.memory.rereads.push(at);
         };
-        let (target, header) = (&part.target, stored.as_ref().map(|it| &it.header));
+        let (target, header) = (&step_key.target, stored.as_ref().map(|it| &it.header));
         let is_live = stored.as_ref().is_some_and(|it| it.is_live(turn.now.wall_ms));
-        part.complete = turn.seen_until(target, header);
+        step_key.complete = turn.seen_until(target, header);
         fenced.reveals = fenced.reveals.max(batch);
         fenced.reads.push(CheckedRead {
             key: target.shared_key(),
             digest: header.map(moim_core::object::Header::digest),
-            complete: (!is_live).then_some(part.complete),
+            complete: (!is_live).then_some(step_key.complete),
         });
         turn.stats.replica_requests += 1;
         if self.admitted.is_use {
@@ -71,16 +71,16 @@ impl Step {
     }
 }
 
-impl Slots {
+impl Queues {
     /// Reads a key from this node's replica, if the step may. Returns whether it does.
     pub(super) fn read_own_copy(&mut self, step: &mut Step, at: usize, turn: &mut Turn) -> bool {
         let Some(fenced) = step.kind.fenced_mut().filter(|it| it.reading != Reads::Majority) else {
             return false;
         };
-        let part = &step.parts[at];
-        let target = &part.target;
+        let step_key = &step.step_keys[at];
+        let target = &step_key.target;
         fenced.key_bytes += target.data_key.len();
-        if part.needs_quorum
+        if step_key.needs_quorum
             || fenced.key_bytes > KEY_BYTES_MAX
             || self.contested.has(target, turn)
             || !turn.copies.serves(target.partition, target.namespace)
@@ -103,7 +103,7 @@ impl Slots {
                 turn.timers.set(until_ms, Timer::Updates);
             }
             turn.queue_fence(FenceTask::Load(op, target.clone()));
-            self.awaited.insert(op, step.part_at(at, false));
+            self.awaited.insert(op, step.key_id(at, false));
             step.awaited += 1;
         }
         true
@@ -116,8 +116,8 @@ impl Slots {
         }
         let StepKind::Fenced(fenced) = &mut step.kind else { return };
         if fenced.loads_until_mono_ms.take_if(|it| *it <= turn.now.mono_ms).is_some() {
-            for (_, part) in self.awaited.extract_if(.., |_, part| part.step == step.number) {
-                quorums.note_step(part, StepEvent::Own(None));
+            for (_, key_id) in self.awaited.extract_if(.., |_, key_id| key_id.step == step.number) {
+                quorums.note_step(key_id, StepEvent::Own(None));
             }
         }
     }

@@ -15,7 +15,7 @@ use moim_protocol::stored::StoredObject;
 use moim_state::node_state::Turn;
 
 use super::ranks::floor_of;
-use super::step::Part;
+use super::step::StepKey;
 
 /// Returns the counter that stores the edit of a string, if the edit can merge with concurrent ones.
 pub(super) fn counter(held: Option<&Header>, edit: &Edit, turn: &Turn) -> Option<Contents> {
@@ -51,28 +51,28 @@ pub(super) fn increment<'a>(
     Increment::of(held, edit.increments?)
 }
 
-/// Returns the next state of the counter that `part` has read, if the edit is an [`increment`].
-pub(super) fn incremented(part: &Part, edit: &Edit, turn: &mut Turn) -> Option<StoredObject> {
+/// Returns the next state of a key's counter, if the edit is an [`increment`].
+pub(super) fn incremented(step_key: &StepKey, edit: &Edit, turn: &mut Turn) -> Option<StoredObject> {
     let NewValue::String(value) = &edit.value else { return None };
-    let increment = increment(part.held.as_ref(), edit, turn)?;
+    let increment = increment(step_key.held.as_ref(), edit, turn)?;
     let (counter, encoded) =
-        increment.write(value.bytes.clone(), value.expires_ms, &author(part, false, turn));
-    turn.epochs.note_write((&part.target.data_key, turn.own()), &counter);
+        increment.write(value.bytes.clone(), value.expires_ms, &author(step_key, false, turn));
+    turn.epochs.note_write((&step_key.target.data_key, turn.own()), &counter);
     Some(StoredObject { header: Header::Collection(counter), encoded })
 }
 
-/// Stamps the write of the key that `part` has read, and chooses its epoch.
-fn author(part: &Part, independent: bool, turn: &mut Turn) -> Author {
-    let (key, held, node) = (&part.target.data_key, part.held.as_ref(), turn.own());
-    turn.clock.observe(held.map_or(Hlc::ZERO, Header::written).max(part.complete));
-    let floor = floor_of(part.target.place(), part.target.key(), part.complete, turn);
-    let own_copy = turn.store.peek_header(key).filter(|_| turn.placement.owns(&part.target));
+/// Stamps the write of a key that the step has read, and chooses its epoch.
+fn author(step_key: &StepKey, independent: bool, turn: &mut Turn) -> Author {
+    let (key, held, node) = (&step_key.target.data_key, step_key.held.as_ref(), turn.own());
+    turn.clock.observe(held.map_or(Hlc::ZERO, Header::written).max(step_key.complete));
+    let floor = floor_of(step_key.target.place(), step_key.target.key(), step_key.complete, turn);
+    let own_copy = turn.store.peek_header(key).filter(|_| turn.placement.owns(&step_key.target));
     let kept = turn.epochs.continued(key, node, held, own_copy.as_ref());
     let may_pool = turn.is_clock_above_earlier_runs();
     Author {
         time: turn.stamp(),
         wall_ms: turn.now.wall_ms,
-        complete: part.complete,
+        complete: step_key.complete,
         floor: floor.unwrap_or(Stamp { written: Hlc::ZERO, dot: Dot::LAST }),
         independent: independent || (held.is_none() && floor.is_none()),
         kept: kept.map(|epoch| Actor { node, epoch }),
@@ -81,16 +81,17 @@ fn author(part: &Part, independent: bool, turn: &mut Turn) -> Author {
     }
 }
 
-/// Returns the next state of the key that `part` has read. An `independent` write replaces the key as `DEL` would.
+/// Returns the next state of a key that the step has read. An `independent` write replaces the key
+/// as `DEL` would.
 pub(super) fn revised(
-    part: &Part,
+    step_key: &StepKey,
     contents: &Contents,
     independent: bool,
     turn: &mut Turn,
 ) -> StoredObject {
-    let (key, held, node) = (&part.target.data_key, part.held.as_ref(), turn.own());
-    let author = author(part, independent, turn);
-    let stable = Some(turn.stable_until(part.target.place()));
+    let (key, held, node) = (&step_key.target.data_key, step_key.held.as_ref(), turn.own());
+    let author = author(step_key, independent, turn);
+    let stable = Some(turn.stable_until(step_key.target.place()));
     let collection = match turn.options.bugs().enabled() {
         None => Collection::revise_with_history(held, contents, &author, stable),
         Some(mutation) => revised_wrongly(mutation, held, contents, author, stable),

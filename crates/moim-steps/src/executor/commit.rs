@@ -16,9 +16,9 @@ use moim_state::admitted::{AdmittedRequest, NewVersion, unavailable};
 use moim_state::node_state::{Task, Turn};
 
 use super::kind::{Phase, SingleWrite, StepKind};
-use super::queues::Slots;
+use super::queues::Queues;
 use super::stamping::{is_collection, observe, version_of};
-use super::step::{Part, Step};
+use super::step::{StepKey, Step};
 
 impl Step {
     /// The failure for a revision of a version that is stamped too far ahead. The revision would
@@ -30,8 +30,8 @@ impl Step {
                 && (admitted.is_fenced || !edit.independent || is_collection(edit))
         });
         let is_ahead =
-            |part: &Part| part.held.as_ref().is_some_and(|it| !turn.is_plausible(it.written()));
-        if !self.parts.iter().any(is_ahead) {
+            |step_key: &StepKey| step_key.held.as_ref().is_some_and(|it| !turn.is_plausible(it.written()));
+        if !self.step_keys.iter().any(is_ahead) {
             return None;
         }
         let mut stamps =
@@ -49,7 +49,7 @@ impl Step {
     }
 
     fn job(&self, key: &[u8], runs_again: bool, turn: &Turn) -> Job {
-        let origin = Origin::Step(self.part_at(0, runs_again));
+        let origin = Origin::Step(self.key_id(0, runs_again));
         Job {
             origin,
             admitted: AdmittedRequest {
@@ -60,7 +60,7 @@ impl Step {
     }
 }
 
-impl Slots {
+impl Queues {
     /// Starts the writes of everything that the step's requests have changed.
     pub(super) fn commit(&mut self, step: &mut Step, quorums: &mut Quorums, turn: &mut Turn) {
         debug_assert!(!step.is_waiting(), "a step commits only after its reads have ended");
@@ -104,7 +104,7 @@ impl Slots {
                 if let StepKind::Merging(merging) = &mut step.kind {
                     merging.written = runs_again.then(|| SingleWrite::new(edit.key.clone(), dot));
                 }
-                let key = (&job.admitted.target, step.part(&edit.key));
+                let key = (&job.admitted.target, step.step_key(&edit.key));
                 let stored = Self::lww_object(step, key, edit, quorums, turn);
                 quorums.begin_write(job, stored, None, turn);
                 continue;

@@ -23,10 +23,10 @@ impl Step {
             return;
         }
         let (mut keys, mut slots) = (Vec::new(), Vec::new());
-        for part in self.culprits.iter().map(|&at| &self.parts[at]) {
-            keys.push(part.target.key());
+        for step_key in self.culprits.iter().map(|&at| &self.step_keys[at]) {
+            keys.push(step_key.target.key());
             // A lock table concerns every key of its slot.
-            slots.extend(is_hidden(part.target.key()).then(|| Slot::of_key(part.target.key())));
+            slots.extend(is_hidden(step_key.target.key()).then(|| Slot::of_key(step_key.target.key())));
         }
         keys.sort_unstable();
         let is_culprit = |key: &[u8]| {

@@ -9,14 +9,14 @@ use moim_state::node_state::Turn;
 use super::budget::Budget;
 use super::kind::Phase;
 use super::progress::Progress;
-use super::queues::{Aside, SlotQueue, Slots, wake};
+use super::queues::{Aside, StepQueue, Queues, wake};
 use super::step::Step;
 use super::waiter::{Task, Waiter};
 
 /// A longer round than this many milliseconds does not make a group's steps grow any further.
 const ROUND_MS_MAX: u64 = 60;
 
-impl Slots {
+impl Queues {
     /// Appends a request to its queue.
     pub(crate) fn queue_update(
         &mut self,
@@ -33,7 +33,7 @@ impl Slots {
         let limit = turn.options.updates_per_slot_max;
         // The leader limits the requests of a group.
         if !matches!(id.1, Lane::Group(_))
-            && self.queues.get(&id).map_or(0, SlotQueue::len) >= limit
+            && self.queues.get(&id).map_or(0, StepQueue::len) >= limit
         {
             let failure = Failure::Overloaded { queue: Queue::UpdatesPerSlot, limit: limit as u64 };
             return quorums.finish(origin, Outcome::Failed(failure), turn);
@@ -49,7 +49,7 @@ impl Slots {
 
     /// Starts, runs and ends steps as far as their events allow. Returns whether anything happened, in which case there
     /// may be messages for this node's own replica.
-    pub(crate) fn advance_updates(
+    pub(crate) fn advance_steps(
         &mut self,
         scripts: &mut dyn ScriptEngine,
         quorums: &mut Quorums,
@@ -68,33 +68,33 @@ impl Slots {
         let has_work = self.answer_synced(quorums, turn)
             || !quorums.step_events().is_empty()
             || quorums.has_unsent_writes();
-        while let Some((part, event)) = quorums.step_events().pop_front() {
-            let Some(queue) = self.queues.get_mut(&part.queue) else { continue };
+        while let Some((key_id, event)) = quorums.step_events().pop_front() {
+            let Some(queue) = self.queues.get_mut(&key_id.queue) else { continue };
             let mut step = queue.step.take();
             if let (Some(step), StepEvent::Finished(_)) = (&step, &event)
                 && let Phase::Proposed { mono_ms } = *step.phase()
             {
                 queue.round_ms = ROUND_MS_MAX.min(turn.now.mono_ms - mono_ms);
             }
-            match (step.as_mut().filter(|step| step.number == part.step), event) {
+            match (step.as_mut().filter(|step| step.number == key_id.step), event) {
                 (_, StepEvent::Wake) => {
                     if let Some(step) = &mut step {
                         self.watch_own_loads(step, quorums, turn);
                     }
                 }
                 (Some(_), StepEvent::Slow) => {
-                    step = step.and_then(|it| self.set_aside(it, part.at, turn));
+                    step = step.and_then(|it| self.set_aside(it, key_id.at, turn));
                 }
                 (Some(step), StepEvent::Differs(keys)) => self.run_again(step, &keys, turn),
                 (Some(step), event) => {
-                    step.note_reported_locks(part, turn);
-                    step.take_event(part.at, event, &self.budget, turn);
+                    step.note_reported_locks(key_id, turn);
+                    step.take_event(key_id.at, event, &self.budget, turn);
                 }
-                (None, event) => self.take_aside_event(part, event, quorums, turn),
+                (None, event) => self.take_aside_event(key_id, event, quorums, turn),
             }
-            self.advance_queue(part.queue, step, scripts, quorums, turn);
-            self.watch_aside(part.queue, quorums, turn);
-            self.resume_deferred(part.queue, quorums, turn);
+            self.advance_queue(key_id.queue, step, scripts, quorums, turn);
+            self.watch_aside(key_id.queue, quorums, turn);
+            self.resume_deferred(key_id.queue, quorums, turn);
         }
         quorums.send_atomic_writes(turn);
         has_work
@@ -112,7 +112,7 @@ impl Slots {
         while let Some(mut step) = running.take().or_else(|| self.next_step(id, quorums, turn)) {
             let progress = self.advance_step(&mut step, scripts, quorums, turn);
             let queue = self.queues.get_mut(&id).expect("a step has a queue");
-            queue.value_bytes = step.memory.kept_bytes / step.parts.len().max(1) as u64;
+            queue.value_bytes = step.memory.kept_bytes / step.step_keys.len().max(1) as u64;
             step.take_postponed().rev().for_each(|waiter| queue.waiting.push_front(waiter));
             match progress {
                 Progress::Ended => {

@@ -9,7 +9,7 @@ use moim_state::node_state::Turn;
 
 use super::budget::Budget;
 use super::kind::{Phase, StepKind};
-use super::queues::Slots;
+use super::queues::Queues;
 use super::step::{HighRead, Step};
 
 impl Step {
@@ -25,8 +25,8 @@ impl Step {
             StepEvent::Wake | StepEvent::Slow | StepEvent::Differs(_) => return,
             StepEvent::Own(copy) => self.take_own_copy(at, copy, budget, turn),
             StepEvent::Read(stored, complete) => {
-                self.parts[at].complete = complete;
-                self.parts[at].high_read = HighRead::Ended;
+                self.step_keys[at].complete = complete;
+                self.step_keys[at].high_read = HighRead::Ended;
                 self.load(at, stored, budget, turn);
                 self.avoid_unread_ids(at, turn);
             }
@@ -34,7 +34,7 @@ impl Step {
             StepEvent::Finished(holders) => self.enter(Phase::Decided(holders)),
             StepEvent::Unsynced(batch) => self.enter(Phase::Unsynced(batch)),
             StepEvent::Ended(failed) if self.may_read_again(at, &failed) => {
-                self.parts[at].high_read = HighRead::Ended;
+                self.step_keys[at].high_read = HighRead::Ended;
                 self.memory.rereads.push(at);
             }
             StepEvent::Ended(failed) => {
@@ -54,38 +54,38 @@ impl Step {
     }
 }
 
-impl Slots {
+impl Queues {
     /// Continues a step whose key the replica has read from disk.
     pub fn on_loaded(&mut self, op: OpId, copy: Option<OwnCopy>, quorums: &mut Quorums) {
-        if let Some(part) = self.awaited.remove(&op) {
-            quorums.note_step(part, StepEvent::Own(copy));
+        if let Some(key_id) = self.awaited.remove(&op) {
+            quorums.note_step(key_id, StepEvent::Own(copy));
         }
     }
 
     /// Continues a step that the owners have stored or given up.
     pub fn on_decided(&mut self, op: OpId, decision: Decision, quorums: &mut Quorums) {
-        if let Some(part) = self.awaited.remove(&op) {
+        if let Some(key_id) = self.awaited.remove(&op) {
             let event = match decision {
                 Decision::Done(holders) => StepEvent::Finished(holders),
                 Decision::Unsynced(batch) => StepEvent::Unsynced(batch),
                 Decision::Differs(keys) => StepEvent::Differs(keys),
                 Decision::Failed(failed) => StepEvent::Ended(failed),
             };
-            quorums.note_step(part, event);
+            quorums.note_step(key_id, event);
         }
     }
 
     /// Starts a step again, because no other owner has this node's copies of these keys.
     pub(super) fn run_again(&mut self, step: &mut Step, keys: &[Bytes], turn: &Turn) {
-        let parts = keys.iter().filter_map(|key| step.part(key));
-        self.contested.add(parts.map(|part| &part.target), turn);
+        let step_keys = keys.iter().filter_map(|key| step.step_key(key));
+        self.contested.add(step_keys.map(|it| &it.target), turn);
         step.kind.fenced_mut().expect("only a fenced step is checked").refuse();
         step.ran.iter_mut().for_each(|waiter| waiter.results.clear());
         step.restart(turn);
         for key in keys {
             step.want(key, turn);
             if let Some(&at) = step.positions.get(key) {
-                step.parts[at].needs_quorum = true;
+                step.step_keys[at].needs_quorum = true;
             }
         }
     }

@@ -10,7 +10,7 @@ use moim_replication::quorums::{Origin, Quorums, SLOW_MS};
 use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::node_state::Turn;
 
-use super::queues::Slots;
+use super::queues::Queues;
 use super::step::Step;
 use super::waiter::Waiter;
 
@@ -92,11 +92,11 @@ impl Step {
     }
 
     pub(super) fn large_at(&self, at: usize) -> Option<&Collection> {
-        self.part(self.target_at(at).key())?.held.as_ref().and_then(Header::large)
+        self.step_key(self.target_at(at).key())?.held.as_ref().and_then(Header::large)
     }
 }
 
-impl Slots {
+impl Queues {
     /// Asks the owners to load this node's copy of a large collection whose elements the step is about to get. The read
     /// usually finds that state, so the step need not ask afterwards.
     pub(super) fn load_ahead(step: &mut Step, at: usize, quorums: &mut Quorums, turn: &mut Turn) {
@@ -113,7 +113,7 @@ impl Slots {
                 .large
                 .find(own.digest())
                 .is_some_and(|it| it.is_indexed() || it.is_paged());
-        if (step.parts[at].is_reserved || is_in_use) && turn.placement.owns(&target) {
+        if (step.step_keys[at].is_reserved || is_in_use) && turn.placement.owns(&target) {
             Self::load_at_owners(step, at, own, quorums, turn);
         }
     }
@@ -151,7 +151,7 @@ impl Slots {
         let expects_load =
             step.pending.front().is_none_or(|first| first.loads.times_set_aside == 0);
         let op = quorums.begin_owner_loads(
-            step.part_at(at, false),
+            step.key_id(at, false),
             admitted,
             wanted,
             expects_load,

@@ -11,13 +11,13 @@ use moim_core::ring::Slot;
 use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::rule::WideRule;
-use moim_replication::quorums::{Origin, QueueId, Quorums, StepPart};
+use moim_replication::quorums::{Origin, QueueId, Quorums, StepKeyId};
 use moim_state::locks;
 use moim_state::locks::{Host, LockRequest, SlotWrites, Table};
 use moim_state::node_state::Turn;
 
 use super::kind::StepKind;
-use super::queues::{Slots, wake};
+use super::queues::{Queues, wake};
 use super::step::{SlotLocks, Step, StepLocks};
 use super::waiter::Waiter;
 use crate::runner::{Edits, Run, Runner};
@@ -45,9 +45,9 @@ impl Step {
         if !self.kind.is_fenced() || turn.store.locks.is_empty() {
             return;
         }
-        for at in first..self.parts.len() {
+        for at in first..self.step_keys.len() {
             self.want_parts(at, first, turn);
-            let slot = self.slot_of(self.parts[at].target.key());
+            let slot = self.slot_of(self.step_keys[at].target.key());
             if turn.store.locks.has_locks(self.queue.0, slot) {
                 self.want_locks(slot, turn);
             }
@@ -55,11 +55,11 @@ impl Step {
     }
 
     /// Records the locks that the replicas have reported with a read.
-    pub(super) fn note_reported_locks(&mut self, read: StepPart, turn: &Turn) {
+    pub(super) fn note_reported_locks(&mut self, read: StepKeyId, turn: &Turn) {
         if !read.is_locked {
             return;
         }
-        self.want_locks(self.slot_of(self.parts[read.at].target.key()), turn);
+        self.want_locks(self.slot_of(self.step_keys[read.at].target.key()), turn);
         if read.is_prepared {
             self.note_prepared(read.at);
         }
@@ -170,7 +170,7 @@ impl Step {
             claimed: &locks.claimed,
             prepared: &self.locks.prepared,
             is_first_owner: turn.placement.is_first_leader(waiter.admitted.target.place()),
-            headers: Some(&|key| self.parts[*self.positions.get(key)?].held.as_ref()),
+            headers: Some(&|key| self.step_keys[*self.positions.get(key)?].held.as_ref()),
             eviction_end: turn.limits.ended.get(&self.queue.0).copied(),
             own: turn.own(),
             options: &turn.options,
@@ -196,14 +196,14 @@ impl Step {
     ///
     /// A fenced step reads that part too, which tells the other owners that it knows the lock.
     pub(super) fn want_parts(&mut self, at: usize, first: usize, turn: &Turn) {
-        for ((_, name), part) in turn.parts_locking(self.queue.0, self.parts[at].target.key()) {
+        for ((_, name), part) in turn.parts_locking(self.queue.0, self.step_keys[at].target.key()) {
             self.note_prepared(at);
-            let position = self.parts.len();
+            let position = self.step_keys.len();
             self.want(name, turn);
             // A repair has brought the part during this step, so the owners must not confirm the earlier keys.
             let is_earlier = |key| self.positions.get(key).is_some_and(|&it| it < first);
-            if position < self.parts.len() && first > 0 && part.head.keys.iter().any(is_earlier) {
-                self.parts[position].needs_quorum = true;
+            if position < self.step_keys.len() && first > 0 && part.head.keys.iter().any(is_earlier) {
+                self.step_keys[position].needs_quorum = true;
             }
         }
     }
@@ -211,12 +211,12 @@ impl Step {
     /// Records that a part locks the key at this position. A merging step ignores that.
     pub(super) fn note_prepared(&mut self, at: usize) {
         if self.kind.is_fenced() {
-            self.locks.prepared.insert(self.parts[at].target.key());
+            self.locks.prepared.insert(self.step_keys[at].target.key());
         }
     }
 }
 
-impl Slots {
+impl Queues {
     /// Sets a request aside whose last run has met a lock.
     pub(super) fn park(
         &mut self,

@@ -15,7 +15,7 @@ use moim_state::node_state::{Turn, field_deadline_ms};
 use moim_state::wanted::PREFETCHED_BYTES_MAX;
 
 use super::budget::Budget;
-use super::step::{Part, Step, Stop};
+use super::step::{StepKey, Step, Stop};
 use super::waiter::{Task, Waiter};
 use crate::read_limits;
 use crate::runner::outcome_of_miss;
@@ -29,7 +29,7 @@ pub(super) enum Loading {
     TooLarge,
 }
 
-impl Part {
+impl StepKey {
     fn large_bytes(&self) -> u64 {
         self.held.as_ref().and_then(Header::large).map_or(0, Collection::memory_bytes)
     }
@@ -58,15 +58,15 @@ impl Step {
         let Some(location) = collection.location().filter(|_| collection.has_elements()) else {
             return;
         };
-        let part = &mut self.parts[at];
-        if !part.is_reserved
+        let step_key = &mut self.step_keys[at];
+        if !step_key.is_reserved
             && (collection.is_indexed() || collection.is_paged())
             && !self.memory.is_exclusive
         {
-            part.is_reserved = self.memory.reserve(collection.memory_bytes(), budget, turn);
+            step_key.is_reserved = self.memory.reserve(collection.memory_bytes(), budget, turn);
         }
         let indexed =
-            part.is_reserved.then(|| turn.store.large.indexed(&part.target.data_key, collection));
+            step_key.is_reserved.then(|| turn.store.large.indexed(&step_key.target.data_key, collection));
         if let Some(Err(miss)) = indexed {
             self.culprits.push(at);
             self.failed.get_or_insert_with(|| outcome_of_miss(miss, turn.own(), &turn.options));
@@ -88,7 +88,7 @@ impl Step {
             return Loading::Done;
         }
         let room_bytes = turn.options.step_bytes_max.saturating_sub(self.memory.kept_bytes);
-        let bytes_of = |key: &[u8]| self.part(key).map_or(0, Part::large_bytes);
+        let bytes_of = |key: &[u8]| self.step_key(key).map_or(0, StepKey::large_bytes);
         let Some(mut keys) = waiter.wanted.next(&self.keys, room_bytes, bytes_of) else {
             // The values of other requests may take the room.
             let is_alone = self.memory.is_exclusive;
@@ -114,7 +114,7 @@ impl Step {
     /// Asks for the elements of a hash whose expired fields this request is meant to remove.
     fn want_expired_fields(&self, waiter: &mut Waiter, turn: &Turn) {
         let key = waiter.admitted.target.shared_key();
-        let deadline_ms = self.part(&key).and_then(|part| field_deadline_ms(part.held.as_ref()?));
+        let deadline_ms = self.step_key(&key).and_then(|it| field_deadline_ms(it.held.as_ref()?));
         if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= turn.now.wall_ms) {
             waiter.wanted.add(&key, Want::Elements);
         }
@@ -122,14 +122,14 @@ impl Step {
 
     /// Loads the step's smaller stubs too, as far as they fit.
     fn prefetch(&mut self, budget: &Budget, turn: &mut Turn) {
-        for at in 0..self.parts.len() {
-            let (part, bytes) = (&self.parts[at], self.parts[at].large_bytes());
+        for at in 0..self.step_keys.len() {
+            let (step_key, bytes) = (&self.step_keys[at], self.step_keys[at].large_bytes());
             // Half of the memory stays free, so that an exclusive step has room for the collections that it needs.
             let is_cheap = (1..=PREFETCHED_BYTES_MAX).contains(&bytes)
                 && self.memory.share.bytes + bytes <= turn.options.step_bytes_max / 2;
             if is_cheap
-                && !part.is_reserved
-                && self.keys.lacks(part.target.key(), Want::Elements)
+                && !step_key.is_reserved
+                && self.keys.lacks(step_key.target.key(), Want::Elements)
                 && self.memory.reserve(bytes, budget, turn)
             {
                 self.load_elements(at, budget, turn);
@@ -139,9 +139,9 @@ impl Step {
 
     /// Gives a stub its elements from memory, or has it read again. Its memory must be reserved.
     fn load_elements(&mut self, at: usize, budget: &Budget, turn: &mut Turn) {
-        let part = &mut self.parts[at];
-        part.is_reserved = true;
-        match part.held.as_ref().and_then(|held| turn.store.large.filled(held)) {
+        let step_key = &mut self.step_keys[at];
+        step_key.is_reserved = true;
+        match step_key.held.as_ref().and_then(|held| turn.store.large.filled(held)) {
             Some(header) => {
                 self.load(at, Some(StoredObject { header, encoded: Bytes::new() }), budget, turn);
             }
@@ -157,7 +157,7 @@ impl Step {
         turn: &mut Turn,
     ) {
         self.memory.window.note(stored.as_ref().map_or(0, |it| it.encoded.len()));
-        if self.parts[at].is_reserved {
+        if self.step_keys[at].is_reserved {
             self.expiries.forget(at);
         }
         if let Some(StoredObject { header: Header::Collection(it), .. }) = &mut stored {
@@ -165,7 +165,7 @@ impl Step {
             self.keep_or_drop_elements(at, it, budget, turn);
             self.note_large(at, it, was_indexed, turn);
         }
-        let key = self.parts[at].target.shared_key();
+        let key = self.step_keys[at].target.shared_key();
         let kept_bytes_max = turn.options.kept_bytes_max_of(&key);
         // A wide step may write a key that has expired since its programs ran.
         let mut wall_ms =
@@ -181,7 +181,7 @@ impl Step {
         if let Some(written) = self.kind.written().filter(|written| written.key == key) {
             written.note_read(stored.as_ref());
         }
-        self.parts[at].held = stored.map(|stored| stored.header);
+        self.step_keys[at].held = stored.map(|stored| stored.header);
         self.keys.load(key, held);
     }
 }

@@ -10,7 +10,7 @@
 //! write supersedes a revision, so an acknowledged `SET` is never undone by a command that did not
 //! see it.
 //!
-//! A finished read or write only queues a `StepEvent`. [`Slots::advance_updates`] handles the
+//! A finished read or write only queues a `StepEvent`. [`Queues::advance_steps`] handles the
 //! events after the turn has processed all its inputs. One step therefore takes all requests of a
 //! turn, and no step starts inside another.
 //!
@@ -83,6 +83,6 @@ mod waiter;
 mod watch;
 
 pub(crate) use proposal::use_majority;
-pub(crate) use queues::Slots;
+pub(crate) use queues::Queues;
 pub(crate) use waiter::Task;
 pub(crate) use watch::is_unchanged;

@@ -8,7 +8,7 @@ use moim_protocol::namespace::Conflict;
 use moim_replication::quorums::{Quorums, Referral};
 use moim_state::node_state::Turn;
 
-use super::queues::Slots;
+use super::queues::Queues;
 use super::step::Step;
 use super::waiter::Waiter;
 
@@ -24,7 +24,7 @@ impl Step {
     }
 }
 
-impl Slots {
+impl Queues {
     /// Forwards the requests that have run, if only an owner can write their changes. Returns whether the step has ended.
     pub(super) fn pass_on_edits(
         &mut self,

@@ -132,10 +132,10 @@ impl Step {
     ) -> Option<PartReply> {
         let mut conflicts: Vec<(Bytes, Option<NodeId>)> = Vec::new();
         for (key, &expected) in head.keys.iter().zip(&conditions.expected) {
-            let Some(part) = self.part(key).filter(|_| self.kind.is_fenced()) else {
+            let Some(step_key) = self.step_key(key).filter(|_| self.kind.is_fenced()) else {
                 return Some(PartReply::Unfit);
             };
-            let (held, is_read) = (part.held.as_ref(), expected != Expected::Unread);
+            let (held, is_read) = (step_key.held.as_ref(), expected != Expected::Unread);
             let has_changed =
                 self.keys.is_edited(key) || (is_read && Expected::of(held) != expected);
             // A read may have reported the expiry already, and the step could bring the key back.
@@ -166,11 +166,11 @@ impl Step {
         waiter: &mut Waiter,
         turn: &Turn,
     ) -> Run {
-        let known = self.parts.len();
+        let known = self.step_keys.len();
         for key in &head.keys {
             self.want(key, turn);
         }
-        if self.parts.len() > known {
+        if self.step_keys.len() > known {
             return Run::Load(Vec::new());
         }
         if !head.keys.iter().all(|key| self.positions.contains_key(key)) {

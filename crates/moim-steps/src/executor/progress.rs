@@ -5,10 +5,10 @@ use moim_replication::quorums::Quorums;
 use moim_state::node_state::Turn;
 
 use super::kind::{Phase, SingleWrite, StepKind};
-use super::queues::Slots;
+use super::queues::Queues;
 use super::step::{Step, Stop};
 
-/// Why [`Slots::advance_step`] returned.
+/// Why [`Queues::advance_step`] returned.
 pub(super) enum Progress {
     /// The step waits for reads or writes.
     Waits,
@@ -20,7 +20,7 @@ pub(super) enum Progress {
     Ended,
 }
 
-impl Slots {
+impl Queues {
     /// Reads, runs and writes until the step has to wait or has ended.
     pub(super) fn advance_step(
         &mut self,
@@ -62,8 +62,8 @@ impl Slots {
                     return Progress::Ended;
                 }
                 self.commit(step, quorums, turn);
-            } else if step.asked < step.parts.len() || !step.memory.rereads.is_empty() {
-                self.read_parts(step, quorums, turn);
+            } else if step.asked < step.step_keys.len() || !step.memory.rereads.is_empty() {
+                self.read_keys(step, quorums, turn);
             } else if let Some(version) = step.kind.written().and_then(SingleWrite::take_own) {
                 step.ran.extend(step.pending.drain(..));
                 Self::write_again(step, version, quorums, turn);

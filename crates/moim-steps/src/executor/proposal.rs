@@ -15,7 +15,7 @@ use moim_state::owners::majority;
 use moim_state::node_state::Turn;
 
 use super::kind::{Fenced, Phase, StepKind};
-use super::queues::Slots;
+use super::queues::Queues;
 use super::step::Step;
 use super::waiter::Waiter;
 
@@ -90,7 +90,7 @@ fn limit_replies(replies: &mut Replies, writes: &[StepWrite]) {
     }
 }
 
-impl Slots {
+impl Queues {
     /// Proposes a fenced step. If its edits were rejected, only the requests that ran before them go on.
     pub(super) fn propose(
         &mut self,
@@ -120,14 +120,14 @@ impl Slots {
         }
         let frees_room = step.frees_room(&edits, turn);
         let write = |edit: Edit| {
-            let part = step.part(&edit.key);
+            let step_key = step.step_key(&edit.key);
             let target =
-                part.map_or_else(|| step.target_of(&edit.key, turn), |it| it.target.clone());
+                step_key.map_or_else(|| step.target_of(&edit.key, turn), |it| it.target.clone());
             let read = edit.independent.then(|| {
-                let base = part.and_then(|part| part.held.as_ref()?.base());
+                let base = step_key.and_then(|it| it.held.as_ref()?.base());
                 base.map_or((Hlc::ZERO, NodeId(0)), |it| (it.written, it.dot.actor.node))
             });
-            let stored = Self::lww_object(step, (&target, part), edit, quorums, turn);
+            let stored = Self::lww_object(step, (&target, step_key), edit, quorums, turn);
             StepWrite { target, stored, frees_room, read }
         };
         let writes: Vec<StepWrite> = edits.into_iter().map(write).collect();
@@ -137,7 +137,7 @@ impl Slots {
         };
         let mut replies: Replies = step.ran.iter().enumerate().filter_map(reply).collect();
         limit_replies(&mut replies, &writes);
-        let part = step.part_at(0, false);
+        let key_id = step.key_id(0, false);
         let admitted = &step.admitted;
         let fenced = step.kind.fenced_mut().expect("a step keeps its kind");
         if admitted.sets.is_single() {
@@ -150,14 +150,14 @@ impl Slots {
         let mut check = fenced.propose(&writes, admitted, turn);
         check.replies_early &= !writes.is_empty() || !replies.is_empty();
         let op = turn.next_op();
-        self.awaited.insert(op, part);
+        self.awaited.insert(op, key_id);
         turn.queue_fence(FenceTask::Propose(Proposal {
             op,
             group,
             ballot: id.ballot,
             begun: admitted.begun,
             deadline_mono_ms: admitted.deadline_mono_ms + u64::from(overtime_ms.unwrap_or(0)),
-            keys_read: step.parts.len(),
+            keys_read: step.step_keys.len(),
             reveals: fenced.reveals,
             has_remote_marks: fenced.has_remote_marks(),
             check,
@@ -190,7 +190,7 @@ impl Slots {
                 ..step.admitted.clone()
             };
             quorums.begin_write(
-                Job { origin: Origin::Step(step.part_at(0, false)), admitted },
+                Job { origin: Origin::Step(step.key_id(0, false)), admitted },
                 stored,
                 None,
                 turn,

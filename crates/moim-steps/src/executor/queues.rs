@@ -9,7 +9,7 @@ use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{BatchId, Outcome};
 use moim_protocol::message::OpId;
 use moim_protocol::target::Target;
-use moim_replication::quorums::{Lane, Origin, QueueId, Quorums, StepEvent, StepPart};
+use moim_replication::quorums::{Lane, Origin, QueueId, Quorums, StepEvent, StepKeyId};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::{Timer, Turn};
 
@@ -21,8 +21,8 @@ use super::waiter::Waiter;
 
 /// The queues that have work.
 #[derive(Debug, Default)]
-pub struct Slots {
-    pub(super) queues: BTreeMap<QueueId, SlotQueue>,
+pub struct Queues {
+    pub(super) queues: BTreeMap<QueueId, StepQueue>,
     pub(super) last_step: u32,
     /// The serial number of the last step that has marked its keys.
     pub(super) last_serial: u64,
@@ -30,7 +30,7 @@ pub struct Slots {
     /// The requests that wait for the locks of wide steps.
     pub(super) parked: BTreeMap<(QueueId, Slot), Parked>,
     /// The steps that wait for their groups, or for a key on this node's disk.
-    pub(super) awaited: BTreeMap<OpId, StepPart>,
+    pub(super) awaited: BTreeMap<OpId, StepKeyId>,
     pub(super) unsynced: VecDeque<Unsynced>,
     /// Queues whose steps wait for a new budget.
     pub(super) paused: Vec<QueueId>,
@@ -47,7 +47,7 @@ pub struct Slots {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct SlotQueue {
+pub(super) struct StepQueue {
     pub(super) waiting: VecDeque<Waiter>,
     pub(super) step: Option<Box<Step>>,
     /// The steps that wait for large collections.
@@ -61,7 +61,7 @@ pub(super) struct SlotQueue {
     pub(super) value_bytes: u64,
 }
 
-impl SlotQueue {
+impl StepQueue {
     /// The number of requests that wait for a step or for a large collection.
     pub(super) fn len(&self) -> usize {
         self.waiting.len() + self.aside.iter().map(|it| it.step.pending.len()).sum::<usize>()
@@ -99,11 +99,11 @@ pub(super) struct Unsynced {
 }
 
 /// The event that lets a queue continue.
-pub(super) fn wake(id: QueueId) -> (StepPart, StepEvent) {
-    (StepPart::new(id, 0, 0, false), StepEvent::Wake)
+pub(super) fn wake(id: QueueId) -> (StepKeyId, StepEvent) {
+    (StepKeyId::new(id, 0, 0, false), StepEvent::Wake)
 }
 
-impl Slots {
+impl Queues {
     /// The number of requests that are waiting or running.
     pub(crate) fn len(&self) -> usize {
         self.requests

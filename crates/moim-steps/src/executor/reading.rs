@@ -5,20 +5,20 @@ use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::Turn;
 
 use super::kind::Fenced;
-use super::queues::Slots;
+use super::queues::Queues;
 use super::step::Step;
 use super::taking::STEP_KEYS;
 use crate::read_limits::keys_at_once;
 
-impl Slots {
-    pub(super) fn read_parts(&mut self, step: &mut Step, quorums: &mut Quorums, turn: &mut Turn) {
+impl Queues {
+    pub(super) fn read_keys(&mut self, step: &mut Step, quorums: &mut Quorums, turn: &mut Turn) {
         if let Some(rejection) = step.early_rejection(turn) {
             step.failed = Some(rejection);
             return;
         }
         let keys_max = STEP_KEYS.min(keys_at_once(&step.memory.window, 1, turn));
         step.want_known_locks(step.asked, turn);
-        let end = step.parts.len().min(step.asked + keys_max);
+        let end = step.step_keys.len().min(step.asked + keys_max);
         let unread = std::mem::replace(&mut step.asked, end)..end;
         let rereads = step.memory.rereads.len().min(keys_max - unread.len());
         let rereads: Vec<usize> = step.memory.rereads.drain(..rereads).collect();
@@ -28,13 +28,13 @@ impl Slots {
             if !is_high && self.read_own_copy(step, at, turn) {
                 continue;
             }
-            let origin = Origin::Step(step.part_at(at, false));
+            let origin = Origin::Step(step.key_id(at, false));
             step.awaited += 1;
-            step.parts[at].needs_quorum = true;
+            step.step_keys[at].needs_quorum = true;
             let mut admitted = AdmittedRequest {
                 target: step.target_at(at),
                 counts_misses: std::mem::take(&mut is_first),
-                wants_elements: step.parts[at].is_reserved,
+                wants_elements: step.step_keys[at].is_reserved,
                 pass: step.kind.fenced_mut().map(Fenced::pass),
                 ..step.admitted.clone()
             };

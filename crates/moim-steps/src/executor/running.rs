@@ -16,7 +16,7 @@ use moim_state::wanted::Wanted;
 use super::budget::Budget;
 use super::kind::{Reads, StepKind};
 use super::memory::Loading;
-use super::queues::Slots;
+use super::queues::Queues;
 use super::step::{Step, Stop};
 use super::waiter::{Task, Waiter};
 use super::watch;
@@ -62,11 +62,11 @@ impl Step {
         }
         self.keys.limit_pairs(waiter.admitted.pair_bytes_max);
         let is_unchanged = |watched: &Watched, key: &Bytes, turn: &Turn| {
-            let Some(part) = self.positions.get(key).map(|&at| &self.parts[at]) else {
+            let Some(step_key) = self.positions.get(key).map(|&at| &self.step_keys[at]) else {
                 return false;
             };
-            let complete = turn.copies.complete_until(part.target.partition);
-            watch::is_unchanged(watched, part.held.as_ref(), complete, turn)
+            let complete = turn.copies.complete_until(step_key.target.partition);
+            watch::is_unchanged(watched, step_key.held.as_ref(), complete, turn)
         };
         let runner = Runner {
             rounds: self.rounds,
@@ -178,7 +178,7 @@ impl Step {
     }
 }
 
-impl Slots {
+impl Queues {
     pub(super) fn run_pending(
         &mut self,
         step: &mut Step,

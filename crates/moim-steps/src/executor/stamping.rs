@@ -14,9 +14,9 @@ use moim_state::locks::overwrite;
 use moim_state::node_state::Turn;
 
 use super::collection;
-use super::queues::Slots;
+use super::queues::Queues;
 use super::ranks::base_of;
-use super::step::{Part, Step};
+use super::step::{StepKey, Step};
 use crate::runner::{adds_data, outcome_of_miss};
 
 impl Step {
@@ -63,16 +63,16 @@ impl Step {
             if self.is_replaced_by_wide_step(edit, contents) {
                 continue;
             }
-            let part = &mut self.parts[self.positions[&edit.key]];
+            let step_key = &mut self.step_keys[self.positions[&edit.key]];
             if contents.is_paged()
-                || part
+                || step_key
                     .held
                     .as_ref()
                     .and_then(Header::large)
                     .is_some_and(moim_core::object::Collection::is_paged)
             {
-                match attempt(|| collection::revised(part, contents, edit.independent, turn)) {
-                    Ok(revised) => part.revised = Some(revised),
+                match attempt(|| collection::revised(step_key, contents, edit.independent, turn)) {
+                    Ok(revised) => step_key.revised = Some(revised),
                     Err(miss) => {
                         self.culprits.push(self.positions[&edit.key]);
                         return Some(outcome_of_miss(miss, turn.own(), &turn.options));
@@ -84,17 +84,18 @@ impl Step {
     }
 }
 
-impl Slots {
-    /// Stamps the object that stores an edit in an `lww` namespace. `part` is the step's read of the key.
+impl Queues {
+    /// Stamps the object that stores an edit in an `lww` namespace. `step_key` is the step's read
+    /// of the key.
     pub(super) fn lww_object(
         step: &Step,
-        (target, part): (&Target, Option<&Part>),
+        (target, step_key): (&Target, Option<&StepKey>),
         edit: Edit,
         quorums: &mut Quorums,
         turn: &mut Turn,
     ) -> StoredObject {
         let author = edit.author;
-        let stored = Self::stamp_edit(step, (target, part), edit, quorums, turn);
+        let stored = Self::stamp_edit(step, (target, step_key), edit, quorums, turn);
         if let Some(author) = author {
             turn.store.observed.note_author(author, &target.data_key, stored.header.digest());
         }
@@ -103,20 +104,20 @@ impl Slots {
 
     fn stamp_edit(
         step: &Step,
-        (target, part): (&Target, Option<&Part>),
+        (target, step_key): (&Target, Option<&StepKey>),
         edit: Edit,
         quorums: &mut Quorums,
         turn: &mut Turn,
     ) -> StoredObject {
-        let held = part.and_then(|part| part.held.as_ref());
+        let held = step_key.and_then(|it| it.held.as_ref());
         observe(held, turn);
-        if let Some(counter) = part.and_then(|part| collection::incremented(part, &edit, turn)) {
+        if let Some(counter) = step_key.and_then(|it| collection::incremented(it, &edit, turn)) {
             return counter;
         }
         if let NewValue::Collection(contents) = &edit.value
             && !(contents.is_empty() && turn.has_bug(Mutation::EmptiedIsDeleted))
         {
-            let part = part.expect("a collection is read before it is written");
+            let step_key = step_key.expect("a collection is read before it is written");
             if step.is_replaced_by_wide_step(&edit, contents)
                 && let Some(base) =
                     Self::wide_base(step, &edit, held.and_then(Header::base), quorums, turn)
@@ -125,15 +126,15 @@ impl Slots {
                 let deletion =
                     NewVersion { base: Some(base), ..NewVersion::independent(Content::Deleted, 0) };
                 let held = Some(Header::Lww(quorums.new_version(target, deletion, turn)));
-                let part = Part { target: target.clone(), held, revised: None, ..*part };
-                return collection::revised(&part, contents, false, turn);
+                let step_key = StepKey { target: target.clone(), held, revised: None, ..*step_key };
+                return collection::revised(&step_key, contents, false, turn);
             }
-            return part
+            return step_key
                 .revised
                 .clone()
-                .unwrap_or_else(|| collection::revised(part, contents, edit.independent, turn));
+                .unwrap_or_else(|| collection::revised(step_key, contents, edit.independent, turn));
         }
-        let complete = part.map_or(Hlc::ZERO, |part| part.complete);
+        let complete = step_key.map_or(Hlc::ZERO, |it| it.complete);
         turn.clock.observe(complete);
         let base = base_of(target.place(), &edit.key, held, complete, turn);
         let base = Self::wide_base(step, &edit, base, quorums, turn)

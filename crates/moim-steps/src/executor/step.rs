@@ -16,7 +16,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_replication::quorums::{Lane, QueueId, StepPart};
+use moim_replication::quorums::{Lane, QueueId, StepKeyId};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::fence_tasks::FenceTask;
 use moim_state::node_state::Turn;
@@ -29,7 +29,7 @@ use crate::runner;
 
 /// A key that a step reads.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct StepKey {
     pub(super) target: Target,
     pub(super) held: Option<Header>,
     /// The time up to which `held` includes every write of the key.
@@ -64,9 +64,9 @@ pub(super) struct Step {
     pub(super) expiries: Expiries,
     pub(super) loads: StepLoads,
     pub(super) locks: StepLocks,
-    pub(super) parts: Vec<Part>,
+    pub(super) step_keys: Vec<StepKey>,
     pub(super) positions: BTreeMap<Bytes, usize>,
-    /// The number of parts whose reads have started.
+    /// The number of keys whose reads have started.
     pub(super) asked: usize,
     /// Reads or writes that have not ended.
     pub(super) awaited: usize,
@@ -197,7 +197,7 @@ impl Step {
             expiries: Expiries::default(),
             loads: StepLoads::default(),
             locks: StepLocks::default(),
-            parts: Vec::new(),
+            step_keys: Vec::new(),
             positions: BTreeMap::new(),
             asked: 0,
             awaited: 0,
@@ -212,8 +212,8 @@ impl Step {
     }
 
     /// Identifies the read or write of the key at this position.
-    pub(super) fn part_at(&self, at: usize, runs_again: bool) -> StepPart {
-        StepPart::new(self.queue, self.number, at, runs_again)
+    pub(super) fn key_id(&self, at: usize, runs_again: bool) -> StepKeyId {
+        StepKeyId::new(self.queue, self.number, at, runs_again)
     }
 
     /// Adds a key to the step's reads. A key outside the step's slot or group is skipped, and the program that uses it is
@@ -231,8 +231,8 @@ impl Step {
                 _ => return,
             },
         };
-        self.positions.insert(key.clone(), self.parts.len());
-        self.parts.push(Part {
+        self.positions.insert(key.clone(), self.step_keys.len());
+        self.step_keys.push(StepKey {
             target,
             held: None,
             complete: Hlc::ZERO,
@@ -245,8 +245,8 @@ impl Step {
 
     /// Locates a key that the step writes.
     pub(super) fn target_of(&self, key: &[u8], turn: &Turn) -> Target {
-        if let Some(part) = self.part(key) {
-            return part.target.clone();
+        if let Some(step_key) = self.step_key(key) {
+            return step_key.target.clone();
         }
         let first = &self.admitted.target;
         let partition =
@@ -261,16 +261,16 @@ impl Step {
 
     /// The key with this position among the step's reads.
     pub(super) fn target_at(&self, at: usize) -> Target {
-        self.parts[at].target.clone()
+        self.step_keys[at].target.clone()
     }
 
     pub(super) fn serves_clients(&self) -> bool {
         self.pending.iter().any(|waiter| !waiter.origin.is_deadline())
     }
 
-    /// The part of a key, if the step has read it.
-    pub(super) fn part(&self, key: &[u8]) -> Option<&Part> {
-        self.parts.get(*self.positions.get(key)?)
+    /// Looks up a key among those that the step reads.
+    pub(super) fn step_key(&self, key: &[u8]) -> Option<&StepKey> {
+        self.step_keys.get(*self.positions.get(key)?)
     }
 
     /// The step's own placement, and those of its requests.
@@ -288,7 +288,7 @@ impl Step {
     }
 
     pub(super) fn held(&self, key: &[u8]) -> Option<&Header> {
-        self.part(key)?.held.as_ref()
+        self.step_key(key)?.held.as_ref()
     }
 
     /// Ends the marks of a step that has sent no write and no proposal.

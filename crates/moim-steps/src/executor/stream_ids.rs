@@ -13,11 +13,11 @@ use super::step::Step;
 impl Step {
     /// Changes the step's lane if the cached own copy of the key at this position is a stream with writes that the step has not read.
     pub(super) fn avoid_unread_ids(&mut self, at: usize, turn: &mut Turn) {
-        let part = &self.parts[at];
-        let Some(own) = turn.store.peek_header(&part.target.data_key) else { return };
+        let step_key = &self.step_keys[at];
+        let Some(own) = turn.store.peek_header(&step_key.target.data_key) else { return };
         if matches!(&own, Header::Collection(it) if it.kind() == Some(Kind::Stream))
-            && turn.placement.owns(&part.target)
-            && part.held.as_ref().map_or_else(
+            && turn.placement.owns(&step_key.target)
+            && step_key.held.as_ref().map_or_else(
                 || own.collection(turn.now.wall_ms).is_some(),
                 |read| !read.covers(&own),
             )

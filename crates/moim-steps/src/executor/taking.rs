@@ -13,7 +13,7 @@ use moim_state::node_state::Turn;
 
 use super::budget::Share;
 use super::kind::{Fenced, Phase, StepKind};
-use super::queues::{Aside, SlotQueue};
+use super::queues::{Aside, StepQueue};
 use super::step::Step;
 use super::waiter::{Task, Waiter};
 
@@ -33,11 +33,11 @@ impl Step {
     pub(super) fn take(
         id: QueueId,
         (number, serial): (u32, u64),
-        queue: &mut SlotQueue,
+        queue: &mut StepQueue,
         share: Share,
         turn: &Turn,
     ) -> Self {
-        let SlotQueue { waiting, aside, syncing, round_ms, value_bytes, .. } = queue;
+        let StepQueue { waiting, aside, syncing, round_ms, value_bytes, .. } = queue;
         let first = waiting.front().expect("a step starts with a request");
         let mut step = Self::new(id, number, first.admitted.clone(), share, turn);
         step.memory.is_exclusive = !first.wanted.is_empty() || first.needs_all_memory;
@@ -68,9 +68,9 @@ impl Step {
         let expected = waiting.len().min(requests_max);
         step.pending.reserve_exact(expected);
         step.ran.reserve_exact(expected);
-        step.parts.reserve(expected);
+        step.step_keys.reserve(expected);
         while step.pending.len() < requests_max
-            && step.parts.len() < keys_max
+            && step.step_keys.len() < keys_max
             && skipped.len() < if is_of_group { STEP_KEYS } else { 1 }
             && let Some(waiter) = waiting.pop_front_if(|it| !it.is_late && !it.has_gained_group())
         {

@@ -6,10 +6,10 @@ use moim_replication::quorums::Quorums;
 use moim_state::node_state::Turn;
 
 use super::kind::{Phase, StepKind};
-use super::queues::{Slots, Unsynced, wake};
+use super::queues::{Queues, Unsynced, wake};
 use super::step::Step;
 
-impl Slots {
+impl Queues {
     /// Takes the requests of a decided step if their replies must wait. Returns whether it does.
     pub(super) fn hold_replies(&mut self, step: &mut Step, turn: &mut Turn) -> bool {
         let (&Phase::Unsynced(batch), StepKind::Fenced(fenced)) = (step.phase(), &step.kind) else {

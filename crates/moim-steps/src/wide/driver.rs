@@ -21,7 +21,7 @@ impl Wide {
         if !self.is_busy()
             && !cx.delivery.quorums().has_wide_events()
             && cx.turn.store.locks.is_empty()
-            && !cx.delivery.slots().has_parked()
+            && !cx.delivery.queues().has_parked()
         {
             return false;
         }
@@ -86,8 +86,8 @@ impl Wide {
     pub(crate) fn on_wide_tick(&mut self, cx: &mut Cx<'_>) {
         self.is_tick_set = false;
         self.send_delayed_calls();
-        let (slots, quorums) = cx.delivery.slots_mut();
-        slots.unpark_due(quorums, cx.turn);
+        let (queues, quorums) = cx.delivery.queues_mut();
+        queues.unpark_due(quorums, cx.turn);
         self.watch_transfers(cx);
         self.watch_delegations(cx);
         self.watch_deadlines(cx);

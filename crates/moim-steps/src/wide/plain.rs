@@ -1,9 +1,10 @@
 //! Plain reads and writes that meet a lock.
 //!
-//! They do not go through a slot's queue, so a replica marks its reply if the key is locked. The coordinator then waits
-//! in that queue until the key has been unlocked once. A read starts again afterwards. A write is stored already, and
-//! only its acknowledgement waits. The wide step's own write of that key does not replace it (`locks/writes`). If the
-//! step has missed the write and outranks it, the write is repeated (`locks/overwrite`).
+//! They do not go through a step queue, so a replica marks its reply if the key is locked. The
+//! coordinator then waits in that queue until the key has been unlocked once. A read starts again
+//! afterwards. A write is stored already, and only its acknowledgement waits. The wide step's own
+//! write of that key does not replace it (`locks/writes`). If the step has missed the write and
+//! outranks it, the write is repeated (`locks/overwrite`).
 
 use moim_commands::KeySet;
 use moim_core::object::{Object, Version};

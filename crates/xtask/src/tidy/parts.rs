@@ -21,7 +21,7 @@ const PARTS: [(&str, &str, &str); 17] = [
     ("steps", "coordinator", "Coordinator"),
     ("steps", "delivery", "Delivery"),
     ("steps", "fence", "Fence"),
-    ("steps", "executor", "Slots"),
+    ("steps", "executor", "Queues"),
     ("steps", "wide", "Wide"),
     ("node", "channels", "Channels"),
     ("node", "invalidation", "Invalidation"),
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn shared_modules_see_no_part() {
-        assert_eq!(found("steps", "runner.rs", "use crate::executor::Slots;"), 1);
+        assert_eq!(found("steps", "runner.rs", "use crate::executor::Queues;"), 1);
         assert_eq!(found("steps", "executor/step.rs", "use crate::runner::Runner;"), 0);
     }
 

@@ -9,7 +9,7 @@ mod wide;
 use moim_core::NodeId;
 use moim_protocol::route::Reason;
 
-pub use self::step::{Lane, QueueId, StepEvent, StepPart};
+pub use self::step::{Lane, QueueId, StepEvent, StepKeyId};
 pub use self::wide::{KeyRead, LockedWrite, WideCall, WideEvent, WideReceiver};
 use moim_protocol::api::{Effect, Failure, Found, Outcome, Request, RequestId};
 use moim_protocol::message::{Message, OpId};
@@ -35,7 +35,7 @@ pub enum Origin {
     /// This node's `fence`, which recovers from a restart or a dropped vote.
     Recovery(RecoveryRef),
     /// A step of a queue.
-    Step(StepPart),
+    Step(StepKeyId),
     /// A deletion that first has to read the versions that it deletes.
     DeleteOfRead(Box<Job>),
     /// Several reads that share one quorum read.
@@ -141,7 +141,7 @@ impl Quorums {
                 let is_done = !matches!(outcome, Outcome::Failed(_));
                 turn.queue_fence(FenceTask::Recovered(recovery, is_done));
             }
-            Origin::Step(part) => self.note_step(part, StepEvent::Ended(outcome)),
+            Origin::Step(key_id) => self.note_step(key_id, StepEvent::Ended(outcome)),
             Origin::DeleteOfRead(job) => self.finish(job.origin, outcome, turn),
             Origin::Notifying(notifying) => self.finish_notifying(*notifying, outcome, turn),
             Origin::Wide(receiver) => self.note_wide(*receiver, WideEvent::Ended(outcome)),
@@ -160,8 +160,8 @@ impl Quorums {
         turn: &mut Turn,
     ) {
         match origin {
-            Origin::Step(part) => {
-                self.note_step(part, StepEvent::Read(object.cloned(), part.complete));
+            Origin::Step(key_id) => {
+                self.note_step(key_id, StepEvent::Read(object.cloned(), key_id.complete));
             }
             Origin::DeleteOfRead(job) => self.delete_what_was_read(*job, object, turn),
             Origin::Wide(receiver) => self.note_wide(*receiver, WideEvent::Read(object.cloned())),

@@ -47,9 +47,9 @@ impl QueueId {
     }
 }
 
-/// The read or write of one key of a step.
+/// Identifies the read or write of one key of a step.
 #[derive(Clone, Copy, Debug)]
-pub struct StepPart {
+pub struct StepKeyId {
     pub queue: QueueId,
     /// The number of the step.
     pub step: u32,
@@ -66,7 +66,7 @@ pub struct StepPart {
     pub is_prepared: bool,
 }
 
-impl StepPart {
+impl StepKeyId {
     pub fn new(queue: QueueId, step: u32, at: usize, runs_again: bool) -> Self {
         Self {
             queue,
@@ -113,13 +113,13 @@ pub enum StepEvent {
 impl Quorums {
     /// Queues an event for a step.
     #[inline]
-    pub fn note_step(&mut self, part: StepPart, event: StepEvent) {
-        self.step_events.push_back((part, event));
+    pub fn note_step(&mut self, key_id: StepKeyId, event: StepEvent) {
+        self.step_events.push_back((key_id, event));
     }
 
     /// The events that the slots have not taken yet. The slots add their own, so that all events have one order.
     #[inline]
-    pub fn step_events(&mut self) -> &mut VecDeque<(StepPart, StepEvent)> {
+    pub fn step_events(&mut self) -> &mut VecDeque<(StepKeyId, StepEvent)> {
         &mut self.step_events
     }
 }

@@ -102,9 +102,9 @@ impl Job {
     pub(crate) fn note_read(&mut self, complete: Hlc) {
         let marks = if let LockState::Met(marks, _) = self.admitted.lock { marks } else { 0 };
         match &mut self.origin {
-            Origin::Step(part) => {
-                (part.complete, part.is_locked) = (complete, marks > 0);
-                part.is_prepared = matches!(self.admitted.lock, LockState::Met(_, true));
+            Origin::Step(key_id) => {
+                (key_id.complete, key_id.is_locked) = (complete, marks > 0);
+                key_id.is_prepared = matches!(self.admitted.lock, LockState::Met(_, true));
             }
             Origin::Wide(receiver) => {
                 if let WideReceiver::Step(_, WideCall::Read(read)) = &mut **receiver {
