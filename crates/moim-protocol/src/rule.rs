@@ -171,11 +171,11 @@ rules! {
     Previous "fence-previous",
     /// A step that an owner has refused runs again only after an empty round has replaced its entry.
     Replace "fence-replace",
-    /// The leader marks the keys that a step reads from its own copy.
+    /// The leader latches the keys that a step reads from its own copy.
     LeaderMarks "fence-leader-marks",
-    /// An owner marks the keys of a step when it checks them.
+    /// An owner latches the keys of a step when it checks them.
     VoterMarks "fence-voter-marks",
-    /// An owner marks a key when it answers a step's quorum read.
+    /// An owner latches a key when it answers a step's quorum read.
     ReadMarks "fence-read-marks",
     /// Such a read does not join a batch of plain reads.
     BatchMarks "fence-batch-marks",
@@ -191,7 +191,7 @@ rules! {
     SnapshotUndisturbed "fence-snapshot-undisturbed",
     /// None of the keys has expired in between.
     SnapshotUnexpired "fence-snapshot-unexpired",
-    /// A read of a marked key waits if the key has expired.
+    /// A read of a latched key waits if the key has expired.
     ExpiredWaits "fence-expired-waits",
     /// An owner that has restarted holds its keys until a later step has run.
     Restart "fence-restart",

@@ -66,7 +66,8 @@ pub struct AdmittedRequest {
     /// How often the read has started again because its result was replaced during the write-back.
     pub rereads: u8,
     pub lock: LockState,
-    /// Set for the reads of a step that marks its keys, and for the reads that repair a dropped vote.
+    /// Set for the reads of a step that latches its keys, and for the reads that repair a dropped
+    /// vote.
     pub pass: Option<Arc<Pass>>,
 }
 

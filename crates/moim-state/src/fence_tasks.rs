@@ -30,7 +30,7 @@ pub enum FenceTask {
     /// Tells the leader that a step has ended without a proposal.
     Abandoned(GroupId, StepId),
     /// Asks the replica whether it could store an entry, and whether it has the copies that the step has read.
-    Check(ReplicaJob, Option<Marking>),
+    Check(ReplicaJob, Option<Latching>),
     /// Answers [`Self::Check`]. The large collections in the result have their elements.
     Checked(VoteRef, Result<Vec<StepWrite>, ReplicaError>),
     /// Answers [`Self::Check`] for a round without an entry, with the last batch that has written the confirmed copies.
@@ -47,8 +47,8 @@ pub enum FenceTask {
     Ended(Ticket, Outcome),
     /// Asks the replica to answer a read that has waited for a vote. The flag says whether it is a use of the key.
     Read(Asker, NamespaceId, Bytes, (ReadPart, bool)),
-    /// Asks the replica to continue the requests that wait for marks.
-    Unmarked,
+    /// Asks the replica to continue the requests that wait for latches.
+    Unlatched,
     /// Asks the fence to repair the keys of the writes that began before this owner had recovered from its restart.
     EarlyWrites,
     /// Asks the coordinator to wake the blocked clients, because the next leader does not know that they wait.
@@ -108,8 +108,8 @@ pub struct Proposal {
     pub check: Check,
     /// The last batch that has written one of those keys on this node.
     pub reveals: BatchId,
-    /// Whether other owners have marked keys for the step already.
-    pub has_remote_marks: bool,
+    /// Whether other owners have latched keys for the step already.
+    pub has_remote_latches: bool,
 }
 
 /// The fate of a proposal.
@@ -142,10 +142,10 @@ pub struct ReplicaJob {
     pub deadline_mono_ms: Option<u64>,
 }
 
-/// The marks and the comparison that go with the check of an entry.
+/// The latches and the comparison that go with the check of an entry.
 #[derive(Debug)]
-pub struct Marking {
-    /// The step for which the replica marks the keys, unless the round has no entry.
+pub struct Latching {
+    /// The step for which the replica latches the keys, unless the round has no entry.
     pub step: Option<StepId>,
     pub check: Option<Arc<Check>>,
 }
@@ -159,7 +159,7 @@ pub struct Storing {
     pub may_wait: bool,
 }
 
-/// Identifies the work that ends an owner's marks after a restart or a dropped vote.
+/// Identifies the work that ends an owner's latches after a restart or a dropped vote.
 #[derive(Clone, Copy, Debug)]
 pub struct RecoveryRef {
     pub group: GroupId,

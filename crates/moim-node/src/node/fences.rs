@@ -9,7 +9,7 @@ use moim_protocol::target::{Asker, Passage};
 use moim_replication::replica::Work;
 use moim_state::admitted::passing;
 use moim_state::fence_tasks::FenceTask;
-use moim_steps::fence::{Caller, MarkingRead};
+use moim_steps::fence::{Caller, LatchingRead};
 
 use super::Node;
 
@@ -55,7 +55,7 @@ impl Node {
         }
     }
 
-    /// Handles a read or a write-back that need not wait for marks.
+    /// Handles a read or a write-back that need not wait for latches.
     fn on_passing(&mut self, from: NodeId, pass: Pass, request: Message) {
         let turn = &mut self.turn;
         // A read that has waited for the disk comes from this node itself.
@@ -75,18 +75,18 @@ impl Node {
             }
             Message::Read { op, namespace, ref key, want, is_use, budget_ms } => {
                 let asker = asker(op, budget_ms);
-                let marking = match (pass, turn.placement.locate(namespace, key)) {
+                let latching = match (pass, turn.placement.locate(namespace, key)) {
                     (Pass::Step(group, step), Some(target)) => {
-                        self.fence.mark_read(asker, (group, step), &target, turn)
+                        self.fence.latch_read(asker, (group, step), &target, turn)
                     }
-                    _ => MarkingRead::Marked,
+                    _ => LatchingRead::Latched,
                 };
-                match marking {
-                    MarkingRead::Marked => self.on_read(asker, (namespace, key), (want, is_use)),
-                    MarkingRead::After(batch) => {
+                match latching {
+                    LatchingRead::Latched => self.on_read(asker, (namespace, key), (want, is_use)),
+                    LatchingRead::After(batch) => {
                         turn.send(turn.own(), batch, passing(Some(&pass), request));
                     }
-                    MarkingRead::Refused => {}
+                    LatchingRead::Refused => {}
                 }
             }
             _ => unreachable!("the codec admits no other message with a pass"),
@@ -185,7 +185,7 @@ impl Node {
             }
             FenceTask::Propose(proposal) => self.fence.on_proposal(proposal, turn),
             FenceTask::Abandoned(group, step) => self.fence.on_abandoned(group, step, turn),
-            FenceTask::Check(job, marking) => self.replica.check_entry(job, marking, turn),
+            FenceTask::Check(job, latching) => self.replica.check_entry(job, latching, turn),
             FenceTask::Checked(vote, result) => self.fence.on_checked(vote, result, turn),
             FenceTask::Confirmed(vote, batch) => self.fence.on_confirmed(vote, batch, turn),
             FenceTask::Differs(vote, positions) => self.fence.on_different(vote, positions, turn),
@@ -199,7 +199,7 @@ impl Node {
             FenceTask::Read(asker, namespace, key, want) => {
                 self.replica.on_read(asker, (namespace, &key), want, turn);
             }
-            FenceTask::Unmarked => self.replica.on_unmarked(turn),
+            FenceTask::Unlatched => self.replica.on_unlatched(turn),
             FenceTask::EarlyWrites => {
                 self.fence.repair_early(self.replica.take_early_writes(), turn);
             }

@@ -352,7 +352,7 @@ pub struct NodeStats {
     pub checked_steps: u64,
     /// Steps that ran again, because the owners had other copies than this node.
     pub steps_repeated: u64,
-    /// Reads and writes that waited in this replica, because a step had marked their keys.
+    /// Reads and writes that waited in this replica, because a step had latched their keys.
     pub requests_held: u64,
     /// Requests that went on without a leader, because no owner had a majority.
     pub unfenced_requests: u64,

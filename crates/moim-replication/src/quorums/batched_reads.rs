@@ -94,7 +94,7 @@ impl Job {
             && admitted.r != Level::EachQuorum
             && !admitted.sets.is_moving()
             && admitted.lock == LockState::Unseen
-            // A batch would mark no key.
+            // A batch would latch no key.
             && (admitted.pass.is_none() || !turn.keeps(FenceRule::BatchMarks))
             && admitted.target.data_key.len() <= KEY_BYTES_MAX
             && admitted.deadline_mono_ms > turn.now.mono_ms + u64::from(turn.options.read_retry_ms)

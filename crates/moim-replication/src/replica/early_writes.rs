@@ -1,7 +1,8 @@
 //! Delays the plain writes that began before this owner had recovered from its restart, until their keys are repaired.
 //!
-//! The last run may have marked such a key for a step whose entry never came here. Another owner may have stored the write
-//! before it voted for that entry. If this owner stored the write too, it would be acknowledged below the step's write.
+//! The last run may have latched such a key for a step whose entry never came here. Another owner
+//! may have stored the write before it voted for that entry. If this owner stored the write too, it
+//! would be acknowledged below the step's write.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +32,8 @@ pub(super) struct EarlyWrites {
 }
 
 impl EarlyWrites {
-    /// Whether the work must wait for a repair. `hold` is the effect of the key's marks on the work.
+    /// Whether the work must wait for a repair. `hold` is the effect of the key's latches on the
+    /// work.
     #[cold]
     pub(super) fn delays(
         &mut self,
@@ -48,15 +50,15 @@ impl EarlyWrites {
         let (Header::Lww(version), Passage::Plain) = (&incoming.header, asker.passage) else {
             return false;
         };
-        if turn.marks.is_recovering(target) {
+        if turn.read_latches.is_recovering(target) {
             self.latest = self.latest.max(version.written);
         }
-        let Some(recovered) = turn.marks.recovered else { return false };
+        let Some(recovered) = turn.read_latches.recovered else { return false };
         let options = &turn.options;
         let age_ms =
             |time: Hlc| turn.now.wall_ms.saturating_sub(time.millis() + options.max_clock_skew_ms);
         if age_ms(recovered) > u64::from(options.request_timeout_max_ms) {
-            turn.marks.recovered = None;
+            turn.read_latches.recovered = None;
             self.repaired.clear();
             return false;
         }

@@ -5,7 +5,7 @@ use moim_protocol::message::fence::StepWrite;
 use moim_protocol::message::{OpId, WriteResult};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
-use moim_state::fence_tasks::{FenceTask, Marking, ReplicaJob, Storing};
+use moim_state::fence_tasks::{FenceTask, Latching, ReplicaJob, Storing};
 use moim_state::read_latches::Reason;
 use moim_state::node_state::{NOTHING, Purpose, Turn};
 
@@ -23,13 +23,14 @@ pub(super) fn entry_refusal(result: WriteResult) -> Option<ReplicaError> {
 }
 
 impl Replica {
-    /// Finds out whether this replica confirms a step's reads and could store its entry, and marks the keys.
-    pub fn check_entry(&mut self, job: ReplicaJob, marking: Option<Marking>, turn: &mut Turn) {
+    /// Finds out whether this replica confirms a step's reads and could store its entry, and
+    /// latches the keys.
+    pub fn check_entry(&mut self, job: ReplicaJob, latching: Option<Latching>, turn: &mut Turn) {
         turn.stats.replica_requests += job.writes.len() as u64;
         if let Err(why) = Self::admit_entry(&job, turn) {
             return turn.queue_fence(FenceTask::Checked(job.vote, Err(why)));
         }
-        let Some(Marking { step, check }) = marking else { return self.check_elements(job, turn) };
+        let Some(Latching { step, check }) = latching else { return self.check_elements(job, turn) };
         let (group, reads) = (job.vote.group, check.as_ref().map_or(&[][..], |it| &it.reads));
         let locate = |key: &[u8]| match job.writes.binary_search_by(|it| it.target.key().cmp(key)) {
             Ok(at) => Some(job.writes[at].target.clone()),
@@ -44,7 +45,7 @@ impl Replica {
         turn.stats.replica_requests += targets.len() as u64;
         if let Some(step) = step.filter(|_| turn.keeps(FenceRule::VoterMarks)) {
             let keys = job.writes.iter().map(|write| &write.target).chain(&targets);
-            turn.marks.add((group, Reason::Step(step)), keys, turn.now.mono_ms);
+            turn.read_latches.add((group, Reason::Step(step)), keys, turn.now.mono_ms);
         }
         match check {
             Some(check) => {

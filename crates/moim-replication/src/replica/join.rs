@@ -188,7 +188,7 @@ fn is_under_repair(target: &Target, turn: &Turn) -> bool {
         Reason::Repair(_) => Hold::Waits,
         Reason::Step(_) | Reason::Restart => Hold::None,
     };
-    turn.marks.may_have(target) && turn.marks.hold(target, hold_for) == Hold::Waits
+    turn.read_latches.may_have(target) && turn.read_latches.hold(target, hold_for) == Hold::Waits
 }
 
 /// The stamp and the base of the version that [`ranked`] returns.

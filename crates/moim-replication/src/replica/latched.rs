@@ -1,4 +1,4 @@
-//! Delays the work on a key while a step has marked it ([`moim_state::read_latches`]).
+//! Delays the work on a key while a step has latched it ([`moim_state::read_latches`]).
 //!
 //! A write waits before it is joined. It therefore meets the step's own write of that key, and its coordinator restamps it if
 //! it ranks lower. So the write is ordered after the step, and the step's write keeps the rank that a split needs.
@@ -15,17 +15,17 @@ use moim_state::node_state::Turn;
 
 use super::{Replica, Work};
 
-/// The work that waits for marks, in order of arrival. Each has the time of its arrival.
+/// The work that waits for latches, in order of arrival. Each has the time of its arrival.
 #[derive(Debug, Default)]
-pub(super) struct Marked(Vec<(Hlc, Work)>);
+pub(super) struct Latched(Vec<(Hlc, Work)>);
 
-impl Marked {
+impl Latched {
     pub(super) fn oldest(&self) -> Option<Hlc> {
         self.0.iter().map(|(arrived, _)| *arrived).min()
     }
 }
 
-/// Tells the coordinator that a reply concerns a key whose marks are overdue, if it does.
+/// Tells the coordinator that a reply concerns a key whose latches are overdue, if it does.
 #[inline]
 pub(super) fn unsettled(reply: Message, is_unsettled: bool) -> Message {
     if is_unsettled {
@@ -36,16 +36,16 @@ pub(super) fn unsettled(reply: Message, is_unsettled: bool) -> Message {
 }
 
 impl Replica {
-    /// Returns the work unless it must wait, and whether its key has overdue marks.
+    /// Returns the work unless it must wait, and whether its key has overdue latches.
     #[inline]
-    pub(super) fn unless_marked(
+    pub(super) fn unless_latched(
         &mut self,
         work: Work,
         held: Option<&Header>,
         turn: &mut Turn,
     ) -> Option<(Work, bool)> {
         let hold = match &work {
-            _ if turn.marks.is_empty() => Hold::None,
+            _ if turn.read_latches.is_empty() => Hold::None,
             Work::Join { asker, target, .. } | Work::Merge { asker, target, .. } => {
                 turn.write_hold(target, asker.passage)
             }
@@ -53,30 +53,30 @@ impl Replica {
             _ => Hold::None,
         };
         let is_early =
-            turn.marks.follows_restart() && self.early_writes.delays(&work, held, hold, turn);
+            turn.read_latches.follows_restart() && self.early_writes.delays(&work, held, hold, turn);
         if hold != Hold::Waits && !is_early {
-            if !turn.marks.is_empty() {
+            if !turn.read_latches.is_empty() {
                 self.note_passing_write(&work, held, turn);
             }
             return Some((work, hold == Hold::Overdue));
         }
-        self.wait_for_marks(work, turn);
+        self.wait_for_latches(work, turn);
         None
     }
 
-    /// Records a version that passes a step's mark, if that step may have written it. The step has then read the marked
-    /// copy, and may have missed every later write.
+    /// Records a version that passes a step's latch, if that step may have written it. The step has
+    /// then read the latched copy, and may have missed every later write.
     fn note_passing_write(&mut self, work: &Work, held: Option<&Header>, turn: &Turn) {
         let (Work::Join { asker, target, incoming, .. } | Work::Merge { asker, target, incoming }) =
             work
         else {
             return;
         };
-        let Some(base) = incoming.header.base().filter(|_| turn.marks.may_have(target)) else {
+        let Some(base) = incoming.header.base().filter(|_| turn.read_latches.may_have(target)) else {
             return;
         };
         let author = base.dot.actor.node;
-        let steps = turn.marks.steps_of(target).filter(|it| it.ballot.node == author).count();
+        let steps = turn.read_latches.steps_of(target).filter(|it| it.ballot.node == author).count();
         // A step's write-back never carries that step's own write.
         let may_be_of_step = if asker.node == author {
             asker.passage == Passage::Step && steps > 1
@@ -90,20 +90,20 @@ impl Replica {
         }
     }
 
-    fn wait_for_marks(&mut self, work: Work, turn: &mut Turn) {
-        if self.marked.0.len() >= turn.options.reads_waiting_max {
+    fn wait_for_latches(&mut self, work: Work, turn: &mut Turn) {
+        if self.latched.0.len() >= turn.options.reads_waiting_max {
             return self.refuse(work, ReplicaError::Overloaded, turn);
         }
         turn.stats.requests_held += 1;
-        self.marked.0.push((turn.clock.last(), work));
-        turn.marks.waiting = self.marked.0.len();
+        self.latched.0.push((turn.clock.last(), work));
+        turn.read_latches.waiting = self.latched.0.len();
     }
 
-    /// Runs the waiting work again, except the writes whose marks have not changed.
-    pub fn on_unmarked(&mut self, turn: &mut Turn) {
-        let (waiting, held) = (std::mem::take(&mut self.marked.0), turn.stats.requests_held);
-        let woken = std::mem::take(&mut turn.marks.woken);
-        self.marked.0.reserve(waiting.len());
+    /// Runs the waiting work again, except the writes whose latches have not changed.
+    pub fn on_unlatched(&mut self, turn: &mut Turn) {
+        let (waiting, held) = (std::mem::take(&mut self.latched.0), turn.stats.requests_held);
+        let woken = std::mem::take(&mut turn.read_latches.woken);
+        self.latched.0.reserve(waiting.len());
         for (arrived, work) in waiting {
             if let Work::Join { target, .. } | Work::Merge { target, .. } = &work
                 && !woken.has(target.hash())
@@ -111,13 +111,13 @@ impl Replica {
                 // A write follows an earlier read of its key to the disk, so that it stays behind that read.
                 && !self.loads.has(&target.data_key)
             {
-                self.marked.0.push((arrived, work));
+                self.latched.0.push((arrived, work));
                 continue;
             }
-            let before = self.marked.0.len();
+            let before = self.latched.0.len();
             self.work(work, turn);
-            self.marked.0[before..].iter_mut().for_each(|again| again.0 = arrived);
+            self.latched.0[before..].iter_mut().for_each(|again| again.0 = arrived);
         }
-        (turn.marks.waiting, turn.stats.requests_held) = (self.marked.0.len(), held);
+        (turn.read_latches.waiting, turn.stats.requests_held) = (self.latched.0.len(), held);
     }
 }

@@ -13,7 +13,7 @@
 //! | `entries` | checking and storing the entries of fenced steps |
 //! | `comparisons` | comparing a step's reads with the local copies |
 //! | `early_writes` | writes that began before this owner had recovered from its restart |
-//! | `latched` | work that is waiting for a step's marks to end |
+//! | `latched` | work that is waiting for a step's read latches to end |
 //! | `orphans` | the last keys that each peer has written |
 //! | `refusal` | rejecting versions that were deleted and forgotten |
 //! | `forget` | removing tombstones and pruning vector clocks |
@@ -74,7 +74,7 @@ use early_writes::EarlyWrites;
 use handoff::{Delivery, Ledger, WriteRetries};
 use leftovers::Leftovers;
 use loads::Loads;
-use latched::Marked;
+use latched::Latched;
 use objects::ObjectListing;
 use orphans::LastWrites;
 use recent::RecentVersions;
@@ -86,7 +86,7 @@ pub struct Replica {
     loads: Loads,
     atomic_writes: AtomicWrites,
     comparisons: Comparisons,
-    marked: Marked,
+    latched: Latched,
     early_writes: EarlyWrites,
     catch_ups: CatchUps,
     recent: RecentVersions,
@@ -111,7 +111,7 @@ impl Replica {
             loads: Loads::new(seed),
             atomic_writes: AtomicWrites::default(),
             comparisons: Comparisons::default(),
-            marked: Marked::default(),
+            latched: Latched::default(),
             early_writes: EarlyWrites::default(),
             catch_ups: CatchUps::default(),
             recent: RecentVersions::default(),
@@ -133,13 +133,13 @@ impl Replica {
         sources.into_iter().flatten().min()
     }
 
-    /// The start time of the oldest disk read, transfer or mark that work is waiting for.
+    /// The start time of the oldest disk read, transfer or latch that work is waiting for.
     pub fn oldest_load(&self) -> Option<Hlc> {
         [
             self.loads.oldest(),
             self.atomic_writes.oldest(),
             self.catch_ups.oldest(),
-            self.marked.oldest(),
+            self.latched.oldest(),
         ]
         .into_iter()
         .flatten()

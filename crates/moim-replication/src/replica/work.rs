@@ -247,7 +247,7 @@ impl Replica {
             work.implied(held, turn).map(|(until, raised)| (Header::Lww(tombstone(until)), raised));
         let (held, batch) =
             implied.as_ref().map_or((held, batch), |(it, raised)| (Some(it), batch.max(*raised)));
-        let Some((work, is_unsettled)) = self.unless_marked(work, held, turn) else { return };
+        let Some((work, is_unsettled)) = self.unless_latched(work, held, turn) else { return };
         let Some(work) = self.unless_lacking(work, held, turn) else { return };
         match work {
             Work::Join { asker, target, incoming, fallback_for } => {
@@ -321,7 +321,7 @@ impl Replica {
             None => (stored, batch),
         };
         let held = stored.as_ref().map(|stored| &stored.header);
-        let Some((work, is_unsettled)) = self.unless_marked(work, held, turn) else { return };
+        let Some((work, is_unsettled)) = self.unless_latched(work, held, turn) else { return };
         let Some(work) = self.unless_lacking(work, held, turn) else { return };
         match work {
             Work::Join { .. }

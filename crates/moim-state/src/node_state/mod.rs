@@ -104,7 +104,7 @@ use crate::fence_tasks::FenceTask;
 use crate::founding::Founding;
 use crate::gossip::{Gossip, first_generation};
 use crate::heat::Heat;
-use crate::read_latches::Marks;
+use crate::read_latches::ReadLatches;
 use crate::overload::held_while_stalled_max;
 use crate::peers::{Peers, Recipients};
 use crate::placement::Placement;
@@ -163,7 +163,7 @@ pub struct Turn {
     pub record_latest_ms: u64,
     /// When this node last adopted a record that began, continued or ended a ring change.
     pub ring_record_mono_ms: Option<u64>,
-    pub marks: Marks,
+    pub read_latches: ReadLatches,
     pub epochs: Epochs,
     pub disk_room: DiskRoom,
     full_disks: FullDisks,
@@ -277,7 +277,7 @@ impl Turn {
             votes_moving: 0,
             record_latest_ms: 0,
             ring_record_mono_ms: None,
-            marks: Marks::default(),
+            read_latches: ReadLatches::default(),
             stats: NodeStats::default(),
             routes: RouteCounts::default(),
             peers: Peers::default(),

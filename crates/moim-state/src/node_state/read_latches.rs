@@ -1,4 +1,5 @@
-//! Decides whether a plain request must wait for a step's marks, and describes the copies that steps compare.
+//! Decides whether a plain request must wait for a step's read latches, and describes the copies
+//! that steps compare.
 
 use moim_core::clock::Hlc;
 use moim_core::object::{Header, Object};
@@ -17,14 +18,15 @@ use crate::read_latches::{Hold, Reason};
 const DELAY_MS: u64 = 5;
 
 impl Turn {
-    /// How marks affect a write of a key.
+    /// How latches affect a write of a key.
     #[inline]
     pub fn write_hold(&self, target: &Target, passage: Passage) -> Hold {
         self.hold(target, passage, || true)
     }
 
-    /// How marks affect a read of a key whose copy is `held`. A step's mark keeps the copy as the step has read it, so the
-    /// read may return it. But a read must not report an expiry that the step has not seen.
+    /// How latches affect a read of a key whose copy is `held`. A step's latch keeps the copy as
+    /// the step has read it, so the read may return it. But a read must not report an expiry that
+    /// the step has not seen.
     #[inline]
     pub fn read_hold(&self, target: &Target, held: Option<&Header>, passage: Passage) -> Hold {
         let has_expired = || held.is_some_and(|it| expires_between(it, 0, self.now.wall_ms));
@@ -33,10 +35,10 @@ impl Turn {
 
     #[inline]
     fn hold(&self, target: &Target, passage: Passage, waits_for_steps: impl Fn() -> bool) -> Hold {
-        if !self.marks.may_have(target) || passage == Passage::Step {
+        if !self.read_latches.may_have(target) || passage == Passage::Step {
             return Hold::None;
         }
-        self.marks.hold(target, |reason, is_overdue| match reason {
+        self.read_latches.hold(target, |reason, is_overdue| match reason {
             Reason::Repair(_) if passage == Passage::Repair => Hold::None,
             _ if is_overdue => Hold::Overdue,
             Reason::Step(_) if !waits_for_steps() => Hold::None,
@@ -44,17 +46,18 @@ impl Turn {
         })
     }
 
-    /// Ends the marks of a group whose reasons match, and continues the requests that have waited.
-    pub fn end_marks(&mut self, group: GroupId, ends: impl Fn(Reason) -> bool) {
-        if self.marks.remove(group, ends) && self.marks.waiting > 0 {
-            self.queue_fence(FenceTask::Unmarked);
+    /// Ends the latches of a group whose reasons match, and continues the requests that have
+    /// waited.
+    pub fn end_latches(&mut self, group: GroupId, ends: impl Fn(Reason) -> bool) {
+        if self.read_latches.remove(group, ends) && self.read_latches.waiting > 0 {
+            self.queue_fence(FenceTask::Unlatched);
         }
     }
 
-    /// Records whether a group's marks are overdue. Requests do not wait for such marks.
-    pub fn set_marks_overdue(&mut self, group: GroupId, is_overdue: bool) {
-        if self.marks.set_overdue(group, is_overdue) && self.marks.waiting > 0 {
-            self.queue_fence(FenceTask::Unmarked);
+    /// Records whether a group's latches are overdue. Requests do not wait for such latches.
+    pub fn set_latches_overdue(&mut self, group: GroupId, is_overdue: bool) {
+        if self.read_latches.set_overdue(group, is_overdue) && self.read_latches.waiting > 0 {
+            self.queue_fence(FenceTask::Unlatched);
         }
     }
 

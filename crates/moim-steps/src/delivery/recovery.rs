@@ -45,7 +45,7 @@ impl Delivery {
             Request { namespace: place.namespace, key, action, r, w: r, timeout_ms: None };
         match self.admit_recovery(recovery, &request, turn) {
             Some(job) if job.admitted.has_fenced_steps() => self.begin_attempts(job, request, turn),
-            // The namespace's steps merge now, so they mark nothing.
+            // The namespace's steps merge now, so they latch nothing.
             Some(_) => turn.queue_fence(FenceTask::Recovered(recovery, true)),
             None => {}
         }

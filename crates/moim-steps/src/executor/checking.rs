@@ -1,8 +1,9 @@
 //! The reads of a step that serves a whole group.
 //!
-//! Such a step marks every key that it reads. In a group of up to three owners it reads this node's copy, and the other
-//! owners confirm the read when they vote. If they cannot, the step runs again and reads those keys from a majority. Large
-//! collections always take that path, because their owners must load them first.
+//! Such a step latches every key that it reads. In a group of up to three owners it reads this
+//! node's copy, and the other owners confirm the read when they vote. If they cannot, the step runs
+//! again and reads those keys from a majority. Large collections always take that path, because
+//! their owners must load them first.
 
 use moim_protocol::message::fence::CheckedRead;
 use moim_protocol::rule::FenceRule;
@@ -90,7 +91,7 @@ impl Queues {
         }
         if turn.keeps(FenceRule::LeaderMarks) {
             let owner = (fenced.group, Reason::Step(fenced.step));
-            turn.marks.add(owner, std::iter::once(target), turn.now.mono_ms);
+            turn.read_latches.add(owner, std::iter::once(target), turn.now.mono_ms);
         }
         if let Some(copy) = turn.cached_copy(target) {
             step.take_own_copy(at, Some(copy), &self.budget, turn);

@@ -45,7 +45,7 @@ pub(super) enum Phase {
     Stamping,
     /// The replicas store the writes of a merging step.
     Writing,
-    /// The leader has had the step since this time, and will end its marks.
+    /// The leader has had the step since this time, and will end its latches.
     Proposed { mono_ms: u64 },
     /// The step has taken effect, and these owners have stored it.
     Decided(Owners),
@@ -164,7 +164,7 @@ impl Fenced {
         Arc::clone(self.pass.get_or_insert_with(|| Arc::new(Pass::Step(self.group, self.step))))
     }
 
-    pub(super) fn has_remote_marks(&self) -> bool {
+    pub(super) fn has_remote_latches(&self) -> bool {
         self.pass.is_some()
     }
 
@@ -172,7 +172,7 @@ impl Fenced {
         self.ran_wall_ms.get_or_insert(turn.now.wall_ms);
     }
 
-    /// Prepares the step to run again. Its marks stay, so this node's copies are still the same.
+    /// Prepares the step to run again. Its latches stay, so this node's copies are still the same.
     pub(super) fn refuse(&mut self) {
         self.reading =
             if self.reading == Reads::Checked { Reads::CheckedAgain } else { Reads::Majority };

@@ -159,7 +159,7 @@ impl Queues {
             deadline_mono_ms: admitted.deadline_mono_ms + u64::from(overtime_ms.unwrap_or(0)),
             keys_read: step.step_keys.len(),
             reveals: fenced.reveals,
-            has_remote_marks: fenced.has_remote_marks(),
+            has_remote_latches: fenced.has_remote_latches(),
             check,
             writes,
             replies,

@@ -24,7 +24,7 @@ use super::waiter::Waiter;
 pub struct Queues {
     pub(super) queues: BTreeMap<QueueId, StepQueue>,
     pub(super) last_step: u32,
-    /// The serial number of the last step that has marked its keys.
+    /// The serial number of the last step that has latched its keys.
     pub(super) last_serial: u64,
     pub(super) contested: Contested,
     /// The requests that wait for the locks of wide steps.

@@ -291,7 +291,7 @@ impl Step {
         self.step_key(key)?.held.as_ref()
     }
 
-    /// Ends the marks of a step that has sent no write and no proposal.
+    /// Ends the latches of a step that has sent no write and no proposal.
     pub(super) fn abandon(&mut self, turn: &mut Turn) {
         if !matches!(self.phase, Phase::Running | Phase::CutShort | Phase::Stamping) {
             return;

@@ -19,7 +19,7 @@ use super::settling::Settling;
 pub(super) struct Vote {
     pub(super) entry: Arc<Entry>,
     pub(super) source: NodeId,
-    /// The step under whose id this owner has marked the entry's keys.
+    /// The step under whose id this owner has latched the entry's keys.
     pub(super) step: StepId,
     /// Identifies the vote on this node. A vote for the same entry in a later round keeps it.
     pub(super) serial: u64,
@@ -238,6 +238,6 @@ impl FencedGroup {
         }
         (self.promised, self.voted, self.vote) =
             (self.promised.max(round.ballot), round, vote.map(Box::new));
-        self.end_released_marks(cx.turn);
+        self.end_released_latches(cx.turn);
     }
 }

@@ -198,7 +198,7 @@ impl Fence {
             let Some(group) = self.groups.get(id).filter(|it| it.may_lack(serial)) else {
                 return false;
             };
-            let is_overdue = turn.marks.is_overdue(id);
+            let is_overdue = turn.read_latches.is_overdue(id);
             is_incomplete |= is_overdue
                 && !turn.has_full_disk(group.voters.all())
                 && group.voters.is_majority(|it| turn.can_ask(it));

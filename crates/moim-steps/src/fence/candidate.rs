@@ -1,7 +1,8 @@
 //! Checks a round before this owner agrees to it.
 //!
 //! Storing a chosen entry must not fail. So the replica checks an entry before the owner votes for it, and gets the elements
-//! of its large collections into memory. It also marks the step's keys, and compares the step's reads with its own copies.
+//! of its large collections into memory. It also latches the step's keys, and compares the step's
+//! reads with its own copies.
 //!
 //! Before that, the owner stores the last chosen entry, which the round names. Its vote then proves that entry finished.
 
@@ -13,7 +14,7 @@ use moim_protocol::message::fence::{
     Accept, Check, Entry, GroupMessage, Previous, RoundId, StepId, StepWrite,
 };
 use moim_protocol::rule::FenceRule;
-use moim_state::fence_tasks::{FenceTask, Marking, ReplicaJob, VoteRef};
+use moim_state::fence_tasks::{FenceTask, Latching, ReplicaJob, VoteRef};
 use moim_state::node_state::{NOTHING, Turn};
 
 use super::acceptor::{Stage, Vote};
@@ -47,7 +48,8 @@ enum State {
 }
 
 impl Candidate {
-    /// The id under which its keys are marked. The entry of a takeover comes before all steps of its ballot.
+    /// The id under which its keys are latched. The entry of a takeover comes before all steps of
+    /// its ballot.
     pub(super) fn step(&self) -> StepId {
         StepId { number: self.check.as_ref().map_or(0, |check| check.step), ..self.round }
     }
@@ -62,7 +64,7 @@ impl Candidate {
         is_checking
     }
 
-    /// Whether the replica has admitted the entry and marked its keys.
+    /// Whether the replica has admitted the entry and latched its keys.
     pub(super) fn is_admitted(&self) -> bool {
         self.state != State::Waiting
     }
@@ -217,7 +219,7 @@ impl FencedGroup {
     fn check_candidate(&mut self, cx: &mut Context<'_>) {
         let Some(mut candidate) = self.candidate.take() else { return };
         let (round, turn) = (candidate.round, &mut *cx.turn);
-        // The leader has read and marked its own copies already.
+        // The leader has read and latched its own copies already.
         let is_own_step = round.ballot.node == turn.own() && candidate.check.is_some();
         let check = candidate.check.clone().filter(|it| !is_own_step && !it.reads.is_empty());
         let writes = match &candidate.entry {
@@ -233,10 +235,10 @@ impl FencedGroup {
             Err(why) => return self.refuse(round, why, turn),
         };
         let step = candidate.entry.is_some().then(|| candidate.step());
-        let marking = (!is_own_step).then_some(Marking { step, check });
+        let latching = (!is_own_step).then_some(Latching { step, check });
         let (vote, source) = (VoteRef { group: self.id, round }, candidate.source);
         let job = ReplicaJob { vote, writes, source, deadline_mono_ms: candidate.deadline_mono_ms };
-        turn.queue_fence(FenceTask::Check(job, marking));
+        turn.queue_fence(FenceTask::Check(job, latching));
         candidate.state = State::Checking;
         self.candidate = Some(candidate);
     }

@@ -19,7 +19,7 @@ use super::acceptor::Vote;
 use super::candidate::Candidate;
 use super::held_reads::HeldRead;
 use super::leader::Lead;
-use super::latching_reads::MarkingReads;
+use super::latching_reads::LatchingReads;
 use super::publications::LastEntries;
 use super::recovery::Recovery;
 use super::settling::Settling;
@@ -56,12 +56,12 @@ pub(super) struct FencedGroup {
     /// The round that this owner has been asked about last, until it agrees.
     pub(super) candidate: Option<Box<Candidate>>,
     pub(super) held_reads: Vec<HeldRead>,
-    /// The latest step whose marks are known to have ended.
+    /// The latest step whose latches are known to have ended.
     pub(super) released: StepId,
-    /// The questions that this owner has asked about its marks.
-    pub(super) unmarking: Settling,
+    /// The questions that this owner has asked about its latches.
+    pub(super) unlatching: Settling,
     pub(super) recoveries: Vec<Recovery>,
-    pub(super) marking_reads: MarkingReads,
+    pub(super) latching_reads: LatchingReads,
     pub(super) last_entries: LastEntries,
     pub(super) lead: Option<Box<Lead>>,
     /// The last round that this node has finished as the leader.
@@ -92,9 +92,9 @@ impl FencedGroup {
             candidate: None,
             held_reads: Vec::new(),
             released: StepId::default(),
-            unmarking: Settling::default(),
+            unlatching: Settling::default(),
             recoveries: Vec::new(),
-            marking_reads: MarkingReads::default(),
+            latching_reads: LatchingReads::default(),
             last_entries: LastEntries::default(),
             lead: None,
             finished: RoundId::default(),
@@ -130,7 +130,7 @@ impl FencedGroup {
             && self.notice_mono_ms.is_none()
             && self.stragglers.is_empty()
             && self.lead.as_ref().is_none_or(|lead| lead.is_idle())
-            && !turn.marks.has(self.id)
+            && !turn.read_latches.has(self.id)
     }
 
     /// Whether this owner has a vote, or takes part in settling the votes of others.

@@ -1,7 +1,7 @@
 //! The part of a group's state that an owner keeps on disk: its promise, and its last vote.
 //!
 //! The promise is followed by the ballot that the group has last served under, and by its scope. A
-//! promise of version 0.4.0 has neither, and its steps marked no keys.
+//! promise of version 0.4.0 has neither, and its steps latched no keys.
 
 use std::sync::Arc;
 
@@ -106,14 +106,14 @@ impl FencedGroup {
                     .write(Write::Delete { family: Family::Meta, key: self.key(META_FENCE_VOTE) });
             }
             Stored::Vote(round, entry, values) => {
-                let has_marks = self.scope_batch.is_some();
+                let has_latches = self.scope_batch.is_some();
                 let vote = entry.map(|entry| Vote {
-                    may_be_acknowledged: has_marks,
+                    may_be_acknowledged: has_latches,
                     ..Vote::new(entry, cx.turn.own(), RoundId { number: 0, ..round }, cx)
                 });
                 self.replace_vote(round, vote, cx);
-                if has_marks {
-                    self.mark_vote(cx.turn);
+                if has_latches {
+                    self.latch_vote(cx.turn);
                 } else {
                     self.served = round.ballot;
                 }

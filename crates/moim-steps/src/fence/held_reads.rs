@@ -20,7 +20,7 @@ use moim_state::node_state::{NOTHING, Turn};
 use super::group::FencedGroup;
 use super::{Context, Fence};
 
-/// Requests no longer wait for a vote or a mark that is this many request timeouts old.
+/// Requests no longer wait for a vote or a latch that is this many request timeouts old.
 const TIMEOUTS_MAX: u64 = 2;
 
 /// A read that waits for a vote.
@@ -34,7 +34,7 @@ pub(super) struct HeldRead {
 impl Fence {
     /// Whether a step that this owner has not stored may write a partition.
     pub fn has_open_step(&self, place: Place, turn: &Turn) -> bool {
-        self.shared.open.contains(&GroupId::of_one(place)) || turn.marks.has_any_in(place)
+        self.shared.open.contains(&GroupId::of_one(place)) || turn.read_latches.has_any_in(place)
     }
 
     /// The group in which this owner has voted for a write of a key, and has not stored it.
@@ -92,7 +92,7 @@ impl Fence {
 impl FencedGroup {
     fn holds(&mut self, read: HeldRead, cx: &mut Context<'_>) -> bool {
         if !self.will_settle_vote(cx) {
-            cx.turn.set_marks_overdue(self.id, true);
+            cx.turn.set_latches_overdue(self.id, true);
             return false;
         }
         if cx.shared.held_reads >= cx.turn.options.reads_waiting_max {
@@ -118,7 +118,7 @@ impl FencedGroup {
             && cx.turn.keeps(FenceRule::Hold)
     }
 
-    /// Whether a vote or a mark of this age will probably be settled soon.
+    /// Whether a vote or a latch of this age will probably be settled soon.
     pub(super) fn will_settle(&self, since_mono_ms: u64, cx: &Context<'_>) -> bool {
         let turn = &*cx.turn;
         let timeout_ms = u64::from(turn.options.request_timeout_ms);
@@ -132,7 +132,7 @@ impl FencedGroup {
 
     pub(super) fn watch_reads(&mut self, cx: &mut Context<'_>) {
         if !self.held_reads.is_empty() && !self.will_settle_vote(cx) {
-            cx.turn.set_marks_overdue(self.id, true);
+            cx.turn.set_latches_overdue(self.id, true);
             self.answer_reads(cx);
         }
     }

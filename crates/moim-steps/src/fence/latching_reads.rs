@@ -12,17 +12,17 @@ use moim_state::node_state::Turn;
 use super::group::FencedGroup;
 use super::round::Batch;
 
-/// The marked keys that a step may write without this owner.
+/// The latched keys that a step may write without this owner.
 #[derive(Debug, Default)]
-pub(super) struct MarkingReads {
+pub(super) struct LatchingReads {
     keys: Vec<(StepId, Target)>,
-    /// The end of the marks up to this step does not show whether this owner has missed an entry.
+    /// The end of the latches up to this step does not show whether this owner has missed an entry.
     doubtful: StepId,
     /// The number of repairs that these reads have caused.
     pub(super) repairs: u64,
 }
 
-impl MarkingReads {
+impl LatchingReads {
     pub(super) fn add(&mut self, step: StepId, target: &Target) {
         self.keys.push((step, target.apart()));
     }
@@ -53,7 +53,7 @@ impl FencedGroup {
     pub(super) fn note_overwrites(&mut self, step: StepId, entry: &Entry, turn: &Turn) {
         for write in entry.writes.iter().filter(|it| it.read.is_some()) {
             let target = self.locate(&write.key, turn);
-            self.marking_reads.add(step, &target);
+            self.latching_reads.add(step, &target);
         }
     }
 
@@ -67,29 +67,29 @@ impl FencedGroup {
         }
     }
 
-    /// Ends the marks of a step. The leader sends this unasked only for a step without an entry.
+    /// Ends the latches of a step. The leader sends this unasked only for a step without an entry.
     pub(super) fn on_release(&mut self, step: StepId, turn: &mut Turn) {
-        if step > self.marking_reads.doubtful {
-            self.marking_reads.settle(step);
+        if step > self.latching_reads.doubtful {
+            self.latching_reads.settle(step);
         }
         self.release(step, turn);
     }
 
-    /// Ends the marks that a round names.
+    /// Ends the latches that a round names.
     pub(super) fn release_previous(&mut self, round: RoundId, previous: Previous, turn: &mut Turn) {
         let Some(number) = previous.released else { return };
         let (step, chosen) =
             (StepId { number, ..round }, RoundId { number: previous.chosen, ..round });
         if previous.chosen == 0 || (self.voted >= chosen && self.open_vote().is_none()) {
-            let MarkingReads { keys, doubtful, .. } = &mut self.marking_reads;
+            let LatchingReads { keys, doubtful, .. } = &mut self.latching_reads;
             keys.retain(|it| it.0.ballot != round.ballot || it.0 > step || it.0 <= *doubtful);
         }
         self.release(step, turn);
     }
 
-    /// Holds and repairs the keys of the unsettled steps whose marks end.
+    /// Holds and repairs the keys of the unsettled steps whose latches end.
     pub(super) fn repair_skipped(&mut self, ends: impl Fn(StepId) -> bool, turn: &mut Turn) {
-        let reads = &mut self.marking_reads;
+        let reads = &mut self.latching_reads;
         let keys = reads.keys.extract_if(.., |it| ends(it.0)).map(|it| it.1);
         let keys: Vec<Target> = keys.filter(|it| turn.placement.owns(it)).collect();
         if !keys.is_empty() && turn.keeps(FenceRule::RepairFirst) {

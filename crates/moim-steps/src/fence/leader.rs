@@ -118,7 +118,7 @@ impl Lead {
             replies_early: step.check.replies_early,
             check: Some(Arc::new(step.check)),
             reveals: step.reveals,
-            has_remote_marks: step.has_remote_marks,
+            has_remote_latches: step.has_remote_latches,
             ..Batch::default()
         }
     }
@@ -171,7 +171,7 @@ impl Fence {
                 && step.replies.is_empty()
                 && !needs_confirmation
             {
-                group.end_step(Some(serial), step.has_remote_marks, cx);
+                group.end_step(Some(serial), step.has_remote_latches, cx);
                 decide(Some(op), Decision::Done(Owners::new()), cx.turn);
             } else {
                 cx.shared.ready.push(group.id);
@@ -272,7 +272,7 @@ impl FencedGroup {
             if let Some(latest) = stamps.max().filter(|_| batch.step.is_some()) {
                 reveals = reveals.max(turn.clock_bound_batch(latest));
             }
-            // After a restart, the leader learns from its promise that it has lost marks.
+            // After a restart, the leader learns from its promise that it has lost latches.
             reveals =
                 reveals.max(self.scope_batch.filter(|_| batch.check.is_some()).unwrap_or(NOTHING));
         }
@@ -379,7 +379,7 @@ impl FencedGroup {
         }
     }
 
-    /// Ends the marks and the steps of a round that has succeeded.
+    /// Ends the latches and the steps of a round that has succeeded.
     pub(super) fn end_round(&mut self, batch: &Batch, holders: Owners, cx: &mut Context<'_>) {
         cx.shared.ready.push(self.id);
         if let Some(refusal) = &batch.refusal {
@@ -389,9 +389,9 @@ impl FencedGroup {
         }
         let is_checked = batch.check.as_ref().is_some_and(|check| !check.reads.is_empty());
         cx.turn.stats.checked_steps += u64::from(is_checked);
-        // The owners end the marks of an entry when they store it.
+        // The owners end the latches of an entry when they store it.
         let needs_message =
-            batch.entry.is_none() && (batch.has_remote_marks || batch.check.is_none());
+            batch.entry.is_none() && (batch.has_remote_latches || batch.check.is_none());
         self.end_step(batch.serial(), needs_message, cx);
         let decision = if self.has_single_voter() && cx.turn.keeps(FenceRule::SyncedReplies) {
             Decision::Unsynced(batch.reveals)

@@ -26,8 +26,8 @@
 //! | `held_reads` | reads that wait for a vote on their key |
 //! | `barrier` | listings and refills that wait for votes |
 //! | `parts` | votes that prepare the parts of wide steps |
-//! | `read_latches` | ending the marks of steps |
-//! | `latching_reads` | repairing the marked keys of an entry that this owner may have skipped |
+//! | `read_latches` | ending the read latches of steps |
+//! | `latching_reads` | repairing the latched keys of an entry that this owner may have skipped |
 //! | `recovery` | holding keys after a restart or a dropped vote |
 //! | `settling` | having a vote finished whose leader is gone |
 //! | `attempts` | admitting requests at the leader, and answering them |
@@ -84,7 +84,7 @@ use moim_state::node_state::{Timer, Turn};
 pub use self::attempts::Caller;
 use self::barrier::Barrier;
 use self::group::FencedGroup;
-pub use self::read_latches::MarkingRead;
+pub use self::read_latches::LatchingRead;
 use self::memory::Memory;
 use self::overlaps::Neighbours;
 use self::ownership::Ownership;
@@ -155,8 +155,9 @@ impl Fence {
     ) -> Option<R> {
         turn.halted.is_none().then_some(())?;
         let Some(mut group) = self.groups.get_mut(id) else {
-            // A step or a check can mark keys after its group was removed. Nothing else would end those marks.
-            turn.end_marks(id, |_| true);
+            // A step or a check can latch keys after its group was removed. Nothing else would end
+            // those latches.
+            turn.end_latches(id, |_| true);
             return None;
         };
         let (mut neighbours, is_alone) = (Neighbours::default(), group.is_alone());
@@ -166,10 +167,10 @@ impl Fence {
         }
         let (promised, served, was_unsettled) =
             (group.promised, group.served, group.is_unsettled());
-        let repairs = group.marking_reads.repairs;
+        let repairs = group.latching_reads.repairs;
         let mut cx = Context { shared: &mut self.shared, turn, neighbours };
         let result = work(group, &mut cx);
-        if group.marking_reads.repairs > repairs {
+        if group.latching_reads.repairs > repairs {
             group.watch_recoveries(&mut cx);
         }
         debug_assert!(group.promised >= promised, "a promise never falls");
@@ -258,7 +259,7 @@ impl Fence {
                 group.announce_finished(cx);
                 group.watch_vote(cx);
                 group.watch_recoveries(cx);
-                group.watch_marks(cx);
+                group.watch_latches(cx);
                 group.watch_reads(cx);
             });
         }

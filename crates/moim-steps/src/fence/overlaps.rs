@@ -24,7 +24,7 @@ use super::{Context, Fence, ownership};
 pub(super) struct Neighbours {
     pub(super) promised: Ballot,
     pub(super) served: Ballot,
-    /// The latest release of marks in a current group.
+    /// The latest release of latches in a current group.
     pub(super) released: StepId,
     /// Whether a former group has a vote for an entry that is not known to be finished, or is being settled.
     pub(super) is_unsettled: bool,

@@ -105,7 +105,7 @@ impl Fence {
         let cx = &mut Context { shared: &mut self.shared, turn, neighbours: Neighbours::default() };
         group.restart_reads(cx);
         group.release_parts(turn);
-        group.drop_marks(turn);
+        group.drop_latches(turn);
         group.delete_hard_state(turn);
         self.shared.open.remove(&id);
         self.shared.highest_round = self.shared.highest_round.max(group.promised.round);
@@ -155,7 +155,7 @@ impl FencedGroup {
         }
         // No leader can settle anything if most owners were removed. A vote may then be the only copy of an acknowledged write.
         if self.voters.is_majority_gone(cx.turn) {
-            self.drop_marks(cx.turn);
+            self.drop_latches(cx.turn);
             if self.open_vote().is_some_and(|vote| vote.may_be_acknowledged) {
                 self.store_vote_entry(Occasion::Notice, false, cx);
             } else if self.vote.is_some() {

@@ -1,8 +1,9 @@
-//! Ends the marks of steps ([`moim_state::read_latches`]), and admits the quorum reads that set
-//! them.
+//! Ends the read latches of steps ([`moim_state::read_latches`]), and admits the quorum reads that
+//! set them.
 //!
-//! A step's marks end when the step can no longer take effect unseen: this owner has stored its entry, or a later round is
-//! chosen. The leader says so with its next round or in a message of its own. An owner that hears nothing asks.
+//! A step's latches end when the step can no longer take effect unseen: this owner has stored its
+//! entry, or a later round is chosen. The leader says so with its next round or in a message of its
+//! own. An owner that hears nothing asks.
 
 use moim_core::NodeId;
 use moim_protocol::api::{BatchId, DiskRoom, ReplicaError};
@@ -17,48 +18,50 @@ use super::group::FencedGroup;
 use super::settling::Settling;
 use super::{Context, Fence, held_reads};
 
-/// A leader's state concerning the marks of its steps.
+/// A leader's state concerning the latches of its steps.
 #[derive(Debug, Default)]
 pub(super) struct Releases {
     /// The serial number of the last step that has ended.
     ended: u64,
     /// The last step that has ended before the latest chosen round.
     pub(super) released: Option<u64>,
-    /// The step up to which other owners have marks that no entry will end. It has no entry itself.
+    /// The step up to which other owners have latches that no entry will end. It has no entry
+    /// itself.
     pub(super) due: Option<u64>,
 }
 
 /// The fate of a step's quorum read on this owner.
 #[derive(Debug)]
-pub enum MarkingRead {
-    /// The key is marked, so the replica may answer.
-    Marked,
-    /// The read must come again when this batch is durable. It has the promise from which a restart learns of the marks.
+pub enum LatchingRead {
+    /// The key is latched, so the replica may answer.
+    Latched,
+    /// The read must come again when this batch is durable. It has the promise from which a restart
+    /// learns of the latches.
     After(BatchId),
     Refused,
 }
 
 impl Fence {
-    /// Marks the key of a step's quorum read.
-    pub fn mark_read(
+    /// Latches the key of a step's quorum read.
+    pub fn latch_read(
         &mut self,
         asker: Asker,
         (id, step): (GroupId, StepId),
         target: &Target,
         turn: &mut Turn,
-    ) -> MarkingRead {
+    ) -> LatchingRead {
         self.open_group(id.into(), turn);
-        let result = self.with_group(id, turn, |group, cx| group.mark_read(step, target, cx));
-        let result = result.unwrap_or(MarkingRead::Refused);
-        if let MarkingRead::Refused = result {
+        let result = self.with_group(id, turn, |group, cx| group.latch_read(step, target, cx));
+        let result = result.unwrap_or(LatchingRead::Refused);
+        if let LatchingRead::Refused = result {
             held_reads::refuse(asker, ReplicaError::NotReady, turn);
         }
         result
     }
 
-    /// Ends the marks of a step that has never been proposed.
+    /// Ends the latches of a step that has never been proposed.
     pub fn on_abandoned(&mut self, id: GroupId, step: StepId, turn: &mut Turn) {
-        turn.end_marks(id, |reason| reason == Reason::Step(step));
+        turn.end_latches(id, |reason| reason == Reason::Step(step));
         self.with_group(id, turn, |group, cx| {
             if group.lead.as_ref().is_some_and(|lead| lead.ballot() == step.ballot) {
                 group.end_step(Some(step.number), true, cx);
@@ -68,56 +71,57 @@ impl Fence {
 }
 
 impl FencedGroup {
-    fn mark_read(&mut self, step: StepId, target: &Target, cx: &mut Context<'_>) -> MarkingRead {
+    fn latch_read(&mut self, step: StepId, target: &Target, cx: &mut Context<'_>) -> LatchingRead {
         let needs_promise = step.ballot > self.promised || self.scope_batch.is_none();
         if self.rejects_ballot(step, cx)
             || step.ballot.record > cx.turn.placement.version()
             || (needs_promise && cx.turn.disk_room == DiskRoom::Exhausted)
         {
-            return MarkingRead::Refused;
+            return LatchingRead::Refused;
         }
         if self.lead.as_ref().is_some_and(|lead| lead.ballot() < step.ballot) {
             self.resign(None, cx);
         }
         self.promise(step.ballot, cx.turn);
         if let Some(batch) = self.scope_batch.filter(|&batch| cx.turn.holds_back(batch)) {
-            return MarkingRead::After(batch);
+            return LatchingRead::After(batch);
         }
         if step > self.released && cx.turn.keeps(FenceRule::ReadMarks) {
             let now_ms = cx.turn.now.mono_ms;
-            cx.turn.marks.add((self.id, Reason::Step(step)), std::iter::once(target), now_ms);
+            cx.turn.read_latches.add((self.id, Reason::Step(step)), std::iter::once(target), now_ms);
             if step.ballot.node != cx.turn.own() {
-                self.marking_reads.add(step, target);
+                self.latching_reads.add(step, target);
             }
         }
-        MarkingRead::Marked
+        LatchingRead::Latched
     }
 
-    /// Marks the keys that a restored vote writes.
-    pub(super) fn mark_vote(&self, turn: &mut Turn) {
+    /// Latches the keys that a restored vote writes.
+    pub(super) fn latch_vote(&self, turn: &mut Turn) {
         if let Some(vote) = &self.vote {
             let keys: Vec<_> =
                 vote.entry.writes.iter().map(|it| self.locate(&it.key, turn)).collect();
-            turn.marks.add((self.id, Reason::Step(vote.step)), keys.iter(), turn.now.mono_ms);
+            turn.read_latches.add((self.id, Reason::Step(vote.step)), keys.iter(), turn.now.mono_ms);
         }
     }
 
-    /// Ends the marks of a step and of all earlier ones.
+    /// Ends the latches of a step and of all earlier ones.
     pub(super) fn release(&mut self, step: StepId, turn: &mut Turn) {
         if step > self.released {
             self.released = step;
-            self.end_released_marks(turn);
+            self.end_released_latches(turn);
         }
     }
 
-    /// Ends the marks up to [`Self::released`]. Those of an open vote stay, because a write must meet the vote's entry.
-    pub(super) fn end_released_marks(&mut self, turn: &mut Turn) {
+    /// Ends the latches up to [`Self::released`]. Those of an open vote stay, because a write must
+    /// meet the vote's entry.
+    pub(super) fn end_released_latches(&mut self, turn: &mut Turn) {
         let (released, open) = (self.released, self.open_vote().map(|vote| vote.step));
-        if turn.marks.has(self.id) {
+        if turn.read_latches.has(self.id) {
             let ends = |step| step <= released && Some(step) != open;
             self.repair_skipped(ends, turn);
-            turn.end_marks(self.id, |it| matches!(it, Reason::Step(step) if ends(step)));
-            self.unmarking = Settling::default();
+            turn.end_latches(self.id, |it| matches!(it, Reason::Step(step) if ends(step)));
+            self.unlatching = Settling::default();
         }
     }
 
@@ -137,7 +141,7 @@ impl FencedGroup {
         if needs_message {
             releases.due = Some(releases.ended);
         } else if releases.released.is_none() {
-            // The first chosen round of a ballot ends the marks of all earlier ones.
+            // The first chosen round of a ballot ends the latches of all earlier ones.
             releases.due = Some(0);
         }
         let step = StepId {
@@ -145,11 +149,11 @@ impl FencedGroup {
             number: *releases.released.insert(releases.ended),
         };
         cx.shared.ready.push(self.id);
-        self.marking_reads.settle_own(step.ballot);
+        self.latching_reads.settle_own(step.ballot);
         self.release(step, cx.turn);
     }
 
-    /// Tells the other owners that marks have ended, unless a round has done so.
+    /// Tells the other owners that latches have ended, unless a round has done so.
     pub(super) fn announce_release(&mut self, turn: &mut Turn) {
         let Some(lead) = &mut self.lead else { return };
         if let Some(number) = lead.releases.due.take() {
@@ -162,42 +166,42 @@ impl FencedGroup {
         }
     }
 
-    /// Asks about marks that have lasted long, and lets requests pass those that will not end.
-    pub(super) fn watch_marks(&mut self, cx: &mut Context<'_>) {
+    /// Asks about latches that have lasted long, and lets requests pass those that will not end.
+    pub(super) fn watch_latches(&mut self, cx: &mut Context<'_>) {
         self.release(cx.neighbours.released, cx.turn);
-        // The step of a deposed leader can mark keys after its marks have ended.
+        // The step of a deposed leader can latch keys after its latches have ended.
         let is_released = |it| matches!(it, (Reason::Step(step), _) if step <= self.released);
-        if self.open_vote().is_none() && cx.turn.marks.reasons(self.id).any(is_released) {
-            self.end_released_marks(cx.turn);
+        if self.open_vote().is_none() && cx.turn.read_latches.reasons(self.id).any(is_released) {
+            self.end_released_latches(cx.turn);
         }
-        let marks = &cx.turn.marks;
-        let since_ms = marks
+        let latches = &cx.turn.read_latches;
+        let since_ms = latches
             .reasons(self.id)
             .map(|(_, since_ms)| since_ms)
             .chain(self.restarted_mono_ms())
             .min();
         let Some(since_ms) = since_ms else { return };
-        let steps = marks.reasons(self.id).filter_map(|(reason, since_ms)| match reason {
+        let steps = latches.reasons(self.id).filter_map(|(reason, since_ms)| match reason {
             Reason::Step(step) => Some((step, since_ms)),
             Reason::Repair(_) | Reason::Restart => None,
         });
         let oldest = steps.min().filter(|_| self.open_vote().is_none());
-        cx.turn.set_marks_overdue(self.id, !self.will_settle(since_ms, cx));
+        cx.turn.set_latches_overdue(self.id, !self.will_settle(since_ms, cx));
         if let Some((step, since_ms)) = oldest {
-            let (mut unmarking, is_urgent) = (self.unmarking, cx.turn.marks.waiting > 0);
-            if let Some(owner) = self.next_to_ask(&mut unmarking, since_ms, is_urgent, cx.turn) {
-                self.marking_reads.note_question(step);
+            let (mut unlatching, is_urgent) = (self.unlatching, cx.turn.read_latches.waiting > 0);
+            if let Some(owner) = self.next_to_ask(&mut unlatching, since_ms, is_urgent, cx.turn) {
+                self.latching_reads.note_question(step);
                 self.send((owner, NOTHING), step, GroupMessage::Unmark, cx.turn);
             }
-            self.unmarking = unmarking;
+            self.unlatching = unlatching;
         }
     }
 
-    /// Handles an owner's request to end the marks of a step.
+    /// Handles an owner's request to end the latches of a step.
     pub(super) fn on_unmark(&mut self, from: NodeId, step: StepId, cx: &mut Context<'_>) {
         let released = self.released.max(cx.neighbours.released);
         if released >= step {
-            // The leader ends its own marks before its vote is durable.
+            // The leader ends its own latches before its vote is durable.
             let after = (from, cx.turn.store.last_batch());
             // The answer names no later step, because the owner would conclude that the later step had no entry.
             self.send(after, step, GroupMessage::Release, cx.turn);
@@ -218,12 +222,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_of_a_removed_group_leaves_no_marks() {
+    fn a_step_of_a_removed_group_leaves_no_latches() {
         let (mut fence, mut turn) = (Fence::default(), Turn::first_of_three());
         let key = turn.placement.locate(NamespaceId(0), b"k").unwrap();
         let (group, step) =
             (GroupId::of_one(key.place()), StepId { number: 7, ..StepId::default() });
-        turn.marks.add((group, Reason::Step(step)), std::iter::once(&key), 0);
+        turn.read_latches.add((group, Reason::Step(step)), std::iter::once(&key), 0);
         let proposal = Proposal {
             op: OpId(1),
             group,
@@ -235,9 +239,9 @@ mod tests {
             replies: Vec::new(),
             check: Check { step: step.number, ..Check::default() },
             reveals: NOTHING,
-            has_remote_marks: false,
+            has_remote_latches: false,
         };
         fence.on_proposal(proposal, &mut turn);
-        assert!(turn.marks.is_empty());
+        assert!(turn.read_latches.is_empty());
     }
 }

@@ -1,6 +1,7 @@
 //! Holds an owner's keys while it may lack something that other owners rely on.
 //!
-//! - After a restart, the owner has lost its marks. It holds all keys of a group until a step has run that began later.
+//! - After a restart, the owner has lost its latches. It holds all keys of a group until a step has
+//!   run that began later.
 //! - An owner that drops a vote without storing its entry may lack an acknowledged write. A read can have got the old value
 //!   from another owner before that one stored the entry. So this owner holds the entry's keys until it has read them again.
 
@@ -27,7 +28,7 @@ fn round_keys(turn: &Turn) -> usize {
     (turn.options.operations_max / 2).clamp(1, REPAIRED_MAX)
 }
 
-/// The work that ends one set of marks.
+/// The work that ends one set of latches.
 #[derive(Debug)]
 pub(super) struct Recovery {
     serial: u64,
@@ -60,10 +61,10 @@ impl Recovery {
 }
 
 impl Fence {
-    /// Holds and repairs keys that this owner may have marked before its restart.
+    /// Holds and repairs keys that this owner may have latched before its restart.
     pub fn repair_early(&mut self, keys: Vec<Target>, turn: &mut Turn) {
         for key in &keys {
-            turn.marks.woken.add(key.hash());
+            turn.read_latches.woken.add(key.hash());
         }
         let mut by_group = BTreeMap::<GroupId, Vec<Target>>::new();
         for key in keys.into_iter().filter(|it| turn.placement.owns(it)) {
@@ -77,7 +78,7 @@ impl Fence {
             });
         }
         // The keys of a group that has never had a step need no repair.
-        turn.queue_fence(FenceTask::Unmarked);
+        turn.queue_fence(FenceTask::Unlatched);
     }
 
     /// Handles the end of one request of a recovery.
@@ -107,9 +108,9 @@ impl Fence {
             let reason = group.recoveries.remove(at).reason();
             if reason == Reason::Restart {
                 let after_now = Hlc::from_millis(cx.turn.now.wall_ms + 1);
-                cx.turn.marks.recovered = Some(cx.turn.clock.last().max(after_now));
+                cx.turn.read_latches.recovered = Some(cx.turn.clock.last().max(after_now));
             }
-            cx.turn.end_marks(group.id, |it| it == reason);
+            cx.turn.end_latches(group.id, |it| it == reason);
             group.watch_recoveries(cx);
         });
     }
@@ -117,11 +118,11 @@ impl Fence {
 
 impl FencedGroup {
     pub(super) fn hold_after_restart(&mut self, cx: &mut Context<'_>) {
-        // The steps that a single voter had marked have ended with its run.
+        // The steps that a single voter had latched have ended with its run.
         if !self.has_single_voter() && cx.turn.keeps(FenceRule::Restart) {
             cx.shared.last_serial += 1;
             self.recoveries.push(Recovery::new(cx.shared.last_serial, None, cx.turn));
-            cx.turn.marks.add_all(self.id, self.scope.clone());
+            cx.turn.read_latches.add_all(self.id, self.scope.clone());
         }
     }
 
@@ -138,7 +139,7 @@ impl FencedGroup {
 
     /// Holds keys until this owner has read them from a majority.
     pub(super) fn hold_for_repair(&mut self, serial: u64, keys: Vec<Target>, turn: &mut Turn) {
-        turn.marks.add((self.id, Reason::Repair(serial)), keys.iter(), turn.now.mono_ms);
+        turn.read_latches.add((self.id, Reason::Repair(serial)), keys.iter(), turn.now.mono_ms);
         self.recoveries.push(Recovery::new(serial, Some(keys), turn));
     }
 
@@ -188,11 +189,11 @@ impl FencedGroup {
         }
     }
 
-    /// Ends all marks of the group, because no step of it can be settled here any more.
-    pub(super) fn drop_marks(&mut self, turn: &mut Turn) {
+    /// Ends all latches of the group, because no step of it can be settled here any more.
+    pub(super) fn drop_latches(&mut self, turn: &mut Turn) {
         self.recoveries.clear();
-        self.marking_reads = super::latching_reads::MarkingReads::default();
-        turn.end_marks(self.id, |_| true);
+        self.latching_reads = super::latching_reads::LatchingReads::default();
+        turn.end_latches(self.id, |_| true);
     }
 }
 
@@ -230,6 +231,6 @@ mod tests {
             ended += 1;
         }
         assert_eq!(ended, 60);
-        assert!(!turn.marks.has(id));
+        assert!(!turn.read_latches.has(id));
     }
 }

@@ -55,7 +55,7 @@ pub(super) struct Batch {
     pub(super) check: Option<Arc<Check>>,
     /// The last batch that has written a copy which the step has read on this node.
     pub(super) reveals: BatchId,
-    pub(super) has_remote_marks: bool,
+    pub(super) has_remote_latches: bool,
     /// Whether the clients get their replies when the entry is chosen.
     pub(super) replies_early: bool,
     /// The batch in which the leader has then stored the entry with its vote.

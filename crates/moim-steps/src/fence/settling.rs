@@ -25,7 +25,7 @@ const STORED_MS: u64 = 1_000;
 /// The rounds of a takeover: one for the promises, and one for the entry of the earlier leader.
 pub(super) const TAKEOVER_ROUNDS: u64 = 2;
 
-/// The questions that an owner has asked about its vote or its marks.
+/// The questions that an owner has asked about its vote or its latches.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Settling {
     /// The owner that was asked last, and the time of the next question to it.
@@ -60,7 +60,8 @@ impl FencedGroup {
         self.vote.iter_mut().for_each(|vote| vote.settling = settling);
     }
 
-    /// The owner to ask now about a vote or marks of this age. The question is urgent if requests may wait for them.
+    /// The owner to ask now about a vote or latches of this age. The question is urgent if requests
+    /// may wait for them.
     pub(super) fn next_to_ask(
         &self,
         settling: &mut Settling,
@@ -104,7 +105,7 @@ impl FencedGroup {
         let (leader, namespace, owners) =
             (self.promised.node, self.id.namespace, &self.voters.owners);
         let quiet_since_ms = turn.now.mono_ms.saturating_sub(turn.probe_after_ms());
-        let is_awaited = !self.held_reads.is_empty() || turn.marks.waiting > 0;
+        let is_awaited = !self.held_reads.is_empty() || turn.read_latches.waiting > 0;
         if !is_awaited || !turn.peers.is_silent_since(leader, quiet_since_ms) {
             return false;
         }
@@ -154,7 +155,7 @@ impl FencedGroup {
     pub(super) fn on_cannot_settle(&mut self, round: RoundId) {
         match self.vote.as_mut().filter(|_| self.voted == round) {
             Some(vote) => vote.settling.refusals += 1,
-            None => self.unmarking.refusals += 1,
+            None => self.unlatching.refusals += 1,
         }
     }
 }

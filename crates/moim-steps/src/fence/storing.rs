@@ -140,7 +140,7 @@ impl FencedGroup {
     ) -> bool {
         let candidate = self.candidate.take_if(|it| it.round == round);
         if candidate.is_none() {
-            self.marking_reads.note_gap();
+            self.latching_reads.note_gap();
         }
         let (entry, source, step, is_admitted) = match candidate {
             Some(it) => (it.entry.clone(), it.source, it.step(), it.is_admitted()),
@@ -215,7 +215,7 @@ impl FencedGroup {
         cx.shared.open.remove(&self.id);
         self.release_parts(cx.turn);
         self.answer_reads(cx);
-        self.marking_reads.settle(step);
+        self.latching_reads.settle(step);
         self.release(step, cx.turn);
         if ends_vote {
             self.end_vote(self.voted, cx);
@@ -226,7 +226,7 @@ impl FencedGroup {
     pub(super) fn end_vote(&mut self, round: RoundId, cx: &mut Context<'_>) {
         let (step, start) = (self.vote.as_ref().map(|vote| vote.step), cx.turn.store.batch_len());
         if round > self.voted {
-            self.marking_reads.note_gap();
+            self.latching_reads.note_gap();
         }
         self.replace_vote(round, None, cx);
         self.store_vote(cx.turn);

@@ -90,7 +90,8 @@ impl FencedGroup {
         (lead.phase, lead.since_mono_ms) = (Phase::Idle, Some(since_mono_ms));
         cx.shared.ready.push(self.id);
         let (ballot, waiting) = (lead.ballot(), std::mem::take(&mut lead.waiting));
-        // A majority may have promised without this owner. Its restart must still know that it has lost marks.
+        // A majority may have promised without this owner. Its restart must still know that it has
+        // lost latches.
         self.promise(ballot, cx.turn);
         for attempt in waiting {
             self.admit(attempt, cx);

@@ -6,7 +6,8 @@ use moim_core::clock::Hlc;
 use super::RoundId;
 use crate::scope::GroupId;
 
-/// Identifies a step by its leader's ballot and its serial number. The marks of a step carry its id.
+/// Identifies a step by its leader's ballot and its serial number. The latches of a step carry its
+/// id.
 pub type StepId = RoundId;
 
 /// Describes the step of a round, so that an owner can check the step's reads against its own copies.
@@ -47,14 +48,14 @@ pub struct Previous {
     pub chosen: u64,
     /// Whether that entry is durable on the leader, but not known to be stored on a majority.
     pub is_unfinished: bool,
-    /// The marks of the step with this serial number have ended, and so have all earlier ones.
+    /// The latches of the step with this serial number have ended, and so have all earlier ones.
     pub released: Option<u64>,
 }
 
 /// Lets a read or a write-back pass the holds that make plain requests wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pass {
-    /// The request belongs to this step. A read marks its key.
+    /// The request belongs to this step. A read latches its key.
     Step(GroupId, StepId),
     /// The request repairs an owner that has dropped a vote.
     Repair,

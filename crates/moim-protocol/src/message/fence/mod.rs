@@ -43,7 +43,7 @@ pub enum FenceMessage {
     Group(GroupRef, RoundId, GroupMessage),
     /// These rounds are finished, so their entries and all earlier ones can be dropped.
     Finished(Vec<(GroupId, RoundId)>),
-    /// A read or a write-back that need not wait for marks.
+    /// A read or a write-back that need not wait for latches.
     Passing(Pass, Box<Message>),
     /// A replica's reply about a key whose step it cannot get settled. It counts only where steps merge.
     Unsettled(Box<Message>),
@@ -272,7 +272,7 @@ pub enum GroupMessage {
     Chosen(Option<Arc<Entry>>),
     /// A read waits for the entry of this round. Asks for [`Self::Commit`] as soon as the entry is chosen.
     Awaited,
-    /// The marks of the step with this id have ended, and so have all earlier ones.
+    /// The latches of the step with this id have ended, and so have all earlier ones.
     Release,
     /// Asks for [`Self::Release`] of the step with this id.
     Unmark,

@@ -134,7 +134,7 @@ fn a_plain_write_from_a_slow_clock_replaces_a_committed_write() {
     check_available(|it, _| set_during_delivery(it, "incr HOME;del SECOND;sadd SECOND x"), &[]);
 }
 
-/// A merging step sets no marks, so the plain write does not wait for the delivery.
+/// A merging step sets no latches, so the plain write does not wait for the delivery.
 #[test]
 fn a_plain_write_from_a_slow_clock_replaces_a_committed_write_of_a_merging_step() {
     let scenario: Scenario = |it, [a, _, c, d, e]| {

@@ -30,7 +30,7 @@ fn check(scenario: Scenario<7>, rules: &[FenceRule]) {
 }
 
 /// Leaves a vote on A alone, and cuts A off until the step's deadline has passed. Only C and D have
-/// marks of that step, and their requests to settle them are lost. Returns the cut links.
+/// latches of that step, and their requests to settle them are lost. Returns the cut links.
 fn leave_vote_on_leader(
     act: &mut Act<'_>,
     nodes @ [a, b, _, _, last, ..]: [usize; 7],
