@@ -193,7 +193,7 @@ pub struct RawChunk {
     pub listed: ListedPage,
     /// The sender's copy of the group after the read, if it has one.
     pub copy: Option<GroupCopy>,
-    /// A number that grows whenever the mending on the sender makes progress.
+    /// A number that grows whenever the salvage merge on the sender makes progress.
     pub progress: u64,
 }
 
@@ -221,8 +221,8 @@ pub struct Standing {
     pub in_contact: BTreeSet<NodeId>,
     /// The consistent groups in which it has lost its votes or some of its keys, and the places whose only copy it has lost.
     pub without_vote: BTreeSet<Place>,
-    /// Its refill, if that cannot finish without a recovery. Otherwise, the partitions whose groups are being mended.
-    /// It has no partitions if only lost places need the recovery.
+    /// Its refill, if that cannot finish without a recovery. Otherwise, the partitions whose groups
+    /// are in a salvage merge. It has no partitions if only lost places need the recovery.
     pub blocked_refill: Option<BlockedRefill>,
     /// Whether a recovery needs no operator as far as this member is concerned. It then has all
     /// its data, or an intact old copy. It is false below feature level 5.

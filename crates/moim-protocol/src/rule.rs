@@ -467,7 +467,7 @@ rules! {
     LapRows "guard-lap-rows",
     /// A woken client tries its keys in order, whichever key has woken it.
     KeyPriority "guard-key-priority",
-    /// A node distrusts the pulses that waited while it was paused.
+    /// A node distrusts the clock reports that waited while it was paused.
     CrediblePulses "guard-credible-pulses",
     /// A node still knows the runs and durable batches of its co-owners after a restart.
     SeenRuns "guard-seen-runs",

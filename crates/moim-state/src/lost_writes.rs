@@ -33,7 +33,7 @@ pub struct LostWrites {
     deletions: BTreeMap<Bytes, Deletion>,
     /// The deletions of more than one key, which may overlap.
     range_deletions: Vec<(Bytes, Deletion)>,
-    /// The position at which the mending of the scope resumes. It is empty if there is none.
+    /// The position at which the salvage merge of the scope resumes. It is empty if there is none.
     pub bookmark: Bytes,
 }
 

@@ -75,9 +75,9 @@ fn is_running((node, run): Publisher, streams: &Streams, turn: &Turn) -> bool {
     let (heard, _) = turn.clock_of(node);
     Route::find(node, turn).is_some_and(|route| match route.relay {
         _ if heard.run == run => true,
-        // A peer can publish before its first pulse has arrived.
+        // A peer can publish before its first clock report has arrived.
         None => heard == ClockReading::default(),
-        // A relay passes on no pulses, so only the batches show a new run.
+        // A relay passes on no clock reports, so only the batches show a new run.
         Some(_) => streams.expected((node, run)) > 0,
     })
 }

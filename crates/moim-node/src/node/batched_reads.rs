@@ -143,7 +143,7 @@ fn is_free(
 ) -> bool {
     turn.halted.is_none()
         && turn.placement.owns(target)
-        && turn.copies.serves(target.partition, target.namespace)
+        && turn.completeness.serves(target.partition, target.namespace)
         && !fence.reserves(target)
         && !turn.withholds_copy(target, copy, batch, |_| true)
         && turn.implied(&target.data_key, copy).is_none()

@@ -55,7 +55,7 @@ impl Node {
 
     /// Returns the approximate bytes of new work that this node has done for the running change.
     pub(super) fn moved_bytes(&self) -> u64 {
-        let Some(moving) = &self.turn.copies.moving else { return 0 };
+        let Some(moving) = &self.turn.completeness.moving else { return 0 };
         let running = self.repairs().0.into_iter().filter(|it| it.reason == ExchangeReason::Fill);
         moving.bytes() + running.map(|it| it.new_bytes).sum::<u64>()
     }

@@ -18,8 +18,8 @@ impl Node {
         let turn = &mut self.turn;
         match message {
             FenceMessage::Pulse(clock, lost) => {
-                if turn.on_pulse(from, clock, lost) {
-                    self.follow_pulse();
+                if turn.on_clock_report(from, clock, lost) {
+                    self.follow_clock_report();
                 }
             }
             FenceMessage::Busy(busy_ms) => {
@@ -144,7 +144,7 @@ impl Node {
 
     /// Tells the peers if this node has lost or found one, and stops waiting for those that it has lost.
     pub(super) fn announce_links(&mut self) {
-        if self.turn.send_pulses() {
+        if self.turn.send_clock_reports() {
             self.follow_links();
             for target in self.replica.take_orphans(&self.turn) {
                 self.coordinator.delivery_mut().repair_orphan(&target, &mut self.turn);
@@ -152,8 +152,9 @@ impl Node {
         }
     }
 
-    /// Reacts to a peer that has lost or found a member. In a large cluster, the many pulses of one turn share that work.
-    fn follow_pulse(&mut self) {
+    /// Reacts to a peer that has lost or found a member. In a large cluster, the many clock reports
+    /// of one turn share that work.
+    fn follow_clock_report(&mut self) {
         if self.turn.peers.is_large() {
             self.turn.late.is_changed = true;
         } else {

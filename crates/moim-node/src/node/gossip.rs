@@ -76,7 +76,7 @@ impl Node {
             self.turn.stats.rival_words += 1;
             self.keep_generation();
         }
-        if let Some(check) = &mut self.turn.copies.rejoin_check {
+        if let Some(check) = &mut self.turn.completeness.rejoin_check {
             check.answered(from);
         }
         if !news.moved.is_empty() {
@@ -127,7 +127,7 @@ impl Node {
     /// for a timeout.
     pub(crate) fn on_stop(&mut self) {
         self.turn.drain.begin();
-        self.turn.copies.peer_disks.hurry();
+        self.turn.completeness.peer_disks.hurry();
         self.beat();
     }
 
@@ -215,7 +215,7 @@ impl Node {
             durable,
             load: u32::try_from(self.operations()).unwrap_or(u32::MAX),
             stopping: self.turn.drain.is_announced(),
-            refilling: self.turn.copies.refill.is_some(),
+            refilling: self.turn.completeness.refill.is_some(),
         }
     }
 

@@ -106,7 +106,7 @@ impl Node {
             Timer::Gossip => self.on_gossip_tick(),
             Timer::ExchangeTick => {
                 self.anti_entropy.on_tick(turn);
-                self.mending.search(|| self.consensus.groups_to_mend(turn), turn);
+                self.salvage_merge.search(|| self.consensus.groups_to_merge(turn), turn);
                 self.watch_transfers();
             }
             Timer::ExchangeChunk(peer, exchange) => {
@@ -241,7 +241,7 @@ impl Node {
                 }
             }
             Message::ExchangeReply { op, result } => {
-                self.mending.on_joined(op, result.is_ok());
+                self.salvage_merge.on_joined(op, result.is_ok());
                 self.anti_entropy.on_exchange_reply(from, op, result, turn);
             }
             Message::Handover { op } => self.coordinator.delivery_mut().on_handover(from, op),
@@ -484,9 +484,9 @@ impl Node {
         if self.consensus.awaits_read(id) {
             return self.consensus.on_listed(id, page.ok(), turn);
         }
-        if self.mending.supplier().awaits(id) {
+        if self.salvage_merge.supplier().awaits(id) {
             let own_copy = |place| self.consensus.copy_of(place);
-            return self.mending.supplier().on_listed(id, page.ok(), own_copy, turn);
+            return self.salvage_merge.supplier().on_listed(id, page.ok(), own_copy, turn);
         }
         if turn.deadlines.awaits_page(id) {
             return turn.on_deadline_page(id, page.as_ref().ok());

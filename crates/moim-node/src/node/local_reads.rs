@@ -121,7 +121,7 @@ impl Node {
         let policy = turn.placement.policy(target.namespace)?;
         let (owners, sets) = turn.placement.owners_for(target.partition, policy);
         let serves =
-            turn.halted.is_none() && turn.copies.serves(target.partition, target.namespace);
+            turn.halted.is_none() && turn.completeness.serves(target.partition, target.namespace);
         if !serves || sets.is_moving() || !owners.contains(&turn.own()) || r == Level::EachQuorum {
             return None;
         }

@@ -65,8 +65,8 @@ impl Node {
         }
         self.compare_records_with_new(node);
         self.greet(&hello.info);
-        self.turn.forget_pulses_of(node);
-        self.turn.send_pulse_to(node);
+        self.turn.forget_clock_reports_of(node);
+        self.turn.send_clock_report_to(node);
         self.channels.on_peer_up(node, &mut self.turn);
         self.replica.deliver(node, &mut self.turn);
     }
@@ -282,11 +282,11 @@ impl Node {
         }
         if is_running && is_founder {
             // The disk may be a snapshot that was taken during the founding.
-            let Turn { copies, placement, info, now, .. } = &mut self.turn;
-            copies.rejoin_check =
+            let Turn { completeness, placement, info, now, .. } = &mut self.turn;
+            completeness.rejoin_check =
                 RejoinCheck::new(info.member.node, placement.record(), now.mono_ms);
         }
-        self.turn.copies.ring_changed(&self.turn.placement);
+        self.turn.completeness.ring_changed(&self.turn.placement);
         self.know_members();
         self.refuse_older_peers();
         self.turn.when_kept(batch, KeptRecord::Current);
@@ -320,7 +320,7 @@ impl Node {
     /// Starts refilling all partitions of this node, because it has lost all or the latest part of
     /// its data.
     fn begin_refill(&mut self, is_disk_lost: bool) {
-        let begun = self.turn.copies.begin_refill(is_disk_lost, &self.turn.placement);
+        let begun = self.turn.completeness.begin_refill(is_disk_lost, &self.turn.placement);
         self.turn.stats.fillings += u64::from(begun);
     }
 
@@ -340,7 +340,7 @@ impl Node {
         // Without a record, the node is still joining, and will be refilled if it turns out to be a
         // member. The digests of an old disk must not prevent that.
         self.announced.clear(&mut self.turn.store);
-        if self.turn.placement.record().is_none() || self.turn.copies.has_begun_refill {
+        if self.turn.placement.record().is_none() || self.turn.completeness.has_begun_refill {
             return;
         }
         self.refill_old_disk(None);
@@ -350,7 +350,7 @@ impl Node {
     /// of each turn, after the check for lost batches.
     pub(super) fn end_rejoin_check(&mut self) {
         let mono_ms = self.turn.now.mono_ms;
-        self.turn.copies.rejoin_check.take_if(|check| check.is_over(mono_ms));
+        self.turn.completeness.rejoin_check.take_if(|check| check.is_over(mono_ms));
     }
 
     /// Tells peers that this node is draining, once it has finished the updates that no other node
@@ -448,7 +448,7 @@ mod tests {
         let boot = Boot { founding_members: 2, ..Boot::on_empty_disk(info(1)) };
         let mut node = meet_after(boot, PROTOCOL);
         node.on_record(NodeId(2), ClusterRecord { version: 1, ..record(4) });
-        assert!(node.turn.copies.has_begun_refill);
+        assert!(node.turn.completeness.has_begun_refill);
     }
 
     #[test]

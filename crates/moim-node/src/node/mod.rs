@@ -83,7 +83,7 @@ use moim_steps::fence::Fence;
 
 use crate::channels::Channels;
 use crate::invalidation::Invalidation;
-use crate::salvage_merge::Mending;
+use crate::salvage_merge::SalvageMerge;
 use crate::ring_change::{Recovery, RingChange};
 use settings::PeerSettings;
 use transfers::Transfers;
@@ -108,7 +108,7 @@ pub struct Node {
     /// The buffer for the persisted keys and the short values of reads.
     read_buffer: bytes::BytesMut,
     recovery: Recovery,
-    mending: Mending,
+    salvage_merge: SalvageMerge,
     transfers: Transfers,
     peer_settings: PeerSettings,
     record_fetch: record_spread::RecordFetch,
@@ -159,7 +159,7 @@ impl Node {
             leases: Leases::default(),
             read_buffer: bytes::BytesMut::new(),
             recovery: Recovery::default(),
-            mending: Mending::default(),
+            salvage_merge: SalvageMerge::default(),
             transfers: Transfers::default(),
             peer_settings: PeerSettings::default(),
             record_fetch: record_spread::RecordFetch::default(),
@@ -229,7 +229,7 @@ impl Node {
         self.coordinator.delivery_mut().check_deadlines(&mut self.turn);
         self.run_local();
         self.follow_groups();
-        self.advance_mending();
+        self.advance_salvage_merge();
         self.expire_leases();
         if std::mem::take(&mut self.may_have_other_links) {
             self.announce_links();
@@ -273,7 +273,7 @@ impl Node {
 
     /// Asserts the invariants that hold between turns.
     fn check(&self) {
-        let Turn { placement, copies, peers, local, tasks, .. } = &self.turn;
+        let Turn { placement, completeness, peers, local, tasks, .. } = &self.turn;
         assert!(local.is_empty() && tasks.is_empty(), "a turn ended with work left over");
         let has_record = placement.record().is_some();
         debug_assert!(has_record || !self.turn.adopted, "the node is serving without a record");
@@ -284,7 +284,7 @@ impl Node {
         );
         debug_assert!(peers.info_of(self.turn.own()).is_none(), "the node is its own peer");
         let is_filled = |refill: &Refill| refill.view().filled == refill.view().partitions;
-        let is_done = copies.refill.as_ref().is_some_and(is_filled);
+        let is_done = completeness.refill.as_ref().is_some_and(is_filled);
         debug_assert!(!is_done, "a finished refill was not cleared");
         debug_assert!(self.wake_mono_ms().is_some(), "the periodic timers have stopped");
     }
@@ -346,7 +346,7 @@ impl Node {
                 Some(_) => self.turn.placement.configured().one_slot(),
                 None => BTreeSet::new(),
             },
-            seen: self.turn.copies.peer_disks.seen().clone(),
+            seen: self.turn.completeness.peer_disks.seen().clone(),
         }
     }
 

@@ -22,7 +22,7 @@ impl Node {
         let Some(mark) = hello.seen.of(self.turn.own()) else { return };
         let last_batch = self.turn.store.last_batch();
         let is_lacking = if self.turn.keeps(Safeguard::ListedRuns) {
-            self.turn.copies.history.lacks(mark, last_batch)
+            self.turn.completeness.history.lacks(mark, last_batch)
         } else {
             mark.batch > last_batch.0
         };
@@ -41,10 +41,10 @@ impl Node {
         let Some(lost) = self.lost_state.take() else { return };
         // A joining node that has lost its disk copies its partitions again anyway.
         let has_lost_data = self.has_started_with_record || record.is_in_force(self.turn.own());
-        if has_lost_data && !self.turn.copies.has_begun_refill {
+        if has_lost_data && !self.turn.completeness.has_begun_refill {
             self.refill_old_disk(Some(lost));
         }
-        self.turn.copies.history.note_refill(Some(lost));
+        self.turn.completeness.history.note_refill(Some(lost));
         // The peer drops its mark at this node's next gossip, which waits for the generation.
         self.turn.keep_refill();
         self.keep_disk_history();
@@ -58,20 +58,20 @@ impl Node {
     /// forgotten (`stability`). If the copy was made during a refill, all partitions are refilled
     /// again, because even the finished ones lack later writes.
     pub(super) fn refill_old_disk(&mut self, lost: Option<RunMark>) {
-        let Turn { copies, stats, .. } = &mut self.turn;
-        let terms = copies.refill.as_ref().map(|refill| refill.terms);
+        let Turn { completeness, stats, .. } = &mut self.turn;
+        let terms = completeness.refill.as_ref().map(|refill| refill.terms);
         // A salvage also loses batches, and has its own report.
         if self.has_started_with_record && terms.is_none_or(|it| !it.is_salvaged) {
             stats.old_disks += 1;
-            stats.old_disks_served += u64::from(copies.history.has_served_since(lost));
+            stats.old_disks_served += u64::from(completeness.history.has_served_since(lost));
             // A copy that was made during a refill may be nearly empty.
             if terms.is_none_or(|it| it.accepts_loss) {
-                copies.history.set_restored(true);
+                completeness.history.set_restored(true);
             }
         }
         self.stability = Stability::default();
         self.forget_votes();
-        let begun = self.turn.copies.begin_anew(&self.turn.placement);
+        let begun = self.turn.completeness.begin_anew(&self.turn.placement);
         self.turn.stats.fillings += u64::from(begun);
     }
 
@@ -83,7 +83,7 @@ impl Node {
         }
         let Some(record) = self.turn.placement.record() else { return };
         let has_lost_disk = !self.ring_change.is_disk_named(record, self.turn.own());
-        if has_lost_disk && self.turn.copies.refill_from_later_owners(&self.turn.placement) {
+        if has_lost_disk && self.turn.completeness.refill_from_later_owners(&self.turn.placement) {
             self.stability = Stability::default();
             self.turn.stats.fillings += 1;
         }
@@ -92,24 +92,24 @@ impl Node {
     /// Notes the runs and durable batches of the co-owners in a peer's gossip.
     pub(super) fn hear_of_disks(&mut self, from: NodeId, entries: &[GossipEntry]) {
         let has_level = self.turn.feature_level() >= FeatureLevel::FIVE;
-        let Turn { copies, placement, .. } = &mut self.turn;
+        let Turn { completeness, placement, .. } = &mut self.turn;
         self.has_heard_co_owner |= placement.co_owners().contains(&from);
         if !has_level {
             return;
         }
         for entry in entries.iter().filter(|it| placement.co_owners().contains(&it.member)) {
-            copies.peer_disks.hear(entry, entry.member == from);
+            completeness.peer_disks.hear(entry, entry.member == from);
         }
     }
 
     /// Records whether the node is filling, or can count towards a quorum with a peer. Called at the
     /// start of each turn, after the checks for an old disk.
     pub(super) fn note_service(&mut self) {
-        if !self.turn.adopted || !self.turn.copies.has_all() {
+        if !self.turn.adopted || !self.turn.completeness.has_all() {
             self.filling_mono_ms = self.turn.now.mono_ms;
         }
-        if self.has_heard_co_owner && !self.turn.copies.is_rejoining() {
-            self.turn.copies.history.note_service();
+        if self.has_heard_co_owner && !self.turn.completeness.is_rejoining() {
+            self.turn.completeness.history.note_service();
         }
     }
 
@@ -123,15 +123,15 @@ impl Node {
 
     /// Stores the runs of this disk and of the co-owners, if they have changed.
     pub(super) fn keep_disk_history(&mut self) {
-        let Turn { copies, placement, store, now, .. } = &mut self.turn;
-        if copies.has_begun_refill {
-            copies.history.note_refill(None);
+        let Turn { completeness, placement, store, now, .. } = &mut self.turn;
+        if completeness.has_begun_refill {
+            completeness.history.note_refill(None);
         }
-        if let Some(write) = copies.history.take_write(self.kept_level >= FeatureLevel::FIVE) {
+        if let Some(write) = completeness.history.take_write(self.kept_level >= FeatureLevel::FIVE) {
             store.write(write);
         }
         let has_batch = store.batch_len() > 0 && !store.is_delayed(now.mono_ms);
-        if let Some(write) = copies.peer_disks.take_write(placement.co_owners(), has_batch) {
+        if let Some(write) = completeness.peer_disks.take_write(placement.co_owners(), has_batch) {
             store.write(write);
         }
     }
@@ -140,18 +140,18 @@ impl Node {
     pub(super) fn advance_restore(&mut self) {
         let Some(record) = self.turn.record() else { return };
         let is_named = self.ring_change.is_disk_named(record, self.turn.own());
-        let is_restored = self.turn.copies.history.is_restored();
+        let is_restored = self.turn.completeness.history.is_restored();
         let may_be_stuck = if is_restored {
             !is_named
                 || !self.turn.blocked_partitions().is_empty()
                 || self.consensus.without_vote(&self.turn).next().is_some()
         } else {
-            !is_named && self.turn.copies.refill.is_none()
+            !is_named && self.turn.completeness.refill.is_none()
         };
         if may_be_stuck {
             self.recovery.propose_merge(&mut self.turn);
-        } else if self.turn.copies.refill.is_none() {
-            self.turn.copies.history.set_restored(false);
+        } else if self.turn.completeness.refill.is_none() {
+            self.turn.completeness.history.set_restored(false);
         }
     }
 }

@@ -106,9 +106,9 @@ impl Node {
         // A new user or library must not restart a transfer that has run for hours.
         let alike = previous.as_ref().filter(|previous| has_same_owners(previous, &record));
         let is_replacement = alike.is_some_and(|it| it.replacements != record.replacements);
-        if alike.is_none() || self.turn.copies.lost.iter().any(|it| record.is_deleted(it.namespace))
+        if alike.is_none() || self.turn.completeness.lost.iter().any(|it| record.is_deleted(it.namespace))
         {
-            self.turn.copies.ring_changed(&self.turn.placement);
+            self.turn.completeness.ring_changed(&self.turn.placement);
         }
         self.turn.bookmarks.is_changed = true;
         if record.version > before + 1 {

@@ -1,5 +1,5 @@
 //! Connects a forced recovery to the rest of the node: its messages, the records that the node may
-//! adopt, the peers that it excludes, and the mending of damaged copies.
+//! adopt, the peers that it excludes, and the salvage merge of damaged copies.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ impl Node {
                 let own = (self.ring_change.disk(), self.kept_record > turn.placement.version());
                 let stranded = self.consensus.stranded_copies(turn);
                 let without_vote = self.consensus.without_vote(turn).chain(stranded).collect();
-                let groups = (without_vote, self.consensus.unmended_partitions(turn));
+                let groups = (without_vote, self.consensus.unmerged_partitions(turn));
                 self.recovery.on_ask(from, op, holds, own, groups, turn);
             }
             RecoveryMessage::Answer { op, standing } => {
@@ -48,20 +48,20 @@ impl Node {
             RecoveryMessage::Release { op } => self.recovery.on_release(from, op),
             RecoveryMessage::Read(op, read) => {
                 if self.consensus.knows_copies() || !matches!(read.records, RawRecords::Group(_)) {
-                    self.mending.supplier().on_read(from, op, read, turn);
+                    self.salvage_merge.supplier().on_read(from, op, read, turn);
                 }
             }
-            RecoveryMessage::Chunk(op, chunk) => self.mending.on_chunk(from, op, chunk, turn),
+            RecoveryMessage::Chunk(op, chunk) => self.salvage_merge.on_chunk(from, op, chunk, turn),
         }
     }
 
-    /// Takes the next step in mending damaged copies. Called in every turn.
-    pub(super) fn advance_mending(&mut self) {
-        if self.mending.is_idle() {
+    /// Takes the next step in merging damaged copies. Called in every turn.
+    pub(super) fn advance_salvage_merge(&mut self) {
+        if self.salvage_merge.is_idle() {
             return;
         }
         let Self { consensus, turn, .. } = self;
-        match self.mending.advance(|place| consensus.copy_of(place), turn) {
+        match self.salvage_merge.advance(|place| consensus.copy_of(place), turn) {
             Some(Action::Join(op, key, object)) => {
                 if let Some((place, _, key)) = keyspace::place_of(&key) {
                     let asker = turn.asker(turn.own(), op, salvage_merge::ANSWER_MS);
@@ -72,7 +72,7 @@ impl Node {
             Some(Action::Replace(place, source)) => {
                 consensus.replace_damaged_keys(place, source, turn);
             }
-            Some(Action::Adopt(place, state)) => consensus.adopt_mended_keys(place, state, turn),
+            Some(Action::Adopt(place, state)) => consensus.adopt_merged_keys(place, state, turn),
             None => {}
         }
         self.run_local();
@@ -97,8 +97,8 @@ impl Node {
         if recoveries(record.version) > recoveries(self.kept_record)
             && named == self.ring_change.disk()
         {
-            self.turn.copies.accept_loss(&self.turn.placement);
-            self.turn.copies.history.set_restored(false);
+            self.turn.completeness.accept_loss(&self.turn.placement);
+            self.turn.completeness.history.set_restored(false);
             // The decision must be durable together with the record.
             self.turn.keep_refill();
         }
@@ -106,10 +106,10 @@ impl Node {
 
     /// Extends a running refill to the partitions that have moved here under records which the disk has lost.
     pub(super) fn refill_skipped_moves(&mut self, gained: &BTreeSet<Partition>) {
-        let Turn { copies, placement, .. } = &mut self.turn;
+        let Turn { completeness, placement, .. } = &mut self.turn;
         let is_due =
             |&at: &Partition| placement.is_in_force_in_any(at) && placement.has_co_owner(at);
-        if let Some(refill) = &mut copies.refill {
+        if let Some(refill) = &mut completeness.refill {
             refill.add(gained.iter().copied().filter(is_due));
         }
     }
@@ -160,8 +160,8 @@ impl Node {
     /// Refills every partition, because this node may have dropped some that it now owns again.
     pub(super) fn refill_after_straying(&mut self) {
         self.stability = Stability::default();
-        let begun = self.turn.copies.begin_anew(&self.turn.placement);
-        self.turn.copies.accept_loss(&self.turn.placement);
+        let begun = self.turn.completeness.begin_anew(&self.turn.placement);
+        self.turn.completeness.accept_loss(&self.turn.placement);
         self.turn.stats.fillings += u64::from(begun);
     }
 }

@@ -72,7 +72,7 @@ pub(crate) fn partitions_of(
 /// until it is done.
 pub(crate) fn is_live(owner: NodeId, partition: Partition, turn: &Turn) -> bool {
     if owner == turn.own() {
-        return turn.halted.is_none() && turn.copies.is_filled(partition);
+        return turn.halted.is_none() && turn.completeness.is_filled(partition);
     }
     turn.peers.is_up(owner) && !turn.placement.is_gone(owner) && !turn.gossip.is_refilling(owner)
 }

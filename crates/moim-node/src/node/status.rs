@@ -184,7 +184,7 @@ impl Node {
     /// Whether this node has just started and is waiting for its peers to confirm that its data is
     /// current. This lasts at most a second.
     pub fn is_rejoining(&self) -> bool {
-        self.turn.copies.is_rejoining()
+        self.turn.completeness.is_rejoining()
     }
 
     /// Whether all peers have acknowledged that this node is stopping, after
@@ -213,7 +213,7 @@ impl Node {
     /// The node's counters and gauges.
     pub fn stats(&self) -> NodeStats {
         let store = &self.turn.store;
-        let refill = self.turn.copies.refill.as_ref().map(Refill::view);
+        let refill = self.turn.completeness.refill.as_ref().map(Refill::view);
         let mut stats = NodeStats {
             cache_bytes: store.bytes(),
             cache_objects: store.objects(),

@@ -58,7 +58,7 @@ impl Node {
         };
         let mut all = Vec::new();
         let (exchanges, repairs) = self.repairs();
-        if let Some(refill) = &self.turn.copies.refill {
+        if let Some(refill) = &self.turn.completeness.refill {
             let view = refill.view();
             let running = exchanges.iter().filter(|it| it.reason == ExchangeReason::Fill);
             let bytes = refill.bytes() + running.map(|it| it.new_bytes).sum::<u64>();
@@ -93,7 +93,7 @@ impl Node {
     /// The periodic comparisons that this node starts, with the peers that it can reach. There are
     /// none while the node receives partitions, because that transfer goes first.
     pub fn comparisons(&self) -> Vec<ComparisonView> {
-        let is_receiving = self.turn.copies.moving.as_ref().is_some_and(Refill::is_receiving);
+        let is_receiving = self.turn.completeness.moving.as_ref().is_some_and(Refill::is_receiving);
         if self.turn.readiness().is_err() || is_receiving {
             return Vec::new();
         }
@@ -106,9 +106,9 @@ impl Node {
         let tracked = [self.consensus.copy_transfers(), self.replica.collection_transfers()];
         let all = self.transfers.by_name.values().copied().chain(tracked.into_iter().flatten());
         all.map(|mut view| {
-            // These transfers wait while damaged copies are mended.
+            // These transfers wait while damaged copies are merged.
             if matches!(view.reason, TransferReason::Groups | TransferReason::Refill) {
-                view.moved_mono_ms = view.moved_mono_ms.max(self.mending.moved_mono_ms());
+                view.moved_mono_ms = view.moved_mono_ms.max(self.salvage_merge.moved_mono_ms());
             }
             view
         })

@@ -169,7 +169,7 @@ impl Lifetimes {
 /// this node may store a value that outlives the limit.
 fn latest_deadlines(record: &ClusterRecord, turn: &Turn) -> BTreeMap<NamespaceId, (u64, u64)> {
     // A value may be on its way to a new owner, or on a removed node that can still return.
-    if record.next.is_some() || !turn.copies.has_all() {
+    if record.next.is_some() || !turn.completeness.has_all() {
         return BTreeMap::new();
     }
     let lost: BTreeSet<_> = record.losses.iter().flat_map(|it| &it.namespaces).collect();
@@ -212,7 +212,7 @@ fn open_steps(id: NamespaceId, turn: &Turn) -> Vec<RequestKey> {
 /// Returns the time up to which all partitions of this node are stable.
 fn least_stable(record: &ClusterRecord, turn: &Turn) -> Hlc {
     let owned = record.ring.partitions().all().filter(|&it| turn.placement.is_in_force_in_any(it));
-    let stable = |partition| turn.copies.progress.get(&partition).map_or(Hlc::ZERO, |it| it.stable);
+    let stable = |partition| turn.completeness.progress.get(&partition).map_or(Hlc::ZERO, |it| it.stable);
     let least = owned.map(stable).min();
     least.unwrap_or_else(|| turn.clock.last())
 }

@@ -415,7 +415,7 @@ impl RingChange {
     /// lost.
     fn tell_progress(&mut self, record: &ClusterRecord, owed: u64, bytes: u64, turn: &mut Turn) {
         let Some(next) = &record.next else { return };
-        let moving = turn.copies.moving.as_ref().map(Refill::view);
+        let moving = turn.completeness.moving.as_ref().map(Refill::view);
         let (left, total) = match next.member(turn.own()) {
             Some(_) => {
                 moving.map_or((0, 0), |view| (view.partitions - view.filled, view.partitions))
@@ -426,11 +426,11 @@ impl RingChange {
         let (left, total) = (left + turn.limits.ending.left, total + turn.limits.ending.total);
         let is_disk_full = turn.disk_room != DiskRoom::Enough;
         // A new owner would answer "not found" for a lost place, so its move waits for a recovery.
-        let moves_lost = turn.copies.lost.iter().any(|it| turn.placement.is_moving(it.partition));
-        let is_refilling = turn.copies.refill.is_some() || moves_lost;
+        let moves_lost = turn.completeness.lost.iter().any(|it| turn.placement.is_moving(it.partition));
+        let is_refilling = turn.completeness.refill.is_some() || moves_lost;
         let mut progress = MoveProgress { left, total, bytes, is_disk_full, is_refilling };
         let will_vote = next.member(turn.own()).is_none() || self.is_disk_named(record, turn.own());
-        if !turn.copies.has_all() || moves_lost || !will_vote {
+        if !turn.completeness.has_all() || moves_lost || !will_vote {
             // The node's data does not count until its refill is done. It must also have its vote
             // back, or the loss of one more disk could leave the new ring without a majority.
             progress.left = progress.left.max(1);

@@ -139,22 +139,22 @@ impl Recovery {
     }
 
     /// Answers a leader. `disk` names this node's disk, and `is_adopting` says whether a later
-    /// record is on its way to that disk. `unmended` has the partitions whose groups an earlier
-    /// recovery is still mending.
+    /// record is on its way to that disk. `unmerged` has the partitions whose groups an earlier
+    /// recovery is still merging.
     pub(crate) fn on_ask(
         &mut self,
         leader: NodeId,
         op: OpId,
         holds: bool,
         (disk, is_adopting): (u64, bool),
-        (mut without_vote, unmended): (BTreeSet<Place>, BTreeSet<Partition>),
+        (mut without_vote, unmerged): (BTreeSet<Place>, BTreeSet<Partition>),
         turn: &mut Turn,
     ) {
         let Some(record) = turn.record().filter(|record| !record.is_outsider(leader)) else {
             return;
         };
         let is_busy = is_adopting
-            || turn.copies.is_rejoining()
+            || turn.completeness.is_rejoining()
             || turn.admission().is_err()
             || self.held_by(turn).is_some_and(|other| other != leader);
         if holds && !is_busy {
@@ -162,15 +162,15 @@ impl Recovery {
         }
         let in_contact = in_contact(record, turn);
         // The leader would otherwise report that those groups have no copy.
-        let is_mending = !unmended.is_empty();
-        let mending =
-            is_mending.then_some(BlockedRefill { partitions: unmended, is_salvaged: true });
+        let has_unmerged = !unmerged.is_empty();
+        let salvage_merge =
+            has_unmerged.then_some(BlockedRefill { partitions: unmerged, is_salvaged: true });
         // Lost places are listed one by one, because their partitions are intact in other namespaces.
-        without_vote.extend(&turn.copies.lost);
-        let lost = (!turn.copies.lost.is_empty())
+        without_vote.extend(&turn.completeness.lost);
+        let lost = (!turn.completeness.lost.is_empty())
             .then(|| BlockedRefill { partitions: BTreeSet::new(), is_salvaged: false });
-        let blocked_refill = blocked_refill(turn).or(mending).or(lost);
-        let may_merge = !is_mending && may_merge(without_vote.is_empty(), turn);
+        let blocked_refill = blocked_refill(turn).or(salvage_merge).or(lost);
+        let may_merge = !has_unmerged && may_merge(without_vote.is_empty(), turn);
         let standing = Standing {
             version: record.version,
             disk,
@@ -233,7 +233,7 @@ impl Recovery {
         let forced = (!request.is_dry_run).then(|| survey.forced(record, namespaces, version));
         if !is_merge {
             self.end(request.id, Ok(plan));
-        } else if turn.copies.history.is_restored() {
+        } else if turn.completeness.history.is_restored() {
             let may_lose =
                 plan.namespaces.iter().any(|it| it.without_copy + it.may_lack_writes > 0);
             turn.stats.old_disk_merges += u64::from(may_lose);
@@ -276,16 +276,16 @@ fn random_of(op: OpId, turn: &Turn) -> u64 {
 /// Whether this node agrees to a merge. `has_places` says whether it has all its consistent
 /// groups, and has lost no only copy.
 fn may_merge(has_places: bool, turn: &Turn) -> bool {
-    let terms = turn.copies.refill.as_ref().map(|refill| refill.terms);
+    let terms = turn.completeness.refill.as_ref().map(|refill| refill.terms);
     let is_current = has_places && terms.is_none_or(|it| it.accepts_loss);
     let is_intact =
-        terms.is_none_or(|it| !it.is_salvaged) && (is_current || turn.copies.history.is_restored());
+        terms.is_none_or(|it| !it.is_salvaged) && (is_current || turn.completeness.history.is_restored());
     turn.feature_level() >= FeatureLevel::FIVE
         && (is_intact || !turn.keeps(Safeguard::MergeOnlyCopies))
 }
 
 fn blocked_refill(turn: &Turn) -> Option<BlockedRefill> {
-    let refill = turn.copies.refill.as_ref().filter(|_| !turn.blocked_partitions().is_empty())?;
+    let refill = turn.completeness.refill.as_ref().filter(|_| !turn.blocked_partitions().is_empty())?;
     Some(BlockedRefill {
         partitions: refill.pending().collect(),
         is_salvaged: refill.terms.is_salvaged,

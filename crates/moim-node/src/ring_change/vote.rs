@@ -203,7 +203,7 @@ impl RingChange {
     pub(super) fn blocks_next_version(&self, turn: &Turn) -> bool {
         let has_accepted =
             self.votes.version > turn.placement.version() && self.votes.acceptor.accepted.is_some();
-        self.has_vote(turn) && !turn.copies.is_rejoining() && !has_accepted
+        self.has_vote(turn) && !turn.completeness.is_rejoining() && !has_accepted
     }
 
     /// Returns the name of the disk that this node has now.
@@ -225,7 +225,7 @@ impl RingChange {
         vote: impl FnOnce(&mut Acceptor<Bytes>) -> Result<Vote, Ballot>,
     ) -> Option<Vote> {
         turn.record().filter(|record| record.version + 1 == version)?;
-        if !self.has_vote(turn) || turn.copies.is_rejoining() || turn.halted.is_some() {
+        if !self.has_vote(turn) || turn.completeness.is_rejoining() || turn.halted.is_some() {
             return None;
         }
         if self.votes.version != version {

@@ -49,7 +49,7 @@ enum Phase {
     Keys,
 }
 
-/// The mending of one group.
+/// The salvage merge of one group.
 #[derive(Debug)]
 pub(super) struct GroupJob {
     pub(super) place: Place,
@@ -297,7 +297,7 @@ impl GroupJob {
         });
         let large = new.as_ref().and_then(|it| it.header.large());
         let volume =
-            turn.store.write_pages(|pages, writes| pages.store_mended(key, large?, writes));
+            turn.store.write_pages(|pages, writes| pages.store_salvaged(key, large?, writes));
         let unpaged = large.filter(|it| !it.is_paged());
         let rows =
             turn.store.write_rows(|rows, writes| rows.replace(key, old_rows, unpaged, writes));

@@ -3,7 +3,7 @@
 //! Anti-entropy and the copy of a group need an intact source. If there is none, each damaged copy may still have data
 //! that the others have lost. This part reads the records of all owners, and keeps the data that any of them has.
 //!
-//! One job runs at a time. An interrupted job resumes at the key that it was mending.
+//! One job runs at a time. An interrupted job resumes at the key that it was merging.
 //!
 //! | file | contents |
 //! |---|---|
@@ -45,7 +45,7 @@ const UNSYNCED_PART: u64 = 8;
 
 /// This node's jobs, and the reads of other owners' jobs.
 #[derive(Debug, Default)]
-pub(crate) struct Mending {
+pub(crate) struct SalvageMerge {
     job: Option<(Job, Wait)>,
     /// The groups that wait for their job, each with the owners to read.
     groups: Vec<(Place, Owners)>,
@@ -87,15 +87,15 @@ enum Next {
 pub(crate) enum Action {
     /// The replica must join this object into the copy with this data key.
     Join(OpId, Bytes, Bytes),
-    /// The group must apply its accepted entry before its keys are mended.
+    /// The group must apply its accepted entry before its keys are merged.
     ApplyAccepted(Place),
     /// The group must take a copy of this intact owner.
     Replace(Place, NodeId),
-    /// The group's keys are mended, and have this state.
+    /// The group's keys are merged, and have this state.
     Adopt(Place, State),
 }
 
-impl Mending {
+impl SalvageMerge {
     /// The part that answers the reads of other nodes' jobs.
     pub(crate) fn supplier(&mut self) -> &mut Supplier {
         &mut self.supplier
@@ -114,7 +114,7 @@ impl Mending {
         }
     }
 
-    /// The monotonic time in milliseconds at which mending last made progress.
+    /// The monotonic time in milliseconds at which the salvage merge last made progress.
     pub(crate) fn moved_mono_ms(&self) -> u64 {
         self.progress.moved_mono_ms
     }

@@ -1,4 +1,5 @@
-//! Decides whether mending makes progress, on this node or on an owner that this node waits for.
+//! Decides whether the salvage merge makes progress, on this node or on an owner that this node
+//! waits for.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::recovery::{RawRead, RawRecords};
 
-/// The progress since this node last had nothing to mend.
+/// The progress since this node last had nothing to merge.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// The furthest start of a read, for each owner and for the end of each range.

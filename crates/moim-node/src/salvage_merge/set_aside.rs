@@ -39,7 +39,7 @@ pub(super) struct SetAsideJob {
 impl SetAsideJob {
     /// Returns `None` if no partition waits for a pass.
     pub(super) fn new(turn: &Turn) -> Option<Self> {
-        let partitions = turn.copies.refill.as_ref()?.unmended().clone();
+        let partitions = turn.completeness.refill.as_ref()?.unmerged().clone();
         (!partitions.is_empty()).then(|| Self {
             partitions,
             listed: Vec::new(),
@@ -68,9 +68,9 @@ impl SetAsideJob {
             let read = RawRead { records: RawRecords::SetAside, from, to: keyspace::data_end() };
             return Next::Read(vec![(turn.own(), read)]);
         }
-        if let Some(refill) = &mut turn.copies.refill {
+        if let Some(refill) = &mut turn.completeness.refill {
             for &partition in &self.partitions {
-                refill.end_mending(partition);
+                refill.end_salvage_merge(partition);
             }
         }
         Next::End(None)
@@ -86,9 +86,9 @@ impl SetAsideJob {
     /// Discards an object, leaves it to a later pass, or starts to restore it.
     fn examine(&mut self, key: Bytes, value: Bytes, turn: &mut Turn) -> Option<Restore> {
         let (place, own) = (keyspace::place_of(&key)?.0, StoredObject::decode(value).ok()?);
-        let (refill, partition) = (turn.copies.refill.as_ref()?, place.partition);
+        let (refill, partition) = (turn.completeness.refill.as_ref()?, place.partition);
         if refill.lacks(partition)
-            && !(refill.unmended().contains(&partition) && self.partitions.contains(&partition))
+            && !(refill.unmerged().contains(&partition) && self.partitions.contains(&partition))
         {
             self.partitions.remove(&partition);
             return None;
@@ -125,8 +125,8 @@ fn discard(key: &Bytes, object: &StoredObject, turn: &mut Turn) {
         turn.store.write(lost_writes::delete(&(from.clone()..to.clone())));
         turn.store.write(Write::DeleteRange { family: Family::Data, from, to });
     }
-    if let Some(refill) = &mut turn.copies.refill {
-        refill.note_mended(object.total_bytes());
+    if let Some(refill) = &mut turn.completeness.refill {
+        refill.note_merged(object.total_bytes());
     }
 }
 

@@ -372,9 +372,9 @@ pub struct NodeStats {
     pub wide_reads: u64,
     /// Requests across slots that started again, because an older one held their keys.
     pub wide_conflicts: u64,
-    /// Requests across slots that this node has passed to another executor.
+    /// Requests across slots that this node has passed to another transaction coordinator.
     pub wide_delegations: u64,
-    /// Wide steps that this node has finished or cancelled for their executors.
+    /// Wide steps that this node has finished or cancelled for their transaction coordinators.
     pub wide_recoveries: u64,
     /// Slots in which this node stores the locks or the record of a wide step.
     pub locked_slots: u64,

@@ -91,12 +91,12 @@ impl AntiEntropy {
                 }
             }
         }
-        let wanted = if terms.inherits && !turn.copies.is_rejoining() { SPANS_MAX } else { 0 };
-        let complete = spans.iter().take(wanted).map(|span| turn.copies.seen_until(span.first));
+        let wanted = if terms.inherits && !turn.completeness.is_rejoining() { SPANS_MAX } else { 0 };
+        let complete = spans.iter().take(wanted).map(|span| turn.completeness.seen_until(span.first));
         // Only a refill inherits, and it stays within one run. Losses in other runs do not matter to it.
         let has_run =
-            terms.inherits && spans.first().is_some_and(|it| turn.copies.has_run_of(it.first));
-        Answer::Spans(differ, turn.copies.has_all() || has_run, complete.collect())
+            terms.inherits && spans.first().is_some_and(|it| turn.completeness.has_run_of(it.first));
+        Answer::Spans(differ, turn.completeness.has_all() || has_run, complete.collect())
     }
 
     fn differing_slices(
@@ -214,7 +214,7 @@ impl AntiEntropy {
     pub(super) fn note_equal(with: &Comparison, partition: Partition, since: Hlc, turn: &mut Turn) {
         let Comparison { peer, is_filled, terms } = with;
         if terms.namespace.is_none() {
-            turn.copies.comparisons.note(*peer, partition, since, terms.horizon_ms);
+            turn.completeness.comparisons.note(*peer, partition, since, terms.horizon_ms);
             Self::note_compared((*peer, *is_filled), partition, terms, turn);
         }
     }

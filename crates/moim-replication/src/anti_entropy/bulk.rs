@@ -93,7 +93,7 @@ impl AntiEntropy {
         bulk.is_prepared = true;
         let shared = (first..=last).filter(|&at| turn.placement.shares(peer, at));
         let wanted =
-            shared.filter_map(keyspace::partition).filter(|&at| turn.copies.is_receiving(at));
+            shared.filter_map(keyspace::partition).filter(|&at| turn.completeness.is_receiving(at));
         let is_empty = |at| turn.store.trees().places(at..=at).next().is_none();
         let need = ScanNeed {
             peer,
@@ -103,7 +103,7 @@ impl AntiEntropy {
             horizon_ms: exchange.terms.horizon_ms,
             wall_ms: turn.now.wall_ms,
         };
-        turn.copies.bulk.prepare(&need);
+        turn.completeness.bulk.prepare(&need);
         self.go_on(peer, turn);
     }
 
@@ -111,7 +111,7 @@ impl AntiEntropy {
     pub(super) fn ask_bulk(&mut self, peer: NodeId, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let first = keyspace::partition(exchange.span.0);
-        let Some((chunk, horizon_ms)) = first.and_then(|at| turn.copies.bulk.next_chunk(peer, at))
+        let Some((chunk, horizon_ms)) = first.and_then(|at| turn.completeness.bulk.next_chunk(peer, at))
         else {
             exchange.bulk = None;
             return self.go_on(peer, turn);
@@ -176,7 +176,7 @@ impl AntiEntropy {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let Some(first) = keyspace::partition(exchange.span.0) else { return };
         let next = exchange.bulk.as_mut().and_then(|bulk| bulk.next.take());
-        exchange.note_chunk(turn.copies.bulk.advance(
+        exchange.note_chunk(turn.completeness.bulk.advance(
             peer,
             exchange.peer_filled,
             first,

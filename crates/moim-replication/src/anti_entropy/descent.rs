@@ -339,7 +339,7 @@ impl AntiEntropy {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         for (&(first, _), &until) in exchange.asked.iter().zip(complete) {
             if let Some(partition) = keyspace::partition(first) {
-                turn.copies.note_source(partition, until);
+                turn.completeness.note_source(partition, until);
             }
         }
     }
@@ -375,7 +375,7 @@ impl AntiEntropy {
     fn found_equal(&mut self, with: &Comparison, partition: Partition, turn: &mut Turn) {
         let peer = with.peer;
         if turn.placement.shares(peer, partition.get())
-            && !turn.copies.bulk.is_lacking(peer, partition)
+            && !turn.completeness.bulk.is_lacking(peer, partition)
         {
             self.reached.finish(peer, partition);
             self.progress(peer, |view| view.partitions_done += 1);

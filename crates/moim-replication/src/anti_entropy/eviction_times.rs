@@ -53,7 +53,7 @@ impl AntiEntropy {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         exchange.needs_eviction_times = false;
         for &(place, time) in times {
-            let is_wanted = turn.copies.is_receiving(place.partition)
+            let is_wanted = turn.completeness.is_receiving(place.partition)
                 || !turn.keeps(EvictionRule::InheritFirst);
             if is_wanted && turn.placement.repairs(place) && turn.keeps(EvictionRule::Inherit) {
                 let horizon_ms = time.horizon_ms.min(exchange.terms.horizon_ms);
@@ -74,17 +74,17 @@ impl AntiEntropy {
         let ((peer, is_intact), clocks) = (with, terms.since.max(terms.theirs));
         if turn.is_ending_eviction()
             && is_intact
-            && turn.copies.is_filled(partition)
+            && turn.completeness.is_filled(partition)
             && turn.is_plausible(clocks)
         {
             turn.clock.observe(clocks);
-            turn.copies.ending_compared.insert((partition, peer));
+            turn.completeness.ending_compared.insert((partition, peer));
         }
         let has_evictions = || {
             !turn.store.evicted.is_empty()
                 || turn.placement.namespaces().all().any(Namespace::evicts)
         };
-        if turn.copies.is_receiving(partition) && has_evictions() {
+        if turn.completeness.is_receiving(partition) && has_evictions() {
             // Only this node's refill exchanges take the three steps.
             if !terms.inherits {
                 return;
@@ -95,7 +95,7 @@ impl AntiEntropy {
                 turn.store.raise_eviction_time(Place { partition, namespace }, skipped);
             }
         }
-        turn.copies.compared(with, (partition, terms.horizon_ms), &turn.placement);
+        turn.completeness.compared(with, (partition, terms.horizon_ms), &turn.placement);
         turn.clear_doubtful_trees();
     }
 }

@@ -6,7 +6,7 @@ use moim_core::ring::Partition;
 use moim_protocol::exchange::RUN_PARTITIONS;
 use moim_protocol::keyspace;
 use moim_protocol::status::ExchangeReason;
-use moim_state::completeness::{Copies, Refill};
+use moim_state::completeness::{Completeness, Refill};
 use moim_state::node_state::Turn;
 
 use super::{AntiEntropy, Exchange};
@@ -21,8 +21,8 @@ impl AntiEntropy {
     /// Refill goes run by run instead of peer by peer, so that finished runs can serve clients while the rest is still
     /// filling. Two peers are used at a time, but for different runs, so that the same data is not fetched from both.
     pub(super) fn next_to_fill(&self, turn: &Turn) -> Option<(NodeId, (u16, u16))> {
-        let lost = turn.copies.refill.as_ref().and_then(|refill| self.next_of(refill, turn));
-        lost.or_else(|| self.next_of(turn.copies.moving.as_ref()?, turn))
+        let lost = turn.completeness.refill.as_ref().and_then(|refill| self.next_of(refill, turn));
+        lost.or_else(|| self.next_of(turn.completeness.moving.as_ref()?, turn))
     }
 
     fn next_of(&self, refill: &Refill, turn: &Turn) -> Option<(NodeId, (u16, u16))> {
@@ -57,7 +57,7 @@ impl AntiEntropy {
         let run = keyspace::partition(first).zip(keyspace::partition(last));
         let until = turn.now.mono_ms + RETRY_MS;
         let Some((first, last)) = run else { return };
-        let Copies { refill, moving, .. } = &mut turn.copies;
+        let Completeness { refill, moving, .. } = &mut turn.completeness;
         for refill in [refill, moving].into_iter().flatten() {
             let is_shared = |at: Partition| turn.placement.shares(peer, at.get());
             refill.exchange_ended(peer, exchange.view.new_bytes, first..=last, until, is_shared);

@@ -109,22 +109,22 @@ impl AntiEntropy {
             let fallen = turn.store.pass_slices(passed_ms);
             Self::count_expired(&fallen, turn);
         }
-        turn.copies.comparisons.pass(turn.store.trees().passed_ms().min(passed_ms));
+        turn.completeness.comparisons.pass(turn.store.trees().passed_ms().min(passed_ms));
         Self::skip_blocked_comparisons(turn);
         self.fill_next(turn);
         self.start_due(turn);
-        let fills = turn.copies.refill.is_some()
-            || turn.copies.moving.as_ref().is_some_and(Refill::is_receiving);
+        let fills = turn.completeness.refill.is_some()
+            || turn.completeness.moving.as_ref().is_some_and(Refill::is_receiving);
         let wait_ms = if fills { TICK_FILL_MS } else { TICK_MS };
         turn.timers.set(turn.now.mono_ms + wait_ms, Timer::ExchangeTick);
     }
 
     /// Keeps a ring change from waiting for owners whose disks are full.
     fn skip_blocked_comparisons(turn: &mut Turn) {
-        if turn.copies.moving.is_some() && turn.is_any_full() {
+        if turn.completeness.moving.is_some() && turn.is_any_full() {
             let own = Some(turn.own()).filter(|&own| turn.is_full(own));
             let full: BTreeSet<NodeId> = turn.full_peers().chain(own).collect();
-            turn.copies.skip_blocked_comparisons(&turn.placement, |node| full.contains(&node));
+            turn.completeness.skip_blocked_comparisons(&turn.placement, |node| full.contains(&node));
         }
     }
 
@@ -179,7 +179,7 @@ impl AntiEntropy {
                 return Some((since_ms, peer, Some((view.id, view.repair))));
             }
             // Refill first. A periodic exchange would only find that the data is missing.
-            let is_due = partner.due_mono_ms <= turn.now.mono_ms && turn.copies.has_all();
+            let is_due = partner.due_mono_ms <= turn.now.mono_ms && turn.completeness.has_all();
             (is_due && Self::asks_on_schedule(peer, turn)).then_some((
                 partner.due_mono_ms,
                 peer,
@@ -261,7 +261,7 @@ impl AntiEntropy {
             theirs: Hlc::ZERO,
             horizon_ms: 0,
             namespace,
-            filled: turn.copies.has_all(),
+            filled: turn.completeness.has_all(),
             no_room: turn.disk_room != DiskRoom::Enough && reason != ExchangeReason::Fill,
             inherits: reason == ExchangeReason::Fill
                 && !turn.has_bug(Mutation::CompleteNotInherited),
@@ -338,7 +338,7 @@ impl AntiEntropy {
         self.stop();
         self.demands.wait_only_for(turn.placement.co_owners(), turn.now.mono_ms);
         self.meet_partners(turn);
-        if turn.copies.moving.is_some() || turn.is_ending_eviction() {
+        if turn.completeness.moving.is_some() || turn.is_ending_eviction() {
             for partner in self.exchanges.partners.values_mut() {
                 partner.due_mono_ms = partner.due_mono_ms.min(turn.now.mono_ms);
             }

@@ -53,7 +53,7 @@ impl AntiEntropy {
                 let fills = self.exchanges.get_mut(peer).is_some_and(|exchange| exchange.fills());
                 let (namespace, key) = transfer.place();
                 let partition = turn.placement.partition_of(namespace, &key);
-                let is_received = partition.is_some_and(|at| turn.copies.is_receiving(at));
+                let is_received = partition.is_some_and(|at| turn.completeness.is_receiving(at));
                 !(fills
                     && transfer.is_here
                     && (is_received || !turn.keeps(Safeguard::RescueContinues)))
@@ -81,7 +81,7 @@ impl AntiEntropy {
             && self.exchanges.get_mut(peer).is_some_and(|exchange| exchange.bulk.is_some())
             && *why != ReplicaError::Forgotten
         {
-            turn.copies.bulk.reject(peer, partition);
+            turn.completeness.bulk.reject(peer, partition);
         }
         self.on_object(peer, transfer, None, turn);
     }

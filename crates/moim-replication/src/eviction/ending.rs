@@ -62,7 +62,7 @@ fn ending_places(turn: &Turn) -> Vec<Place> {
 fn is_compared(Place { partition, namespace }: Place, turn: &Turn) -> bool {
     let Some(policy) = turn.placement.policy(namespace) else { return true };
     turn.placement.other_owners(partition, policy).into_iter().all(|owner| {
-        turn.placement.is_gone(owner) || turn.copies.ending_compared.contains(&(partition, owner))
+        turn.placement.is_gone(owner) || turn.completeness.ending_compared.contains(&(partition, owner))
     })
 }
 

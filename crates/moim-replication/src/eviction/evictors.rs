@@ -43,13 +43,13 @@ impl Evictors {
 
     /// Whether this node may lack keys of a partition that `peer` has.
     pub(super) fn is_behind(&self, peer: NodeId, partition: Partition, turn: &Turn) -> bool {
-        turn.copies.is_receiving(partition)
+        turn.completeness.is_receiving(partition)
             || (self.reported.get(&peer) != Some(&true) && !self.has_compared(partition, turn))
     }
 
     fn has_compared(&self, partition: Partition, turn: &Turn) -> bool {
         self.behind_since
-            .is_none_or(|since| turn.copies.comparisons.has_any_since(partition, since, |_| true))
+            .is_none_or(|since| turn.completeness.comparisons.has_any_since(partition, since, |_| true))
     }
 
     /// Updates this node's state, and reports it if that is due. Returns whether any evictor may have changed.
@@ -66,7 +66,7 @@ impl Evictors {
                 self.behind_since = None;
             }
         }
-        let is_behind = (self.behind_since.is_some() || !turn.copies.has_all())
+        let is_behind = (self.behind_since.is_some() || !turn.completeness.has_all())
             && turn.keeps(EvictionRule::Behind);
         self.reported.retain(|&peer, _| turn.peers.is_up(peer));
         let mut candidates: VecMap<_, _> =

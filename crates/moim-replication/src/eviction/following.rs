@@ -101,11 +101,11 @@ impl Following {
                     || !turn.placement.both_own(gap.peer, place)
             };
             let is_compared =
-                turn.copies.comparisons.has_any_since(place.partition, gap.noticed, counts);
+                turn.completeness.comparisons.has_any_since(place.partition, gap.noticed, counts);
             let overdue_ms =
                 gap.noticed.millis() + 3 * u64::from(turn.options.exchange_interval_ms);
             let may_raise = || turn.now.wall_ms > overdue_ms || !steps.is_busy(place, turn);
-            if is_compared && !turn.copies.is_receiving(place.partition) && may_raise() {
+            if is_compared && !turn.completeness.is_receiving(place.partition) && may_raise() {
                 turn.raise_eviction_time(place, EvictionTime::at(gap.until));
             }
             let is_open = turn.store.evicted.of(place).until < gap.until;

@@ -250,5 +250,5 @@ fn may_promise(holder: NodeId, target: &Target, turn: &Turn) -> bool {
     turn.has_leases(target.namespace)
         && turn.placement.both_own(holder, target.place())
         && !turn.placement.is_moving(target.partition)
-        && turn.copies.serves(target.partition, target.namespace)
+        && turn.completeness.serves(target.partition, target.namespace)
 }

@@ -119,7 +119,7 @@ impl Metering {
     }
 
     fn measure_all(&mut self, group_keys: GroupKeys<'_>, turn: &Turn) -> Reports {
-        let basis = (turn.placement.version(), turn.copies.has_all());
+        let basis = (turn.placement.version(), turn.completeness.has_all());
         if std::mem::replace(&mut self.basis, basis) != basis {
             self.measured.clear();
             self.owned.clear();
@@ -131,7 +131,7 @@ impl Metering {
             let changes = turn.store.sizes.of(id).changes + applied;
             let is_current = self.measured.insert(id, changes) == Some(changes);
             let sizes = match self.own.get(&id) {
-                _ if !turn.copies.has_all() => UsageReport::default(),
+                _ if !turn.completeness.has_all() => UsageReport::default(),
                 Some(report) if is_current => *report,
                 _ => self.measure(policy, group_keys, turn),
             };

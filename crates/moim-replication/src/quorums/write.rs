@@ -378,7 +378,7 @@ impl Quorums {
         let id = self.register_round(op, turn);
         for (&owner, (key, object)) in owners.iter().zip(parts) {
             match local_batch {
-                Some(_) if owner == own && !turn.copies.serves(partition, namespace) => {
+                Some(_) if owner == own && !turn.completeness.serves(partition, namespace) => {
                     Self::vote(id, WriteResult::Refused(ReplicaError::NotReady), NOTHING, turn);
                 }
                 Some(batch) if owner == own => Self::vote(id, WriteResult::Stored, batch, turn),

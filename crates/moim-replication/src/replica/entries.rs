@@ -59,7 +59,7 @@ impl Replica {
     /// Ends the check of an entry, after the elements of its large collections are in memory.
     pub(super) fn check_elements(&mut self, job: ReplicaJob, turn: &mut Turn) {
         let is_served =
-            |it: &StepWrite| turn.copies.serves(it.target.partition, it.target.namespace);
+            |it: &StepWrite| turn.completeness.serves(it.target.partition, it.target.namespace);
         if !job.writes.iter().all(is_served) {
             turn.queue_fence(FenceTask::Checked(job.vote, Err(ReplicaError::NotReady)));
         } else if job.writes.iter().all(|write| write.stored.header.large().is_none()) {

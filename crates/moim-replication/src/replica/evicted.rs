@@ -73,7 +73,7 @@ impl Replica {
         let key = &target.data_key;
         !turn.store.evicted.is_empty()
             && (turn.implied(key, Some(object)).is_some()
-                || (turn.copies.is_receiving(target.partition)
+                || (turn.completeness.is_receiving(target.partition)
                     && turn
                         .implied(key, None)
                         .is_some_and(|(until, _)| latest_time(object) <= until)))

@@ -175,7 +175,7 @@ impl Replica {
         let replaced = held.and_then(stamps).map(|(stamp, _)| stamp);
         // During a refill the replica cannot know how long it has had a version, since it may have
         // had it before.
-        let is_filled = turn.copies.serves(target.partition, target.namespace);
+        let is_filled = turn.completeness.serves(target.partition, target.namespace);
         // The repair of a skipped entry does not say which version the step has read.
         let is_dated = is_filled && !is_under_repair(target, turn);
         self.recent.note((stamp, base), replaced, if is_dated { now.mono_ms } else { 0 });

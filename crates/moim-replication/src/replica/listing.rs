@@ -101,8 +101,8 @@ impl Replica {
         let result = match () {
             () if turn.halted.is_some() => Err(ReplicaError::Disk),
             () if turn.placement.record().is_none()
-                || !turn.copies.has_all()
-                || turn.copies.lost.iter().any(|place| place.namespace == namespace) =>
+                || !turn.completeness.has_all()
+                || turn.completeness.lost.iter().any(|place| place.namespace == namespace) =>
             {
                 Err(ReplicaError::NotReady)
             }

@@ -68,7 +68,7 @@ use moim_state::admitted::OwnWrite;
 use moim_state::node_state::{NOTHING, Purpose, Turn};
 
 use atomic_write::AtomicWrites;
-use collections::CatchUps;
+use collections::CollectionTransfers;
 use comparisons::Comparisons;
 use early_writes::EarlyWrites;
 use handoff::{Delivery, Ledger, WriteRetries};
@@ -88,7 +88,7 @@ pub struct Replica {
     comparisons: Comparisons,
     latched: Latched,
     early_writes: EarlyWrites,
-    catch_ups: CatchUps,
+    collection_transfers: CollectionTransfers,
     recent: RecentVersions,
     last_writes: LastWrites,
     hints: Ledger,
@@ -113,7 +113,7 @@ impl Replica {
             comparisons: Comparisons::default(),
             latched: Latched::default(),
             early_writes: EarlyWrites::default(),
-            catch_ups: CatchUps::default(),
+            collection_transfers: CollectionTransfers::default(),
             recent: RecentVersions::default(),
             last_writes: LastWrites::default(),
             hints: Ledger::new(),
@@ -138,7 +138,7 @@ impl Replica {
         [
             self.loads.oldest(),
             self.atomic_writes.oldest(),
-            self.catch_ups.oldest(),
+            self.collection_transfers.oldest(),
             self.latched.oldest(),
         ]
         .into_iter()
@@ -193,7 +193,7 @@ impl Replica {
     /// Handles a write that the disk has no room for. A read's write-back often carries a version
     /// that this replica already has, and acknowledging that needs no room.
     fn confirm(&mut self, asker: Asker, target: Target, incoming: &Header, turn: &mut Turn) {
-        if turn.copies.serves(target.partition, target.namespace) {
+        if turn.completeness.serves(target.partition, target.namespace) {
             self.work(Work::Confirm { asker, target, digest: incoming.digest() }, turn);
         } else {
             Self::refuse_write(asker, ReplicaError::DiskFull, turn);
@@ -226,7 +226,7 @@ impl Replica {
         object: Bytes,
         turn: &mut Turn,
     ) {
-        let moving = turn.copies.moving.as_ref().zip(turn.placement.partition_of(at.0, at.1));
+        let moving = turn.completeness.moving.as_ref().zip(turn.placement.partition_of(at.0, at.1));
         let is_rescue = moving.is_some_and(|(moving, partition)| moving.is_rescue(partition));
         let purpose = if is_rescue { Purpose::Rescue } else { Purpose::Ordinary };
         match Self::admit(asker, at, object, purpose, turn) {
@@ -272,7 +272,7 @@ impl Replica {
         turn: &mut Turn,
     ) {
         match target {
-            Ok(target) if !turn.copies.serves(target.partition, target.namespace) => {
+            Ok(target) if !turn.completeness.serves(target.partition, target.namespace) => {
                 Self::refuse_read(asker, ReplicaError::NotReady, turn);
             }
             Ok(target) if want == ReadPart::Idle => {

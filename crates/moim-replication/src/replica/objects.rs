@@ -98,7 +98,7 @@ impl Replica {
             place,
             part,
             record: turn.placement.version(),
-            complete_until: if is_complete { turn.copies.complete_until(first) } else { Hlc::ZERO },
+            complete_until: if is_complete { turn.completeness.complete_until(first) } else { Hlc::ZERO },
             entries: Vec::new(),
             complete_below: None,
         };

@@ -42,7 +42,7 @@ impl Replica {
         // nothing.
         let complete = || {
             if turn.placement.owns(target) && !turn.placement.is_lost(target.place()) {
-                turn.copies.complete_until(target.partition)
+                turn.completeness.complete_until(target.partition)
             } else {
                 Hlc::ZERO
             }

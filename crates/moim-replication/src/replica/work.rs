@@ -299,7 +299,7 @@ impl Replica {
         incoming: StoredObject,
         turn: &mut Turn,
     ) -> (WriteResult, BatchId) {
-        let is_filled = turn.copies.serves(target.partition, target.namespace);
+        let is_filled = turn.completeness.serves(target.partition, target.namespace);
         debug_assert!(
             !self.loads.has(&target.data_key),
             "a read from disk would replace the write"

@@ -129,7 +129,7 @@ impl Stability {
     /// Discards a peer's reported completeness, because the peer may restart and lose it.
     pub fn forget_completeness_of(&mut self, node: NodeId, turn: &mut Turn) {
         self.complete.remove(&node);
-        for progress in turn.copies.progress.values_mut() {
+        for progress in turn.completeness.progress.values_mut() {
             progress.begin_again();
         }
     }
@@ -139,12 +139,12 @@ impl Stability {
     pub fn ring_changed(&mut self, before: u64, gained: &BTreeSet<Partition>, turn: &mut Turn) {
         self.complete.clear();
         (self.next, self.least, self.own_complete) = (0, None, Hlc::ZERO);
-        let Turn { copies, placement, .. } = turn;
+        let Turn { completeness, placement, .. } = turn;
         let all = placement.ring().into_iter().flat_map(|ring| ring.partitions().all());
         for partition in all.filter(|&partition| !placement.is_known_at(before, partition)) {
-            copies.comparisons.forget(partition);
+            completeness.comparisons.forget(partition);
         }
-        copies.progress.retain(|&partition, progress| {
+        completeness.progress.retain(|&partition, progress| {
             progress.begin_again();
             !gained.contains(&partition) && placement.is_in_force_in_any(partition)
         });
@@ -202,14 +202,14 @@ impl Stability {
     ) -> Hlc {
         debug_assert!(!turn.placement.is_moving(partition), "the partition is moving");
         debug_assert!(!others.contains(&turn.own()), "a node would wait to compare with itself");
-        if !turn.copies.is_filled(partition) {
-            turn.copies.progress.remove(&partition);
+        if !turn.completeness.is_filled(partition) {
+            turn.completeness.progress.remove(&partition);
             return Hlc::ZERO;
         }
         let now = turn.clock.last();
         // The start of the last comparison that found this node and the other equal.
         let equal_since = |&other: &NodeId| {
-            turn.copies.comparisons.equal_since(other, partition).unwrap_or(Hlc::ZERO)
+            turn.completeness.comparisons.equal_since(other, partition).unwrap_or(Hlc::ZERO)
         };
         let compared = others.iter().map(equal_since).min().unwrap_or(now);
         let everywhere = |at: Hlc| {
@@ -217,7 +217,7 @@ impl Stability {
             others.iter().map(before).min().unwrap_or(now)
         };
         let (watermark, everywhere) = (self.low_watermarks.before(compared), everywhere(compared));
-        let progress = turn.copies.progress.entry(partition).or_default();
+        let progress = turn.completeness.progress.entry(partition).or_default();
         progress.advance((now, low_watermark), watermark, everywhere);
         progress.complete
     }
@@ -233,14 +233,14 @@ impl Stability {
 
     /// Writes the completeness to disk if it has changed. Nothing may rely on it before that.
     fn keep_completeness(&mut self, turn: &mut Turn) {
-        if !turn.copies.progress.values().all(Progress::is_kept) {
+        if !turn.completeness.progress.values().all(Progress::is_kept) {
             self.write_completeness(turn);
         }
     }
 
     /// Stores the progress, which is valid only with the current version of the record.
     pub fn write_completeness(&mut self, turn: &mut Turn) {
-        let partitions = turn.copies.progress.iter_mut();
+        let partitions = turn.completeness.progress.iter_mut();
         let reached = partitions.map(|(&at, progress)| (at, progress.keep()));
         let value = keyspace::encode_complete(turn.placement.fingerprint(), reached);
         let (family, key) = (Family::Meta, Bytes::from_static(keyspace::META_COMPLETE));
@@ -295,7 +295,7 @@ impl Stability {
 }
 
 fn least_stable(turn: &Turn) -> Hlc {
-    turn.copies.progress.values().map(|progress| progress.stable).min().unwrap_or(Hlc::ZERO)
+    turn.completeness.progress.values().map(|progress| progress.stable).min().unwrap_or(Hlc::ZERO)
 }
 
 /// Returns the lowest low watermark of the ring's members, less a safety margin. Dead members count until they are

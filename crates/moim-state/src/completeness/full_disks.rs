@@ -17,10 +17,10 @@ use moim_core::NodeId;
 use moim_core::ring::Partition;
 use moim_protocol::namespace::Namespace;
 
-use super::Copies;
+use super::Completeness;
 use crate::placement::Placement;
 
-impl Copies {
+impl Completeness {
     /// Stops waiting for comparisons that a full disk may block and that the ring change does not need.
     pub fn skip_blocked_comparisons(
         &mut self,

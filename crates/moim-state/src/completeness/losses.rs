@@ -15,7 +15,7 @@ use moim_protocol::exchange::RUN_PARTITIONS;
 use moim_protocol::keyspace::RefillTerms;
 use moim_protocol::namespace::Namespace;
 
-use super::Copies;
+use super::Completeness;
 use crate::placement::Placement;
 
 /// Returns the partitions that a refill can include. Salvaged data without another copy waits for a forced recovery.
@@ -52,7 +52,7 @@ fn held_namespaces(placement: &Placement, at: Partition) -> impl Iterator<Item =
     })
 }
 
-impl Copies {
+impl Completeness {
     /// Whether this node has the acknowledged writes of a namespace in a partition.
     #[inline]
     pub fn serves(&self, partition: Partition, namespace: NamespaceId) -> bool {

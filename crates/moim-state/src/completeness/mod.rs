@@ -51,7 +51,7 @@ use crate::placement::Placement;
 
 /// The state of this node's replicas. See the module's documentation.
 #[derive(Debug, Default)]
-pub struct Copies {
+pub struct Completeness {
     pub comparisons: Comparisons,
     pub progress: BTreeMap<Partition, Progress>,
     pub(crate) inherited: Inherited,
@@ -79,16 +79,16 @@ pub struct Copies {
     pub peer_disks: PeerDisks,
 }
 
-impl Copies {
+impl Completeness {
     /// The state of a node that is starting.
     pub(crate) fn new(
         refill: Option<Refill>,
         rejoin_check: Option<RejoinCheck>,
         placement: &Placement,
     ) -> Self {
-        let mut copies = Self { refill, rejoin_check, ..Self::default() };
-        copies.ring_changed(placement);
-        copies
+        let mut completeness = Self { refill, rejoin_check, ..Self::default() };
+        completeness.ring_changed(placement);
+        completeness
     }
 
     /// Whether this node has just started and is waiting for its peers to confirm that its disk is current.

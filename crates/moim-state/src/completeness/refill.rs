@@ -52,7 +52,7 @@ pub struct Refill {
     /// The partitions that were compared with all other owners, and would be finished if the loss were accepted.
     exhausted: BTreeSet<Partition>,
     /// The partitions that wait only for the objects that a salvage has set aside.
-    unmended: BTreeSet<Partition>,
+    unmerged: BTreeSet<Partition>,
     /// The evicting trees that have just finished with too few intact sources. They may hold overwritten values.
     pub(crate) doubtful: Vec<Place>,
 }
@@ -72,7 +72,7 @@ impl Refill {
             is_shedding: false,
             terms: RefillTerms::default(),
             exhausted: BTreeSet::new(),
-            unmended: BTreeSet::new(),
+            unmerged: BTreeSet::new(),
             doubtful: Vec::new(),
         };
         (partitions > 0).then_some(refill)
@@ -240,7 +240,7 @@ impl Refill {
     pub fn add(&mut self, partitions: impl Iterator<Item = Partition>) {
         for partition in partitions {
             self.partitions += u64::from(self.pending.insert(partition, VecMap::new()).is_none());
-            self.unmended.remove(&partition);
+            self.unmerged.remove(&partition);
             self.changed = true;
         }
     }
@@ -285,7 +285,7 @@ impl Refill {
         }
         if self.terms.has_set_aside {
             self.exhausted.remove(&partition);
-            self.unmended.insert(partition);
+            self.unmerged.insert(partition);
         } else {
             self.pending.remove(&partition);
             self.changed = true;
@@ -293,18 +293,18 @@ impl Refill {
     }
 
     /// Returns the partitions that wait only for the objects that a salvage has set aside.
-    pub fn unmended(&self) -> &BTreeSet<Partition> {
-        &self.unmended
+    pub fn unmerged(&self) -> &BTreeSet<Partition> {
+        &self.unmerged
     }
 
     /// Counts the bytes of an object that is no longer set aside as progress.
-    pub fn note_mended(&mut self, bytes: u64) {
+    pub fn note_merged(&mut self, bytes: u64) {
         self.bytes += bytes;
     }
 
     /// Finishes a partition in which no object is set aside any more.
-    pub fn end_mending(&mut self, partition: Partition) {
-        if self.unmended.remove(&partition) {
+    pub fn end_salvage_merge(&mut self, partition: Partition) {
+        if self.unmerged.remove(&partition) {
             self.pending.remove(&partition);
             self.changed = true;
         }

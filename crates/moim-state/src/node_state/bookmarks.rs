@@ -11,7 +11,7 @@ use moim_protocol::keyspace;
 use moim_storage::{Family, Write};
 
 use super::Turn;
-use crate::completeness::Copies;
+use crate::completeness::Completeness;
 use crate::placement::Placement;
 
 /// The positions of the jobs that scan this node's own data. An empty key is the start.
@@ -21,7 +21,7 @@ pub struct Bookmarks {
     pub sweep: Bytes,
     /// The persisted key at which the hand-over of a removed node continues.
     pub removal: Bytes,
-    /// Whether these positions or those in [`Copies`] must be written when the turn ends.
+    /// Whether these positions or those in [`Completeness`] must be written when the turn ends.
     pub is_changed: bool,
     is_on_disk: bool,
 }
@@ -32,7 +32,7 @@ impl Bookmarks {
         stored: Option<Bytes>,
         generation: u64,
         placement: &Placement,
-        copies: &mut Copies,
+        completeness: &mut Completeness,
     ) -> Self {
         let is_on_disk = stored.is_some();
         let decode = |stored| -> Result<_, DecodeError> {
@@ -42,7 +42,7 @@ impl Bookmarks {
                 return Ok(Default::default());
             }
             let positions = (reader.slice("sweep")?, reader.slice("hand-over")?);
-            copies.resume_transfers(&mut reader)?;
+            completeness.resume_transfers(&mut reader)?;
             Ok(positions)
         };
         let (sweep, removal) = stored.map(decode).and_then(Result::ok).unwrap_or_default();
@@ -53,21 +53,21 @@ impl Bookmarks {
 impl Turn {
     /// Writes the bookmarks if they have changed. Called when a turn ends.
     pub fn keep_bookmarks(&mut self) {
-        self.copies.note_blank(self.store.trees());
+        self.completeness.note_blank(self.store.trees());
         let is_changed = std::mem::take(&mut self.bookmarks.is_changed);
-        if !(self.copies.take_transfer_change() | is_changed) {
+        if !(self.completeness.take_transfer_change() | is_changed) {
             return;
         }
         let Bookmarks { sweep, removal, is_on_disk, .. } = &mut self.bookmarks;
         let (family, key) = (Family::Meta, Bytes::from_static(keyspace::META_BOOKMARKS));
-        let has_any = !sweep.is_empty() || !removal.is_empty() || self.copies.has_transferred();
+        let has_any = !sweep.is_empty() || !removal.is_empty() || self.completeness.has_transferred();
         if has_any {
             let mut value = BytesMut::new();
             value.put_u64(self.gossip.heartbeat().generation);
             value.put_u64(self.placement.version());
             value.put_length_prefixed(sweep);
             value.put_length_prefixed(removal);
-            self.copies.encode_transfers(&mut value);
+            self.completeness.encode_transfers(&mut value);
             self.store.write(Write::Put { family, key, value: value.freeze() });
         } else if *is_on_disk {
             self.store.write(Write::Delete { family, key });

@@ -1,4 +1,5 @@
-//! Sends and remembers *pulses*, in which a node tells its peers its monotonic time and the members that it cannot reach.
+//! Sends and remembers *clock reports*, in which a node tells its peers its monotonic time and the
+//! members that it cannot reach.
 //!
 //! The time lets a sender state a deadline on the receiver's clock. A write that has waited in a socket or behind a cut
 //! link is then dropped instead of taking effect late. The lost members let a node find a way round a failed link.
@@ -12,17 +13,17 @@ use moim_protocol::rule::{FenceRule, Safeguard};
 use super::Turn;
 use crate::peers::Rotation;
 
-/// The interval between pulses while no peer is lost or found, in milliseconds.
+/// The interval between clock reports while no peer is lost or found, in milliseconds.
 const INTERVAL_MS: u64 = 1_000;
 
-/// A node of a large cluster sends pulses to a few peers at this interval, in milliseconds.
+/// A node of a large cluster sends clock reports to a few peers at this interval, in milliseconds.
 const ROUND_MS: u64 = 100;
 
 /// It reaches all peers in at most this many rounds.
 const ROUNDS_MAX: usize = 64;
 
-/// The number of pulses in a round while some peers have not heard of a change.
-const ROUND_PULSES_AFTER_CHANGE: usize = 32;
+/// The number of clock reports in a round while some peers have not heard of a change.
+const ROUND_REPORTS_AFTER_CHANGE: usize = 32;
 
 /// The reading with the shortest delay is used for this many milliseconds. A peer's clock can stand still while its
 /// machine is suspended, so it must not be used for ever.
@@ -38,32 +39,32 @@ const DRIFT_PART: u64 = 512;
 /// A budget with this bit is a deadline. Its other bits are the low bits of a time on the receiver's clock.
 const ABSOLUTE: u32 = 1 << 31;
 
-/// The pulses of the peers, and the last one that this node has sent.
+/// The clock reports of the peers, and the last one that this node has sent.
 #[derive(Debug, Default)]
-pub(super) struct Pulses {
-    peers: VecMap<NodeId, PeerPulse>,
+pub(super) struct ClockReports {
+    peers: VecMap<NodeId, PeerReport>,
     told_lost: Vec<NodeId>,
     next_mono_ms: u64,
     rotation: Rotation,
-    /// The number of pulses that the rotation has sent since `told_lost` changed.
+    /// The number of clock reports that the rotation has sent since `told_lost` changed.
     told: usize,
 }
 
 #[derive(Debug, Default)]
-struct PeerPulse {
+struct PeerReport {
     latest: ClockReading,
     /// The reading that arrived with the shortest delay, and the time of its arrival.
     best: (u64, u64),
     /// When the readings began to be far behind the best one.
     behind_since_mono_ms: Option<u64>,
     lost: Vec<NodeId>,
-    /// The peer's time in the pulse that listed `lost`.
+    /// The peer's time in the clock report that listed `lost`.
     lost_mono_ms: u64,
     /// When the peer has connected, or has last reported that it lost or found this node.
     link_mono_ms: u64,
 }
 
-impl PeerPulse {
+impl PeerReport {
     /// A lower bound of the peer's clock.
     fn mono_ms(&self, now_ms: u64) -> u64 {
         let elapsed_ms = now_ms - self.best.1;
@@ -76,72 +77,74 @@ impl Turn {
         ClockReading { run: self.run, mono_ms: self.now.mono_ms }
     }
 
-    /// Sends the pulses that are due. Returns whether this node has lost or found a peer since the last one.
-    pub fn send_pulses(&mut self) -> bool {
+    /// Sends the clock reports that are due. Returns whether this node has lost or found a peer
+    /// since the last one.
+    pub fn send_clock_reports(&mut self) -> bool {
         if !self.adopted || self.halted.is_some() {
             return false;
         }
         let lost: Vec<NodeId> = self.peers.unreachable().collect();
-        let is_changed = lost != self.pulses.told_lost;
-        if is_changed || self.now.mono_ms >= self.pulses.next_mono_ms {
+        let is_changed = lost != self.clock_reports.told_lost;
+        if is_changed || self.now.mono_ms >= self.clock_reports.next_mono_ms {
             let peers = if self.peers.is_large() {
                 self.next_few_receivers(&lost)
             } else {
-                self.pulses.next_mono_ms = self.now.mono_ms + INTERVAL_MS;
+                self.clock_reports.next_mono_ms = self.now.mono_ms + INTERVAL_MS;
                 self.peers.connected()
             };
             if is_changed || !self.peers.is_large() {
-                self.pulses.peers.retain(|&peer, _| self.peers.get(peer).is_some());
+                self.clock_reports.peers.retain(|&peer, _| self.peers.get(peer).is_some());
             }
             for peer in peers {
                 self.send_fence(peer, FenceMessage::Pulse(self.clock_reading(), lost.clone()));
             }
-            self.pulses.told_lost = lost;
+            self.clock_reports.told_lost = lost;
         }
         is_changed
     }
 
-    /// Chooses the receivers of a pulse in a large cluster. Only the co-owners and the peers concerned hear of a change at
-    /// once. Otherwise the failure of a server would make every node send to every other, once for each shard.
+    /// Chooses the receivers of a clock report in a large cluster. Only the co-owners and the peers
+    /// concerned hear of a change at once. Otherwise the failure of a server would make every node
+    /// send to every other, once for each shard.
     fn next_few_receivers(&mut self, lost: &[NodeId]) -> Vec<NodeId> {
-        let (own, connected, pulses) = (self.own(), self.peers.connected(), &mut self.pulses);
+        let (own, connected, reports) = (self.own(), self.peers.connected(), &mut self.clock_reports);
         let mut receivers = Vec::new();
-        if lost != pulses.told_lost {
-            pulses.told = 0;
+        if lost != reports.told_lost {
+            reports.told = 0;
             receivers.extend(connected.iter().filter(|peer| {
-                lost.binary_search(peer).is_ok() != pulses.told_lost.binary_search(peer).is_ok()
+                lost.binary_search(peer).is_ok() != reports.told_lost.binary_search(peer).is_ok()
                     || self.placement.co_owners().contains(peer)
             }));
         }
-        if self.now.mono_ms >= pulses.next_mono_ms {
-            let least = if pulses.told < connected.len() { ROUND_PULSES_AFTER_CHANGE } else { 0 };
+        if self.now.mono_ms >= reports.next_mono_ms {
+            let least = if reports.told < connected.len() { ROUND_REPORTS_AFTER_CHANGE } else { 0 };
             let count = connected.len().div_ceil(ROUNDS_MAX).max(least);
-            receivers.extend(pulses.rotation.next(&connected, count, own));
-            pulses.told = pulses.told.saturating_add(count);
-            pulses.next_mono_ms = self.now.mono_ms + ROUND_MS;
+            receivers.extend(reports.rotation.next(&connected, count, own));
+            reports.told = reports.told.saturating_add(count);
+            reports.next_mono_ms = self.now.mono_ms + ROUND_MS;
         }
         receivers
     }
 
-    /// Sends a pulse to a peer that this node has just found.
-    pub fn send_pulse_to(&mut self, peer: NodeId) {
+    /// Sends a clock report to a peer that this node has just found.
+    pub fn send_clock_report_to(&mut self, peer: NodeId) {
         if self.adopted {
             let lost = self.peers.unreachable().collect();
             self.send_fence(peer, FenceMessage::Pulse(self.clock_reading(), lost));
         }
     }
 
-    /// Forgets the pulses of a peer that has connected again.
-    pub fn forget_pulses_of(&mut self, peer: NodeId) {
-        self.pulses.peers.remove(&peer);
+    /// Forgets the clock reports of a peer that has connected again.
+    pub fn forget_clock_reports_of(&mut self, peer: NodeId) {
+        self.clock_reports.peers.remove(&peer);
     }
 
-    /// Handles a peer's pulse. Returns whether the peer has lost or found a member.
-    pub fn on_pulse(&mut self, from: NodeId, clock: ClockReading, lost: Vec<NodeId>) -> bool {
+    /// Handles a peer's clock report. Returns whether the peer has lost or found a member.
+    pub fn on_clock_report(&mut self, from: NodeId, clock: ClockReading, lost: Vec<NodeId>) -> bool {
         self.hear_clock(from, clock);
         let own = self.own();
-        let is_news = |known: &&mut PeerPulse| known.lost_mono_ms <= clock.mono_ms;
-        let Some(known) = self.pulses.peers.get_mut(&from).filter(is_news) else { return false };
+        let is_news = |known: &&mut PeerReport| known.lost_mono_ms <= clock.mono_ms;
+        let Some(known) = self.clock_reports.peers.get_mut(&from).filter(is_news) else { return false };
         known.lost_mono_ms = clock.mono_ms;
         if known.lost.contains(&own) != lost.contains(&own) {
             known.link_mono_ms = self.now.mono_ms;
@@ -158,13 +161,13 @@ impl Turn {
             return;
         }
         let now_ms = self.now.mono_ms;
-        let first = || PeerPulse {
+        let first = || PeerReport {
             latest: clock,
             best: (clock.mono_ms, now_ms),
             link_mono_ms: now_ms,
-            ..PeerPulse::default()
+            ..PeerReport::default()
         };
-        let known = self.pulses.peers.entry(from).or_insert_with(first);
+        let known = self.clock_reports.peers.entry(from).or_insert_with(first);
         if known.latest.run != clock.run {
             *known = first();
         }
@@ -186,18 +189,18 @@ impl Turn {
         if node == self.own() {
             return (self.clock_reading(), self.now.mono_ms);
         }
-        let known = self.pulses.peers.get(&node);
+        let known = self.clock_reports.peers.get(&node);
         known.map(|it| (it.latest, it.mono_ms(self.now.mono_ms))).unwrap_or_default()
     }
 
     /// Whether `peer` has not reported that it cannot reach `other`.
     pub fn peer_reaches(&self, peer: NodeId, other: NodeId) -> bool {
-        self.pulses.peers.get(&peer).is_none_or(|it| it.lost.binary_search(&other).is_err())
+        self.clock_reports.peers.get(&peer).is_none_or(|it| it.lost.binary_search(&other).is_err())
     }
 
     /// When the link with a peer last failed or recovered, in either direction. A new connection counts too.
     pub fn link_changed_mono_ms(&self, peer: NodeId) -> Option<u64> {
-        let reported_ms = match self.pulses.peers.get(&peer) {
+        let reported_ms = match self.clock_reports.peers.get(&peer) {
             Some(known) => known.link_mono_ms,
             None if self.can_ask(peer) => self.now.mono_ms,
             None => 0,
@@ -228,7 +231,7 @@ impl Turn {
     /// Replaces the budget of an outgoing write by its deadline on the receiver's clock, if that clock is known.
     pub(super) fn date_deadline(&self, to: NodeId, message: &mut Message) {
         if let Some(budget_ms) = message.write_budget_ms_mut()
-            && let Some(known) = self.pulses.peers.get(&to)
+            && let Some(known) = self.clock_reports.peers.get(&to)
             && self.keeps(FenceRule::Deadline)
         {
             *budget_ms = to_deadline(*budget_ms, known.mono_ms(self.now.mono_ms));

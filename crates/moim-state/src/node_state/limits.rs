@@ -214,7 +214,7 @@ impl Turn {
     /// Whether this node must finish its rejoin check before a refill or a move compares with it. Until then it would
     /// count as a source that has lost data, and the other owner would empty its caches.
     pub fn defers_comparisons(&self) -> bool {
-        self.copies.is_rejoining()
+        self.completeness.is_rejoining()
             && self.placement.namespaces().all().any(Namespace::evicts)
             && self.keeps(Safeguard::RejoinFirst)
     }
@@ -222,10 +222,10 @@ impl Turn {
     /// Evicts every key of the trees whose refill or move has ended with too few intact sources. The clock has passed all
     /// objects that the sources have sent.
     pub fn clear_doubtful_trees(&mut self) {
-        if self.copies.refill.is_none() && self.copies.moving.is_none() {
+        if self.completeness.refill.is_none() && self.completeness.moving.is_none() {
             return;
         }
-        let refills = self.copies.refill.iter_mut().chain(&mut self.copies.moving);
+        let refills = self.completeness.refill.iter_mut().chain(&mut self.completeness.moving);
         let places: Vec<Place> = refills.flat_map(|it| std::mem::take(&mut it.doubtful)).collect();
         for place in places {
             if self.keeps(EvictionRule::Empty) {

@@ -97,7 +97,7 @@ use moim_protocol::rule::Safeguard;
 use moim_protocol::status::{NodeStats, PeerState};
 use moim_protocol::target::{Asker, Passage, Target};
 
-use crate::completeness::{Copies, DiskHistory, PeerDisks, Refill, RejoinCheck};
+use crate::completeness::{Completeness, DiskHistory, PeerDisks, Refill, RejoinCheck};
 use crate::drain::Drain;
 use crate::epochs::Epochs;
 use crate::fence_tasks::FenceTask;
@@ -115,7 +115,7 @@ use bookmarks::Bookmarks;
 use clock_bound::ClockBound;
 use gate::Gate;
 use prefetch::Prefetcher;
-use clock_reports::Pulses;
+use clock_reports::ClockReports;
 use timer::Timers;
 
 /// The state that all parts of a node share.
@@ -142,7 +142,7 @@ pub struct Turn {
     /// Whether this server has founded a cluster alone, but is meant to be in another one.
     pub is_in_wrong_cluster: bool,
     pub peers: Peers,
-    pulses: Pulses,
+    clock_reports: ClockReports,
     pub late: late::LatePeers,
     slow_disk: slow_disk::SlowDisk,
     pub gossip: Gossip,
@@ -152,7 +152,7 @@ pub struct Turn {
 
     pub store: Store,
     pub deadlines: Deadlines,
-    pub copies: Copies,
+    pub completeness: Completeness,
     pub bookmarks: Bookmarks,
     pub fetches: fetches::Fetches,
     /// The number of moving groups in which this node has yet to apply an entry of the current record.
@@ -240,14 +240,14 @@ impl Turn {
         });
         let refill = Refill::stored(boot.stored_refill.as_ref());
         let had_clock_bound = bound_ms > 0 && refill.is_none();
-        let mut copies = Copies::new(refill, rejoin_check, &placement);
+        let mut completeness = Completeness::new(refill, rejoin_check, &placement);
         history.begin_run(gossip.own_mark());
-        copies.history = history;
-        copies.peer_disks = peer_disks;
-        copies.lost = moim_protocol::keyspace::decode_lost_places(boot.stored_refill.as_deref());
-        copies.resume(boot.stored_complete.as_ref(), &placement);
+        completeness.history = history;
+        completeness.peer_disks = peer_disks;
+        completeness.lost = moim_protocol::keyspace::decode_lost_places(boot.stored_refill.as_deref());
+        completeness.resume(boot.stored_complete.as_ref(), &placement);
         let bookmarks =
-            Bookmarks::resume(boot.stored_bookmarks, last_generation, &placement, &mut copies);
+            Bookmarks::resume(boot.stored_bookmarks, last_generation, &placement, &mut completeness);
         Ok(Self {
             clock: HlcClock::starting_above(Hlc::from_millis(bound_ms)),
             latest_wall_ms: bound_ms,
@@ -281,7 +281,7 @@ impl Turn {
             stats: NodeStats::default(),
             routes: RouteCounts::default(),
             peers: Peers::default(),
-            pulses: Pulses::default(),
+            clock_reports: ClockReports::default(),
             fetches: fetches::Fetches::default(),
             late: late::LatePeers::default(),
             slow_disk: slow_disk::SlowDisk::default(),
@@ -305,7 +305,7 @@ impl Turn {
             founding,
             is_in_wrong_cluster: false,
             gossip,
-            copies,
+            completeness,
             bookmarks,
         })
     }
@@ -417,14 +417,14 @@ impl Turn {
         if self.has_left() {
             return Err(Failure::NotReady(NotReady::Stopping));
         }
-        if let Some(check) = &self.copies.rejoin_check {
+        if let Some(check) = &self.completeness.rejoin_check {
             let awaited = u32::try_from(check.awaited()).unwrap_or(u32::MAX);
             return Err(Failure::NotReady(NotReady::Rejoining { awaited }));
         }
         if self.lacks_time() && self.awaits_time() {
             return Err(Failure::NotReady(NotReady::Rejoining { awaited: 1 }));
         }
-        match &self.copies.refill {
+        match &self.completeness.refill {
             None => Ok(()),
             Some(refill) => {
                 let count = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
@@ -440,7 +440,7 @@ impl Turn {
     /// return.
     pub fn stable_until(&self, place: Place) -> Hlc {
         let is_open = self.placement.is_moving(place.partition) || self.placement.is_lost(place);
-        if is_open { Hlc::ZERO } else { self.copies.stable_until(place.partition) }
+        if is_open { Hlc::ZERO } else { self.completeness.stable_until(place.partition) }
     }
 
     /// Issues an operation id.
@@ -615,7 +615,7 @@ impl Turn {
     /// Whether this node may list a tree's keys. In a consistent namespace, the group has been asked already.
     pub fn is_filled(&self, place: Place) -> bool {
         self.placement.is_consistent(place.namespace)
-            || self.copies.serves(place.partition, place.namespace)
+            || self.completeness.serves(place.partition, place.namespace)
     }
 
     /// Records that a page read has finished.
@@ -626,30 +626,30 @@ impl Turn {
     /// Persists the partitions that still need a refill and the lost places, if they have changed.
     pub fn keep_refill(&mut self) {
         self.clear_doubtful_trees();
-        if let Some(refill) = &mut self.copies.refill {
+        if let Some(refill) = &mut self.completeness.refill {
             refill.terms.accepts_loss |= self.options.is_volatile;
         }
         if self.options.is_volatile {
-            self.copies.keep_lost(|_| false);
+            self.completeness.keep_lost(|_| false);
         }
-        let is_lost_changed = std::mem::take(&mut self.copies.is_lost_changed);
-        let pending = match self.copies.refill.as_mut().and_then(Refill::take_change) {
+        let is_lost_changed = std::mem::take(&mut self.completeness.is_lost_changed);
+        let pending = match self.completeness.refill.as_mut().and_then(Refill::take_change) {
             Some(pending) => pending,
             None if is_lost_changed => {
-                self.copies.refill.iter().flat_map(Refill::pending).collect()
+                self.completeness.refill.iter().flat_map(Refill::pending).collect()
             }
             None => return,
         };
-        let terms = self.copies.refill.as_ref().map(|refill| refill.terms).unwrap_or_default();
+        let terms = self.completeness.refill.as_ref().map(|refill| refill.terms).unwrap_or_default();
         if pending.is_empty() {
-            self.copies.refill = None;
+            self.completeness.refill = None;
         }
-        self.store.write(moim_protocol::keyspace::refill_write(pending, terms, &self.copies.lost));
+        self.store.write(moim_protocol::keyspace::refill_write(pending, terms, &self.completeness.lost));
     }
 
     /// The partitions that wait for a forced recovery in some namespace, because too few other copies are intact.
     pub fn blocked_partitions(&self) -> BTreeSet<Partition> {
-        self.copies.blocked(|peer| self.gossip.is_refilling(peer))
+        self.completeness.blocked(|peer| self.gossip.is_refilling(peer))
     }
 
     /// Locates a key, using the prefetched result if there is one. Returns `None` if there is no

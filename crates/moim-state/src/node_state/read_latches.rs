@@ -93,7 +93,7 @@ impl Turn {
             Some(Header::Collection(_)) | None => true,
         };
         if is_needed && self.placement.owns(target) {
-            self.copies.seen_until(target.partition)
+            self.completeness.seen_until(target.partition)
         } else {
             Hlc::ZERO
         }
@@ -113,10 +113,10 @@ impl Turn {
         // The step's write ranks just above `complete`. It must outrank every deletion that this owner has forgotten.
         let is_below_forgotten = |complete: Hlc| {
             self.stable_until(target.place()) > complete
-                || (complete == Hlc::ZERO && self.copies.seen_until(target.partition) > complete)
+                || (complete == Hlc::ZERO && self.completeness.seen_until(target.partition) > complete)
         };
         held.map(Header::digest) == read.digest
-            && self.copies.serves(target.partition, target.namespace)
+            && self.completeness.serves(target.partition, target.namespace)
             && !(held.zip(ran_wall_ms).is_some_and(has_expired) && self.keeps(FenceRule::Expired))
             && !read.complete.is_some_and(is_below_forgotten)
     }

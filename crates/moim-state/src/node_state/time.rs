@@ -1,7 +1,8 @@
 //! Asks other machines for their clocks, and sets the time of the turn. [`crate::time`] has the rules.
 //!
-//! A node asks instead of reading the pulses, because only a round trip shows how old a reading is.
-//! Below feature level 5, a node uses its machine's clock, and `peer_clocks` limits the damage.
+//! A node asks instead of reading the clock reports, because only a round trip shows how old a
+//! reading is. Below feature level 5, a node uses its machine's clock, and `peer_clocks` limits the
+//! damage.
 
 use moim_core::maps::{VecMap, VecSet};
 use moim_core::{MachineId, NodeId};

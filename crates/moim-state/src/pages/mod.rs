@@ -11,7 +11,7 @@
 //! - Only the stored version has a tail. Its pages are written with a later write, or alone while no version is staged.
 //!
 //! The volumes of a consistent group change only through its entries. `consensus` has their rules. They have no tails.
-//! Only mending stages a new volume for a group, while that group is closed.
+//! Only a salvage merge stages a new volume for a group, while that group is closed.
 
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixture;
@@ -292,14 +292,15 @@ impl Pages {
         !self.locked.contains(key) && self.can_follow(key, None, base)
     }
 
-    /// Stores a mended collection of a consistent group, if it is paged. Returns the id of its volume.
-    pub fn store_mended(
+    /// Stores a salvaged collection of a consistent group, if it is paged. Returns the id of its
+    /// volume.
+    pub fn store_salvaged(
         &mut self,
         key: &Bytes,
-        mended: &Collection,
+        merged: &Collection,
         writes: &mut Vec<Write>,
     ) -> Option<u128> {
-        let stored = self.replace(key, None, Some(mended), writes)?;
+        let stored = self.replace(key, None, Some(merged), writes)?;
         let version = stored.base_version()?;
         // From now on, only the group's entries may delete its garbage.
         self.entry(version.volume().prefix()).1 = State::Unwritten;

@@ -28,7 +28,7 @@ impl Group {
             return false;
         }
         let is_named = cx.shared.is_disk_named || !cx.turn.keeps(Rule::NamedDisk);
-        ballot.record <= version && is_named && !cx.turn.copies.is_rejoining()
+        ballot.record <= version && is_named && !cx.turn.completeness.is_rejoining()
     }
 
     fn reject(&self, ballot: Ballot, cx: &mut Context<'_>) {

@@ -61,8 +61,8 @@ impl Group {
         if !self.contradicts(other.index, other.time) || own.index.min(other.index) == 0 {
             return;
         }
-        // A forced recovery and a new namespace of the same name both start a new history. After a recovery, mended
-        // keys have a new time but still name their old record.
+        // A forced recovery and a new namespace of the same name both start a new history. After a
+        // recovery, salvaged keys have a new time but still name their old record.
         let made = cx.turn.placement.policy(self.place.namespace).map_or(0, |policy| policy.made);
         let is_expected = recoveries(own.record) != recoveries(other.record)
             || recoveries(own.record) < recoveries(cx.turn.placement.version())

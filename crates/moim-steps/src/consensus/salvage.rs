@@ -142,7 +142,7 @@ impl Group {
     }
 
     /// Whether this owner keeps damaged keys whose loss a recovery up to the record `version` has accepted.
-    fn awaits_mending(&self, version: u64) -> bool {
+    fn awaits_salvage_merge(&self, version: u64) -> bool {
         let damaged = self.hard.damaged.filter(|_| self.copy.is_none());
         damaged.is_some_and(|it| recoveries(it.record) < recoveries(version))
     }
@@ -166,8 +166,8 @@ impl Group {
         }
     }
 
-    /// Takes the mended keys as this owner's state, under a time that no other owner has.
-    fn adopt_mended_keys(&mut self, state: State, cx: &mut Context<'_>) {
+    /// Takes the merged keys as this owner's state, under a time that no other owner has.
+    fn adopt_merged_keys(&mut self, state: State, cx: &mut Context<'_>) {
         let rank = self.voters(cx.turn).all().take_while(|&owner| owner != cx.turn.own()).count();
         let after = Hlc::from_millis(state.time.millis() + 1);
         let time = Hlc::from_u64(after.as_u64() + rank as u64);
@@ -221,25 +221,25 @@ impl Consensus {
         self.with_group(place, turn, |group, cx| group.want_copy(source, true, cx));
     }
 
-    /// Continues a group from its mended keys. No key is later than the time in `state`.
-    pub fn adopt_mended_keys(&mut self, place: Place, state: State, turn: &mut Turn) {
-        self.with_group(place, turn, |group, cx| group.adopt_mended_keys(state, cx));
+    /// Continues a group from its merged keys. No key is later than the time in `state`.
+    pub fn adopt_merged_keys(&mut self, place: Place, state: State, turn: &mut Turn) {
+        self.with_group(place, turn, |group, cx| group.adopt_merged_keys(state, cx));
     }
 
     /// Returns the partitions in which a group still has damaged keys after a forced recovery.
-    pub fn unmended_partitions(&self, turn: &Turn) -> BTreeSet<Partition> {
-        let groups = self.groups.values().filter(|it| it.awaits_mending(turn.placement.version()));
+    pub fn unmerged_partitions(&self, turn: &Turn) -> BTreeSet<Partition> {
+        let groups = self.groups.values().filter(|it| it.awaits_salvage_merge(turn.placement.version()));
         groups.map(|group| group.place.partition).collect()
     }
 
     /// Returns the groups with damaged keys whose loss a forced recovery has accepted. Each comes with the owners whose
     /// copies can be read, in order of preference.
-    pub fn groups_to_mend(&self, turn: &Turn) -> Vec<(Place, Owners)> {
+    pub fn groups_to_merge(&self, turn: &Turn) -> Vec<(Place, Owners)> {
         let version = turn.placement.version();
         if recoveries(version) == 0 || !self.shared.is_disk_named {
             return Vec::new();
         }
-        let due = self.groups.values().filter(|it| it.awaits_mending(version));
+        let due = self.groups.values().filter(|it| it.awaits_salvage_merge(version));
         due.map(|group| (group.place, group.voters(turn).all().collect::<Owners>())).collect()
     }
 

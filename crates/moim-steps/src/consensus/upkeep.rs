@@ -57,7 +57,7 @@ pub(super) struct Upkeep {
 impl Consensus {
     pub(super) fn start_upkeep(&mut self, turn: &mut Turn) {
         // A node without groups on its disk has nothing to catch up on, unless it has lost them.
-        if !self.groups.is_empty() || turn.copies.refill.is_some() {
+        if !self.groups.is_empty() || turn.completeness.refill.is_some() {
             self.upkeep.starting = Some((u32::MAX, turn.now.mono_ms));
         }
         turn.timers.set(turn.now.mono_ms, Timer::Upkeep);
@@ -174,10 +174,10 @@ impl Consensus {
         let members = turn.placement.other_members().into_iter();
         let unheard = members.filter(|it| turn.can_ask(*it) && !self.upkeep.heard.contains(it));
         let is_unsure =
-            unheard.count() > 0 || !self.shared.is_disk_named || turn.copies.is_rejoining();
+            unheard.count() > 0 || !self.shared.is_disk_named || turn.completeness.is_rejoining();
         let late = u32::try_from(late.max(is_unsure.into())).unwrap_or(u32::MAX);
         let is_copying = self.groups.values().any(|group| group.copy.is_some());
-        let is_stalled = late == before && !is_copying && turn.copies.refill.is_none();
+        let is_stalled = late == before && !is_copying && turn.completeness.refill.is_none();
         let since_ms = if is_stalled { since_ms } else { turn.now.mono_ms };
         let goes_on = late > 0 && turn.now.mono_ms < since_ms + STALLED_MS;
         self.upkeep.starting = goes_on.then_some((late, since_ms));

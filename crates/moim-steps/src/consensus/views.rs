@@ -36,7 +36,7 @@ impl Group {
 impl Consensus {
     /// Whether this node's counts can be part of a majority's.
     fn may_count(&self, turn: &Turn) -> bool {
-        self.shared.is_disk_named && !turn.copies.is_rejoining() && turn.halted.is_none()
+        self.shared.is_disk_named && !turn.completeness.is_rejoining() && turn.halted.is_none()
     }
 
     /// Whether a group's keys on this node's disk are those of one state.

@@ -347,7 +347,8 @@ impl Delivery {
         if sent.via == sent.owner {
             leaders::probe_if_quiet(sent.owner, &op.job.admitted, turn);
         } else if turn.peers.is_large() {
-            // The relay may have lost the leader since. In a large cluster its pulse takes a while to say so.
+            // The relay may have lost the leader since. In a large cluster its clock report takes a
+            // while to say so.
             sent.call(id, CallBody::Poll(op.job.admitted.target.place(), op.id), turn);
         }
         turn.timers

@@ -64,7 +64,7 @@ impl Delivery {
     pub(crate) fn advance_handover(&mut self, turn: &mut Turn) {
         if matches!(self.handover.stage, Stage::Starting)
             && turn.adopted
-            && !turn.copies.is_rejoining()
+            && !turn.completeness.is_rejoining()
         {
             self.claim_keys(turn.peers.connected(), turn);
         }

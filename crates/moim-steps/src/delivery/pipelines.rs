@@ -41,7 +41,8 @@ pub(super) fn shorten(request: &mut Request, admitted: &AdmittedRequest, turn: &
     let length = if (is_short || first >= NEIGHBOURS_MIN) && first < programs.len() {
         first
     } else {
-        // The executor of a wide step does not know which keys have blocked clients, so the removal goes to its leader.
+        // The transaction coordinator does not know which keys have blocked clients, so the removal
+        // goes to its leader.
         let removals = pushes::removals(programs.iter(), |_| turn.keeps(Safeguard::WaitersFirst));
         if !(1..STEPS_MAX).contains(&removals.len()) {
             return false;

@@ -125,9 +125,9 @@ impl Delivery {
         match admitted.conflict {
             _ if !is_owner || (action.is_read() && !action.is_serialised()) => true,
             Conflict::Siblings => {
-                turn.copies.serves(admitted.target.partition, admitted.target.namespace)
+                turn.completeness.serves(admitted.target.partition, admitted.target.namespace)
             }
-            Conflict::Lww => !action.is_serialised() || !turn.copies.is_rejoining(),
+            Conflict::Lww => !action.is_serialised() || !turn.completeness.is_rejoining(),
         }
     }
 }

@@ -84,7 +84,7 @@ impl Queues {
         if step_key.needs_quorum
             || fenced.key_bytes > KEY_BYTES_MAX
             || self.contested.has(target, turn)
-            || !turn.copies.serves(target.partition, target.namespace)
+            || !turn.completeness.serves(target.partition, target.namespace)
             || !turn.placement.owns(target)
         {
             return false;

@@ -46,7 +46,7 @@ pub(super) fn floor_of(place: Place, key: &[u8], complete: Hlc, turn: &Turn) -> 
     let written = if turn.has_bug(Mutation::RevisionsOfNothingFirst) {
         Hlc::ZERO
     } else {
-        turn.copies.complete_until(partition).max(complete)
+        turn.completeness.complete_until(partition).max(complete)
     };
     let written = written.max(forgotten_early(place, key, turn).unwrap_or_default());
     // A removed owner may still hand over older values. A base below them would let them replace
@@ -81,7 +81,7 @@ mod tests {
     fn a_revision_of_a_missing_key_is_based_on_the_time_up_to_which_the_partition_is_complete() {
         let partition = PartitionCount::DEFAULT.partition(5).expect("a partition");
         let (mut turn, complete) = (Turn::first_of_three(), Hlc::from_millis(1_000));
-        turn.copies.progress.insert(partition, Progress::complete_up_to(complete));
+        turn.completeness.progress.insert(partition, Progress::complete_up_to(complete));
         let place = Place { partition, namespace: moim_core::NamespaceId(0) };
         let base = base_of(place, b"k", None, Hlc::ZERO, &turn);
         assert_eq!(base, Some(Stamp { written: complete, dot: Dot::LAST }));

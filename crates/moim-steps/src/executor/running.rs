@@ -65,7 +65,7 @@ impl Step {
             let Some(step_key) = self.positions.get(key).map(|&at| &self.step_keys[at]) else {
                 return false;
             };
-            let complete = turn.copies.complete_until(step_key.target.partition);
+            let complete = turn.completeness.complete_until(step_key.target.partition);
             watch::is_unchanged(watched, step_key.held.as_ref(), complete, turn)
         };
         let runner = Runner {

@@ -21,7 +21,7 @@ use crate::runner::{adds_data, outcome_of_miss};
 
 impl Step {
     /// Whether the edits may use the margins of full disks. Even a write that only removes elements of a collection needs
-    /// room. The executor of a wide step has checked the room for its writes.
+    /// room. The transaction coordinator has checked the room for its writes.
     pub(super) fn frees_room(&self, edits: &[Edit], turn: &Turn) -> bool {
         turn.is_any_full()
             && (self.locks.has_parts || edits.iter().any(is_collection))

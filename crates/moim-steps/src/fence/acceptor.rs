@@ -93,11 +93,11 @@ impl FencedGroup {
             return Some(ReplicaError::DiskFull);
         }
         let is_served = |place: Place| {
-            turn.copies.serves(place.partition, place.namespace)
+            turn.completeness.serves(place.partition, place.namespace)
                 && (self.is_current || turn.placement.owns_place(place))
         };
         let is_ready =
-            !turn.copies.is_rejoining() && self.scope.places(self.id.namespace).any(is_served);
+            !turn.completeness.is_rejoining() && self.scope.places(self.id.namespace).any(is_served);
         (!is_ready).then_some(ReplicaError::NotReady)
     }
 

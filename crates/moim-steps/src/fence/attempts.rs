@@ -180,7 +180,7 @@ impl FencedGroup {
 
     /// The reason why an owner that has all keys of the group is a better leader.
     fn lack_of_keys(&self, attempt: &Attempt, turn: &Turn) -> Option<ReplicaError> {
-        if turn.copies.refill.is_some()
+        if turn.completeness.refill.is_some()
             && !self.id.is_single()
             && !self.has_single_voter()
             && !attempt.insists

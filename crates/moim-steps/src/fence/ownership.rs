@@ -57,7 +57,7 @@ impl Fence {
     /// there is none of them.
     pub fn follow(&mut self, disk: u64, turn: &mut Turn) {
         let Some(version) = turn.record().map(|record| record.version) else { return };
-        let (ownership, is_rejoining) = (&mut self.shared.ownership, turn.copies.is_rejoining());
+        let (ownership, is_rejoining) = (&mut self.shared.ownership, turn.completeness.is_rejoining());
         let has_rejoined =
             std::mem::replace(&mut ownership.was_rejoining, is_rejoining) && !is_rejoining;
         let is_new = ownership.followed.replace((version, disk)) != Some((version, disk));
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn a_node_with_an_unnamed_disk_gets_no_vote_by_waiting() {
         let (mut fence, mut turn) = (Fence::default(), Turn::first_of_three());
-        turn.copies.rejoin_check = None;
+        turn.completeness.rejoin_check = None;
         let partition = PartitionCount::DEFAULT.of(Slot::of_key(b"k"));
         let id = turn.placement.group_of(Place { partition, namespace: NamespaceId(0) });
         let may_vote = [0, 1].map(|disk| {

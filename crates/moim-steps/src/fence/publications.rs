@@ -96,7 +96,7 @@ mod tests {
     /// An owner that has stored three entries of node 2. They began this long before the owner's start.
     fn with_entries(age_ms: u64) -> (Fence, GroupId, Turn) {
         let (mut fence, mut turn) = (Fence::default(), Turn::first_of_three());
-        turn.copies.rejoin_check = None;
+        turn.completeness.rejoin_check = None;
         let key = turn.placement.locate(NamespaceId(0), b"k").unwrap();
         let group = turn.placement.group_of(key.place());
         for number in 1..=3 {

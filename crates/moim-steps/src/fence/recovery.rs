@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn the_repairs_of_a_group_read_all_keys_within_the_limit_of_operations() {
         let (mut fence, mut turn) = (Fence::default(), Turn::first_of_three());
-        (turn.copies.rejoin_check, turn.options.operations_max) = (None, 12);
+        (turn.completeness.rejoin_check, turn.options.operations_max) = (None, 12);
         let locate = |at: u8| turn.placement.locate(NamespaceId(0), &[b'{', b'k', b'}', at]);
         let keys: Vec<Target> = (0..20).filter_map(locate).collect();
         let id = turn.placement.group_of(keys[0].place());

@@ -82,7 +82,7 @@ impl FencedGroup {
         let is_awaited = |(asked, next_ms)| now_ms < next_ms && turn.is_linked(asked);
         if !is_overdue
             || settling.asked.is_some_and(is_awaited)
-            || turn.copies.is_rejoining()
+            || turn.completeness.is_rejoining()
             || !turn.keeps(FenceRule::Settle)
         {
             return None;

@@ -120,7 +120,7 @@ impl Watch {
         let is_complete = |ended: Hlc| {
             let partitions = owned.iter().map(|&slot| turn.partitions_in_force().of(slot));
             { partitions }
-                .all(|it| turn.copies.complete_until(it).millis() > ended.millis() + margin_ms)
+                .all(|it| turn.completeness.complete_until(it).millis() > ended.millis() + margin_ms)
         };
         self.ended.is_some_and(is_complete)
             && turn.placement.other_members().into_iter().all(|it| turn.is_linked(it))

@@ -25,7 +25,7 @@ const PARTS: [(&str, &str, &str); 17] = [
     ("steps", "wide", "Wide"),
     ("node", "channels", "Channels"),
     ("node", "invalidation", "Invalidation"),
-    ("node", "salvage_merge", "Mending"),
+    ("node", "salvage_merge", "SalvageMerge"),
     ("node", "ring_change", "RingChange"),
 ];
 

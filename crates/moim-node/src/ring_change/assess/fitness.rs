@@ -32,7 +32,7 @@ impl RingChange {
             *sum = sum.saturating_add(count.saturating_mul(if is_whole { sampled } else { owned }));
         }
         Fitness {
-            is_filled: turn.copies.has_all() && turn.halted.is_none(),
+            is_filled: turn.completeness.has_all() && turn.halted.is_none(),
             has_vote: self.has_vote(turn) && turn.halted.is_none(),
             lacks_group_votes: false,
             disk_limit_percent: turn.options.disk_used_percent_max,

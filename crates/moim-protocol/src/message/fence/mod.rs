@@ -29,7 +29,7 @@ const SHORT_CALL_BYTES: usize = 4 << 10;
 /// A message about fenced steps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FenceMessage {
-    /// The sender's clock, and the members that it cannot reach, in order.
+    /// A clock report: the sender's clock, and the members that it cannot reach, in order.
     Pulse(ClockReading, Vec<NodeId>),
     /// The sender may be silent for this many milliseconds, because it has begun a large step.
     Busy(u32),

@@ -150,9 +150,9 @@ impl Replica {
         };
         let (memory, catch_up) = (
             Reservation::for_fetch(bytes, turn.options.cache_bytes),
-            self.catch_ups.keys.get(key)?,
+            self.collection_transfers.keys.get(key)?,
         );
-        self.catch_ups.room.reserve(key, memory, false, turn.now.mono_ms).then_some(())?;
+        self.collection_transfers.room.reserve(key, memory, false, turn.now.mono_ms).then_some(())?;
         let own = held.and_then(Header::large).and_then(|it| turn.store.large.find(it.digest()));
         let mut mirroring =
             Mirroring::new(source, Mirror::new(start, stub), own.filter(|it| !it.is_paged()));
@@ -173,7 +173,7 @@ impl Replica {
         let base = incoming.large().and_then(Collection::base_version);
         match turn.join_paged(key, held, incoming) {
             Err(Miss::Later) => {
-                self.catch_ups.defer(key, turn);
+                self.collection_transfers.defer(key, turn);
                 return None;
             }
             Err(_) if !base.is_some_and(PagedVersion::is_revoked) => {}
@@ -209,10 +209,10 @@ impl Replica {
     fn begin_build(&mut self, key: &Bytes, goal: Goal, memory: Reservation, turn: &mut Turn) {
         if !matches!(goal, Goal::Fetch(_)) {
             turn.store.pages.locked.insert(key.clone());
-            self.catch_ups.tick_within(1, turn);
+            self.collection_transfers.tick_within(1, turn);
         }
-        self.catch_ups.progress.note(key, Source::Peer, 0, turn.now.mono_ms);
-        self.catch_ups.begin(
+        self.collection_transfers.progress.note(key, Source::Peer, 0, turn.now.mono_ms);
+        self.collection_transfers.begin(
             key,
             Transfer::Build(Box::new(Build { goal, unspilled_bytes: 0 })),
             memory,
@@ -235,7 +235,7 @@ impl Replica {
         key: &Bytes,
         turn: &mut Turn,
     ) -> Result<Option<Collection>, ReplicaError> {
-        let Some(catch_up) = self.catch_ups.keys.get_mut(key) else { return Ok(None) };
+        let Some(catch_up) = self.collection_transfers.keys.get_mut(key) else { return Ok(None) };
         let Some((Transfer::Build(build), _)) = &mut catch_up.transfer else { return Ok(None) };
         if let Goal::Fetch(it) = &mut build.goal
             && it.is_waiting()
@@ -254,29 +254,29 @@ impl Replica {
             && !build.spill(key, turn)?
         {
             catch_up.was_outdated = true;
-            self.catch_ups.end(key, turn);
-            self.catch_ups.progress.fail(key, Source::Peer, now_ms);
+            self.collection_transfers.end(key, turn);
+            self.collection_transfers.progress.fail(key, Source::Peer, now_ms);
             return Ok(None);
         }
         let position = if let Goal::Fetch(it) = &build.goal {
-            it.report_progress(&catch_up.target, self.catch_ups.progress.furthest(key), turn);
+            it.report_progress(&catch_up.target, self.collection_transfers.progress.furthest(key), turn);
             it.mirror.confirmed()
         } else {
             build.draft().work_bytes
         };
-        self.catch_ups.progress.note(key, Source::Peer, position, now_ms);
+        self.collection_transfers.progress.note(key, Source::Peer, position, now_ms);
         match (stand, &mut build.goal) {
             (Stand::Built(built), _) => return Ok(Some(built)),
             (Stand::Answered, Goal::Fetch(it)) if is_fetched => return it.finish().map(Some),
             (Stand::Answered, Goal::Fetch(it)) => it.ask_next(&catch_up.target, turn),
-            _ => self.catch_ups.tick_within(1, turn),
+            _ => self.collection_transfers.tick_within(1, turn),
         }
         Ok(None)
     }
 
     fn finish_build(&mut self, key: &Bytes, built: Collection, turn: &mut Turn) {
-        let Some(Transfer::Build(build)) = self.catch_ups.end(key, turn) else { return };
-        self.catch_ups.progress.succeed(key, Source::Peer);
+        let Some(Transfer::Build(build)) = self.collection_transfers.end(key, turn) else { return };
+        self.collection_transfers.progress.succeed(key, Source::Peer);
         match build.goal {
             Goal::Fetch(_) => {
                 let whole = built.to_large(turn.own());

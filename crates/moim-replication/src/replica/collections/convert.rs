@@ -79,7 +79,7 @@ impl Conversion {
 impl Replica {
     /// Notes the state that this node stores as rows, and starts its conversion if it belongs in pages.
     pub(super) fn begin_conversion(&mut self, key: &Bytes, rows: &Collection, turn: &mut Turn) {
-        if let Some(conversion) = &mut self.catch_ups.conversion {
+        if let Some(conversion) = &mut self.collection_transfers.conversion {
             if conversion.key == key {
                 conversion.latest = rows.clone();
             }
@@ -91,22 +91,22 @@ impl Replica {
             turn.store.pin(&key);
             let conversion =
                 Conversion { key, rebuild, snapshot: rows.clone(), latest: rows.clone() };
-            self.catch_ups.conversion = Some(Box::new(conversion));
-            self.catch_ups.tick_within(1, turn);
+            self.collection_transfers.conversion = Some(Box::new(conversion));
+            self.collection_transfers.tick_within(1, turn);
             self.look_for_left_over_rows(turn);
         }
     }
 
     pub(super) fn advance_conversion(&mut self, turn: &mut Turn) {
-        let Some(conversion) = &mut self.catch_ups.conversion else { return };
+        let Some(conversion) = &mut self.collection_transfers.conversion else { return };
         // A transfer of the same key uses its staged versions too.
-        if self.catch_ups.keys.contains_key(&conversion.key) || self.loads.has(&conversion.key) {
-            self.catch_ups.tick_within(super::TICK_MS, turn);
+        if self.collection_transfers.keys.contains_key(&conversion.key) || self.loads.has(&conversion.key) {
+            self.collection_transfers.tick_within(super::TICK_MS, turn);
         } else if is_disk_behind(turn) || conversion.advance(turn) {
-            self.catch_ups.tick_within(1, turn);
+            self.collection_transfers.tick_within(1, turn);
         } else {
             turn.store.unpin(&conversion.key);
-            self.catch_ups.conversion = None;
+            self.collection_transfers.conversion = None;
         }
     }
 }

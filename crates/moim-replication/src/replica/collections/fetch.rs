@@ -200,13 +200,13 @@ impl Replica {
             stub.size().memory_bytes().saturating_sub(shared_bytes),
             turn.options.cache_bytes,
         );
-        let Some(catch_up) = self.catch_ups.keys.get(key) else { return };
-        if !self.catch_ups.room.reserve(key, memory, false, turn.now.mono_ms) {
+        let Some(catch_up) = self.collection_transfers.keys.get(key) else { return };
+        if !self.collection_transfers.room.reserve(key, memory, false, turn.now.mono_ms) {
             return;
         }
         let is_ahead =
             |it: &Fetch| start.as_ref().is_none_or(|own| !own.has_seen(it.assembly.stub()));
-        let mut fetch = match self.catch_ups.interrupted.0.remove(key) {
+        let mut fetch = match self.collection_transfers.interrupted.0.remove(key) {
             Some((mut fetch, _)) if is_ahead(&fetch) => {
                 fetch.resume(source, stub);
                 fetch
@@ -214,13 +214,13 @@ impl Replica {
             _ => Box::new(Fetch::new(source, stub, start)),
         };
         fetch.ask_next(&catch_up.target, turn);
-        self.catch_ups.progress.note(key, Source::Peer, 0, turn.now.mono_ms);
-        self.catch_ups.begin(key, Transfer::Fetch(fetch), memory, turn);
+        self.collection_transfers.progress.note(key, Source::Peer, 0, turn.now.mono_ms);
+        self.collection_transfers.begin(key, Transfer::Fetch(fetch), memory, turn);
         self.look_for_left_over_rows(turn);
     }
 
     fn fetch_of(&mut self, key: &Bytes) -> Option<(&mut Fetch, &Target)> {
-        let catch_up = self.catch_ups.keys.get_mut(key)?;
+        let catch_up = self.collection_transfers.keys.get_mut(key)?;
         let Some((Transfer::Fetch(fetch), _)) = &mut catch_up.transfer else { return None };
         Some((fetch, &catch_up.target))
     }
@@ -237,18 +237,18 @@ impl Replica {
 
     /// Fails a fetch, and keeps its elements for the next one.
     fn interrupt_fetch(&mut self, key: &Bytes, turn: &mut Turn) {
-        if let Some(Transfer::Fetch(fetch)) = self.catch_ups.end(key, turn)
+        if let Some(Transfer::Fetch(fetch)) = self.collection_transfers.end(key, turn)
             && fetch.assembly.added_bytes() > 0
         {
-            self.catch_ups.interrupted.keep(key, fetch, turn);
-            self.catch_ups.make_room(key, turn);
+            self.collection_transfers.interrupted.keep(key, fetch, turn);
+            self.collection_transfers.make_room(key, turn);
         }
         self.fail_transfer(key, ReplicaError::CatchUp, turn);
     }
 
     pub(super) fn fail_transfer(&mut self, key: &Bytes, why: ReplicaError, turn: &mut Turn) {
-        self.catch_ups.end(key, turn);
-        self.catch_ups.progress.fail(key, Source::Peer, turn.now.mono_ms);
+        self.collection_transfers.end(key, turn);
+        self.collection_transfers.progress.fail(key, Source::Peer, turn.now.mono_ms);
         self.end_job(key, Err(why), turn);
         self.continue_catch_up(key, turn);
     }
@@ -261,7 +261,7 @@ impl Replica {
         chunk: Option<ElementChunk>,
         turn: &mut Turn,
     ) {
-        let asked = self.catch_ups.keys.iter().find(|(_, it)| {
+        let asked = self.collection_transfers.keys.iter().find(|(_, it)| {
             matches!(&it.transfer, Some((Transfer::Fetch(it), _)) if (it.source, it.request.op) == (from, op))
         });
         let Some(key) = &asked.map(|(key, _)| key.clone()) else {
@@ -281,17 +281,17 @@ impl Replica {
             Some(PageResult::More | PageResult::Unaccounted) => {
                 fetch.ask_next(target, turn);
                 let rank = fetch.assembly.next_rank() as u64;
-                return self.catch_ups.progress.note(key, Source::Peer, rank, turn.now.mono_ms);
+                return self.collection_transfers.progress.note(key, Source::Peer, rank, turn.now.mono_ms);
             }
             Some(PageResult::Complete) => {}
         }
-        let Some(Transfer::Fetch(fetch)) = self.catch_ups.end(key, turn) else { return };
+        let Some(Transfer::Fetch(fetch)) = self.collection_transfers.end(key, turn) else { return };
         let added_bytes = fetch.assembly.added_bytes();
         let Some(whole) = turn.store.large.finish(fetch.assembly) else {
             return self.fail_transfer(key, ReplicaError::CatchUp, turn);
         };
         turn.stats.collections_fetched += 1;
-        self.catch_ups.progress.succeed(key, Source::Peer);
+        self.collection_transfers.progress.succeed(key, Source::Peer);
         self.take_fetched(key, whole, added_bytes, turn);
     }
 }

@@ -112,7 +112,7 @@ impl Replica {
         if turn.disk_room == DiskRoom::Exhausted {
             return Err(ReplicaError::DiskFull);
         }
-        let is_filled = turn.copies.serves(target.partition, target.namespace);
+        let is_filled = turn.completeness.serves(target.partition, target.namespace);
         is_filled.then_some((target, wanted)).ok_or(ReplicaError::NotReady)
     }
 
@@ -126,8 +126,8 @@ impl Replica {
             self.begin_conversion(key, rows, turn);
         }
         let until_mono_ms = (asker.until_mono_ms + RETRY_MS).min(turn.now.mono_ms + HOLD_MS_MAX);
-        self.catch_ups.holds.insert(key, Hold { op: Some(asker.op), wanted, own, until_mono_ms });
-        self.catch_ups.tick_within(RETRY_MS, turn);
+        self.collection_transfers.holds.insert(key, Hold { op: Some(asker.op), wanted, own, until_mono_ms });
+        self.collection_transfers.tick_within(RETRY_MS, turn);
         let reply = Message::WriteReply { op: asker.op, result: WriteResult::Stored };
         turn.send(asker.node, NOTHING, reply);
     }
@@ -135,7 +135,7 @@ impl Replica {
     /// Releases a collection whose step has not written it.
     pub(super) fn on_release(&mut self, op: OpId, at: (NamespaceId, &[u8]), turn: &mut Turn) {
         let Some(Target { data_key, .. }) = turn.placement.locate(at.0, at.1) else { return };
-        if self.catch_ups.holds.by_key.get(&data_key).is_some_and(|hold| hold.op == Some(op)) {
+        if self.collection_transfers.holds.by_key.get(&data_key).is_some_and(|hold| hold.op == Some(op)) {
             self.release_hold(&data_key, turn);
         }
     }
@@ -146,7 +146,7 @@ impl Replica {
         if let Some(rows) = new.large().filter(|it| it.is_resident()) {
             self.begin_conversion(key, rows, turn);
         }
-        let Some(hold) = self.catch_ups.holds.by_key.get_mut(key) else { return };
+        let Some(hold) = self.collection_transfers.holds.by_key.get_mut(key) else { return };
         match new.large().filter(|new| hold.wanted.has_seen(new)) {
             Some(new) => hold.own = Some(new.clone()),
             None => self.release_hold(key, turn),
@@ -154,9 +154,9 @@ impl Replica {
     }
 
     fn release_hold(&mut self, key: &Bytes, turn: &mut Turn) {
-        self.catch_ups.holds.remove(key);
-        if self.catch_ups.room.has_line() {
-            self.catch_ups.tick_within(1, turn);
+        self.collection_transfers.holds.remove(key);
+        if self.collection_transfers.room.has_line() {
+            self.collection_transfers.tick_within(1, turn);
         }
     }
 }

@@ -171,10 +171,10 @@ impl Replica {
     /// Starts to read the rows of `stub`, which is this node's copy, if there is memory for them.
     pub(super) fn begin_row_load(&mut self, key: &Bytes, stub: &Collection, turn: &mut Turn) {
         let memory = Reservation::for_load(stub.size().memory_bytes(), turn.options.cache_bytes);
-        if !self.catch_ups.room.reserve(
+        if !self.collection_transfers.room.reserve(
             key,
             memory,
-            self.catch_ups.holds.is_full(stub.size().memory_bytes(), turn),
+            self.collection_transfers.holds.is_full(stub.size().memory_bytes(), turn),
             turn.now.mono_ms,
         ) {
             return;
@@ -197,16 +197,16 @@ impl Replica {
             added: is_logged.then(BTreeMap::new),
             deleted: Vec::new(),
         };
-        self.catch_ups.reads.insert(load.read_page(turn), key.clone());
-        self.catch_ups.progress.note(key, Source::Disk, 0, turn.now.mono_ms);
-        self.catch_ups.begin(key, Transfer::Load(Box::new(load)), memory, turn);
+        self.collection_transfers.reads.insert(load.read_page(turn), key.clone());
+        self.collection_transfers.progress.note(key, Source::Disk, 0, turn.now.mono_ms);
+        self.collection_transfers.begin(key, Transfer::Load(Box::new(load)), memory, turn);
         self.look_for_left_over_rows(turn);
     }
 
     /// Whether this read is a page of rows or of their markers.
     pub fn awaits_rows(&self, id: ReadId) -> bool {
-        self.catch_ups.reads.contains_key(&id)
-            || self.catch_ups.left_over == LeftOverRows::Reading(id)
+        self.collection_transfers.reads.contains_key(&id)
+            || self.collection_transfers.left_over == LeftOverRows::Reading(id)
     }
 
     pub fn on_rows(&mut self, id: ReadId, page: Result<ListedPage, String>, turn: &mut Turn) {
@@ -214,30 +214,30 @@ impl Replica {
         if turn.halted.is_some() {
             return;
         }
-        match self.catch_ups.reads.remove(&id) {
+        match self.collection_transfers.reads.remove(&id) {
             Some(key) => self.add_rows(&key, page.ok(), turn),
             None => self.on_markers(page, turn),
         }
     }
 
     fn add_rows(&mut self, key: &Bytes, page: Option<ListedPage>, turn: &mut Turn) {
-        let Some(Transfer::Load(load)) = self.catch_ups.transfer(key) else { return };
+        let Some(Transfer::Load(load)) = self.collection_transfers.transfer(key) else { return };
         let (held, now_ms) = (turn.store.peek_header(key), turn.now.mono_ms);
         let added = load.add(page, held.as_ref().and_then(Header::large), turn);
         if let Added::More = added {
             let (id, rows_read) = (load.read_page(turn), load.rows_read);
-            self.catch_ups.reads.insert(id, key.clone());
-            return self.catch_ups.progress.note(key, Source::Disk, rows_read, now_ms);
+            self.collection_transfers.reads.insert(id, key.clone());
+            return self.collection_transfers.progress.note(key, Source::Disk, rows_read, now_ms);
         }
-        let Some(Transfer::Load(load)) = self.catch_ups.end(key, turn) else { return };
+        let Some(Transfer::Load(load)) = self.collection_transfers.end(key, turn) else { return };
         turn.store.unwatch_rows(&load.prefix);
         let is_complete = matches!(added, Added::Complete);
         if let Some(whole) = is_complete.then(|| turn.store.large.finish(load.assembly)).flatten() {
             return self.keep_loaded(key, whole, turn);
         }
         turn.stats.undecodable += u64::from(is_complete);
-        self.catch_ups.progress.fail(key, Source::Disk, now_ms);
-        if let Some(catch_up) = self.catch_ups.keys.get_mut(key) {
+        self.collection_transfers.progress.fail(key, Source::Disk, now_ms);
+        if let Some(catch_up) = self.collection_transfers.keys.get_mut(key) {
             catch_up.is_unreadable = !matches!(added, Added::Replaced);
         }
         self.continue_catch_up(key, turn);
@@ -246,10 +246,10 @@ impl Replica {
     fn keep_loaded(&mut self, key: &Bytes, whole: Collection, turn: &mut Turn) {
         turn.stats.collections_loaded += 1;
         turn.store.large.keep_stored(key, &whole);
-        self.catch_ups.progress.succeed(key, Source::Disk);
-        let first = self.catch_ups.keys.get(key).and_then(|catch_up| catch_up.jobs.front());
+        self.collection_transfers.progress.succeed(key, Source::Disk);
+        let first = self.collection_transfers.keys.get(key).and_then(|catch_up| catch_up.jobs.front());
         if first.is_some_and(|job| job.until_mono_ms <= turn.now.mono_ms) {
-            self.catch_ups.holds.hold_for_retry(key, whole, turn.now.mono_ms);
+            self.collection_transfers.holds.hold_for_retry(key, whole, turn.now.mono_ms);
         }
         self.continue_catch_up(key, turn);
     }

@@ -85,11 +85,11 @@ impl Mirroring {
 
     /// Counts the elements beyond the rank `furthest` as progress of the refill or move that waits for this key.
     pub(super) fn report_progress(&self, target: &Target, furthest: u64, turn: &mut Turn) {
-        let (size, copies) = (self.mirror.stub().size(), &mut turn.copies);
+        let (size, completeness) = (self.mirror.stub().size(), &mut turn.completeness);
         let bytes =
             self.mirror.confirmed().saturating_sub(furthest) * (size.bytes / size.elements.max(1));
-        if copies.is_receiving(target.partition) {
-            copies.refill.iter_mut().chain(&mut copies.moving).for_each(|it| it.add_bytes(bytes));
+        if completeness.is_receiving(target.partition) {
+            completeness.refill.iter_mut().chain(&mut completeness.moving).for_each(|it| it.add_bytes(bytes));
         }
     }
 
@@ -107,7 +107,7 @@ impl Replica {
         answer: Option<ElementChunk>,
         turn: &mut Turn,
     ) {
-        let asked = self.catch_ups.keys.iter_mut().find_map(|(key, catch_up)| {
+        let asked = self.collection_transfers.keys.iter_mut().find_map(|(key, catch_up)| {
             let Some((Transfer::Build(build), _)) = &mut catch_up.transfer else { return None };
             let Goal::Fetch(it) = &mut build.goal else { return None };
             ((it.source, it.request.as_ref()?.op) == (from, op)).then(|| (key.clone(), it))

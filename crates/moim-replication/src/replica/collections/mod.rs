@@ -69,7 +69,7 @@ const COMPUTED_MS: u64 = 1_000;
 
 /// The transfers of large collections, and the work that waits for them.
 #[derive(Debug, Default)]
-pub(super) struct CatchUps {
+pub(super) struct CollectionTransfers {
     keys: BTreeMap<Bytes, CatchUp>,
     /// The keys whose rows are being read.
     reads: SlabMap<ReadId, Bytes>,
@@ -136,7 +136,7 @@ pub(super) enum Waiter {
 /// The collection that a job has waited for, or `None` if it no longer needs one.
 type JobResult = Result<Option<Collection>, ReplicaError>;
 
-impl CatchUps {
+impl CollectionTransfers {
     /// When the oldest job arrived.
     pub(super) fn oldest(&self) -> Option<Hlc> {
         self.keys.values().filter_map(|it| Some(it.jobs.front()?.arrived)).min()
@@ -237,7 +237,7 @@ impl Replica {
 
     /// Describes the transfers of large collections, if there are any.
     pub fn collection_transfers(&self) -> Option<TransferView> {
-        self.catch_ups.progress.view()
+        self.collection_transfers.progress.view()
     }
 
     /// Queues a job. `bytes` is the size of the message that it keeps in memory.
@@ -251,11 +251,11 @@ impl Replica {
         let (arrived, record) = (turn.clock.last(), turn.placement.version());
         let bytes = (bytes + size_of::<Job>() + size_of::<Work>()) as u64;
         let job = Job { need, waiter, until_mono_ms, arrived, record, bytes, base: None };
-        if self.catch_ups.waiting_bytes >= turn.options.catch_up_waiting_bytes_max {
+        if self.collection_transfers.waiting_bytes >= turn.options.catch_up_waiting_bytes_max {
             return self.resume_job(target, job, Err(ReplicaError::Overloaded), turn);
         }
-        self.catch_ups.waiting_bytes += bytes;
-        let catch_up = self.catch_ups.keys.entry(target.data_key.clone()).or_insert_with(|| {
+        self.collection_transfers.waiting_bytes += bytes;
+        let catch_up = self.collection_transfers.keys.entry(target.data_key.clone()).or_insert_with(|| {
             turn.store.pin(&target.data_key);
             CatchUp {
                 target: target.clone(),
@@ -268,7 +268,7 @@ impl Replica {
         });
         catch_up.jobs.push_back(job);
         let is_first = catch_up.jobs.len() == 1;
-        self.catch_ups.tick_within(TICK_MS, turn);
+        self.collection_transfers.tick_within(TICK_MS, turn);
         if is_first {
             self.continue_catch_up(&target.data_key, turn);
         }
@@ -277,20 +277,20 @@ impl Replica {
     /// Runs the jobs of a key as soon as its header is in memory, unless a transfer is in progress.
     fn continue_catch_up(&mut self, key: &Bytes, turn: &mut Turn) {
         let is_idle = |it: &&CatchUp| it.transfer.is_none() && !it.is_advancing;
-        if let Some(catch_up) = self.catch_ups.keys.get(key).filter(is_idle) {
+        if let Some(catch_up) = self.collection_transfers.keys.get(key).filter(is_idle) {
             self.work(Work::CatchUp { target: catch_up.target.clone() }, turn);
         }
     }
 
     /// Runs the jobs of a key whose header is in memory, until one has to wait.
     pub(super) fn advance_catch_up(&mut self, key: &Bytes, turn: &mut Turn) {
-        while let Some(catch_up) = self.catch_ups.keys.get(key)
+        while let Some(catch_up) = self.collection_transfers.keys.get(key)
             && catch_up.transfer.is_none()
             && !catch_up.is_advancing
         {
             if catch_up.jobs.is_empty() {
                 turn.fetches.end(&catch_up.target);
-                self.catch_ups.keys.remove(key);
+                self.collection_transfers.keys.remove(key);
                 return turn.store.unpin(key);
             }
             // The header is gone if its partition has been dropped. The next tick reads it again.
@@ -312,11 +312,11 @@ impl Replica {
     ) -> Option<JobResult> {
         let opened = self.open_own(key, held, turn);
         if opened == Err(Miss::Later) {
-            self.catch_ups.defer(key, turn);
+            self.collection_transfers.defer(key, turn);
             return None;
         }
-        let mut base = self.catch_ups.keys.get_mut(key)?.jobs.front_mut()?.base.take();
-        let catch_up = self.catch_ups.keys.get(key)?;
+        let mut base = self.collection_transfers.keys.get_mut(key)?.jobs.front_mut()?.base.take();
+        let catch_up = self.collection_transfers.keys.get(key)?;
         let job = catch_up.jobs.front()?;
         let (is_read, own) = (matches!(job.waiter, Waiter::Read(..)), turn.own());
         let wanted = if let Need::Incoming(stub) = &job.need { Some(stub.clone()) } else { None };
@@ -341,8 +341,8 @@ impl Replica {
             match turn.store.large.complete(key, stub, &mut base) {
                 Ok(Some(whole)) => return Some(Ok(Some(whole))),
                 Err(Miss::Later) => {
-                    self.catch_ups.keys.get_mut(key)?.jobs.front_mut()?.base = base;
-                    self.catch_ups.defer(key, turn);
+                    self.collection_transfers.keys.get_mut(key)?.jobs.front_mut()?.base = base;
+                    self.collection_transfers.defer(key, turn);
                     return None;
                 }
                 Err(_) | Ok(None) => {}
@@ -382,13 +382,13 @@ impl Replica {
 
     /// Ends the first job of a key, and runs the work that has waited for it.
     fn end_job(&mut self, key: &Bytes, result: JobResult, turn: &mut Turn) {
-        let Some(catch_up) = self.catch_ups.keys.get_mut(key) else { return };
+        let Some(catch_up) = self.collection_transfers.keys.get_mut(key) else { return };
         let Some(job) = catch_up.jobs.pop_front() else { return };
-        self.catch_ups.waiting_bytes -= job.bytes;
+        self.collection_transfers.waiting_bytes -= job.bytes;
         catch_up.is_advancing = true;
         let target = catch_up.target.clone();
         self.resume_job(&target, job, result, turn);
-        if let Some(catch_up) = self.catch_ups.keys.get_mut(key) {
+        if let Some(catch_up) = self.collection_transfers.keys.get_mut(key) {
             catch_up.is_advancing = false;
         }
     }
@@ -396,7 +396,7 @@ impl Replica {
     /// Fails all jobs of a key whose header could not be read.
     pub(super) fn refuse_catch_up(&mut self, key: &Bytes, why: &ReplicaError, turn: &mut Turn) {
         let is_idle = |it: &&CatchUp| it.transfer.is_none() && !it.is_advancing;
-        let Some(catch_up) = self.catch_ups.keys.get(key).filter(is_idle) else { return };
+        let Some(catch_up) = self.collection_transfers.keys.get(key).filter(is_idle) else { return };
         for _ in 0..catch_up.jobs.len() {
             self.end_job(key, Err(why.clone()), turn);
         }
@@ -406,21 +406,21 @@ impl Replica {
     /// Repeats lost requests, stages rows, and starts the transfers that have waited for memory.
     pub fn on_catch_up_tick(&mut self, turn: &mut Turn) {
         let now_ms = turn.now.mono_ms;
-        if self.catch_ups.tick_mono_ms.take_if(|at| *at <= now_ms).is_none()
+        if self.collection_transfers.tick_mono_ms.take_if(|at| *at <= now_ms).is_none()
             || turn.halted.is_some()
         {
             return;
         }
-        self.catch_ups.lent.retain(|_, (_, until_ms)| *until_ms > now_ms);
-        self.catch_ups.holds.release_expired(now_ms);
-        self.catch_ups.progress.forget_abandoned(now_ms);
-        if self.catch_ups.interrupted.drop_expired(now_ms) {
-            self.catch_ups.make_room(&Bytes::new(), turn);
+        self.collection_transfers.lent.retain(|_, (_, until_ms)| *until_ms > now_ms);
+        self.collection_transfers.holds.release_expired(now_ms);
+        self.collection_transfers.progress.forget_abandoned(now_ms);
+        if self.collection_transfers.interrupted.drop_expired(now_ms) {
+            self.collection_transfers.make_room(&Bytes::new(), turn);
         }
-        let mut keys: Vec<Bytes> = self.catch_ups.keys.keys().cloned().collect();
-        self.catch_ups.room.reopen(&mut keys, now_ms);
+        let mut keys: Vec<Bytes> = self.collection_transfers.keys.keys().cloned().collect();
+        self.collection_transfers.room.reopen(&mut keys, now_ms);
         for key in keys {
-            match self.catch_ups.transfer(&key) {
+            match self.collection_transfers.transfer(&key) {
                 Some(Transfer::Fetch(_)) => self.watch_fetch(&key, turn),
                 Some(Transfer::Staging(_)) => self.stage(&key, turn),
                 Some(Transfer::Build(_)) => self.advance_build(&key, turn),
@@ -429,12 +429,12 @@ impl Replica {
             }
         }
         self.advance_conversion(turn);
-        let CatchUps { keys, lent, room, holds, interrupted, progress, .. } = &self.catch_ups;
+        let CollectionTransfers { keys, lent, room, holds, interrupted, progress, .. } = &self.collection_transfers;
         let is_empty = holds.is_empty() && interrupted.is_empty() && progress.is_empty();
         if !keys.is_empty() || !lent.is_empty() {
-            self.catch_ups.tick_within(TICK_MS, turn);
+            self.collection_transfers.tick_within(TICK_MS, turn);
         } else if !is_empty || room.has_tickets() {
-            self.catch_ups.tick_within(IDLE_TICK_MS, turn);
+            self.collection_transfers.tick_within(IDLE_TICK_MS, turn);
         }
     }
 }

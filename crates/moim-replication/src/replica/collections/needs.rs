@@ -120,12 +120,12 @@ impl Replica {
 
     /// If this coordinator's write of `read` waits until pages are built, returns the key of those pages.
     fn target_of_waiting_write<'a>(&'a self, node: NodeId, read: &'a Target) -> Option<&'a Target> {
-        if self.catch_ups.keys.is_empty() {
+        if self.collection_transfers.keys.is_empty() {
             return None;
         }
         let waiters = |target: &Target| {
             let jobs =
-                self.catch_ups.keys.get(&target.data_key).into_iter().flat_map(|it| &it.jobs);
+                self.collection_transfers.keys.get(&target.data_key).into_iter().flat_map(|it| &it.jobs);
             jobs.filter(|job| matches!(job.need, Need::Join(_))).map(|job| &job.waiter)
         };
         let is_own_write = |waiter: &Waiter| matches!(waiter, Waiter::Work(work) if matches!(**work, Work::Join { asker, .. } if asker.node == node));

@@ -39,9 +39,9 @@ pub(super) fn is_disk_behind(turn: &Turn) -> bool {
 
 impl Replica {
     pub(super) fn look_for_left_over_rows(&mut self, turn: &mut Turn) {
-        if self.catch_ups.left_over == LeftOverRows::Unknown {
+        if self.collection_transfers.left_over == LeftOverRows::Unknown {
             let (id, (from, to)) = (turn.store.next_read(), keyspace::staged_range());
-            self.catch_ups.left_over = LeftOverRows::Reading(id);
+            self.collection_transfers.left_over = LeftOverRows::Reading(id);
             turn.effects.push(Effect::List {
                 id,
                 family: Family::Meta,
@@ -55,7 +55,7 @@ impl Replica {
     /// Deletes the rows of the markers that an earlier run has left.
     pub(super) fn on_markers(&mut self, page: Result<ListedPage, String>, turn: &mut Turn) {
         let is_all = page.as_ref().is_ok_and(|page| !page.more);
-        self.catch_ups.left_over =
+        self.collection_transfers.left_over =
             if is_all { LeftOverRows::Deleted } else { LeftOverRows::Unknown };
         for (marker, _) in page.unwrap_or_default().entries {
             turn.store.write_rows(|rows, writes| rows.discard_left_over(&marker, writes));
@@ -71,7 +71,7 @@ impl Replica {
         added_bytes: u64,
         turn: &mut Turn,
     ) {
-        let Some(catch_up) = self.catch_ups.keys.get(key) else { return };
+        let Some(catch_up) = self.collection_transfers.keys.get(key) else { return };
         let is_read = catch_up.jobs.front().is_some_and(|it| matches!(it.waiter, Waiter::Read(..)));
         let gets_pages = turn.store.pages.replaces_rows() && turn.may_convert();
         let gets_rows =
@@ -83,8 +83,8 @@ impl Replica {
             match turn.check_room(&Header::Collection(whole.clone()), bytes, Purpose::WriteBack) {
                 Ok(()) => {
                     turn.store.write_rows(|rows, out| rows.begin_staging(key, whole.clone(), out));
-                    self.catch_ups.begin(key, Transfer::Staging(whole), Reservation::NONE, turn);
-                    self.catch_ups.progress.note(key, Source::Peer, 0, turn.now.mono_ms);
+                    self.collection_transfers.begin(key, Transfer::Staging(whole), Reservation::NONE, turn);
+                    self.collection_transfers.progress.note(key, Source::Peer, 0, turn.now.mono_ms);
                     return self.stage(key, turn);
                 }
                 Err(_) if is_read => {}
@@ -103,14 +103,14 @@ impl Replica {
         if is_full {
             turn.store.write_rows(|rows, writes| rows.discard(|staged, _| staged == key, writes));
         } else if is_disk_behind(turn) {
-            return self.catch_ups.tick_within(1, turn);
+            return self.collection_transfers.tick_within(1, turn);
         } else if !turn.store.write_rows(|rows, writes| rows.stage(key, limits, writes)) {
             // Staging never repeats a chunk, so the time can stand for its position.
-            self.catch_ups.progress.note(key, Source::Peer, turn.now.mono_ms, turn.now.mono_ms);
-            return self.catch_ups.tick_within(1, turn);
+            self.collection_transfers.progress.note(key, Source::Peer, turn.now.mono_ms, turn.now.mono_ms);
+            return self.collection_transfers.tick_within(1, turn);
         }
-        self.catch_ups.progress.succeed(key, Source::Peer);
-        if let Some(Transfer::Staging(whole)) = self.catch_ups.end(key, turn) {
+        self.collection_transfers.progress.succeed(key, Source::Peer);
+        if let Some(Transfer::Staging(whole)) = self.collection_transfers.end(key, turn) {
             let result = if is_full { Err(ReplicaError::DiskFull) } else { Ok(Some(whole)) };
             self.end_job(key, result, turn);
             self.continue_catch_up(key, turn);

@@ -22,7 +22,7 @@ impl Replica {
         turn: &mut Turn,
     ) {
         let digest = stub_of(request.wanted.clone()).map(|wanted| wanted.digest());
-        let lent = |digest| self.catch_ups.lent.get(&digest).map(|(state, _)| state.clone());
+        let lent = |digest| self.collection_transfers.lent.get(&digest).map(|(state, _)| state.clone());
         if let Some(state) = digest.and_then(|it| lent(it).or_else(|| turn.store.large.find(it))) {
             return self.supply(asker, &request, (state, NOTHING), turn);
         }
@@ -50,7 +50,7 @@ impl Replica {
             return self.supply(asker, &request, (state, batch), turn);
         }
         // A load would wait for this node's own fetch, which may wait for the asker.
-        let transfer = self.catch_ups.transfer(&target.data_key);
+        let transfer = self.collection_transfers.transfer(&target.data_key);
         let is_mirroring =
             matches!(transfer, Some(Transfer::Build(it)) if matches!(it.goal, Goal::Fetch(_)));
         if opened == Err(Miss::Unreadable) || is_mirroring {
@@ -81,7 +81,7 @@ impl Replica {
             .ok(),
         };
         let Some(elements) = elements else {
-            self.catch_ups.lent.remove(&state.digest());
+            self.collection_transfers.lent.remove(&state.digest());
             return Self::send_chunk(asker, None, NOTHING, turn);
         };
         Self::send_chunk(
@@ -91,8 +91,8 @@ impl Replica {
             turn,
         );
         let until_mono_ms = turn.now.mono_ms + u64::from(turn.options.exchange_answer_ms);
-        self.catch_ups.lent.insert(state.digest(), (state, until_mono_ms));
-        self.catch_ups.tick_within(TICK_MS, turn);
+        self.collection_transfers.lent.insert(state.digest(), (state, until_mono_ms));
+        self.collection_transfers.tick_within(TICK_MS, turn);
     }
 
     /// Sends a chunk, or `None` if this node cannot supply the state.

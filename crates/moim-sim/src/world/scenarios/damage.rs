@@ -76,7 +76,7 @@ impl Stage {
         assert!(poll(&mut self.world, 120, World::is_ready), "{}", self.world.unready());
         assert!(
             self.world.nodes().all(|node| node.groups().diverged == 0),
-            "mending raised an alarm"
+            "the salvage merge raised an alarm"
         );
     }
 
@@ -113,7 +113,7 @@ fn a_list_keeps_its_items_and_its_pops_if_each_owner_has_lost_other_rows() {
 }
 
 #[test]
-fn a_paged_list_is_mended_into_pages_although_a_root_is_lost_and_owners_crash() {
+fn a_paged_list_is_merged_into_pages_although_a_root_is_lost_and_owners_crash() {
     for (namespace, crashes) in namespaces().into_iter().flat_map(|it| [(it, 0), (it, 3)]) {
         let mut stage = Stage::new(namespace, |it| it.pages = Shape::TINY);
         let [a, b, c] = stage.nodes;
@@ -220,7 +220,7 @@ fn a_group_gets_its_lost_keys_from_the_other_damaged_copies() {
 }
 
 #[test]
-fn a_second_recovery_counts_and_keeps_the_copies_that_are_being_mended() {
+fn a_second_recovery_counts_and_keeps_the_copies_that_are_being_merged() {
     let mut stage = Stage::new(consistent::namespace(), |_| {});
     let [a, b, c] = stage.nodes;
     stage.fill(a, "{t}list");
@@ -279,7 +279,7 @@ fn a_renamed_key_is_kept_even_if_no_owner_can_locate_its_damage() {
 }
 
 #[test]
-fn a_slow_mending_resumes_after_restarts_and_is_not_reported_as_stalled() {
+fn a_slow_salvage_merge_resumes_after_restarts_and_is_not_reported_as_stalled() {
     let mut stage = Stage::new(consistent::namespace(), |_| {});
     let [a, b, c] = stage.nodes;
     let keys: Vec<_> = (1..=450).map(|number| format!("{{t}}{number}")).collect();
@@ -289,19 +289,19 @@ fn a_slow_mending_resumes_after_restarts_and_is_not_reported_as_stalled() {
     let losses =
         [(a, 111), (b, 222), (c, 333)].map(|(node, number)| vec![stage.lose(node, number)]);
     stage.damage(losses);
-    // A page has three keys, so the mending takes over a minute.
+    // A page has three keys, so the salvage merge takes over a minute.
     stage.world.servers[a].page_slow_us = 450_000;
     stage.begin_recovery();
     let mut seconds = 0;
     while stage.node(a).groups().copying > 0 {
         wait(&mut stage.world, 20 * SECOND_US);
         seconds += 20;
-        assert!(seconds < 400, "the mending starts again after each restart");
+        assert!(seconds < 400, "the salvage merge starts again after each restart");
         assert!(!stage.is_stalled(b, TransferReason::Groups), "after {seconds} s");
         stage.restart_now(a);
         wait(&mut stage.world, 2 * SECOND_US);
     }
-    assert!(seconds * 1_000 > STALLED_MS, "the mending took only {seconds} s");
+    assert!(seconds * 1_000 > STALLED_MS, "the salvage merge took only {seconds} s");
     stage.world.servers[a].page_slow_us = 0;
     stage.await_recovery();
     assert_eq!(stage.retry(b, &format!("exists {}", keys.join(" "))), ":450\r\n");

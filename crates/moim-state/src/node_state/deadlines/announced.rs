@@ -269,7 +269,7 @@ impl Turn {
     /// Returns the Unix millisecond up to which this node has no row left.
     fn rows_end_ms(&self) -> u64 {
         // A scan or a refill may still add rows.
-        if self.deadlines.scan.is_some() || !self.copies.has_all() {
+        if self.deadlines.scan.is_some() || !self.completeness.has_all() {
             return 0;
         }
         let first = self.deadlines.window.start();

@@ -327,7 +327,7 @@ impl Turn {
         self.share_expiries();
         let Deadlines { window, scan, serving_since, .. } = &self.deadlines;
         let is_idle = window.is_empty() && scan.is_none() && serving_since.is_some();
-        let is_starting = self.copies.is_rejoining() || self.lacks_time();
+        let is_starting = self.completeness.is_rejoining() || self.lacks_time();
         if is_idle || self.admission().is_err() || is_starting {
             return Vec::new();
         }

@@ -96,9 +96,10 @@ fn a_fallback_does_not_overtake_a_slow_owner_while_another_is_down() {
     check(scenario, &[FenceRule::OwnersFirst]);
 }
 
-/// The owners would drop a write whose deadline the coordinator has derived from an old pulse.
+/// The owners would drop a write whose deadline the coordinator has derived from an old clock
+/// report.
 #[test]
-fn a_node_that_resumes_does_not_date_its_writes_by_the_pulses_that_have_waited() {
+fn a_node_that_resumes_does_not_date_its_writes_by_delayed_clock_reports() {
     let scenario: Scenario = |act, [a, b, c, d, e]| {
         let links = between(&[d], &[a, b, c, e]);
         act.world.servers[d].paused = true;

@@ -5,7 +5,7 @@ use super::super::super::{DamagedCopies, MergeProgress};
 use super::*;
 
 /// Merges copies of one state that have these rows. Returns the stored result, and the most pages of one spill.
-pub(super) fn mended(stub: &Collection, sources: &[BTreeMap<Bytes, Bytes>]) -> (Collection, usize) {
+pub(super) fn salvage_merge(stub: &Collection, sources: &[BTreeMap<Bytes, Bytes>]) -> (Collection, usize) {
     let (rows, mut copies, mut spilled_max) = (Arc::<Rows>::default(), DamagedCopies::default(), 0);
     let volume = Volume::new(&Pager::new(Arc::<Rows>::clone(&rows), Shape::TINY), Bytes::new());
     copies.write_to(PagedVersion::empty(Arc::clone(&volume)));
@@ -51,7 +51,7 @@ fn two_copies_that_have_lost_different_rows_give_all_elements_and_no_removed_one
             |key: &&Bytes| base_of(&rows[*key]).map(Name::Page) != Name::of_key(first);
         for second in rows.keys().skip(at + 1).filter(is_other_page) {
             let without = |lost| rows.clone().into_iter().filter(|(key, _)| key != lost).collect();
-            let (merged, _) = mended(&disk.stub, &[first, second].map(without));
+            let (merged, _) = salvage_merge(&disk.stub, &[first, second].map(without));
             assert_eq!(merged.contents(), run(|| state.resident()).contents());
         }
     }
@@ -60,7 +60,7 @@ fn two_copies_that_have_lost_different_rows_give_all_elements_and_no_removed_one
 }
 
 #[test]
-fn a_long_copy_without_its_root_is_mended_in_small_steps() {
+fn a_long_copy_without_its_root_is_salvaged_in_small_steps() {
     for kind in [Kind::List, Kind::SortedSet] {
         let (mut cluster, start) = filled(kind, 600);
         let mut disk = Disk::with(&start, Shape::TINY);
@@ -71,10 +71,10 @@ fn a_long_copy_without_its_root_is_mended_in_small_steps() {
         let state = changed(&mut cluster, 0, &disk.open(), change);
         disk.store(&state);
         let mut rows = disk.rows.0.lock().unwrap().clone();
-        let (of_intact, _) = mended(&disk.stub, &[rows.clone()]);
+        let (of_intact, _) = salvage_merge(&disk.stub, &[rows.clone()]);
         rows.remove(&disk.volume.key(Name::Root));
         // The orphans need several scans.
-        let (merged, spilled_max) = mended(&disk.stub, &[rows]);
+        let (merged, spilled_max) = salvage_merge(&disk.stub, &[rows]);
         assert_eq!(merged.contents(), run(|| state.resident()).contents());
         assert_eq!(merged, of_intact);
         assert!(spilled_max < 150, "{spilled_max} rows");

@@ -79,5 +79,5 @@ fn a_renamed_volume_that_has_lost_its_root_keeps_its_elements() {
     disk.store(&renamed(&disk.open(), |_| {}).1);
     disk.write(|writes| writes.push((disk.volume.key(Name::Root), None)));
     let rows = disk.rows.0.lock().unwrap().clone();
-    assert_eq!(damage::mended(&disk.stub, &[rows]).0.contents(), start.contents());
+    assert_eq!(damage::salvage_merge(&disk.stub, &[rows]).0.contents(), start.contents());
 }

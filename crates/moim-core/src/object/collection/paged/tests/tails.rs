@@ -1,6 +1,6 @@
 //! Writes that are stored as tails, and the readers of such volumes.
 
-use super::damage::mended;
+use super::damage::salvage_merge;
 use super::*;
 
 const SHAPE: Shape = Shape { paged_bytes: 0, tail_pages: 100, ..Shape::TINY };
@@ -128,7 +128,7 @@ fn a_replay_continues_after_each_page() {
 }
 
 #[test]
-fn a_lost_row_of_a_tail_is_noticed_and_mended_from_another_copy() {
+fn a_lost_row_of_a_tail_is_noticed_and_salvaged_from_another_copy() {
     Rule::LostTailIsNoRemoval.check(|| {
         let (_, disk, _) = with_tail();
         let is_whole = |rows: &BTreeMap<Bytes, Bytes>| {
@@ -138,7 +138,7 @@ fn a_lost_row_of_a_tail_is_noticed_and_mended_from_another_copy() {
         for lost in [[0, 1], [1, 2]] {
             let copies = lost.map(|at| disk.without(disk.tail_row(at)));
             assert!(!copies.iter().any(is_whole));
-            assert_eq!(mended(&disk.stub, &copies).0.contents(), disk.audited().contents());
+            assert_eq!(salvage_merge(&disk.stub, &copies).0.contents(), disk.audited().contents());
         }
     });
 }
@@ -147,7 +147,7 @@ fn a_lost_row_of_a_tail_is_noticed_and_mended_from_another_copy() {
 fn a_copy_without_its_root_keeps_the_writes_of_its_tail() {
     Rule::SalvageReadsTail.check(|| {
         let (_, disk, _) = with_tail();
-        let (merged, _) = mended(&disk.stub, &[disk.without(Name::Root)]);
+        let (merged, _) = salvage_merge(&disk.stub, &[disk.without(Name::Root)]);
         assert_eq!(merged.contents(), disk.audited().contents());
     });
 }
