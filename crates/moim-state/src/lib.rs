@@ -1,4 +1,4 @@
-//! The state that all parts of a node share. Every part gets the [`node_state::Turn`] as an
+//! The state that all parts of a node share. Every part gets the [`node_state::NodeState`] as an
 //! argument, and reaches the rest through it.
 //!
 //! This crate uses no clock, randomness, thread or socket (INV-1). A module imports only the modules below it in this table.

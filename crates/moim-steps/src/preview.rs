@@ -16,7 +16,7 @@ use moim_protocol::keyspace::data_key;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::stored::StoredObject;
 use moim_state::store::{CacheLookup, SharedCache};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// A script gets a preview after this many rounds of reading. A preview can wait for the disk within a turn.
 const ROUNDS_MIN: u32 = 8;
@@ -55,18 +55,18 @@ pub(crate) fn offer(
     namespace: NamespaceId,
     stored: Stored,
     unstored: impl FnOnce() -> Unstored,
-    turn: &Turn,
+    state: &NodeState,
 ) {
     if rounds >= ROUNDS_MIN {
         // This node may lack recent keys, so every other round guesses the values of missing keys.
         keys.set_preview(Arc::new(OwnCopies {
             unstored: unstored(),
-            cache: turn.store.shared_cache(),
-            disk: (!turn.has_slow_disk()).then(|| Arc::clone(&turn.store.pages.pager)),
+            cache: state.store.shared_cache(),
+            disk: (!state.has_slow_disk()).then(|| Arc::clone(&state.store.pages.pager)),
             reads: AtomicU32::new(0),
             namespace,
-            only_slot: turn.placement.policy(namespace).and_then(Namespace::only_slot),
-            partitions: turn.partitions_in_force(),
+            only_slot: state.placement.policy(namespace).and_then(Namespace::only_slot),
+            partitions: state.partitions_in_force(),
             stored: if rounds.is_multiple_of(2) { stored } else { Stored::SomeKeys },
         }));
     }

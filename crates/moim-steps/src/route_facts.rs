@@ -5,11 +5,11 @@ use moim_protocol::api::Request;
 use moim_protocol::route::{Facts, Kind, Reason, Refusal};
 use moim_protocol::rule::FenceRule;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// The facts about a request in one slot. Every request needs them, so they must stay cheap.
 #[inline]
-pub(crate) fn within_slot(request: &Request, admitted: &AdmittedRequest, turn: &Turn) -> Facts {
+pub(crate) fn within_slot(request: &Request, admitted: &AdmittedRequest, state: &NodeState) -> Facts {
     let kind = if !request.action.is_serialised() {
         Kind::Plain
     } else if request.action.is_read() {
@@ -18,19 +18,19 @@ pub(crate) fn within_slot(request: &Request, admitted: &AdmittedRequest, turn: &
         Kind::Update
     };
     Facts {
-        is_consistent: turn.placement.is_consistent(request.namespace),
+        is_consistent: state.placement.is_consistent(request.namespace),
         r: request.r,
         w: request.w,
-        refusal: (!turn.keeps(FenceRule::Fence)).then_some(Refusal::Group(Reason::Owners)),
+        refusal: (!state.keeps(FenceRule::Fence)).then_some(Refusal::Group(Reason::Owners)),
         ..Facts::new(admitted.replication(), kind)
     }
 }
 
 /// The facts that decide whether one group can run a request across slots. A wide step adds more.
-pub(crate) fn across_slots(request: &Request, admitted: &AdmittedRequest, turn: &Turn) -> Facts {
-    let mut facts = within_slot(request, admitted, turn);
-    facts.spread = turn.placement.spread_of(request, admitted.target.place());
-    facts.is_one_server = turn.placement.has_one_server();
+pub(crate) fn across_slots(request: &Request, admitted: &AdmittedRequest, state: &NodeState) -> Facts {
+    let mut facts = within_slot(request, admitted, state);
+    facts.spread = state.placement.spread_of(request, admitted.target.place());
+    facts.is_one_server = state.placement.has_one_server();
     for program in request.action.programs() {
         let bytes = program.code.weight();
         facts.largest.keys = facts.largest.keys.max(program.keys.len());

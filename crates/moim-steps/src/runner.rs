@@ -15,7 +15,7 @@ use moim_protocol::options::Options;
 use moim_protocol::outcome::outcome_of;
 use moim_protocol::program::{Program, Watched};
 use moim_protocol::update::Update;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_state::wanted::Wanted;
 
 /// How often one program may run again because it used keys that it did not declare. It gets more rounds while it has time.
@@ -75,18 +75,18 @@ pub(crate) fn new_keys(
     (namespace, key): (NamespaceId, &[u8]),
     is_first_owner: bool,
     adapt: impl FnOnce(Rules) -> Rules,
-    turn: &Turn,
+    state: &NodeState,
 ) -> Keys {
-    let policy = turn.placement.policy(namespace);
+    let policy = state.placement.policy(namespace);
     let rules = Rules {
-        collection_bytes_max: turn.options.collection_bytes_max,
+        collection_bytes_max: state.options.collection_bytes_max,
         renames_pages: true,
-        fullness: turn.fullness(namespace),
+        fullness: state.fullness(namespace),
         ..policy.map_or_else(Rules::default, |it| it.rules(it.slot_of(key)))
     };
-    let lane = if is_first_owner { IdLane::FIRST_OWNER } else { IdLane::of_substitute(turn.own()) };
+    let lane = if is_first_owner { IdLane::FIRST_OWNER } else { IdLane::of_substitute(state.own()) };
     let mut keys = Keys::new(adapt(rules)).with_id_lane(lane);
-    keys.set_notifier(turn.notifier(namespace));
+    keys.set_notifier(state.notifier(namespace));
     keys
 }
 
@@ -108,12 +108,12 @@ impl Runner {
         self,
         work: Work<'_>,
         (keys, wanted): (&mut Keys, &mut Wanted),
-        is_unchanged: &dyn Fn(&Watched, &Bytes, &Turn) -> bool,
+        is_unchanged: &dyn Fn(&Watched, &Bytes, &NodeState) -> bool,
         scripts: &mut dyn ScriptEngine,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Run {
         if let Work::Program(program) = work
-            && let Some(stopped) = check_watched(program, keys, is_unchanged, turn)
+            && let Some(stopped) = check_watched(program, keys, is_unchanged, state)
         {
             keys.begin(self.now_ms);
             return stopped;
@@ -128,21 +128,21 @@ impl Runner {
                 Outcome::Ran(program.code.run(keys, scripts))
             }
         };
-        let pager = &turn.store.pages.pager;
+        let pager = &state.store.pages.pager;
         let computations = pager.computations();
-        let mut pages = wanted.allowance(self.may_defer, pager, &turn.options);
+        let mut pages = wanted.allowance(self.may_defer, pager, &state.options);
         if self.may_use_background {
             pages = wanted.allow_background(pages);
         }
         let outcome = if keys.has_preview() {
-            turn.store.with_shared_cache(|| self.attempt(pages, run, (keys, wanted)))
+            state.store.with_shared_cache(|| self.attempt(pages, run, (keys, wanted)))
         } else {
             self.attempt(pages, run, (keys, wanted))
         };
-        let run = self.end(outcome, (keys, wanted), turn);
-        wanted.note_computations(computations, &turn.store.pages.pager);
+        let run = self.end(outcome, (keys, wanted), state);
+        wanted.note_computations(computations, &state.store.pages.pager);
         if let Run::Done(_) | Run::Rejected(_) = run {
-            turn.store.observed.note_script_reads(keys);
+            state.store.observed.note_script_reads(keys);
         }
         run
     }
@@ -152,11 +152,11 @@ impl Runner {
         self,
         run: impl FnOnce(&mut Keys) -> Outcome,
         (keys, wanted): (&mut Keys, &mut Wanted),
-        turn: &Turn,
+        state: &NodeState,
     ) -> Run {
         let allow = if self.may_defer { Allowance::deferring } else { Allowance::blocking };
         let outcome = self.attempt(allow(u64::MAX), run, (keys, wanted));
-        self.end(outcome, (keys, wanted), turn)
+        self.end(outcome, (keys, wanted), state)
     }
 
     /// Returns `None` if the work stops early.
@@ -179,7 +179,7 @@ impl Runner {
         self,
         outcome: Option<Outcome>,
         (keys, wanted): (&mut Keys, &mut Wanted),
-        turn: &Turn,
+        state: &NodeState,
     ) -> Run {
         let unread = match keys.end() {
             Err(_) if keys.has_met_lock() => return Run::Locked,
@@ -191,7 +191,7 @@ impl Runner {
                 return match keys.miss() {
                     None => Run::Omitted,
                     Some(Miss::Later) => Run::Deferred,
-                    Some(miss) => Run::Rejected(outcome_of_miss(miss, turn.own(), &turn.options)),
+                    Some(miss) => Run::Rejected(outcome_of_miss(miss, state.own(), &state.options)),
                 };
             }
             Err(Unfinished::Refused(refusal)) => return Run::Rejected(outcome_of(refusal)),
@@ -210,14 +210,14 @@ impl Runner {
 fn check_watched(
     program: &Program,
     keys: &Keys,
-    is_unchanged: &dyn Fn(&Watched, &Bytes, &Turn) -> bool,
-    turn: &Turn,
+    is_unchanged: &dyn Fn(&Watched, &Bytes, &NodeState) -> bool,
+    state: &NodeState,
 ) -> Option<Run> {
     let has_changed = |(watched, key): (&Watched, &Bytes)| {
-        keys.is_changed(key) || !is_unchanged(watched, key, turn)
+        keys.is_changed(key) || !is_unchanged(watched, key, state)
     };
     if program.watched.iter().zip(program.watched_keys()).any(has_changed)
-        && !turn.has_bug(Mutation::WatchedIgnored)
+        && !state.has_bug(Mutation::WatchedIgnored)
     {
         return Some(Run::Rejected(Outcome::Ran(ProgramResult::WatchedKeyChanged)));
     }

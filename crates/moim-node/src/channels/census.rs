@@ -11,7 +11,7 @@ use moim_core::maps::VecMap;
 use moim_protocol::pubsub::{
     ChannelMessage, Kind, SURVEY_ENTRY_BYTES, Selection, Subscriptions, Survey, Topic,
 };
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::routes::Route;
 use super::{Awaited, send};
@@ -49,19 +49,19 @@ impl Censuses {
     }
 
     /// The nodes of this data centre that may have subscribers.
-    pub(super) fn listeners(&self, all: &Subscriptions, turn: &Turn) -> Vec<NodeId> {
+    pub(super) fn listeners(&self, all: &Subscriptions, state: &NodeState) -> Vec<NodeId> {
         let peers = self.of_peers.iter().filter(|(_, it)| !it.as_ref().is_some_and(Vec::is_empty));
-        let own = (self.is_withdrawn || all.subscribers() > 0).then(|| turn.own());
-        peers.map(|(&peer, _)| peer).filter(|&peer| turn.is_near(peer)).chain(own).collect()
+        let own = (self.is_withdrawn || all.subscribers() > 0).then(|| state.own());
+        peers.map(|(&peer, _)| peer).filter(|&peer| state.is_near(peer)).chain(own).collect()
     }
 
     /// Withdraws this node's census if its subscriptions have changed. Returns whether it does.
-    pub(super) fn follow(&mut self, all: &Subscriptions, turn: &mut Turn) -> bool {
+    pub(super) fn follow(&mut self, all: &Subscriptions, state: &mut NodeState) -> bool {
         if self.changes != all.changes() {
             self.changes = all.changes();
-            self.changed_mono_ms = Some(turn.now.mono_ms);
+            self.changed_mono_ms = Some(state.now.mono_ms);
             if !std::mem::replace(&mut self.is_withdrawn, true) {
-                withdraw(turn);
+                withdraw(state);
                 return true;
             }
         }
@@ -69,74 +69,74 @@ impl Censuses {
     }
 
     /// Sends this node's census if it is due.
-    pub(super) fn on_tick(&mut self, all: &Subscriptions, turn: &mut Turn) {
-        self.of_peers.retain(|&peer, _| turn.peers.is_connected(peer));
-        let quiet_ms = || QUIET_MS_PER_PEER * turn.peers.iter().count() as u64;
-        if self.changed_mono_ms.take_if(|it| *it + quiet_ms() <= turn.now.mono_ms).is_some()
+    pub(super) fn on_tick(&mut self, all: &Subscriptions, state: &mut NodeState) {
+        self.of_peers.retain(|&peer, _| state.peers.is_connected(peer));
+        let quiet_ms = || QUIET_MS_PER_PEER * state.peers.iter().count() as u64;
+        if self.changed_mono_ms.take_if(|it| *it + quiet_ms() <= state.now.mono_ms).is_some()
             && let Some(topics) = take(all)
         {
             self.is_withdrawn = false;
-            for peer in turn.peers.connected() {
-                send(peer, ChannelMessage::Census(Some(topics.clone())), turn);
+            for peer in state.peers.connected() {
+                send(peer, ChannelMessage::Census(Some(topics.clone())), state);
             }
         }
     }
 
-    pub(super) fn greet(&mut self, peer: NodeId, all: &Subscriptions, turn: &mut Turn) {
+    pub(super) fn greet(&mut self, peer: NodeId, all: &Subscriptions, state: &mut NodeState) {
         self.of_peers.remove(&peer);
         if self.changes > 0 {
             let topics = if self.is_withdrawn { None } else { take(all) };
-            send(peer, ChannelMessage::Census(topics), turn);
+            send(peer, ChannelMessage::Census(topics), state);
         }
     }
 
     /// Finds out whether the peers that keep a request waiting have stalled.
-    pub(super) fn watch(&mut self, oldest: &Awaited, turn: &mut Turn) {
-        let now_ms = turn.now.mono_ms;
-        let patience_ms = PATIENCE * u64::from(turn.options.late_ms);
+    pub(super) fn watch(&mut self, oldest: &Awaited, state: &mut NodeState) {
+        let now_ms = state.now.mono_ms;
+        let patience_ms = PATIENCE * u64::from(state.options.late_ms);
         let is_timer_due = self.timer_mono_ms <= now_ms;
         let mut next_ms = oldest.since_mono_ms + patience_ms;
         if next_ms <= now_ms {
             next_ms = now_ms + patience_ms;
             for &peer in &oldest.nodes {
-                if turn.is_late(peer) && !self.stalled.contains(&peer) {
+                if state.is_late(peer) && !self.stalled.contains(&peer) {
                     self.stalled.push(peer);
                 } else if is_timer_due {
-                    turn.probe(peer, None);
+                    state.probe(peer, None);
                 }
             }
         }
         if is_timer_due {
             self.timer_mono_ms = next_ms;
-            turn.timers.set(next_ms, Timer::Channels);
+            state.timers.set(next_ms, Timer::Channels);
         }
     }
 
     /// Calls a function for each stalled peer whose subscriptions are known.
     pub(super) fn each_stalled(
         &mut self,
-        turn: &mut Turn,
-        mut visit: impl FnMut(NodeId, &[Topic], &mut Turn),
+        state: &mut NodeState,
+        mut visit: impl FnMut(NodeId, &[Topic], &mut NodeState),
     ) {
         // A census does not pass a failed link, so it may be outdated once the peer is silent.
-        self.stalled.retain(|&peer| turn.is_late(peer) && turn.is_linked(peer));
+        self.stalled.retain(|&peer| state.is_late(peer) && state.is_linked(peer));
         for &peer in &self.stalled {
             match self.of_peers.get(&peer) {
-                Some(Some(topics)) => visit(peer, topics, turn),
+                Some(Some(topics)) => visit(peer, topics, state),
                 Some(None) => {}
-                None => visit(peer, &[], turn),
+                None => visit(peer, &[], state),
             }
         }
     }
 }
 
 /// Further copies go through other peers, because a slow link looks like a stall.
-fn withdraw(turn: &mut Turn) {
-    let peers = turn.peers.connected();
+fn withdraw(state: &mut NodeState) {
+    let peers = state.peers.connected();
     for (at, &to) in peers.iter().enumerate() {
-        send(to, ChannelMessage::Census(None), turn);
+        send(to, ChannelMessage::Census(None), state);
         for &relay in peers[at + 1..].iter().chain(&peers[..at]).take(RELAYS) {
-            Route { to, relay: Some(relay) }.send(ChannelMessage::Census(None), turn);
+            Route { to, relay: Some(relay) }.send(ChannelMessage::Census(None), state);
         }
     }
 }

@@ -8,7 +8,7 @@ use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::api::RequestId;
 use moim_protocol::pubsub::{ChannelEvent, ChannelMessage, Subscriptions};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{emit, send};
 
@@ -35,48 +35,48 @@ pub(super) struct Mutes {
 
 impl Mutes {
     /// Mutes a publisher whose message has arrived, if this node has no use for messages.
-    pub(super) fn on_published(&mut self, from: NodeId, all: &Subscriptions, turn: &mut Turn) {
-        let now_ms = turn.now.mono_ms;
-        let is_unwanted = turn.peers.is_large()
+    pub(super) fn on_published(&mut self, from: NodeId, all: &Subscriptions, state: &mut NodeState) {
+        let now_ms = state.now.mono_ms;
+        let is_unwanted = state.peers.is_large()
             && all.subscribers() == 0
             && self.waiting.is_empty()
             && now_ms >= self.listens_until_mono_ms
-            && from != turn.own()
-            && turn.adopted;
+            && from != state.own()
+            && state.adopted;
         // The last mute may still be on its way.
         let is_recent = |&(_, until_ms): &(u64, u64)| now_ms + MUTE_MS < until_ms;
         if !is_unwanted || self.asked.get(&from).is_some_and(is_recent) {
             return;
         }
-        let (clock, mono_ms) = turn.clock_of(from);
+        let (clock, mono_ms) = state.clock_of(from);
         self.serial += 1;
         self.asked.insert(from, (self.serial, now_ms + MUTE_MS + DRIFT_MS));
         let (serial, run, until_mono_ms) = (self.serial, clock.run, mono_ms + MUTE_MS);
-        send(from, ChannelMessage::Mute { serial, run, until_mono_ms }, turn);
+        send(from, ChannelMessage::Mute { serial, run, until_mono_ms }, state);
     }
 
     /// Ends all mutes. The request is answered when every publisher sends again.
-    pub(super) fn listen(&mut self, request: RequestId, turn: &mut Turn) {
+    pub(super) fn listen(&mut self, request: RequestId, state: &mut NodeState) {
         if self.waiting.is_empty() {
-            self.unmute_all(turn);
+            self.unmute_all(state);
         }
         self.waiting.push(request);
     }
 
     /// Makes all publishers send to this node for a while, even if it has no subscribers.
-    pub(super) fn keep_listening(&mut self, turn: &mut Turn) {
-        if self.listens_until_mono_ms <= turn.now.mono_ms {
-            self.unmute_all(turn);
+    pub(super) fn keep_listening(&mut self, state: &mut NodeState) {
+        if self.listens_until_mono_ms <= state.now.mono_ms {
+            self.unmute_all(state);
         }
-        self.listens_until_mono_ms = turn.now.mono_ms + LINGER_MS;
+        self.listens_until_mono_ms = state.now.mono_ms + LINGER_MS;
     }
 
-    fn unmute_all(&mut self, turn: &mut Turn) {
+    fn unmute_all(&mut self, state: &mut NodeState) {
         self.serial += 1;
         // A publisher reports the messages that it has withheld as a gap when it connects again.
-        self.asked.retain(|&peer, _| turn.peers.is_connected(peer));
+        self.asked.retain(|&peer, _| state.peers.is_connected(peer));
         for &peer in self.asked.keys() {
-            send(peer, ChannelMessage::Unmute { serial: self.serial }, turn);
+            send(peer, ChannelMessage::Unmute { serial: self.serial }, state);
         }
     }
 
@@ -86,19 +86,19 @@ impl Mutes {
         }
     }
 
-    pub(super) fn forget_ended(&mut self, turn: &Turn) {
-        self.asked.retain(|_, (_, until_ms)| turn.now.mono_ms < *until_ms);
+    pub(super) fn forget_ended(&mut self, state: &NodeState) {
+        self.asked.retain(|_, (_, until_ms)| state.now.mono_ms < *until_ms);
     }
 
     /// Answers the waiting requests if no mute is left, and tells the server whether it may add subscriptions.
-    pub(super) fn advance(&mut self, all: &mut Subscriptions, turn: &mut Turn) {
+    pub(super) fn advance(&mut self, all: &mut Subscriptions, state: &mut NodeState) {
         if all.subscribers() > 0 || !self.waiting.is_empty() {
-            self.listens_until_mono_ms = turn.now.mono_ms + LINGER_MS;
+            self.listens_until_mono_ms = state.now.mono_ms + LINGER_MS;
         }
         all.set_muted(!self.asked.is_empty());
         if self.asked.is_empty() {
             for request in self.waiting.drain(..) {
-                emit(ChannelEvent::Listening(request), turn);
+                emit(ChannelEvent::Listening(request), state);
             }
         }
     }
@@ -116,7 +116,7 @@ pub(super) struct Mute {
 }
 
 impl Mute {
-    pub(super) fn holds(&self, turn: &Turn) -> bool {
-        turn.now.mono_ms < self.until_mono_ms && turn.now.wall_ms < self.until_wall_ms
+    pub(super) fn holds(&self, state: &NodeState) -> bool {
+        state.now.mono_ms < self.until_mono_ms && state.now.wall_ms < self.until_wall_ms
     }
 }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use moim_core::maps::VecMap;
 use moim_protocol::pubsub::{Batch, Publisher};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::routes::Route;
 use super::streams::Streams;
@@ -46,8 +46,8 @@ impl Held {
         self.queues.entry(from).or_default().push_back((arrival, self.awake_ms));
     }
 
-    pub(super) fn on_tick(&mut self, turn: &Turn) {
-        self.awake_ms += u64::from(turn.options.ping_interval_ms);
+    pub(super) fn on_tick(&mut self, state: &NodeState) {
+        self.awake_ms += u64::from(state.options.ping_interval_ms);
         self.queues.retain(|_, queue| !queue.is_empty());
     }
 
@@ -62,12 +62,12 @@ impl Held {
         &self,
         batch: &Batch,
         streams: &Streams,
-        turn: &Turn,
+        state: &NodeState,
     ) -> impl Iterator<Item = Publisher> {
         let is_awaited = move |&&(publisher, position): &&(Publisher, u64)| {
             let released = self.released(publisher, streams);
             // The items of this node's earlier runs are older than all its subscriptions.
-            released < position && (publisher.0 != turn.own() || publisher.1 == turn.run)
+            released < position && (publisher.0 != state.own() || publisher.1 == state.run)
         };
         batch.after.iter().filter(is_awaited).map(|&(publisher, _)| publisher)
     }
@@ -76,19 +76,19 @@ impl Held {
     pub(super) fn ready<'a>(
         &'a self,
         streams: &'a Streams,
-        turn: &'a Turn,
+        state: &'a NodeState,
     ) -> impl Iterator<Item = (Publisher, &'a Arrival)> {
         let first = self.queues.iter().filter_map(|(&from, queue)| Some((from, &queue.front()?.0)));
-        first.filter(move |(_, it)| self.awaited(&it.batch, streams, turn).next().is_none())
+        first.filter(move |(_, it)| self.awaited(&it.batch, streams, state).next().is_none())
     }
 
     /// A publisher whose first batch has waited for too long.
-    pub(super) fn overdue(&self, streams: &Streams, turn: &Turn) -> Option<Publisher> {
+    pub(super) fn overdue(&self, streams: &Streams, state: &NodeState) -> Option<Publisher> {
         self.find(|batch, waited_ms| {
-            let is_lost = |(node, _): Publisher| Route::find(node, turn).is_none();
-            waited_ms > 2 * u64::from(turn.options.request_timeout_ms.max(turn.options.silence_ms))
-                || (waited_ms > 2 * u64::from(turn.options.silence_ms)
-                    && self.awaited(batch, streams, turn).any(is_lost))
+            let is_lost = |(node, _): Publisher| Route::find(node, state).is_none();
+            waited_ms > 2 * u64::from(state.options.request_timeout_ms.max(state.options.silence_ms))
+                || (waited_ms > 2 * u64::from(state.options.silence_ms)
+                    && self.awaited(batch, streams, state).any(is_lost))
         })
     }
 

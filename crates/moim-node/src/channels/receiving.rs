@@ -12,7 +12,7 @@ use moim_protocol::pubsub::{
     Batch, ChannelEvent, ChannelMessage, Item, MessageTicket, Publication, Publisher,
     SURVEY_ENTRY_BYTES, Selection, Subscriptions, Survey,
 };
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::ordering::{Arrival, Held};
 use super::routes::{Route, is_heard};
@@ -82,10 +82,10 @@ impl Receiver {
         back: Route,
         mut batch: Batch,
         subscriptions: &mut Subscriptions,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let from = (back.to, batch.run);
-        if self.is_early(back, from, batch.first, turn) {
+        if self.is_early(back, from, batch.first, state) {
             return;
         }
         let is_full = self.queued_bytes() > QUEUE_BYTES_MAX;
@@ -101,7 +101,7 @@ impl Receiver {
         }
         if batch.first > stream.expected || is_full {
             stream.lost_before = if is_full { batch.end() } else { batch.first };
-            report_gap(turn.now.mono_ms, subscriptions, turn);
+            report_gap(state.now.mono_ms, subscriptions, state);
         }
         stream.expected = batch.end();
         if is_full {
@@ -109,22 +109,22 @@ impl Receiver {
             return send(
                 from.0,
                 ChannelMessage::Delivered { run: from.1, first: batch.first, counts },
-                turn,
+                state,
             );
         }
         // A node that has muted some publishers would wait for their items in vain.
         let may_mute = subscriptions.subscribers() == 0 && !self.sequence.is_sequencer();
-        if batch.items.is_empty() || (turn.peers.is_large() && may_mute) {
+        if batch.items.is_empty() || (state.peers.is_large() && may_mute) {
             batch.after.clear();
         }
-        turn.publish_after(from, batch.end());
-        self.held.push(from, Arrival { batch, detour, mono_ms: turn.now.mono_ms });
-        self.release_ready(subscriptions, turn);
+        state.publish_after(from, batch.end());
+        self.held.push(from, Arrival { batch, detour, mono_ms: state.now.mono_ms });
+        self.release_ready(subscriptions, state);
     }
 
     /// Whether a relay has overtaken messages that may still arrive on the publisher's own link, as they do after a pause.
-    fn is_early(&self, back: Route, from: Publisher, first: u64, turn: &Turn) -> bool {
-        back.relay.is_some() && first > self.streams.expected(from) && is_heard(from.0, turn)
+    fn is_early(&self, back: Route, from: Publisher, first: u64, state: &NodeState) -> bool {
+        back.relay.is_some() && first > self.streams.expected(from) && is_heard(from.0, state)
     }
 
     /// Handles a position that a relay has passed on, and answers through that relay.
@@ -134,29 +134,29 @@ impl Receiver {
         (run, next): (u64, u64),
         quiet_ms: u64,
         subscriptions: &mut Subscriptions,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        if !self.is_early(route, (route.to, run), next, turn) {
-            self.on_position((route.to, run), next, quiet_ms, subscriptions, turn);
-            route.send(ChannelMessage::Delivered { run, first: next, counts: Vec::new() }, turn);
+        if !self.is_early(route, (route.to, run), next, state) {
+            self.on_position((route.to, run), next, quiet_ms, subscriptions, state);
+            route.send(ChannelMessage::Delivered { run, first: next, counts: Vec::new() }, state);
         }
     }
 
-    fn release_ready(&mut self, subscriptions: &mut Subscriptions, turn: &mut Turn) {
+    fn release_ready(&mut self, subscriptions: &mut Subscriptions, state: &mut NodeState) {
         while self.held.bytes() > 0
             && let Some(from) = self.sequence.choose(
                 &self.held,
                 &self.streams,
                 subscriptions.subscribers() > 0,
-                turn,
+                state,
             )
         {
-            self.release(from, subscriptions, turn);
+            self.release(from, subscriptions, state);
         }
     }
 
     /// Queues the first held batch of a publisher, without the messages that another node has sent too.
-    fn release(&mut self, from: Publisher, subscriptions: &mut Subscriptions, turn: &mut Turn) {
+    fn release(&mut self, from: Publisher, subscriptions: &mut Subscriptions, state: &mut NodeState) {
         let Some(arrival) = self.held.pop(from) else { return };
         if arrival.has_messages() {
             self.sequence.note_released(from, arrival.batch.end());
@@ -171,7 +171,7 @@ impl Receiver {
                 Item::Program(ticket, all) => match self.streams.note_delivered(ticket) {
                     Novelty::New => publications.extend(all.into_iter().map(|it| (at, it))),
                     Novelty::Duplicate => {}
-                    Novelty::Unknown => report_gap(turn.now.mono_ms, subscriptions, turn),
+                    Novelty::Unknown => report_gap(state.now.mono_ms, subscriptions, state),
                 },
                 // If the messages were lost, a later copy would be out of order.
                 Item::Receipt(serial) => {
@@ -206,7 +206,7 @@ impl Receiver {
         next: u64,
         quiet_ms: u64,
         subscriptions: &mut Subscriptions,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let stream = self.streams.of(from);
         if next > stream.expected {
@@ -215,17 +215,17 @@ impl Receiver {
             // Clients that subscribed after the last publication have missed nothing. Both clocks
             // are rounded to milliseconds.
             let certain_ms = (quiet_ms - quiet_ms / DRIFT_DIVISOR).saturating_sub(2);
-            if let Some(published_mono_ms) = turn.now.mono_ms.checked_sub(certain_ms) {
-                report_gap(published_mono_ms, subscriptions, turn);
+            if let Some(published_mono_ms) = state.now.mono_ms.checked_sub(certain_ms) {
+                report_gap(published_mono_ms, subscriptions, state);
             }
         }
-        send(from.0, ChannelMessage::Delivered { run: from.1, first: next, counts: vec![] }, turn);
+        send(from.0, ChannelMessage::Delivered { run: from.1, first: next, counts: vec![] }, state);
     }
 
-    pub(super) fn on_survey(&mut self, from: Route, id: u64, survey: Survey, turn: &mut Turn) {
+    pub(super) fn on_survey(&mut self, from: Route, id: u64, survey: Survey, state: &mut NodeState) {
         // Surveys leave half of the queue to messages, whose loss would disconnect subscribers.
         if self.queued_bytes > QUEUE_BYTES_MAX / 2 {
-            return from.send(ChannelMessage::Surveyed { id, result: None }, turn);
+            return from.send(ChannelMessage::Surveyed { id, result: None }, state);
         }
         let bytes = match &survey.selection {
             Selection::All => 0,
@@ -242,39 +242,39 @@ impl Receiver {
     }
 
     /// Works through the queue until it is empty or the budget of this millisecond is spent.
-    pub(super) fn work(&mut self, subscriptions: &mut Subscriptions, turn: &mut Turn) {
-        self.release_ready(subscriptions, turn);
-        self.sequence.announce(turn);
-        if self.budget_mono_ms != turn.now.mono_ms {
-            (self.budget_mono_ms, self.spent_ns, self.has_timer) = (turn.now.mono_ms, 0, false);
+    pub(super) fn work(&mut self, subscriptions: &mut Subscriptions, state: &mut NodeState) {
+        self.release_ready(subscriptions, state);
+        self.sequence.announce(state);
+        if self.budget_mono_ms != state.now.mono_ms {
+            (self.budget_mono_ms, self.spent_ns, self.has_timer) = (state.now.mono_ms, 0, false);
         }
         while let Some((work, bytes)) = self.queue.front_mut() {
             if self.spent_ns >= TURN_WORK_NS_MAX {
                 if !std::mem::replace(&mut self.has_timer, true) {
-                    turn.timers.set(turn.now.mono_ms + 1, Timer::Channels);
+                    state.timers.set(state.now.mono_ms + 1, Timer::Channels);
                 }
                 return;
             }
             if let Some((route, reply)) =
-                work.advance(subscriptions, &mut self.counts, &mut self.spent_ns, turn)
+                work.advance(subscriptions, &mut self.counts, &mut self.spent_ns, state)
             {
                 self.queued_bytes -= *bytes;
                 self.queue.pop_front();
-                route.send(reply, turn);
+                route.send(reply, state);
             }
         }
     }
 
     /// Stops waiting for the items that have not arrived in time.
-    pub(super) fn on_tick(&mut self, subscriptions: &mut Subscriptions, turn: &mut Turn) {
-        self.held.on_tick(turn);
-        self.release_ready(subscriptions, turn);
-        while let Some(from) = self.held.overdue(&self.streams, turn) {
-            report_gap(turn.now.mono_ms, subscriptions, turn);
-            self.release(from, subscriptions, turn);
-            self.release_ready(subscriptions, turn);
+    pub(super) fn on_tick(&mut self, subscriptions: &mut Subscriptions, state: &mut NodeState) {
+        self.held.on_tick(state);
+        self.release_ready(subscriptions, state);
+        while let Some(from) = self.held.overdue(&self.streams, state) {
+            report_gap(state.now.mono_ms, subscriptions, state);
+            self.release(from, subscriptions, state);
+            self.release_ready(subscriptions, state);
         }
-        self.streams.forget_former_members(turn);
+        self.streams.forget_former_members(state);
     }
 }
 
@@ -285,7 +285,7 @@ impl Work {
         subscriptions: &mut Subscriptions,
         recent: &mut Counts,
         spent_ns: &mut u64,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<(Route, ChannelMessage)> {
         match self {
             Self::Survey { from, id, survey } => {
@@ -323,7 +323,7 @@ impl Work {
                         recent.pop_front();
                     }
                     recent.push_back(((*node, *run), number, count));
-                    emit(ChannelEvent::Deliver(publication, audiences), turn);
+                    emit(ChannelEvent::Deliver(publication, audiences), state);
                 }
                 None
             }
@@ -333,12 +333,12 @@ impl Work {
 
 /// Ends the subscriptions that existed at this time, at or before which the lost messages were
 /// published. The channels of those messages are unknown, so every subscriber is affected.
-pub(super) fn report_gap(mono_ms: u64, subscriptions: &mut Subscriptions, turn: &mut Turn) {
-    if turn.has_bug(Mutation::GapsIgnored) {
+pub(super) fn report_gap(mono_ms: u64, subscriptions: &mut Subscriptions, state: &mut NodeState) {
+    if state.has_bug(Mutation::GapsIgnored) {
         return;
     }
     let lost = subscriptions.remove_since(mono_ms);
     if !lost.is_empty() {
-        emit(ChannelEvent::Lost(lost), turn);
+        emit(ChannelEvent::Lost(lost), state);
     }
 }

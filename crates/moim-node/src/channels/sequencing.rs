@@ -10,7 +10,7 @@ use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::message::fence::ClockReading;
 use moim_protocol::pubsub::{ChannelMessage, Publisher};
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::census::PATIENCE;
 use super::ordering::{Arrival, Held};
@@ -53,27 +53,27 @@ pub(super) struct Sequence {
 }
 
 /// The role of this node, if the subscribers need a common order.
-fn role_of_node(turn: &Turn) -> Role {
-    let is_member = |node| turn.record().is_some_and(|it| it.member(node).is_some());
-    let peers = turn.peers.iter().map(|(peer, _)| peer);
+fn role_of_node(state: &NodeState) -> Role {
+    let is_member = |node| state.record().is_some_and(|it| it.member(node).is_some());
+    let peers = state.peers.iter().map(|(peer, _)| peer);
     let routes = peers
-        .filter(|&it| turn.is_near(it) && is_member(it))
-        .filter_map(|it| Route::find(it, turn));
-    let own = is_member(turn.own()).then(|| Route::direct(turn.own()));
+        .filter(|&it| state.is_near(it) && is_member(it))
+        .filter_map(|it| Route::find(it, state));
+    let own = is_member(state.own()).then(|| Route::direct(state.own()));
     match routes.chain(own).min_by_key(|route| route.to) {
-        Some(route) if route.to == turn.own() => Role::Sequencer,
+        Some(route) if route.to == state.own() => Role::Sequencer,
         Some(Route { to, relay: None }) => Role::Follower(to),
         _ => Role::Independent,
     }
 }
 
 /// Whether further batches of a publisher can be expected.
-fn is_running((node, run): Publisher, streams: &Streams, turn: &Turn) -> bool {
-    if node == turn.own() {
-        return run == turn.run;
+fn is_running((node, run): Publisher, streams: &Streams, state: &NodeState) -> bool {
+    if node == state.own() {
+        return run == state.run;
     }
-    let (heard, _) = turn.clock_of(node);
-    Route::find(node, turn).is_some_and(|route| match route.relay {
+    let (heard, _) = state.clock_of(node);
+    Route::find(node, state).is_some_and(|route| match route.relay {
         _ if heard.run == run => true,
         // A peer can publish before its first clock report has arrived.
         None => heard == ClockReading::default(),
@@ -88,16 +88,16 @@ impl Sequence {
     }
 
     /// Chooses this node's role. `listeners` are the nodes of its data centre that may have subscribers.
-    pub(super) fn choose_role(&mut self, mut listeners: Vec<NodeId>, turn: &mut Turn) {
+    pub(super) fn choose_role(&mut self, mut listeners: Vec<NodeId>, state: &mut NodeState) {
         // A sequencer must receive every message, which a large cluster avoids if it can.
-        let listeners_min = if turn.peers.is_large() { 2 } else { 1 };
+        let listeners_min = if state.peers.is_large() { 2 } else { 1 };
         let is_needed = listeners.len() >= listeners_min;
-        self.role = if is_needed { role_of_node(turn) } else { Role::Independent };
-        self.announce(turn);
-        listeners.retain(|&node| self.is_sequencer() && node != turn.own());
+        self.role = if is_needed { role_of_node(state) } else { Role::Independent };
+        self.announce(state);
+        listeners.retain(|&node| self.is_sequencer() && node != state.own());
         for &node in &listeners {
             if !self.followers.contains(&node) && !self.recent.is_empty() {
-                send(node, ChannelMessage::Order(self.recent.iter().copied().collect()), turn);
+                send(node, ChannelMessage::Order(self.recent.iter().copied().collect()), state);
             }
         }
         self.followers = listeners;
@@ -109,13 +109,13 @@ impl Sequence {
     }
 
     /// Tells the followers which batches this node has released since the last call.
-    pub(super) fn announce(&mut self, turn: &mut Turn) {
+    pub(super) fn announce(&mut self, state: &mut NodeState) {
         if self.unannounced == 0 {
             return;
         }
         let first = self.recent.len() - std::mem::take(&mut self.unannounced);
         for &node in &self.followers {
-            send(node, ChannelMessage::Order(self.recent.range(first..).copied().collect()), turn);
+            send(node, ChannelMessage::Order(self.recent.range(first..).copied().collect()), state);
         }
         self.recent.drain(..self.recent.len().saturating_sub(RECENT_MAX));
     }
@@ -133,11 +133,11 @@ impl Sequence {
         held: &Held,
         streams: &Streams,
         has_subscribers: bool,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Publisher> {
         while let Some(&(from, end)) = self.announced.front()
             && (held.released(from, streams) >= end
-                || (streams.expected(from) < end && !is_running(from, streams, turn)))
+                || (streams.expected(from) < end && !is_running(from, streams, state)))
         {
             self.announced.pop_front();
         }
@@ -148,25 +148,25 @@ impl Sequence {
                 || self.abandoned.get(&from).is_some_and(|&end| arrival.batch.first < end)
         };
         let (from, is_due, arrived_mono_ms) = held
-            .ready(streams, turn)
+            .ready(streams, state)
             .map(|(from, it)| (from, may_pass(from, it), it.mono_ms))
             .min_by_key(|&(_, is_due, mono_ms)| (!is_due, mono_ms))?;
-        (is_due || !has_subscribers || !self.keeps_waiting(arrived_mono_ms, streams, turn))
+        (is_due || !has_subscribers || !self.keeps_waiting(arrived_mono_ms, streams, state))
             .then_some(from)
     }
 
     /// Whether a batch that arrived at this time should still wait for its place in the order.
-    fn keeps_waiting(&mut self, arrived_mono_ms: u64, streams: &Streams, turn: &mut Turn) -> bool {
-        let now_ms = turn.now.mono_ms;
+    fn keeps_waiting(&mut self, arrived_mono_ms: u64, streams: &Streams, state: &mut NodeState) -> bool {
+        let now_ms = state.now.mono_ms;
         let Role::Follower(sequencer) = self.role else { return false };
         if now_ms < self.ignored_until_mono_ms {
             return false;
         }
         let waited_ms = now_ms - arrived_mono_ms;
-        let patience_ms = PATIENCE * u64::from(turn.options.late_ms);
-        let limit_ms = u64::from(turn.options.silence_ms.min(turn.options.request_timeout_ms));
-        if waited_ms >= limit_ms || (waited_ms >= patience_ms && turn.is_late(sequencer)) {
-            self.abandoned.retain(|&from, _| is_running(from, streams, turn));
+        let patience_ms = PATIENCE * u64::from(state.options.late_ms);
+        let limit_ms = u64::from(state.options.silence_ms.min(state.options.request_timeout_ms));
+        if waited_ms >= limit_ms || (waited_ms >= patience_ms && state.is_late(sequencer)) {
+            self.abandoned.retain(|&from, _| is_running(from, streams, state));
             for (from, end) in self.announced.drain(..) {
                 self.abandoned.insert(from, end);
             }
@@ -177,9 +177,9 @@ impl Sequence {
             self.timer_mono_ms = arrived_mono_ms + patience_ms;
             if waited_ms >= patience_ms {
                 self.timer_mono_ms = now_ms + patience_ms;
-                turn.probe(sequencer, None);
+                state.probe(sequencer, None);
             }
-            turn.timers.set(self.timer_mono_ms, Timer::Channels);
+            state.timers.set(self.timer_mono_ms, Timer::Channels);
         }
         true
     }
@@ -195,21 +195,21 @@ mod tests {
     fn a_follower_waits_for_an_announced_batch_unless_its_publisher_has_restarted() {
         let (late, early) = ((NodeId(3), 1), (NodeId(2), 1));
         for (heard_run, released) in [(None, None), (Some(1), None), (Some(2), Some(early))] {
-            let (mut turn, mut held) = (Turn::first_of_three(), Held::default());
+            let (mut state, mut held) = (NodeState::first_of_three(), Held::default());
             if let Some(run) = heard_run {
-                turn.hear_clock(late.0, ClockReading { run, mono_ms: 1 });
+                state.hear_clock(late.0, ClockReading { run, mono_ms: 1 });
             }
             let message =
                 Publication { is_sharded: false, channel: "a".into(), payload: "b".into() };
             let batch =
                 Batch { run: 1, first: 0, after: vec![], items: vec![Item::Plain(message)] };
-            held.push(early, Arrival { batch, detour: None, mono_ms: turn.now.mono_ms });
+            held.push(early, Arrival { batch, detour: None, mono_ms: state.now.mono_ms });
             let mut streams = Streams::default();
             streams.of(early).expected = 1;
             let mut sequence = Sequence { role: Role::Follower(early.0), ..Sequence::default() };
             sequence.on_order(vec![(late, 1), (early, 1)]);
             assert_eq!(
-                sequence.choose(&held, &streams, true, &mut turn),
+                sequence.choose(&held, &streams, true, &mut state),
                 released,
                 "{heard_run:?}"
             );
@@ -218,13 +218,13 @@ mod tests {
 
     #[test]
     fn behind_a_relay_the_batches_show_which_run_of_a_publisher_is_running() {
-        let (mut turn, node) = (Turn::first_of_three(), NodeId(3));
-        turn.peers.down(node, turn.now.mono_ms, &turn.options);
-        assert_eq!(Route::find(node, &turn).unwrap().relay, Some(NodeId(2)));
+        let (mut state, node) = (NodeState::first_of_three(), NodeId(3));
+        state.peers.down(node, state.now.mono_ms, &state.options);
+        assert_eq!(Route::find(node, &state).unwrap().relay, Some(NodeId(2)));
         let mut streams = Streams::default();
-        assert!(!is_running((node, 1), &streams, &turn));
-        turn.hear_clock(node, ClockReading { run: 1, mono_ms: 1 });
+        assert!(!is_running((node, 1), &streams, &state));
+        state.hear_clock(node, ClockReading { run: 1, mono_ms: 1 });
         streams.of((node, 2)).expected = 1;
-        assert!(is_running((node, 2), &streams, &turn));
+        assert!(is_running((node, 2), &streams, &state));
     }
 }

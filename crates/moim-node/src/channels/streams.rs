@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::pubsub::{MessageTicket, Publisher};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// The number of serials in one block of a bitmap.
 const BLOCK_SERIALS: u64 = 128;
@@ -80,8 +80,8 @@ impl Streams {
         if is_known { Novelty::New } else { Novelty::Unknown }
     }
 
-    pub(super) fn forget_former_members(&mut self, turn: &Turn) {
-        self.0.retain(|&node, _| node == turn.own() || turn.peers.get(node).is_some());
+    pub(super) fn forget_former_members(&mut self, state: &NodeState) {
+        self.0.retain(|&node, _| node == state.own() || state.peers.get(node).is_some());
     }
 }
 

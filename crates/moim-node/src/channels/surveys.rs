@@ -9,7 +9,7 @@ use moim_core::maps::SlabMap;
 use moim_protocol::pubsub::{
     ChannelEvent, ChannelMessage, SURVEY_BYTES_MAX, SURVEY_ENTRY_BYTES, Survey, SurveyResult, Topic,
 };
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::routes::Route;
 use super::{Awaited, GivesUp, census, emit};
@@ -33,11 +33,11 @@ impl Surveys {
         self.pending.len()
     }
 
-    pub(super) fn begin(&mut self, awaited: Awaited, survey: &Survey, turn: &mut Turn) {
-        let id = turn.next_op().0;
+    pub(super) fn begin(&mut self, awaited: Awaited, survey: &Survey, state: &mut NodeState) {
+        let id = state.next_op().0;
         for &node in &awaited.nodes {
-            let route = Route::find(node, turn).unwrap_or_else(|| Route::direct(node));
-            route.send(ChannelMessage::Survey { id, survey: survey.clone() }, turn);
+            let route = Route::find(node, state).unwrap_or_else(|| Route::direct(node));
+            route.send(ChannelMessage::Survey { id, survey: survey.clone() }, state);
         }
         self.pending.insert(
             id,
@@ -50,19 +50,19 @@ impl Surveys {
         from: NodeId,
         id: u64,
         result: SurveyResult,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(pending) = self.pending.get_mut(&id) else { return };
         if !pending.awaited.hear(from) {
             return;
         }
         if !result.is_some_and(|counts| pending.add(counts)) {
-            emit(ChannelEvent::Surveyed(pending.awaited.request, None), turn);
+            emit(ChannelEvent::Surveyed(pending.awaited.request, None), state);
             self.pending.remove(&id);
         } else if pending.awaited.is_complete()
             && let Some(pending) = self.pending.remove(&id)
         {
-            pending.finish(turn);
+            pending.finish(state);
         }
     }
 
@@ -72,18 +72,18 @@ impl Surveys {
     }
 
     /// Takes the answers of a stalled peer from its census.
-    pub(super) fn answer_for(&mut self, peer: NodeId, topics: &[Topic], turn: &mut Turn) {
+    pub(super) fn answer_for(&mut self, peer: NodeId, topics: &[Topic], state: &mut NodeState) {
         let waiting = self.pending.iter().filter(|(_, it)| it.awaited.nodes.contains(&peer));
         let results: Vec<_> =
             waiting.map(|(&id, it)| (id, census::survey(topics, &it.survey))).collect();
         for (id, result) in results {
-            self.on_result(peer, id, Some(result), turn);
+            self.on_result(peer, id, Some(result), state);
         }
     }
 
-    pub(super) fn stop_waiting(&mut self, gives_up: GivesUp<'_>, turn: &mut Turn) {
+    pub(super) fn stop_waiting(&mut self, gives_up: GivesUp<'_>, state: &mut NodeState) {
         for (_, pending) in self.pending.remove_if(|_, it| it.awaited.give_up(gives_up)) {
-            pending.finish(turn);
+            pending.finish(state);
         }
     }
 }
@@ -102,8 +102,8 @@ impl Pending {
         self.bytes <= SURVEY_BYTES_MAX
     }
 
-    fn finish(self, turn: &mut Turn) {
+    fn finish(self, state: &mut NodeState) {
         let sums = self.sums.into_iter().collect();
-        emit(ChannelEvent::Surveyed(self.awaited.request, Some(sums)), turn);
+        emit(ChannelEvent::Surveyed(self.awaited.request, Some(sums)), state);
     }
 }

@@ -10,7 +10,7 @@ const PEER: NodeId = NodeId(2);
 
 struct Fixture {
     channels: Channels,
-    turn: Turn,
+    state: NodeState,
 }
 
 fn publication(payload: impl Into<bytes::Bytes>) -> Publication {
@@ -24,22 +24,22 @@ fn published(run: u64, first: u64, payload: &'static str) -> ChannelMessage {
 impl Fixture {
     /// Subscriber 1 has subscribed to the channel of all publications.
     fn new() -> Self {
-        let turn = Turn::first_of_three();
-        let mut fixture = Self { channels: Channels::default(), turn };
+        let state = NodeState::first_of_three();
+        let mut fixture = Self { channels: Channels::default(), state };
         fixture.subscribe(1);
         fixture
     }
 
     fn subscribe(&mut self, id: u64) {
-        self.channels.advance(&mut self.turn);
+        self.channels.advance(&mut self.state);
         self.channels.subscriptions.subscribe(SubscriberId(id), Kind::Channel, b"news");
     }
 
     /// Ends the turn, and describes its events.
     fn events(&mut self) -> Vec<String> {
-        while self.channels.advance(&mut self.turn) {
-            while let Some(Message::Channels(message)) = self.turn.local.pop_front() {
-                self.channels.on_message(NodeId(1), *message, &mut self.turn);
+        while self.channels.advance(&mut self.state) {
+            while let Some(Message::Channels(message)) = self.state.local.pop_front() {
+                self.channels.on_message(NodeId(1), *message, &mut self.state);
             }
         }
         let describe = |effect| match effect {
@@ -57,17 +57,17 @@ impl Fixture {
             }
             _ => None,
         };
-        self.turn.effects.drain(..).filter_map(describe).collect()
+        self.state.effects.drain(..).filter_map(describe).collect()
     }
 
     fn receive(&mut self, message: ChannelMessage) -> Vec<String> {
-        self.channels.on_message(PEER, message, &mut self.turn);
+        self.channels.on_message(PEER, message, &mut self.state);
         self.events()
     }
 
     fn tick_after(&mut self, ms: u64) -> Vec<String> {
-        self.turn.now.mono_ms += ms;
-        self.channels.on_tick(&mut self.turn);
+        self.state.now.mono_ms += ms;
+        self.channels.on_tick(&mut self.state);
         self.events()
     }
 }
@@ -98,14 +98,14 @@ fn a_lost_last_message_affects_only_earlier_subscribers() {
 fn a_publisher_counts_each_node_once_and_reminds_the_node_that_did_not_answer() {
     let mut node = Fixture::new();
     let request = ChannelRequest::Publish { id: Some(RequestId(1)), publication: publication("a") };
-    node.channels.on_request(request, &mut node.turn);
+    node.channels.on_request(request, &mut node.state);
     assert_eq!(node.events(), ["deliver a"]);
-    let delivered = ChannelMessage::Delivered { run: node.turn.run, first: 0, counts: vec![5] };
+    let delivered = ChannelMessage::Delivered { run: node.state.run, first: 0, counts: vec![5] };
     assert!(node.receive(delivered.clone()).is_empty());
     assert!(node.receive(delivered).is_empty());
     assert_eq!(node.tick_after(60_000), ["count 6", "position to 3"]);
-    let confirmed = ChannelMessage::Delivered { run: node.turn.run, first: 1, counts: vec![] };
-    node.channels.on_message(NodeId(3), confirmed, &mut node.turn);
+    let confirmed = ChannelMessage::Delivered { run: node.state.run, first: 1, counts: vec![] };
+    node.channels.on_message(NodeId(3), confirmed, &mut node.state);
     assert!(node.tick_after(100).is_empty());
 }
 
@@ -127,13 +127,13 @@ fn expensive_messages_are_spread_over_turns_and_a_full_queue_is_a_gap() {
 
     let publications = vec![publication(vec![0; 1 << 20]); receiving::QUEUE_BYTES_MAX >> 20];
     let large = ChannelMessage::Published { run: 2, first: 0, publications };
-    node.channels.on_message(PEER, large, &mut node.turn);
+    node.channels.on_message(PEER, large, &mut node.state);
     assert_eq!(node.receive(published(2, 64, "b")), ["lost [1, 2]"]);
 }
 
 fn through_relay(node: &mut Fixture, message: ChannelMessage) -> Vec<String> {
     let detour = ChannelMessage::Detour { from: PEER, to: NodeId(1), message: Box::new(message) };
-    node.channels.on_message(NodeId(3), detour, &mut node.turn);
+    node.channels.on_message(NodeId(3), detour, &mut node.state);
     node.events()
 }
 
@@ -147,7 +147,7 @@ fn a_relay_repeats_no_message_and_shows_a_gap_only_if_the_link_is_down() {
     assert_eq!(node.receive(published(2, 0, "c")), ["deliver c"]);
     assert!(through_relay(&mut node, both).is_empty(), "the earlier run is remembered");
     assert!(through_relay(&mut node, published(2, 2, "e")).is_empty());
-    node.turn.peers.down(PEER, node.turn.now.mono_ms, &node.turn.options);
+    node.state.peers.down(PEER, node.state.now.mono_ms, &node.state.options);
     assert_eq!(through_relay(&mut node, published(2, 2, "e")), ["lost [1]"]);
 }
 
@@ -163,7 +163,7 @@ fn a_batch_waits_for_the_items_that_it_follows_and_their_loss_is_a_gap() {
     assert!(node.receive(after_third(0, 1, Item::Receipt(1))).is_empty());
     assert!(node.receive(published(1, 1, "b")).is_empty());
     assert!(node.tick_after(60_000).is_empty(), "a pause of this node does not end the wait");
-    node.channels.on_message(NodeId(3), published(1, 0, "a"), &mut node.turn);
+    node.channels.on_message(NodeId(3), published(1, 0, "a"), &mut node.state);
     assert_eq!(node.events(), ["deliver a", "deliver b"]);
     node.receive(after_third(2, 2, Item::Plain(publication("c"))));
     let events: Vec<_> = (0..30).flat_map(|_| node.tick_after(100)).collect();
@@ -176,6 +176,6 @@ fn the_messages_of_a_program_are_delivered_once_if_two_nodes_send_them() {
     let mut node = Fixture::new();
     let ticket = MessageTicket { serial: 1, publisher: (PEER, 1), position: 0 };
     let batch = after_third(0, 0, Item::Program(ticket, vec![publication("a"), publication("b")]));
-    node.channels.on_message(NodeId(3), batch.clone(), &mut node.turn);
+    node.channels.on_message(NodeId(3), batch.clone(), &mut node.state);
     assert_eq!(node.receive(batch), ["deliver a", "deliver b"]);
 }

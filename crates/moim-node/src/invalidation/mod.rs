@@ -24,7 +24,7 @@ use moim_protocol::api::Effect;
 use moim_protocol::message::Message;
 use moim_protocol::pubsub::ChannelEvent;
 use moim_protocol::tracking::{TrackingEvent, TrackingMessage, TrackingRequest};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use publisher::Publisher;
 use subscriber::Subscriber;
@@ -40,10 +40,10 @@ pub(crate) struct Invalidation {
 }
 
 impl Invalidation {
-    pub(crate) fn on_request(&mut self, request: TrackingRequest, turn: &mut Turn) {
+    pub(crate) fn on_request(&mut self, request: TrackingRequest, state: &mut NodeState) {
         match request {
             TrackingRequest::Subscribe(id) => {
-                self.subscriber.get_or_insert_with(|| Subscriber::start(turn)).want(id, turn);
+                self.subscriber.get_or_insert_with(|| Subscriber::start(state)).want(id, state);
             }
             TrackingRequest::Unsubscribe => {
                 if let Some(subscriber) = &mut self.subscriber {
@@ -53,61 +53,61 @@ impl Invalidation {
             TrackingRequest::DropCaches => self.publisher.report_gap(),
             TrackingRequest::Forward(to, notices) => {
                 for notice in notices {
-                    self.publisher.add(to, notice, turn);
+                    self.publisher.add(to, notice, state);
                 }
             }
             TrackingRequest::Redirection(to, message) => {
-                send(to, TrackingMessage::Redirection(message), turn);
+                send(to, TrackingMessage::Redirection(message), state);
             }
         }
     }
 
-    pub(crate) fn on_message(&mut self, from: NodeId, message: TrackingMessage, turn: &mut Turn) {
+    pub(crate) fn on_message(&mut self, from: NodeId, message: TrackingMessage, state: &mut NodeState) {
         match message {
-            TrackingMessage::Subscribe => self.publisher.on_subscribe(from, turn),
+            TrackingMessage::Subscribe => self.publisher.on_subscribe(from, state),
             TrackingMessage::Unsubscribe => self.publisher.on_unsubscribe(from),
             TrackingMessage::Notices { stream, number, notices } => {
                 if let Some(subscriber) = &mut self.subscriber {
-                    subscriber.on_notices(from, stream, number, notices, turn);
+                    subscriber.on_notices(from, stream, number, notices, state);
                 }
             }
             TrackingMessage::Redirection(message) => {
-                emit(TrackingEvent::Redirection(from, message), turn);
+                emit(TrackingEvent::Redirection(from, message), state);
             }
         }
     }
 
     /// Sends this turn's notices. Some of them may be local messages.
     #[inline]
-    pub(crate) fn advance(&mut self, turn: &mut Turn) {
-        if turn.store.observed.is_on {
-            self.publisher.advance(turn);
+    pub(crate) fn advance(&mut self, state: &mut NodeState) {
+        if state.store.observed.is_on {
+            self.publisher.advance(state);
         }
     }
 
     /// Renews the subscription, and gives up on silent nodes.
-    pub(crate) fn on_tick(&mut self, turn: &mut Turn) {
-        self.publisher.on_tick(turn);
-        self.subscriber.take_if(|subscriber| !subscriber.on_tick(turn));
+    pub(crate) fn on_tick(&mut self, state: &mut NodeState) {
+        self.publisher.on_tick(state);
+        self.subscriber.take_if(|subscriber| !subscriber.on_tick(state));
     }
 }
 
 /// How long a subscriber waits for the next message of a stream, in milliseconds.
-fn patience_ms(turn: &Turn) -> u64 {
-    RENEWAL_MS + u64::from(turn.options.silence_ms) + u64::from(turn.options.request_timeout_ms)
+fn patience_ms(state: &NodeState) -> u64 {
+    RENEWAL_MS + u64::from(state.options.silence_ms) + u64::from(state.options.request_timeout_ms)
 }
 
-fn is_linked(node: NodeId, turn: &Turn) -> bool {
-    turn.halted.is_none() && (node == turn.own() || turn.peers.is_connected(node))
+fn is_linked(node: NodeId, state: &NodeState) -> bool {
+    state.halted.is_none() && (node == state.own() || state.peers.is_connected(node))
 }
 
 /// Sends a message without waiting for the disk. If a crash undoes the change, the client only reads once more.
-fn send(to: NodeId, message: TrackingMessage, turn: &mut Turn) {
-    if is_linked(to, turn) {
-        turn.send_plain(to, Message::Tracking(Box::new(message)));
+fn send(to: NodeId, message: TrackingMessage, state: &mut NodeState) {
+    if is_linked(to, state) {
+        state.send_plain(to, Message::Tracking(Box::new(message)));
     }
 }
 
-fn emit(event: TrackingEvent, turn: &mut Turn) {
-    turn.effects.push(Effect::Channels(Box::new(ChannelEvent::Tracking(event))));
+fn emit(event: TrackingEvent, state: &mut NodeState) {
+    state.effects.push(Effect::Channels(Box::new(ChannelEvent::Tracking(event))));
 }

@@ -4,7 +4,7 @@ use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::status::MemberState;
 use moim_protocol::tracking::{Notice, TrackingEvent, TrackingMessage};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{RENEWAL_MS, emit, is_linked, patience_ms, send};
 
@@ -29,42 +29,42 @@ struct Source {
 }
 
 impl Subscriber {
-    pub(super) fn start(turn: &mut Turn) -> Self {
-        send_to(|_| true, &TrackingMessage::Subscribe, turn);
+    pub(super) fn start(state: &mut NodeState) -> Self {
+        send_to(|_| true, &TrackingMessage::Subscribe, state);
         Self {
             is_wanted: true,
             sources: VecMap::new(),
             waiting: Vec::new(),
-            started_mono_ms: turn.now.mono_ms,
-            renewed_mono_ms: turn.now.mono_ms,
-            record_version: turn.placement.version(),
+            started_mono_ms: state.now.mono_ms,
+            renewed_mono_ms: state.now.mono_ms,
+            record_version: state.placement.version(),
         }
     }
 
-    pub(super) fn want(&mut self, request: u64, turn: &mut Turn) {
+    pub(super) fn want(&mut self, request: u64, state: &mut NodeState) {
         self.is_wanted = true;
         self.waiting.push(request);
-        self.check_record(turn);
-        self.confirm(turn);
+        self.check_record(state);
+        self.confirm(state);
     }
 
     /// Answers the waiting requests once the streams have begun. The wait only spares new clients a dropped cache.
-    fn confirm(&mut self, turn: &mut Turn) {
-        let is_late = turn.now.mono_ms > self.started_mono_ms + patience_ms(turn);
+    fn confirm(&mut self, state: &mut NodeState) {
+        let is_late = state.now.mono_ms > self.started_mono_ms + patience_ms(state);
         let is_complete = || {
-            self.sources.contains_key(&turn.own())
-                && !self.unheard(turn).any(|it| turn.peers.is_up(it))
+            self.sources.contains_key(&state.own())
+                && !self.unheard(state).any(|it| state.peers.is_up(it))
         };
         if !self.waiting.is_empty() && (is_late || is_complete()) {
             for request in self.waiting.drain(..) {
-                emit(TrackingEvent::Subscribed(request), turn);
+                emit(TrackingEvent::Subscribed(request), state);
             }
         }
     }
 
     /// The peers without a stream.
-    fn unheard(&self, turn: &Turn) -> impl Iterator<Item = NodeId> {
-        turn.peers.iter().map(|(peer, _)| peer).filter(|peer| !self.sources.contains_key(peer))
+    fn unheard(&self, state: &NodeState) -> impl Iterator<Item = NodeId> {
+        state.peers.iter().map(|(peer, _)| peer).filter(|peer| !self.sources.contains_key(peer))
     }
 
     pub(super) fn on_notices(
@@ -73,61 +73,61 @@ impl Subscriber {
         stream: u64,
         number: u64,
         notices: Vec<Notice>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         if !notices.is_empty() {
-            emit(TrackingEvent::Notices(notices), turn);
+            emit(TrackingEvent::Notices(notices), state);
         }
         let source =
-            Source { expected: (stream, number.wrapping_add(1)), heard_mono_ms: turn.now.mono_ms };
+            Source { expected: (stream, number.wrapping_add(1)), heard_mono_ms: state.now.mono_ms };
         if self.sources.insert(from, source).is_none_or(|it| it.expected != (stream, number)) {
-            emit(TrackingEvent::Missed, turn);
+            emit(TrackingEvent::Missed, state);
         }
-        self.confirm(turn);
+        self.confirm(state);
     }
 
     /// A new record can change what reads return without a write, for example by deleting a namespace.
-    fn check_record(&mut self, turn: &mut Turn) {
-        let version = turn.placement.version();
+    fn check_record(&mut self, state: &mut NodeState) {
+        let version = state.placement.version();
         if std::mem::replace(&mut self.record_version, version) != version {
-            emit(TrackingEvent::Missed, turn);
+            emit(TrackingEvent::Missed, state);
         }
     }
 
     /// Returns whether the subscription continues.
-    pub(super) fn on_tick(&mut self, turn: &mut Turn) -> bool {
-        let now_ms = turn.now.mono_ms;
+    pub(super) fn on_tick(&mut self, state: &mut NodeState) -> bool {
+        let now_ms = state.now.mono_ms;
         let is_due = now_ms >= self.renewed_mono_ms + RENEWAL_MS;
         if is_due && !self.is_wanted {
-            send_to(|_| true, &TrackingMessage::Unsubscribe, turn);
+            send_to(|_| true, &TrackingMessage::Unsubscribe, state);
             return false;
         }
         let before = self.sources.len();
         self.sources.retain(|&node, it| {
-            is_linked(node, turn) && now_ms <= it.heard_mono_ms + patience_ms(turn)
+            is_linked(node, state) && now_ms <= it.heard_mono_ms + patience_ms(state)
         });
         // A member that only other nodes reach still takes writes, and serves the programs that this node forwards.
         let is_running =
-            |peer| matches!(turn.gossip.state(peer), MemberState::Alive | MemberState::Suspect);
-        if self.sources.len() < before || (is_due && self.unheard(turn).any(is_running)) {
-            emit(TrackingEvent::Missed, turn);
+            |peer| matches!(state.gossip.state(peer), MemberState::Alive | MemberState::Suspect);
+        if self.sources.len() < before || (is_due && self.unheard(state).any(is_running)) {
+            emit(TrackingEvent::Missed, state);
         }
-        self.check_record(turn);
+        self.check_record(state);
         send_to(
             |node| is_due || !self.sources.contains_key(&node),
             &TrackingMessage::Subscribe,
-            turn,
+            state,
         );
         if is_due {
             self.renewed_mono_ms = now_ms;
         }
-        self.confirm(turn);
+        self.confirm(state);
         true
     }
 }
 
-fn send_to(is_chosen: impl Fn(NodeId) -> bool, message: &TrackingMessage, turn: &mut Turn) {
-    for node in turn.peers.connected().into_iter().chain([turn.own()]).filter(|&it| is_chosen(it)) {
-        send(node, message.clone(), turn);
+fn send_to(is_chosen: impl Fn(NodeId) -> bool, message: &TrackingMessage, state: &mut NodeState) {
+    for node in state.peers.connected().into_iter().chain([state.own()]).filter(|&it| is_chosen(it)) {
+        send(node, message.clone(), state);
     }
 }

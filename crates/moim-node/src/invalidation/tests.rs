@@ -7,14 +7,14 @@ use super::*;
 
 struct Fixture {
     part: Invalidation,
-    turn: Turn,
+    state: NodeState,
 }
 
 impl Fixture {
     /// Each peer has sent message 0 of stream 7.
     fn subscribed() -> Self {
-        let mut it = Self { part: Invalidation::default(), turn: Turn::first_of_three() };
-        it.part.on_request(TrackingRequest::Subscribe(1), &mut it.turn);
+        let mut it = Self { part: Invalidation::default(), state: NodeState::first_of_three() };
+        it.part.on_request(TrackingRequest::Subscribe(1), &mut it.state);
         assert!(!it.receive(2, 7, 0).contains(&Subscribed(1)));
         assert_eq!(it.receive(3, 7, 0), [Missed, Subscribed(1)]);
         it
@@ -22,33 +22,33 @@ impl Fixture {
 
     /// Ends the turn, and returns its events.
     fn events(&mut self) -> Vec<TrackingEvent> {
-        self.part.advance(&mut self.turn);
-        while let Some(Message::Tracking(message)) = self.turn.local.pop_front() {
-            self.part.on_message(NodeId(1), *message, &mut self.turn);
-            self.part.advance(&mut self.turn);
+        self.part.advance(&mut self.state);
+        while let Some(Message::Tracking(message)) = self.state.local.pop_front() {
+            self.part.on_message(NodeId(1), *message, &mut self.state);
+            self.part.advance(&mut self.state);
         }
         let event = |effect| {
             let Effect::Channels(event) = effect else { return None };
             if let ChannelEvent::Tracking(event) = *event { Some(event) } else { None }
         };
-        self.turn.effects.drain(..).filter_map(event).collect()
+        self.state.effects.drain(..).filter_map(event).collect()
     }
 
     fn receive(&mut self, from: u64, stream: u64, number: u64) -> Vec<TrackingEvent> {
         let message = TrackingMessage::Notices { stream, number, notices: Vec::new() };
-        self.part.on_message(NodeId(from), message, &mut self.turn);
+        self.part.on_message(NodeId(from), message, &mut self.state);
         self.events()
     }
 
     fn renew(&mut self) -> Vec<TrackingEvent> {
-        self.turn.now.mono_ms += RENEWAL_MS;
-        self.part.on_tick(&mut self.turn);
+        self.state.now.mono_ms += RENEWAL_MS;
+        self.part.on_tick(&mut self.state);
         self.events()
     }
 
     fn write(&mut self) {
-        let target = self.turn.placement.locate(NamespaceId(0), b"k").unwrap();
-        self.turn.store.overwrite(target.data_key, None);
+        let target = self.state.placement.locate(NamespaceId(0), b"k").unwrap();
+        self.state.store.overwrite(target.data_key, None);
     }
 }
 
@@ -76,13 +76,13 @@ fn writes_are_observed_only_until_the_last_subscriber_has_left_or_fallen_silent(
     let mut it = Fixture::subscribed();
     it.write();
     assert!(matches!(it.events()[..], [TrackingEvent::Notices(..)]));
-    it.part.on_message(NodeId(2), TrackingMessage::Subscribe, &mut it.turn);
-    it.part.on_request(TrackingRequest::Unsubscribe, &mut it.turn);
+    it.part.on_message(NodeId(2), TrackingMessage::Subscribe, &mut it.state);
+    it.part.on_request(TrackingRequest::Unsubscribe, &mut it.state);
     it.renew();
-    assert!(it.turn.store.observed.is_on);
-    it.turn.now.mono_ms += 2 * patience_ms(&it.turn);
+    assert!(it.state.store.observed.is_on);
+    it.state.now.mono_ms += 2 * patience_ms(&it.state);
     it.renew();
     it.write();
-    it.part.on_tick(&mut it.turn);
-    assert!(it.turn.store.observed.list.is_empty() && it.turn.effects.is_empty());
+    it.part.on_tick(&mut it.state);
+    assert!(it.state.store.observed.list.is_empty() && it.state.effects.is_empty());
 }

@@ -173,10 +173,10 @@ impl NodeApi for Node {
     }
 
     fn members_behind(&self, version: u64) -> Vec<NodeId> {
-        let peers = &self.turn.peers;
-        let mut members = self.turn.placement.other_members();
+        let peers = &self.state.peers;
+        let mut members = self.state.placement.other_members();
         members.retain(|&it| {
-            !self.turn.placement.is_gone(it)
+            !self.state.placement.is_gone(it)
                 && (!peers.is_reachable(it) || peers.record_of(it) < version)
         });
         members
@@ -251,7 +251,7 @@ impl NodeApi for Node {
     }
 
     fn is_stuck(&self, node: NodeId) -> bool {
-        self.turn.is_stuck(node)
+        self.state.is_stuck(node)
     }
 
     fn peer_protocol(&self, node: NodeId) -> Option<u16> {
@@ -339,7 +339,7 @@ impl NodeApi for Node {
     }
 
     fn routes(&self) -> &RouteCounts {
-        &self.turn.routes
+        &self.state.routes
     }
 
     fn comparisons(&self) -> Vec<ComparisonView> {

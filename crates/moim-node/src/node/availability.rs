@@ -26,7 +26,7 @@ use moim_protocol::api::Intent;
 use moim_protocol::membership::ClusterRecord;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::status::Outage;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::redundancy::partitions_of;
 
@@ -34,19 +34,19 @@ use super::redundancy::partitions_of;
 const REPORT_DELAY_MS: u64 = 1_000;
 
 /// Returns the reason why this node cannot serve, if there is one.
-pub(crate) fn outage(turn: &Turn) -> Option<Outage> {
-    let record = turn.record()?;
-    if turn.has_left() || turn.placement.is_gone(turn.own()) {
+pub(crate) fn outage(state: &NodeState) -> Option<Outage> {
+    let record = state.record()?;
+    if state.has_left() || state.placement.is_gone(state.own()) {
         return Some(Outage::Removed);
     }
-    too_few_members(record, turn).or_else(|| wrong_clock(record, turn))
+    too_few_members(record, state).or_else(|| wrong_clock(record, state))
 }
 
-fn too_few_members(record: &ClusterRecord, turn: &Turn) -> Option<Outage> {
+fn too_few_members(record: &ClusterRecord, state: &NodeState) -> Option<Outage> {
     let members = || record.members.iter();
-    let is_up = |node: &NodeId| *node == turn.own() || turn.peers.is_up(*node);
+    let is_up = |node: &NodeId| *node == state.own() || state.peers.is_up(*node);
     let up: VecSet<_> = members().map(|info| info.member.node).filter(is_up).collect();
-    if up.len() == record.members.len() || (Reach { record, up: &up, turn }).can_serve() {
+    if up.len() == record.members.len() || (Reach { record, up: &up, state }).can_serve() {
         return None;
     }
     let away = members().filter(|info| !up.contains(&info.member.node));
@@ -61,13 +61,13 @@ fn too_few_members(record: &ClusterRecord, turn: &Turn) -> Option<Outage> {
 struct Reach<'a> {
     record: &'a ClusterRecord,
     up: &'a VecSet<NodeId>,
-    turn: &'a Turn,
+    state: &'a NodeState,
 }
 
 impl Reach<'_> {
     fn can_serve(&self) -> bool {
         let policies = self.distinct_policies();
-        let partitions = |policy| partitions_of(&self.turn.placement, policy);
+        let partitions = |policy| partitions_of(&self.state.placement, policy);
         if !self.is_cut_off() {
             return policies.into_iter().any(|policy| {
                 partitions(policy).any(|partition| {
@@ -93,7 +93,7 @@ impl Reach<'_> {
     fn distinct_policies(&self) -> Vec<&Namespace> {
         let mut distinct: Vec<&Namespace> = Vec::new();
         let levels = |policy: &Namespace| (policy.r, policy.w, policy.sloppy, policy.only_slot());
-        for policy in self.turn.placement.namespaces().all() {
+        for policy in self.state.placement.namespaces().all() {
             if !distinct.iter().any(|known| known.n == policy.n && levels(known) == levels(policy))
             {
                 distinct.push(policy);
@@ -111,13 +111,13 @@ impl Reach<'_> {
     }
 
     fn has_met_another_machine(&self) -> bool {
-        let own = self.turn.info.member.machine;
-        self.turn.peers.iter().any(|(_, peer)| peer.was_met() && peer.info.member.machine != own)
+        let own = self.state.info.member.machine;
+        self.state.peers.iter().any(|(_, peer)| peer.was_met() && peer.info.member.machine != own)
     }
 
     /// Whether a request at the namespace's own level can succeed in a partition.
     fn reaches_level(&self, policy: &Namespace, partition: Partition, intent: Intent) -> bool {
-        let placement = &self.turn.placement;
+        let placement = &self.state.placement;
         let level = if intent == Intent::Read { policy.r } else { policy.w };
         let (owners, sets) = placement.owners_for(partition, policy);
         let centres = placement.centres(&owners, policy);
@@ -175,21 +175,21 @@ impl Reach<'_> {
 /// it. So it proves that this node is behind. That this node is ahead must be confirmed by the time
 /// that the peer reported in a comparison. Only co-owners compare, so the other members count
 /// without that confirmation if most co-owners give it.
-fn wrong_clock(record: &ClusterRecord, turn: &Turn) -> Option<Outage> {
-    let options = &turn.options;
+fn wrong_clock(record: &ClusterRecord, state: &NodeState) -> Option<Outage> {
+    let options = &state.options;
     let skew_ms = options.max_clock_skew_ms;
     // An idle peer advances its timestamps only once per tick, and its report takes time to arrive.
     let lead_ms_max = skew_ms + u64::from(options.stability_tick_ms) + REPORT_DELAY_MS;
     let (mut ahead_ms, mut behind_ms) = (Vec::new(), Vec::new());
-    let (co_owners, mut unconfirmed) = (turn.placement.co_owners(), 0);
+    let (co_owners, mut unconfirmed) = (state.placement.co_owners(), 0);
     let members = record.members.iter().map(|info| info.member.node);
     // A peer does not advance its timestamps while it refills.
-    for peer in members.filter(|&node| turn.peers.is_up(node) && !turn.gossip.is_refilling(node)) {
-        let watermark = turn.gossip.low_watermark([peer]);
-        if !turn.is_plausible(watermark) {
-            behind_ms.push(watermark.millis().saturating_sub(turn.now.wall_ms));
-        } else if turn.now.wall_ms.saturating_sub(watermark.millis()) > skew_ms {
-            let lead_ms = turn.clock_lead_ms(peer);
+    for peer in members.filter(|&node| state.peers.is_up(node) && !state.gossip.is_refilling(node)) {
+        let watermark = state.gossip.low_watermark([peer]);
+        if !state.is_plausible(watermark) {
+            behind_ms.push(watermark.millis().saturating_sub(state.now.wall_ms));
+        } else if state.now.wall_ms.saturating_sub(watermark.millis()) > skew_ms {
+            let lead_ms = state.clock_lead_ms(peer);
             ahead_ms.extend(lead_ms.filter(|&lead_ms| lead_ms > lead_ms_max));
             unconfirmed += usize::from(lead_ms.is_none() && !co_owners.contains(&peer));
         }

@@ -12,7 +12,7 @@ use moim_protocol::target::Target;
 use moim_replication::leases::Leases;
 use moim_replication::quorums::CachedCopy;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_steps::fence::Fence;
 
 use super::Node;
@@ -20,46 +20,46 @@ use super::Node;
 impl Node {
     /// Starts the reads that wait for a batch. Returns whether there were any.
     pub(super) fn send_read_batches(&mut self) -> bool {
-        let own_copy = |read: &AdmittedRequest, turn: &mut Turn| {
+        let own_copy = |read: &AdmittedRequest, state: &mut NodeState| {
             let (stored, batch) =
-                turn.store.cached_in(&mut self.read_buffer, &read.target.data_key)?;
+                state.store.cached_in(&mut self.read_buffer, &read.target.data_key)?;
             let header = stored.as_ref().map(|stored| &stored.header);
             if header.is_some_and(|header| header.large().is_some())
-                || !is_free(&read.target, header, batch, &self.fence, &mut self.leases, turn)
+                || !is_free(&read.target, header, batch, &self.fence, &mut self.leases, state)
             {
                 return None;
             }
-            count_read(&read.target, read.is_use, turn);
-            let complete = turn.seen_until(&read.target, header);
+            count_read(&read.target, read.is_use, state);
+            let complete = state.seen_until(&read.target, header);
             Some(CachedCopy { stored, complete })
         };
-        self.coordinator.quorums_mut().send_read_batches(own_copy, &mut self.turn)
+        self.coordinator.quorums_mut().send_read_batches(own_copy, &mut self.state)
     }
 
     pub(super) fn on_read_digests(&mut self, from: NodeId, id: OpId, requests: Vec<DigestRequest>) {
-        let has_same_record = self.turn.peers.record_of(from) == self.own_record();
+        let has_same_record = self.state.peers.record_of(from) == self.own_record();
         if requests.len() > 1 {
-            self.turn.store.prefetch_keys(requests.iter().map(|request| &request.data_key));
+            self.state.store.prefetch_keys(requests.iter().map(|request| &request.data_key));
         }
         let lease = self.lease_of_reader(from);
         let (mut replies, mut others) = (Vec::with_capacity(requests.len()), Vec::new());
         for DigestRequest { op, data_key, is_use, budget_ms } in requests {
             let Some((place, ..)) = keyspace::place_of(&data_key) else { continue };
-            let (namespace, turn) = (place.namespace, &mut self.turn);
+            let (namespace, state) = (place.namespace, &mut self.state);
             let target = Target { namespace, partition: place.partition, data_key };
             // Only valid keys are cached, so the lookup also checks the peer's partition and hash.
             if has_same_record
-                && let Some((header, batch)) = turn.store.used_header(&target.data_key)
-                && is_free(&target, header.as_ref(), batch, &self.fence, &mut self.leases, turn)
+                && let Some((header, batch)) = state.store.used_header(&target.data_key)
+                && is_free(&target, header.as_ref(), batch, &self.fence, &mut self.leases, state)
             {
-                count_read(&target, is_use, turn);
+                count_read(&target, is_use, state);
                 if let Some(lease) = lease {
-                    self.leases.promise_served(lease, &target, header.as_ref(), turn);
+                    self.leases.promise_served(lease, &target, header.as_ref(), state);
                 }
                 replies.push(DigestReply {
                     op,
                     digest: header.as_ref().map(Header::digest),
-                    complete: turn.seen_until(&target, header.as_ref()),
+                    complete: state.seen_until(&target, header.as_ref()),
                 });
             } else {
                 let (key, want) = (target.shared_key(), ReadPart::Digest);
@@ -67,10 +67,10 @@ impl Node {
             }
         }
         if let Some(lease) = lease {
-            self.leases.send_promises(lease, &mut self.turn);
+            self.leases.send_promises(lease, &mut self.state);
         }
         // This reply must leave first, because it makes the coordinator expect the others.
-        self.turn.send_plain(from, Message::Digests(id, replies));
+        self.state.send_plain(from, Message::Digests(id, replies));
         for read in others {
             self.on_peer(from, read);
         }
@@ -78,24 +78,24 @@ impl Node {
 
     pub(super) fn send_snapshot(&mut self, id: OpId) {
         let is_free = is_free_for_snapshot(&self.fence, &mut self.leases);
-        self.coordinator.delivery_mut().send_snapshot(id, is_free, &mut self.turn);
+        self.coordinator.delivery_mut().send_snapshot(id, is_free, &mut self.state);
     }
 
     pub(super) fn on_snapshot(&mut self, from: NodeId, id: OpId, digest: Option<SnapshotDigest>) {
         let is_free = is_free_for_snapshot(&self.fence, &mut self.leases);
-        self.coordinator.delivery_mut().on_snapshot(from, id, digest, is_free, &mut self.turn);
+        self.coordinator.delivery_mut().on_snapshot(from, id, digest, is_free, &mut self.state);
     }
 
     pub(super) fn on_read_snapshot(&mut self, from: NodeId, id: OpId, keys: &SnapshotKeys) {
         let mut digest = None;
-        if self.turn.peers.record_of(from) == self.own_record() {
+        if self.state.peers.record_of(from) == self.own_record() {
             let lease = self.lease_of_reader(from);
             digest = self.digest_of(keys, lease);
             if let Some(lease) = lease {
-                self.leases.send_promises(lease, &mut self.turn);
+                self.leases.send_promises(lease, &mut self.state);
             }
         }
-        self.turn.send_plain(from, Message::Snapshot(id, digest));
+        self.state.send_plain(from, Message::Snapshot(id, digest));
     }
 
     /// Returns the digest of these keys if all are cached and free.
@@ -104,21 +104,21 @@ impl Node {
         keys: &SnapshotKeys,
         lease: Option<(NodeId, u64)>,
     ) -> Option<SnapshotDigest> {
-        let (targets, turn) = (keys.targets()?, &mut self.turn);
+        let (targets, state) = (keys.targets()?, &mut self.state);
         let mut digest = SnapshotDigest::default();
-        let hints = turn.store.locate(&targets);
+        let hints = state.store.locate(&targets);
         for (target, &hint) in targets.iter().zip(&hints) {
-            let entry = turn.store.read_header(&target.data_key, hint, turn.uptime_ms())?;
+            let entry = state.store.read_header(&target.data_key, hint, state.uptime_ms())?;
             let (header, batch) = (entry.header(), entry.batch());
             let copy = header.as_ref();
-            if !is_free(target, copy, batch, &self.fence, &mut self.leases, turn)
-                && turn.keeps(FenceRule::SnapshotPeerFree)
+            if !is_free(target, copy, batch, &self.fence, &mut self.leases, state)
+                && state.keeps(FenceRule::SnapshotPeerFree)
             {
                 return None;
             }
-            count_hit(turn);
+            count_hit(state);
             if let Some(lease) = lease {
-                self.leases.promise_served(lease, target, copy, turn);
+                self.leases.promise_served(lease, target, copy, state);
             }
             digest.push(copy);
         }
@@ -127,7 +127,7 @@ impl Node {
 
     /// The lease under which a peer gets promises with its reads.
     fn lease_of_reader(&self, peer: NodeId) -> Option<(NodeId, u64)> {
-        let lease = self.leases.running_lease(peer, &self.turn)?;
+        let lease = self.leases.running_lease(peer, &self.state)?;
         self.may_lease().then_some(lease)
     }
 }
@@ -139,36 +139,36 @@ fn is_free(
     batch: BatchId,
     fence: &Fence,
     leases: &mut Leases,
-    turn: &mut Turn,
+    state: &mut NodeState,
 ) -> bool {
-    turn.halted.is_none()
-        && turn.placement.owns(target)
-        && turn.completeness.serves(target.partition, target.namespace)
+    state.halted.is_none()
+        && state.placement.owns(target)
+        && state.completeness.serves(target.partition, target.namespace)
         && !fence.reserves(target)
-        && !turn.withholds_copy(target, copy, batch, |_| true)
-        && turn.implied(&target.data_key, copy).is_none()
-        && (!turn.has_leases(target.namespace) || leases.may_reveal(target, batch, turn))
+        && !state.withholds_copy(target, copy, batch, |_| true)
+        && state.implied(&target.data_key, copy).is_none()
+        && (!state.has_leases(target.namespace) || leases.may_reveal(target, batch, state))
 }
 
 /// [`is_free`] for the node that coordinates a snapshot read.
 fn is_free_for_snapshot(
     fence: &Fence,
     leases: &mut Leases,
-) -> impl FnMut(&Target, Option<&Header>, BatchId, &mut Turn) -> bool {
-    move |target, copy, batch, turn| {
-        is_free(target, copy, batch, fence, leases, turn) || !turn.keeps(FenceRule::SnapshotOwnFree)
+) -> impl FnMut(&Target, Option<&Header>, BatchId, &mut NodeState) -> bool {
+    move |target, copy, batch, state| {
+        is_free(target, copy, batch, fence, leases, state) || !state.keeps(FenceRule::SnapshotOwnFree)
     }
 }
 
-fn count_hit(turn: &mut Turn) {
-    turn.stats.replica_requests += 1;
-    turn.stats.cache_hits += 1;
-    turn.stats.batched_reads += 1;
+fn count_hit(state: &mut NodeState) {
+    state.stats.replica_requests += 1;
+    state.stats.cache_hits += 1;
+    state.stats.batched_reads += 1;
 }
 
-fn count_read(target: &Target, is_use: bool, turn: &mut Turn) {
-    count_hit(turn);
+fn count_read(target: &Target, is_use: bool, state: &mut NodeState) {
+    count_hit(state);
     if is_use {
-        turn.store.note_read(&target.data_key, turn.uptime_ms());
+        state.store.note_read(&target.data_key, state.uptime_ms());
     }
 }

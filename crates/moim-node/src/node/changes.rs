@@ -20,34 +20,34 @@ impl Node {
         changes: &[Change],
         survey: &Survey,
     ) -> Result<Assessment, String> {
-        self.ring_change.assess(changes, survey, &self.turn)
+        self.ring_change.assess(changes, survey, &self.state)
     }
 
     /// Returns a few non-empty places of each namespace, from which the server can sample the size
     /// of objects.
     pub fn sample_places(&self) -> Vec<Place> {
-        sample_places(&self.turn)
+        sample_places(&self.state)
     }
 
     /// Returns the members that are known to be down.
     pub fn down_members(&self) -> BTreeSet<NodeId> {
-        down_members(&self.turn)
+        down_members(&self.state)
     }
 
     /// Returns the reasons that a queued or running change is not progressing.
     pub fn ring_change_waiting(&self) -> Waiting {
-        self.ring_change.waiting(&self.turn)
+        self.ring_change.waiting(&self.state)
     }
 
     /// Whether a change is running that can be cancelled. Removals cannot.
     pub fn has_cancellable_change(&self) -> bool {
-        RingChange::is_cancellable(&self.turn)
+        RingChange::is_cancellable(&self.state)
     }
 
     /// Handles a cancellation that an operator has requested from another member.
     pub(super) fn on_withdraw(&mut self) {
-        self.ring_change.withdraw(&self.turn);
-        if self.ring_change.is_waiting_to_join(&self.turn) {
+        self.ring_change.withdraw(&self.state);
+        if self.ring_change.is_waiting_to_join(&self.state) {
             let reason = "an operator cancelled its join (`moim node cancel`): stop this server, or restart it to join again";
             self.halt(reason.to_owned());
         }
@@ -55,7 +55,7 @@ impl Node {
 
     /// Returns the approximate bytes of new work that this node has done for the running change.
     pub(super) fn moved_bytes(&self) -> u64 {
-        let Some(moving) = &self.turn.completeness.moving else { return 0 };
+        let Some(moving) = &self.state.completeness.moving else { return 0 };
         let running = self.repairs().0.into_iter().filter(|it| it.reason == ExchangeReason::Fill);
         moving.bytes() + running.map(|it| it.new_bytes).sum::<u64>()
     }

@@ -23,50 +23,50 @@ const LOCAL_STEPS_MAX: u64 = 1 << 20;
 
 impl Node {
     pub(super) fn on_input(&mut self, input: Input) {
-        let turn = &mut self.turn;
+        let state = &mut self.state;
         match input {
-            Input::Request(id, request) if turn.awaits_restore(&request) => {
-                turn.reject_as_restoring(id);
+            Input::Request(id, request) if state.awaits_restore(&request) => {
+                state.reject_as_restoring(id);
             }
-            Input::SilentRequest(id, request) if turn.awaits_restore(&request) => {
-                turn.reject_as_restoring(id);
+            Input::SilentRequest(id, request) if state.awaits_restore(&request) => {
+                state.reject_as_restoring(id);
             }
-            Input::Request(id, request) if prefers_waiting(&request, &turn.options) => {
-                self.coordinator.delivery_mut().coordinate_for_client(id, request, turn);
+            Input::Request(id, request) if prefers_waiting(&request, &state.options) => {
+                self.coordinator.delivery_mut().coordinate_for_client(id, request, state);
             }
             Input::Request(id, request) => {
-                self.coordinator.delivery_mut().on_request(id, request, turn);
+                self.coordinator.delivery_mut().on_request(id, request, state);
             }
             Input::SilentRequest(id, request) | Input::TransferRequest(id, request) => {
-                self.coordinator.delivery_mut().on_silent_request(id, *request, turn);
+                self.coordinator.delivery_mut().on_silent_request(id, *request, state);
             }
             Input::RequestAfter(id, request, token)
-                if request.action.is_read() && !turn.awaits_restore(&request) =>
+                if request.action.is_read() && !state.awaits_restore(&request) =>
             {
-                self.coordinator.delivery_mut().on_request_after(id, *request, token, turn);
+                self.coordinator.delivery_mut().on_request_after(id, *request, token, state);
             }
             Input::RequestAfter(id, request, _) => self.on_input(Input::Request(id, *request)),
-            Input::Abandon(requests) => self.coordinator.delivery_mut().abandon(&requests, turn),
-            Input::Channels(request) => self.channels.on_request(*request, turn),
-            Input::Tracking(request) => self.invalidation.on_request(*request, turn),
+            Input::Abandon(requests) => self.coordinator.delivery_mut().abandon(&requests, state),
+            Input::Channels(request) => self.channels.on_request(*request, state),
+            Input::Tracking(request) => self.invalidation.on_request(*request, state),
             Input::Peer(from, message) => self.on_peer(from, message),
             Input::PeerUp(hello) => self.on_peer_up(&hello),
             Input::PeerDown(node) => self.on_peer_down(node),
-            Input::Durable(batch) => turn.on_durable(batch),
+            Input::Durable(batch) => state.on_durable(batch),
             Input::Reading(id) => self.replica.note_disk(id),
             Input::Loaded(id, result) => self.on_loaded(id, result),
             Input::Listed(id, page) => self.on_listed(id, page),
             Input::DiskFailed(reason) => self.halt(reason),
-            Input::EngineExcess(bytes) => turn.store.shrink_cache(bytes, &turn.options),
-            Input::DiskRoom(room) => turn.set_disk_room(room),
-            Input::Usage(usage) => turn.set_usage(usage),
-            Input::ChangeRing(change) => self.ring_change.on_request(change, turn),
-            Input::Define(definition) => self.ring_change.define(*definition, turn),
-            Input::ConfirmRecord(id) => self.ring_change.confirm(id, turn),
-            Input::Recover(request) => self.recovery.begin(request, turn),
-            Input::Repair(repair) => self.anti_entropy.on_repair(repair, turn),
+            Input::EngineExcess(bytes) => state.store.shrink_cache(bytes, &state.options),
+            Input::DiskRoom(room) => state.set_disk_room(room),
+            Input::Usage(usage) => state.set_usage(usage),
+            Input::ChangeRing(change) => self.ring_change.on_request(change, state),
+            Input::Define(definition) => self.ring_change.define(*definition, state),
+            Input::ConfirmRecord(id) => self.ring_change.confirm(id, state),
+            Input::Recover(request) => self.recovery.begin(request, state),
+            Input::Repair(repair) => self.anti_entropy.on_repair(repair, state),
             Input::Evict(namespace, key, age_ms) => self.evict_key(namespace, key, age_ms),
-            Input::OtherCluster(is_named) => turn.is_in_wrong_cluster = is_named,
+            Input::OtherCluster(is_named) => state.is_in_wrong_cluster = is_named,
             Input::ClosedToClients => self.on_closed_to_clients(),
             Input::Stop => {
                 self.on_stop();
@@ -78,57 +78,57 @@ impl Node {
     }
 
     pub(super) fn on_timer(&mut self, timer: Timer) {
-        let turn = &mut self.turn;
+        let state = &mut self.state;
         match timer {
             Timer::Deadline(id) => self.on_deadline(id),
-            Timer::ReadRetry(id) => self.coordinator.quorums_mut().on_read_retry(id, turn),
-            Timer::ReadBatch(id) => self.coordinator.quorums_mut().on_late_read_batch(id, turn),
-            Timer::RingRetry(id) => self.coordinator.quorums_mut().on_ring_retry(id, turn),
-            Timer::ReadAgain(id) => self.coordinator.quorums_mut().on_read_again(id, turn),
-            Timer::WriteAgain(id) => self.coordinator.quorums_mut().on_write_again(id, turn),
-            Timer::Restamp(id) => self.coordinator.quorums_mut().on_restamp(id, turn),
-            Timer::SlowLoad(id) => self.coordinator.quorums_mut().on_slow_load(id, turn),
-            Timer::OwnersLate(id) => self.coordinator.quorums_mut().on_owners_late(id, turn),
+            Timer::ReadRetry(id) => self.coordinator.quorums_mut().on_read_retry(id, state),
+            Timer::ReadBatch(id) => self.coordinator.quorums_mut().on_late_read_batch(id, state),
+            Timer::RingRetry(id) => self.coordinator.quorums_mut().on_ring_retry(id, state),
+            Timer::ReadAgain(id) => self.coordinator.quorums_mut().on_read_again(id, state),
+            Timer::WriteAgain(id) => self.coordinator.quorums_mut().on_write_again(id, state),
+            Timer::Restamp(id) => self.coordinator.quorums_mut().on_restamp(id, state),
+            Timer::SlowLoad(id) => self.coordinator.quorums_mut().on_slow_load(id, state),
+            Timer::OwnersLate(id) => self.coordinator.quorums_mut().on_owners_late(id, state),
             // Every turn ends by advancing the deadlines, the steps and the deliveries.
             Timer::Expiry | Timer::Updates | Timer::Channels => {}
-            Timer::Submission(id) => self.coordinator.delivery_mut().on_submission_timer(id, turn),
-            Timer::Attempt(id) => self.coordinator.delivery_mut().on_attempt_timer(id, turn),
-            Timer::SlowAttempt(id) => self.coordinator.delivery_mut().on_slow_attempt(id, turn),
-            Timer::Probe(peer) => turn.advance_probe(peer),
-            Timer::Fence => self.fence.on_tick(turn),
-            Timer::Wide => self.coordinator.on_wide_tick(turn),
-            Timer::Groups => self.consensus.on_tick(turn),
-            Timer::Notices => self.consensus.on_notices_due(turn),
-            Timer::Upkeep => self.consensus.on_upkeep(turn),
-            Timer::CatchUp => self.replica.on_catch_up_tick(turn),
+            Timer::Submission(id) => self.coordinator.delivery_mut().on_submission_timer(id, state),
+            Timer::Attempt(id) => self.coordinator.delivery_mut().on_attempt_timer(id, state),
+            Timer::SlowAttempt(id) => self.coordinator.delivery_mut().on_slow_attempt(id, state),
+            Timer::Probe(peer) => state.advance_probe(peer),
+            Timer::Fence => self.fence.on_tick(state),
+            Timer::Wide => self.coordinator.on_wide_tick(state),
+            Timer::Groups => self.consensus.on_tick(state),
+            Timer::Notices => self.consensus.on_notices_due(state),
+            Timer::Upkeep => self.consensus.on_upkeep(state),
+            Timer::CatchUp => self.replica.on_catch_up_tick(state),
             Timer::Leases => self.expire_leases(),
             Timer::PeerTick => self.on_peer_tick(),
             Timer::Gossip => self.on_gossip_tick(),
             Timer::ExchangeTick => {
-                self.anti_entropy.on_tick(turn);
-                self.salvage_merge.search(|| self.consensus.groups_to_merge(turn), turn);
+                self.anti_entropy.on_tick(state);
+                self.salvage_merge.search(|| self.consensus.groups_to_merge(state), state);
                 self.watch_transfers();
             }
             Timer::ExchangeChunk(peer, exchange) => {
-                self.anti_entropy.on_chunk_due(peer, exchange, turn);
+                self.anti_entropy.on_chunk_due(peer, exchange, state);
             }
-            Timer::BulkAnswer(number) => self.anti_entropy.on_bulk_answer_due(number, turn),
+            Timer::BulkAnswer(number) => self.anti_entropy.on_bulk_answer_due(number, state),
             Timer::Limits => self.on_limits_tick(),
             Timer::Stability => self.on_stability_tick(),
             Timer::RingChange => self.on_ring_change_tick(),
-            Timer::WriteRetry(node) => self.replica.on_retry_due(node, turn),
-            Timer::HandOff(node) => self.replica.on_handoff_due(node, turn),
+            Timer::WriteRetry(node) => self.replica.on_retry_due(node, state),
+            Timer::HandOff(node) => self.replica.on_handoff_due(node, state),
         }
     }
 
     /// Runs the queued tasks, and delivers the messages that this node has sent to itself.
     pub(super) fn run_local(&mut self) {
-        let own = self.turn.own();
+        let own = self.state.own();
         for step in 0_u64.. {
             debug_assert!(step < LOCAL_STEPS_MAX, "a turn is in an endless loop");
-            if let Some(task) = self.turn.tasks.pop_front() {
+            if let Some(task) = self.state.tasks.pop_front() {
                 self.on_task(task);
-            } else if let Some(message) = self.turn.local.pop_front() {
+            } else if let Some(message) = self.state.local.pop_front() {
                 self.on_message(own, message);
             } else {
                 return;
@@ -138,33 +138,33 @@ impl Node {
 
     /// Runs the tasks that parts have queued for each other.
     pub(super) fn run_tasks(&mut self) {
-        while let Some(task) = self.turn.tasks.pop_front() {
+        while let Some(task) = self.state.tasks.pop_front() {
             self.on_task(task);
         }
     }
 
     fn on_task(&mut self, task: Task) {
-        let turn = &mut self.turn;
+        let state = &mut self.state;
         match task {
-            Task::MakeSibling(write) => self.replica.work(Work::MakeSibling(write), turn),
-            Task::MakeSiblings(writes) => self.replica.on_atomic_siblings(writes, turn),
+            Task::MakeSibling(write) => self.replica.work(Work::MakeSibling(write), state),
+            Task::MakeSiblings(writes) => self.replica.on_atomic_siblings(writes, state),
             Task::SiblingMade(number, made) => {
-                self.coordinator.quorums_mut().on_sibling_made(number, made, turn);
+                self.coordinator.quorums_mut().on_sibling_made(number, made, state);
             }
             Task::RetryWrite(owner, lacking) => {
-                self.replica.add_write_retry(owner, *lacking, turn);
+                self.replica.add_write_retry(owner, *lacking, state);
             }
-            Task::Fetch(op, holder, stub) => self.replica.fetch_for_read(op, holder, *stub, turn),
+            Task::Fetch(op, holder, stub) => self.replica.fetch_for_read(op, holder, *stub, state),
             Task::Fetched(op, _, whole) if self.consensus.awaits_elements(op) => {
-                self.consensus.on_elements(op, whole, turn);
+                self.consensus.on_elements(op, whole, state);
             }
             Task::Fetched(op, holder, whole) => {
-                self.coordinator.on_fetched(op, holder, whole, turn);
+                self.coordinator.on_fetched(op, holder, whole, state);
             }
-            Task::Referral => drop(self.coordinator.continue_referral(turn)),
-            Task::Evict(victims) => self.replica.evict_all(victims, turn),
+            Task::Referral => drop(self.coordinator.continue_referral(state)),
+            Task::Evict(victims) => self.replica.evict_all(victims, state),
             Task::Fence(task) => self.on_fence_task(task),
-            Task::QuorumReply(reply) => self.leases.send_reply(*reply, turn),
+            Task::QuorumReply(reply) => self.leases.send_reply(*reply, state),
             Task::ReadSnapshot(id) => self.send_snapshot(id),
             Task::Adopt(record) => self.adopt_record(*record),
             Task::TakeEarly => {
@@ -175,88 +175,88 @@ impl Node {
     }
 
     pub(super) fn on_peer(&mut self, from: NodeId, message: Message) {
-        let turn = &mut self.turn;
-        let (was_skipped, record) = turn.peers.heard(from, turn.now.mono_ms, &turn.options);
-        turn.watch_if_working(from, &message);
+        let state = &mut self.state;
+        let (was_skipped, record) = state.peers.heard(from, state.now.mono_ms, &state.options);
+        state.watch_if_working(from, &message);
         if was_skipped {
             self.may_have_other_links = true;
-            self.replica.deliver(from, turn);
+            self.replica.deliver(from, state);
         }
         let message =
             if record == self.own_record() { Some(message) } else { self.screen(from, message) };
         if let Some(mut message) = message {
-            self.turn.restore_budget(&mut message);
+            self.state.restore_budget(&mut message);
             self.on_message(from, message);
         }
     }
 
     pub(super) fn on_message(&mut self, from: NodeId, message: Message) {
-        let turn = &mut self.turn;
+        let state = &mut self.state;
         match message {
-            Message::Ping => turn.send_plain(from, Message::Pong),
+            Message::Ping => state.send_plain(from, Message::Pong),
             Message::Write { op, namespace, key, object, budget_ms } => {
-                turn.stats.replica_requests += 1;
-                let asker = turn.asker(from, op, budget_ms);
+                state.stats.replica_requests += 1;
+                let asker = state.asker(from, op, budget_ms);
                 self.on_write(asker, (namespace, &key), object);
             }
             Message::WriteBack { op, write } => {
-                self.replica.on_write_back(turn.asker(from, op, write.budget_ms), *write, turn);
+                self.replica.on_write_back(state.asker(from, op, write.budget_ms), *write, state);
             }
-            Message::Clock(message) => turn.on_clock_message(from, message),
-            Message::DiskFull(is_full) => turn.on_disk_full(from, is_full),
+            Message::Clock(message) => state.on_clock_message(from, message),
+            Message::DiskFull(is_full) => state.on_disk_full(from, is_full),
             Message::Relay { op, write } => self.on_relay(op, *write),
             Message::Hint { op, namespace, key, owner, object, budget_ms } => {
-                let asker = turn.asker(from, op, budget_ms);
-                self.replica.on_hint(asker, HintRequest { namespace, key, owner, object }, turn);
+                let asker = state.asker(from, op, budget_ms);
+                self.replica.on_hint(asker, HintRequest { namespace, key, owner, object }, state);
             }
             Message::WriteReply { op, result } => self.on_write_reply(from, op, result),
-            Message::AtomicWrite(atomic) => self.replica.on_atomic_write(from, &atomic, turn),
+            Message::AtomicWrite(atomic) => self.replica.on_atomic_write(from, &atomic, state),
             Message::AtomicWriteReply(results) => self.on_atomic_write_reply(from, results),
             Message::Consensus(message) => self.on_consensus(from, *message),
             Message::Fence(message) => self.on_fence(from, *message),
-            Message::CatchUp(message) => self.replica.on_catch_up(from, *message, turn),
+            Message::CatchUp(message) => self.replica.on_catch_up(from, *message, state),
             Message::Read { op, namespace, key, want, is_use, budget_ms } => {
-                let asker = turn.asker(from, op, budget_ms);
+                let asker = state.asker(from, op, budget_ms);
                 self.on_read(asker, (namespace, &key), (want, is_use));
             }
             Message::ReadReply { op, result, from_disk, complete } => {
                 self.coordinator
                     .quorums_mut()
-                    .on_read_reply(from, op, result, from_disk, complete, turn);
+                    .on_read_reply(from, op, result, from_disk, complete, state);
             }
             Message::ReadDigests(id, requests) => self.on_read_digests(from, id, requests),
             Message::Digests(id, replies) => {
-                self.coordinator.quorums_mut().on_digests(from, id, replies, turn);
+                self.coordinator.quorums_mut().on_digests(from, id, replies, state);
             }
             Message::ReadSnapshot(id, keys) => self.on_read_snapshot(from, id, &keys),
             Message::Snapshot(id, digest) => self.on_snapshot(from, id, digest),
             Message::Forward { op, request, budget_ms, pair_bytes_max } => {
                 let delivery = self.coordinator.delivery_mut();
-                delivery.on_forward(from, op, *request, budget_ms, pair_bytes_max, turn);
+                delivery.on_forward(from, op, *request, budget_ms, pair_bytes_max, state);
             }
             Message::ForwardReply { op, outcome } => self.on_forward_reply(from, op, outcome),
             Message::Overview(_) | Message::Exchange { .. } => {
-                if let Some(message) = self.fence.pass_barrier(from, message, turn) {
+                if let Some(message) = self.fence.pass_barrier(from, message, state) {
                     self.on_question(from, message);
                 }
             }
             Message::ExchangeReply { op, result } => {
                 self.salvage_merge.on_joined(op, result.is_ok());
-                self.anti_entropy.on_exchange_reply(from, op, result, turn);
+                self.anti_entropy.on_exchange_reply(from, op, result, state);
             }
             Message::Handover { op } => self.coordinator.delivery_mut().on_handover(from, op),
             Message::HandedOver { op } => {
-                self.coordinator.delivery_mut().on_handed_over(from, op, turn);
+                self.coordinator.delivery_mut().on_handed_over(from, op, state);
             }
             Message::Membership(message) => self.on_membership(from, message),
-            Message::Channels(message) => self.channels.on_message(from, *message, turn),
+            Message::Channels(message) => self.channels.on_message(from, *message, state),
             Message::Limits(message) => self.on_limits(from, *message),
-            Message::Tracking(message) => self.invalidation.on_message(from, *message, turn),
+            Message::Tracking(message) => self.invalidation.on_message(from, *message, state),
             Message::Lease(id, message) => self.on_lease((from, id), *message),
             Message::Gossip(entries) => self.on_gossip(from, entries),
             Message::Unsupported { op } => self.on_unsupported(from, op),
-            Message::Unknown { op: Some(op) } => turn.send_plain(from, Message::Unsupported { op }),
-            Message::Complete { until } => self.stability.on_complete(from, until, turn),
+            Message::Unknown { op: Some(op) } => state.send_plain(from, Message::Unsupported { op }),
+            Message::Complete { until } => self.stability.on_complete(from, until, state),
             Message::Pong | Message::Unknown { op: None } => {}
         }
     }
@@ -266,7 +266,7 @@ impl Node {
         match message {
             Message::Overview(message) => self.on_overview(from, message),
             Message::Exchange { op, terms, ask } => {
-                let asker = self.turn.asker(from, op, self.turn.options.exchange_answer_ms);
+                let asker = self.state.asker(from, op, self.state.options.exchange_answer_ms);
                 self.on_exchange(asker, &terms, *ask);
             }
             other => unreachable!("the message is about one key: {other:?}"),
@@ -274,7 +274,7 @@ impl Node {
     }
 
     fn on_forward_reply(&mut self, from: NodeId, op: OpId, outcome: moim_protocol::api::Outcome) {
-        self.coordinator.delivery_mut().on_forward_reply(from, op, outcome, &mut self.turn);
+        self.coordinator.delivery_mut().on_forward_reply(from, op, outcome, &mut self.state);
     }
 
     fn on_atomic_write_reply(&mut self, from: NodeId, results: Vec<(OpId, WriteResult)>) {
@@ -285,86 +285,86 @@ impl Node {
 
     /// Dispatches the messages about the cluster's members and its record.
     fn on_membership(&mut self, from: NodeId, message: MembershipMessage) {
-        let turn = &mut self.turn;
+        let state = &mut self.state;
         match message {
             MembershipMessage::Founding { digest } => self.on_founding(from, digest),
             MembershipMessage::Record(record) => self.on_record(from, *record),
             MembershipMessage::Settings(settings) => self.on_settings(from, *settings),
             MembershipMessage::Duplicate { peer_address, .. } => self.on_duplicate(peer_address),
-            MembershipMessage::Join => self.ring_change.on_join(from, turn),
+            MembershipMessage::Join => self.ring_change.on_join(from, state),
             MembershipMessage::Withdraw => self.on_withdraw(),
             MembershipMessage::Adopted { version } => self.on_adopted(from, version),
             MembershipMessage::Moving { version, progress } => {
-                self.ring_change.on_moving(from, version, progress, turn);
+                self.ring_change.on_moving(from, version, progress, state);
             }
             MembershipMessage::Checked { version, namespace, is_empty } => {
-                self.ring_change.on_checked(from, (version, namespace), is_empty, turn);
+                self.ring_change.on_checked(from, (version, namespace), is_empty, state);
             }
             MembershipMessage::Lifetimes(report) => {
-                self.ring_change.on_lifetimes(from, *report, turn);
+                self.ring_change.on_lifetimes(from, *report, state);
             }
             MembershipMessage::Vote { version, ballot, vote } => {
                 self.on_vote(from, version, ballot, *vote);
             }
             MembershipMessage::Recovery(message) => self.on_recovery(from, *message),
             MembershipMessage::Draining => {
-                turn.peers.leaves(from);
-                turn.send_plain(from, Message::Membership(MembershipMessage::DrainHeard));
+                state.peers.leaves(from);
+                state.send_plain(from, Message::Membership(MembershipMessage::DrainHeard));
             }
-            MembershipMessage::DrainHeard => turn.drain.heard_by(from),
+            MembershipMessage::DrainHeard => state.drain.heard_by(from),
         }
     }
 
     /// Dispatches the requests and replies that are not about a single key.
     fn on_overview(&mut self, from: NodeId, message: OverviewMessage) {
         if let Some(reply) = self.overview_of_groups(&message) {
-            return self.turn.send_plain(from, Message::Overview(reply));
+            return self.state.send_plain(from, Message::Overview(reply));
         }
-        let turn = &mut self.turn;
+        let state = &mut self.state;
         match message {
             OverviewMessage::Keys { op, namespace, partition, from_hash, limit, budget_ms } => {
-                let asker = turn.asker(from, op, budget_ms);
-                self.replica.on_keys(asker, namespace, (partition, from_hash, limit), turn);
+                let asker = state.asker(from, op, budget_ms);
+                self.replica.on_keys(asker, namespace, (partition, from_hash, limit), state);
             }
             OverviewMessage::KeysReply { op, result } => {
-                self.coordinator.quorums_mut().on_keys_reply(from, op, result, turn);
+                self.coordinator.quorums_mut().on_keys_reply(from, op, result, state);
             }
             OverviewMessage::Count { op, namespace, from: first, budget_ms } => {
-                let asker = turn.asker(from, op, budget_ms);
-                Replica::on_count(asker, namespace, first, turn);
+                let asker = state.asker(from, op, budget_ms);
+                Replica::on_count(asker, namespace, first, state);
             }
             OverviewMessage::CountReply { op, result } => {
-                self.coordinator.quorums_mut().on_count_reply(from, op, result, turn);
+                self.coordinator.quorums_mut().on_count_reply(from, op, result, state);
             }
             OverviewMessage::Objects { op, question } => {
-                let asker = turn.asker(from, op, question.budget_ms);
-                self.replica.on_objects(asker, *question, turn);
+                let asker = state.asker(from, op, question.budget_ms);
+                self.replica.on_objects(asker, *question, state);
             }
             OverviewMessage::ObjectsReply { op, result } => {
-                self.coordinator.quorums_mut().on_objects_reply(from, op, *result, turn);
+                self.coordinator.quorums_mut().on_objects_reply(from, op, *result, state);
             }
             OverviewMessage::Heat { op } => {
-                let fitness = self.consensus.add_to(self.ring_change.fitness(turn), turn);
-                self.coordinator.quorums_mut().on_heat(from, op, fitness, turn);
+                let fitness = self.consensus.add_to(self.ring_change.fitness(state), state);
+                self.coordinator.quorums_mut().on_heat(from, op, fitness, state);
             }
-            OverviewMessage::HeatReply { report, .. } if turn.joins() => {
+            OverviewMessage::HeatReply { report, .. } if state.joins() => {
                 self.ring_change.on_report(from, report);
             }
             OverviewMessage::HeatReply { op, report } => {
-                self.coordinator.quorums_mut().on_heat_reply(from, op, Ok(report), turn);
+                self.coordinator.quorums_mut().on_heat_reply(from, op, Ok(report), state);
             }
         }
     }
 
     pub(super) fn on_write(&mut self, asker: Asker, at: (NamespaceId, &[u8]), object: Bytes) {
-        let (is_own, turn) = (asker.node == self.turn.own(), &mut self.turn);
+        let (is_own, state) = (asker.node == self.state.own(), &mut self.state);
         match is_own.then(|| self.coordinator.quorums().written(asker.op, &object)).flatten() {
             Some(own) => {
                 let key = (own.target.namespace, own.target.key());
                 debug_assert_eq!(key, at, "an operation has one key");
-                self.replica.on_own_write(asker, own, turn);
+                self.replica.on_own_write(asker, own, state);
             }
-            None => self.replica.on_write(asker, at, object, turn),
+            None => self.replica.on_write(asker, at, object, state),
         }
     }
 
@@ -372,12 +372,12 @@ impl Node {
     fn on_relay(&mut self, op: OpId, mut write: RelayedWrite) {
         let pass_to = std::mem::take(&mut write.pass_to);
         for owner in pass_to {
-            if self.turn.can_ask(owner) {
+            if self.state.can_ask(owner) {
                 let write = Box::new(write.clone());
-                self.turn.send_plain(owner, Message::Relay { op, write });
+                self.state.send_plain(owner, Message::Relay { op, write });
             }
         }
-        let asker = self.turn.asker(write.asker, op, write.budget_ms);
+        let asker = self.state.asker(write.asker, op, write.budget_ms);
         self.on_write(asker, (write.namespace, &write.key), write.object);
     }
 
@@ -388,157 +388,157 @@ impl Node {
         at: (NamespaceId, &[u8]),
         want: (ReadPart, bool),
     ) {
-        self.turn.stats.replica_requests += 1;
-        if self.fence.holds_read(asker, at, want, &mut self.turn) {
+        self.state.stats.replica_requests += 1;
+        if self.fence.holds_read(asker, at, want, &mut self.state) {
             return;
         }
         // A hinted read looks in the hint store, so it cannot take the shortcut for owners.
-        let is_own = asker.node == self.turn.own() && want.0 != ReadPart::Hinted;
-        let turn = &mut self.turn;
+        let is_own = asker.node == self.state.own() && want.0 != ReadPart::Hinted;
+        let state = &mut self.state;
         match is_own.then(|| self.coordinator.quorums().read_target(asker.op)).flatten() {
             Some(own) => {
                 debug_assert_eq!((own.namespace, own.key()), at, "an operation has one key");
-                self.replica.on_own_read(asker, own, want, turn);
+                self.replica.on_own_read(asker, own, want, state);
             }
-            None => self.replica.on_read(asker, at, want, turn),
+            None => self.replica.on_read(asker, at, want, state),
         }
     }
 
     fn on_write_reply(&mut self, from: NodeId, op: OpId, result: WriteResult) {
-        let turn = &mut self.turn;
-        if let Some(result) = self.coordinator.quorums_mut().on_write_reply(from, op, result, turn)
+        let state = &mut self.state;
+        if let Some(result) = self.coordinator.quorums_mut().on_write_reply(from, op, result, state)
         {
-            self.replica.on_delivery(from, op, &result, turn);
+            self.replica.on_delivery(from, op, &result, state);
         }
     }
 
     /// Handles a peer's question in an anti-entropy exchange.
     fn on_exchange(&mut self, asker: Asker, terms: &Terms, ask: ExchangeQuestion) {
-        let turn = &mut self.turn;
-        match (check_terms(terms, turn), ask) {
+        let state = &mut self.state;
+        match (check_terms(terms, state), ask) {
             (Err(why), _) => {
                 let refusal = Message::ExchangeReply { op: asker.op, result: Err(why) };
-                turn.send(asker.node, NOTHING, refusal);
+                state.send(asker.node, NOTHING, refusal);
             }
             (Ok(()), ExchangeQuestion::Object { namespace, key, object }) => {
-                self.replica.on_exchanged(asker, (namespace, &key), object, turn);
+                self.replica.on_exchanged(asker, (namespace, &key), object, state);
             }
-            (Ok(()), ask) => self.anti_entropy.on_exchange(asker, terms, ask, turn),
+            (Ok(()), ask) => self.anti_entropy.on_exchange(asker, terms, ask, state),
         }
     }
 
     /// Handles the timeout of an operation.
     fn on_deadline(&mut self, id: OpId) {
-        let turn = &mut self.turn;
-        if !self.coordinator.delivery_mut().on_deadline(id, turn)
-            && !self.anti_entropy.question_failed(id, turn)
+        let state = &mut self.state;
+        if !self.coordinator.delivery_mut().on_deadline(id, state)
+            && !self.anti_entropy.question_failed(id, state)
         {
-            self.replica.delivery_failed(id, turn);
+            self.replica.delivery_failed(id, state);
         }
     }
 
     /// Handles the reply of a peer that runs an older version and does not understand the request.
     fn on_unsupported(&mut self, from: NodeId, id: OpId) {
-        let turn = &mut self.turn;
-        if !self.coordinator.delivery_mut().refused(id, from, ReplicaError::Unsupported, turn)
-            && !self.anti_entropy.question_failed(id, turn)
-            && !self.replica.delivery_failed(id, turn)
+        let state = &mut self.state;
+        if !self.coordinator.delivery_mut().refused(id, from, ReplicaError::Unsupported, state)
+            && !self.anti_entropy.question_failed(id, state)
+            && !self.replica.delivery_failed(id, state)
         {
             // Such a peer never hands over keys, so do not wait for it.
-            self.coordinator.delivery_mut().on_handed_over(from, id, turn);
+            self.coordinator.delivery_mut().on_handed_over(from, id, state);
         }
     }
 
     fn on_loaded(&mut self, id: ReadId, result: Result<Option<Bytes>, String>) {
         if self.consensus.awaits_read(id) {
-            return self.consensus.on_loaded(id, result, &mut self.turn);
+            return self.consensus.on_loaded(id, result, &mut self.state);
         }
         let found = match result.map(|found| found.map(StoredObject::decode).transpose()) {
             Ok(Ok(stored)) => LoadResult::Read(stored),
             Ok(Err(_)) => {
-                self.turn.stats.undecodable += 1;
+                self.state.stats.undecodable += 1;
                 LoadResult::Unreadable
             }
             Err(_) => {
-                self.turn.stats.disk_reads_failed += 1;
+                self.state.stats.disk_reads_failed += 1;
                 LoadResult::Unreadable
             }
         };
         let unreadable = matches!(found, LoadResult::Unreadable);
-        let Some((key, waiting)) = self.replica.loaded(id, found, &mut self.turn) else { return };
+        let Some((key, waiting)) = self.replica.loaded(id, found, &mut self.state) else { return };
         for work in waiting {
             if unreadable {
-                self.replica.refuse(work, ReplicaError::Disk, &mut self.turn);
+                self.replica.refuse(work, ReplicaError::Disk, &mut self.state);
             } else {
-                self.replica.work(work, &mut self.turn);
+                self.replica.work(work, &mut self.state);
             }
             self.run_local();
         }
-        self.turn.store.end_load(&key);
+        self.state.store.end_load(&key);
     }
 
     /// Passes a page that was read from disk to the part that asked for it.
     fn on_listed(&mut self, id: ReadId, mut page: Result<ListedPage, String>) {
-        let turn = &mut self.turn;
-        turn.listed(id);
+        let state = &mut self.state;
+        state.listed(id);
         if self.consensus.awaits_read(id) {
-            return self.consensus.on_listed(id, page.ok(), turn);
+            return self.consensus.on_listed(id, page.ok(), state);
         }
         if self.salvage_merge.supplier().awaits(id) {
             let own_copy = |place| self.consensus.copy_of(place);
-            return self.salvage_merge.supplier().on_listed(id, page.ok(), own_copy, turn);
+            return self.salvage_merge.supplier().on_listed(id, page.ok(), own_copy, state);
         }
-        if turn.deadlines.awaits_page(id) {
-            return turn.on_deadline_page(id, page.as_ref().ok());
+        if state.deadlines.awaits_page(id) {
+            return state.on_deadline_page(id, page.as_ref().ok());
         }
         if self.replica.awaits_hints(id) {
-            return self.replica.on_hints_listed(page, turn);
+            return self.replica.on_hints_listed(page, state);
         }
         if self.replica.awaits_objects(id) {
-            return self.replica.on_objects_listed(id, page, turn);
+            return self.replica.on_objects_listed(id, page, state);
         }
         if self.replica.awaits_rows(id) {
-            return self.replica.on_rows(id, page, turn);
+            return self.replica.on_rows(id, page, state);
         }
         if self.replica.awaits_removal_chunk(id) {
-            return self.replica.on_removal_chunk(page, turn);
+            return self.replica.on_removal_chunk(page, state);
         }
         if self.ring_change.awaits_page(id) {
-            return self.ring_change.on_page(id, &page, turn);
+            return self.ring_change.on_page(id, &page, state);
         }
         if self.metering.awaits_page(id) {
-            return self.metering.on_page(page.ok(), turn);
+            return self.metering.on_page(page.ok(), state);
         }
         if self.eviction.awaits_page(id) {
             return self.on_eviction_page(id, page.ok());
         }
         if self.stability.awaits_page(id) {
-            for target in to_forget(&page, turn) {
-                self.replica.work(Work::Forget { target }, turn);
+            for target in to_forget(&page, state) {
+                self.replica.work(Work::Forget { target }, state);
             }
-            return self.stability.end_page(&page, turn);
+            return self.stability.end_page(&page, state);
         }
-        turn.stats.disk_reads_failed += u64::from(page.is_err());
-        let is_known = self.replica.on_listed(id, &mut page, turn);
+        state.stats.disk_reads_failed += u64::from(page.is_err());
+        let is_known = self.replica.on_listed(id, &mut page, state);
         if !is_known {
-            self.anti_entropy.on_listed(id, page, turn);
+            self.anti_entropy.on_listed(id, page, state);
         }
     }
 
     /// Advances the stable time, reports it to the other owners, and continues the sweep.
     fn on_stability_tick(&mut self) {
-        let turn = &mut self.turn;
-        let next = turn.now.mono_ms + u64::from(turn.options.stability_tick_ms);
-        turn.timers.set(next, Timer::Stability);
-        if turn.readiness().is_err() || turn.avoids_stamps() {
+        let state = &mut self.state;
+        let next = state.now.mono_ms + u64::from(state.options.stability_tick_ms);
+        state.timers.set(next, Timer::Stability);
+        if state.readiness().is_err() || state.avoids_stamps() {
             return;
         }
         // Advance the clock, so that the low watermark and the stable time advance even when there
         // are no writes.
-        if turn.clock.last().millis() < turn.now.wall_ms {
-            turn.stamp();
+        if state.clock.last().millis() < state.now.wall_ms {
+            state.stamp();
         }
         let pending = self.low_watermark();
-        self.stability.advance(pending, &mut self.turn);
+        self.stability.advance(pending, &mut self.state);
     }
 }

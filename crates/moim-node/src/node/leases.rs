@@ -23,26 +23,26 @@ impl Node {
 
     /// Whether this node has all its data, is not stopping, and is not about to adopt another record.
     pub(super) fn may_lease(&self) -> bool {
-        self.kept_record == self.turn.placement.version()
+        self.kept_record == self.state.placement.version()
             && !self.leases.defers_records()
-            && self.turn.readiness().is_ok()
+            && self.state.readiness().is_ok()
     }
 
     pub(super) fn on_lease(&mut self, lease: (NodeId, u64), message: LeaseMessage) {
-        let (may_lease, turn) = (self.may_lease(), &mut self.turn);
+        let (may_lease, state) = (self.may_lease(), &mut self.state);
         // The read only brings the key into the cache. No operation waits for its reply.
-        for target in self.leases.on_message(lease, message, may_lease, turn) {
-            let op = turn.next_op();
-            let asker = turn.asker(turn.own(), op, turn.options.request_timeout_ms);
-            self.replica.on_own_read(asker, target, (ReadPart::Digest, false), turn);
+        for target in self.leases.on_message(lease, message, may_lease, state) {
+            let op = state.next_op();
+            let asker = state.asker(state.own(), op, state.options.request_timeout_ms);
+            self.replica.on_own_read(asker, target, (ReadPart::Digest, false), state);
         }
     }
 
     /// Continues the replies and records that have waited for holders. Called before the turn's steps run.
     pub(super) fn expire_leases(&mut self) {
         if self.has_leases() {
-            self.leases.expire(self.may_lease(), &mut self.turn);
-            for record in self.leases.take_records(&self.turn).into_values() {
+            self.leases.expire(self.may_lease(), &mut self.state);
+            for record in self.leases.take_records(&self.state).into_values() {
                 self.keep_later_record(record);
             }
         }
@@ -52,12 +52,12 @@ impl Node {
     /// could cache the old value again.
     pub(super) fn advance_leases(&mut self) {
         if self.has_leases() {
-            let checks_votes = self.turn.keeps(LeaseRule::OpenVotes);
+            let checks_votes = self.state.keeps(LeaseRule::OpenVotes);
             let may_lease = self.may_lease();
             self.leases.advance(
                 may_lease,
                 |it| checks_votes && self.fence.reserves(it),
-                &mut self.turn,
+                &mut self.state,
             );
         }
     }

@@ -10,7 +10,7 @@ use moim_protocol::api::{ListedPage, ReadId};
 use moim_protocol::limits::{EvictedPage, LimitMessage, NamespaceUsage};
 use moim_protocol::rule::EvictionRule;
 use moim_replication::eviction::{self, Steps};
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 use moim_steps::coordinator::Coordinator;
 use moim_steps::fence::Fence;
 
@@ -27,81 +27,81 @@ struct RunningSteps<'a> {
 }
 
 impl Steps for RunningSteps<'_> {
-    fn is_busy(&self, place: Place, turn: &Turn) -> bool {
-        (self.fence.has_open_step(place, turn)
-            || self.coordinator.queues().has_any_in(place, turn)
-            || turn.store.locks.tables().any(|(locked, ..)| locked == place)
-            || turn.store.locks.parts.open().any(|part| {
+    fn is_busy(&self, place: Place, state: &NodeState) -> bool {
+        (self.fence.has_open_step(place, state)
+            || self.coordinator.queues().has_any_in(place, state)
+            || state.store.locks.tables().any(|(locked, ..)| locked == place)
+            || state.store.locks.parts.open().any(|part| {
                 part.place.namespace == place.namespace
-                    && part.partitions(turn.partitions_in_force()).any(|it| it == place.partition)
+                    && part.partitions(state.partitions_in_force()).any(|it| it == place.partition)
             }))
-            && turn.keeps(EvictionRule::Steps)
+            && state.keeps(EvictionRule::Steps)
     }
 
-    fn holds(&self, place: Place, key: &[u8], turn: &Turn) -> bool {
+    fn holds(&self, place: Place, key: &[u8], state: &NodeState) -> bool {
         self.fence.has_open_vote_on(place, key)
             || moim_core::hidden::is_hidden(key)
-            || turn.store.locks.is_locked(place.namespace, key)
+            || state.store.locks.is_locked(place.namespace, key)
     }
 }
 
 impl Node {
     /// The size and the counters of a namespace.
     pub fn namespace_usage(&self, namespace: NamespaceId) -> NamespaceUsage {
-        self.metering.usage(namespace, &self.turn)
+        self.metering.usage(namespace, &self.state)
     }
 
     /// The number of keys that this node stores. It is unknown until the node has counted them.
     pub fn stored_keys(&self) -> Option<u64> {
-        self.turn.store.counted_keys()
+        self.state.store.counted_keys()
     }
 
     /// The eviction time of each tree that has one. Checkers use them.
     pub fn eviction_times(&self) -> BTreeMap<Place, Hlc> {
-        self.turn.store.evicted.all().map(|(place, time)| (place, time.until)).collect()
+        self.state.store.evicted.all().map(|(place, time)| (place, time.until)).collect()
     }
 
     /// Evicts a key as if the hand had chosen it, unless it was written in the last `age_ms`. The simulator uses this
     /// to show that every choice is safe.
     pub(super) fn evict_key(&mut self, namespace: NamespaceId, key: Bytes, age_ms: u32) {
-        let turn = &mut self.turn;
-        let Some(partition) = turn.placement.partition_of(namespace, &key) else { return };
+        let state = &mut self.state;
+        let Some(partition) = state.placement.partition_of(namespace, &key) else { return };
         let place = Place { partition, namespace };
-        let previous = turn.store.evicted.of(place).until;
-        let until = previous.max(Hlc::from_millis(turn.now.wall_ms.saturating_sub(age_ms.into())));
+        let previous = state.store.evicted.of(place).until;
+        let until = previous.max(Hlc::from_millis(state.now.wall_ms.saturating_sub(age_ms.into())));
         eviction::evict(
             &EvictedPage { place, previous, until, hashes: 0..=0, keys: vec![key] },
-            turn,
+            state,
         );
     }
 
     pub(super) fn on_limits_tick(&mut self) {
         self.update_limits();
-        let turn = &mut self.turn;
-        let is_active = turn.store.is_recounting()
-            || turn.placement.namespaces().all().any(|it| it.max_bytes.is_some());
-        turn.timers
-            .set(turn.now.mono_ms + if is_active { TICK_MS } else { IDLE_TICK_MS }, Timer::Limits);
+        let state = &mut self.state;
+        let is_active = state.store.is_recounting()
+            || state.placement.namespaces().all().any(|it| it.max_bytes.is_some());
+        state.timers
+            .set(state.now.mono_ms + if is_active { TICK_MS } else { IDLE_TICK_MS }, Timer::Limits);
     }
 
     fn update_limits(&mut self) {
-        if self.turn.adopted && self.turn.halted.is_none() {
-            self.metering.on_tick(&|place| self.consensus.key_count(place), &mut self.turn);
+        if self.state.adopted && self.state.halted.is_none() {
+            self.metering.on_tick(&|place| self.consensus.key_count(place), &mut self.state);
             self.eviction.on_tick(
                 &RunningSteps { coordinator: &self.coordinator, fence: &self.fence },
-                &mut self.turn,
+                &mut self.state,
             );
         }
     }
 
     /// Called at the end of each turn.
     pub(super) fn advance_eviction(&mut self) {
-        if self.turn.limits.record_seen.0 != self.turn.placement.version() {
+        if self.state.limits.record_seen.0 != self.state.placement.version() {
             self.update_limits();
         }
         self.eviction.advance(
             &RunningSteps { coordinator: &self.coordinator, fence: &self.fence },
-            &mut self.turn,
+            &mut self.state,
         );
         self.run_local();
     }
@@ -116,18 +116,18 @@ impl Node {
             ];
             all.into_iter().flatten().min()
         };
-        self.eviction.advance_ending(oldest, &mut self.turn);
+        self.eviction.advance_ending(oldest, &mut self.state);
     }
 
     pub(super) fn on_limits(&mut self, from: NodeId, message: LimitMessage) {
         match message {
-            LimitMessage::Usage(reports) => self.metering.on_report(from, reports, &mut self.turn),
-            message => self.eviction.on_message(from, message, &mut self.turn),
+            LimitMessage::Usage(reports) => self.metering.on_report(from, reports, &mut self.state),
+            message => self.eviction.on_message(from, message, &mut self.state),
         }
     }
 
     pub(super) fn on_eviction_page(&mut self, id: ReadId, page: Option<ListedPage>) {
         let steps = RunningSteps { coordinator: &self.coordinator, fence: &self.fence };
-        self.eviction.on_page(id, page, &steps, &mut self.turn);
+        self.eviction.on_page(id, page, &steps, &mut self.state);
     }
 }

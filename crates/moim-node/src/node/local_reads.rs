@@ -43,7 +43,7 @@ impl Node {
         let target = self.local_target(read.namespace, key)?;
         let copy = self.local_copy(&target, r, now)?;
         if !copy.is_leased
-            && self.coordinator.quorums_mut().diverts_local_read(now.mono_ms, &self.turn)
+            && self.coordinator.quorums_mut().diverts_local_read(now.mono_ms, &self.state)
         {
             return None;
         }
@@ -58,8 +58,8 @@ impl Node {
         machine: Now,
     ) -> Option<Vec<Found>> {
         let now = self.certain_time(machine)?;
-        let r = self.local_level(read).filter(|_| self.turn.has_leases(read.namespace))?;
-        let n = self.turn.placement.policy(read.namespace)?.n.total();
+        let r = self.local_level(read).filter(|_| self.state.has_leases(read.namespace))?;
+        let n = self.state.placement.policy(read.namespace)?.n.total();
         let r = if r.is_local() || r.resolve(n) < majority(n) { Level::Quorum } else { r };
         let (mut copies, mut has_all) = (Vec::with_capacity(keys.size_hint().0), true);
         // The loop continues after a miss, so that it asks for all missing promises.
@@ -78,20 +78,20 @@ impl Node {
 
     /// Whether a local read has returned an expiring value that a client may cache. The next turn sets its timer.
     pub fn needs_turn(&self) -> bool {
-        !self.turn.store.observed.list.is_empty()
+        !self.state.store.observed.list.is_empty()
     }
 
     /// Returns the level of a read, unless no key of its namespace can be read locally.
     #[inline]
     fn local_level(&self, read: LocalRead) -> Option<Level> {
-        let (policy, record) = (self.turn.placement.policy(read.namespace)?, self.turn.record()?);
+        let (policy, record) = (self.state.placement.policy(read.namespace)?, self.state.record()?);
         let r = read.r.unwrap_or(policy.r);
         let may_be_local = policy.read_leases
             || r.resolve(policy.n.total()) == 1
             || record.members.len() == 1
-            || self.turn.placement.has_one_server();
+            || self.state.placement.has_one_server();
         let is_open = || {
-            !record.backups.restores.contains_key(&read.namespace) && self.turn.admission().is_ok()
+            !record.backups.restores.contains_key(&read.namespace) && self.state.admission().is_ok()
         };
         (may_be_local && !policy.is_consistent() && is_open()).then_some(r)
     }
@@ -99,14 +99,14 @@ impl Node {
     /// Whether a read needs one promise, lacks it, and will get it with the peer's reply.
     #[inline]
     fn expects_promise(&mut self, namespace: NamespaceId, r: Level, key: &[u8], now: Now) -> bool {
-        let policy = self.turn.placement.policy(namespace);
+        let policy = self.state.placement.policy(namespace);
         policy.is_some_and(|it| it.read_leases && !r.is_local() && r.resolve(it.n.total()) == 2)
-            && self.leases.expects_promise(namespace, key, now, &self.turn)
+            && self.leases.expects_promise(namespace, key, now, &self.state)
     }
 
     /// Locates a key that this node owns, and that a client may read.
     fn local_target(&mut self, namespace: NamespaceId, key: &[u8]) -> Option<Target> {
-        let placement = &self.turn.placement;
+        let placement = &self.state.placement;
         let (policy, partition) =
             (placement.policy(namespace)?, placement.partition_of(namespace, key)?);
         (!is_hidden(key)
@@ -117,32 +117,32 @@ impl Node {
 
     /// Returns the owners of a key, and the number of promises that a read needs beside this node's copy.
     fn promises_needed(&self, target: &Target, r: Level) -> Option<(Owners, usize)> {
-        let turn = &self.turn;
-        let policy = turn.placement.policy(target.namespace)?;
-        let (owners, sets) = turn.placement.owners_for(target.partition, policy);
+        let state = &self.state;
+        let policy = state.placement.policy(target.namespace)?;
+        let (owners, sets) = state.placement.owners_for(target.partition, policy);
         let serves =
-            turn.halted.is_none() && turn.completeness.serves(target.partition, target.namespace);
-        if !serves || sets.is_moving() || !owners.contains(&turn.own()) || r == Level::EachQuorum {
+            state.halted.is_none() && state.completeness.serves(target.partition, target.namespace);
+        if !serves || sets.is_moving() || !owners.contains(&state.own()) || r == Level::EachQuorum {
             return None;
         }
         let voters = if r.is_local() {
-            sets.voters_for(r, &turn.placement.centres(&owners, policy))[0].count()
+            sets.voters_for(r, &state.placement.centres(&owners, policy))[0].count()
         } else {
             sets.in_force
         };
         // A client that raises its level wants the owners to be asked.
         let (needed, usual) = (r.resolve(voters), policy.r.resolve(voters).max(majority(voters)));
-        (needed == 1 || (needed <= usual && turn.has_leases(target.namespace)))
+        (needed == 1 || (needed <= usual && state.has_leases(target.namespace)))
             .then(|| (owners, usize::from(needed.saturating_sub(1))))
     }
 
     /// Returns this node's copy if a quorum read could return it now. Asks for missing promises.
     fn local_copy(&mut self, target: &Target, r: Level, now: Now) -> Option<LocalCopy> {
         let (owners, needed) = self.promises_needed(target, r)?;
-        let (stored, batch) = self.turn.store.cached_in(&mut self.read_buffer, &target.data_key)?;
+        let (stored, batch) = self.state.store.cached_in(&mut self.read_buffer, &target.data_key)?;
         let header = stored.as_ref().map(|stored| &stored.header);
         // An evicted key reads as a tombstone whose time rises without a recall.
-        let is_evicted = self.turn.implied(&target.data_key, header).is_some();
+        let is_evicted = self.state.implied(&target.data_key, header).is_some();
         if is_evicted || header.is_some_and(|header| header.large().is_some()) {
             return None;
         }
@@ -151,14 +151,14 @@ impl Node {
         if needed > 0 && header.is_some_and(has_expired) {
             return None;
         }
-        if needed > 0 && !self.leases.confirms(target, header, &owners, needed, now, &self.turn) {
+        if needed > 0 && !self.leases.confirms(target, header, &owners, needed, now, &self.state) {
             if self.may_lease() {
-                self.leases.ask_for(target, &owners, needed, now, &mut self.turn);
+                self.leases.ask_for(target, &owners, needed, now, &mut self.state);
             }
             return None;
         }
-        let is_reserved = self.fence.reserves(target) && self.turn.keeps(LeaseRule::OpenVotes);
-        (!is_reserved && self.leases.may_reveal(target, batch, &mut self.turn))
+        let is_reserved = self.fence.reserves(target) && self.state.keeps(LeaseRule::OpenVotes);
+        (!is_reserved && self.leases.may_reveal(target, batch, &mut self.state))
             .then_some(LocalCopy { stored, is_leased: needed > 0 })
     }
 
@@ -169,27 +169,27 @@ impl Node {
         is_use: bool,
         now: Now,
     ) -> Found {
-        self.turn.stats.reads += 1;
-        self.turn.routes.add(Route::Plain, 1);
-        self.turn.heat.count(target);
+        self.state.stats.reads += 1;
+        self.state.routes.add(Route::Plain, 1);
+        self.state.heat.count(target);
         self.count_read(target, copy, is_use, now);
-        let found = self.turn.store.found(copy.stored.as_ref(), now.wall_ms);
-        self.turn.limits.meter(target.namespace).traffic.requests += 1;
+        let found = self.state.store.found(copy.stored.as_ref(), now.wall_ms);
+        self.state.limits.meter(target.namespace).traffic.requests += 1;
         if is_use {
-            self.turn.limits.note_use(target, !found.versions.is_empty(), 1);
+            self.state.limits.note_use(target, !found.versions.is_empty(), 1);
         }
         found
     }
 
     fn count_read(&mut self, target: &Target, copy: &LocalCopy, is_use: bool, now: Now) {
-        let turn = &mut self.turn;
-        turn.stats.replica_requests += 1;
-        turn.stats.cache_hits += 1;
-        turn.stats.local_reads += 1;
-        turn.stats.leased_reads += u64::from(copy.is_leased);
+        let state = &mut self.state;
+        state.stats.replica_requests += 1;
+        state.stats.cache_hits += 1;
+        state.stats.local_reads += 1;
+        state.stats.leased_reads += u64::from(copy.is_leased);
         if is_use {
-            let uptime_ms = turn.uptime_ms() + now.mono_ms.saturating_sub(turn.now.mono_ms);
-            turn.store.note_read(&target.data_key, uptime_ms);
+            let uptime_ms = state.uptime_ms() + now.mono_ms.saturating_sub(state.now.mono_ms);
+            state.store.note_read(&target.data_key, uptime_ms);
         }
     }
 }

@@ -12,7 +12,7 @@ use moim_protocol::rule::Safeguard;
 use moim_protocol::{keyspace, wire};
 use moim_state::completeness::RejoinCheck;
 use moim_state::founding::FoundingStep;
-use moim_state::node_state::{KeptRecord, NOTHING, Timer, Turn};
+use moim_state::node_state::{KeptRecord, NOTHING, Timer, NodeState};
 use moim_storage::{Family, Write};
 
 use super::Node;
@@ -21,9 +21,9 @@ impl Node {
     pub(crate) fn on_peer_up(&mut self, hello: &Hello) {
         let node = hello.info.member.node;
         self.note_settings_of(hello);
-        let uptime_ms = self.turn.uptime_ms();
-        if self.turn.keeps(Safeguard::ExistingCluster)
-            && let Some(founding) = &mut self.turn.founding
+        let uptime_ms = self.state.uptime_ms();
+        if self.state.keeps(Safeguard::ExistingCluster)
+            && let Some(founding) = &mut self.state.founding
         {
             founding.note_cluster_of(hello, uptime_ms);
         }
@@ -40,35 +40,35 @@ impl Node {
                 let record = self.record().cloned();
                 let record = record
                     .map(|record| Message::Membership(MembershipMessage::Record(Box::new(record))));
-                self.turn.effects.extend(record.map(|record| Effect::Send(node, record)));
+                self.state.effects.extend(record.map(|record| Effect::Send(node, record)));
             }
-            self.turn.effects.push(Effect::Disconnect(node, refused.to_string()));
+            self.state.effects.push(Effect::Disconnect(node, refused.to_string()));
             return;
         }
         self.check_own_disk(hello);
-        if self.turn.peers.is_connected(node) {
+        if self.state.peers.is_connected(node) {
             // Requests sent on the connection that this one replaces may never be answered.
             self.give_up_on(node);
         }
-        self.stability.forget_completeness_of(node, &mut self.turn);
-        self.turn.peers.up(hello, self.turn.now.mono_ms, &self.turn.options);
+        self.stability.forget_completeness_of(node, &mut self.state);
+        self.state.peers.up(hello, self.state.now.mono_ms, &self.state.options);
         if self
             .record()
             .is_some_and(|ours| ours.version == hello.record && ours.member(node).is_none())
         {
-            self.turn.peers.has_left(node, self.turn.now.mono_ms);
+            self.state.peers.has_left(node, self.state.now.mono_ms);
         }
-        if self.turn.founding.is_some() {
+        if self.state.founding.is_some() {
             self.meet_founder(hello);
         } else if hello.cluster.is_none() {
             self.send_record(node);
         }
         self.compare_records_with_new(node);
         self.greet(&hello.info);
-        self.turn.forget_clock_reports_of(node);
-        self.turn.send_clock_report_to(node);
-        self.channels.on_peer_up(node, &mut self.turn);
-        self.replica.deliver(node, &mut self.turn);
+        self.state.forget_clock_reports_of(node);
+        self.state.send_clock_report_to(node);
+        self.channels.on_peer_up(node, &mut self.state);
+        self.replica.deliver(node, &mut self.state);
     }
 
     /// Counts a peer as a founder, unless it is joining or already belongs to a cluster. A joiner
@@ -76,15 +76,15 @@ impl Node {
     /// this node is one of its members.
     fn meet_founder(&mut self, hello: &Hello) {
         let is_founder = hello.cluster.is_none() && !hello.joins;
-        if let Some(founding) = self.turn.founding.as_mut().filter(|_| is_founder) {
+        if let Some(founding) = self.state.founding.as_mut().filter(|_| is_founder) {
             founding.meet(hello);
         }
         self.go_on_founding();
     }
 
     fn go_on_founding(&mut self) {
-        let uptime_ms = self.turn.uptime_ms();
-        let Turn { founding, peers, .. } = &mut self.turn;
+        let uptime_ms = self.state.uptime_ms();
+        let NodeState { founding, peers, .. } = &mut self.state;
         if let Some(founding) = founding {
             founding.note_uptime(uptime_ms, |node| peers.is_connected(node));
             founding.forget_replaced(|node| peers.is_connected(node));
@@ -94,9 +94,9 @@ impl Node {
     }
 
     fn check_hello(&self, hello: &Hello) -> Result<(), HelloRejection> {
-        let own = self.turn.own();
+        let own = self.state.own();
         let node = hello.info.member.node;
-        match (self.turn.placement.record(), hello.cluster) {
+        match (self.state.placement.record(), hello.cluster) {
             _ if hello.protocol >> 8 != PROTOCOL >> 8 => {
                 Err(HelloRejection::Protocol(hello.protocol))
             }
@@ -121,61 +121,61 @@ impl Node {
     }
 
     pub(crate) fn on_peer_down(&mut self, node: NodeId) {
-        self.turn.peers.down(node, self.turn.now.mono_ms, &self.turn.options);
-        self.turn.drain.heard_by(node);
+        self.state.peers.down(node, self.state.now.mono_ms, &self.state.options);
+        self.state.drain.heard_by(node);
         self.may_have_other_links = true;
         self.peer_settings.forget(node);
         self.consensus.on_peer_down(node);
-        self.stability.forget_completeness_of(node, &mut self.turn);
+        self.stability.forget_completeness_of(node, &mut self.state);
         self.give_up_on(node);
     }
 
     /// Stops all operations from waiting for `node`, which will send no more replies.
     fn give_up_on(&mut self, node: NodeId) {
-        let turn = &mut self.turn;
-        self.coordinator.delivery_mut().give_up_on(node, turn);
-        self.replica.give_up_on(node, turn);
-        self.consensus.give_up_relays(turn);
-        self.anti_entropy.give_up_on(node, turn);
-        self.channels.give_up_on(node, turn);
+        let state = &mut self.state;
+        self.coordinator.delivery_mut().give_up_on(node, state);
+        self.replica.give_up_on(node, state);
+        self.consensus.give_up_relays(state);
+        self.anti_entropy.give_up_on(node, state);
+        self.channels.give_up_on(node, state);
         self.run_tasks();
     }
 
     pub(crate) fn on_peer_tick(&mut self) {
-        let Turn { placement, peers, now, .. } = &mut self.turn;
+        let NodeState { placement, peers, now, .. } = &mut self.state;
         let hands_over = |node| placement.record().is_some_and(|it| it.awaits_return_of(node));
         for node in peers.part_for_good(now.mono_ms, hands_over) {
             let reason = "it is no longer a member of this cluster".to_owned();
-            self.turn.effects.push(Effect::Disconnect(node, reason));
+            self.state.effects.push(Effect::Disconnect(node, reason));
             self.give_up_on(node);
         }
-        let Turn { placement, peers, now, options, .. } = &mut self.turn;
+        let NodeState { placement, peers, now, options, .. } = &mut self.state;
         for node in peers.tick(placement.co_owners(), now.mono_ms, options) {
-            self.turn.send_plain(node, Message::Ping);
+            self.state.send_plain(node, Message::Ping);
         }
-        if self.turn.review_delays() {
-            self.coordinator.delivery_mut().renew_wake_ups(&mut self.turn);
-            self.consensus.renew_wake_ups(&mut self.turn);
+        if self.state.review_delays() {
+            self.coordinator.delivery_mut().renew_wake_ups(&mut self.state);
+            self.consensus.renew_wake_ups(&mut self.state);
         }
-        for node in self.turn.peers.take_overdue(self.turn.now.mono_ms, &self.turn.options) {
-            self.coordinator.delivery_mut().give_up_on(node, &mut self.turn);
-            self.channels.give_up_on(node, &mut self.turn);
+        for node in self.state.peers.take_overdue(self.state.now.mono_ms, &self.state.options) {
+            self.coordinator.delivery_mut().give_up_on(node, &mut self.state);
+            self.channels.give_up_on(node, &mut self.state);
         }
-        self.fence.send_deferred_wake_ups(&mut self.turn);
-        self.channels.on_tick(&mut self.turn);
-        self.invalidation.on_tick(&mut self.turn);
-        self.turn.peers.judge_majority(&self.turn.info.member.dc);
-        self.turn.refresh_full_disks();
+        self.fence.send_deferred_wake_ups(&mut self.state);
+        self.channels.on_tick(&mut self.state);
+        self.invalidation.on_tick(&mut self.state);
+        self.state.peers.judge_majority(&self.state.info.member.dc);
+        self.state.refresh_full_disks();
         self.may_have_other_links = true;
         self.judge_members();
-        self.replica.read_hints(&mut self.turn);
+        self.replica.read_hints(&mut self.state);
         self.go_on_founding();
-        let next = self.turn.now.mono_ms + u64::from(self.turn.options.ping_interval_ms);
-        self.turn.timers.set(next, Timer::PeerTick);
+        let next = self.state.now.mono_ms + u64::from(self.state.options.ping_interval_ms);
+        self.state.timers.set(next, Timer::PeerTick);
     }
 
     pub(crate) fn on_founding(&mut self, from: NodeId, digest: u64) {
-        if let Some(founding) = &mut self.turn.founding {
+        if let Some(founding) = &mut self.state.founding {
             let step = founding.announced(from, digest);
             return self.founding_step(step);
         }
@@ -184,10 +184,10 @@ impl Node {
         if self.waits_for_fetches() {
             return;
         }
-        let record = self.turn.record().filter(|record| record.member(from).is_some());
+        let record = self.state.record().filter(|record| record.member(from).is_some());
         if let Some(record) = record.cloned() {
             let message = MembershipMessage::Record(Box::new(record));
-            self.turn.send_plain(from, Message::Membership(message));
+            self.state.send_plain(from, Message::Membership(message));
         }
     }
 
@@ -195,14 +195,14 @@ impl Node {
         match step {
             FoundingStep::Wait => {}
             FoundingStep::Announce(digest) => {
-                let Some(founding) = &mut self.turn.founding else { return };
-                let recipients = founding.recipients(self.turn.peers.connected());
+                let Some(founding) = &mut self.state.founding else { return };
+                let recipients = founding.recipients(self.state.peers.connected());
                 self.announce_digest(digest, recipients);
             }
             FoundingStep::Adopt(record) => {
                 // The others may have missed this node's announcement, and from now on it replies
                 // with the record.
-                self.announce_digest(record.cluster, self.turn.peers.connected());
+                self.announce_digest(record.cluster, self.state.peers.connected());
                 self.keep_record(*record);
             }
             FoundingStep::Impossible(error) => {
@@ -213,18 +213,18 @@ impl Node {
 
     /// Announces a digest once it is durable, because another founder may then adopt the record.
     fn announce_digest(&mut self, digest: u64, recipients: Vec<NodeId>) {
-        let stored = self.announced.store(digest, &mut self.turn.store);
-        let reveals = if self.turn.keeps(Safeguard::DurableDigest) { stored } else { NOTHING };
+        let stored = self.announced.store(digest, &mut self.state.store);
+        let reveals = if self.state.keeps(Safeguard::DurableDigest) { stored } else { NOTHING };
         for node in recipients {
             let message = MembershipMessage::Founding { digest };
-            self.turn.send(node, reveals, Message::Membership(message));
+            self.state.send(node, reveals, Message::Membership(message));
         }
     }
 
     pub(crate) fn on_record(&mut self, from: NodeId, record: ClusterRecord) {
-        let Some(known) = self.turn.placement.record() else {
+        let Some(known) = self.state.placement.record() else {
             // A hello does not say which level the peer's cluster has.
-            if !self.turn.peers.speaks(from, record.level.protocol()) {
+            if !self.state.peers.speaks(from, record.level.protocol()) {
                 if let Some(protocol) = self.peer_protocol(from) {
                     self.reject_older_peer(from, protocol, record.level);
                 }
@@ -233,10 +233,10 @@ impl Node {
             if !self.confirm_settings_by(from) {
                 return;
             }
-            if record.member(self.turn.own()).is_some() {
+            if record.member(self.state.own()).is_some() {
                 self.keep_record(record);
-            } else if self.turn.joins() {
-                self.ring_change.on_description(record, &mut self.turn);
+            } else if self.state.joins() {
+                self.ring_change.on_description(record, &mut self.state);
             }
             return;
         };
@@ -246,70 +246,70 @@ impl Node {
         let version = known.version;
         if record.version > version {
             self.keep_later_record(record);
-        } else if self.turn.record().is_some() {
+        } else if self.state.record().is_some() {
             // The peer may have missed this node's announcement of its version.
-            self.turn.send_plain(from, Message::Membership(MembershipMessage::Adopted { version }));
+            self.state.send_plain(from, Message::Membership(MembershipMessage::Adopted { version }));
         }
     }
 
     /// Stores the node's first record, which takes effect once it is durable.
     fn keep_record(&mut self, record: ClusterRecord) {
-        assert!(self.turn.placement.record().is_none(), "the node already has a record");
+        assert!(self.state.placement.record().is_none(), "the node already has a record");
         let (key, value) =
             (Bytes::from_static(keyspace::META_RECORD), wire::encode_record(&record));
-        let batch = self.turn.store.write(Write::Put { family: Family::Meta, key, value });
+        let batch = self.state.store.write(Write::Put { family: Family::Meta, key, value });
         // If a running cluster lists this node as an owner, the node has lost its disk. The exception
         // is a founder that has announced the cluster's digest. Only the first record can come from a
         // founding that is still in progress.
         let is_founder =
-            self.announced.contains(record.cluster) && self.turn.keeps(Safeguard::AnnouncedDigest);
-        self.announced.clear(&mut self.turn.store);
-        let is_running = (record.version > 1 && self.turn.keeps(Safeguard::WipedRecord))
-            || self.turn.peers.has_member_of(record.cluster);
+            self.announced.contains(record.cluster) && self.state.keeps(Safeguard::AnnouncedDigest);
+        self.announced.clear(&mut self.state.store);
+        let is_running = (record.version > 1 && self.state.keeps(Safeguard::WipedRecord))
+            || self.state.peers.has_member_of(record.cluster);
         let may_have_served = is_running && !is_founder;
-        let was_member = record.is_in_force(self.turn.own()) && may_have_served;
+        let was_member = record.is_in_force(self.state.own()) && may_have_served;
         // A node that knows that it was a member does not try to found a cluster.
-        let is_disk_lost = self.turn.joins() && !self.turn.options.is_volatile;
+        let is_disk_lost = self.state.joins() && !self.state.options.is_volatile;
         (self.kept_record, self.kept_level) = (record.version, record.level);
-        self.turn.placement.set_record(record);
-        self.turn.founding = None;
+        self.state.placement.set_record(record);
+        self.state.founding = None;
         if was_member {
             self.begin_refill(is_disk_lost);
         }
         // A joining node cannot tell whether it has already voted in groups with a disk that it has lost since.
-        if was_member || (may_have_served && self.turn.placement.has_groups()) {
+        if was_member || (may_have_served && self.state.placement.has_groups()) {
             self.forget_votes();
         }
         if is_running && is_founder {
             // The disk may be a snapshot that was taken during the founding.
-            let Turn { completeness, placement, info, now, .. } = &mut self.turn;
+            let NodeState { completeness, placement, info, now, .. } = &mut self.state;
             completeness.rejoin_check =
                 RejoinCheck::new(info.member.node, placement.record(), now.mono_ms);
         }
-        self.turn.completeness.ring_changed(&self.turn.placement);
+        self.state.completeness.ring_changed(&self.state.placement);
         self.know_members();
         self.refuse_older_peers();
-        self.turn.when_kept(batch, KeptRecord::Current);
+        self.state.when_kept(batch, KeptRecord::Current);
         self.restore_known_addresses();
     }
 
     /// Disconnects peers that are too old for the record's level. They connected before this node had the record.
     pub(super) fn refuse_older_peers(&mut self) {
-        let Some(level) = self.turn.placement.record().map(|record| record.level) else { return };
-        for (node, protocol) in self.turn.peers.forget_older(level.protocol()) {
+        let Some(level) = self.state.placement.record().map(|record| record.level) else { return };
+        for (node, protocol) in self.state.peers.forget_older(level.protocol()) {
             self.reject_older_peer(node, protocol, level);
         }
     }
 
     fn reject_older_peer(&mut self, node: NodeId, protocol: u16, level: FeatureLevel) {
         let reason = HelloRejection::Level(protocol, level).to_string();
-        self.turn.effects.push(Effect::Disconnect(node, reason));
+        self.state.effects.push(Effect::Disconnect(node, reason));
         self.on_peer_down(node);
     }
 
     pub(crate) fn know_members(&mut self) {
-        let (own, mono_ms) = (self.turn.own(), self.turn.now.mono_ms);
-        let Turn { placement, peers, gossip, .. } = &mut self.turn;
+        let (own, mono_ms) = (self.state.own(), self.state.now.mono_ms);
+        let NodeState { placement, peers, gossip, .. } = &mut self.state;
         let Some(record) = placement.record() else { return };
         for info in record.members.iter().filter(|info| info.member.node != own) {
             peers.know(info, mono_ms);
@@ -320,27 +320,27 @@ impl Node {
     /// Starts refilling all partitions of this node, because it has lost all or the latest part of
     /// its data.
     fn begin_refill(&mut self, is_disk_lost: bool) {
-        let begun = self.turn.completeness.begin_refill(is_disk_lost, &self.turn.placement);
-        self.turn.stats.fillings += u64::from(begun);
+        let begun = self.state.completeness.begin_refill(is_disk_lost, &self.state.placement);
+        self.state.stats.fillings += u64::from(begun);
     }
 
     /// Detects that peers remember durable batches of this node that its disk does not have, which
     /// means that the disk was lost or is an old copy. The node then answers *not ready* until it
     /// is refilled. Called at the start of each turn.
     pub(super) fn notice_lost_batches(&mut self) {
-        let heard = self.turn.gossip.heard_durable(self.turn.own());
-        let Some(heard) = heard.filter(|&heard| heard > self.turn.store.last_batch()) else {
+        let heard = self.state.gossip.heard_durable(self.state.own());
+        let Some(heard) = heard.filter(|&heard| heard > self.state.store.last_batch()) else {
             return;
         };
-        if self.turn.store.batch_len() > 0 {
-            self.turn.end_batch();
+        if self.state.store.batch_len() > 0 {
+            self.state.end_batch();
         }
-        self.turn.store.continue_above(heard);
-        debug_assert!(self.turn.store.last_batch() >= heard, "the batch number was not advanced");
+        self.state.store.continue_above(heard);
+        debug_assert!(self.state.store.last_batch() >= heard, "the batch number was not advanced");
         // Without a record, the node is still joining, and will be refilled if it turns out to be a
         // member. The digests of an old disk must not prevent that.
-        self.announced.clear(&mut self.turn.store);
-        if self.turn.placement.record().is_none() || self.turn.completeness.has_begun_refill {
+        self.announced.clear(&mut self.state.store);
+        if self.state.placement.record().is_none() || self.state.completeness.has_begun_refill {
             return;
         }
         self.refill_old_disk(None);
@@ -349,39 +349,39 @@ impl Node {
     /// Ends the rejoin check once all peers have reported or it has timed out. Called at the start
     /// of each turn, after the check for lost batches.
     pub(super) fn end_rejoin_check(&mut self) {
-        let mono_ms = self.turn.now.mono_ms;
-        self.turn.completeness.rejoin_check.take_if(|check| check.is_over(mono_ms));
+        let mono_ms = self.state.now.mono_ms;
+        self.state.completeness.rejoin_check.take_if(|check| check.is_over(mono_ms));
     }
 
     /// Tells peers that this node is draining, once it has finished the updates that no other node
     /// may run concurrently. Called at the end of each turn.
     pub(super) fn announce_drain(&mut self) {
-        if !self.turn.drain.is_unsaid() || self.coordinator.has_updates() {
+        if !self.state.drain.is_unsaid() || self.coordinator.has_updates() {
             return;
         }
-        let peers = self.turn.peers.connected();
+        let peers = self.state.peers.connected();
         for &peer in &peers {
-            self.turn.send_plain(peer, Message::Membership(MembershipMessage::Draining));
+            self.state.send_plain(peer, Message::Membership(MembershipMessage::Draining));
         }
-        self.turn.drain.said_to(peers);
+        self.state.drain.said_to(peers);
     }
 
     /// Records new addresses of members. The stored record is updated without a new version,
     /// because addresses are not voted on and a restarted node needs them to find its peers.
     pub(crate) fn members_moved(&mut self, moved: &[MemberInfo]) {
         for info in moved {
-            self.turn.peers.moved(info);
+            self.state.peers.moved(info);
         }
-        if self.kept_record > self.turn.placement.version() {
+        if self.kept_record > self.state.placement.version() {
             // A newer record is being written, and must not be overwritten with the current one.
             self.moved_early.extend_from_slice(moved);
             return;
         }
-        if let Some(record) = self.turn.placement.move_members(moved) {
+        if let Some(record) = self.state.placement.move_members(moved) {
             let (key, value) =
                 (Bytes::from_static(keyspace::META_RECORD), wire::encode_record(record));
-            let batch = self.turn.store.write(Write::Put { family: Family::Meta, key, value });
-            self.turn.when_kept(batch, KeptRecord::Current);
+            let batch = self.state.store.write(Write::Put { family: Family::Meta, key, value });
+            self.state.when_kept(batch, KeptRecord::Current);
         }
     }
 }
@@ -438,7 +438,7 @@ mod tests {
 
     fn names_remedy(node: &Node, level: u8) -> bool {
         let remedy = if level == 5 { "upgrade that node" } else { "`moim upgrade finish`" };
-        let mut effects = node.turn.effects.iter();
+        let mut effects = node.state.effects.iter();
         effects.any(|it| matches!(it, Effect::Disconnect(_, why) if why.contains(remedy)))
     }
 
@@ -448,7 +448,7 @@ mod tests {
         let boot = Boot { founding_members: 2, ..Boot::on_empty_disk(info(1)) };
         let mut node = meet_after(boot, PROTOCOL);
         node.on_record(NodeId(2), ClusterRecord { version: 1, ..record(4) });
-        assert!(node.turn.completeness.has_begun_refill);
+        assert!(node.state.completeness.has_begun_refill);
     }
 
     #[test]
@@ -487,7 +487,7 @@ mod tests {
             for _ in 0..2 {
                 node.on_record(NodeId(2), record(level));
             }
-            assert_eq!(node.turn.placement.record().is_some(), is_taken, "{level}, {protocol:#x}");
+            assert_eq!(node.state.placement.record().is_some(), is_taken, "{level}, {protocol:#x}");
             assert_eq!(names_remedy(&node, level), !is_taken, "{level}, {protocol:#x}");
         }
     }

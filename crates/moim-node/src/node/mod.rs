@@ -76,7 +76,7 @@ use moim_replication::replica::Replica;
 use moim_replication::stability::Stability;
 use moim_state::completeness::Refill;
 use moim_state::founding::AnnouncedDigests;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 use moim_steps::consensus::Consensus;
 use moim_steps::coordinator::Coordinator;
 use moim_steps::fence::Fence;
@@ -92,7 +92,7 @@ use transfers::Transfers;
 #[derive(Debug)]
 pub struct Node {
     /// The state that all parts share.
-    turn: Turn,
+    state: NodeState,
     coordinator: Coordinator,
     replica: Replica,
     consensus: Consensus,
@@ -175,32 +175,32 @@ impl Node {
             may_have_other_links: false,
             announced: AnnouncedDigests::restore(boot.stored_founding.as_ref()),
             duplicate: None,
-            turn: Turn::new(now, boot)?,
+            state: NodeState::new(now, boot)?,
         };
-        node.kept_record = node.turn.placement.version();
-        node.kept_level = node.turn.placement.record().map_or(FeatureLevel::BASE, |it| it.level);
-        node.replica.resume_removal(former, &node.turn);
+        node.kept_record = node.state.placement.version();
+        node.kept_level = node.state.placement.record().map_or(FeatureLevel::BASE, |it| it.level);
+        node.replica.resume_removal(former, &node.state);
         node.keep_generation();
         node.keep_disk_history();
         node.know_members();
-        node.turn.follow_time_sources();
-        node.turn.store.locks = moim_state::locks::LockIndex::restore(&mut fences);
-        node.fence.restore(fences, &mut node.turn);
-        node.replica.read_hints(&mut node.turn);
+        node.state.follow_time_sources();
+        node.state.store.locks = moim_state::locks::LockIndex::restore(&mut fences);
+        node.fence.restore(fences, &mut node.state);
+        node.replica.read_hints(&mut node.state);
         node.set_clocks(seed);
         Ok(node)
     }
 
     /// Starts the periodic timers.
     fn set_clocks(&mut self, seed: u64) {
-        let mono_ms = self.turn.now.mono_ms;
+        let mono_ms = self.state.now.mono_ms;
         for timer in [Timer::PeerTick, Timer::ExchangeTick, Timer::Stability, Timer::RingChange] {
-            self.turn.timers.set(mono_ms, timer);
+            self.state.timers.set(mono_ms, timer);
         }
-        self.turn.timers.set(mono_ms, Timer::Limits);
+        self.state.timers.set(mono_ms, Timer::Limits);
         // Pick a random phase, so that nodes that started together do not all gossip at once.
-        let period_ms = u64::from(self.turn.options.gossip_period_ms.max(1));
-        self.turn.timers.set(mono_ms + seed % period_ms, Timer::Gossip);
+        let period_ms = u64::from(self.state.options.gossip_period_ms.max(1));
+        self.state.timers.set(mono_ms + seed % period_ms, Timer::Gossip);
     }
 
     /// Processes and drains `inputs`, and appends the resulting actions to `effects` in order.
@@ -214,19 +214,19 @@ impl Node {
     ) {
         self.begin_turn(now, inputs);
         for input in inputs.drain(..) {
-            self.turn.prefetch_next();
+            self.state.prefetch_next();
             self.take_input(input);
             self.run_local();
         }
         self.follow_time();
-        for timer in self.turn.timers.due(now.mono_ms) {
+        for timer in self.state.timers.due(now.mono_ms) {
             self.on_timer(timer);
             self.run_local();
         }
         // The start of the turn may have queued local messages, even if there were no inputs or
         // timers.
         self.run_local();
-        self.coordinator.delivery_mut().check_deadlines(&mut self.turn);
+        self.coordinator.delivery_mut().check_deadlines(&mut self.state);
         self.run_local();
         self.follow_groups();
         self.advance_salvage_merge();
@@ -237,52 +237,52 @@ impl Node {
         self.follow_late_peers();
         self.run_local();
         // A group's answer can start a step, and the other way round.
-        while self.coordinator.advance_queues(scripts, &mut self.turn)
-            || self.fence.advance(&mut self.turn)
-            || self.consensus.advance(scripts, &mut self.turn)
-            || self.coordinator.advance_wide(scripts, &mut self.turn)
+        while self.coordinator.advance_queues(scripts, &mut self.state)
+            || self.fence.advance(&mut self.state)
+            || self.consensus.advance(scripts, &mut self.state)
+            || self.coordinator.advance_wide(scripts, &mut self.state)
             || self.send_read_batches()
         {
             self.run_local();
         }
         self.advance_eviction();
-        while self.channels.advance(&mut self.turn) {
+        while self.channels.advance(&mut self.state) {
             self.run_local();
         }
         self.advance_leases();
-        self.invalidation.advance(&mut self.turn);
+        self.invalidation.advance(&mut self.state);
         self.run_local();
-        self.turn.plan_deadlines();
-        self.coordinator.delivery_mut().hand_over_keys(&mut self.turn);
+        self.state.plan_deadlines();
+        self.coordinator.delivery_mut().hand_over_keys(&mut self.state);
         self.announce_drain();
         self.continue_changes();
-        self.replica.drop_leftovers(&mut self.turn);
-        self.turn.keep_refill();
-        self.turn.keep_bookmarks();
+        self.replica.drop_leftovers(&mut self.state);
+        self.state.keep_refill();
+        self.state.keep_bookmarks();
         self.keep_disk_history();
-        if !self.turn.store.is_delayed(now.mono_ms) {
-            self.turn.end_batch();
+        if !self.state.store.is_delayed(now.mono_ms) {
+            self.state.end_batch();
         }
         if effects.is_empty() {
-            std::mem::swap(effects, &mut self.turn.effects);
+            std::mem::swap(effects, &mut self.state.effects);
         } else {
-            effects.append(&mut self.turn.effects);
+            effects.append(&mut self.state.effects);
         }
         self.check();
     }
 
     /// Asserts the invariants that hold between turns.
     fn check(&self) {
-        let Turn { placement, completeness, peers, local, tasks, .. } = &self.turn;
+        let NodeState { placement, completeness, peers, local, tasks, .. } = &self.state;
         assert!(local.is_empty() && tasks.is_empty(), "a turn ended with work left over");
         let has_record = placement.record().is_some();
-        debug_assert!(has_record || !self.turn.adopted, "the node is serving without a record");
-        debug_assert!(!has_record || self.turn.founding.is_none(), "founding a second cluster");
+        debug_assert!(has_record || !self.state.adopted, "the node is serving without a record");
+        debug_assert!(!has_record || self.state.founding.is_none(), "founding a second cluster");
         debug_assert!(
             placement.version() <= self.kept_record,
             "the record in use was not persisted"
         );
-        debug_assert!(peers.info_of(self.turn.own()).is_none(), "the node is its own peer");
+        debug_assert!(peers.info_of(self.state.own()).is_none(), "the node is its own peer");
         let is_filled = |refill: &Refill| refill.view().filled == refill.view().partitions;
         let is_done = completeness.refill.as_ref().is_some_and(is_filled);
         debug_assert!(!is_done, "a finished refill was not cleared");
@@ -290,20 +290,20 @@ impl Node {
     }
 
     fn begin_turn(&mut self, now: Now, inputs: &[Input]) {
-        debug_assert!(now.mono_ms >= self.turn.now.mono_ms, "the monotonic clock went backwards");
-        self.turn.begin_at(now);
+        debug_assert!(now.mono_ms >= self.state.now.mono_ms, "the monotonic clock went backwards");
+        self.state.begin_at(now);
         let late_ms = self.wake_mono_ms().map_or(0, |due| now.mono_ms.saturating_sub(due));
-        if late_ms > u64::from(self.turn.options.pause_ms) {
+        if late_ms > u64::from(self.state.options.pause_ms) {
             self.paused(late_ms);
-            self.eviction.note_pause(late_ms, &self.turn);
+            self.eviction.note_pause(late_ms, &self.state);
         }
-        self.turn.queued_ms = match inputs.first() {
+        self.state.queued_ms = match inputs.first() {
             Some(Input::Queued(oldest_ms)) => *oldest_ms,
             _ => 0,
         };
-        self.turn.note_turn_delay(late_ms);
-        self.turn.addressed.clear();
-        self.turn.rate_limiter.pass(now.mono_ms);
+        self.state.note_turn_delay(late_ms);
+        self.state.addressed.clear();
+        self.state.rate_limiter.pass(now.mono_ms);
         self.notice_lost_batches();
         self.notice_lost_state();
         // The peers' reports on this node's disk may be among the held messages.
@@ -313,21 +313,21 @@ impl Node {
         self.note_service();
         self.follow_groups();
         self.run_tasks();
-        self.coordinator.begin_turn(&mut self.turn);
+        self.coordinator.begin_turn(&mut self.state);
         let (coordinator, replica) = (&self.coordinator, &self.replica);
-        self.turn.prefetch(inputs, |op| coordinator.quorums().prefetch(op));
-        self.turn.prefetch_loaded(inputs, |id| replica.key_of(id));
+        self.state.prefetch(inputs, |op| coordinator.quorums().prefetch(op));
+        self.state.prefetch_loaded(inputs, |id| replica.key_of(id));
     }
 
     /// The time on the monotonic clock at which the next turn is due even without input, or `None`
     /// if no timer is set.
     pub fn wake_mono_ms(&self) -> Option<u64> {
-        self.turn.timers.next_mono_ms()
+        self.state.timers.next_mono_ms()
     }
 
     /// This node's identity and addresses.
     pub fn info(&self) -> &MemberInfo {
-        &self.turn.info
+        &self.state.info
     }
 
     /// The hello that this node sends on new peer connections.
@@ -337,16 +337,16 @@ impl Node {
             cluster: self.record().map(|record| record.cluster),
             settings: self.full_hash(),
             agreed: Some(self.agreed_hash()),
-            run: self.turn.run,
-            info: self.turn.info.clone(),
-            record: self.turn.placement.version(),
-            joins: self.turn.joins(),
+            run: self.state.run,
+            info: self.state.info.clone(),
+            record: self.state.placement.version(),
+            joins: self.state.joins(),
             challenge: None,
-            one_slot: match self.turn.founding {
-                Some(_) => self.turn.placement.configured().one_slot(),
+            one_slot: match self.state.founding {
+                Some(_) => self.state.placement.configured().one_slot(),
                 None => BTreeSet::new(),
             },
-            seen: self.turn.completeness.peer_disks.seen().clone(),
+            seen: self.state.completeness.peer_disks.seen().clone(),
         }
     }
 
@@ -368,22 +368,22 @@ impl Node {
 
     /// Whether a connection to this peer is open.
     pub fn is_connected_to(&self, peer: NodeId) -> bool {
-        self.turn.peers.is_connected(peer)
+        self.state.peers.is_connected(peer)
     }
 
     /// How many milliseconds longer than usual the connection to a healthy peer can be quiet, because the cluster is large.
     pub fn extra_quiet_ms(&self) -> u64 {
-        self.turn.peers.extra_quiet_ms()
+        self.state.peers.extra_quiet_ms()
     }
 
     /// The adopted cluster record.
     pub fn record(&self) -> Option<&ClusterRecord> {
-        self.turn.record()
+        self.state.record()
     }
 
     /// The level at which this node runs. It is never below [`FeatureLevel::BASE`].
     pub fn feature_level(&self) -> FeatureLevel {
-        self.turn.feature_level()
+        self.state.feature_level()
     }
 
     /// The highest feature level of a record that this node has handed to its disk, as the cluster's record or as a vote. It rises
@@ -399,14 +399,14 @@ impl Node {
 
     /// Checks that this node serves all its partitions. The error says what it is waiting for.
     pub fn readiness(&self) -> Result<(), Failure> {
-        self.turn.readiness()?;
+        self.state.readiness()?;
         let groups = self.consensus.catching_up().or_else(|| self.awaits_vote().then_some(0));
         groups.map_or(Ok(()), |groups| Err(Failure::NotReady(NotReady::CatchingUp { groups })))
     }
 
     /// Checks that this node can coordinate requests. A refilling node can, using the other owners.
     pub fn admission(&self) -> Result<(), Failure> {
-        self.turn.admission()
+        self.state.admission()
     }
 
     /// The low watermark. Any object that this node may still send to a replica was stamped or
@@ -422,31 +422,31 @@ impl Node {
     /// finished requests that the gate still holds do not count, because they have expired and will
     /// not be sent. This is called about once a second and scans the running requests once.
     fn low_watermark(&self) -> Hlc {
-        assert!(self.turn.tasks.is_empty(), "the low watermark would miss queued tasks");
+        assert!(self.state.tasks.is_empty(), "the low watermark would miss queued tasks");
         let sources = [
             self.coordinator.quorums().oldest(),
             self.replica.oldest(),
             self.anti_entropy.oldest(),
             self.fence.oldest(),
         ];
-        sources.into_iter().flatten().fold(self.turn.clock.last(), Hlc::min)
+        sources.into_iter().flatten().fold(self.state.clock.last(), Hlc::min)
     }
 
     /// Stops serving, because the disk failed or another process has this node's identity. Messages
     /// that the gate holds are dropped, since their data will never be durable.
     fn halt(&mut self, reason: String) {
-        if self.turn.halted.is_some() {
+        if self.state.halted.is_some() {
             return;
         }
-        self.turn.drop_held();
-        self.turn.halted = Some(reason.clone());
+        self.state.drop_held();
+        self.state.halted = Some(reason.clone());
         self.reject_held_requests();
-        self.coordinator.end_all(&mut self.turn);
-        self.fence.end_all(&mut self.turn);
-        self.replica.end_all(&mut self.turn);
-        self.anti_entropy.end_all(&mut self.turn);
-        self.channels.end_all(&mut self.turn);
+        self.coordinator.end_all(&mut self.state);
+        self.fence.end_all(&mut self.state);
+        self.replica.end_all(&mut self.state);
+        self.anti_entropy.end_all(&mut self.state);
+        self.channels.end_all(&mut self.state);
         debug_assert_eq!(self.operations(), 0, "operations remain after the node halted");
-        self.turn.effects.push(Effect::Halted(reason));
+        self.state.effects.push(Effect::Halted(reason));
     }
 }

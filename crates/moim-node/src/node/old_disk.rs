@@ -8,7 +8,7 @@ use moim_protocol::membership::{FeatureLevel, Hello, RunMark};
 use moim_protocol::message::gossip::GossipEntry;
 use moim_protocol::rule::Safeguard;
 use moim_replication::stability::Stability;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Node;
 
@@ -19,10 +19,10 @@ const VOTE_WAIT_MS: u64 = 15_000;
 impl Node {
     /// Compares this node's disk with the mark in the hello of a peer that it has just admitted.
     pub(super) fn check_own_disk(&mut self, hello: &Hello) {
-        let Some(mark) = hello.seen.of(self.turn.own()) else { return };
-        let last_batch = self.turn.store.last_batch();
-        let is_lacking = if self.turn.keeps(Safeguard::ListedRuns) {
-            self.turn.completeness.history.lacks(mark, last_batch)
+        let Some(mark) = hello.seen.of(self.state.own()) else { return };
+        let last_batch = self.state.store.last_batch();
+        let is_lacking = if self.state.keeps(Safeguard::ListedRuns) {
+            self.state.completeness.history.lacks(mark, last_batch)
         } else {
             mark.batch > last_batch.0
         };
@@ -37,16 +37,16 @@ impl Node {
 
     /// Acts on a mark that the disk lacks, as soon as the node has a record.
     pub(super) fn notice_lost_state(&mut self) {
-        let Some(record) = self.turn.placement.record() else { return };
+        let Some(record) = self.state.placement.record() else { return };
         let Some(lost) = self.lost_state.take() else { return };
         // A joining node that has lost its disk copies its partitions again anyway.
-        let has_lost_data = self.has_started_with_record || record.is_in_force(self.turn.own());
-        if has_lost_data && !self.turn.completeness.has_begun_refill {
+        let has_lost_data = self.has_started_with_record || record.is_in_force(self.state.own());
+        if has_lost_data && !self.state.completeness.has_begun_refill {
             self.refill_old_disk(Some(lost));
         }
-        self.turn.completeness.history.note_refill(Some(lost));
+        self.state.completeness.history.note_refill(Some(lost));
         // The peer drops its mark at this node's next gossip, which waits for the generation.
-        self.turn.keep_refill();
+        self.state.keep_refill();
         self.keep_disk_history();
         self.keep_generation();
     }
@@ -58,7 +58,7 @@ impl Node {
     /// forgotten (`stability`). If the copy was made during a refill, all partitions are refilled
     /// again, because even the finished ones lack later writes.
     pub(super) fn refill_old_disk(&mut self, lost: Option<RunMark>) {
-        let Turn { completeness, stats, .. } = &mut self.turn;
+        let NodeState { completeness, stats, .. } = &mut self.state;
         let terms = completeness.refill.as_ref().map(|refill| refill.terms);
         // A salvage also loses batches, and has its own report.
         if self.has_started_with_record && terms.is_none_or(|it| !it.is_salvaged) {
@@ -71,8 +71,8 @@ impl Node {
         }
         self.stability = Stability::default();
         self.forget_votes();
-        let begun = self.turn.completeness.begin_anew(&self.turn.placement);
-        self.turn.stats.fillings += u64::from(begun);
+        let begun = self.state.completeness.begin_anew(&self.state.placement);
+        self.state.stats.fillings += u64::from(begun);
     }
 
     /// Refills an old disk that dates from before its server had co-owners. The node has detected
@@ -81,18 +81,18 @@ impl Node {
         if !has_new_ring || !former_co_owners.is_empty() {
             return;
         }
-        let Some(record) = self.turn.placement.record() else { return };
-        let has_lost_disk = !self.ring_change.is_disk_named(record, self.turn.own());
-        if has_lost_disk && self.turn.completeness.refill_from_later_owners(&self.turn.placement) {
+        let Some(record) = self.state.placement.record() else { return };
+        let has_lost_disk = !self.ring_change.is_disk_named(record, self.state.own());
+        if has_lost_disk && self.state.completeness.refill_from_later_owners(&self.state.placement) {
             self.stability = Stability::default();
-            self.turn.stats.fillings += 1;
+            self.state.stats.fillings += 1;
         }
     }
 
     /// Notes the runs and durable batches of the co-owners in a peer's gossip.
     pub(super) fn hear_of_disks(&mut self, from: NodeId, entries: &[GossipEntry]) {
-        let has_level = self.turn.feature_level() >= FeatureLevel::FIVE;
-        let Turn { completeness, placement, .. } = &mut self.turn;
+        let has_level = self.state.feature_level() >= FeatureLevel::FIVE;
+        let NodeState { completeness, placement, .. } = &mut self.state;
         self.has_heard_co_owner |= placement.co_owners().contains(&from);
         if !has_level {
             return;
@@ -105,25 +105,25 @@ impl Node {
     /// Records whether the node is filling, or can count towards a quorum with a peer. Called at the
     /// start of each turn, after the checks for an old disk.
     pub(super) fn note_service(&mut self) {
-        if !self.turn.adopted || !self.turn.completeness.has_all() {
-            self.filling_mono_ms = self.turn.now.mono_ms;
+        if !self.state.adopted || !self.state.completeness.has_all() {
+            self.filling_mono_ms = self.state.now.mono_ms;
         }
-        if self.has_heard_co_owner && !self.turn.completeness.is_rejoining() {
-            self.turn.completeness.history.note_service();
+        if self.has_heard_co_owner && !self.state.completeness.is_rejoining() {
+            self.state.completeness.history.note_service();
         }
     }
 
     /// Whether the node has just been refilled and does not count in fenced steps yet. An operator
     /// who waits for readiness must not stop the next server then.
     pub(super) fn awaits_vote(&self) -> bool {
-        self.fence.awaits_vote(&self.turn)
-            && self.turn.now.mono_ms < self.filling_mono_ms + VOTE_WAIT_MS
-            && self.turn.keeps(Safeguard::ReadyWithVote)
+        self.fence.awaits_vote(&self.state)
+            && self.state.now.mono_ms < self.filling_mono_ms + VOTE_WAIT_MS
+            && self.state.keeps(Safeguard::ReadyWithVote)
     }
 
     /// Stores the runs of this disk and of the co-owners, if they have changed.
     pub(super) fn keep_disk_history(&mut self) {
-        let Turn { completeness, placement, store, now, .. } = &mut self.turn;
+        let NodeState { completeness, placement, store, now, .. } = &mut self.state;
         if completeness.has_begun_refill {
             completeness.history.note_refill(None);
         }
@@ -138,20 +138,20 @@ impl Node {
 
     /// Proposes a merge while this node may be unable to get its data or its votes back otherwise.
     pub(super) fn advance_restore(&mut self) {
-        let Some(record) = self.turn.record() else { return };
-        let is_named = self.ring_change.is_disk_named(record, self.turn.own());
-        let is_restored = self.turn.completeness.history.is_restored();
+        let Some(record) = self.state.record() else { return };
+        let is_named = self.ring_change.is_disk_named(record, self.state.own());
+        let is_restored = self.state.completeness.history.is_restored();
         let may_be_stuck = if is_restored {
             !is_named
-                || !self.turn.blocked_partitions().is_empty()
-                || self.consensus.without_vote(&self.turn).next().is_some()
+                || !self.state.blocked_partitions().is_empty()
+                || self.consensus.without_vote(&self.state).next().is_some()
         } else {
-            !is_named && self.turn.completeness.refill.is_none()
+            !is_named && self.state.completeness.refill.is_none()
         };
         if may_be_stuck {
-            self.recovery.propose_merge(&mut self.turn);
-        } else if self.turn.completeness.refill.is_none() {
-            self.turn.completeness.history.set_restored(false);
+            self.recovery.propose_merge(&mut self.state);
+        } else if self.state.completeness.refill.is_none() {
+            self.state.completeness.history.set_restored(false);
         }
     }
 }

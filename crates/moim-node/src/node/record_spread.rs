@@ -27,22 +27,22 @@ pub(super) struct RecordFetch {
 
 impl Node {
     pub(super) fn tell_version(&mut self) {
-        let version = self.turn.placement.version();
+        let version = self.state.placement.version();
         self.record_fetch.behind.clear();
-        for peer in self.turn.peers.connected() {
-            self.turn.send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
+        for peer in self.state.peers.connected() {
+            self.state.send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
         }
     }
 
     /// Whether this node leaves it to its peers to fetch its record.
     pub(super) fn waits_for_fetches(&self) -> bool {
-        self.turn.peers.is_large() && self.kept_record > 0
+        self.state.peers.is_large() && self.kept_record > 0
     }
 
     /// Notes the version of the record that a peer has adopted.
     pub(super) fn on_adopted(&mut self, from: NodeId, version: u64) {
-        let is_fetch = self.turn.peers.record_of(from) == version;
-        self.turn.peers.has_adopted(from, version);
+        let is_fetch = self.state.peers.record_of(from) == version;
+        self.state.peers.has_adopted(from, version);
         if is_fetch {
             self.offer_record(from);
         }
@@ -53,43 +53,43 @@ impl Node {
     pub(super) fn compare_records_with_new(&mut self, peer: NodeId) {
         let version = self.own_record();
         // This node may have adopted a record since it sent its hello.
-        if self.waits_for_fetches() && version >= self.turn.peers.record_of(peer).max(1) {
-            self.turn.send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
+        if self.waits_for_fetches() && version >= self.state.peers.record_of(peer).max(1) {
+            self.state.send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
         }
         self.compare_records(peer);
     }
 
     /// Sends this node's record to a peer with an older one, or asks a peer for its newer one.
     pub(super) fn compare_records(&mut self, peer: NodeId) {
-        let (own, theirs) = (self.turn.placement.version(), self.turn.peers.record_of(peer));
+        let (own, theirs) = (self.state.placement.version(), self.state.peers.record_of(peer));
         if theirs <= own {
             if !self.waits_for_fetches() {
                 self.offer_record(peer);
             }
-        } else if self.turn.peers.is_large() {
+        } else if self.state.peers.is_large() {
             if theirs > self.kept_record.max(self.record_fetch.asked.0) {
                 self.fetch_record(peer);
             }
-        } else if self.turn.founding.is_none() {
+        } else if self.state.founding.is_none() {
             let message = MembershipMessage::Adopted { version: own };
-            self.turn.send_plain(peer, Message::Membership(message));
+            self.state.send_plain(peer, Message::Membership(message));
         }
     }
 
     /// Repeats the fetches and offers that have had no effect.
     pub(super) fn compare_all_records(&mut self) {
-        let mut peers = self.turn.peers.connected();
+        let mut peers = self.state.peers.connected();
         for &peer in &peers {
             self.compare_records(peer);
         }
-        if !self.turn.peers.is_large() {
+        if !self.state.peers.is_large() {
             return;
         }
-        peers.retain(|&peer| self.turn.can_supply(peer));
+        peers.retain(|&peer| self.state.can_supply(peer));
         self.offer_to_laggards(&peers);
-        peers.retain(|&peer| self.turn.peers.record_of(peer) > self.kept_record);
-        if self.turn.now.mono_ms >= self.record_fetch.asked.1 + FETCH_AGAIN_MS {
-            for peer in self.record_fetch.sources.next(&peers, 1, self.turn.own()) {
+        peers.retain(|&peer| self.state.peers.record_of(peer) > self.kept_record);
+        if self.state.now.mono_ms >= self.record_fetch.asked.1 + FETCH_AGAIN_MS {
+            for peer in self.record_fetch.sources.next(&peers, 1, self.state.own()) {
                 self.fetch_record(peer);
             }
         }
@@ -97,9 +97,9 @@ impl Node {
 
     fn offer_to_laggards(&mut self, peers: &[NodeId]) {
         let (before, now_ms) =
-            (std::mem::take(&mut self.record_fetch.behind), self.turn.now.mono_ms);
+            (std::mem::take(&mut self.record_fetch.behind), self.state.now.mono_ms);
         for &peer in peers {
-            if self.turn.peers.record_of(peer) < self.own_record() {
+            if self.state.peers.record_of(peer) < self.own_record() {
                 match before.get(&peer).copied().unwrap_or(now_ms + UNASKED_MS) {
                     due_ms if due_ms <= now_ms => self.offer_record(peer),
                     due_ms => drop(self.record_fetch.behind.insert(peer, due_ms)),
@@ -109,17 +109,17 @@ impl Node {
     }
 
     fn fetch_record(&mut self, peer: NodeId) {
-        let wanted = self.record_fetch.asked.0.max(self.turn.peers.record_of(peer));
-        self.record_fetch.asked = (wanted, self.turn.now.mono_ms);
+        let wanted = self.record_fetch.asked.0.max(self.state.peers.record_of(peer));
+        self.record_fetch.asked = (wanted, self.state.now.mono_ms);
         let version = self.own_record();
-        self.turn.send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
+        self.state.send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
     }
 
     /// Sends the record to a peer with an older one, unless it may still be in flight.
     fn offer_record(&mut self, peer: NodeId) {
-        let own = self.turn.placement.version();
-        if self.turn.peers.record_of(peer) < own
-            && self.turn.peers.may_send_record(peer, own, self.turn.now.mono_ms)
+        let own = self.state.placement.version();
+        if self.state.peers.record_of(peer) < own
+            && self.state.peers.may_send_record(peer, own, self.state.now.mono_ms)
         {
             self.send_record(peer);
         }

@@ -28,7 +28,7 @@ impl Node {
     /// Whether this node has left its cluster, or was removed or excluded. The server should stop it
     /// once it has delivered its hints and finished its [hand-over](Self::removal).
     pub fn has_left(&self) -> bool {
-        self.turn.has_left()
+        self.state.has_left()
     }
 
     /// Returns the number of hints, or `None` until all of them have been read from disk.
@@ -38,20 +38,20 @@ impl Node {
 
     /// Whether all connected members have adopted this node's record.
     pub fn is_record_everywhere(&self) -> bool {
-        let version = self.turn.placement.version();
+        let version = self.state.placement.version();
         let is_member = |peer: &NodeId| self.record().is_some_and(|it| !it.is_outsider(*peer));
-        let mut connected = self.turn.peers.connected().into_iter().filter(is_member);
-        connected.all(|peer| self.turn.peers.record_of(peer) >= version)
+        let mut connected = self.state.peers.connected().into_iter().filter(is_member);
+        connected.all(|peer| self.state.peers.record_of(peer) >= version)
     }
 
     /// The maker of a namespace's keyspace notifications, unless they are off.
     pub fn notifier(&self, namespace: NamespaceId) -> Option<Notifier> {
-        self.turn.notifier(namespace)
+        self.state.notifier(namespace)
     }
 
     /// Returns the reason if a change is invalid.
     pub fn check_change(&self, change: &Change) -> Result<(), String> {
-        RingChange::check(change, &self.turn)
+        RingChange::check(change, &self.state)
     }
 
     /// Stores a later record. The node adopts it when it is durable.
@@ -59,22 +59,22 @@ impl Node {
         if record.version <= self.kept_record || !self.may_adopt(&record) {
             return;
         }
-        let Some(mut record) = self.leases.admit_record(record, &self.turn) else { return };
+        let Some(mut record) = self.leases.admit_record(record, &self.state) else { return };
         // The members that a recovery has left out may have raised the level among themselves.
         record.level = record.level.max(self.kept_level);
-        self.replica.prepare_removal(&record, &mut self.turn);
+        self.replica.prepare_removal(&record, &mut self.state);
         self.accept_loss_if_forced(&record);
-        self.turn.clear_doubtful_trees();
+        self.state.clear_doubtful_trees();
         (self.kept_record, self.kept_level) = (record.version, record.level);
         let (key, value) =
             (Bytes::from_static(keyspace::META_RECORD), wire::encode_record(&record));
-        let batch = self.turn.store.write(Write::Put { family: Family::Meta, key, value });
-        self.turn.when_kept(batch, KeptRecord::Later(Box::new(record)));
+        let batch = self.state.store.write(Write::Put { family: Family::Meta, key, value });
+        self.state.when_kept(batch, KeptRecord::Later(Box::new(record)));
     }
 
     /// Adopts a later record that has become durable.
     pub(super) fn adopt_record(&mut self, record: ClusterRecord) {
-        let before = self.turn.placement.version();
+        let before = self.state.placement.version();
         if record.version <= before {
             return;
         }
@@ -87,30 +87,30 @@ impl Node {
             "the feature level never goes down"
         );
         debug_assert!(record.level <= self.stored_level(), "the directory was not marked");
-        let ring_before = self.turn.placement.ring().map(Ring::version);
+        let ring_before = self.state.placement.ring().map(Ring::version);
         let has_strayed = self.has_strayed_from(&record);
-        let previous = self.turn.placement.record().cloned();
-        let former_co_owners = self.turn.placement.co_owners().to_vec();
-        let OwnershipChange { gained, dropped } = self.turn.placement.set_record(record.clone());
-        self.turn.forget_prefetched();
+        let previous = self.state.placement.record().cloned();
+        let former_co_owners = self.state.placement.co_owners().to_vec();
+        let OwnershipChange { gained, dropped } = self.state.placement.set_record(record.clone());
+        self.state.forget_prefetched();
         if let Some(previous) = &previous {
-            self.turn.keep_traffic(&previous.replacements.current);
+            self.state.keep_traffic(&previous.replacements.current);
         }
-        self.turn.events_changed(previous.as_ref());
+        self.state.events_changed(previous.as_ref());
         let has_new_ring = ring_before != Some(record.ring.version());
         self.note_ring(has_new_ring, previous.as_ref(), &record);
         self.tell_version();
-        let mono_ms = self.turn.now.mono_ms;
-        self.turn.peers.part_from_others(|node| record.member(node).is_some(), mono_ms);
+        let mono_ms = self.state.now.mono_ms;
+        self.state.peers.part_from_others(|node| record.member(node).is_some(), mono_ms);
         self.know_members();
         // A new user or library must not restart a transfer that has run for hours.
         let alike = previous.as_ref().filter(|previous| has_same_owners(previous, &record));
         let is_replacement = alike.is_some_and(|it| it.replacements != record.replacements);
-        if alike.is_none() || self.turn.completeness.lost.iter().any(|it| record.is_deleted(it.namespace))
+        if alike.is_none() || self.state.completeness.lost.iter().any(|it| record.is_deleted(it.namespace))
         {
-            self.turn.completeness.ring_changed(&self.turn.placement);
+            self.state.completeness.ring_changed(&self.state.placement);
         }
-        self.turn.bookmarks.is_changed = true;
+        self.state.bookmarks.is_changed = true;
         if record.version > before + 1 {
             self.refill_skipped_moves(&gained);
             self.refill_after_growth(has_new_ring, &former_co_owners);
@@ -119,24 +119,24 @@ impl Node {
             self.refill_after_straying();
         }
         self.recovery.record_changed();
-        let turn = &mut self.turn;
+        let state = &mut self.state;
         if is_replacement {
-            self.stability.write_completeness(turn);
+            self.stability.write_completeness(state);
         } else {
-            self.stability.ring_changed(before, &gained, turn);
+            self.stability.ring_changed(before, &gained, state);
         }
-        self.ring_change.record_changed(before, turn);
-        self.ring_change.confirm_again(turn);
-        self.anti_entropy.ring_changed(turn);
-        self.replica.ring_changed(before, dropped, turn);
-        self.coordinator.delivery_mut().ring_changed(before, turn);
+        self.ring_change.record_changed(before, state);
+        self.ring_change.confirm_again(state);
+        self.anti_entropy.ring_changed(state);
+        self.replica.ring_changed(before, dropped, state);
+        self.coordinator.delivery_mut().ring_changed(before, state);
         if has_new_ring {
             self.coordinator.delivery_mut().claim_keys_again(
                 (record.version == before + 1).then_some(&former_co_owners[..]),
-                turn,
+                state,
             );
         }
-        turn.effects.push(Effect::Adopted(Box::new(record)));
+        state.effects.push(Effect::Adopted(Box::new(record)));
         self.follow_groups();
         self.disconnect_excluded();
         self.refuse_older_peers();
@@ -154,10 +154,10 @@ impl Node {
         record: &ClusterRecord,
     ) {
         if is_new {
-            self.turn.note_new_owners();
+            self.state.note_new_owners();
         }
         if is_new || record.next.is_some() || previous.is_some_and(|it| it.next.is_some()) {
-            self.turn.ring_record_mono_ms = Some(self.turn.now.mono_ms);
+            self.state.ring_record_mono_ms = Some(self.state.now.mono_ms);
         }
     }
 
@@ -170,29 +170,29 @@ impl Node {
 
     /// Returns the version of the adopted record, or 0 if there is none.
     pub(super) fn own_record(&self) -> u64 {
-        if self.turn.adopted { self.turn.placement.version() } else { 0 }
+        if self.state.adopted { self.state.placement.version() } else { 0 }
     }
 
     /// Filters a message from a peer with another record, and returns it if it can be handled now.
     /// A request under an older record is refused if its key has changed owners since. A request
     /// under a later record waits for that record.
     pub(super) fn screen(&mut self, from: NodeId, message: Message) -> Option<Message> {
-        let (own, theirs) = (self.own_record(), self.turn.peers.record_of(from));
+        let (own, theirs) = (self.own_record(), self.state.peers.record_of(from));
         debug_assert_ne!(own, theirs, "a peer with the same record needs no screening");
-        if self.turn.record().is_some_and(|record| record.is_excluded(from)) {
+        if self.state.record().is_some_and(|record| record.is_excluded(from)) {
             return None;
         }
         if theirs > own {
             // This node will receive the peer's record soon.
             // If its disk is stalled, it declines attempts instead, so that they move on to another owner.
             let is_call = matches!(&message, Message::Fence(it) if matches!(**it, FenceMessage::Call(_) | FenceMessage::Calls(_)));
-            if !depends_on_owners(&message) || (is_call && self.turn.disk_stall().is_some()) {
+            if !depends_on_owners(&message) || (is_call && self.state.disk_stall().is_some()) {
                 return Some(message);
             }
             self.keep_early(from, message);
             return None;
         }
-        let is_mutated = self.turn.has_bug(Mutation::OldRingsAnswered);
+        let is_mutated = self.state.has_bug(Mutation::OldRingsAnswered);
         if is_mutated || self.is_asked_rightly(&message, theirs) {
             return Some(message);
         }
@@ -200,7 +200,7 @@ impl Node {
         // The coordinator restarts reads and writes under the later record.
         let Message::Overview(message) = message else { return None };
         let refusal = message.refusal(ReplicaError::NotReady)?;
-        self.turn.send_plain(from, Message::Overview(refusal));
+        self.state.send_plain(from, Message::Overview(refusal));
         None
     }
 
@@ -220,7 +220,7 @@ impl Node {
     /// Whether the partitions in a message still have the owners that they had in this older
     /// version.
     fn is_asked_rightly(&self, message: &Message, version: u64) -> bool {
-        let placement = &self.turn.placement;
+        let placement = &self.state.placement;
         let Some(ring) = placement.ring() else { return true };
         let is_right = |partition| placement.is_known_at(version, partition);
         let is_key_right =
@@ -250,10 +250,10 @@ impl Node {
     }
 
     pub(super) fn on_vote(&mut self, from: NodeId, version: u64, ballot: Ballot, vote: Vote) {
-        if self.recovery.held_by(&self.turn).is_some() {
+        if self.recovery.held_by(&self.state).is_some() {
             return;
         }
-        let decided = self.ring_change.on_vote(from, (version, ballot), vote, &mut self.turn);
+        let decided = self.ring_change.on_vote(from, (version, ballot), vote, &mut self.state);
         if let Some(record) = decided.and_then(|record| wire::decode_record(record).ok()) {
             self.keep_later_record(record);
         }
@@ -262,47 +262,47 @@ impl Node {
     /// Continues a switch to one slot without waiting for the next tick, because the namespace
     /// takes no writes meanwhile. Called when a turn ends.
     pub(super) fn continue_changes(&mut self) {
-        if self.ring_change.take_urgency(&self.turn) {
+        if self.ring_change.take_urgency(&self.state) {
             self.check_switches();
-            self.ring_change.propose_next(&mut self.turn);
+            self.ring_change.propose_next(&mut self.state);
             self.run_local();
         }
     }
 
     fn check_switches(&mut self) {
-        let Some(record) = self.turn.record().filter(|it| !it.switching.is_empty()) else { return };
-        let owed = self.replica.owed_among(&record.switching, &self.turn);
+        let Some(record) = self.state.record().filter(|it| !it.switching.is_empty()) else { return };
+        let owed = self.replica.owed_among(&record.switching, &self.state);
         let oldest = [self.coordinator.quorums().oldest(), self.replica.oldest_load()];
         let queued = record.switching.iter().filter(|&&id| {
             self.coordinator.queues().has_any_of(id)
                 || self.fence.has_open_votes_in(id)
-                || self.turn.store.locks.tables().any(|(place, ..)| place.namespace == id)
-                || self.turn.store.locks.parts.open().any(|it| it.place.namespace == id)
-                || self.consensus.has_unapplied_writes(id, &self.turn)
+                || self.state.store.locks.tables().any(|(place, ..)| place.namespace == id)
+                || self.state.store.locks.parts.open().any(|it| it.place.namespace == id)
+                || self.consensus.has_unapplied_writes(id, &self.state)
         });
         let queued = queued.copied().collect();
         let unfinished = PendingWork { oldest: oldest.into_iter().flatten().min(), queued, owed };
-        self.ring_change.check_switches(&unfinished, &mut self.turn);
+        self.ring_change.check_switches(&unfinished, &mut self.state);
     }
 
     pub(super) fn on_ring_change_tick(&mut self) {
         self.replica.look_at_leftovers();
-        self.replica.continue_removal(&mut self.turn);
+        self.replica.continue_removal(&mut self.state);
         self.decide_recovery();
-        self.recovery.ask_again(&mut self.turn);
+        self.recovery.ask_again(&mut self.state);
         self.advance_restore();
-        self.fence.ask_for_earlier_votes(&mut self.turn);
+        self.fence.ask_for_earlier_votes(&mut self.state);
         // No acknowledgement depends on a write retry, so a leaving node does not wait until a full
         // owner accepts one.
-        let blocked: u64 = self.turn.full_peers().map(|peer| self.replica.owed_to(peer).0).sum();
+        let blocked: u64 = self.state.full_peers().map(|peer| self.replica.owed_to(peer).0).sum();
         let owed = self.replica.owed() - blocked;
         self.check_switches();
-        self.turn.votes_moving =
-            self.fence.votes_before_move(&self.turn) + self.turn.parts_before_move();
-        if !self.turn.avoids_stamps() {
+        self.state.votes_moving =
+            self.fence.votes_before_move(&self.state) + self.state.parts_before_move();
+        if !self.state.avoids_stamps() {
             self.advance_end_of_eviction();
         }
-        self.ring_change.on_tick(owed, self.moved_bytes(), &mut self.turn);
+        self.ring_change.on_tick(owed, self.moved_bytes(), &mut self.state);
         self.compare_all_records();
     }
 }

@@ -13,7 +13,7 @@ use moim_protocol::membership::{
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::recovery::{RawRecords, RecoveryMessage, RecoveryOutcome, RemovalView};
 use moim_replication::stability::Stability;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Node;
 use crate::salvage_merge::{self, Action};
@@ -28,30 +28,30 @@ impl Node {
     /// Returns the state of the hand-over, if this node was removed or excluded while it may have
     /// held the only copy of some data.
     pub fn removal(&self) -> Option<RemovalView> {
-        self.replica.removal(&self.turn)
+        self.replica.removal(&self.state)
     }
 
     pub(super) fn on_recovery(&mut self, from: NodeId, message: RecoveryMessage) {
-        let turn = &mut self.turn;
+        let state = &mut self.state;
         match message {
             RecoveryMessage::Ask { op, holds } => {
-                let own = (self.ring_change.disk(), self.kept_record > turn.placement.version());
-                let stranded = self.consensus.stranded_copies(turn);
-                let without_vote = self.consensus.without_vote(turn).chain(stranded).collect();
-                let groups = (without_vote, self.consensus.unmerged_partitions(turn));
-                self.recovery.on_ask(from, op, holds, own, groups, turn);
+                let own = (self.ring_change.disk(), self.kept_record > state.placement.version());
+                let stranded = self.consensus.stranded_copies(state);
+                let without_vote = self.consensus.without_vote(state).chain(stranded).collect();
+                let groups = (without_vote, self.consensus.unmerged_partitions(state));
+                self.recovery.on_ask(from, op, holds, own, groups, state);
             }
             RecoveryMessage::Answer { op, standing } => {
-                self.recovery.on_answer(from, op, standing, turn);
+                self.recovery.on_answer(from, op, standing, state);
                 self.decide_recovery();
             }
             RecoveryMessage::Release { op } => self.recovery.on_release(from, op),
             RecoveryMessage::Read(op, read) => {
                 if self.consensus.knows_copies() || !matches!(read.records, RawRecords::Group(_)) {
-                    self.salvage_merge.supplier().on_read(from, op, read, turn);
+                    self.salvage_merge.supplier().on_read(from, op, read, state);
                 }
             }
-            RecoveryMessage::Chunk(op, chunk) => self.salvage_merge.on_chunk(from, op, chunk, turn),
+            RecoveryMessage::Chunk(op, chunk) => self.salvage_merge.on_chunk(from, op, chunk, state),
         }
     }
 
@@ -60,26 +60,26 @@ impl Node {
         if self.salvage_merge.is_idle() {
             return;
         }
-        let Self { consensus, turn, .. } = self;
-        match self.salvage_merge.advance(|place| consensus.copy_of(place), turn) {
+        let Self { consensus, state, .. } = self;
+        match self.salvage_merge.advance(|place| consensus.copy_of(place), state) {
             Some(Action::Join(op, key, object)) => {
                 if let Some((place, _, key)) = keyspace::place_of(&key) {
-                    let asker = turn.asker(turn.own(), op, salvage_merge::ANSWER_MS);
-                    self.replica.on_exchanged(asker, (place.namespace, key), object, turn);
+                    let asker = state.asker(state.own(), op, salvage_merge::ANSWER_MS);
+                    self.replica.on_exchanged(asker, (place.namespace, key), object, state);
                 }
             }
-            Some(Action::ApplyAccepted(place)) => consensus.apply_to_damaged_keys(place, turn),
+            Some(Action::ApplyAccepted(place)) => consensus.apply_to_damaged_keys(place, state),
             Some(Action::Replace(place, source)) => {
-                consensus.replace_damaged_keys(place, source, turn);
+                consensus.replace_damaged_keys(place, source, state);
             }
-            Some(Action::Adopt(place, state)) => consensus.adopt_merged_keys(place, state, turn),
+            Some(Action::Adopt(place, group_state)) => consensus.adopt_merged_keys(place, group_state, state),
             None => {}
         }
         self.run_local();
     }
 
     pub(super) fn decide_recovery(&mut self) {
-        if let Some(record) = self.recovery.decide(&mut self.turn) {
+        if let Some(record) = self.recovery.decide(&mut self.state) {
             self.keep_later_record(record);
         }
     }
@@ -87,26 +87,26 @@ impl Node {
     /// Whether this node may adopt a record with a higher version than its own.
     pub(super) fn may_adopt(&self, record: &ClusterRecord) -> bool {
         let is_forced = recoveries(record.version) > recoveries(self.kept_record);
-        let is_held = self.recovery.held_by(&self.turn).is_some();
+        let is_held = self.recovery.held_by(&self.state).is_some();
         is_forced || !(is_held || are_recovered_apart(record.version, self.kept_record))
     }
 
     /// Lets a blocked refill finish if this record comes from a recovery that has seen this node's disk.
     pub(super) fn accept_loss_if_forced(&mut self, record: &ClusterRecord) {
-        let named = record.disks.get(&self.turn.own()).copied().unwrap_or(0);
+        let named = record.disks.get(&self.state.own()).copied().unwrap_or(0);
         if recoveries(record.version) > recoveries(self.kept_record)
             && named == self.ring_change.disk()
         {
-            self.turn.completeness.accept_loss(&self.turn.placement);
-            self.turn.completeness.history.set_restored(false);
+            self.state.completeness.accept_loss(&self.state.placement);
+            self.state.completeness.history.set_restored(false);
             // The decision must be durable together with the record.
-            self.turn.keep_refill();
+            self.state.keep_refill();
         }
     }
 
     /// Extends a running refill to the partitions that have moved here under records which the disk has lost.
     pub(super) fn refill_skipped_moves(&mut self, gained: &BTreeSet<Partition>) {
-        let Turn { completeness, placement, .. } = &mut self.turn;
+        let NodeState { completeness, placement, .. } = &mut self.state;
         let is_due =
             |&at: &Partition| placement.is_in_force_in_any(at) && placement.has_co_owner(at);
         if let Some(refill) = &mut completeness.refill {
@@ -116,7 +116,7 @@ impl Node {
 
     /// Refuses a peer that a recovery has separated from this node.
     pub(super) fn check_lineage(&self, hello: &Hello) -> Result<(), HelloRejection> {
-        let Some(ours) = self.turn.placement.record() else { return Ok(()) };
+        let Some(ours) = self.state.placement.record() else { return Ok(()) };
         let node = hello.info.member.node;
         if hello.cluster.is_some_and(|theirs| theirs != ours.cluster) {
             return Ok(());
@@ -136,11 +136,11 @@ impl Node {
     pub(super) fn disconnect_excluded(&mut self) {
         let has_fenced =
             |record: &&ClusterRecord| record.gone.iter().any(|&node| record.is_excluded(node));
-        let Some(record) = self.turn.record().filter(has_fenced).cloned() else { return };
-        for node in self.turn.peers.connected().into_iter().filter(|&it| record.is_excluded(it)) {
+        let Some(record) = self.state.record().filter(has_fenced).cloned() else { return };
+        for node in self.state.peers.connected().into_iter().filter(|&it| record.is_excluded(it)) {
             let message = MembershipMessage::Record(Box::new(record.clone()));
-            self.turn.send_plain(node, Message::Membership(message));
-            self.turn.effects.push(Effect::Disconnect(node, HelloRejection::Excluded.to_string()));
+            self.state.send_plain(node, Message::Membership(message));
+            self.state.effects.push(Effect::Disconnect(node, HelloRejection::Excluded.to_string()));
             self.on_peer_down(node);
         }
     }
@@ -149,9 +149,9 @@ impl Node {
     /// from the old members. That can happen if the leader of the recovery crashed before it had
     /// sent the record.
     pub(super) fn has_strayed_from(&self, record: &ClusterRecord) -> bool {
-        self.turn.record().is_some_and(|ours| {
+        self.state.record().is_some_and(|ours| {
             recoveries(ours.version) < recoveries(record.version)
-                && !record.is_outsider(self.turn.own())
+                && !record.is_outsider(self.state.own())
                 && ours.ring != record.ring
                 && ours.next.as_ref() != Some(&record.ring)
         })
@@ -160,8 +160,8 @@ impl Node {
     /// Refills every partition, because this node may have dropped some that it now owns again.
     pub(super) fn refill_after_straying(&mut self) {
         self.stability = Stability::default();
-        let begun = self.turn.completeness.begin_anew(&self.turn.placement);
-        self.turn.completeness.accept_loss(&self.turn.placement);
-        self.turn.stats.fillings += u64::from(begun);
+        let begun = self.state.completeness.begin_anew(&self.state.placement);
+        self.state.completeness.accept_loss(&self.state.placement);
+        self.state.stats.fillings += u64::from(begun);
     }
 }

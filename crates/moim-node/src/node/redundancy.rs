@@ -10,7 +10,7 @@ use moim_core::ring::Partition;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::status::CopyCounts;
 use moim_state::placement::Placement;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// Counts the copies for which `is_live` holds. The result is empty before there is a ring.
 /// Otherwise its first element includes namespace 0.
@@ -70,9 +70,9 @@ pub(crate) fn partitions_of(
 ///
 /// Gossip says only that a peer is refilling, and not how far it is. So no copy of that peer counts
 /// until it is done.
-pub(crate) fn is_live(owner: NodeId, partition: Partition, turn: &Turn) -> bool {
-    if owner == turn.own() {
-        return turn.halted.is_none() && turn.completeness.is_filled(partition);
+pub(crate) fn is_live(owner: NodeId, partition: Partition, state: &NodeState) -> bool {
+    if owner == state.own() {
+        return state.halted.is_none() && state.completeness.is_filled(partition);
     }
-    turn.peers.is_up(owner) && !turn.placement.is_gone(owner) && !turn.gossip.is_refilling(owner)
+    state.peers.is_up(owner) && !state.placement.is_gone(owner) && !state.gossip.is_refilling(owner)
 }

@@ -45,16 +45,16 @@ impl Node {
     /// Returns the cluster settings that this node was configured with or has adopted.
     pub fn settings(&self) -> Settings {
         Settings {
-            partitions: self.turn.partitions_in_force(),
-            max_clock_skew_ms: self.turn.options.max_clock_skew_ms,
-            namespaces: self.turn.placement.configured().clone(),
+            partitions: self.state.partitions_in_force(),
+            max_clock_skew_ms: self.state.options.max_clock_skew_ms,
+            namespaces: self.state.placement.configured().clone(),
         }
     }
 
     /// Whether a peer may connect as far as its settings are concerned. A joiner may have other
     /// settings, because it will adopt the cluster's.
     pub(super) fn accepts_settings_of(&self, hello: &Hello) -> bool {
-        let one_joins = hello.joins || self.turn.joins();
+        let one_joins = hello.joins || self.state.joins();
         self.agrees_with(hello) || one_joins
     }
 
@@ -73,7 +73,7 @@ impl Node {
     /// Sends this node's settings to a peer.
     pub(super) fn send_settings(&mut self, peer: NodeId) {
         let settings = Box::new(self.settings());
-        self.turn.send_plain(peer, Message::Membership(MembershipMessage::Settings(settings)));
+        self.state.send_plain(peer, Message::Membership(MembershipMessage::Settings(settings)));
     }
 
     /// Sends the adopted record to a peer. A joiner with other settings gets the cluster's first.
@@ -81,7 +81,7 @@ impl Node {
         let Some(record) = self.record().cloned() else { return };
         // A refilling node may have had no record when it greeted the peer. A founder that has lost
         // its disk too would then assume that the cluster is new, and serve without a refill.
-        if record.version == 1 && record.is_in_force(peer) && self.turn.completeness.refill.is_some() {
+        if record.version == 1 && record.is_in_force(peer) && self.state.completeness.refill.is_some() {
             return;
         }
         let theirs = self.peer_settings.joiners.remove(&peer);
@@ -89,7 +89,7 @@ impl Node {
             self.send_settings(peer);
         }
         let message = MembershipMessage::Record(Box::new(record));
-        self.turn.send_plain(peer, Message::Membership(message));
+        self.state.send_plain(peer, Message::Membership(message));
     }
 
     /// Whether this node, which has no record yet, may use a record from this peer. If so, its
@@ -105,12 +105,12 @@ impl Node {
         let ours = self.settings();
         let mut differences = ours.differences(&theirs);
         differences.retain(Difference::is_conflict);
-        if self.turn.joins() && !self.peer_settings.is_confirmed {
+        if self.state.joins() && !self.peer_settings.is_confirmed {
             self.adopt_settings(theirs.with_local_values(&ours.namespaces));
-            self.turn.effects.push(Effect::Learned(Box::new(theirs)));
+            self.state.effects.push(Effect::Learned(Box::new(theirs)));
         } else if !differences.is_empty() {
             let reason = HelloRejection::Settings(differences).to_string();
-            self.turn.effects.push(Effect::Disconnect(from, reason));
+            self.state.effects.push(Effect::Disconnect(from, reason));
             self.on_peer_down(from);
             self.peer_settings.unverified.insert(from);
             return;
@@ -119,18 +119,18 @@ impl Node {
     }
 
     fn adopt_settings(&mut self, settings: Settings) {
-        assert!(self.turn.placement.record().is_none(), "a member's settings do not change");
+        assert!(self.state.placement.record().is_none(), "a member's settings do not change");
         let before = self.agreed_hash();
         self.peer_settings.is_confirmed = true;
-        self.turn.partitions = settings.partitions;
-        self.turn.set_max_clock_skew(settings.max_clock_skew_ms);
-        self.turn.placement = Placement::new(self.turn.own(), None, settings.namespaces);
+        self.state.partitions = settings.partitions;
+        self.state.set_max_clock_skew(settings.max_clock_skew_ms);
+        self.state.placement = Placement::new(self.state.own(), None, settings.namespaces);
         if self.agreed_hash() != before {
-            self.peer_settings.unverified.extend(self.turn.peers.connected());
+            self.peer_settings.unverified.extend(self.state.peers.connected());
         }
         // At startup the server stored the configured replica counts, which no longer apply.
         let key = Bytes::from_static(keyspace::META_COPIES);
-        self.turn.store.write(Write::Delete { family: Family::Meta, key });
+        self.state.store.write(Write::Delete { family: Family::Meta, key });
     }
 
     fn agrees_with(&self, hello: &Hello) -> bool {
@@ -139,17 +139,17 @@ impl Node {
 
     /// Returns the hash of the settings that must be equal on all members.
     pub(super) fn agreed_hash(&self) -> u64 {
-        self.hash_with(self.turn.placement.namespaces().fingerprint_without_limits())
+        self.hash_with(self.state.placement.namespaces().fingerprint_without_limits())
     }
 
     /// Returns the hash of all settings, including the size limits.
     pub(super) fn full_hash(&self) -> u64 {
-        self.hash_with(self.turn.placement.namespaces().fingerprint())
+        self.hash_with(self.state.placement.namespaces().fingerprint())
     }
 
     fn hash_with(&self, namespaces: u64) -> u64 {
-        let partitions = self.turn.partitions_in_force().get();
-        let skew_ms = self.turn.options.max_clock_skew_ms;
+        let partitions = self.state.partitions_in_force().get();
+        let skew_ms = self.state.options.max_clock_skew_ms;
         moim_core::fingerprint(format!("{partitions} {skew_ms} {namespaces:x}").as_bytes())
     }
 }

@@ -9,11 +9,11 @@ use super::Node;
 impl Node {
     /// Returns the other shard of this server that owns a request's key, if that shard can take the request now.
     pub fn owning_shard(&self, request: &Request) -> Option<NodeId> {
-        let (turn, namespace) = (&self.turn, request.namespace);
-        let placement = &turn.placement;
+        let (state, namespace) = (&self.state, request.namespace);
+        let placement = &state.placement;
         let is_write = match request.action {
             // The other shard could not tell that a deadline comes from a wrong time.
-            _ if placement.other_shards().is_empty() || turn.lacks_time() => return None,
+            _ if placement.other_shards().is_empty() || state.lacks_time() => return None,
             Action::Get | Action::Peek => false,
             Action::Put { .. } | Action::Delete { .. } => true,
             _ => return None,
@@ -25,12 +25,12 @@ impl Node {
         // Only a connection's own node keeps its weak writes and its notifications in order.
         let keeps_order = || {
             request.w.unwrap_or(policy.w).resolve(sets.in_force) >= majority(sets.in_force)
-                && turn.notifier(namespace).is_none()
+                && state.notifier(namespace).is_none()
         };
         (!sets.is_moving()
-            && turn.can_ask(shard)
-            && turn.peers.record_of(shard) == placement.version()
-            && (!is_write || (keeps_order() && !turn.is_full(shard))))
+            && state.can_ask(shard)
+            && state.peers.record_of(shard) == placement.version()
+            && (!is_write || (keeps_order() && !state.is_full(shard))))
         .then_some(shard)
     }
 }

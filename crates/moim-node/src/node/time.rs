@@ -35,7 +35,7 @@ impl HeldInputs {
 impl Node {
     /// Turns the machine's clocks into this node's time.
     pub fn correction(&self) -> Correction {
-        self.turn.time.correction()
+        self.state.time.correction()
     }
 
     /// The node's time between two turns, unless it is in doubt.
@@ -43,14 +43,14 @@ impl Node {
     pub(super) fn certain_time(&self, machine: Now) -> Option<Now> {
         let correction = self.correction();
         let is_certain = self.held.is_none() && correction.ignored_jump_ms(machine) == 0;
-        (is_certain || !self.turn.keeps(Safeguard::JumpEndsLeases))
+        (is_certain || !self.state.keeps(Safeguard::JumpEndsLeases))
             .then(|| correction.apply(machine))
     }
 
     /// Handles an input, or holds it until the time is settled.
     #[inline]
     pub(super) fn take_input(&mut self, input: Input) {
-        if self.turn.time.is_in_question() {
+        if self.state.time.is_in_question() {
             self.begin_holding();
         }
         match &input {
@@ -76,10 +76,10 @@ impl Node {
     }
 
     fn begin_holding(&mut self) {
-        self.turn.follow_time_sources();
+        self.state.follow_time_sources();
         if self.held.is_none() && self.must_hold() {
             self.held = Some(Box::new(HeldInputs {
-                since: self.turn.now,
+                since: self.state.now,
                 messages: Vec::new(),
                 requests: Vec::new(),
             }));
@@ -87,14 +87,14 @@ impl Node {
     }
 
     fn must_hold(&self) -> bool {
-        let turn = &self.turn;
-        turn.awaits_time() && turn.halted.is_none() && turn.keeps(Safeguard::AwaitTime)
+        let state = &self.state;
+        state.awaits_time() && state.halted.is_none() && state.keeps(Safeguard::AwaitTime)
     }
 
     /// Drops the messages of a connection that has ended. Those about membership need no time, and
     /// can say why the peer has closed the connection.
     fn on_link_change(&mut self, peer: NodeId) {
-        self.turn.forget_time_of(peer);
+        self.state.forget_time_of(peer);
         let Some(held) = &mut self.held else { return };
         let ended: Vec<_> = held.messages.extract_if(.., |(from, _)| *from == peer).collect();
         for (_, message) in ended {
@@ -108,9 +108,9 @@ impl Node {
     /// Asks for the time if that is due, and releases the inputs that need not wait any longer.
     #[inline]
     pub(super) fn follow_time(&mut self) {
-        self.turn.follow_time_sources();
-        self.turn.poll_time();
-        if self.turn.time.is_in_question() {
+        self.state.follow_time_sources();
+        self.state.poll_time();
+        if self.state.time.is_in_question() {
             self.begin_holding();
         }
         if self.held.is_some() {
@@ -121,22 +121,22 @@ impl Node {
     fn release_inputs(&mut self) {
         self.limit_the_wait();
         let must_hold = self.must_hold();
-        let turn = &self.turn;
+        let state = &self.state;
         let Some(held) = &mut self.held else { return };
-        let waited_ms = turn.now.mono_ms - held.since.mono_ms;
+        let waited_ms = state.now.mono_ms - held.since.mono_ms;
         // A request fails in the usual way if no peer answers, or if its timeout has passed.
-        let is_hopeless = waited_ms >= u64::from(turn.options.request_timeout_ms)
-            || !turn.time_sources().any(|node| turn.can_ask(node));
-        if must_hold && !is_hopeless && !turn.is_stopping() {
+        let is_hopeless = waited_ms >= u64::from(state.options.request_timeout_ms)
+            || !state.time_sources().any(|node| state.can_ask(node));
+        if must_hold && !is_hopeless && !state.is_stopping() {
             return;
         }
-        let step_ms = turn.now.wall_ms.abs_diff(held.since.wall_ms + waited_ms);
-        let was_wrong = step_ms > tolerance_ms(&turn.options);
+        let step_ms = state.now.wall_ms.abs_diff(held.since.wall_ms + waited_ms);
+        let was_wrong = step_ms > tolerance_ms(&state.options);
         let requests = std::mem::take(&mut held.requests);
         if let Some(held) = self.held.take_if(|_| !must_hold) {
             if was_wrong {
                 // The node has dated its cluster record by the wrong time.
-                self.turn.limits.record_seen.0 = 0;
+                self.state.limits.record_seen.0 = 0;
             }
             self.advance_eviction();
             for (from, message) in held.messages {
@@ -163,18 +163,18 @@ impl Node {
     /// Gives up on peers that do not answer. A node that has a former time goes on with it.
     fn limit_the_wait(&mut self) {
         let Some(held) = &mut self.held else { return };
-        let turn = &mut self.turn;
-        let waited_ms = turn.now.mono_ms - held.since.mono_ms;
-        if !turn.lacks_time() {
-            if waited_ms >= u64::from(turn.options.silence_ms) {
-                turn.stop_awaiting_time();
+        let state = &mut self.state;
+        let waited_ms = state.now.mono_ms - held.since.mono_ms;
+        if !state.lacks_time() {
+            if waited_ms >= u64::from(state.options.silence_ms) {
+                state.stop_awaiting_time();
             }
-        } else if waited_ms >= ANSWER_MS_MAX.max(2 * u64::from(turn.options.request_timeout_ms)) {
+        } else if waited_ms >= ANSWER_MS_MAX.max(2 * u64::from(state.options.request_timeout_ms)) {
             let silent: Vec<_> =
-                turn.time_sources().filter(|&node| turn.peers.is_connected(node)).collect();
+                state.time_sources().filter(|&node| state.peers.is_connected(node)).collect();
             for node in silent {
                 let reason = "it has not answered the question about its clock".to_owned();
-                self.turn.effects.push(Effect::Disconnect(node, reason));
+                self.state.effects.push(Effect::Disconnect(node, reason));
                 self.on_link_change(node);
                 self.on_peer_down(node);
             }
@@ -194,9 +194,9 @@ impl Node {
             _ => None,
         };
         match write {
-            Some(id) if was_wrong && self.turn.keeps(Safeguard::StaleDeadlines) => {
+            Some(id) if was_wrong && self.state.keeps(Safeguard::StaleDeadlines) => {
                 let failure = Failure::NotReady(NotReady::ClockCorrected);
-                self.turn.effects.push(Effect::Reply(id, Outcome::Failed(failure)));
+                self.state.effects.push(Effect::Reply(id, Outcome::Failed(failure)));
             }
             _ => self.on_input(input),
         }

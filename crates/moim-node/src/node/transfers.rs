@@ -51,14 +51,14 @@ impl Node {
 
     /// The current transfers, each described as if it had just begun.
     fn transfers_now(&self) -> Vec<TransferView> {
-        let mono_ms = self.turn.now.mono_ms;
+        let mono_ms = self.state.now.mono_ms;
         let fresh = |reason, (left, total): (u64, u64), bytes| {
             let (began_mono_ms, moved_mono_ms) = (mono_ms, mono_ms);
             TransferView { reason, peer: None, began_mono_ms, moved_mono_ms, left, total, bytes }
         };
         let mut all = Vec::new();
         let (exchanges, repairs) = self.repairs();
-        if let Some(refill) = &self.turn.completeness.refill {
+        if let Some(refill) = &self.state.completeness.refill {
             let view = refill.view();
             let running = exchanges.iter().filter(|it| it.reason == ExchangeReason::Fill);
             let bytes = refill.bytes() + running.map(|it| it.new_bytes).sum::<u64>();
@@ -71,13 +71,13 @@ impl Node {
             all.push(fresh(reason, (left, repair.partitions), repair.new_bytes));
         }
         let hinted = self.replica.hinted_owners().into_iter();
-        for (owner, left) in hinted.filter(|&(owner, _)| self.turn.can_ask(owner)) {
+        for (owner, left) in hinted.filter(|&(owner, _)| self.state.can_ask(owner)) {
             let view = fresh(TransferReason::Hints, (left, left), 0);
             all.push(TransferView { peer: Some(owner), ..view });
         }
-        let overdue_ms = OVERDUE_INTERVALS * u64::from(self.turn.options.exchange_interval_ms);
+        let overdue_ms = OVERDUE_INTERVALS * u64::from(self.state.options.exchange_interval_ms);
         for overdue in self.comparisons().into_iter().filter(|it| it.age_ms >= overdue_ms) {
-            let placement = &self.turn.placement;
+            let placement = &self.state.placement;
             let shared = placement.owned().filter(|at| placement.shares(overdue.peer, at.get()));
             let total = shared.count() as u64;
             let left = overdue.left.unwrap_or(total).min(total);
@@ -93,11 +93,11 @@ impl Node {
     /// The periodic comparisons that this node starts, with the peers that it can reach. There are
     /// none while the node receives partitions, because that transfer goes first.
     pub fn comparisons(&self) -> Vec<ComparisonView> {
-        let is_receiving = self.turn.completeness.moving.as_ref().is_some_and(Refill::is_receiving);
-        if self.turn.readiness().is_err() || is_receiving {
+        let is_receiving = self.state.completeness.moving.as_ref().is_some_and(Refill::is_receiving);
+        if self.state.readiness().is_err() || is_receiving {
             return Vec::new();
         }
-        self.anti_entropy.comparisons(&self.turn)
+        self.anti_entropy.comparisons(&self.state)
     }
 
     /// The transfers in progress.

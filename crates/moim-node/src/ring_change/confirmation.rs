@@ -16,7 +16,7 @@ use moim_protocol::api::{Effect, Failure};
 use moim_protocol::message::{MembershipMessage, Message, Vote};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::{Outcome, RequestId};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// The round of a ballot that only asks for a voter's state.
 pub(super) const QUERY_ROUND: u64 = 0;
@@ -48,73 +48,73 @@ struct Confirmation {
 
 impl Confirmations {
     /// Begins a confirmation. Its outcome is `Confirmed` or a timeout.
-    pub(super) fn begin(&mut self, id: RequestId, turn: &mut Turn) {
-        if !turn.keeps(Safeguard::ConfirmedRecord) {
-            return turn.effects.push(Effect::Reply(id, Outcome::Confirmed));
+    pub(super) fn begin(&mut self, id: RequestId, state: &mut NodeState) {
+        if !state.keeps(Safeguard::ConfirmedRecord) {
+            return state.effects.push(Effect::Reply(id, Outcome::Confirmed));
         }
         self.serial += 1;
-        let run = turn.run.wrapping_add(self.serial);
+        let run = state.run.wrapping_add(self.serial);
         let confirmation = Confirmation {
             id,
-            ballot: Ballot { round: QUERY_ROUND, node: turn.own(), run },
-            began_mono_ms: turn.now.mono_ms,
+            ballot: Ballot { round: QUERY_ROUND, node: state.own(), run },
+            began_mono_ms: state.now.mono_ms,
             agreeing: BTreeSet::new(),
             disputed_mono_ms: None,
         };
-        confirmation.ask(turn);
+        confirmation.ask(state);
         self.open.push(confirmation);
     }
 
     /// Handles a voter's answer about the version after the current one.
-    pub(super) fn on_answer(&mut self, from: NodeId, ballot: Ballot, vote: &Vote, turn: &mut Turn) {
+    pub(super) fn on_answer(&mut self, from: NodeId, ballot: Ballot, vote: &Vote, state: &mut NodeState) {
         let Some(at) = self.open.iter().position(|it| it.ballot == ballot) else { return };
         let confirmation = &mut self.open[at];
         let has_accepted_nothing = match vote {
-            Vote::Promise(accepted) => accepted.is_none() || !turn.keeps(Safeguard::OpenVotes),
+            Vote::Promise(accepted) => accepted.is_none() || !state.keeps(Safeguard::OpenVotes),
             // Version 0.5.0 treats the query as a ballot, and rejects it after a higher one.
             Vote::Refused(promised) => promised.round == QUERY_ROUND,
             Vote::Prepare | Vote::Accept(_) | Vote::Accepted => return,
         };
         if !has_accepted_nothing {
-            confirmation.disputed_mono_ms.get_or_insert(turn.now.mono_ms);
+            confirmation.disputed_mono_ms.get_or_insert(state.now.mono_ms);
             return;
         }
         confirmation.agreeing.insert(from);
-        let Some(record) = turn.record() else { return };
+        let Some(record) = state.record() else { return };
         let voters = record.voters();
         let agreeing = voters.iter().filter(|it| confirmation.agreeing.contains(it)).count();
         if 2 * agreeing >= voters.len() {
             let id = self.open.swap_remove(at).id;
-            turn.effects.push(Effect::Reply(id, Outcome::Confirmed));
+            state.effects.push(Effect::Reply(id, Outcome::Confirmed));
         }
     }
 
     /// Fails the overdue confirmations, and repeats the queries of the others.
-    pub(super) fn on_tick(&mut self, turn: &mut Turn) {
-        let mono_ms = turn.now.mono_ms;
+    pub(super) fn on_tick(&mut self, state: &mut NodeState) {
+        let mono_ms = state.now.mono_ms;
         let is_overdue =
             |it: &mut Confirmation| mono_ms >= it.began_mono_ms + u64::from(TIMEOUT_MS);
         for Confirmation { id, .. } in self.open.extract_if(.., is_overdue) {
-            let failure = Failure::Timeout { node: turn.own(), waited_ms: TIMEOUT_MS };
-            turn.effects.push(Effect::Reply(id, Outcome::Failed(failure)));
+            let failure = Failure::Timeout { node: state.own(), waited_ms: TIMEOUT_MS };
+            state.effects.push(Effect::Reply(id, Outcome::Failed(failure)));
         }
-        self.ask_again(turn);
+        self.ask_again(state);
     }
 
     /// Asks the voters that have not agreed yet.
-    fn ask_again(&self, turn: &mut Turn) {
+    fn ask_again(&self, state: &mut NodeState) {
         for confirmation in &self.open {
-            confirmation.ask(turn);
+            confirmation.ask(state);
         }
     }
 
     /// Forgets the answers about an earlier record, and asks about the new one.
-    pub(super) fn record_changed(&mut self, turn: &mut Turn) {
+    pub(super) fn record_changed(&mut self, state: &mut NodeState) {
         for confirmation in &mut self.open {
             confirmation.agreeing.clear();
             confirmation.disputed_mono_ms = None;
         }
-        self.ask_again(turn);
+        self.ask_again(state);
     }
 
     /// Whether a confirmation waits for a vote that its proposer has left open.
@@ -125,14 +125,14 @@ impl Confirmations {
 }
 
 impl Confirmation {
-    fn ask(&self, turn: &mut Turn) {
-        let Some(record) = turn.record() else { return };
+    fn ask(&self, state: &mut NodeState) {
+        let Some(record) = state.record() else { return };
         let version = record.version + 1;
         for voter in record.voters() {
-            if turn.can_ask(voter) && !self.agreeing.contains(&voter) {
+            if state.can_ask(voter) && !self.agreeing.contains(&voter) {
                 let vote = Box::new(Vote::Prepare);
                 let message = MembershipMessage::Vote { version, ballot: self.ballot, vote };
-                turn.send_plain(voter, Message::Membership(message));
+                state.send_plain(voter, Message::Membership(message));
             }
         }
     }

@@ -11,7 +11,7 @@ use moim_protocol::membership::{Change, ClusterRecord};
 use moim_protocol::message::{MembershipMessage, Message, OpId, OverviewMessage};
 use moim_protocol::status::changes::Survey;
 use moim_protocol::status::heat::HeatReport;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{RingChange, assess};
 
@@ -42,15 +42,15 @@ pub(super) enum Room {
 
 impl RingChange {
     /// Handles the record that a member has sent to describe the cluster.
-    pub(crate) fn on_description(&mut self, record: ClusterRecord, turn: &mut Turn) {
+    pub(crate) fn on_description(&mut self, record: ClusterRecord, state: &mut NodeState) {
         let known = self.joining.as_ref();
         if known.is_some_and(|known| known.record.version >= record.version) {
             return;
         }
-        let since_mono_ms = known.map_or(turn.now.mono_ms, |known| known.since_mono_ms);
+        let since_mono_ms = known.map_or(state.now.mono_ms, |known| known.since_mono_ms);
         let (record, survey) = (Box::new(record), Survey::default());
-        let room = if turn.options.checks_join_room { Room::Unchecked } else { Room::Enough };
-        turn.effects.push(Effect::Introduced(record.clone()));
+        let room = if state.options.checks_join_room { Room::Unchecked } else { Room::Enough };
+        state.effects.push(Effect::Introduced(record.clone()));
         self.joining = Some(JoinState { record, since_mono_ms, survey, room });
     }
 
@@ -62,10 +62,10 @@ impl RingChange {
     }
 
     /// Advances the check of this node's disk. Returns whether the node may ask to join.
-    fn has_room(&mut self, turn: &mut Turn) -> bool {
-        let fitness = self.fitness(turn);
+    fn has_room(&mut self, state: &mut NodeState) -> bool {
+        let fitness = self.fitness(state);
         let Some(joining) = &mut self.joining else { return false };
-        let mono_ms = turn.now.mono_ms;
+        let mono_ms = state.now.mono_ms;
         match joining.room {
             Room::Enough => return true,
             Room::Lacking(_, again_mono_ms) if mono_ms < again_mono_ms => return false,
@@ -73,21 +73,21 @@ impl RingChange {
         }
         let is_member = |node: &NodeId| joining.record.member(*node).is_some();
         let (members, others): (Vec<_>, Vec<_>) =
-            turn.peers.connected().into_iter().partition(is_member);
+            state.peers.connected().into_iter().partition(is_member);
         for &member in &members {
-            turn.send_plain(member, Message::Overview(OverviewMessage::Heat { op: OpId(0) }));
+            state.send_plain(member, Message::Overview(OverviewMessage::Heat { op: OpId(0) }));
         }
-        let usage = turn.heat.usage;
+        let usage = state.heat.usage;
         let has_figures = usage.disk_size_bytes > 0
             && members.iter().all(|it| joining.survey.reports.contains_key(it));
         if !has_figures && mono_ms < joining.since_mono_ms + MEET_MS {
             return false;
         }
         // The other nodes of this server join too, and share its disk.
-        let siblings = others.iter().filter_map(|&node| turn.peers.info_of(node));
+        let siblings = others.iter().filter_map(|&node| state.peers.info_of(node));
         let server = siblings
-            .filter(|info| info.member.machine == turn.info.member.machine)
-            .chain([&turn.info]);
+            .filter(|info| info.member.machine == state.info.member.machine)
+            .chain([&state.info]);
         let own = HeatReport { usage, fitness, ..HeatReport::default() };
         joining
             .survey
@@ -96,7 +96,7 @@ impl RingChange {
         let joins: Vec<_> = server.map(|info| Change::Join(Box::new(info.clone()))).collect();
         let lack = assess::joiner_lacks_room(
             &joining.record,
-            turn.placement.configured(),
+            state.placement.configured(),
             &joins,
             &joining.survey,
         );
@@ -107,16 +107,16 @@ impl RingChange {
 
     /// Asks the members to add this node. The request is repeated every tick, because a member may
     /// have restarted.
-    pub(super) fn ask_to_join(&mut self, turn: &mut Turn) {
-        if turn.halted.is_some() || !self.has_room(turn) {
+    pub(super) fn ask_to_join(&mut self, state: &mut NodeState) {
+        if state.halted.is_some() || !self.has_room(state) {
             return;
         }
         let Some(joining) = &self.joining else { return };
         let members = joining.record.members.iter().map(|info| info.member.node);
-        let has_met_all = { members }.all(|node| turn.peers.is_connected(node));
-        if has_met_all || turn.now.mono_ms >= joining.since_mono_ms + MEET_MS {
-            for peer in turn.peers.connected() {
-                turn.send_plain(peer, Message::Membership(MembershipMessage::Join));
+        let has_met_all = { members }.all(|node| state.peers.is_connected(node));
+        if has_met_all || state.now.mono_ms >= joining.since_mono_ms + MEET_MS {
+            for peer in state.peers.connected() {
+                state.send_plain(peer, Message::Membership(MembershipMessage::Join));
             }
         }
     }

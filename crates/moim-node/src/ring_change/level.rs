@@ -8,12 +8,12 @@
 use moim_core::NodeId;
 use moim_protocol::membership::{ClusterRecord, FeatureLevel};
 use moim_protocol::status::{LevelBlocker, LevelView};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// The current level, and the nodes that keep the cluster from reaching the latest one.
-pub(crate) fn level_view(turn: &Turn) -> LevelView {
-    let (level, latest) = (turn.feature_level(), FeatureLevel::LATEST);
-    let blockers = if level < latest { blockers(latest, turn) } else { Vec::new() };
+pub(crate) fn level_view(state: &NodeState) -> LevelView {
+    let (level, latest) = (state.feature_level(), FeatureLevel::LATEST);
+    let blockers = if level < latest { blockers(latest, state) } else { Vec::new() };
     LevelView { level, latest, blockers }
 }
 
@@ -24,8 +24,8 @@ pub(super) fn raised_to_base(record: &ClusterRecord) -> ClusterRecord {
 }
 
 /// Rejects a level that some node may not support.
-pub(super) fn check(level: FeatureLevel, turn: &Turn) -> Result<(), String> {
-    let blockers: Vec<_> = blockers(level, turn).iter().map(ToString::to_string).collect();
+pub(super) fn check(level: FeatureLevel, state: &NodeState) -> Result<(), String> {
+    let blockers: Vec<_> = blockers(level, state).iter().map(ToString::to_string).collect();
     if blockers.is_empty() {
         return Ok(());
     }
@@ -34,13 +34,13 @@ pub(super) fn check(level: FeatureLevel, turn: &Turn) -> Result<(), String> {
 
 /// The members that are not connected, and the connected nodes that are too old. A node that is
 /// about to join counts too.
-fn blockers(level: FeatureLevel, turn: &Turn) -> Vec<LevelBlocker> {
+fn blockers(level: FeatureLevel, state: &NodeState) -> Vec<LevelBlocker> {
     let is_awaited = |node: NodeId| {
-        turn.record().is_some_and(|record| record.member(node).is_some())
-            && !turn.placement.is_gone(node)
+        state.record().is_some_and(|record| record.member(node).is_some())
+            && !state.placement.is_gone(node)
     };
     let mut blockers = Vec::new();
-    for (node, peer) in turn.peers.iter() {
+    for (node, peer) in state.peers.iter() {
         let protocol = peer.connected_protocol();
         let blocks = protocol.map_or_else(|| is_awaited(node), |spoken| spoken < level.protocol());
         if blocks {

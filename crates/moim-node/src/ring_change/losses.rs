@@ -9,19 +9,19 @@ use moim_core::NamespaceId;
 use moim_core::maps::VecMap;
 use moim_core::ring::Copies;
 use moim_protocol::membership::{ClusterRecord, LOSS_WAIT_MS, LOSSES_MAX, Loss};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// Returns `ended`, the record that ends the change in `before`, with the partitions whose owners
 /// were all removed.
 pub(super) fn listed(
     before: &ClusterRecord,
     mut ended: ClusterRecord,
-    turn: &Turn,
+    state: &NodeState,
 ) -> ClusterRecord {
     if before.gone.is_empty() {
         return ended;
     }
-    let namespaces = turn.placement.namespaces();
+    let namespaces = state.placement.namespaces();
     let mut by_copies: VecMap<&Copies, BTreeSet<NamespaceId>> = VecMap::new();
     for id in namespaces.every() {
         // A cache does not take its old keys back, because they may have been invalidated.
@@ -35,7 +35,7 @@ pub(super) fn listed(
         let partitions: BTreeSet<_> = before.ring.partitions().all().filter(is_lost).collect();
         if !partitions.is_empty() {
             let holders = partitions.iter().flat_map(|&at| owners(at)).collect();
-            ended.losses.push(Loss { since_ms: turn.now.wall_ms, holders, namespaces, partitions });
+            ended.losses.push(Loss { since_ms: state.now.wall_ms, holders, namespaces, partitions });
         }
     }
     let excess = ended.losses.len().saturating_sub(LOSSES_MAX);
@@ -44,8 +44,8 @@ pub(super) fn listed(
 }
 
 /// Returns the next record if the time of a loss is over by most clocks.
-pub(super) fn expired(record: &ClusterRecord, turn: &Turn) -> Option<ClusterRecord> {
-    let is_over = |loss: &Loss| loss.since_ms.saturating_add(LOSS_WAIT_MS) <= turn.passed_ms();
+pub(super) fn expired(record: &ClusterRecord, state: &NodeState) -> Option<ClusterRecord> {
+    let is_over = |loss: &Loss| loss.since_ms.saturating_add(LOSS_WAIT_MS) <= state.passed_ms();
     // Another version would make a running change start its comparisons again.
     if record.next.is_some() || !record.losses.iter().any(is_over) {
         return None;

@@ -60,7 +60,7 @@ use moim_protocol::status::{MemberState, MoveProgress, RingChangeView};
 use moim_protocol::wire::StoredVotes;
 use moim_state::completeness::Refill;
 use moim_state::peers::Rotation;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use confirmation::Confirmations;
 use join::JoinState;
@@ -167,32 +167,32 @@ impl RingChange {
     }
 
     /// Handles an operator's request for a change. The caller has validated it ([`Self::check`]).
-    pub(crate) fn on_request(&mut self, change: Change, turn: &mut Turn) {
+    pub(crate) fn on_request(&mut self, change: Change, state: &mut NodeState) {
         match change {
-            Change::Cancel(version) => self.cancel(version, turn),
+            Change::Cancel(version) => self.cancel(version, state),
             Change::Remove(node) => {
                 // The removal is dropped if the member answers a ping.
-                turn.peers.watch(node, turn.now.mono_ms);
-                self.ask(change, turn);
+                state.peers.watch(node, state.now.mono_ms);
+                self.ask(change, state);
             }
-            change => self.ask(change, turn),
+            change => self.ask(change, state),
         }
     }
 
     /// Asks the voters whether this node's record is the latest one.
-    pub(crate) fn confirm(&mut self, id: RequestId, turn: &mut Turn) {
-        self.confirmations.begin(id, turn);
+    pub(crate) fn confirm(&mut self, id: RequestId, state: &mut NodeState) {
+        self.confirmations.begin(id, state);
     }
 
     /// Restarts the confirmations after the node has adopted a later record.
-    pub(crate) fn confirm_again(&mut self, turn: &mut Turn) {
-        self.confirmations.record_changed(turn);
+    pub(crate) fn confirm_again(&mut self, state: &mut NodeState) {
+        self.confirmations.record_changed(state);
     }
 
     /// Queues a definition, unless it is outdated.
-    pub(crate) fn define(&mut self, definition: Definition, turn: &Turn) {
-        if turn.record().is_some_and(|record| applies(&definition, record, turn)) {
-            self.ask(definition.change(), turn);
+    pub(crate) fn define(&mut self, definition: Definition, state: &NodeState) {
+        if state.record().is_some_and(|record| applies(&definition, record, state)) {
+            self.ask(definition.change(), state);
             if !self.definitions.contains(&definition) {
                 self.definitions.push(definition);
             }
@@ -200,15 +200,15 @@ impl RingChange {
     }
 
     /// Queues a change.
-    pub(crate) fn ask(&mut self, change: Change, turn: &Turn) {
+    pub(crate) fn ask(&mut self, change: Change, state: &NodeState) {
         if self.asked.contains(&change) || self.asked.len() >= ASKED_MAX {
             return;
         }
         if self.asked.is_empty() {
-            self.asked_mono_ms = turn.now.mono_ms;
+            self.asked_mono_ms = state.now.mono_ms;
         }
         if !moves_members(&change) {
-            self.policy_mono_ms = turn.now.mono_ms;
+            self.policy_mono_ms = state.now.mono_ms;
         }
         if let Change::Events(id, _) = change {
             // Two queued values of one setting would replace each other in turn.
@@ -234,8 +234,8 @@ impl RingChange {
     }
 
     /// Whether a switch can continue before the next tick. Returns true once for each occasion.
-    pub(crate) fn take_urgency(&mut self, turn: &Turn) -> bool {
-        std::mem::take(&mut self.is_urgent) || self.switches.has_synced(turn)
+    pub(crate) fn take_urgency(&mut self, state: &NodeState) -> bool {
+        std::mem::take(&mut self.is_urgent) || self.switches.has_synced(state)
     }
 
     /// Handles a member's report on a namespace that is being switched.
@@ -244,20 +244,20 @@ impl RingChange {
         from: NodeId,
         of: (u64, NamespaceId),
         is_empty: bool,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        self.is_urgent |= self.switches.on_checked(from, of, is_empty, turn);
+        self.is_urgent |= self.switches.on_checked(from, of, is_empty, state);
     }
 
     /// Handles a member's report on how long its values can live.
-    pub(crate) fn on_lifetimes(&mut self, from: NodeId, report: LifetimeReport, turn: &mut Turn) {
-        self.lifetimes.on_report(from, report, turn);
+    pub(crate) fn on_lifetimes(&mut self, from: NodeId, report: LifetimeReport, state: &mut NodeState) {
+        self.lifetimes.on_report(from, report, state);
     }
 
     /// Continues this node's checks of the namespaces that are being switched.
-    pub(crate) fn check_switches(&mut self, unfinished: &PendingWork, turn: &mut Turn) {
-        if !turn.avoids_stamps() {
-            self.switches.check(unfinished, turn);
+    pub(crate) fn check_switches(&mut self, unfinished: &PendingWork, state: &mut NodeState) {
+        if !state.avoids_stamps() {
+            self.switches.check(unfinished, state);
         }
     }
 
@@ -267,28 +267,28 @@ impl RingChange {
     }
 
     /// Handles a page that was read for this node's check of a namespace.
-    pub(crate) fn on_page(&mut self, id: ReadId, page: &Result<ListedPage, String>, turn: &Turn) {
-        self.switches.on_page(id, page, turn);
+    pub(crate) fn on_page(&mut self, id: ReadId, page: &Result<ListedPage, String>, state: &NodeState) {
+        self.switches.on_page(id, page, state);
         self.is_urgent = true;
     }
 
     /// Returns the reason if a change is invalid.
-    pub(crate) fn check(change: &Change, turn: &Turn) -> Result<(), String> {
-        let record = turn.record().ok_or("this node belongs to no cluster yet")?;
-        plan::check(record, turn.placement.configured(), change)?;
+    pub(crate) fn check(change: &Change, state: &NodeState) -> Result<(), String> {
+        let record = state.record().ok_or("this node belongs to no cluster yet")?;
+        plan::check(record, state.placement.configured(), change)?;
         match change {
-            Change::OneSlot(namespace) => one_slot::check(*namespace, turn),
-            Change::Raise(level) => level::check(*level, turn),
+            Change::OneSlot(namespace) => one_slot::check(*namespace, state),
+            Change::Raise(level) => level::check(*level, state),
             _ => Ok(()),
         }
     }
 
     /// The ring change in progress, if any.
-    pub(crate) fn view(&self, turn: &Turn) -> Option<RingChangeView> {
-        let record = turn.record()?;
+    pub(crate) fn view(&self, state: &NodeState) -> Option<RingChangeView> {
+        let record = state.record()?;
         let next = record.next.as_ref()?;
         let progress = plan::awaited(record).into_iter();
-        let moving = record.ring.partitions().all().filter(|&at| turn.placement.is_moving(at));
+        let moving = record.ring.partitions().all().filter(|&at| state.placement.is_moving(at));
         Some(RingChangeView {
             version: record.version,
             members: (record.ring.members().len() as u64, next.members().len() as u64),
@@ -305,55 +305,55 @@ impl RingChange {
     /// Reports progress and proposes the next record if one is due. `owed` is the number of objects
     /// that this node must still hand over, and `bytes` is the amount that it has transferred for
     /// the running change.
-    pub(crate) fn on_tick(&mut self, owed: u64, bytes: u64, turn: &mut Turn) {
-        turn.timers.set(turn.now.mono_ms + TICK_MS, Timer::RingChange);
-        if turn.now.mono_ms >= self.policy_mono_ms + POLICY_MS {
+    pub(crate) fn on_tick(&mut self, owed: u64, bytes: u64, state: &mut NodeState) {
+        state.timers.set(state.now.mono_ms + TICK_MS, Timer::RingChange);
+        if state.now.mono_ms >= self.policy_mono_ms + POLICY_MS {
             self.asked.retain(moves_members);
         }
-        self.watch_progress(turn);
-        self.confirmations.on_tick(turn);
-        let Some(record) = turn.placement.shared_record().filter(|_| turn.adopted) else {
-            return self.ask_to_join(turn);
+        self.watch_progress(state);
+        self.confirmations.on_tick(state);
+        let Some(record) = state.placement.shared_record().filter(|_| state.adopted) else {
+            return self.ask_to_join(state);
         };
-        if turn.halted.is_some() || turn.is_stopping() {
+        if state.halted.is_some() || state.is_stopping() {
             return;
         }
-        self.tell_progress(&record, owed, bytes, turn);
-        self.lifetimes.report(&record, self.blocks_next_version(turn), turn);
-        self.note_joiners(&record, turn);
-        self.notice_lost_disk(&record, turn);
-        self.leave_out_the_dead(&record, turn);
-        self.propose_next(turn);
+        self.tell_progress(&record, owed, bytes, state);
+        self.lifetimes.report(&record, self.blocks_next_version(state), state);
+        self.note_joiners(&record, state);
+        self.notice_lost_disk(&record, state);
+        self.leave_out_the_dead(&record, state);
+        self.propose_next(state);
     }
 
     /// Proposes the next record, if there is one and it is this node's turn.
-    pub(crate) fn propose_next(&mut self, turn: &mut Turn) {
-        let serves = turn.halted.is_none() && !turn.is_stopping();
-        let Some(record) = turn.placement.shared_record().filter(|_| serves && turn.adopted) else {
+    pub(crate) fn propose_next(&mut self, state: &mut NodeState) {
+        let serves = state.halted.is_none() && !state.is_stopping();
+        let Some(record) = state.placement.shared_record().filter(|_| serves && state.adopted) else {
             return;
         };
-        self.drop_what_is_done(&record, turn);
-        let now = turn.now.mono_ms;
+        self.drop_what_is_done(&record, state);
+        let now = state.now.mono_ms;
         self.end_overdue_attempt(now);
-        self.ask_late_voters(turn);
+        self.ask_late_voters(state);
         // A joining node has no vote, but it proposes its new disk if it has lost the old one.
-        let is_next = record.next.as_ref().is_some_and(|ring| ring.member(turn.own()).is_some());
-        let is_member = record.is_in_force(turn.own()) || is_next;
+        let is_next = record.next.as_ref().is_some_and(|ring| ring.member(state.own()).is_some());
+        let is_member = record.is_in_force(state.own()) || is_next;
         if self.attempt.is_some() || now < self.free_mono_ms || !is_member {
             return;
         }
-        if let Some(next) = self.next_record(&record, turn) {
-            self.propose(&next, &record, turn);
+        if let Some(next) = self.next_record(&record, state) {
+            self.propose(&next, &record, state);
         }
     }
 
     /// Returns the next record, if this node should propose it now.
-    fn next_record(&mut self, record: &ClusterRecord, turn: &Turn) -> Option<ClusterRecord> {
-        let now = turn.now.mono_ms;
+    fn next_record(&mut self, record: &ClusterRecord, state: &NodeState) -> Option<ClusterRecord> {
+        let now = state.now.mono_ms;
         // No other change comes first, because a record of a retired level cannot hold all of them.
         if record.level.is_retired() {
             let since = *self.due_mono_ms.get_or_insert(now);
-            let is_due = self.has_waited_for_rank(since, record, turn);
+            let is_due = self.has_waited_for_rank(since, record, state);
             return is_due.then(|| level::raised_to_base(record));
         }
         // An impossible request, such as one member too many, must not block the end of the running
@@ -364,18 +364,18 @@ impl RingChange {
         };
         if !self.asked.is_empty()
             && (now >= self.asked_mono_ms + COLLECT_MS || !self.asked.iter().any(is_collected))
-            && !self.leaves_queue_to_others(record, turn)
-            && let Some(mut begun) = self.begun(record, turn)
+            && !self.leaves_queue_to_others(record, state)
+            && let Some(mut begun) = self.begun(record, state)
         {
             // Otherwise a stream of swaps could keep the expired ones from ending.
-            begun.end_expired_replacements(turn.passed_ms());
-            begun.date_raised_lifetimes(record, turn.now.wall_ms);
+            begun.end_expired_replacements(state.passed_ms());
+            begun.date_raised_lifetimes(record, state.now.wall_ms);
             return Some(begun);
         }
         // The disk does not wait for the changes that are still being collected.
         if let Some(disk) = self.asked.iter().find(|it| matches!(it, Change::Disk(..)))
             && let Some(named) =
-                plan::begun(record, turn.placement.configured(), std::slice::from_ref(disk))
+                plan::begun(record, state.placement.configured(), std::slice::from_ref(disk))
         {
             return Some(named);
         }
@@ -386,19 +386,19 @@ impl RingChange {
         let has_moved = |progress: &MoveProgress| progress.left == 0;
         let moved = self.progress.iter().filter(|(_, progress)| has_moved(progress));
         let moved = moved.map(|(&node, _)| node).collect();
-        let ended = || Some(losses::listed(record, plan::ended(record, &moved)?, turn));
-        let ended = self.switches.decided(record, turn).or_else(ended);
-        let ended = ended.or_else(|| record.without_expired_replacements(turn.passed_ms()));
-        let ended = ended.or_else(|| self.lifetimes.decided(record, turn));
-        let ended = ended.or_else(|| losses::expired(record, turn))?;
+        let ended = || Some(losses::listed(record, plan::ended(record, &moved)?, state));
+        let ended = self.switches.decided(record, state).or_else(ended);
+        let ended = ended.or_else(|| record.without_expired_replacements(state.passed_ms()));
+        let ended = ended.or_else(|| self.lifetimes.decided(record, state));
+        let ended = ended.or_else(|| losses::expired(record, state))?;
         let since = *self.due_mono_ms.get_or_insert(now);
-        self.has_waited_for_rank(since, record, turn).then_some(ended)
+        self.has_waited_for_rank(since, record, state).then_some(ended)
     }
 
     /// Returns the record with all queued changes. If they conflict, it applies only the first
     /// valid one.
-    fn begun(&self, record: &ClusterRecord, turn: &Turn) -> Option<ClusterRecord> {
-        let begun = |changes: &[Change]| plan::begun(record, turn.placement.configured(), changes);
+    fn begun(&self, record: &ClusterRecord, state: &NodeState) -> Option<ClusterRecord> {
+        let begun = |changes: &[Change]| plan::begun(record, state.placement.configured(), changes);
         // A cancellation is decided alone, so that it does not also cancel a change that was
         // requested after it.
         if let Some(cancel) = self.asked.iter().find(|it| matches!(it, Change::Cancel(_))) {
@@ -413,45 +413,45 @@ impl RingChange {
 
     /// Sends this node's progress to its peers. It is repeated every tick, because messages can be
     /// lost.
-    fn tell_progress(&mut self, record: &ClusterRecord, owed: u64, bytes: u64, turn: &mut Turn) {
+    fn tell_progress(&mut self, record: &ClusterRecord, owed: u64, bytes: u64, state: &mut NodeState) {
         let Some(next) = &record.next else { return };
-        let moving = turn.completeness.moving.as_ref().map(Refill::view);
-        let (left, total) = match next.member(turn.own()) {
+        let moving = state.completeness.moving.as_ref().map(Refill::view);
+        let (left, total) = match next.member(state.own()) {
             Some(_) => {
                 moving.map_or((0, 0), |view| (view.partitions - view.filled, view.partitions))
             }
             None => (owed, owed),
         };
-        let left = left.max((turn.groups_moving + turn.votes_moving).min(total.max(1)));
-        let (left, total) = (left + turn.limits.ending.left, total + turn.limits.ending.total);
-        let is_disk_full = turn.disk_room != DiskRoom::Enough;
+        let left = left.max((state.groups_moving + state.votes_moving).min(total.max(1)));
+        let (left, total) = (left + state.limits.ending.left, total + state.limits.ending.total);
+        let is_disk_full = state.disk_room != DiskRoom::Enough;
         // A new owner would answer "not found" for a lost place, so its move waits for a recovery.
-        let moves_lost = turn.completeness.lost.iter().any(|it| turn.placement.is_moving(it.partition));
-        let is_refilling = turn.completeness.refill.is_some() || moves_lost;
+        let moves_lost = state.completeness.lost.iter().any(|it| state.placement.is_moving(it.partition));
+        let is_refilling = state.completeness.refill.is_some() || moves_lost;
         let mut progress = MoveProgress { left, total, bytes, is_disk_full, is_refilling };
-        let will_vote = next.member(turn.own()).is_none() || self.is_disk_named(record, turn.own());
-        if !turn.completeness.has_all() || moves_lost || !will_vote {
+        let will_vote = next.member(state.own()).is_none() || self.is_disk_named(record, state.own());
+        if !state.completeness.has_all() || moves_lost || !will_vote {
             // The node's data does not count until its refill is done. It must also have its vote
             // back, or the loss of one more disk could leave the new ring without a majority.
             progress.left = progress.left.max(1);
         }
-        if turn.has_bug(Mutation::MovedAtOnce) {
+        if state.has_bug(Mutation::MovedAtOnce) {
             progress.left = 0;
         }
         let version = record.version;
-        let before = self.progress.insert(turn.own(), progress);
+        let before = self.progress.insert(state.own(), progress);
         // No member may go on believing an earlier report that this node had finished.
         let has_new_work = progress.left > 0 && before.is_none_or(|it| it.left == 0);
-        let mut peers = turn.peers.connected();
-        if turn.peers.is_large() && !has_new_work {
+        let mut peers = state.peers.connected();
+        if state.peers.is_large() && !has_new_work {
             let members = record.ring.members().iter().map(|member| member.node);
-            let proposers = members.filter(|&it| turn.peers.is_reachable(it)).take(PROPOSERS);
-            peers = self.observers.next(&peers, OBSERVERS, turn.own());
+            let proposers = members.filter(|&it| state.peers.is_reachable(it)).take(PROPOSERS);
+            peers = self.observers.next(&peers, OBSERVERS, state.own());
             peers.extend(proposers);
         }
         for peer in peers {
             let message = MembershipMessage::Moving { version, progress };
-            turn.send_plain(peer, Message::Membership(message));
+            state.send_plain(peer, Message::Membership(message));
         }
     }
 
@@ -461,40 +461,40 @@ impl RingChange {
         from: NodeId,
         version: u64,
         progress: MoveProgress,
-        turn: &Turn,
+        state: &NodeState,
     ) {
-        if version == turn.placement.version() {
+        if version == state.placement.version() {
             self.progress.insert(from, progress);
         }
     }
 
-    fn note_joiners(&mut self, record: &ClusterRecord, turn: &Turn) {
-        let mono_ms = turn.now.mono_ms;
+    fn note_joiners(&mut self, record: &ClusterRecord, state: &NodeState) {
+        let mono_ms = state.now.mono_ms;
         self.joiners.retain(|_, named_ms| mono_ms < *named_ms + REJOIN_MS);
         let next = record.next.iter().flat_map(Ring::members).map(|member| member.node);
         self.joiners.extend(next.filter(|&it| !record.is_in_force(it)).map(|it| (it, mono_ms)));
     }
 
     /// Removes joining nodes that have died, because they would block the change.
-    fn leave_out_the_dead(&mut self, record: &ClusterRecord, turn: &Turn) {
-        for node in dead_joiners(record, turn) {
-            self.ask(Change::Remove(node), turn);
+    fn leave_out_the_dead(&mut self, record: &ClusterRecord, state: &NodeState) {
+        for node in dead_joiners(record, state) {
+            self.ask(Change::Remove(node), state);
         }
     }
 
     /// Drops the queued changes that are in the record by now, or are no longer wanted.
-    fn drop_what_is_done(&mut self, record: &ClusterRecord, turn: &Turn) {
-        let configured = turn.placement.configured();
+    fn drop_what_is_done(&mut self, record: &ClusterRecord, state: &NodeState) {
+        let configured = state.placement.configured();
         let is_wanted = |change: &Change| plan::is_wanted(record, configured, change);
         // An invalid change is dropped, so that it cannot take effect by surprise later.
         let can_be = |change: &Change| plan::check(record, configured, change).is_ok();
         let queued_mono_ms = self.asked_mono_ms;
-        self.asked.retain(|it| is_wanted(it) && can_be(it) && still_asks(it, queued_mono_ms, turn));
+        self.asked.retain(|it| is_wanted(it) && can_be(it) && still_asks(it, queued_mono_ms, state));
         // A definition that has lost a race must not replace the winner's settings.
         let asked = &mut self.asked;
         self.definitions.retain(|definition| {
             let change = definition.change();
-            if !applies(definition, record, turn) {
+            if !applies(definition, record, state) {
                 asked.retain(|it| *it != change);
             }
             asked.contains(&change)
@@ -502,55 +502,55 @@ impl RingChange {
     }
 
     /// Resets the state after the node has adopted a later record than the version `before`.
-    pub(crate) fn record_changed(&mut self, before: u64, turn: &Turn) {
+    pub(crate) fn record_changed(&mut self, before: u64, state: &NodeState) {
         // The skipped records may have begun and cancelled a queued change. A node that still wants to join asks again, and
         // an operator's command reports that its change was dropped.
-        if turn.placement.version() > before + 1 && turn.keeps(Safeguard::SkippedRecords) {
-            self.asked.retain(|change| !cancel::can_be_undone(change, turn));
+        if state.placement.version() > before + 1 && state.keeps(Safeguard::SkippedRecords) {
+            self.asked.retain(|change| !cancel::can_be_undone(change, state));
         }
-        if let Some(record) = turn.record() {
+        if let Some(record) = state.record() {
             // This happens at once, so that a change is not applied again after another member has
             // reverted it.
-            self.drop_what_is_done(record, turn);
-            self.note_joiners(record, turn);
+            self.drop_what_is_done(record, state);
+            self.note_joiners(record, state);
         }
         self.attempt = None;
         self.switches.clear();
-        self.lifetimes.record_changed(before, turn);
-        self.is_urgent = turn.record().is_some_and(|record| !record.switching.is_empty())
+        self.lifetimes.record_changed(before, state);
+        self.is_urgent = state.record().is_some_and(|record| !record.switching.is_empty())
             || self.asked.iter().any(|it| matches!(it, Change::Replace(_)));
         self.progress.clear();
         self.due_mono_ms = None;
-        self.free_mono_ms = turn.now.mono_ms;
-        self.voting_until_mono_ms = turn.now.mono_ms;
+        self.free_mono_ms = state.now.mono_ms;
+        self.voting_until_mono_ms = state.now.mono_ms;
     }
 
     /// Handles a request to join from a node that has no cluster.
-    pub(crate) fn on_join(&mut self, from: NodeId, turn: &Turn) {
+    pub(crate) fn on_join(&mut self, from: NodeId, state: &NodeState) {
         let is_new = !self.joiners.contains_key(&from);
-        let Some(info) = turn.peers.info_of(from).filter(|_| is_new) else { return };
+        let Some(info) = state.peers.info_of(from).filter(|_| is_new) else { return };
         let change = Change::Join(Box::new(info.clone()));
-        let configured = turn.placement.configured();
-        if turn.record().is_some_and(|record| plan::is_wanted(record, configured, &change)) {
-            self.ask(change, turn);
+        let configured = state.placement.configured();
+        if state.record().is_some_and(|record| plan::is_wanted(record, configured, &change)) {
+            self.ask(change, state);
         }
     }
 }
 
 /// Returns the joining nodes that have been down for too long. A new shard stays while its whole server is down, because the
 /// change waits for that server anyway.
-fn dead_joiners(record: &ClusterRecord, turn: &Turn) -> Vec<NodeId> {
-    let views = std::cell::LazyCell::new(|| turn.gossip.views(turn.now.mono_ms));
+fn dead_joiners(record: &ClusterRecord, state: &NodeState) -> Vec<NodeId> {
+    let views = std::cell::LazyCell::new(|| state.gossip.views(state.now.mono_ms));
     let is_lost = |node: NodeId| {
         views.iter().any(|view| {
-            let down_ms = turn.now.mono_ms.saturating_sub(view.since_mono_ms);
+            let down_ms = state.now.mono_ms.saturating_sub(view.since_mono_ms);
             view.info.member.node == node
                 && view.state == MemberState::Down
                 && down_ms >= JOINER_DOWN_MS
         })
     };
     let is_awaited = |node| {
-        let is_up = |&it: &NodeId| it == turn.own() || turn.peers.is_reachable(it);
+        let is_up = |&it: &NodeId| it == state.own() || state.peers.is_reachable(it);
         record.adds_shards_beside(node) && !record.server_of(node).iter().any(is_up)
     };
     let next = record.next.iter().flat_map(Ring::members).map(|member| member.node);
@@ -563,9 +563,9 @@ fn moves_members(change: &Change) -> bool {
     matches!(change, Join(_) | Leave(_) | Remove(_) | Weight(..) | Disk(..))
 }
 
-fn applies(definition: &Definition, record: &ClusterRecord, turn: &Turn) -> bool {
+fn applies(definition: &Definition, record: &ClusterRecord, state: &NodeState) -> bool {
     let origin = definition.after.origin();
-    definition.applies_to(plan::namespace(record, turn.placement.configured(), origin))
+    definition.applies_to(plan::namespace(record, state.placement.configured(), origin))
 }
 
 /// Whether the reason for a queued change still holds.
@@ -574,16 +574,16 @@ fn applies(definition: &Definition, record: &ClusterRecord, turn: &Turn) -> bool
 /// - A member that is back must not be removed, because it would not hand over its data.
 /// - A higher level is given up as soon as a member disconnects, because that member may be rolled
 ///   back.
-fn still_asks(change: &Change, queued_mono_ms: u64, turn: &Turn) -> bool {
+fn still_asks(change: &Change, queued_mono_ms: u64, state: &NodeState) -> bool {
     match change {
         Change::Join(info) => {
             let node = info.member.node;
-            turn.peers.is_connected(node) && turn.peers.record_of(node) == 0
+            state.peers.is_connected(node) && state.peers.record_of(node) == 0
         }
         Change::Remove(node) => {
-            !turn.peers.is_reachable(*node) || turn.peers.is_silent_since(*node, queued_mono_ms)
+            !state.peers.is_reachable(*node) || state.peers.is_silent_since(*node, queued_mono_ms)
         }
-        Change::Raise(level) => level::check(*level, turn).is_ok(),
+        Change::Raise(level) => level::check(*level, state).is_ok(),
         _ => true,
     }
 }

@@ -31,7 +31,7 @@ use moim_protocol::keyspace;
 use moim_protocol::membership::ClusterRecord;
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::status::changes::holds_keys;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::plan;
 
@@ -92,25 +92,25 @@ impl Switches {
 
     /// Continues this node's checks. Finished results are sent again, because a peer may have
     /// missed them.
-    pub(super) fn check(&mut self, unfinished: &PendingWork, turn: &mut Turn) {
-        let Some(record) = turn.record() else { return };
+    pub(super) fn check(&mut self, unfinished: &PendingWork, state: &mut NodeState) {
+        let Some(record) = state.record() else { return };
         let (version, switching) = (record.version, record.switching.clone());
         for namespace in switching {
-            let switch = self.switch(namespace, turn);
-            switch.check.advance(namespace, unfinished, turn);
+            let switch = self.switch(namespace, state);
+            switch.check.advance(namespace, unfinished, state);
             let Check::Done(is_empty) = switch.check else { continue };
-            switch.reports.insert(turn.own(), is_empty);
-            for peer in turn.peers.connected() {
+            switch.reports.insert(state.own(), is_empty);
+            for peer in state.peers.connected() {
                 let message = MembershipMessage::Checked { version, namespace, is_empty };
-                turn.send_plain(peer, Message::Membership(message));
+                state.send_plain(peer, Message::Membership(message));
             }
         }
     }
 
-    fn switch(&mut self, namespace: NamespaceId, turn: &mut Turn) -> &mut Switch {
+    fn switch(&mut self, namespace: NamespaceId, state: &mut NodeState) -> &mut Switch {
         self.0.entry(namespace).or_insert_with(|| Switch {
-            cancel_mono_ms: turn.now.mono_ms + SWITCH_MS,
-            check: Check::Draining(turn.stamp()),
+            cancel_mono_ms: state.now.mono_ms + SWITCH_MS,
+            check: Check::Draining(state.stamp()),
             reports: VecMap::new(),
         })
     }
@@ -121,19 +121,19 @@ impl Switches {
         from: NodeId,
         (version, namespace): (u64, NamespaceId),
         is_empty: bool,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> bool {
         let is_current =
             |it: &ClusterRecord| it.version == version && it.switching.contains(&namespace);
-        turn.record().is_some_and(is_current)
-            && self.switch(namespace, turn).reports.insert(from, is_empty) != Some(is_empty)
+        state.record().is_some_and(is_current)
+            && self.switch(namespace, state).reports.insert(from, is_empty) != Some(is_empty)
     }
 
     /// Whether the batch that a check waits for is durable now.
-    pub(super) fn has_synced(&self, turn: &Turn) -> bool {
+    pub(super) fn has_synced(&self, state: &NodeState) -> bool {
         self.0
             .values()
-            .any(|it| matches!(it.check, Check::Syncing(batch) if turn.durable() >= batch))
+            .any(|it| matches!(it.check, Check::Syncing(batch) if state.durable() >= batch))
     }
 
     /// Whether a check waits for this page.
@@ -142,14 +142,14 @@ impl Switches {
     }
 
     /// Handles a page that was read for a check.
-    pub(super) fn on_page(&mut self, id: ReadId, page: &Result<ListedPage, String>, turn: &Turn) {
+    pub(super) fn on_page(&mut self, id: ReadId, page: &Result<ListedPage, String>, state: &NodeState) {
         let mut checks = self.0.values_mut().map(|switch| &mut switch.check);
         let Some(check) = checks.find(|check| check.awaits_page(id)) else { return };
         let Check::Reading(ranges, read) = check else { return };
         *read = None;
         let is_dead = |(_, encoded): &(Bytes, Bytes)| {
             Object::decode(encoded.clone())
-                .is_ok_and(|object| object.created_ms(turn.now.wall_ms).is_none())
+                .is_ok_and(|object| object.created_ms(state.now.wall_ms).is_none())
         };
         match (page, ranges.pop()) {
             (Ok(page), Some((_, to))) if page.entries.iter().all(is_dead) => {
@@ -162,7 +162,7 @@ impl Switches {
     }
 
     /// The record that completes or cancels the switches that are decided, if any is.
-    pub(super) fn decided(&self, record: &ClusterRecord, turn: &Turn) -> Option<ClusterRecord> {
+    pub(super) fn decided(&self, record: &ClusterRecord, state: &NodeState) -> Option<ClusterRecord> {
         if self.0.is_empty() {
             return None;
         }
@@ -176,12 +176,12 @@ impl Switches {
             let report = |member: &NodeId| switch.reports.get(member).copied();
             let cancels = |member: &NodeId| match report(member) {
                 Some(is_empty) => !is_empty,
-                None => !turn.can_ask(*member),
+                None => !state.can_ask(*member),
             };
             if members.iter().all(|member| report(member) == Some(true)) {
                 next.switching.remove(namespace);
                 next.one_slot.insert(*namespace);
-            } else if members.iter().any(cancels) || turn.now.mono_ms >= switch.cancel_mono_ms {
+            } else if members.iter().any(cancels) || state.now.mono_ms >= switch.cancel_mono_ms {
                 next.switching.remove(namespace);
             }
         }
@@ -194,19 +194,19 @@ impl Check {
         matches!(self, Self::Reading(_, read) if *read == Some(id))
     }
 
-    fn advance(&mut self, namespace: NamespaceId, unfinished: &PendingWork, turn: &mut Turn) {
-        debug_assert!(turn.placement.is_switching(namespace), "the namespace still accepts writes");
+    fn advance(&mut self, namespace: NamespaceId, unfinished: &PendingWork, state: &mut NodeState) {
+        debug_assert!(state.placement.is_switching(namespace), "the namespace still accepts writes");
         if let Self::Draining(since) = *self
             && unfinished.oldest.is_none_or(|oldest| oldest >= since)
             && !unfinished.queued.contains(&namespace)
             && unfinished.owed.is_some()
         {
-            *self = Self::Syncing(turn.store.last_batch());
+            *self = Self::Syncing(state.store.last_batch());
         }
         if let Self::Syncing(batch) = *self
-            && let Some(owed) = unfinished.owed.as_ref().filter(|_| turn.durable() >= batch)
+            && let Some(owed) = unfinished.owed.as_ref().filter(|_| state.durable() >= batch)
         {
-            *self = match counted(namespace, turn) {
+            *self = match counted(namespace, state) {
                 TreeState::Expiring(places) if !owed.contains(&namespace) => {
                     Self::Reading(keyspace::data_ranges(places.into_iter()), None)
                 }
@@ -216,21 +216,21 @@ impl Check {
         if let Self::Reading(ranges, read @ None) = self {
             match ranges.last() {
                 None => *self = Self::Done(true),
-                Some(range) if turn.may_list() => *read = Some(turn.list(range.clone(), PAGE_KEYS)),
+                Some(range) if state.may_list() => *read = Some(state.list(range.clone(), PAGE_KEYS)),
                 Some(_) => {}
             }
         }
     }
 }
 
-fn counted(namespace: NamespaceId, turn: &Turn) -> TreeState {
-    let (trees, wall_ms) = (turn.store.trees(), turn.now.wall_ms);
+fn counted(namespace: NamespaceId, state: &NodeState) -> TreeState {
+    let (trees, wall_ms) = (state.store.trees(), state.now.wall_ms);
     let mut expiring = Vec::new();
-    for partition in turn.placement.ring().into_iter().flat_map(|ring| ring.partitions().all()) {
+    for partition in state.placement.ring().into_iter().flat_map(|ring| ring.partitions().all()) {
         let place = Place { partition, namespace };
         let slices = trees.slices(place, wall_ms).filter(|(_, cell)| cell.count > 0);
         match slices.map(|(slice, _)| slice.begin_ms()).max() {
-            Some(_) if !turn.placement.owns_place(place) => {}
+            Some(_) if !state.placement.owns_place(place) => {}
             Some(begin_ms) if begin_ms > wall_ms => return TreeState::Live,
             Some(_) => expiring.push(place),
             None => {}
@@ -241,15 +241,15 @@ fn counted(namespace: NamespaceId, turn: &Turn) -> TreeState {
 
 /// Rejects a switch that this node knows would be cancelled, so that the namespace keeps accepting
 /// writes.
-pub(super) fn check(namespace: NamespaceId, turn: &Turn) -> Result<(), String> {
-    let (Some(record), Some(policy)) = (turn.record(), turn.placement.policy(namespace)) else {
+pub(super) fn check(namespace: NamespaceId, state: &NodeState) -> Result<(), String> {
+    let (Some(record), Some(policy)) = (state.record(), state.placement.policy(namespace)) else {
         return Ok(());
     };
     let name = &policy.name;
-    if matches!(counted(namespace, turn), TreeState::Live) {
+    if matches!(counted(namespace, state), TreeState::Live) {
         return Err(holds_keys(name));
     }
-    let away = plan::awaited(record).into_iter().filter(|&member| !turn.can_ask(member));
+    let away = plan::awaited(record).into_iter().filter(|&member| !state.can_ask(member));
     let away: Vec<_> = away.map(|member| member.to_string()).collect();
     if away.is_empty() {
         return Ok(());

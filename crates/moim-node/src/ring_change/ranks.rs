@@ -3,7 +3,7 @@
 //! Attempts that overlap cancel each other. So each member waits longer than the one before it in the ring.
 
 use moim_protocol::membership::{Change, ClusterRecord};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::RingChange;
 
@@ -18,25 +18,25 @@ impl RingChange {
         &self,
         since_mono_ms: u64,
         record: &ClusterRecord,
-        turn: &Turn,
+        state: &NodeState,
     ) -> bool {
-        let reachable = record.ring.members().iter().filter(|member| turn.can_ask(member.node));
-        let rank = reachable.take_while(|member| member.node != turn.own()).count() as u64;
+        let reachable = record.ring.members().iter().filter(|member| state.can_ask(member.node));
+        let rank = reachable.take_while(|member| member.node != state.own()).count() as u64;
         // A vote among many members can take longer than the wait of one rank.
-        let voting_mono_ms = if turn.peers.is_large() { self.voting_until_mono_ms } else { 0 };
-        turn.now.mono_ms >= since_mono_ms.max(voting_mono_ms) + rank * RANK_MS
+        let voting_mono_ms = if state.peers.is_large() { self.voting_until_mono_ms } else { 0 };
+        state.now.mono_ms >= since_mono_ms.max(voting_mono_ms) + rank * RANK_MS
     }
 
     /// Whether this member leaves the queued changes to the members before it for now. In a small cluster, the pause after a
     /// failed attempt is enough.
-    pub(super) fn leaves_queue_to_others(&self, record: &ClusterRecord, turn: &Turn) -> bool {
+    pub(super) fn leaves_queue_to_others(&self, record: &ClusterRecord, state: &NodeState) -> bool {
         let is_queued_by_all = |change: &Change| match change {
             Change::Join(_) => true,
-            Change::Remove(node) => super::dead_joiners(record, turn).contains(node),
+            Change::Remove(node) => super::dead_joiners(record, state).contains(node),
             _ => false,
         };
-        turn.peers.is_large()
+        state.peers.is_large()
             && self.asked.iter().all(is_queued_by_all)
-            && !self.has_waited_for_rank(self.asked_mono_ms + super::COLLECT_MS, record, turn)
+            && !self.has_waited_for_rank(self.asked_mono_ms + super::COLLECT_MS, record, state)
     }
 }

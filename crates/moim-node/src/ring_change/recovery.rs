@@ -34,7 +34,7 @@ use moim_protocol::recovery::{
 };
 use moim_protocol::rule::Safeguard;
 use moim_protocol::status::PeerState;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::forced::Survey;
 
@@ -84,57 +84,57 @@ struct Attempt {
 
 impl Recovery {
     /// Starts to lead a recovery.
-    pub(crate) fn begin(&mut self, request: RecoveryRequest, turn: &mut Turn) {
-        let own = turn.own();
+    pub(crate) fn begin(&mut self, request: RecoveryRequest, state: &mut NodeState) {
+        let own = state.own();
         let is_member =
             |record: &ClusterRecord| !record.is_outsider(own) && !record.gone.contains(&own);
-        if !turn.record().is_some_and(is_member) || turn.admission().is_err() {
+        if !state.record().is_some_and(is_member) || state.admission().is_err() {
             return self.end(request.id, Err(RecoveryRefused::NotMember));
         }
         self.attempt.take_if(|it| it.is_merge && it.request.is_dry_run);
         if self.attempt.is_some() {
             return self.end(request.id, Err(RecoveryRefused::Busy(own)));
         }
-        self.start(request, false, turn);
+        self.start(request, false, state);
     }
 
     /// Checks whether the members need a merge and may make it, if all of them are reachable. The
     /// check is a dry run, because a hold would delay the ordinary vote on a new disk.
-    pub(crate) fn propose_merge(&mut self, turn: &mut Turn) {
-        let Some(record) = turn.record() else { return };
+    pub(crate) fn propose_merge(&mut self, state: &mut NodeState) {
+        let Some(record) = state.record() else { return };
         let mut members = record.members.iter().map(|info| info.member.node);
         let is_due = self.attempt.is_none()
-            && turn.now.mono_ms >= self.merge_mono_ms
-            && turn.feature_level() >= FeatureLevel::FIVE
-            && turn.keeps(Safeguard::MergeCopies)
-            && record.member(turn.own()).is_some()
-            && members.all(|node| turn.can_ask(node) || record.gone.contains(&node));
+            && state.now.mono_ms >= self.merge_mono_ms
+            && state.feature_level() >= FeatureLevel::FIVE
+            && state.keeps(Safeguard::MergeCopies)
+            && record.member(state.own()).is_some()
+            && members.all(|node| state.can_ask(node) || record.gone.contains(&node));
         if is_due {
             let request = RecoveryRequest { id: 0, is_dry_run: true, lost: Some(BTreeSet::new()) };
-            self.start(request, true, turn);
-            let random = random_of(turn.last_op(), turn);
-            self.merge_mono_ms = turn.now.mono_ms + MERGE_PAUSE_MS + random % MERGE_PAUSE_MS;
+            self.start(request, true, state);
+            let random = random_of(state.last_op(), state);
+            self.merge_mono_ms = state.now.mono_ms + MERGE_PAUSE_MS + random % MERGE_PAUSE_MS;
         }
     }
 
-    fn start(&mut self, request: RecoveryRequest, is_merge: bool, turn: &mut Turn) {
-        let members = turn.record().into_iter().flat_map(|record| &record.members);
+    fn start(&mut self, request: RecoveryRequest, is_merge: bool, state: &mut NodeState) {
+        let members = state.record().into_iter().flat_map(|record| &record.members);
         let members = members.map(|info| info.member.node);
-        let connected = members.filter(|&node| node == turn.own() || turn.peers.is_connected(node));
+        let connected = members.filter(|&node| node == state.own() || state.peers.is_connected(node));
         let survey = Survey { awaited: connected.collect(), ..Survey::default() };
-        let until_mono_ms = turn.now.mono_ms + ATTEMPT_MS;
+        let until_mono_ms = state.now.mono_ms + ATTEMPT_MS;
         self.attempt =
-            Some(Attempt { request, is_merge, op: turn.next_op(), survey, until_mono_ms });
-        self.ask_again(turn);
+            Some(Attempt { request, is_merge, op: state.next_op(), survey, until_mono_ms });
+        self.ask_again(state);
     }
 
     /// Asks the members that have not answered yet. Called on every tick, because a message may be
     /// lost.
-    pub(crate) fn ask_again(&self, turn: &mut Turn) {
+    pub(crate) fn ask_again(&self, state: &mut NodeState) {
         let Some(Attempt { request, op, survey, .. }) = &self.attempt else { return };
         for &node in &survey.awaited {
             let ask = RecoveryMessage::Ask { op: *op, holds: !request.is_dry_run };
-            turn.send_plain(node, Message::Membership(MembershipMessage::Recovery(Box::new(ask))));
+            state.send_plain(node, Message::Membership(MembershipMessage::Recovery(Box::new(ask))));
         }
     }
 
@@ -148,29 +148,29 @@ impl Recovery {
         holds: bool,
         (disk, is_adopting): (u64, bool),
         (mut without_vote, unmerged): (BTreeSet<Place>, BTreeSet<Partition>),
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let Some(record) = turn.record().filter(|record| !record.is_outsider(leader)) else {
+        let Some(record) = state.record().filter(|record| !record.is_outsider(leader)) else {
             return;
         };
         let is_busy = is_adopting
-            || turn.completeness.is_rejoining()
-            || turn.admission().is_err()
-            || self.held_by(turn).is_some_and(|other| other != leader);
+            || state.completeness.is_rejoining()
+            || state.admission().is_err()
+            || self.held_by(state).is_some_and(|other| other != leader);
         if holds && !is_busy {
-            self.hold = Some(Hold { leader, op, until_mono_ms: turn.now.mono_ms + HOLD_MS });
+            self.hold = Some(Hold { leader, op, until_mono_ms: state.now.mono_ms + HOLD_MS });
         }
-        let in_contact = in_contact(record, turn);
+        let in_contact = in_contact(record, state);
         // The leader would otherwise report that those groups have no copy.
         let has_unmerged = !unmerged.is_empty();
         let salvage_merge =
             has_unmerged.then_some(BlockedRefill { partitions: unmerged, is_salvaged: true });
         // Lost places are listed one by one, because their partitions are intact in other namespaces.
-        without_vote.extend(&turn.completeness.lost);
-        let lost = (!turn.completeness.lost.is_empty())
+        without_vote.extend(&state.completeness.lost);
+        let lost = (!state.completeness.lost.is_empty())
             .then(|| BlockedRefill { partitions: BTreeSet::new(), is_salvaged: false });
-        let blocked_refill = blocked_refill(turn).or(salvage_merge).or(lost);
-        let may_merge = !has_unmerged && may_merge(without_vote.is_empty(), turn);
+        let blocked_refill = blocked_refill(state).or(salvage_merge).or(lost);
+        let may_merge = !has_unmerged && may_merge(without_vote.is_empty(), state);
         let standing = Standing {
             version: record.version,
             disk,
@@ -180,7 +180,7 @@ impl Recovery {
             blocked_refill,
             may_merge,
         };
-        turn.send_plain(
+        state.send_plain(
             leader,
             Message::Membership(MembershipMessage::Recovery(Box::new(RecoveryMessage::Answer {
                 op,
@@ -190,9 +190,9 @@ impl Recovery {
     }
 
     /// Records a member's answer.
-    pub(crate) fn on_answer(&mut self, from: NodeId, op: OpId, standing: Standing, turn: &Turn) {
+    pub(crate) fn on_answer(&mut self, from: NodeId, op: OpId, standing: Standing, state: &NodeState) {
         // After the timeout, the holds of the members that answered first may be over.
-        let is_current = |it: &&mut Attempt| it.op == op && turn.now.mono_ms < it.until_mono_ms;
+        let is_current = |it: &&mut Attempt| it.op == op && state.now.mono_ms < it.until_mono_ms;
         if let Some(Attempt { survey, .. }) = self.attempt.as_mut().filter(is_current)
             && survey.awaited.remove(&from)
         {
@@ -202,11 +202,11 @@ impl Recovery {
 
     /// Ends the attempt if all members have answered or its time is over. Returns the forced record
     /// if the node is to store it.
-    pub(crate) fn decide(&mut self, turn: &mut Turn) -> Option<ClusterRecord> {
+    pub(crate) fn decide(&mut self, state: &mut NodeState) -> Option<ClusterRecord> {
         let is_over =
-            |it: &mut Attempt| it.survey.awaited.is_empty() || it.until_mono_ms <= turn.now.mono_ms;
+            |it: &mut Attempt| it.survey.awaited.is_empty() || it.until_mono_ms <= state.now.mono_ms;
         let Attempt { request, is_merge, op, survey, .. } = self.attempt.take_if(is_over)?;
-        let (record, namespaces) = (turn.record()?, turn.placement.namespaces());
+        let (record, namespaces) = (state.record()?, state.placement.namespaces());
         let objector = survey.standings.iter().find(|(_, standing)| !standing.may_merge);
         let checked = match objector {
             Some((&node, _)) if is_merge => Err(RecoveryRefused::Busy(node)),
@@ -217,7 +217,7 @@ impl Recovery {
             for &node in asked.filter(|_| !request.is_dry_run) {
                 let message =
                     MembershipMessage::Recovery(Box::new(RecoveryMessage::Release { op }));
-                turn.send_plain(node, Message::Membership(message));
+                state.send_plain(node, Message::Membership(message));
             }
             if !is_merge {
                 self.end(request.id, Err(refused));
@@ -225,18 +225,18 @@ impl Recovery {
             return None;
         }
         if is_merge && request.is_dry_run {
-            self.start(RecoveryRequest { is_dry_run: false, ..request }, true, turn);
+            self.start(RecoveryRequest { is_dry_run: false, ..request }, true, state);
             return None;
         }
-        let version = recovered_version(record.version, random_of(op, turn));
+        let version = recovered_version(record.version, random_of(op, state));
         let plan = survey.plan(record, namespaces, version);
         let forced = (!request.is_dry_run).then(|| survey.forced(record, namespaces, version));
         if !is_merge {
             self.end(request.id, Ok(plan));
-        } else if turn.completeness.history.is_restored() {
+        } else if state.completeness.history.is_restored() {
             let may_lose =
                 plan.namespaces.iter().any(|it| it.without_copy + it.may_lack_writes > 0);
-            turn.stats.old_disk_merges += u64::from(may_lose);
+            state.stats.old_disk_merges += u64::from(may_lose);
         }
         forced
     }
@@ -258,8 +258,8 @@ impl Recovery {
     }
 
     /// Returns the leader for which this node stays at its version of the record.
-    pub(crate) fn held_by(&self, turn: &Turn) -> Option<NodeId> {
-        self.hold.filter(|hold| turn.now.mono_ms < hold.until_mono_ms).map(|hold| hold.leader)
+    pub(crate) fn held_by(&self, state: &NodeState) -> Option<NodeId> {
+        self.hold.filter(|hold| state.now.mono_ms < hold.until_mono_ms).map(|hold| hold.leader)
     }
 
     /// Ends the hold, because the node has adopted the forced record.
@@ -269,23 +269,23 @@ impl Recovery {
 }
 
 /// Returns a number that differs between nodes and between attempts.
-fn random_of(op: OpId, turn: &Turn) -> u64 {
-    moim_core::fingerprint(format!("{} {}", turn.own(), op.0).as_bytes())
+fn random_of(op: OpId, state: &NodeState) -> u64 {
+    moim_core::fingerprint(format!("{} {}", state.own(), op.0).as_bytes())
 }
 
 /// Whether this node agrees to a merge. `has_places` says whether it has all its consistent
 /// groups, and has lost no only copy.
-fn may_merge(has_places: bool, turn: &Turn) -> bool {
-    let terms = turn.completeness.refill.as_ref().map(|refill| refill.terms);
+fn may_merge(has_places: bool, state: &NodeState) -> bool {
+    let terms = state.completeness.refill.as_ref().map(|refill| refill.terms);
     let is_current = has_places && terms.is_none_or(|it| it.accepts_loss);
     let is_intact =
-        terms.is_none_or(|it| !it.is_salvaged) && (is_current || turn.completeness.history.is_restored());
-    turn.feature_level() >= FeatureLevel::FIVE
-        && (is_intact || !turn.keeps(Safeguard::MergeOnlyCopies))
+        terms.is_none_or(|it| !it.is_salvaged) && (is_current || state.completeness.history.is_restored());
+    state.feature_level() >= FeatureLevel::FIVE
+        && (is_intact || !state.keeps(Safeguard::MergeOnlyCopies))
 }
 
-fn blocked_refill(turn: &Turn) -> Option<BlockedRefill> {
-    let refill = turn.completeness.refill.as_ref().filter(|_| !turn.blocked_partitions().is_empty())?;
+fn blocked_refill(state: &NodeState) -> Option<BlockedRefill> {
+    let refill = state.completeness.refill.as_ref().filter(|_| !state.blocked_partitions().is_empty())?;
     Some(BlockedRefill {
         partitions: refill.pending().collect(),
         is_salvaged: refill.terms.is_salvaged,
@@ -294,10 +294,10 @@ fn blocked_refill(turn: &Turn) -> Option<BlockedRefill> {
 
 /// Returns the members that this node is connected to, or has missed for too short a time to call
 /// them lost.
-fn in_contact(record: &ClusterRecord, turn: &Turn) -> BTreeSet<NodeId> {
-    let seen = turn.peers.iter().filter(|(node, peer)| {
+fn in_contact(record: &ClusterRecord, state: &NodeState) -> BTreeSet<NodeId> {
+    let seen = state.peers.iter().filter(|(node, peer)| {
         let is_lost = peer.state() == PeerState::Unreachable
-            && turn.now.mono_ms >= peer.since_mono_ms + LOST_AFTER_MS;
+            && state.now.mono_ms >= peer.since_mono_ms + LOST_AFTER_MS;
         record.member(*node).is_some() && !is_lost
     });
     seen.map(|(node, _)| node).collect()

@@ -14,7 +14,7 @@ use moim_protocol::membership::{Change, ClusterRecord, FeatureLevel};
 use moim_protocol::message::{MembershipMessage, Message, Vote};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::{keyspace, wire};
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 use moim_storage::{Family, Write};
 
 use super::confirmation::QUERY_ROUND;
@@ -56,17 +56,17 @@ impl RingChange {
 
     /// Asks the late acceptors again once they have the record. Otherwise the attempt would time out,
     /// while requests wait for a joiner's disk to be named.
-    pub(super) fn ask_late_voters(&mut self, turn: &mut Turn) {
+    pub(super) fn ask_late_voters(&mut self, state: &mut NodeState) {
         let Some(attempt) = self.attempt.as_mut().filter(|it| !it.is_accepting) else { return };
         let version = attempt.version;
         let ballot = attempt.proposer.ballot();
         for node in std::mem::take(&mut attempt.late) {
-            if turn.peers.record_of(node) + 1 < version {
+            if state.peers.record_of(node) + 1 < version {
                 attempt.late.push(node);
-            } else if attempt.awaited.contains(&node) && turn.keeps(Safeguard::RingRetries) {
+            } else if attempt.awaited.contains(&node) && state.keeps(Safeguard::RingRetries) {
                 let vote = Box::new(Vote::Prepare);
                 let message = MembershipMessage::Vote { version, ballot, vote };
-                turn.send_plain(node, Message::Membership(message));
+                state.send_plain(node, Message::Membership(message));
             }
         }
     }
@@ -76,21 +76,21 @@ impl RingChange {
         &mut self,
         next: &ClusterRecord,
         current: &ClusterRecord,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         assert_eq!(next.version, current.version + 1, "versions must be decided in order");
         assert!(self.attempt.is_none(), "a node proposes one record at a time");
         self.round += 1;
-        let ballot = Ballot { round: self.round, node: turn.own(), run: turn.run };
+        let ballot = Ballot { round: self.round, node: state.own(), run: state.run };
         let record = wire::encode_record(next);
         let read = || wire::decode_record(record.clone());
         debug_assert_eq!(read().as_ref(), Ok(next), "the record does not round-trip");
         let proposer = Proposer::new(ballot, current.voters(), record);
-        let until_mono_ms = turn.now.mono_ms + attempt_ms(turn);
+        let until_mono_ms = state.now.mono_ms + attempt_ms(state);
         self.free_mono_ms = until_mono_ms + back_off_ms(ballot);
         let version = next.version;
-        say_to_all(&proposer, version, &Vote::Prepare, turn);
-        let is_late = |&it: &NodeId| it != turn.own() && turn.peers.record_of(it) < current.version;
+        say_to_all(&proposer, version, &Vote::Prepare, state);
+        let is_late = |&it: &NodeId| it != state.own() && state.peers.record_of(it) < current.version;
         let late = proposer.acceptors().filter(is_late).collect();
         self.attempt = Some(Attempt {
             late,
@@ -109,28 +109,28 @@ impl RingChange {
         from: NodeId,
         (version, ballot): (u64, Ballot),
         vote: Vote,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Bytes> {
         if ballot.round == QUERY_ROUND {
-            self.on_query(from, (version, ballot), &vote, turn);
+            self.on_query(from, (version, ballot), &vote, state);
             return None;
         }
         self.round = self.round.max(ballot.round);
         match vote {
             Vote::Prepare => {
-                if version == turn.placement.version() + 1 {
-                    self.voting_until_mono_ms = turn.now.mono_ms + attempt_ms(turn);
+                if version == state.placement.version() + 1 {
+                    self.voting_until_mono_ms = state.now.mono_ms + attempt_ms(state);
                 }
                 let answer = self
-                    .vote_on(version, turn, |acceptor| acceptor.prepare(ballot).map(Vote::Promise));
-                self.answer(from, version, ballot, answer, turn);
+                    .vote_on(version, state, |acceptor| acceptor.prepare(ballot).map(Vote::Promise));
+                self.answer(from, version, ballot, answer, state);
             }
             Vote::Accept(record) => {
-                let answer = self.vote_on(version, turn, |acceptor| {
+                let answer = self.vote_on(version, state, |acceptor| {
                     acceptor.accept(ballot, record).map(|()| Vote::Accepted)
                 });
                 self.voted_level = self.voted_level.max(accepted_level(&self.votes));
-                self.answer(from, version, ballot, answer, turn);
+                self.answer(from, version, ballot, answer, state);
             }
             Vote::Promise(accepted) => {
                 let attempt = self.attempt_of(version, ballot)?;
@@ -143,15 +143,15 @@ impl RingChange {
                 attempt.awaited.extend(attempt.proposer.acceptors());
                 let level = level_of(&record);
                 if !attempt.is_bound
-                    && level > turn.feature_level()
-                    && level::check(level, turn).is_err()
+                    && level > state.feature_level()
+                    && level::check(level, state).is_err()
                 {
                     // A member has disconnected since the attempt began, and no acceptor has stored
                     // the raise yet.
                     self.attempt = None;
                     return None;
                 }
-                say_to_all(&attempt.proposer, version, &Vote::Accept(record), turn);
+                say_to_all(&attempt.proposer, version, &Vote::Accept(record), state);
             }
             Vote::Accepted => {
                 let attempt = self.attempt_of(version, ballot)?;
@@ -162,7 +162,7 @@ impl RingChange {
                 self.round = self.round.max(later.round);
                 if self.attempt_of(version, ballot).is_some() {
                     self.attempt = None;
-                    self.free_mono_ms = turn.now.mono_ms + back_off_ms(ballot);
+                    self.free_mono_ms = state.now.mono_ms + back_off_ms(ballot);
                 }
             }
         }
@@ -175,13 +175,13 @@ impl RingChange {
         from: NodeId,
         (version, ballot): (u64, Ballot),
         vote: &Vote,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         if *vote == Vote::Prepare {
-            let state = self.vote_on(version, turn, |it| Ok(Vote::Promise(it.accepted.clone())));
-            self.answer(from, version, ballot, state, turn);
-        } else if version == turn.placement.version() + 1 {
-            self.confirmations.on_answer(from, ballot, vote, turn);
+            let promise = self.vote_on(version, state, |it| Ok(Vote::Promise(it.accepted.clone())));
+            self.answer(from, version, ballot, promise, state);
+        } else if version == state.placement.version() + 1 {
+            self.confirmations.on_answer(from, ballot, vote, state);
         }
     }
 
@@ -192,18 +192,18 @@ impl RingChange {
 
     /// Whether this member votes on the next version: it is in the ring in force, and the record
     /// names its current disk.
-    pub(crate) fn has_vote(&self, turn: &Turn) -> bool {
-        let own = turn.own();
+    pub(crate) fn has_vote(&self, state: &NodeState) -> bool {
+        let own = state.own();
         let is_voter =
             |record: &&ClusterRecord| record.is_in_force(own) && !record.is_excluded(own);
-        turn.record().filter(is_voter).is_some_and(|record| self.is_disk_named(record, own))
+        state.record().filter(is_voter).is_some_and(|record| self.is_disk_named(record, own))
     }
 
     /// Whether this member has a vote, and has not used it to accept a next version.
-    pub(super) fn blocks_next_version(&self, turn: &Turn) -> bool {
+    pub(super) fn blocks_next_version(&self, state: &NodeState) -> bool {
         let has_accepted =
-            self.votes.version > turn.placement.version() && self.votes.acceptor.accepted.is_some();
-        self.has_vote(turn) && !turn.completeness.is_rejoining() && !has_accepted
+            self.votes.version > state.placement.version() && self.votes.acceptor.accepted.is_some();
+        self.has_vote(state) && !state.completeness.is_rejoining() && !has_accepted
     }
 
     /// Returns the name of the disk that this node has now.
@@ -221,11 +221,11 @@ impl RingChange {
     fn vote_on(
         &mut self,
         version: u64,
-        turn: &Turn,
+        state: &NodeState,
         vote: impl FnOnce(&mut Acceptor<Bytes>) -> Result<Vote, Ballot>,
     ) -> Option<Vote> {
-        turn.record().filter(|record| record.version + 1 == version)?;
-        if !self.has_vote(turn) || turn.completeness.is_rejoining() || turn.halted.is_some() {
+        state.record().filter(|record| record.version + 1 == version)?;
+        if !self.has_vote(state) || state.completeness.is_rejoining() || state.halted.is_some() {
             return None;
         }
         if self.votes.version != version {
@@ -244,44 +244,44 @@ impl RingChange {
         version: u64,
         ballot: Ballot,
         answer: Option<Vote>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(vote) = answer else {
             // One of the two nodes may have a later record.
-            let version = turn.placement.version();
-            return turn
+            let version = state.placement.version();
+            return state
                 .send_plain(to, Message::Membership(MembershipMessage::Adopted { version }));
         };
         let is_unchanged = matches!(vote, Vote::Refused(_)) || ballot.round == QUERY_ROUND;
-        let reveals = if is_unchanged { NOTHING } else { self.keep_votes(turn) };
+        let reveals = if is_unchanged { NOTHING } else { self.keep_votes(state) };
         let vote = Box::new(vote);
         let message = MembershipMessage::Vote { version, ballot, vote };
-        turn.send(to, reveals, Message::Membership(message));
+        state.send(to, reveals, Message::Membership(message));
     }
 
-    fn keep_votes(&self, turn: &mut Turn) -> BatchId {
+    fn keep_votes(&self, state: &mut NodeState) -> BatchId {
         let (family, key) = (Family::Meta, Bytes::from_static(keyspace::META_VOTES));
-        turn.store.write(Write::Put { family, key, value: self.votes.encode() })
+        state.store.write(Write::Put { family, key, value: self.votes.encode() })
     }
 
     /// Discards all votes and gives the disk a new name, because the disk was lost or is an old
     /// copy. If this run has already done so, its votes are intact and may have counted, so they stay.
-    pub(crate) fn forget_votes(&mut self, turn: &mut Turn) {
-        let disk = turn.run.max(1);
+    pub(crate) fn forget_votes(&mut self, state: &mut NodeState) {
+        let disk = state.run.max(1);
         if self.votes.disk == disk {
             return;
         }
         self.votes = wire::StoredVotes { disk, ..wire::StoredVotes::default() };
-        self.keep_votes(turn);
+        self.keep_votes(state);
         // A queued request names the previous disk, and would take the vote from the current one.
         self.asked.retain(|change| !matches!(change, Change::Disk(..)));
     }
 
     /// Asks for a record that names this node's current disk, if the record names another.
-    pub(super) fn notice_lost_disk(&mut self, record: &ClusterRecord, turn: &Turn) {
-        let (own, disk) = (turn.own(), self.votes.disk);
+    pub(super) fn notice_lost_disk(&mut self, record: &ClusterRecord, state: &NodeState) {
+        let (own, disk) = (state.own(), self.votes.disk);
         if !self.is_disk_named(record, own) {
-            self.ask(Change::Disk(own, disk), turn);
+            self.ask(Change::Disk(own, disk), state);
         }
     }
 }
@@ -295,8 +295,8 @@ fn level_of(record: &Bytes) -> FeatureLevel {
     wire::decode_record(record.clone()).map_or(FeatureLevel::BASE, |record| record.level)
 }
 
-fn attempt_ms(turn: &Turn) -> u64 {
-    let members = turn.record().filter(|_| turn.peers.is_large()).map_or(0, |it| it.members.len());
+fn attempt_ms(state: &NodeState) -> u64 {
+    let members = state.record().filter(|_| state.peers.is_large()).map_or(0, |it| it.members.len());
     ATTEMPT_MS + MEMBER_MS * members as u64
 }
 
@@ -306,15 +306,15 @@ fn back_off_ms(ballot: Ballot) -> u64 {
     moim_core::fingerprint(text.as_bytes()) % BACK_OFF_MS
 }
 
-fn say_to_all(proposer: &Proposer<Bytes>, version: u64, vote: &Vote, turn: &mut Turn) {
+fn say_to_all(proposer: &Proposer<Bytes>, version: u64, vote: &Vote, state: &mut NodeState) {
     let ballot = proposer.ballot();
     // An older version would store a record that it cannot read.
     let level = if let Vote::Accept(record) = vote { level_of(record) } else { FeatureLevel::BASE };
     for acceptor in proposer.acceptors().collect::<Vec<_>>() {
-        if turn.can_ask(acceptor) && turn.peers.speaks(acceptor, level.protocol()) {
+        if state.can_ask(acceptor) && state.peers.speaks(acceptor, level.protocol()) {
             let vote = Box::new(vote.clone());
             let message = MembershipMessage::Vote { version, ballot, vote };
-            turn.send_plain(acceptor, Message::Membership(message));
+            state.send_plain(acceptor, Message::Membership(message));
         }
     }
 }
@@ -344,13 +344,13 @@ mod tests {
             cluster_address: String::new(),
             http_address: String::new(),
         };
-        let mut turn =
-            Turn::new(Now { mono_ms: 1, wall_ms: 1 }, Boot::on_empty_disk(info)).unwrap();
+        let mut state =
+            NodeState::new(Now { mono_ms: 1, wall_ms: 1 }, Boot::on_empty_disk(info)).unwrap();
         let mut part = RingChange::new(wire::StoredVotes::default());
         let vote = Some((Ballot { round: 1, node, run: 1 }, Bytes::from("record")));
         for kept in [None, vote.clone()] {
             part.votes.acceptor.accepted.clone_from(&vote);
-            part.forget_votes(&mut turn);
+            part.forget_votes(&mut state);
             assert_eq!(part.votes.acceptor.accepted, kept);
         }
     }

@@ -11,7 +11,7 @@ use moim_core::maps::VecMap;
 use moim_protocol::membership::{Change, ClusterRecord, MemberInfo};
 use moim_protocol::status::changes::{Obstacle, Waiting};
 use moim_protocol::status::{MemberState, MoveProgress, PeerState, STALLED_MS};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::join::Room;
 use super::{RingChange, plan};
@@ -29,25 +29,25 @@ const ALARM_MS: u64 = 10_000;
 
 /// Returns the members that gossip reports as down, and those that have been unreachable since this
 /// node started.
-pub(crate) fn down_members(turn: &Turn) -> BTreeSet<NodeId> {
-    let mono_ms = turn.now.mono_ms;
+pub(crate) fn down_members(state: &NodeState) -> BTreeSet<NodeId> {
+    let mono_ms = state.now.mono_ms;
     let was_never_reached = |node| {
-        turn.peers.get(node).is_some_and(|peer| {
+        state.peers.get(node).is_some_and(|peer| {
             peer.state() == PeerState::Unreachable && mono_ms >= peer.since_mono_ms + UNKNOWN_MS
         })
     };
-    let views = turn.gossip.views(mono_ms).into_iter();
+    let views = state.gossip.views(mono_ms).into_iter();
     let down = views.filter(|view| match view.state {
         MemberState::Unknown => was_never_reached(view.info.member.node),
-        state => state == MemberState::Down,
+        other => other == MemberState::Down,
     });
     down.map(|view| view.info.member.node).collect()
 }
 
 /// Whether this node is connected to a majority of the voters.
-pub(super) fn can_vote(turn: &Turn) -> bool {
-    let is_away = |node| node != turn.own() && !turn.peers.is_connected(node);
-    turn.record().is_some_and(|record| no_majority(record, is_away).is_none())
+pub(super) fn can_vote(state: &NodeState) -> bool {
+    let is_away = |node| node != state.own() && !state.peers.is_connected(node);
+    state.record().is_some_and(|record| no_majority(record, is_away).is_none())
 }
 
 /// Returns the obstacle if the voters that are not missing are no majority.
@@ -81,17 +81,17 @@ pub(super) struct Watch {
 
 impl RingChange {
     /// Returns the reasons that the pending change waits, if there is one.
-    pub(crate) fn waiting(&self, turn: &Turn) -> Waiting {
-        let obstacles = self.obstacles(turn);
-        let is_old = |since: u64| turn.now.mono_ms >= since + ALARM_MS;
+    pub(crate) fn waiting(&self, state: &NodeState) -> Waiting {
+        let obstacles = self.obstacles(state);
+        let is_old = |since: u64| state.now.mono_ms >= since + ALARM_MS;
         let is_stalled = !obstacles.is_empty() && self.watch.blocked_mono_ms.is_some_and(is_old);
         Waiting { obstacles, is_stalled }
     }
 
     /// Notes which members have made progress since the last tick.
-    pub(super) fn watch_progress(&mut self, turn: &Turn) {
-        let (mono_ms, version) = (turn.now.mono_ms, turn.placement.version());
-        let is_pending = self.pending_record(turn).is_some();
+    pub(super) fn watch_progress(&mut self, state: &NodeState) {
+        let (mono_ms, version) = (state.now.mono_ms, state.placement.version());
+        let is_pending = self.pending_record(state).is_some();
         if !is_pending || self.watch.version != version {
             self.watch = Watch { version, ..Watch::default() };
         }
@@ -115,18 +115,18 @@ impl RingChange {
         }
         // A refill ends by itself, and has an alarm of its own.
         let is_blocked =
-            self.obstacles(turn).iter().any(|it| !matches!(it, Obstacle::Refilling(_)));
+            self.obstacles(state).iter().any(|it| !matches!(it, Obstacle::Refilling(_)));
         self.watch.blocked_mono_ms =
             is_blocked.then(|| self.watch.blocked_mono_ms.unwrap_or(mono_ms));
     }
 
     /// Returns the record that a queued or running change applies to. A joiner uses the one that it
     /// was sent.
-    fn pending_record<'a>(&'a self, turn: &'a Turn) -> Option<&'a ClusterRecord> {
-        if turn.halted.is_some() || turn.has_left() {
+    fn pending_record<'a>(&'a self, state: &'a NodeState) -> Option<&'a ClusterRecord> {
+        if state.halted.is_some() || state.has_left() {
             return None;
         }
-        let Some(record) = turn.record() else {
+        let Some(record) = state.record() else {
             return self.joining.as_ref().map(|joining| &*joining.record);
         };
         (record.next.is_some() || self.has_queued()).then_some(record)
@@ -136,17 +136,17 @@ impl RingChange {
         self.asked.iter().any(|change| !matches!(change, Change::Disk(..)))
     }
 
-    fn obstacles(&self, turn: &Turn) -> Vec<Obstacle> {
-        let Some(record) = self.pending_record(turn) else { return Vec::new() };
-        let mono_ms = turn.now.mono_ms;
+    fn obstacles(&self, state: &NodeState) -> Vec<Obstacle> {
+        let Some(record) = self.pending_record(state) else { return Vec::new() };
+        let mono_ms = state.now.mono_ms;
         if let Some(Room::Lacking(figures, _)) =
-            self.joining.as_ref().filter(|_| turn.joins()).map(|it| &it.room)
+            self.joining.as_ref().filter(|_| state.joins()).map(|it| &it.room)
         {
             return vec![Obstacle::NoRoomToJoin(figures.clone())];
         }
-        let down = down_members(turn);
-        let is_away = |node: NodeId| match turn.peers.get(node) {
-            _ if node == turn.own() => false,
+        let down = down_members(state);
+        let is_away = |node: NodeId| match state.peers.get(node) {
+            _ if node == state.own() => false,
             Some(peer) => {
                 let is_silent = peer.state() != PeerState::Up;
                 down.contains(&node) || (is_silent && mono_ms >= peer.since_mono_ms + NOTICE_MS)
@@ -157,7 +157,7 @@ impl RingChange {
             return vec![obstacle];
         }
         let mut obstacles = Vec::new();
-        let is_running = record.next.is_some() && turn.record().is_some();
+        let is_running = record.next.is_some() && state.record().is_some();
         let awaited = plan::awaited(record).into_iter().filter(|_| is_running);
         let awaited: Vec<_> = awaited.filter_map(|node| record.member(node)).collect();
         for &info in &awaited {

@@ -10,7 +10,7 @@ use moim_core::object::{Collection, DamagedCopies, MergeProgress};
 use moim_protocol::keyspace;
 use moim_protocol::recovery::{RawChunk, RawRead, RawRecords};
 use moim_state::lost_writes::LostWrites;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Next;
 use super::reads::next_key;
@@ -65,25 +65,25 @@ impl Merge {
     }
 
     /// Takes the chunk of the last step.
-    pub(super) fn advance(&mut self, chunk: Option<RawChunk>, turn: &mut Turn) -> Flow {
+    pub(super) fn advance(&mut self, chunk: Option<RawChunk>, state: &mut NodeState) -> Flow {
         if let Some(chunk) = chunk {
             self.take(chunk);
         }
         while self.reads.is_empty()
             && let Some(source) = self.unread.pop()
         {
-            self.begin(&source, turn);
+            self.begin(&source, state);
         }
         if let Some(read) = self.reads.last() {
             return ControlFlow::Continue(Next::Read(vec![read.clone()]));
         }
-        if self.merged.is_some() { self.stage_rows(turn) } else { self.merge(turn) }
+        if self.merged.is_some() { self.stage_rows(state) } else { self.merge(state) }
     }
 
-    fn merge(&mut self, turn: &mut Turn) -> Flow {
-        let (key, now_ms) = (&self.key, turn.now.mono_ms);
+    fn merge(&mut self, state: &mut NodeState) -> Flow {
+        let (key, now_ms) = (&self.key, state.now.mono_ms);
         if let Some(draft) = self.copies.draft()
-            && !turn.store.pages.keep_staging(key, draft.base(), now_ms)
+            && !state.store.pages.keep_staging(key, draft.base(), now_ms)
         {
             return ControlFlow::Break(Err(Outdated));
         }
@@ -106,20 +106,20 @@ impl Merge {
             }
             Ok(MergeProgress::Paused) => {
                 if let Some(draft) = self.copies.draft().filter(|it| it.is_changed()) {
-                    turn.store.write_pages(|pages, writes| pages.spill(key, draft, now_ms, writes));
-                    if !turn.store.large.has_room_for_pages() {
+                    state.store.write_pages(|pages, writes| pages.spill(key, draft, now_ms, writes));
+                    if !state.store.large.has_room_for_pages() {
                         draft.unload();
                     }
                 }
             }
             Ok(MergeProgress::Done(Some(merged))) if !merged.is_paged() => {
                 self.copies = DamagedCopies::default();
-                let merged = self.merged.insert(merged.to_large(turn.own())).clone();
-                turn.store.write_rows(|rows, writes| rows.begin_staging(key, merged, writes));
-                return self.stage_rows(turn);
+                let merged = self.merged.insert(merged.to_large(state.own())).clone();
+                state.store.write_rows(|rows, writes| rows.begin_staging(key, merged, writes));
+                return self.stage_rows(state);
             }
             Ok(MergeProgress::Done(merged)) => {
-                return ControlFlow::Break(Ok(merged.map(|it| it.to_large(turn.own()))));
+                return ControlFlow::Break(Ok(merged.map(|it| it.to_large(state.own()))));
             }
             // The next turn reads the staged page again.
             Err(_) => {}
@@ -127,21 +127,21 @@ impl Merge {
         ControlFlow::Continue(Next::Yield)
     }
 
-    fn stage_rows(&mut self, turn: &mut Turn) -> Flow {
-        let limits = (turn.options.catch_up_chunk_bytes, turn.now.mono_ms);
-        if turn.store.write_rows(|rows, writes| rows.stage(&self.key, limits, writes)) {
+    fn stage_rows(&mut self, state: &mut NodeState) -> Flow {
+        let limits = (state.options.catch_up_chunk_bytes, state.now.mono_ms);
+        if state.store.write_rows(|rows, writes| rows.stage(&self.key, limits, writes)) {
             ControlFlow::Break(Ok(self.merged.take()))
         } else {
             ControlFlow::Continue(Next::Yield)
         }
     }
 
-    fn begin(&mut self, Source { owner, copy, is_intact }: &Source, turn: &mut Turn) {
+    fn begin(&mut self, Source { owner, copy, is_intact }: &Source, state: &mut NodeState) {
         let (from, to) = keyspace::rows_of_stub(&self.key, copy);
         let read = |records| (*owner, RawRead { records, from: from.clone(), to: to.clone() });
         let is_paged = copy.location().is_some_and(|it| it.is_paged);
         if is_paged && self.copies.draft().is_none() {
-            self.copies.write_to(turn.store.create_volume(&self.key));
+            self.copies.write_to(state.store.create_volume(&self.key));
         }
         // The checksums of a paged copy show its losses.
         let has_rows = !copy.has_elements() && !is_paged;

@@ -23,7 +23,7 @@ use moim_protocol::stored::StoredObject;
 use moim_state::lost_writes::{self, LostWrites};
 use moim_state::owners::Owners;
 use moim_state::rows::StoredRows;
-use moim_state::node_state::{Turn, field_deadline_ms, key_deadline_ms};
+use moim_state::node_state::{NodeState, field_deadline_ms, key_deadline_ms};
 use moim_storage::{Family, Write};
 
 use super::collection::{Merge, Outdated, Source};
@@ -83,7 +83,7 @@ impl GroupJob {
         &mut self,
         chunks: Vec<RawChunk>,
         own: Option<GroupCopy>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Next {
         let Some(own) = own.filter(|copy| copy.damaged_until.is_some()) else {
             return Next::End(None);
@@ -92,11 +92,11 @@ impl GroupJob {
             self.cursors.iter().any(|it| it.owner == *owner && chunk.copy == Some(it.copy))
         };
         let next = match self.phase {
-            Phase::Survey => self.survey(&chunks, own, turn),
+            Phase::Survey => self.survey(&chunks, own, state),
             _ if !self.asked.iter().zip(&chunks).all(is_unchanged) => Next::End(None),
-            _ => self.take(chunks, turn).unwrap_or_else(|| self.continue_pass(turn)),
+            _ => self.take(chunks, state).unwrap_or_else(|| self.continue_pass(state)),
         };
-        self.save_bookmark(turn);
+        self.save_bookmark(state);
         if let Next::Read(reads) = &next {
             self.asked = reads.iter().map(|(owner, _)| *owner).collect();
         } else if let Next::Fetch(owner, ..) = next {
@@ -105,9 +105,9 @@ impl GroupJob {
         next
     }
 
-    fn survey(&mut self, chunks: &[RawChunk], own: GroupCopy, turn: &mut Turn) -> Next {
+    fn survey(&mut self, chunks: &[RawChunk], own: GroupCopy, state: &mut NodeState) -> Next {
         let (place, [keys, _]) = (self.place, keyspace::group_ranges(self.place));
-        if !self.asked.iter().all(|&owner| turn.can_ask(owner)) {
+        if !self.asked.iter().all(|&owner| state.can_ask(owner)) {
             return Next::End(None);
         }
         if chunks.is_empty() {
@@ -132,7 +132,7 @@ impl GroupJob {
         let Some(best) = self.cursors.iter().min_by_key(|it| Reverse(it.copy.rank())) else {
             return Next::End(None);
         };
-        if best.owner != turn.own() {
+        if best.owner != state.own() {
             let is_intact = best.copy.damaged_until.is_none();
             return Next::End(is_intact.then_some(Action::Replace(place, best.owner)));
         }
@@ -142,13 +142,13 @@ impl GroupJob {
         let time = self.cursors.iter().map(|it| it.copy.time()).fold(Hlc::ZERO, Hlc::max);
         self.state = State { time, keys: 0, next_deadline_ms: 0, ..own.applied };
         self.phase = Phase::Losses;
-        self.continue_pass(turn)
+        self.continue_pass(state)
     }
 
     /// Passes the chunks to the merge or to the cursors. Returns the next step if a merge has one.
-    fn take(&mut self, mut chunks: Vec<RawChunk>, turn: &mut Turn) -> Option<Next> {
+    fn take(&mut self, mut chunks: Vec<RawChunk>, state: &mut NodeState) -> Option<Next> {
         if let Some((merge, _)) = &mut self.merge {
-            let merged = match merge.advance(chunks.pop(), turn) {
+            let merged = match merge.advance(chunks.pop(), state) {
                 ControlFlow::Continue(next) => return Some(next),
                 ControlFlow::Break(Ok(merged)) => merged,
                 ControlFlow::Break(Err(Outdated)) => return Some(Next::End(None)),
@@ -158,7 +158,7 @@ impl GroupJob {
                 encoded: Object::Collection(it.clone()).encode(),
                 header: Header::Collection(it),
             });
-            self.write(&merge.key, old.as_ref(), new, turn);
+            self.write(&merge.key, old.as_ref(), new, state);
         }
         let asked = self.cursors.iter_mut().filter(|it| self.asked.contains(&it.owner));
         for (cursor, RawChunk { listed, .. }) in asked.zip(chunks) {
@@ -175,7 +175,7 @@ impl GroupJob {
     }
 
     /// Visits keys in order, until a cursor needs its next chunk.
-    fn continue_pass(&mut self, turn: &mut Turn) -> Next {
+    fn continue_pass(&mut self, state: &mut NodeState) -> Next {
         let [keys, _] = keyspace::group_ranges(self.place);
         while self.merge.is_none() {
             let records = if self.phase == Phase::Losses {
@@ -192,9 +192,9 @@ impl GroupJob {
                 return Next::Read(reads);
             }
             if let Some((key, _)) = self.cursors.iter().filter_map(|it| it.listed.front()).min() {
-                self.visit(&Bytes::copy_from_slice(key), turn);
+                self.visit(&Bytes::copy_from_slice(key), state);
             } else if self.phase == Phase::Losses {
-                self.begin_keys(&keys.start, turn);
+                self.begin_keys(&keys.start, state);
             } else {
                 return Next::End(Some(Action::Adopt(self.place, self.state)));
             }
@@ -213,32 +213,32 @@ impl GroupJob {
     }
 
     /// Moves all cursors to the bookmark, or else to `start`.
-    fn begin_keys(&mut self, start: &Bytes, turn: &Turn) {
-        let own = self.cursors.iter().find(|it| it.owner == turn.own());
+    fn begin_keys(&mut self, start: &Bytes, state: &NodeState) {
+        let own = self.cursors.iter().find(|it| it.owner == state.own());
         let resumed = own.and_then(|own| {
             let position = own.lost.bookmark.strip_prefix(&self.fingerprint())?;
             let mut reader = Reader::new(Bytes::copy_from_slice(position));
             Some((State::take(&mut reader).ok()?, keyspace::after(&reader.rest())))
         });
-        let (state, next) = resumed.unwrap_or_else(|| (self.state, start.clone()));
-        (self.phase, self.state) = (Phase::Keys, state);
+        let (group_state, next) = resumed.unwrap_or_else(|| (self.state, start.clone()));
+        (self.phase, self.state) = (Phase::Keys, group_state);
         for cursor in &mut self.cursors {
             cursor.next = Some(next.clone());
         }
     }
 
-    fn save_bookmark(&mut self, turn: &mut Turn) {
+    fn save_bookmark(&mut self, state: &mut NodeState) {
         let Some(key) = self.unsaved.take() else { return };
         let mut bookmark = self.fingerprint().to_vec();
         self.state.put(&mut bookmark);
         bookmark.extend_from_slice(&key);
-        if let Some(own) = self.cursors.iter_mut().find(|it| it.owner == turn.own()) {
+        if let Some(own) = self.cursors.iter_mut().find(|it| it.owner == state.own()) {
             own.lost.bookmark = bookmark.into();
-            store_summary(&own.lost, &keyspace::group_ranges(self.place)[0].start, turn);
+            store_summary(&own.lost, &keyspace::group_ranges(self.place)[0].start, state);
         }
     }
 
-    fn visit(&mut self, key: &Bytes, turn: &mut Turn) {
+    fn visit(&mut self, key: &Bytes, state: &mut NodeState) {
         let take = |cursor: &mut Cursor| {
             let (_, value) = cursor.listed.pop_front_if(|(first, _)| first == key)?;
             StoredObject::decode(Bytes::copy_from_slice(&value)).ok()
@@ -255,10 +255,10 @@ impl GroupJob {
             object.is_none() && it.copy.time() >= written && !it.lost.includes(key, written)
         });
         let old =
-            copies().find(|(it, _)| it.owner == turn.own()).and_then(|(_, object)| object.clone());
+            copies().find(|(it, _)| it.owner == state.own()).and_then(|(_, object)| object.clone());
         match latest.header.large() {
-            _ if is_deleted => self.write(key, old.as_ref(), None, turn),
-            None => self.write(key, old.as_ref(), Some(latest.clone()), turn),
+            _ if is_deleted => self.write(key, old.as_ref(), None, state),
+            None => self.write(key, old.as_ref(), Some(latest.clone()), state),
             Some(stub) => {
                 let sources = copies().filter_map(|(it, object)| match &object.as_ref()?.header {
                     Header::Collection(copy) if !copy.is_remnant() && stub.has_seen(copy) => {
@@ -283,11 +283,11 @@ impl GroupJob {
         key: &Bytes,
         old: Option<&StoredObject>,
         new: Option<StoredObject>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         self.unsaved = Some(key.clone());
         if let Some(new) = &new {
-            self.count(key, &new.header, turn);
+            self.count(key, &new.header, state);
         }
         if old.map(|it| &it.encoded) == new.as_ref().map(|it| &it.encoded) {
             return;
@@ -297,44 +297,44 @@ impl GroupJob {
         });
         let large = new.as_ref().and_then(|it| it.header.large());
         let volume =
-            turn.store.write_pages(|pages, writes| pages.store_salvaged(key, large?, writes));
+            state.store.write_pages(|pages, writes| pages.store_salvaged(key, large?, writes));
         let unpaged = large.filter(|it| !it.is_paged());
         let rows =
-            turn.store.write_rows(|rows, writes| rows.replace(key, old_rows, unpaged, writes));
+            state.store.write_rows(|rows, writes| rows.replace(key, old_rows, unpaged, writes));
         let stub = large.zip(rows.or(volume)).map(|(it, rows)| {
-            it.to_stub(Location { node: turn.own(), rows, is_paged: it.is_paged() })
+            it.to_stub(Location { node: state.own(), rows, is_paged: it.is_paged() })
         });
         if let Some(stub) = &stub {
             // A job that starts again must not bring back the elements that this merge has dropped.
-            store_summary(&LostWrites::none(), &lost_writes::scope_of(key, stub).start, turn);
+            store_summary(&LostWrites::none(), &lost_writes::scope_of(key, stub).start, state);
         }
-        turn.store.overwrite(
+        state.store.overwrite(
             key.clone(),
             stub.map(|it| StoredObject::new(Object::Collection(it))).or(new),
         );
     }
 
     /// Adds a key to the state and to the group's index of deadlines, which may have lost rows too.
-    fn count(&mut self, key: &Bytes, object: &Header, turn: &mut Turn) {
-        let state = &mut self.state;
-        (state.keys, state.time) = (
-            state.keys + State::count_of(&key[keyspace::PREFIX_BYTES..]),
-            state.time.max(object.written()),
+    fn count(&mut self, key: &Bytes, object: &Header, state: &mut NodeState) {
+        let group_state = &mut self.state;
+        (group_state.keys, group_state.time) = (
+            group_state.keys + State::count_of(&key[keyspace::PREFIX_BYTES..]),
+            group_state.time.max(object.written()),
         );
         let deadline_ms =
             key_deadline_ms(object).into_iter().chain(field_deadline_ms(object)).min();
         let Some((deadline_ms, (.., user_key))) = deadline_ms.zip(keyspace::place_of(key)) else {
             return;
         };
-        if !(1..=deadline_ms).contains(&state.next_deadline_ms) {
-            state.next_deadline_ms = deadline_ms;
+        if !(1..=deadline_ms).contains(&group_state.next_deadline_ms) {
+            group_state.next_deadline_ms = deadline_ms;
         }
         let key =
             keyspace::group_row(self.place, &keyspace::group_deadline_name(deadline_ms, user_key));
-        turn.store.write_group_row(Write::Put { family: Family::Data, key, value: Bytes::new() });
+        state.store.write_group_row(Write::Put { family: Family::Data, key, value: Bytes::new() });
     }
 }
 
-fn store_summary(lost: &LostWrites, start: &[u8], turn: &mut Turn) {
-    turn.store.write(lost.to_write(start));
+fn store_summary(lost: &LostWrites, start: &[u8], state: &mut NodeState) {
+    state.store.write(lost.to_write(start));
 }

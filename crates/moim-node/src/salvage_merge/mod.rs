@@ -27,7 +27,7 @@ use moim_protocol::consensus::State;
 use moim_protocol::message::OpId;
 use moim_protocol::recovery::{GroupCopy, RawChunk, RawRead};
 use moim_state::owners::Owners;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use self::group::GroupJob;
 use self::progress::Progress;
@@ -102,12 +102,12 @@ impl SalvageMerge {
     }
 
     /// Looks for work, unless earlier work is left.
-    pub(crate) fn search(&mut self, groups: impl FnOnce() -> Vec<(Place, Owners)>, turn: &Turn) {
-        if self.is_idle() && turn.now.mono_ms >= self.next_search_mono_ms {
-            self.next_search_mono_ms = turn.now.mono_ms + SEARCH_MS;
+    pub(crate) fn search(&mut self, groups: impl FnOnce() -> Vec<(Place, Owners)>, state: &NodeState) {
+        if self.is_idle() && state.now.mono_ms >= self.next_search_mono_ms {
+            self.next_search_mono_ms = state.now.mono_ms + SEARCH_MS;
             self.groups = groups();
             self.job =
-                SetAsideJob::new(turn).map(|it| (Job::SetAside(Box::new(it)), Wait::Until(0)));
+                SetAsideJob::new(state).map(|it| (Job::SetAside(Box::new(it)), Wait::Until(0)));
             if self.is_idle() {
                 self.progress.clear();
             }
@@ -127,33 +127,33 @@ impl SalvageMerge {
     pub(crate) fn advance(
         &mut self,
         own_copy: impl Fn(Place) -> Option<GroupCopy>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Action> {
         let is_behind =
-            turn.store.unsynced_bytes() > turn.options.unsynced_bytes_max / UNSYNCED_PART;
-        if is_behind || turn.halted.is_some() || turn.disk_room == DiskRoom::Exhausted {
+            state.store.unsynced_bytes() > state.options.unsynced_bytes_max / UNSYNCED_PART;
+        if is_behind || state.halted.is_some() || state.disk_room == DiskRoom::Exhausted {
             return None;
         }
         if self.job.is_none() {
             let (place, owners) = self.groups.pop()?;
             self.job = Some((Job::Group(Box::new(GroupJob::new(place, owners))), Wait::Until(0)));
         }
-        let ((job, wait), now_ms) = (self.job.as_mut()?, turn.now.mono_ms);
+        let ((job, wait), now_ms) = (self.job.as_mut()?, state.now.mono_ms);
         let chunks = match wait {
             Wait::Until(until_ms) | Wait::Join(_, until_ms) if now_ms < *until_ms => return None,
             Wait::Until(_) => Some(Vec::new()),
             Wait::Join(..) => None,
-            Wait::Chunks(round) if round.has_failed(turn) => None,
-            Wait::Chunks(round) => Some(round.take_chunks(turn)?),
+            Wait::Chunks(round) if round.has_failed(state) => None,
+            Wait::Chunks(round) => Some(round.take_chunks(state)?),
         };
         let next = match (job, chunks) {
-            (Job::SetAside(job), Some(chunks)) => job.advance(chunks, turn),
+            (Job::SetAside(job), Some(chunks)) => job.advance(chunks, state),
             (Job::SetAside(job), None) => job.skip(),
-            (Job::Group(job), Some(chunks)) => job.advance(chunks, own_copy(job.place), turn),
+            (Job::Group(job), Some(chunks)) => job.advance(chunks, own_copy(job.place), state),
             (Job::Group(_), None) => Next::End(None),
         };
         // This node may answer itself within the turn, so no input may follow.
-        turn.timers.set(now_ms + 1, Timer::Updates);
+        state.timers.set(now_ms + 1, Timer::Updates);
         match next {
             Next::Read(reads) => {
                 for (owner, read) in &reads {
@@ -162,18 +162,18 @@ impl SalvageMerge {
                         self.progress.moved_mono_ms = now_ms;
                     }
                 }
-                *wait = Wait::Chunks(Round::begin(reads, turn));
+                *wait = Wait::Chunks(Round::begin(reads, state));
             }
             Next::Fetch(owner, read, (key, number)) => {
                 if self.progress.is_new_fetch(key, number) {
                     self.supplier.progress += 1;
                     self.progress.moved_mono_ms = now_ms;
                 }
-                *wait = Wait::Chunks(Round::begin(vec![(owner, read)], turn));
+                *wait = Wait::Chunks(Round::begin(vec![(owner, read)], state));
             }
             Next::Yield => *wait = Wait::Until(now_ms + 1),
             Next::Join(key, object) => {
-                let op = turn.next_op();
+                let op = state.next_op();
                 *wait = Wait::Join(op, now_ms + u64::from(ANSWER_MS));
                 return Some(Action::Join(op, key, object));
             }
@@ -186,8 +186,8 @@ impl SalvageMerge {
     }
 
     /// Handles an owner's answer to a read.
-    pub(crate) fn on_chunk(&mut self, from: NodeId, op: OpId, chunk: RawChunk, turn: &Turn) {
-        self.progress.note_report(from, chunk.progress, turn.now.mono_ms);
+    pub(crate) fn on_chunk(&mut self, from: NodeId, op: OpId, chunk: RawChunk, state: &NodeState) {
+        self.progress.note_report(from, chunk.progress, state.now.mono_ms);
         if let Some((_, Wait::Chunks(round))) = &mut self.job {
             round.on_chunk(from, op, chunk);
         }

@@ -8,7 +8,7 @@ use moim_protocol::api::{Effect, ListedPage, ReadId};
 use moim_protocol::keyspace;
 use moim_protocol::message::{MembershipMessage, Message, OpId};
 use moim_protocol::recovery::{GroupCopy, RawChunk, RawRead, RawRecords, RecoveryMessage};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::ANSWER_MS;
 
@@ -40,22 +40,22 @@ struct Read {
 }
 
 impl Round {
-    pub(super) fn begin(reads: Vec<(NodeId, RawRead)>, turn: &mut Turn) -> Self {
+    pub(super) fn begin(reads: Vec<(NodeId, RawRead)>, state: &mut NodeState) -> Self {
         let reads = reads
             .into_iter()
-            .map(|(owner, range)| Read { owner, op: turn.next_op(), range, chunk: None })
+            .map(|(owner, range)| Read { owner, op: state.next_op(), range, chunk: None })
             .collect();
-        let mut round = Self { reads, began_mono_ms: turn.now.mono_ms, repeat_mono_ms: 0 };
-        round.ask(turn);
+        let mut round = Self { reads, began_mono_ms: state.now.mono_ms, repeat_mono_ms: 0 };
+        round.ask(state);
         round
     }
 
-    fn ask(&mut self, turn: &mut Turn) {
-        self.repeat_mono_ms = turn.now.mono_ms + REPEAT_MS;
+    fn ask(&mut self, state: &mut NodeState) {
+        self.repeat_mono_ms = state.now.mono_ms + REPEAT_MS;
         for Read { owner, op, range, chunk } in &self.reads {
-            if chunk.is_none() && turn.can_ask(*owner) {
+            if chunk.is_none() && state.can_ask(*owner) {
                 let read = RecoveryMessage::Read(*op, range.clone());
-                turn.send_plain(
+                state.send_plain(
                     *owner,
                     Message::Membership(MembershipMessage::Recovery(Box::new(read))),
                 );
@@ -74,17 +74,17 @@ impl Round {
         }
     }
 
-    pub(super) fn has_failed(&self, turn: &Turn) -> bool {
-        turn.now.mono_ms >= self.began_mono_ms + u64::from(ANSWER_MS)
+    pub(super) fn has_failed(&self, state: &NodeState) -> bool {
+        state.now.mono_ms >= self.began_mono_ms + u64::from(ANSWER_MS)
     }
 
     /// Returns the chunks in the order of the reads, once all have arrived. Repeats the reads that are overdue.
-    pub(super) fn take_chunks(&mut self, turn: &mut Turn) -> Option<Vec<RawChunk>> {
+    pub(super) fn take_chunks(&mut self, state: &mut NodeState) -> Option<Vec<RawChunk>> {
         if self.reads.iter().all(|read| read.chunk.is_some()) {
             return self.reads.drain(..).map(|read| read.chunk).collect();
         }
-        if turn.now.mono_ms >= self.repeat_mono_ms {
-            self.ask(turn);
+        if state.now.mono_ms >= self.repeat_mono_ms {
+            self.ask(state);
         }
         None
     }
@@ -99,19 +99,19 @@ pub(crate) struct Supplier {
 }
 
 impl Supplier {
-    pub(crate) fn on_read(&mut self, asker: NodeId, op: OpId, read: RawRead, turn: &mut Turn) {
+    pub(crate) fn on_read(&mut self, asker: NodeId, op: OpId, read: RawRead, state: &mut NodeState) {
         let is_busy = self.listings.values().any(|(other, ..)| *other == asker);
-        if is_busy || read.from >= read.to || turn.halted.is_some() {
+        if is_busy || read.from >= read.to || state.halted.is_some() {
             return;
         }
         let (family, prefix) = read.records.location();
         let [from, to] = [read.from, read.to].map(|key| keyspace::row_key(prefix, &key));
         // A read sees only the batches that were committed before it.
-        turn.end_batch();
-        let limit = usize::try_from(turn.options.catch_up_chunk_bytes.div_ceil(RECORD_BYTES));
-        let (id, limit) = (turn.store.next_read(), limit.unwrap_or(usize::MAX));
+        state.end_batch();
+        let limit = usize::try_from(state.options.catch_up_chunk_bytes.div_ceil(RECORD_BYTES));
+        let (id, limit) = (state.store.next_read(), limit.unwrap_or(usize::MAX));
         self.listings.insert(id, (asker, op, read.records));
-        turn.effects.push(Effect::List { id, family, from, to, limit });
+        state.effects.push(Effect::List { id, family, from, to, limit });
     }
 
     pub(crate) fn awaits(&self, id: ReadId) -> bool {
@@ -124,25 +124,25 @@ impl Supplier {
         id: ReadId,
         chunk: Option<ListedPage>,
         own_copy: impl Fn(Place) -> Option<GroupCopy>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        turn.stats.disk_reads_failed += u64::from(chunk.is_none());
+        state.stats.disk_reads_failed += u64::from(chunk.is_none());
         let Some(((asker, op, records), mut listed)) = self.listings.remove(&id).zip(chunk) else {
             return;
         };
         let (mut bytes, count) = (0, listed.entries.len());
         listed.entries.retain_mut(|(key, value)| {
             *key = key.slice(records.location().1.len()..);
-            let fits = bytes < turn.options.catch_up_chunk_bytes;
+            let fits = bytes < state.options.catch_up_chunk_bytes;
             bytes += (key.len() + value.len()) as u64;
             fits
         });
         listed.more |= listed.entries.len() < count;
         let copy = records.group().and_then(own_copy);
         let chunk = RecoveryMessage::Chunk(op, RawChunk { listed, copy, progress: self.progress });
-        turn.send(
+        state.send(
             asker,
-            turn.store.last_batch(),
+            state.store.last_batch(),
             Message::Membership(MembershipMessage::Recovery(Box::new(chunk))),
         );
     }

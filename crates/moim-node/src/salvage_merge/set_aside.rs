@@ -18,7 +18,7 @@ use moim_protocol::recovery::{RawChunk, RawRead, RawRecords};
 use moim_protocol::stored::StoredObject;
 use moim_state::lost_writes;
 use moim_state::owners::Owners;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_storage::{Family, Write};
 
 use super::Next;
@@ -38,8 +38,8 @@ pub(super) struct SetAsideJob {
 
 impl SetAsideJob {
     /// Returns `None` if no partition waits for a pass.
-    pub(super) fn new(turn: &Turn) -> Option<Self> {
-        let partitions = turn.completeness.refill.as_ref()?.unmerged().clone();
+    pub(super) fn new(state: &NodeState) -> Option<Self> {
+        let partitions = state.completeness.refill.as_ref()?.unmerged().clone();
         (!partitions.is_empty()).then(|| Self {
             partitions,
             listed: Vec::new(),
@@ -48,27 +48,27 @@ impl SetAsideJob {
         })
     }
 
-    pub(super) fn advance(&mut self, mut chunks: Vec<RawChunk>, turn: &mut Turn) -> Next {
+    pub(super) fn advance(&mut self, mut chunks: Vec<RawChunk>, state: &mut NodeState) -> Next {
         if let Some(restore) = &mut self.current {
-            if let Some(next) = restore.advance(chunks, turn) {
+            if let Some(next) = restore.advance(chunks, state) {
                 return next;
             }
-            discard(&restore.key, &restore.own, turn);
+            discard(&restore.key, &restore.own, state);
             self.current = None;
         } else if let Some(RawChunk { listed, .. }) = chunks.pop() {
             (self.next, self.listed) = (next_key(&listed), listed.entries);
         }
         while let Some((key, value)) = self.listed.pop() {
-            self.current = self.examine(key, value, turn);
+            self.current = self.examine(key, value, state);
             if let Some(restore) = &self.current {
                 return restore.read(RawRecords::SetAside);
             }
         }
         if let Some(from) = self.next.take() {
             let read = RawRead { records: RawRecords::SetAside, from, to: keyspace::data_end() };
-            return Next::Read(vec![(turn.own(), read)]);
+            return Next::Read(vec![(state.own(), read)]);
         }
-        if let Some(refill) = &mut turn.completeness.refill {
+        if let Some(refill) = &mut state.completeness.refill {
             for &partition in &self.partitions {
                 refill.end_salvage_merge(partition);
             }
@@ -84,9 +84,9 @@ impl SetAsideJob {
     }
 
     /// Discards an object, leaves it to a later pass, or starts to restore it.
-    fn examine(&mut self, key: Bytes, value: Bytes, turn: &mut Turn) -> Option<Restore> {
+    fn examine(&mut self, key: Bytes, value: Bytes, state: &mut NodeState) -> Option<Restore> {
         let (place, own) = (keyspace::place_of(&key)?.0, StoredObject::decode(value).ok()?);
-        let (refill, partition) = (turn.completeness.refill.as_ref()?, place.partition);
+        let (refill, partition) = (state.completeness.refill.as_ref()?, place.partition);
         if refill.lacks(partition)
             && !(refill.unmerged().contains(&partition) && self.partitions.contains(&partition))
         {
@@ -94,16 +94,16 @@ impl SetAsideJob {
             return None;
         }
         let is_needed =
-            refill.terms.accepts_loss && refill.lacks(partition) && turn.placement.repairs(place);
-        let Some(policy) = turn.placement.policy(place.namespace).filter(|_| is_needed) else {
-            discard(&key, &own, turn);
+            refill.terms.accepts_loss && refill.lacks(partition) && state.placement.repairs(place);
+        let Some(policy) = state.placement.policy(place.namespace).filter(|_| is_needed) else {
+            discard(&key, &own, state);
             return None;
         };
-        let others = turn.placement.other_owners(partition, policy).into_iter();
-        let owners: Owners = std::iter::once(turn.own())
-            .chain(others.filter(|&it| !turn.placement.is_gone(it)))
+        let others = state.placement.other_owners(partition, policy).into_iter();
+        let owners: Owners = std::iter::once(state.own())
+            .chain(others.filter(|&it| !state.placement.is_gone(it)))
             .collect();
-        if !owners.iter().all(|&owner| turn.can_ask(owner)) {
+        if !owners.iter().all(|&owner| state.can_ask(owner)) {
             self.partitions.remove(&partition);
             return None;
         }
@@ -119,13 +119,13 @@ impl SetAsideJob {
     }
 }
 
-fn discard(key: &Bytes, object: &StoredObject, turn: &mut Turn) {
-    turn.store.write(Write::Delete { family: Family::Meta, key: keyspace::set_aside_key(key) });
+fn discard(key: &Bytes, object: &StoredObject, state: &mut NodeState) {
+    state.store.write(Write::Delete { family: Family::Meta, key: keyspace::set_aside_key(key) });
     if let Some((from, to)) = object.header.large().map(|stub| keyspace::rows_of_stub(key, stub)) {
-        turn.store.write(lost_writes::delete(&(from.clone()..to.clone())));
-        turn.store.write(Write::DeleteRange { family: Family::Data, from, to });
+        state.store.write(lost_writes::delete(&(from.clone()..to.clone())));
+        state.store.write(Write::DeleteRange { family: Family::Data, from, to });
     }
-    if let Some(refill) = &mut turn.completeness.refill {
+    if let Some(refill) = &mut state.completeness.refill {
         refill.note_merged(object.total_bytes());
     }
 }
@@ -161,7 +161,7 @@ impl Restore {
     }
 
     /// Returns `None` when the damaged copy is no longer needed.
-    fn advance(&mut self, mut chunks: Vec<RawChunk>, turn: &mut Turn) -> Option<Next> {
+    fn advance(&mut self, mut chunks: Vec<RawChunk>, state: &mut NodeState) -> Option<Next> {
         let objects = |chunks: Vec<RawChunk>| -> Vec<_> {
             chunks
                 .into_iter()
@@ -173,8 +173,8 @@ impl Restore {
                 self.phase = Phase::Intact(objects(chunks));
                 Some(self.read(RawRecords::Data))
             }
-            Phase::Intact(damaged) => self.choose(&damaged, &objects(chunks), turn),
-            Phase::Merge(mut merge) => match merge.advance(chunks.pop(), turn) {
+            Phase::Intact(damaged) => self.choose(&damaged, &objects(chunks), state),
+            Phase::Merge(mut merge) => match merge.advance(chunks.pop(), state) {
                 ControlFlow::Continue(next) => {
                     self.phase = Phase::Merge(merge);
                     Some(next)
@@ -196,7 +196,7 @@ impl Restore {
         &mut self,
         damaged: &[Option<StoredObject>],
         intact: &[Option<StoredObject>],
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Next> {
         let better = intact.iter().flatten().find(|it| it.header.covers(&self.own.header));
         if let Some(object) =
@@ -223,7 +223,7 @@ impl Restore {
             return Some(Next::Yield);
         }
         let merged = self.merged.clone()?;
-        turn.store.large.keep_unstored(&self.key, &merged);
+        state.store.large.keep_unstored(&self.key, &merged);
         Some(Next::Join(self.key.clone(), Object::Collection(merged).encode()))
     }
 }

@@ -13,7 +13,7 @@ use moim_protocol::exchange::{
 use moim_protocol::keyspace;
 use moim_protocol::message::Message;
 use moim_protocol::target::Asker;
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 use super::entries::{ChunkEntry, entries_of};
 use super::schedule::keeps_passed_slices;
@@ -28,75 +28,75 @@ impl AntiEntropy {
         asker: Asker,
         terms: &Terms,
         ask: ExchangeQuestion,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        if let Err(why) = check_terms(terms, turn) {
-            return Self::answer_exchange(asker, Err(why), NOTHING, turn);
+        if let Err(why) = check_terms(terms, state) {
+            return Self::answer_exchange(asker, Err(why), NOTHING, state);
         }
-        let passed_ms = turn.store.trees().passed_ms();
+        let passed_ms = state.store.trees().passed_ms();
         let answer = match ask {
             ExchangeQuestion::Object { .. } => unreachable!("the replica handles objects"),
             ExchangeQuestion::Begin => {
-                turn.hear_time(asker.node, terms.since);
-                Answer::Begun(Self::comparison_start(turn))
+                state.hear_time(asker.node, terms.since);
+                Answer::Begun(Self::comparison_start(state))
             }
             ExchangeQuestion::EvictionTimes(first, last) => {
-                Self::eviction_times(asker.node, first, last, turn)
+                Self::eviction_times(asker.node, first, last, state)
             }
             _ if terms.horizon_ms < passed_ms => Answer::Passed(passed_ms),
             ExchangeQuestion::Spans(spans) => {
-                Self::differing_spans(asker.node, terms, &spans, turn)
+                Self::differing_spans(asker.node, terms, &spans, state)
             }
             ExchangeQuestion::Slices(partition, theirs) => {
-                Self::differing_slices(asker.node, terms, partition, &theirs, turn)
+                Self::differing_slices(asker.node, terms, partition, &theirs, state)
             }
             ExchangeQuestion::Leaves(place, groups) => {
-                Self::differing_leaves(asker.node, terms, place, &groups, turn)
+                Self::differing_leaves(asker.node, terms, place, &groups, state)
             }
             ExchangeQuestion::Entries(chunk) => {
-                return self.begin_asked_chunk(asker, terms, chunk, turn);
+                return self.begin_asked_chunk(asker, terms, chunk, state);
             }
             ExchangeQuestion::Bulk(chunk) => {
-                return self.begin_asked_bulk(asker, terms, chunk, turn);
+                return self.begin_asked_bulk(asker, terms, chunk, state);
             }
             ExchangeQuestion::Done(partition) => {
-                Self::note_equal(&asked_by(asker.node, terms), partition, terms.theirs, turn);
+                Self::note_equal(&asked_by(asker.node, terms), partition, terms.theirs, state);
                 Answer::Done
             }
         };
-        let reveals = turn.store.last_batch();
-        Self::answer_exchange(asker, Ok(answer), reveals, turn);
+        let reveals = state.store.last_batch();
+        Self::answer_exchange(asker, Ok(answer), reveals, state);
     }
 
     pub(crate) fn answer_exchange(
         to: Asker,
         result: Result<Answer, ReplicaError>,
         reveals: BatchId,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        turn.send(to.node, reveals, Message::ExchangeReply { op: to.op, result });
+        state.send(to.node, reveals, Message::ExchangeReply { op: to.op, result });
     }
 
-    fn differing_spans(from: NodeId, terms: &Terms, spans: &[Span], turn: &mut Turn) -> Answer {
+    fn differing_spans(from: NodeId, terms: &Terms, spans: &[Span], state: &mut NodeState) -> Answer {
         let mut differ = Vec::new();
         for (at, span) in (0_u16..).zip(spans.iter().take(SPANS_MAX)) {
             let (first, last) = (span.first, span.last);
-            if Self::span_sum(from, terms, first, last, turn) != span.sum {
+            if Self::span_sum(from, terms, first, last, state) != span.sum {
                 differ.push(at);
                 continue;
             }
             for at in (first.get()..=last.get()).filter_map(keyspace::partition) {
-                if turn.placement.shares(from, at.get()) {
-                    Self::note_equal(&asked_by(from, terms), at, terms.theirs, turn);
+                if state.placement.shares(from, at.get()) {
+                    Self::note_equal(&asked_by(from, terms), at, terms.theirs, state);
                 }
             }
         }
-        let wanted = if terms.inherits && !turn.completeness.is_rejoining() { SPANS_MAX } else { 0 };
-        let complete = spans.iter().take(wanted).map(|span| turn.completeness.seen_until(span.first));
+        let wanted = if terms.inherits && !state.completeness.is_rejoining() { SPANS_MAX } else { 0 };
+        let complete = spans.iter().take(wanted).map(|span| state.completeness.seen_until(span.first));
         // Only a refill inherits, and it stays within one run. Losses in other runs do not matter to it.
         let has_run =
-            terms.inherits && spans.first().is_some_and(|it| turn.completeness.has_run_of(it.first));
-        Answer::Spans(differ, turn.completeness.has_all() || has_run, complete.collect())
+            terms.inherits && spans.first().is_some_and(|it| state.completeness.has_run_of(it.first));
+        Answer::Spans(differ, state.completeness.has_all() || has_run, complete.collect())
     }
 
     fn differing_slices(
@@ -104,21 +104,21 @@ impl AntiEntropy {
         terms: &Terms,
         partition: Partition,
         theirs: &[SliceSum],
-        turn: &Turn,
+        state: &NodeState,
     ) -> Answer {
         let mut sums: BTreeMap<(NamespaceId, Slice), [Option<u64>; 2]> = BTreeMap::new();
-        for own in Self::slice_sums(from, terms, partition, turn) {
+        for own in Self::slice_sums(from, terms, partition, state) {
             sums.entry((own.namespace, own.slice)).or_default()[0] = Some(own.sum);
         }
         for known in theirs.iter().filter(|known| !known.slice.has_passed(terms.horizon_ms)) {
-            if Self::is_compared(from, terms, Place { partition, namespace: known.namespace }, turn)
+            if Self::is_compared(from, terms, Place { partition, namespace: known.namespace }, state)
             {
                 sums.entry((known.namespace, known.slice)).or_default()[1] = Some(known.sum);
             }
         }
         let differing = sums.into_iter().filter(|(_, [own, theirs])| own != theirs);
         let groups = differing.take(SLICES_MAX).map(|((namespace, slice), _)| {
-            let groups = turn.store.trees().groups(Place { partition, namespace }, slice);
+            let groups = state.store.trees().groups(Place { partition, namespace }, slice);
             SliceGroups { namespace, slice, groups }
         });
         Answer::Slices(groups.collect())
@@ -129,13 +129,13 @@ impl AntiEntropy {
         terms: &Terms,
         place: Place,
         groups: &[(u8, [u64; GROUPS])],
-        turn: &Turn,
+        state: &NodeState,
     ) -> Answer {
-        if !Self::is_compared(from, terms, place, turn) {
+        if !Self::is_compared(from, terms, place, state) {
             return Answer::Leaves(Vec::new());
         }
         let leaves = groups.iter().take(GROUPS).map(|&(group, theirs)| {
-            let own = turn.store.trees().leaves(place, group);
+            let own = state.store.trees().leaves(place, group);
             let differs = |&(_, (own, theirs)): &(u16, (&u64, &u64))| own != theirs;
             let pairs = (0_u16..).zip(own.iter().zip(&theirs));
             (group, pairs.filter(differs).fold(0, |bits, (leaf, _)| bits | (1 << leaf)))
@@ -148,24 +148,24 @@ impl AntiEntropy {
         asker: Asker,
         terms: &Terms,
         chunk: ChunkOfEntries,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let refused = match () {
-            () if !turn.may_list() => Some(ReplicaError::Overloaded),
-            () if !Self::is_compared(asker.node, terms, chunk.place, turn) => {
+            () if !state.may_list() => Some(ReplicaError::Overloaded),
+            () if !Self::is_compared(asker.node, terms, chunk.place, state) => {
                 Some(ReplicaError::NotReady)
             }
             () => None,
         };
         if let Some(why) = refused {
-            return Self::answer_exchange(asker, Err(why), NOTHING, turn);
+            return Self::answer_exchange(asker, Err(why), NOTHING, state);
         }
         let Place { partition, namespace } = chunk.place;
         let (from, mut to) = keyspace::data_range(partition, namespace, chunk.from_hash);
         if let Some(below) = chunk.below {
             (to, _) = keyspace::data_range(partition, namespace, below);
         }
-        let id = turn.list((from, to), CHUNK_ENTRIES_MAX);
+        let id = state.list((from, to), CHUNK_ENTRIES_MAX);
         self.chunks.insert(id, ChunkRead::Asked(asker, Box::new((*terms, chunk))));
     }
 
@@ -174,14 +174,14 @@ impl AntiEntropy {
         asker: Asker,
         (terms, question): &(Terms, ChunkOfEntries),
         chunk: Result<ListedPage, String>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let result = match chunk {
             Ok(chunk) => Ok(compare_chunk(question, terms.no_room, chunk)),
             Err(_) => Err(ReplicaError::Disk),
         };
-        let reveals = turn.store.last_batch();
-        Self::answer_exchange(asker, result, reveals, turn);
+        let reveals = state.store.last_batch();
+        Self::answer_exchange(asker, result, reveals, state);
     }
 
     /// Returns the sum of the roots of all trees that both nodes own in a range of partitions.
@@ -190,32 +190,32 @@ impl AntiEntropy {
         terms: &Terms,
         first: Partition,
         last: Partition,
-        turn: &Turn,
+        state: &NodeState,
     ) -> u64 {
         if first > last {
             return 0;
         }
-        let trees = turn.store.trees();
+        let trees = state.store.trees();
         let places =
-            trees.places(first..=last).filter(|&place| Self::is_compared(peer, terms, place, turn));
+            trees.places(first..=last).filter(|&place| Self::is_compared(peer, terms, place, state));
         places.fold(0, |sum, place| u64::wrapping_add(sum, trees.root(place, terms.horizon_ms).sum))
     }
 
     /// Whether a tree is part of the comparison: both nodes own it, and the terms do not exclude its namespace.
-    pub(super) fn is_compared(peer: NodeId, terms: &Terms, place: Place, turn: &Turn) -> bool {
+    pub(super) fn is_compared(peer: NodeId, terms: &Terms, place: Place, state: &NodeState) -> bool {
         if terms.namespace.is_some_and(|only| only != place.namespace) {
             return false;
         }
-        turn.placement.both_own(peer, place)
+        state.placement.both_own(peer, place)
     }
 
     /// Records that both nodes had the same data in a partition as of `since`, a time on this node's clock. Comparisons
     /// of a single namespace are not recorded.
-    pub(super) fn note_equal(with: &Comparison, partition: Partition, since: Hlc, turn: &mut Turn) {
+    pub(super) fn note_equal(with: &Comparison, partition: Partition, since: Hlc, state: &mut NodeState) {
         let Comparison { peer, is_filled, terms } = with;
         if terms.namespace.is_none() {
-            turn.completeness.comparisons.note(*peer, partition, since, terms.horizon_ms);
-            Self::note_compared((*peer, *is_filled), partition, terms, turn);
+            state.completeness.comparisons.note(*peer, partition, since, terms.horizon_ms);
+            Self::note_compared((*peer, *is_filled), partition, terms, state);
         }
     }
 }
@@ -227,24 +227,24 @@ fn asked_by(peer: NodeId, terms: &Terms) -> Comparison {
 
 /// Checks that this node can answer: its disk works, it need not wait for its rejoin check, and the peer
 /// uses the same version of the ring.
-pub fn check_terms(terms: &Terms, turn: &Turn) -> Result<(), ReplicaError> {
-    if turn.halted.is_some() {
+pub fn check_terms(terms: &Terms, state: &NodeState) -> Result<(), ReplicaError> {
+    if state.halted.is_some() {
         return Err(ReplicaError::Disk);
     }
-    let record = turn.record().ok_or(ReplicaError::NotReady)?;
-    let is_early = (terms.inherits || record.next.is_some()) && turn.defers_comparisons();
+    let record = state.record().ok_or(ReplicaError::NotReady)?;
+    let is_early = (terms.inherits || record.next.is_some()) && state.defers_comparisons();
     if record.version == terms.ring && !is_early { Ok(()) } else { Err(ReplicaError::NotReady) }
 }
 
 /// Returns the roots of the non-empty trees that this node owns, counting only versions that expire after `horizon_ms`
 /// (Unix milliseconds) or never. Checkers use them, because owners with the same data have the same roots.
-pub fn tree_roots(horizon_ms: u64, turn: &Turn) -> BTreeMap<Place, u64> {
-    let trees = turn.store.trees();
-    let horizon_ms = if keeps_passed_slices(turn) { 0 } else { horizon_ms };
-    let last = turn.placement.partition_count().checked_sub(1);
+pub fn tree_roots(horizon_ms: u64, state: &NodeState) -> BTreeMap<Place, u64> {
+    let trees = state.store.trees();
+    let horizon_ms = if keeps_passed_slices(state) { 0 } else { horizon_ms };
+    let last = state.placement.partition_count().checked_sub(1);
     let last = last.and_then(keyspace::partition);
     let Some((first, last)) = keyspace::partition(0).zip(last) else { return BTreeMap::new() };
-    let owned = trees.places(first..=last).filter(|&place| turn.placement.owns_place(place));
+    let owned = trees.places(first..=last).filter(|&place| state.placement.owns_place(place));
     let roots = owned.map(|place| (place, trees.root(place, horizon_ms)));
     roots.filter(|(_, root)| !root.is_empty()).map(|(place, root)| (place, root.sum)).collect()
 }

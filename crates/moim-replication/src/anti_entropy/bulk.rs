@@ -30,7 +30,7 @@ use moim_protocol::status::background::Reason;
 use moim_protocol::target::Asker;
 use moim_state::completeness::ScanNeed;
 use moim_state::rate_limiter::Grant;
-use moim_state::node_state::{NOTHING, Timer, Turn};
+use moim_state::node_state::{NOTHING, Timer, NodeState};
 
 use super::entries::ObjectTransfer;
 use super::{
@@ -84,41 +84,41 @@ impl BulkTransfer {
 
 impl AntiEntropy {
     /// Resumes or starts the scan, once the peer has said whether it has all its data.
-    pub(super) fn prepare_bulk(&mut self, peer: NodeId, turn: &mut Turn) {
+    pub(super) fn prepare_bulk(&mut self, peer: NodeId, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let (first, last) = exchange.span;
         let (Some(bulk), Some(end)) = (&mut exchange.bulk, keyspace::partition(last)) else {
             return;
         };
         bulk.is_prepared = true;
-        let shared = (first..=last).filter(|&at| turn.placement.shares(peer, at));
+        let shared = (first..=last).filter(|&at| state.placement.shares(peer, at));
         let wanted =
-            shared.filter_map(keyspace::partition).filter(|&at| turn.completeness.is_receiving(at));
-        let is_empty = |at| turn.store.trees().places(at..=at).next().is_none();
+            shared.filter_map(keyspace::partition).filter(|&at| state.completeness.is_receiving(at));
+        let is_empty = |at| state.store.trees().places(at..=at).next().is_none();
         let need = ScanNeed {
             peer,
             is_peer_filled: exchange.peer_filled,
             wanted: wanted.map(|at| (at, is_empty(at))).collect(),
             last: end,
             horizon_ms: exchange.terms.horizon_ms,
-            wall_ms: turn.now.wall_ms,
+            wall_ms: state.now.wall_ms,
         };
-        turn.completeness.bulk.prepare(&need);
-        self.go_on(peer, turn);
+        state.completeness.bulk.prepare(&need);
+        self.go_on(peer, state);
     }
 
     /// Requests the next chunk from a peer. After the last chunk, starts comparing trees.
-    pub(super) fn ask_bulk(&mut self, peer: NodeId, turn: &mut Turn) {
+    pub(super) fn ask_bulk(&mut self, peer: NodeId, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let first = keyspace::partition(exchange.span.0);
-        let Some((chunk, horizon_ms)) = first.and_then(|at| turn.completeness.bulk.next_chunk(peer, at))
+        let Some((chunk, horizon_ms)) = first.and_then(|at| state.completeness.bulk.next_chunk(peer, at))
         else {
             exchange.bulk = None;
-            return self.go_on(peer, turn);
+            return self.go_on(peer, state);
         };
         let terms =
             Terms { horizon_ms: horizon_ms.max(exchange.terms.horizon_ms), ..exchange.terms };
-        self.put_question_on(peer, terms, ExchangeQuestion::Bulk(chunk), None, turn);
+        self.put_question_on(peer, terms, ExchangeQuestion::Bulk(chunk), None, state);
     }
 
     /// Handles a received chunk by joining its objects into the local replica.
@@ -127,7 +127,7 @@ impl AntiEntropy {
         peer: NodeId,
         objects: Vec<(Bytes, Bytes)>,
         next: Option<Bytes>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let Some(bulk) = &mut exchange.bulk else { return };
@@ -137,14 +137,14 @@ impl AntiEntropy {
                 bulk.todo.push_back((ObjectTransfer::here(namespace, key), object));
             }
         }
-        self.join_bulk(peer, turn);
+        self.join_bulk(peer, state);
     }
 
     /// Continues after one object of a chunk has been joined.
-    pub(super) fn joined_bulk(&mut self, peer: NodeId, turn: &mut Turn) {
+    pub(super) fn joined_bulk(&mut self, peer: NodeId, state: &mut NodeState) {
         if let Some(bulk) = self.bulk(peer) {
             bulk.in_flight -= 1;
-            self.join_bulk(peer, turn);
+            self.join_bulk(peer, state);
         }
     }
 
@@ -152,7 +152,7 @@ impl AntiEntropy {
         self.exchanges.get_mut(peer)?.bulk.as_mut()
     }
 
-    fn join_bulk(&mut self, peer: NodeId, turn: &mut Turn) {
+    fn join_bulk(&mut self, peer: NodeId, state: &mut NodeState) {
         while let Some(bulk) = self.bulk(peer) {
             if bulk.in_flight >= OBJECTS_IN_FLIGHT_FILL_MAX {
                 return;
@@ -164,27 +164,27 @@ impl AntiEntropy {
                 peer,
                 ExchangeQuestion::Object { namespace, key, object },
                 Some(transfer),
-                turn,
+                state,
             );
         }
         if self.bulk(peer).is_some_and(|bulk| bulk.in_flight == 0) {
-            self.end_bulk_chunk(peer, turn);
+            self.end_bulk_chunk(peer, state);
         }
     }
 
-    fn end_bulk_chunk(&mut self, peer: NodeId, turn: &mut Turn) {
+    fn end_bulk_chunk(&mut self, peer: NodeId, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let Some(first) = keyspace::partition(exchange.span.0) else { return };
         let next = exchange.bulk.as_mut().and_then(|bulk| bulk.next.take());
-        exchange.note_chunk(turn.completeness.bulk.advance(
+        exchange.note_chunk(state.completeness.bulk.advance(
             peer,
             exchange.peer_filled,
             first,
             next,
-            turn.now.wall_ms,
+            state.now.wall_ms,
         ));
-        turn.bookmarks.is_changed = true;
-        self.go_on(peer, turn);
+        state.bookmarks.is_changed = true;
+        self.go_on(peer, state);
     }
 
     /// Handles a refilling peer's request for a chunk, either now or when the rate limiter allows.
@@ -193,45 +193,45 @@ impl AntiEntropy {
         asker: Asker,
         terms: &Terms,
         chunk: BulkChunk,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let bulk_answers = &self.exchanges.bulk_answers;
         let bytes =
-            bulk_answers.unpaid_bytes.min(Self::payment_max(bulk_answers.deferred.len(), turn));
-        let Grant::Wait(wait_ms) = turn.rate_limiter.grant(turn.now.mono_ms, Reason::Refill, bytes)
+            bulk_answers.unpaid_bytes.min(Self::payment_max(bulk_answers.deferred.len(), state));
+        let Grant::Wait(wait_ms) = state.rate_limiter.grant(state.now.mono_ms, Reason::Refill, bytes)
         else {
             self.exchanges.bulk_answers.unpaid_bytes -= bytes;
-            return self.read_asked_bulk(asker, terms, chunk, turn);
+            return self.read_asked_bulk(asker, terms, chunk, state);
         };
         if self.exchanges.bulk_answers.deferred.len() >= DEFERRED_MAX {
-            return Self::answer_exchange(asker, Err(ReplicaError::Overloaded), NOTHING, turn);
+            return Self::answer_exchange(asker, Err(ReplicaError::Overloaded), NOTHING, state);
         }
         let number = self.exchanges.bulk_answers.next;
         self.exchanges.bulk_answers.next += 1;
         self.exchanges.bulk_answers.deferred.insert(number, (asker, Box::new((*terms, chunk))));
-        turn.timers.set(turn.now.mono_ms + u64::from(wait_ms), Timer::BulkAnswer(number));
+        state.timers.set(state.now.mono_ms + u64::from(wait_ms), Timer::BulkAnswer(number));
     }
 
     /// Returns the most bytes to charge to one question while `waiting` others are queued, so that none is delayed past
     /// its sender's timeout. The rest of a large object is charged to later questions.
-    fn payment_max(waiting: usize, turn: &Turn) -> u64 {
-        let second = turn.options.refill_bytes_per_second_min;
-        let half = second.saturating_mul(u64::from(turn.options.exchange_answer_ms)) / 2_000;
+    fn payment_max(waiting: usize, state: &NodeState) -> u64 {
+        let second = state.options.refill_bytes_per_second_min;
+        let half = second.saturating_mul(u64::from(state.options.exchange_answer_ms)) / 2_000;
         half / (waiting as u64 + 1)
     }
 
     /// Retries a question that the rate limiter had deferred.
-    pub fn on_bulk_answer_due(&mut self, number: u64, turn: &mut Turn) {
+    pub fn on_bulk_answer_due(&mut self, number: u64, state: &mut NodeState) {
         let Some((asker, question)) = self.exchanges.bulk_answers.deferred.remove(&number) else {
             return;
         };
-        if asker.until_mono_ms > turn.now.mono_ms {
+        if asker.until_mono_ms > state.now.mono_ms {
             let (terms, chunk) = *question;
-            self.begin_asked_bulk(asker, &terms, chunk, turn);
+            self.begin_asked_bulk(asker, &terms, chunk, state);
         }
     }
 
-    fn read_asked_bulk(&mut self, asker: Asker, terms: &Terms, chunk: BulkChunk, turn: &mut Turn) {
+    fn read_asked_bulk(&mut self, asker: Asker, terms: &Terms, chunk: BulkChunk, state: &mut NodeState) {
         let (_, to) = keyspace::partitions_range(chunk.last, chunk.last);
         let from = chunk.from.clone();
         // Whole objects fill an answer quickly, so read fewer entries to avoid wasted reads.
@@ -239,12 +239,12 @@ impl AntiEntropy {
         let limit = if chunk.empty == [0; 4] { CHUNK_ENTRIES_MAX } else { whole_entries };
         if from >= to {
             let answer = Answer::Bulk { objects: Vec::new(), next: None };
-            return Self::answer_exchange(asker, Ok(answer), turn.store.last_batch(), turn);
+            return Self::answer_exchange(asker, Ok(answer), state.store.last_batch(), state);
         }
-        if !turn.may_list() {
-            return Self::answer_exchange(asker, Err(ReplicaError::Overloaded), NOTHING, turn);
+        if !state.may_list() {
+            return Self::answer_exchange(asker, Err(ReplicaError::Overloaded), NOTHING, state);
         }
-        let id = turn.list((from, to), limit);
+        let id = state.list((from, to), limit);
         self.chunks.insert(id, ChunkRead::Bulk(asker, Box::new((*terms, chunk))));
     }
 
@@ -254,36 +254,36 @@ impl AntiEntropy {
         asker: Asker,
         question: &(Terms, BulkChunk),
         chunk: Result<ListedPage, String>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let result = match chunk {
             Ok(chunk) => {
                 let bytes: usize = chunk.entries.iter().map(|(key, it)| key.len() + it.len()).sum();
                 let known = &mut self.exchanges.bulk_answers.entry_bytes;
                 *known = bytes.checked_div(chunk.entries.len()).or(*known);
-                Ok(Self::bulk_of(asker.node, question, chunk, turn))
+                Ok(Self::bulk_of(asker.node, question, chunk, state))
             }
             Err(_) => Err(ReplicaError::Disk),
         };
         self.exchanges.bulk_answers.unpaid_bytes += result.as_ref().map_or(0, Answer::bytes);
-        let reveals = turn.store.last_batch();
-        Self::answer_exchange(asker, result, reveals, turn);
+        let reveals = state.store.last_batch();
+        Self::answer_exchange(asker, result, reveals, state);
     }
 
     fn bulk_of(
         peer: NodeId,
         (terms, question): &(Terms, BulkChunk),
         chunk: ListedPage,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Answer {
         let (mut objects, mut bytes) = (Vec::new(), 0);
         let last = chunk.entries.last().filter(|_| chunk.more);
         let mut next = last.map(|(last, _)| keyspace::after(last));
         for (persisted, encoded) in chunk.entries {
             let Some((place, ..)) = keyspace::place_of(&persisted) else { continue };
-            if !Self::is_compared(peer, terms, place, turn)
+            if !Self::is_compared(peer, terms, place, state)
                 || !(question.is_empty(place.partition)
-                    || turn.has_evictions(place)
+                    || state.has_evictions(place)
                     || is_uncounted(&encoded, terms.horizon_ms))
             {
                 continue;

@@ -6,7 +6,7 @@ use moim_core::NodeId;
 use moim_core::maps::VecSet;
 use moim_protocol::exchange::Repair;
 use moim_protocol::status::{ExchangeReason, ExchangeView, RepairView};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::AntiEntropy;
 
@@ -90,23 +90,23 @@ impl AntiEntropy {
 
     /// Starts a repair that compares all data, or one partition or namespace, with every other owner. The caller should
     /// check `repairs_exhausted` first.
-    pub fn on_repair(&mut self, repair: Repair, turn: &mut Turn) {
+    pub fn on_repair(&mut self, repair: Repair, state: &mut NodeState) {
         if self.repairs_exhausted().is_some() {
             return;
         }
         let shared = |peer: NodeId| match repair.partition {
-            Some(partition) => usize::from(turn.placement.shares(peer, partition.get())),
-            None => (0..turn.placement.partition_count())
-                .filter(|&at| turn.placement.shares(peer, at))
+            Some(partition) => usize::from(state.placement.shares(peer, partition.get())),
+            None => (0..state.placement.partition_count())
+                .filter(|&at| state.placement.shares(peer, at))
                 .count(),
         };
-        let peers = turn.placement.co_owners().iter().map(|&peer| (peer, shared(peer) as u64));
+        let peers = state.placement.co_owners().iter().map(|&peer| (peer, shared(peer) as u64));
         let waiting: BTreeMap<_, _> = peers.filter(|&(_, partitions)| partitions > 0).collect();
         let view = RepairView {
             id: self.exchanges.draw(),
             repair,
-            began_mono_ms: turn.now.mono_ms,
-            ended_mono_ms: waiting.is_empty().then_some(turn.now.mono_ms),
+            began_mono_ms: state.now.mono_ms,
+            ended_mono_ms: waiting.is_empty().then_some(state.now.mono_ms),
             peers: waiting.len() as u64,
             peers_done: 0,
             partitions: waiting.values().sum(),
@@ -118,7 +118,7 @@ impl AntiEntropy {
             last_failure: None,
         };
         self.demands.remember(Demand { waiting: waiting.into_keys().collect(), view });
-        self.start_due(turn);
+        self.start_due(state);
     }
 
     /// Returns the running exchanges, and the running and recently finished repairs on demand.

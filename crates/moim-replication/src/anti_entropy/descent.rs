@@ -16,7 +16,7 @@ use moim_protocol::keyspace;
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::rule::EvictionRule;
 use moim_protocol::status::{ExchangeReason, ExchangeView};
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 use super::bulk::BulkTransfer;
 use super::entries::{Chunk, HashRange, ObjectTransfer};
@@ -202,13 +202,13 @@ enum ExchangeStep {
 }
 
 impl Exchange {
-    fn next_step(&mut self, turn: &Turn) -> ExchangeStep {
+    fn next_step(&mut self, state: &NodeState) -> ExchangeStep {
         if let Some(bulk) = &self.bulk {
             return if bulk.is_prepared { ExchangeStep::Bulk } else { ExchangeStep::Probe };
         }
         let is_compared =
             self.work.is_none() && self.frontier.is_empty() && self.differing.is_empty();
-        if self.needs_eviction_times && (turn.keeps(EvictionRule::InheritFirst) || is_compared) {
+        if self.needs_eviction_times && (state.keeps(EvictionRule::InheritFirst) || is_compared) {
             return ExchangeStep::EvictionTimes;
         }
         match &mut self.work {
@@ -220,7 +220,7 @@ impl Exchange {
                 }
                 None if work.done || work.partial => {
                     self.work = None;
-                    self.next_step(turn)
+                    self.next_step(state)
                 }
                 None if work.taken_only => {
                     let partition = work.partition;
@@ -237,32 +237,32 @@ impl Exchange {
 
 impl AntiEntropy {
     /// Sends the next question, or ends the exchange if none is left.
-    pub(super) fn go_on(&mut self, peer: NodeId, turn: &mut Turn) {
-        let horizon_ms = self.horizon_ms(peer, turn);
+    pub(super) fn go_on(&mut self, peer: NodeId, state: &mut NodeState) {
+        let horizon_ms = self.horizon_ms(peer, state);
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         exchange.terms.horizon_ms = horizon_ms;
-        match exchange.next_step(turn) {
-            ExchangeStep::Probe => self.ask_whether_filled(peer, turn),
-            ExchangeStep::Bulk | ExchangeStep::Range => self.begin_chunk(peer, turn),
-            ExchangeStep::EvictionTimes => self.ask_eviction_times(peer, turn),
-            ExchangeStep::Spans => self.ask_spans(peer, turn),
-            ExchangeStep::Slices(partition) => self.ask_slices(peer, partition, turn),
+        match exchange.next_step(state) {
+            ExchangeStep::Probe => self.ask_whether_filled(peer, state),
+            ExchangeStep::Bulk | ExchangeStep::Range => self.begin_chunk(peer, state),
+            ExchangeStep::EvictionTimes => self.ask_eviction_times(peer, state),
+            ExchangeStep::Spans => self.ask_spans(peer, state),
+            ExchangeStep::Slices(partition) => self.ask_slices(peer, partition, state),
             ExchangeStep::SlicesOf(partition, namespace) => {
-                self.ask_slices_of(peer, partition, namespace, turn);
+                self.ask_slices_of(peer, partition, namespace, state);
             }
-            ExchangeStep::Leaves(namespace) => self.ask_leaves(peer, namespace, turn),
+            ExchangeStep::Leaves(namespace) => self.ask_leaves(peer, namespace, state),
             ExchangeStep::Done(partition) => {
-                self.question(peer, ExchangeQuestion::Done(partition), turn);
+                self.question(peer, ExchangeQuestion::Done(partition), state);
             }
-            ExchangeStep::Taken(partition) => self.has_taken(peer, partition, turn),
-            ExchangeStep::End => self.end_exchange(peer, None, turn),
+            ExchangeStep::Taken(partition) => self.has_taken(peer, partition, state),
+            ExchangeStep::End => self.end_exchange(peer, None, state),
         }
     }
 
     /// Sends a question to the peer. A question reveals this node's data, so it is held back until that data is
     /// durable.
-    pub(super) fn question(&mut self, peer: NodeId, ask: ExchangeQuestion, turn: &mut Turn) {
-        self.put_question(peer, ask, None, turn);
+    pub(super) fn question(&mut self, peer: NodeId, ask: ExchangeQuestion, state: &mut NodeState) {
+        self.put_question(peer, ask, None, state);
     }
 
     pub(super) fn put_question(
@@ -270,11 +270,11 @@ impl AntiEntropy {
         peer: NodeId,
         ask: ExchangeQuestion,
         transfer: Option<ObjectTransfer>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let terms = exchange.terms;
-        self.put_question_on(peer, terms, ask, transfer, turn);
+        self.put_question_on(peer, terms, ask, transfer, state);
     }
 
     /// Sends a question with terms that differ from those of the exchange as a whole.
@@ -284,29 +284,29 @@ impl AntiEntropy {
         terms: Terms,
         ask: ExchangeQuestion,
         transfer: Option<ObjectTransfer>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let (begun, exchange) = (exchange.oldest(), exchange.id);
         let is_here = transfer.as_ref().is_some_and(|transfer| transfer.is_here);
-        let to = if is_here { turn.own() } else { peer };
+        let to = if is_here { state.own() } else { peer };
         let reveals = match ask {
             // These questions reveal no stored data, so they need not wait for a sync.
             ExchangeQuestion::Begin | ExchangeQuestion::Bulk(_) => NOTHING,
             // A question to this node's own replica reveals nothing to other nodes.
             _ if is_here => NOTHING,
-            _ => turn.store.last_batch(),
+            _ => state.store.last_batch(),
         };
         if !is_here {
             self.progress(peer, |view| view.bytes += ask.bytes());
         }
         let begun = begun.filter(|_| transfer.is_some());
         let step = ask.step();
-        let op = self.register(Question { peer, exchange, begun, step, transfer }, turn);
-        turn.send(to, reveals, Message::Exchange { op, terms, ask: Box::new(ask) });
+        let op = self.register(Question { peer, exchange, begun, step, transfer }, state);
+        state.send(to, reveals, Message::Exchange { op, terms, ask: Box::new(ask) });
     }
 
-    fn ask_spans(&mut self, peer: NodeId, turn: &mut Turn) {
+    fn ask_spans(&mut self, peer: NodeId, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let mut partitions = 0;
         let fits = |&&(first, last): &&(u16, u16)| {
@@ -320,35 +320,35 @@ impl AntiEntropy {
         let terms = exchange.terms;
         let span = |&(first, last): &(u16, u16)| {
             let (first, last) = (keyspace::partition(first)?, keyspace::partition(last)?);
-            Some(Span { first, last, sum: Self::span_sum(peer, &terms, first, last, turn) })
+            Some(Span { first, last, sum: Self::span_sum(peer, &terms, first, last, state) })
         };
         let spans = asked.iter().filter_map(span).collect();
-        self.question(peer, ExchangeQuestion::Spans(spans), turn);
+        self.question(peer, ExchangeQuestion::Spans(spans), state);
     }
 
     /// Asks about the first partition of a refill's run, only to learn whether the peer has all data of that run.
-    fn ask_whether_filled(&mut self, peer: NodeId, turn: &mut Turn) {
+    fn ask_whether_filled(&mut self, peer: NodeId, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let Some(first) = keyspace::partition(exchange.span.0) else { return };
-        let sum = Self::span_sum(peer, &exchange.terms, first, first, turn);
-        self.question(peer, ExchangeQuestion::Spans(vec![Span { first, last: first, sum }]), turn);
+        let sum = Self::span_sum(peer, &exchange.terms, first, first, state);
+        self.question(peer, ExchangeQuestion::Spans(vec![Span { first, last: first, sum }]), state);
     }
 
     /// Records how far the peer is complete in the partitions that it was asked about.
-    fn inherit(&mut self, peer: NodeId, complete: &[Hlc], turn: &mut Turn) {
+    fn inherit(&mut self, peer: NodeId, complete: &[Hlc], state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         for (&(first, _), &until) in exchange.asked.iter().zip(complete) {
             if let Some(partition) = keyspace::partition(first) {
-                turn.completeness.note_source(partition, until);
+                state.completeness.note_source(partition, until);
             }
         }
     }
 
-    fn on_spans(&mut self, peer: NodeId, differ: &[u16], filled: bool, turn: &mut Turn) {
+    fn on_spans(&mut self, peer: NodeId, differ: &[u16], filled: bool, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         exchange.peer_filled = filled;
         if exchange.bulk.is_some() {
-            return self.prepare_bulk(peer, turn);
+            return self.prepare_bulk(peer, state);
         }
         let terms = exchange.terms;
         let mut equal = Vec::new();
@@ -365,39 +365,39 @@ impl AntiEntropy {
         let with = Comparison { peer, is_filled: filled, terms };
         for (first, last) in equal {
             for at in (first..=last).filter_map(keyspace::partition) {
-                self.found_equal(&with, at, turn);
+                self.found_equal(&with, at, state);
             }
         }
-        self.go_on(peer, turn);
+        self.go_on(peer, state);
     }
 
     /// Records that both nodes now have everything that either had in a partition when the comparison began.
-    fn found_equal(&mut self, with: &Comparison, partition: Partition, turn: &mut Turn) {
+    fn found_equal(&mut self, with: &Comparison, partition: Partition, state: &mut NodeState) {
         let peer = with.peer;
-        if turn.placement.shares(peer, partition.get())
-            && !turn.completeness.bulk.is_lacking(peer, partition)
+        if state.placement.shares(peer, partition.get())
+            && !state.completeness.bulk.is_lacking(peer, partition)
         {
             self.reached.finish(peer, partition);
             self.progress(peer, |view| view.partitions_done += 1);
-            Self::note_equal(with, partition, with.terms.since, turn);
+            Self::note_equal(with, partition, with.terms.since, state);
         }
     }
 
-    fn ask_slices(&mut self, peer: NodeId, partition: Partition, turn: &mut Turn) {
+    fn ask_slices(&mut self, peer: NodeId, partition: Partition, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let terms = exchange.terms;
         exchange.work = Some(PartitionWork::new(partition));
-        let slices = Self::slice_sums(peer, &terms, partition, turn);
+        let slices = Self::slice_sums(peer, &terms, partition, state);
         if slices.len() <= SLICES_MAX || terms.namespace.is_some() {
-            return self.ask_these_slices(peer, terms, partition, slices, turn);
+            return self.ask_these_slices(peer, terms, partition, slices, state);
         }
         // Compare each namespace separately, to keep the messages small.
-        let all = turn.placement.namespaces().every().collect();
+        let all = state.placement.namespaces().every().collect();
         if let Some(work) = self.exchanges.get_mut(peer).and_then(|exchange| exchange.work.as_mut())
         {
             work.apart = all;
         }
-        self.go_on(peer, turn);
+        self.go_on(peer, state);
     }
 
     /// Compares the slices of a single namespace.
@@ -406,12 +406,12 @@ impl AntiEntropy {
         peer: NodeId,
         partition: Partition,
         namespace: NamespaceId,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let terms = Terms { namespace: Some(namespace), ..exchange.terms };
-        let slices = Self::slice_sums(peer, &terms, partition, turn);
-        self.ask_these_slices(peer, terms, partition, slices, turn);
+        let slices = Self::slice_sums(peer, &terms, partition, state);
+        self.ask_these_slices(peer, terms, partition, slices, state);
     }
 
     fn ask_these_slices(
@@ -420,11 +420,11 @@ impl AntiEntropy {
         terms: Terms,
         partition: Partition,
         slices: Vec<SliceSum>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         // The question lists all slices, because the peer treats the others as missing here. Slices widen with the
         // lifetime of their values, so a tree has at most a few thousand.
-        self.put_question_on(peer, terms, ExchangeQuestion::Slices(partition, slices), None, turn);
+        self.put_question_on(peer, terms, ExchangeQuestion::Slices(partition, slices), None, state);
     }
 
     pub(super) fn is_partial(&mut self, peer: NodeId) {
@@ -439,12 +439,12 @@ impl AntiEntropy {
         peer: NodeId,
         terms: &Terms,
         partition: Partition,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Vec<SliceSum> {
-        let trees = turn.store.trees();
+        let trees = state.store.trees();
         let mut sums = Vec::new();
         for place in trees.places(partition..=partition) {
-            if Self::is_compared(peer, terms, place, turn) {
+            if Self::is_compared(peer, terms, place, state) {
                 let namespace = place.namespace;
                 let slices = trees.slices(place, terms.horizon_ms);
                 sums.extend(slices.map(|(slice, cell)| SliceSum {
@@ -459,7 +459,7 @@ impl AntiEntropy {
 
     /// Handles the slices that differ. A small tree is compared entry by entry as a whole. In larger trees, a group is
     /// narrowed down to its leaves if only non-expiring values differ, and is otherwise compared entry by entry.
-    fn on_slices(&mut self, peer: NodeId, theirs: &[SliceGroups], turn: &mut Turn) {
+    fn on_slices(&mut self, peer: NodeId, theirs: &[SliceGroups], state: &mut NodeState) {
         let Some(work) = self.exchanges.get_mut(peer).and_then(|exchange| exchange.work.as_mut())
         else {
             return;
@@ -469,11 +469,11 @@ impl AntiEntropy {
         let mut small: VecMap<NamespaceId, Vec<Slice>> = VecMap::new();
         for SliceGroups { namespace, slice, groups } in theirs.iter().take(SLICES_MAX) {
             let place = Place { partition, namespace: *namespace };
-            if turn.store.trees().root(place, 0).count <= SMALL_TREE_ENTRIES {
+            if state.store.trees().root(place, 0).count <= SMALL_TREE_ENTRIES {
                 small.entry(*namespace).or_default().push(*slice);
                 continue;
             }
-            let own = turn.store.trees().groups(place, *slice);
+            let own = state.store.trees().groups(place, *slice);
             for (group, (own, theirs)) in (0_u8..).zip(own.iter().zip(groups)) {
                 if own != theirs {
                     differing.entry((*namespace, group)).or_default().push(*slice);
@@ -497,21 +497,21 @@ impl AntiEntropy {
                 work.ranges.push_back(HashRange::of_group(place, group, slices));
             }
         }
-        self.go_on(peer, turn);
+        self.go_on(peer, state);
     }
 
-    fn ask_leaves(&mut self, peer: NodeId, namespace: NamespaceId, turn: &mut Turn) {
+    fn ask_leaves(&mut self, peer: NodeId, namespace: NamespaceId, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let Some(work) = &mut exchange.work else { return };
         let Some(groups) = work.leaves.remove(&namespace) else { return };
         let place = Place { partition: work.partition, namespace };
         work.asking = Some(namespace);
-        let trees = turn.store.trees();
+        let trees = state.store.trees();
         let groups = groups.into_iter().map(|group| (group, trees.leaves(place, group))).collect();
-        self.question(peer, ExchangeQuestion::Leaves(place, groups), turn);
+        self.question(peer, ExchangeQuestion::Leaves(place, groups), state);
     }
 
-    fn on_leaves(&mut self, peer: NodeId, differ: &[(u8, u16)], turn: &mut Turn) {
+    fn on_leaves(&mut self, peer: NodeId, differ: &[(u8, u16)], state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let Some(work) = &mut exchange.work else { return };
         let Some(namespace) = work.asking.take() else { return };
@@ -519,18 +519,18 @@ impl AntiEntropy {
         for &(group, leaves) in differ.iter().take(GROUPS) {
             work.ranges.extend(HashRange::of_leaves(place, group, leaves));
         }
-        self.go_on(peer, turn);
+        self.go_on(peer, state);
     }
 
-    fn on_done(&mut self, peer: NodeId, turn: &mut Turn) {
+    fn on_done(&mut self, peer: NodeId, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let with = Comparison { peer, is_filled: exchange.peer_filled, terms: exchange.terms };
         let Some(work) = &mut exchange.work else { return };
         work.done = true;
         let partition = work.partition;
         exchange.retries = 0;
-        self.found_equal(&with, partition, turn);
-        self.go_on(peer, turn);
+        self.found_equal(&with, partition, state);
+        self.go_on(peer, state);
     }
 
     /// Handles an answer from the peer, or from the local replica if an object was sent there.
@@ -539,9 +539,9 @@ impl AntiEntropy {
         from: NodeId,
         id: OpId,
         result: Result<Answer, ReplicaError>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let Some(question) = self.take_question(from, id, turn) else { return };
+        let Some(question) = self.take_question(from, id, state) else { return };
         if !self.is_asked(&question) {
             return;
         }
@@ -552,44 +552,44 @@ impl AntiEntropy {
             self.progress(peer, |view| view.bytes += answer.bytes());
         }
         if result.as_ref().is_ok_and(|answer| !answer.is_to(question.step)) {
-            return self.end_exchange(peer, Some("its answer does not match the question"), turn);
+            return self.end_exchange(peer, Some("its answer does not match the question"), state);
         }
         match (result, question.transfer) {
-            (Err(why), Some(transfer)) if self.goes_on_without(peer, &transfer, &why, turn) => {
-                self.skip(peer, transfer, &why, turn);
+            (Err(why), Some(transfer)) if self.goes_on_without(peer, &transfer, &why, state) => {
+                self.skip(peer, transfer, &why, state);
             }
             (Err(why), _) if is_passing(&why) => {
-                self.retry(peer, question.step, &why.to_string(), turn);
+                self.retry(peer, question.step, &why.to_string(), state);
             }
-            (Err(why), _) => self.end_exchange(peer, Some(&why.to_string()), turn),
+            (Err(why), _) => self.end_exchange(peer, Some(&why.to_string()), state),
             (Ok(Answer::Begun(at)), None) => {
-                turn.hear_time(peer, at);
+                state.hear_time(peer, at);
                 if let Some(exchange) = self.exchanges.get_mut(peer) {
                     exchange.terms.theirs = at;
                 }
-                self.go_on(peer, turn);
+                self.go_on(peer, state);
             }
             (Ok(Answer::Passed(passed_ms)), _) => {
                 self.exchanges.peer_has_passed(peer, passed_ms);
-                self.end_exchange(peer, Some("its clock is ahead"), turn);
+                self.end_exchange(peer, Some("its clock is ahead"), state);
             }
             (Ok(Answer::Object(more)), Some(transfer)) => {
-                self.on_object(peer, transfer, more, turn);
+                self.on_object(peer, transfer, more, state);
             }
             (Ok(Answer::Spans(differ, filled, complete)), None) => {
-                self.inherit(peer, &complete, turn);
-                self.on_spans(peer, &differ, filled, turn);
+                self.inherit(peer, &complete, state);
+                self.on_spans(peer, &differ, filled, state);
             }
-            (Ok(Answer::Slices(slices)), None) => self.on_slices(peer, &slices, turn),
-            (Ok(Answer::Leaves(groups)), None) => self.on_leaves(peer, &groups, turn),
+            (Ok(Answer::Slices(slices)), None) => self.on_slices(peer, &slices, state),
+            (Ok(Answer::Leaves(groups)), None) => self.on_leaves(peer, &groups, state),
             (Ok(Answer::Entries { present, objects, complete_below }), None) => {
-                self.on_entries(peer, &present, objects, complete_below, turn);
+                self.on_entries(peer, &present, objects, complete_below, state);
             }
-            (Ok(Answer::EvictionTimes(times)), None) => self.on_eviction_times(peer, &times, turn),
-            (Ok(Answer::Done), None) => self.on_done(peer, turn),
-            (Ok(Answer::Bulk { objects, next }), None) => self.on_bulk(peer, objects, next, turn),
+            (Ok(Answer::EvictionTimes(times)), None) => self.on_eviction_times(peer, &times, state),
+            (Ok(Answer::Done), None) => self.on_done(peer, state),
+            (Ok(Answer::Bulk { objects, next }), None) => self.on_bulk(peer, objects, next, state),
             (Ok(_), _) => {
-                self.end_exchange(peer, Some("its answer does not match the question"), turn);
+                self.end_exchange(peer, Some("its answer does not match the question"), state);
             }
         }
     }

@@ -16,7 +16,7 @@ use moim_protocol::exchange::{ChunkOfEntries, ExchangeQuestion, last_whole_hash}
 use moim_protocol::keyspace;
 use moim_protocol::status::background::Reason;
 use moim_state::rate_limiter::Grant;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::{
     AntiEntropy, CHUNK_ENTRIES_MAX, ChunkRead, OBJECTS_IN_FLIGHT_FILL_MAX, OBJECTS_IN_FLIGHT_MAX,
@@ -125,7 +125,7 @@ pub(super) fn entries_of(
 
 impl AntiEntropy {
     /// Starts the next chunk of the current range, as soon as the rate limiter allows.
-    pub(super) fn begin_chunk(&mut self, peer: NodeId, turn: &mut Turn) {
+    pub(super) fn begin_chunk(&mut self, peer: NodeId, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let reason = if exchange.fills() { Reason::Refill } else { Reason::Repair };
         // Charge the rate limiter for the previous chunk now, because its size is known only after
@@ -136,15 +136,15 @@ impl AntiEntropy {
         );
         let bytes = exchange.view.bytes - exchange.paid_bytes;
         let id = exchange.id;
-        match turn.rate_limiter.grant(turn.now.mono_ms, reason, bytes) {
+        match state.rate_limiter.grant(state.now.mono_ms, reason, bytes) {
             Grant::Go => exchange.paid_bytes += bytes,
             Grant::Wait(wait_ms) => {
-                let at = turn.now.mono_ms + u64::from(wait_ms);
-                return turn.timers.set(at, Timer::ExchangeChunk(peer, id));
+                let at = state.now.mono_ms + u64::from(wait_ms);
+                return state.timers.set(at, Timer::ExchangeChunk(peer, id));
             }
         }
         if self.exchanges.get_mut(peer).is_some_and(|exchange| exchange.bulk.is_some()) {
-            return self.ask_bulk(peer, turn);
+            return self.ask_bulk(peer, state);
         }
         let Some(range) = self.range(peer) else { return };
         let place = range.place;
@@ -153,18 +153,18 @@ impl AntiEntropy {
         if let Some(below) = range.below {
             (to, _) = keyspace::data_range(place.partition, place.namespace, below);
         }
-        let since = turn.clock.last();
+        let since = state.clock.last();
         if let Some(work) = self.exchanges.get_mut(peer).and_then(|running| running.work.as_mut()) {
             work.reading_since = Some(since);
         }
-        let read = turn.list((from, to), CHUNK_ENTRIES_MAX);
+        let read = state.list((from, to), CHUNK_ENTRIES_MAX);
         self.chunks.insert(read, ChunkRead::Own(peer, id));
     }
 
     /// Continues an exchange that the rate limiter had paused.
-    pub fn on_chunk_due(&mut self, peer: NodeId, exchange: u64, turn: &mut Turn) {
+    pub fn on_chunk_due(&mut self, peer: NodeId, exchange: u64, state: &mut NodeState) {
         if self.exchanges.get_mut(peer).is_some_and(|running| running.id == exchange) {
-            self.go_on(peer, turn);
+            self.go_on(peer, state);
         }
     }
 
@@ -182,13 +182,13 @@ impl AntiEntropy {
         peer: NodeId,
         exchange: u64,
         chunk: Result<ListedPage, String>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         if self.exchanges.get_mut(peer).is_none_or(|running| running.id != exchange) {
             return;
         }
         let Ok(chunk) = chunk else {
-            return self.end_exchange(peer, Some("its disk failed"), turn);
+            return self.end_exchange(peer, Some("its disk failed"), state);
         };
         let Some(range) = self.range(peer) else { return };
         let (place, slices, from_hash) = (range.place, range.slices.clone(), range.from_hash);
@@ -199,7 +199,7 @@ impl AntiEntropy {
         if let Some(work) = self.exchanges.get_mut(peer).and_then(|running| running.work.as_mut()) {
             work.chunk = Some(Chunk { end, entries, ..Chunk::default() });
         }
-        self.question(peer, ExchangeQuestion::Entries(question), turn);
+        self.question(peer, ExchangeQuestion::Entries(question), state);
     }
 
     /// Handles the peer's answer about which entries each side lacks, and queues the transfers.
@@ -209,12 +209,12 @@ impl AntiEntropy {
         present: &[u8],
         objects: Vec<(Bytes, Bytes)>,
         complete_below: Option<u32>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(range) = self.range(peer) else { return };
         let (namespace, from_hash) = (range.place.namespace, range.from_hash);
         if complete_below.is_some_and(|below| below <= from_hash) {
-            return self.end_exchange(peer, Some("its pages make no progress"), turn);
+            return self.end_exchange(peer, Some("its pages make no progress"), state);
         }
         let Some(chunk) = self.chunk(peer) else { return };
         chunk.end = [chunk.end, complete_below].into_iter().flatten().min();
@@ -236,12 +236,12 @@ impl AntiEntropy {
         }
         let keys = chunk.todo.len() as u64;
         self.progress(peer, |view| view.keys += keys);
-        turn.stats.exchanged_keys += keys;
-        self.run_transfers(peer, turn);
+        state.stats.exchanged_keys += keys;
+        self.run_transfers(peer, state);
     }
 
     /// Sends queued objects up to the in-flight limit, and ends the chunk after the last one.
-    fn run_transfers(&mut self, peer: NodeId, turn: &mut Turn) {
+    fn run_transfers(&mut self, peer: NodeId, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let is_full = exchange.peer_full;
         let most =
@@ -262,11 +262,11 @@ impl AntiEntropy {
                 peer,
                 ExchangeQuestion::Object { namespace, key, object },
                 Some(transfer),
-                turn,
+                state,
             );
         }
         if self.chunk(peer).is_some_and(|chunk| chunk.in_flight == 0) {
-            self.end_chunk(peer, turn);
+            self.end_chunk(peer, state);
         }
     }
 
@@ -276,19 +276,19 @@ impl AntiEntropy {
         peer: NodeId,
         transfer: ObjectTransfer,
         more: Option<Bytes>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let Some(chunk) = self.chunk(peer) else { return self.joined_bulk(peer, turn) };
+        let Some(chunk) = self.chunk(peer) else { return self.joined_bulk(peer, state) };
         chunk.in_flight -= 1;
         if let Some(object) = more {
             chunk
                 .todo
                 .push_front((ObjectTransfer { is_here: !transfer.is_here, ..transfer }, object));
         }
-        self.run_transfers(peer, turn);
+        self.run_transfers(peer, state);
     }
 
-    fn end_chunk(&mut self, peer: NodeId, turn: &mut Turn) {
+    fn end_chunk(&mut self, peer: NodeId, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let Some(work) = &mut exchange.work else { return };
         work.reading_since = None;
@@ -300,6 +300,6 @@ impl AntiEntropy {
             _ => drop(work.ranges.pop_front()),
         }
         exchange.note_chunk(is_new);
-        self.go_on(peer, turn);
+        self.go_on(peer, state);
     }
 }

@@ -15,15 +15,15 @@ use moim_protocol::keyspace;
 use moim_protocol::limits::EvictionTime;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::rule::EvictionRule;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::AntiEntropy;
 
 impl AntiEntropy {
-    pub(super) fn ask_eviction_times(&mut self, peer: NodeId, turn: &mut Turn) {
+    pub(super) fn ask_eviction_times(&mut self, peer: NodeId, state: &mut NodeState) {
         let Some((first, last)) = self.exchanges.get_mut(peer).map(|it| it.span) else { return };
         if let Some((first, last)) = keyspace::partition(first).zip(keyspace::partition(last)) {
-            self.question(peer, ExchangeQuestion::EvictionTimes(first, last), turn);
+            self.question(peer, ExchangeQuestion::EvictionTimes(first, last), state);
         }
     }
 
@@ -31,13 +31,13 @@ impl AntiEntropy {
         peer: NodeId,
         first: Partition,
         last: Partition,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Answer {
         let is_asked = |place: Place| {
-            (first..=last).contains(&place.partition) && turn.placement.both_own(peer, place)
+            (first..=last).contains(&place.partition) && state.placement.both_own(peer, place)
         };
         Answer::EvictionTimes(
-            turn.store.evicted.all().filter(|&(place, _)| is_asked(place)).collect(),
+            state.store.evicted.all().filter(|&(place, _)| is_asked(place)).collect(),
         )
     }
 
@@ -45,23 +45,23 @@ impl AntiEntropy {
         &mut self,
         peer: NodeId,
         times: &[(Place, EvictionTime)],
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        if !times.iter().all(|(_, time)| turn.is_plausible(time.until)) {
-            return self.end_exchange(peer, Some("its clock is ahead"), turn);
+        if !times.iter().all(|(_, time)| state.is_plausible(time.until)) {
+            return self.end_exchange(peer, Some("its clock is ahead"), state);
         }
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         exchange.needs_eviction_times = false;
         for &(place, time) in times {
-            let is_wanted = turn.completeness.is_receiving(place.partition)
-                || !turn.keeps(EvictionRule::InheritFirst);
-            if is_wanted && turn.placement.repairs(place) && turn.keeps(EvictionRule::Inherit) {
+            let is_wanted = state.completeness.is_receiving(place.partition)
+                || !state.keeps(EvictionRule::InheritFirst);
+            if is_wanted && state.placement.repairs(place) && state.keeps(EvictionRule::Inherit) {
                 let horizon_ms = time.horizon_ms.min(exchange.terms.horizon_ms);
-                turn.raise_eviction_time(place, EvictionTime { horizon_ms, ..time });
-                turn.limits.hidden_garbage.insert(place);
+                state.raise_eviction_time(place, EvictionTime { horizon_ms, ..time });
+                state.limits.hidden_garbage.insert(place);
             }
         }
-        self.go_on(peer, turn);
+        self.go_on(peer, state);
     }
 
     /// Counts a finished comparison towards the refill or the move of a partition, and towards the end of eviction.
@@ -69,33 +69,33 @@ impl AntiEntropy {
         with: (NodeId, bool),
         partition: Partition,
         terms: &Terms,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let ((peer, is_intact), clocks) = (with, terms.since.max(terms.theirs));
-        if turn.is_ending_eviction()
+        if state.is_ending_eviction()
             && is_intact
-            && turn.completeness.is_filled(partition)
-            && turn.is_plausible(clocks)
+            && state.completeness.is_filled(partition)
+            && state.is_plausible(clocks)
         {
-            turn.clock.observe(clocks);
-            turn.completeness.ending_compared.insert((partition, peer));
+            state.clock.observe(clocks);
+            state.completeness.ending_compared.insert((partition, peer));
         }
         let has_evictions = || {
-            !turn.store.evicted.is_empty()
-                || turn.placement.namespaces().all().any(Namespace::evicts)
+            !state.store.evicted.is_empty()
+                || state.placement.namespaces().all().any(Namespace::evicts)
         };
-        if turn.completeness.is_receiving(partition) && has_evictions() {
+        if state.completeness.is_receiving(partition) && has_evictions() {
             // Only this node's refill exchanges take the three steps.
             if !terms.inherits {
                 return;
             }
-            for namespace in turn.placement.namespaces().every() {
+            for namespace in state.placement.namespaces().every() {
                 let skipped =
                     EvictionTime { horizon_ms: terms.horizon_ms, ..EvictionTime::default() };
-                turn.store.raise_eviction_time(Place { partition, namespace }, skipped);
+                state.store.raise_eviction_time(Place { partition, namespace }, skipped);
             }
         }
-        turn.completeness.compared(with, (partition, terms.horizon_ms), &turn.placement);
-        turn.clear_doubtful_trees();
+        state.completeness.compared(with, (partition, terms.horizon_ms), &state.placement);
+        state.clear_doubtful_trees();
     }
 }

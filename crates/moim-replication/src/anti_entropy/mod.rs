@@ -63,7 +63,7 @@ use moim_protocol::api::{ListedPage, ReadId};
 use moim_protocol::exchange::{BulkChunk, ChunkOfEntries, QuestionKind, Terms};
 use moim_protocol::message::OpId;
 use moim_protocol::target::Asker;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use demands::Demands;
 use descent::Exchange;
@@ -173,56 +173,56 @@ impl AntiEntropy {
 
 impl AntiEntropy {
     /// Registers a question and starts its timeout.
-    fn register(&mut self, question: Question, turn: &mut Turn) -> OpId {
-        let id = turn.next_op();
+    fn register(&mut self, question: Question, state: &mut NodeState) -> OpId {
+        let id = state.next_op();
         let replaced = self.questions.insert(id, question);
         assert!(replaced.is_none(), "an operation id was used twice");
-        let deadline_mono_ms = turn.now.mono_ms + u64::from(turn.options.exchange_answer_ms);
-        turn.timers.set(deadline_mono_ms, Timer::Deadline(id));
+        let deadline_mono_ms = state.now.mono_ms + u64::from(state.options.exchange_answer_ms);
+        state.timers.set(deadline_mono_ms, Timer::Deadline(id));
         id
     }
 
     /// Removes and returns a question if `from` is the node that should answer it.
-    fn take_question(&mut self, from: NodeId, id: OpId, turn: &mut Turn) -> Option<Question> {
-        let own = turn.own();
+    fn take_question(&mut self, from: NodeId, id: OpId, state: &mut NodeState) -> Option<Question> {
+        let own = state.own();
         let is_put = |question: &Question| question.is_put_to(from, own);
         if self.questions.get(&id).is_some_and(is_put) { self.questions.remove(&id) } else { None }
     }
 
     /// Fails a question that will get no answer. Returns whether `id` belonged to anti-entropy.
-    pub fn question_failed(&mut self, id: OpId, turn: &mut Turn) -> bool {
+    pub fn question_failed(&mut self, id: OpId, state: &mut NodeState) -> bool {
         let Some(question) = self.questions.remove(&id) else { return false };
         if self.is_asked(&question) {
-            self.retry(question.peer, question.step, "no answer", turn);
+            self.retry(question.peer, question.step, "no answer", state);
         }
         true
     }
 
     /// Ends the exchange with `node`, which will send no more answers.
-    pub fn give_up_on(&mut self, node: NodeId, turn: &mut Turn) {
+    pub fn give_up_on(&mut self, node: NodeId, state: &mut NodeState) {
         self.questions.retain(|_, question| question.peer != node);
-        self.end_exchange(node, Some("no answer"), turn);
+        self.end_exchange(node, Some("no answer"), state);
     }
 
     /// Handles a chunk read from disk, if anti-entropy requested it.
-    pub fn on_listed(&mut self, id: ReadId, chunk: Result<ListedPage, String>, turn: &mut Turn) {
+    pub fn on_listed(&mut self, id: ReadId, chunk: Result<ListedPage, String>, state: &mut NodeState) {
         match self.chunks.remove(&id) {
-            Some(ChunkRead::Own(peer, exchange)) => self.on_own_chunk(peer, exchange, chunk, turn),
+            Some(ChunkRead::Own(peer, exchange)) => self.on_own_chunk(peer, exchange, chunk, state),
             Some(ChunkRead::Asked(asker, question)) => {
-                Self::on_asked_chunk(asker, &question, chunk, turn);
+                Self::on_asked_chunk(asker, &question, chunk, state);
             }
             Some(ChunkRead::Bulk(asker, question)) => {
-                self.on_asked_bulk(asker, &question, chunk, turn);
+                self.on_asked_bulk(asker, &question, chunk, state);
             }
             None => {}
         }
     }
 
     /// Ends all exchanges after a disk failure.
-    pub fn end_all(&mut self, turn: &mut Turn) {
+    pub fn end_all(&mut self, state: &mut NodeState) {
         self.questions.clear();
         for view in self.exchanges.views() {
-            self.end_exchange(view.peer, Some("no answer"), turn);
+            self.end_exchange(view.peer, Some("no answer"), state);
         }
     }
 

@@ -7,7 +7,7 @@
 use moim_core::NodeId;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::exchange::QuestionKind;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::AntiEntropy;
 
@@ -24,15 +24,15 @@ pub(super) fn is_passing(why: &ReplicaError) -> bool {
 
 impl AntiEntropy {
     /// Schedules the failed `step` again, or ends the exchange because of `why`.
-    pub(super) fn retry(&mut self, peer: NodeId, step: QuestionKind, why: &str, turn: &mut Turn) {
+    pub(super) fn retry(&mut self, peer: NodeId, step: QuestionKind, why: &str, state: &mut NodeState) {
         let id = self.exchanges.draw();
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         if step == QuestionKind::Begin || exchange.retries >= RETRIES_MAX {
-            return self.end_exchange(peer, Some(why), turn);
+            return self.end_exchange(peer, Some(why), state);
         }
         // With a new id, the exchange ignores the answers to its other open questions.
         (exchange.id, exchange.retries) = (id, exchange.retries + 1);
         exchange.undo(step);
-        turn.timers.set(turn.now.mono_ms + PAUSE_MS, Timer::ExchangeChunk(peer, id));
+        state.timers.set(state.now.mono_ms + PAUSE_MS, Timer::ExchangeChunk(peer, id));
     }
 }

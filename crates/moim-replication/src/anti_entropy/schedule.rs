@@ -18,7 +18,7 @@ use moim_protocol::exchange::{ExchangeQuestion, RUN_PARTITIONS, Repair, Terms};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::status::{ComparisonView, ExchangeReason, ExchangeView};
 use moim_state::completeness::Refill;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::bulk::BulkAnswers;
 use super::{AntiEntropy, EXCHANGES_MAX, Exchange, FILLS_MAX, Question};
@@ -102,76 +102,76 @@ impl Exchanges {
 
 impl AntiEntropy {
     /// Drops passed slices and starts the exchanges that are due.
-    pub fn on_tick(&mut self, turn: &mut Turn) {
-        let grace_ms = turn.options.max_clock_skew_ms;
-        let passed_ms = turn.passed_ms().saturating_sub(grace_ms);
-        if !keeps_passed_slices(turn) {
-            let fallen = turn.store.pass_slices(passed_ms);
-            Self::count_expired(&fallen, turn);
+    pub fn on_tick(&mut self, state: &mut NodeState) {
+        let grace_ms = state.options.max_clock_skew_ms;
+        let passed_ms = state.passed_ms().saturating_sub(grace_ms);
+        if !keeps_passed_slices(state) {
+            let fallen = state.store.pass_slices(passed_ms);
+            Self::count_expired(&fallen, state);
         }
-        turn.completeness.comparisons.pass(turn.store.trees().passed_ms().min(passed_ms));
-        Self::skip_blocked_comparisons(turn);
-        self.fill_next(turn);
-        self.start_due(turn);
-        let fills = turn.completeness.refill.is_some()
-            || turn.completeness.moving.as_ref().is_some_and(Refill::is_receiving);
+        state.completeness.comparisons.pass(state.store.trees().passed_ms().min(passed_ms));
+        Self::skip_blocked_comparisons(state);
+        self.fill_next(state);
+        self.start_due(state);
+        let fills = state.completeness.refill.is_some()
+            || state.completeness.moving.as_ref().is_some_and(Refill::is_receiving);
         let wait_ms = if fills { TICK_FILL_MS } else { TICK_MS };
-        turn.timers.set(turn.now.mono_ms + wait_ms, Timer::ExchangeTick);
+        state.timers.set(state.now.mono_ms + wait_ms, Timer::ExchangeTick);
     }
 
     /// Keeps a ring change from waiting for owners whose disks are full.
-    fn skip_blocked_comparisons(turn: &mut Turn) {
-        if turn.completeness.moving.is_some() && turn.is_any_full() {
-            let own = Some(turn.own()).filter(|&own| turn.is_full(own));
-            let full: BTreeSet<NodeId> = turn.full_peers().chain(own).collect();
-            turn.completeness.skip_blocked_comparisons(&turn.placement, |node| full.contains(&node));
+    fn skip_blocked_comparisons(state: &mut NodeState) {
+        if state.completeness.moving.is_some() && state.is_any_full() {
+            let own = Some(state.own()).filter(|&own| state.is_full(own));
+            let full: BTreeSet<NodeId> = state.full_peers().chain(own).collect();
+            state.completeness.skip_blocked_comparisons(&state.placement, |node| full.contains(&node));
         }
     }
 
     /// Counts expired values. Only a partition's first owner counts them, so each is counted once in the cluster.
-    fn count_expired(fallen: &[(Place, u64)], turn: &mut Turn) {
-        let is_first = |place: &Place| turn.placement.is_first_of(place.partition);
+    fn count_expired(fallen: &[(Place, u64)], state: &mut NodeState) {
+        let is_first = |place: &Place| state.placement.is_first_of(place.partition);
         let counted = fallen.iter().filter(|(place, _)| is_first(place));
-        turn.stats.expired_values += counted.map(|(_, count)| count).sum::<u64>();
+        state.stats.expired_values += counted.map(|(_, count)| count).sum::<u64>();
     }
 
     /// Starts refilling the next runs of partitions, up to the concurrency limit.
-    fn fill_next(&mut self, turn: &mut Turn) {
-        if turn.admission().is_err() || turn.defers_comparisons() {
+    fn fill_next(&mut self, state: &mut NodeState) {
+        if state.admission().is_err() || state.defers_comparisons() {
             return;
         }
         while self.exchanges.filled_now().len() < FILLS_MAX
-            && let Some((peer, span)) = self.next_to_fill(turn)
+            && let Some((peer, span)) = self.next_to_fill(state)
         {
-            self.begin_exchange(peer, ExchangeReason::Fill, span, None, turn);
+            self.begin_exchange(peer, ExchangeReason::Fill, span, None, state);
         }
     }
 
     /// Starts the exchanges that have waited longest, up to the concurrency limit.
-    pub(super) fn start_due(&mut self, turn: &mut Turn) {
-        if turn.admission().is_err() || turn.defers_comparisons() {
+    pub(super) fn start_due(&mut self, state: &mut NodeState) {
+        if state.admission().is_err() || state.defers_comparisons() {
             return;
         }
         if self.exchanges.partners.is_empty() {
-            self.meet_partners(turn);
+            self.meet_partners(state);
         }
         while self.exchanges.running.len() < EXCHANGES_MAX
-            && let Some((peer, demand)) = self.most_overdue(turn)
+            && let Some((peer, demand)) = self.most_overdue(state)
         {
-            let whole = (0, turn.placement.partition_count().saturating_sub(1));
+            let whole = (0, state.placement.partition_count().saturating_sub(1));
             let (reason, Repair { partition, namespace }) = match demand {
                 Some((id, repair)) => (ExchangeReason::Demand(id), repair),
                 None => (ExchangeReason::Schedule, Repair::default()),
             };
             let span = partition.map_or(whole, |partition| (partition.get(), partition.get()));
-            self.begin_exchange(peer, reason, span, namespace, turn);
+            self.begin_exchange(peer, reason, span, namespace, state);
         }
     }
 
     /// Returns the peer that has waited longest for an exchange, and the repair that the exchange serves, if any.
-    fn most_overdue(&self, turn: &Turn) -> Option<(NodeId, Option<(u64, Repair)>)> {
+    fn most_overdue(&self, state: &NodeState) -> Option<(NodeId, Option<(u64, Repair)>)> {
         let waits = |(&peer, partner): (&NodeId, &Partner)| {
-            if self.exchanges.runs_with(peer) || !turn.can_ask(peer) {
+            if self.exchanges.runs_with(peer) || !state.can_ask(peer) {
                 return None;
             }
             if let Some(view) = self.demands.next_for(peer) {
@@ -179,8 +179,8 @@ impl AntiEntropy {
                 return Some((since_ms, peer, Some((view.id, view.repair))));
             }
             // Refill first. A periodic exchange would only find that the data is missing.
-            let is_due = partner.due_mono_ms <= turn.now.mono_ms && turn.completeness.has_all();
-            (is_due && Self::asks_on_schedule(peer, turn)).then_some((
+            let is_due = partner.due_mono_ms <= state.now.mono_ms && state.completeness.has_all();
+            (is_due && Self::asks_on_schedule(peer, state)).then_some((
                 partner.due_mono_ms,
                 peer,
                 None,
@@ -193,17 +193,17 @@ impl AntiEntropy {
 
     /// Updates the list of peers to compare with. The first exchange with a new one is due at a random point in the
     /// interval.
-    fn meet_partners(&mut self, turn: &mut Turn) {
-        let mut peers = turn.placement.co_owners().to_vec();
+    fn meet_partners(&mut self, state: &mut NodeState) {
+        let mut peers = state.placement.co_owners().to_vec();
         if peers.is_empty() {
-            peers.extend(turn.placement.other_members().into_iter().take(CLOCK_PEERS));
+            peers.extend(state.placement.other_members().into_iter().take(CLOCK_PEERS));
         }
-        turn.keep_times_of(&peers);
+        state.keep_times_of(&peers);
         self.exchanges.partners.retain(|peer, _| peers.contains(peer));
         peers.retain(|peer| !self.exchanges.partners.contains_key(peer));
-        let mono_ms = turn.now.mono_ms;
+        let mono_ms = state.now.mono_ms;
         for peer in peers {
-            let jitter_ms = self.jitter(u64::from(turn.options.exchange_interval_ms), turn);
+            let jitter_ms = self.jitter(u64::from(state.options.exchange_interval_ms), state);
             let partner = Partner {
                 due_mono_ms: mono_ms + jitter_ms,
                 ended_mono_ms: 0,
@@ -217,33 +217,33 @@ impl AntiEntropy {
     }
 
     /// Returns the state of the periodic comparisons that this node starts, for the peers that it can reach.
-    pub fn comparisons(&self, turn: &Turn) -> Vec<ComparisonView> {
+    pub fn comparisons(&self, state: &NodeState) -> Vec<ComparisonView> {
         let view = |(&peer, partner): (&NodeId, &Partner)| {
             let running = self.exchanges.running.get(&peer).map(|exchange| exchange.view);
             let running_left = running.map(|it| it.partitions.saturating_sub(it.partitions_done));
             ComparisonView {
                 peer,
-                age_ms: turn.now.mono_ms.saturating_sub(partner.equal_mono_ms),
+                age_ms: state.now.mono_ms.saturating_sub(partner.equal_mono_ms),
                 left: partner.left.into_iter().chain(running_left).min(),
                 new_bytes: partner.new_bytes + running.map_or(0, |it| it.new_bytes),
             }
         };
-        let asks = |peer: NodeId| turn.can_ask(peer) && Self::asks_on_schedule(peer, turn);
+        let asks = |peer: NodeId| state.can_ask(peer) && Self::asks_on_schedule(peer, state);
         self.exchanges.partners.iter().filter(|(peer, _)| asks(**peer)).map(view).collect()
     }
 
     /// Whether this node starts the periodic exchanges with the peer. A hash of both ids decides, so the two agree and
     /// the work of asking is spread over all nodes.
-    fn asks_on_schedule(peer: NodeId, turn: &Turn) -> bool {
-        let own = turn.own();
+    fn asks_on_schedule(peer: NodeId, state: &NodeState) -> bool {
+        let own = state.own();
         let (low, high) = (own.min(peer), own.max(peer));
         let coin = moim_core::fingerprint(format!("{low}{high}").as_bytes()) & 1;
         (coin == 0) == (own == low)
     }
 
     /// Returns a random duration shorter than `of_ms`.
-    fn jitter(&mut self, of_ms: u64, turn: &Turn) -> u64 {
-        let text = format!("{:x} {}", turn.run, self.exchanges.draw());
+    fn jitter(&mut self, of_ms: u64, state: &NodeState) -> u64 {
+        let text = format!("{:x} {}", state.run, self.exchanges.draw());
         moim_core::fingerprint(text.as_bytes()) % of_ms.max(1)
     }
 
@@ -253,26 +253,26 @@ impl AntiEntropy {
         reason: ExchangeReason,
         (first, last): (u16, u16),
         namespace: Option<NamespaceId>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let terms = Terms {
-            ring: turn.placement.version(),
-            since: Self::comparison_start(turn),
+            ring: state.placement.version(),
+            since: Self::comparison_start(state),
             theirs: Hlc::ZERO,
             horizon_ms: 0,
             namespace,
-            filled: turn.completeness.has_all(),
-            no_room: turn.disk_room != DiskRoom::Enough && reason != ExchangeReason::Fill,
+            filled: state.completeness.has_all(),
+            no_room: state.disk_room != DiskRoom::Enough && reason != ExchangeReason::Fill,
             inherits: reason == ExchangeReason::Fill
-                && !turn.has_bug(Mutation::CompleteNotInherited),
+                && !state.has_bug(Mutation::CompleteNotInherited),
         };
-        assert_ne!(peer, turn.own(), "a node started an exchange with itself");
+        assert_ne!(peer, state.own(), "a node started an exchange with itself");
         let run = first / RUN_PARTITIONS;
         let is_given = reason == ExchangeReason::Fill && self.exchanges.filled_now().contains(&run);
         assert!(!is_given, "the same partitions are being fetched from two peers");
         let id = self.exchanges.draw();
-        let partitions = (first..=last).filter(|&at| turn.placement.shares(peer, at)).count();
-        let mut exchange = Exchange::new(id, reason, terms, (first, last), turn.now.mono_ms);
+        let partitions = (first..=last).filter(|&at| state.placement.shares(peer, at)).count();
+        let mut exchange = Exchange::new(id, reason, terms, (first, last), state.now.mono_ms);
         exchange.needs_eviction_times = exchange.fills();
         exchange.repair_last = self.exchanges.partners.get(&peer).and_then(|it| it.failed_at);
         let replaced = self.exchanges.running.insert(peer, exchange);
@@ -280,67 +280,67 @@ impl AntiEntropy {
         let running = self.exchanges.running.len();
         debug_assert!(running <= FILLS_MAX + EXCHANGES_MAX, "too many exchanges are running");
         self.progress(peer, |view| view.partitions = partitions as u64);
-        self.question(peer, ExchangeQuestion::Begin, turn);
+        self.question(peer, ExchangeQuestion::Begin, state);
     }
 
     /// Returns the start time for a new comparison. It uses the hybrid clock's last value, because the wall clock may
     /// be ahead of that, and facts learnt after the start must not appear to have been known before it.
-    pub(super) fn comparison_start(turn: &Turn) -> Hlc {
-        turn.clock.last()
+    pub(super) fn comparison_start(state: &NodeState) -> Hlc {
+        state.clock.last()
     }
 
     /// Returns the horizon: slices that end after it have not passed on either node. It allows for the maximum clock
     /// skew, and the same amount again for the time that the answer takes.
-    pub(super) fn horizon_ms(&self, peer: NodeId, turn: &Turn) -> u64 {
-        if keeps_passed_slices(turn) {
+    pub(super) fn horizon_ms(&self, peer: NodeId, state: &NodeState) -> u64 {
+        if keeps_passed_slices(state) {
             return 0;
         }
-        let own_ms = turn.now.wall_ms.saturating_add(turn.options.max_clock_skew_ms);
+        let own_ms = state.now.wall_ms.saturating_add(state.options.max_clock_skew_ms);
         let there_ms = self.exchanges.passed_there_ms.get(&peer).copied().unwrap_or(0);
-        own_ms.max(there_ms).max(turn.store.trees().passed_ms())
+        own_ms.max(there_ms).max(state.store.trees().passed_ms())
     }
 
     /// Ends an exchange, successful or not, and schedules the next one with that peer, which picks up any remaining
     /// work.
-    pub(super) fn end_exchange(&mut self, peer: NodeId, failed: Option<&str>, turn: &mut Turn) {
+    pub(super) fn end_exchange(&mut self, peer: NodeId, failed: Option<&str>, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.running.remove(&peer) else { return };
-        let interval_ms = u64::from(turn.options.exchange_interval_ms);
+        let interval_ms = u64::from(state.options.exchange_interval_ms);
         let wait_ms = if failed.is_none() {
-            turn.stats.exchanges += 1;
-            interval_ms - interval_ms / 4 + self.jitter(interval_ms / 2, turn)
+            state.stats.exchanges += 1;
+            interval_ms - interval_ms / 4 + self.jitter(interval_ms / 2, state)
         } else {
-            turn.stats.exchanges_failed += 1;
-            interval_ms / 4 + self.jitter(interval_ms / 2, turn)
+            state.stats.exchanges_failed += 1;
+            interval_ms / 4 + self.jitter(interval_ms / 2, state)
         };
-        let mono_ms = turn.now.mono_ms;
+        let mono_ms = state.now.mono_ms;
         if let Some(partner) = self.exchanges.partners.get_mut(&peer) {
             (partner.due_mono_ms, partner.ended_mono_ms) = (mono_ms + wait_ms, mono_ms);
-            partner.note_result(&exchange, turn);
+            partner.note_result(&exchange, state);
         }
         match exchange.reason {
             ExchangeReason::Demand(id) => {
                 self.demands.end(id, &exchange.shown(peer), failed, mono_ms);
             }
             ExchangeReason::Fill => {
-                Self::fill_ended(peer, &exchange, turn);
-                self.fill_next(turn);
+                Self::fill_ended(peer, &exchange, state);
+                self.fill_next(state);
             }
             ExchangeReason::Schedule => {}
         }
         // After a failure the next exchange waits for the tick, so that quick refusals cannot make a busy loop.
         if failed.is_none() {
-            self.start_due(turn);
+            self.start_due(state);
         }
     }
 
     /// Abandons the exchanges that used the previous ring. If partitions are moving, schedules new exchanges at once.
-    pub fn ring_changed(&mut self, turn: &mut Turn) {
+    pub fn ring_changed(&mut self, state: &mut NodeState) {
         self.stop();
-        self.demands.wait_only_for(turn.placement.co_owners(), turn.now.mono_ms);
-        self.meet_partners(turn);
-        if turn.completeness.moving.is_some() || turn.is_ending_eviction() {
+        self.demands.wait_only_for(state.placement.co_owners(), state.now.mono_ms);
+        self.meet_partners(state);
+        if state.completeness.moving.is_some() || state.is_ending_eviction() {
             for partner in self.exchanges.partners.values_mut() {
-                partner.due_mono_ms = partner.due_mono_ms.min(turn.now.mono_ms);
+                partner.due_mono_ms = partner.due_mono_ms.min(state.now.mono_ms);
             }
         }
     }
@@ -365,22 +365,22 @@ impl AntiEntropy {
 }
 
 impl Partner {
-    fn note_result(&mut self, exchange: &Exchange, turn: &Turn) {
+    fn note_result(&mut self, exchange: &Exchange, state: &NodeState) {
         self.failed_at = exchange.partition_in_work().or(exchange.repair_last);
         self.new_bytes += exchange.view.new_bytes;
-        let last = turn.placement.partition_count().saturating_sub(1);
+        let last = state.placement.partition_count().saturating_sub(1);
         if exchange.fills() || exchange.span != (0, last) || exchange.terms.namespace.is_some() {
             return;
         }
         let left = exchange.view.partitions.saturating_sub(exchange.view.partitions_done);
         self.left = Some(left.min(self.left.unwrap_or(left)));
         if left == 0 {
-            (self.equal_mono_ms, self.left, self.new_bytes) = (turn.now.mono_ms, None, 0);
+            (self.equal_mono_ms, self.left, self.new_bytes) = (state.now.mono_ms, None, 0);
         }
     }
 }
 
 /// Whether the simulator has switched on the deliberate bug that keeps expired values in the trees.
-pub(super) fn keeps_passed_slices(turn: &Turn) -> bool {
-    turn.has_bug(Mutation::ExpiryStaysInTrees)
+pub(super) fn keeps_passed_slices(state: &NodeState) -> bool {
+    state.has_bug(Mutation::ExpiryStaysInTrees)
 }

@@ -5,7 +5,7 @@ use moim_core::NodeId;
 use moim_core::ring::Partition;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::rule::Safeguard;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::AntiEntropy;
 use super::entries::ObjectTransfer;
@@ -13,15 +13,15 @@ use super::entries::ObjectTransfer;
 impl AntiEntropy {
     /// Records that this node has received a partition from a peer whose disk is full. That counts towards the refill,
     /// but does not make the two replicas equal.
-    pub(super) fn has_taken(&mut self, peer: NodeId, partition: Partition, turn: &mut Turn) {
+    pub(super) fn has_taken(&mut self, peer: NodeId, partition: Partition, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let with = (peer, exchange.peer_filled);
         let terms = exchange.terms;
-        if turn.placement.shares(peer, partition.get()) {
+        if state.placement.shares(peer, partition.get()) {
             self.progress(peer, |view| view.partitions_done += 1);
-            Self::note_compared(with, partition, &terms, turn);
+            Self::note_compared(with, partition, &terms, state);
         }
-        self.go_on(peer, turn);
+        self.go_on(peer, state);
     }
 
     /// Records that the peer's disk is too full for an object that this node holds.
@@ -44,7 +44,7 @@ impl AntiEntropy {
         peer: NodeId,
         transfer: &ObjectTransfer,
         why: &ReplicaError,
-        turn: &Turn,
+        state: &NodeState,
     ) -> bool {
         match why {
             // One replica knows that the version is gone. The other will learn that another way.
@@ -52,11 +52,11 @@ impl AntiEntropy {
             ReplicaError::DiskFull => {
                 let fills = self.exchanges.get_mut(peer).is_some_and(|exchange| exchange.fills());
                 let (namespace, key) = transfer.place();
-                let partition = turn.placement.partition_of(namespace, &key);
-                let is_received = partition.is_some_and(|at| turn.completeness.is_receiving(at));
+                let partition = state.placement.partition_of(namespace, &key);
+                let is_received = partition.is_some_and(|at| state.completeness.is_receiving(at));
                 !(fills
                     && transfer.is_here
-                    && (is_received || !turn.keeps(Safeguard::RescueContinues)))
+                    && (is_received || !state.keeps(Safeguard::RescueContinues)))
             }
             _ => false,
         }
@@ -68,21 +68,21 @@ impl AntiEntropy {
         peer: NodeId,
         transfer: ObjectTransfer,
         why: &ReplicaError,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         if *why == ReplicaError::DiskFull && !transfer.is_here {
             self.is_not_given(peer);
-            return self.on_object(peer, transfer, None, turn);
+            return self.on_object(peer, transfer, None, state);
         }
         self.is_partial(peer);
         let (namespace, key) = transfer.place();
-        let partition = turn.placement.partition_of(namespace, &key);
+        let partition = state.placement.partition_of(namespace, &key);
         if let Some(partition) = partition
             && self.exchanges.get_mut(peer).is_some_and(|exchange| exchange.bulk.is_some())
             && *why != ReplicaError::Forgotten
         {
-            turn.completeness.bulk.reject(peer, partition);
+            state.completeness.bulk.reject(peer, partition);
         }
-        self.on_object(peer, transfer, None, turn);
+        self.on_object(peer, transfer, None, state);
     }
 }

@@ -10,7 +10,7 @@ use moim_core::ring::Partition;
 use moim_protocol::limits::LimitMessage;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::rule::EvictionRule;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// How long a starting node waits for the reports of the other owners before it evicts, in milliseconds.
 const START_MS: u64 = 2_000;
@@ -37,52 +37,52 @@ impl Evictors {
         self.reported.insert(peer, is_behind);
     }
 
-    pub(super) fn fall_behind(&mut self, turn: &Turn) {
-        self.behind_since = Some(turn.clock.last().next());
+    pub(super) fn fall_behind(&mut self, state: &NodeState) {
+        self.behind_since = Some(state.clock.last().next());
     }
 
     /// Whether this node may lack keys of a partition that `peer` has.
-    pub(super) fn is_behind(&self, peer: NodeId, partition: Partition, turn: &Turn) -> bool {
-        turn.completeness.is_receiving(partition)
-            || (self.reported.get(&peer) != Some(&true) && !self.has_compared(partition, turn))
+    pub(super) fn is_behind(&self, peer: NodeId, partition: Partition, state: &NodeState) -> bool {
+        state.completeness.is_receiving(partition)
+            || (self.reported.get(&peer) != Some(&true) && !self.has_compared(partition, state))
     }
 
-    fn has_compared(&self, partition: Partition, turn: &Turn) -> bool {
+    fn has_compared(&self, partition: Partition, state: &NodeState) -> bool {
         self.behind_since
-            .is_none_or(|since| turn.completeness.comparisons.has_any_since(partition, since, |_| true))
+            .is_none_or(|since| state.completeness.comparisons.has_any_since(partition, since, |_| true))
     }
 
     /// Updates this node's state, and reports it if that is due. Returns whether any evictor may have changed.
-    pub(super) fn update(&mut self, is_report_due: bool, turn: &mut Turn) -> bool {
+    pub(super) fn update(&mut self, is_report_due: bool, state: &mut NodeState) -> bool {
         let peers: Vec<_> =
-            turn.placement.co_owners().iter().copied().filter(|&it| turn.peers.is_up(it)).collect();
+            state.placement.co_owners().iter().copied().filter(|&it| state.peers.is_up(it)).collect();
         if peers.is_empty() {
-            self.fall_behind(turn);
+            self.fall_behind(state);
         } else if is_report_due && self.behind_since.is_some() {
             let is_shared = |at: &Partition| {
-                turn.placement.owners_in_any(*at).iter().any(|it| peers.contains(it))
+                state.placement.owners_in_any(*at).iter().any(|it| peers.contains(it))
             };
-            if turn.placement.owned().filter(is_shared).all(|at| self.has_compared(at, turn)) {
+            if state.placement.owned().filter(is_shared).all(|at| self.has_compared(at, state)) {
                 self.behind_since = None;
             }
         }
-        let is_behind = (self.behind_since.is_some() || !turn.completeness.has_all())
-            && turn.keeps(EvictionRule::Behind);
-        self.reported.retain(|&peer, _| turn.peers.is_up(peer));
+        let is_behind = (self.behind_since.is_some() || !state.completeness.has_all())
+            && state.keeps(EvictionRule::Behind);
+        self.reported.retain(|&peer, _| state.peers.is_up(peer));
         let mut candidates: VecMap<_, _> =
             peers.iter().map(|it| (*it, self.reported.get(it) != Some(&false))).collect();
         // A node that has just started does not know yet which owners it reaches.
-        if self.candidates.contains_key(&turn.own())
-            || turn.placement.co_owners().iter().all(|it| self.reported.contains_key(it))
-            || turn.uptime_ms() >= START_MS
+        if self.candidates.contains_key(&state.own())
+            || state.placement.co_owners().iter().all(|it| self.reported.contains_key(it))
+            || state.uptime_ms() >= START_MS
         {
-            candidates.insert(turn.own(), is_behind);
+            candidates.insert(state.own(), is_behind);
         }
         let is_changed = candidates != self.candidates;
         self.candidates = candidates;
         if is_changed || is_report_due {
             for peer in peers {
-                turn.send_limits(peer, LimitMessage::Behind(is_behind));
+                state.send_limits(peer, LimitMessage::Behind(is_behind));
             }
         }
         is_changed
@@ -93,9 +93,9 @@ impl Evictors {
         &self,
         partition: Partition,
         policy: &Namespace,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Option<NodeId> {
-        let owners = turn.placement.ring()?.holders_of(partition, &policy.n);
+        let owners = state.placement.ring()?.holders_of(partition, &policy.n);
         let reachable = owners.filter_map(|owner| Some((owner, *self.candidates.get(&owner)?)));
         reachable.min_by_key(|&(_, is_behind)| is_behind).map(|(owner, _)| owner)
     }

@@ -10,7 +10,7 @@ use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::limits::{EvictedPage, EvictionTime, LimitMessage};
 use moim_protocol::rule::EvictionRule;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::evictors::Evictors;
 use super::{Steps, may_evict, remove_keys};
@@ -41,8 +41,8 @@ struct Gap {
 }
 
 impl Following {
-    pub(super) fn add(&mut self, from: NodeId, page: EvictedPage, turn: &Turn) {
-        let until_mono_ms = turn.now.mono_ms + u64::from(turn.options.request_timeout_ms);
+    pub(super) fn add(&mut self, from: NodeId, page: EvictedPage, state: &NodeState) {
+        let until_mono_ms = state.now.mono_ms + u64::from(state.options.request_timeout_ms);
         let waiting = self
             .waiting
             .entry(page.place)
@@ -51,37 +51,37 @@ impl Following {
     }
 
     /// Applies the pages that have arrived. This owner may still have to store a step that the evictor has finished.
-    pub(super) fn advance(&mut self, evictors: &Evictors, steps: &impl Steps, turn: &mut Turn) {
+    pub(super) fn advance(&mut self, evictors: &Evictors, steps: &impl Steps, state: &mut NodeState) {
         let is_due = |&place: &Place, it: &mut Waiting| {
             it.pages.len() > WAITING_PAGES_MAX
-                || it.until_mono_ms <= turn.now.mono_ms
-                || !steps.is_busy(place, turn)
+                || it.until_mono_ms <= state.now.mono_ms
+                || !steps.is_busy(place, state)
         };
         let due: Vec<_> = self.waiting.remove_if(is_due).flat_map(|(_, it)| it.pages).collect();
         for (from, page) in due {
             let place = page.place;
-            if !may_evict(place, turn) || !turn.is_plausible(page.until) {
+            if !may_evict(place, state) || !state.is_plausible(page.until) {
                 continue;
             }
-            let has_gap = turn.store.evicted.of(place).until < page.previous
-                || evictors.is_behind(from, place.partition, turn);
-            if has_gap && turn.keeps(EvictionRule::Behind) {
-                self.note_gap(from, place, page.until, turn);
+            let has_gap = state.store.evicted.of(place).until < page.previous
+                || evictors.is_behind(from, place.partition, state);
+            if has_gap && state.keeps(EvictionRule::Behind) {
+                self.note_gap(from, place, page.until, state);
             } else {
-                turn.raise_eviction_time(place, EvictionTime::at(page.until));
+                state.raise_eviction_time(place, EvictionTime::at(page.until));
             }
-            remove_keys(&page, false, turn);
+            remove_keys(&page, false, state);
         }
     }
 
     /// Records that a peer has this eviction time.
-    pub(super) fn note_gap(&mut self, peer: NodeId, place: Place, until: Hlc, turn: &mut Turn) {
-        if until > turn.store.evicted.of(place).until
-            && turn.is_plausible(until)
-            && may_evict(place, turn)
+    pub(super) fn note_gap(&mut self, peer: NodeId, place: Place, until: Hlc, state: &mut NodeState) {
+        if until > state.store.evicted.of(place).until
+            && state.is_plausible(until)
+            && may_evict(place, state)
         {
-            turn.clock.observe(until);
-            let noticed = turn.clock.last().next();
+            state.clock.observe(until);
+            let noticed = state.clock.last().next();
             let gap = self.gaps.entry(place).or_insert(Gap { until, peer, noticed });
             if until > gap.until {
                 (gap.until, gap.peer) = (until, peer);
@@ -90,27 +90,27 @@ impl Following {
     }
 
     /// Adopts the times of the trees that have been compared since their gaps were noticed.
-    pub(super) fn close_gaps(&mut self, steps: &impl Steps, turn: &mut Turn) {
+    pub(super) fn close_gaps(&mut self, steps: &impl Steps, state: &mut NodeState) {
         self.gaps.retain(|&place, gap| {
-            if !may_evict(place, turn) {
+            if !may_evict(place, state) {
                 return false;
             }
             let counts = |peer| {
                 peer == gap.peer
-                    || !turn.can_ask(gap.peer)
-                    || !turn.placement.both_own(gap.peer, place)
+                    || !state.can_ask(gap.peer)
+                    || !state.placement.both_own(gap.peer, place)
             };
             let is_compared =
-                turn.completeness.comparisons.has_any_since(place.partition, gap.noticed, counts);
+                state.completeness.comparisons.has_any_since(place.partition, gap.noticed, counts);
             let overdue_ms =
-                gap.noticed.millis() + 3 * u64::from(turn.options.exchange_interval_ms);
-            let may_raise = || turn.now.wall_ms > overdue_ms || !steps.is_busy(place, turn);
-            if is_compared && !turn.completeness.is_receiving(place.partition) && may_raise() {
-                turn.raise_eviction_time(place, EvictionTime::at(gap.until));
+                gap.noticed.millis() + 3 * u64::from(state.options.exchange_interval_ms);
+            let may_raise = || state.now.wall_ms > overdue_ms || !steps.is_busy(place, state);
+            if is_compared && !state.completeness.is_receiving(place.partition) && may_raise() {
+                state.raise_eviction_time(place, EvictionTime::at(gap.until));
             }
-            let is_open = turn.store.evicted.of(place).until < gap.until;
+            let is_open = state.store.evicted.of(place).until < gap.until;
             if !is_open {
-                turn.limits.hidden_garbage.insert(place);
+                state.limits.hidden_garbage.insert(place);
             }
             is_open
         });
@@ -120,32 +120,32 @@ impl Following {
     pub(super) fn send_digests(
         &mut self,
         namespaces: impl Iterator<Item = NamespaceId>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        if turn.now.mono_ms < self.digests_mono_ms {
+        if state.now.mono_ms < self.digests_mono_ms {
             return;
         }
-        self.digests_mono_ms = turn.now.mono_ms + u64::from(turn.options.exchange_interval_ms);
+        self.digests_mono_ms = state.now.mono_ms + u64::from(state.options.exchange_interval_ms);
         for namespace in namespaces {
-            for peer in turn.placement.co_owners().to_vec() {
-                let digest = digest(&shared_times(peer, namespace, turn));
-                turn.send_limits(peer, LimitMessage::TimesDigest(namespace, digest));
+            for peer in state.placement.co_owners().to_vec() {
+                let digest = digest(&shared_times(peer, namespace, state));
+                state.send_limits(peer, LimitMessage::TimesDigest(namespace, digest));
             }
         }
     }
 }
 
-pub(super) fn on_digest(peer: NodeId, namespace: NamespaceId, theirs: u64, turn: &mut Turn) {
-    let times = shared_times(peer, namespace, turn);
+pub(super) fn on_digest(peer: NodeId, namespace: NamespaceId, theirs: u64, state: &mut NodeState) {
+    let times = shared_times(peer, namespace, state);
     if digest(&times) != theirs {
-        turn.send_limits(peer, LimitMessage::Times(times));
+        state.send_limits(peer, LimitMessage::Times(times));
     }
 }
 
-fn shared_times(peer: NodeId, namespace: NamespaceId, turn: &Turn) -> Vec<(Place, EvictionTime)> {
+fn shared_times(peer: NodeId, namespace: NamespaceId, state: &NodeState) -> Vec<(Place, EvictionTime)> {
     let is_shared =
-        |place: Place| place.namespace == namespace && turn.placement.both_own(peer, place);
-    turn.store.evicted.all().filter(|&(place, _)| is_shared(place)).collect()
+        |place: Place| place.namespace == namespace && state.placement.both_own(peer, place);
+    state.store.evicted.all().filter(|&(place, _)| is_shared(place)).collect()
 }
 
 fn digest(times: &[(Place, EvictionTime)]) -> u64 {

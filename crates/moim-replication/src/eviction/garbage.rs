@@ -8,21 +8,21 @@ use moim_protocol::api::{BatchId, ListedPage, ReadId};
 use moim_protocol::keyspace;
 use moim_protocol::limits::EvictedPage;
 use moim_protocol::stored::StoredObject;
-use moim_state::node_state::{Task, Turn, Victim};
+use moim_state::node_state::{Task, NodeState, Victim};
 
 use super::hand::Visit;
 use super::{Steps, evict};
 
 /// Raises the eviction times of the trees in which the sweep has found stable tombstones. Its next pass removes them.
 /// Without this, tombstones would pile up below the limit, and then push out live keys.
-pub(super) fn cover_stable_tombstones(steps: &impl Steps, turn: &mut Turn) {
-    for place in std::mem::take(&mut turn.limits.stable_garbage) {
-        let (previous, until) = (turn.store.evicted.of(place).until, turn.stable_until(place));
+pub(super) fn cover_stable_tombstones(steps: &impl Steps, state: &mut NodeState) {
+    for place in std::mem::take(&mut state.limits.stable_garbage) {
+        let (previous, until) = (state.store.evicted.of(place).until, state.stable_until(place));
         if until > previous
-            && turn.store.sizes.of(place.namespace).is_assigned(place.partition)
-            && !steps.is_busy(place, turn)
+            && state.store.sizes.of(place.namespace).is_assigned(place.partition)
+            && !steps.is_busy(place, state)
         {
-            evict(&EvictedPage { place, previous, until, hashes: 0..=0, keys: Vec::new() }, turn);
+            evict(&EvictedPage { place, previous, until, hashes: 0..=0, keys: Vec::new() }, state);
         }
     }
 }
@@ -50,65 +50,65 @@ impl Collector {
     }
 
     /// Whether a tree is being scanned, or waits for that.
-    pub(super) fn has_work_in(&self, place: Place, turn: &Turn) -> bool {
-        turn.limits.hidden_garbage.contains(&place)
+    pub(super) fn has_work_in(&self, place: Place, state: &NodeState) -> bool {
+        state.limits.hidden_garbage.contains(&place)
             || self.places.contains(&place)
             || self.scan.as_ref().is_some_and(|scan| scan.place == place)
     }
 
-    pub(super) fn start_round(&mut self, turn: &mut Turn) {
+    pub(super) fn start_round(&mut self, state: &mut NodeState) {
         if self.scan.is_some() {
             return;
         }
         if self.places.is_empty() {
-            self.places = std::mem::take(&mut turn.limits.hidden_garbage);
+            self.places = std::mem::take(&mut state.limits.hidden_garbage);
             self.places.extend(
-                turn.store
+                state.store
                     .evicted
                     .all()
                     .map(|(place, _)| place)
-                    .filter(|&it| turn.has_eviction_ended(it)),
+                    .filter(|&it| state.has_eviction_ended(it)),
             );
-            self.awaited = turn.store.last_batch();
+            self.awaited = state.store.last_batch();
         }
-        if self.awaited <= turn.durable() {
-            self.start_tree(turn);
+        if self.awaited <= state.durable() {
+            self.start_tree(state);
         }
     }
 
-    fn start_tree(&mut self, turn: &mut Turn) {
+    fn start_tree(&mut self, state: &mut NodeState) {
         self.scan = self.places.pop_first().map(|place| Scan {
-            id: Visit::new(place).read(turn),
+            id: Visit::new(place).read(state),
             place,
             is_clean: true,
         });
     }
 
-    pub(super) fn on_page(&mut self, page: Option<ListedPage>, turn: &mut Turn) {
+    pub(super) fn on_page(&mut self, page: Option<ListedPage>, state: &mut NodeState) {
         let Some((Scan { place, is_clean, .. }, page)) = self.scan.take().zip(page) else { return };
-        let time = turn.store.evicted.of(place);
+        let time = state.store.evicted.of(place);
         let hidden = page.entries.iter().filter(|(key, it)| {
             !keyspace::is_hidden(key)
                 && StoredObject::decode(it.clone()).is_ok_and(|it| time.hides(&it.header))
         });
-        let targets = hidden.filter_map(|(key, _)| turn.placement.target_of(key));
+        let targets = hidden.filter_map(|(key, _)| state.placement.target_of(key));
         let victims: Vec<_> = targets
             .map(|target| Victim { target, until: Hlc::ZERO, is_chosen_here: false })
             .collect();
         let is_clean = is_clean && victims.is_empty();
-        turn.tasks.push_back(Task::Evict(victims));
+        state.tasks.push_back(Task::Evict(victims));
         if let Some((last, _)) = page.entries.last().filter(|_| page.more) {
             self.scan = Some(Scan {
-                id: Visit { place, from: keyspace::after(last) }.read(turn),
+                id: Visit { place, from: keyspace::after(last) }.read(state),
                 place,
                 is_clean,
             });
             return;
         }
         // A hidden object would reappear without the time.
-        if is_clean && turn.has_eviction_ended(place) {
-            turn.store.drop_eviction_time(place);
+        if is_clean && state.has_eviction_ended(place) {
+            state.store.drop_eviction_time(place);
         }
-        self.start_tree(turn);
+        self.start_tree(state);
     }
 }

@@ -18,7 +18,7 @@ use moim_protocol::keyspace;
 use moim_protocol::limits::{EvictedPage, latest_time, scaled};
 use moim_protocol::stored::StoredObject;
 use moim_state::store::Footprint;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_storage::Family;
 
 use super::share::Excess;
@@ -46,11 +46,11 @@ impl Visit {
     }
 
     /// Starts to read the next page.
-    pub(super) fn read(&self, turn: &mut Turn) -> ReadId {
+    pub(super) fn read(&self, state: &mut NodeState) -> ReadId {
         let (_, to) = keyspace::data_range(self.place.partition, self.place.namespace, 0);
         let (id, from, limit) =
-            (turn.store.next_read(), self.from.clone(), turn.options.sweep_page_keys);
-        turn.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
+            (state.store.next_read(), self.from.clone(), state.options.sweep_page_keys);
+        state.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
         id
     }
 }
@@ -93,9 +93,9 @@ impl Hand {
         namespace: NamespaceId,
         excess: Excess,
         pages: &mut SlabMap<ReadId, Visit>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        if self.reading > 0 || turn.limits.meter(namespace).removing > 0 {
+        if self.reading > 0 || state.limits.meter(namespace).removing > 0 {
             return;
         }
         self.excess = excess;
@@ -103,33 +103,33 @@ impl Hand {
         let (mut keys, mut bytes, bytes_max) =
             (0, 0_u64, excess.bytes.saturating_mul(2).min(WAVE_BYTES_MAX));
         while !self.is_resting
-            && self.awaited <= turn.durable()
+            && self.awaited <= state.durable()
             && self.reading < WAVE_PAGES_MAX
             && keys < WAVE_KEYS_MAX
             && bytes < bytes_max
         {
-            let Some(visit) = self.next_visit(namespace, turn) else {
+            let Some(visit) = self.next_visit(namespace, state) else {
                 if self.reading > 0 {
                     return;
                 }
-                self.end_lap(turn);
+                self.end_lap(state);
                 continue;
             };
-            if let Some(tree) = turn.store.sizes.of(namespace).trees.get(&visit.place.partition) {
-                let listed = tree.keys().clamp(1, turn.options.sweep_page_keys as u64);
+            if let Some(tree) = state.store.sizes.of(namespace).trees.get(&visit.place.partition) {
+                let listed = tree.keys().clamp(1, state.options.sweep_page_keys as u64);
                 keys += listed;
                 bytes =
                     bytes.saturating_add(scaled(tree.stored_bytes(), listed, tree.keys().max(1)));
             }
             self.reading += 1;
-            pages.insert(visit.read(turn), visit);
+            pages.insert(visit.read(state), visit);
         }
     }
 
-    fn next_visit(&mut self, namespace: NamespaceId, turn: &Turn) -> Option<Visit> {
-        let (sizes, is_everywhere) = (turn.store.sizes.of(namespace), self.excess.is_everywhere);
+    fn next_visit(&mut self, namespace: NamespaceId, state: &NodeState) -> Option<Visit> {
+        let (sizes, is_everywhere) = (state.store.sizes.of(namespace), self.excess.is_everywhere);
         let is_due = |place: &Place| {
-            (is_everywhere || sizes.is_assigned(place.partition)) && may_evict(*place, turn)
+            (is_everywhere || sizes.is_assigned(place.partition)) && may_evict(*place, state)
         };
         while let Some(visit) = self.unfinished.pop_front() {
             if is_due(&visit.place) {
@@ -142,8 +142,8 @@ impl Hand {
         Some(Visit::new(place))
     }
 
-    fn end_lap(&mut self, turn: &Turn) {
-        (self.next, self.awaited) = (0, turn.store.last_batch());
+    fn end_lap(&mut self, state: &NodeState) {
+        (self.next, self.awaited) = (0, state.store.last_batch());
         match std::mem::take(&mut self.lap) {
             Lap::Evicted => {}
             Lap::Skipped => self.is_resting = true,
@@ -155,9 +155,9 @@ impl Hand {
     }
 
     /// Whether to leave a partition to a later lap, instead of raising its eviction time under running steps.
-    fn skips(&mut self, place: Place, steps: &impl Steps, turn: &Turn) -> bool {
+    fn skips(&mut self, place: Place, steps: &impl Steps, state: &NodeState) -> bool {
         let skips = self.skips.remove(&place.partition).unwrap_or(0);
-        let is_skipped = !self.excess.is_urgent && skips < SKIPS_MAX && steps.is_busy(place, turn);
+        let is_skipped = !self.excess.is_urgent && skips < SKIPS_MAX && steps.is_busy(place, state);
         if is_skipped {
             self.skips.insert(place.partition, skips + 1);
             self.lap = self.lap.max(Lap::Skipped);
@@ -173,7 +173,7 @@ impl Cache {
         visit: Visit,
         page: Option<ListedPage>,
         steps: &impl Steps,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let (hand, place) = (&mut self.hand, visit.place);
         hand.reading -= 1;
@@ -182,7 +182,7 @@ impl Cache {
             return hand.unfinished.push_back(visit);
         }
         let (time, is_forced) =
-            (turn.store.evicted.of(place), hand.fruitless_laps >= FRUITLESS_LAPS_MAX);
+            (state.store.evicted.of(place), hand.fruitless_laps >= FRUITLESS_LAPS_MAX);
         let cutoff = self.writes.cutoff().max(time.until);
         let (mut keys, mut until, mut left_bytes) = (Vec::new(), time.until, hand.excess.bytes);
         let mut next =
@@ -196,12 +196,12 @@ impl Cache {
             let Ok(stored) = StoredObject::decode(encoded) else { continue };
             let written = latest_time(&stored.header);
             let is_dead =
-                time.hides(&stored.header) || stored.header.created_ms(turn.now.wall_ms).is_none();
+                time.hides(&stored.header) || stored.header.created_ms(state.now.wall_ms).is_none();
             let is_unused =
                 written <= cutoff && (is_dead || !self.reads.is_set(place.partition, hash));
             if (is_unused || is_forced)
-                && turn.is_plausible(written)
-                && !steps.holds(place, &key, turn)
+                && state.is_plausible(written)
+                && !steps.holds(place, &key, state)
             {
                 until = until.max(written);
                 left_bytes =
@@ -209,7 +209,7 @@ impl Cache {
                 keys.push(key);
             }
         }
-        if until > time.until && hand.skips(place, steps, turn) {
+        if until > time.until && hand.skips(place, steps, state) {
             return;
         }
         if !keys.is_empty() {
@@ -223,6 +223,6 @@ impl Cache {
         let hashes = keyspace::hash_of(&visit.from)..=last_hash;
         self.reads.clear(place.partition, &hashes);
         hand.unfinished.extend(next.map(|from| Visit { place, from }));
-        evict(&EvictedPage { place, previous: time.until, until, hashes, keys }, turn);
+        evict(&EvictedPage { place, previous: time.until, until, hashes, keys }, state);
     }
 }

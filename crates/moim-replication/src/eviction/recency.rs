@@ -10,7 +10,7 @@ use moim_core::{NamespaceId, NodeId};
 use moim_protocol::limits::LimitMessage;
 use moim_state::placement::Placement;
 use moim_state::store::NamespaceSizes;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// A coordinator reports its hits at each tick, and earlier if it has the larger of these numbers. Each report wakes the
 /// owners, so the smaller number applies only while writes move the hand.
@@ -40,24 +40,24 @@ impl HitReports {
         &mut self,
         namespace: NamespaceId,
         share_bytes: u64,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let count = turn.limits.meter(namespace).hits.len();
-        let new_bytes = || turn.store.sizes.of(namespace).written_bytes - self.written_bytes;
+        let count = state.limits.meter(namespace).hits.len();
+        let new_bytes = || state.store.sizes.of(namespace).written_bytes - self.written_bytes;
         if count >= *HITS_PER_REPORT.end()
             || (count >= *HITS_PER_REPORT.start() && new_bytes() >= share_bytes / WRITTEN_PART)
         {
-            self.send(namespace, turn);
+            self.send(namespace, state);
         }
     }
 
-    pub(super) fn send(&mut self, namespace: NamespaceId, turn: &mut Turn) {
-        self.written_bytes = turn.store.sizes.of(namespace).written_bytes;
-        let hits = &mut turn.limits.meter(namespace).hits;
-        let reports = by_owner(namespace, hits, &turn.placement);
+    pub(super) fn send(&mut self, namespace: NamespaceId, state: &mut NodeState) {
+        self.written_bytes = state.store.sizes.of(namespace).written_bytes;
+        let hits = &mut state.limits.meter(namespace).hits;
+        let reports = by_owner(namespace, hits, &state.placement);
         hits.clear();
         for (owner, hits) in reports {
-            turn.send_limits(owner, LimitMessage::Hits(namespace, hits));
+            state.send_limits(owner, LimitMessage::Hits(namespace, hits));
         }
     }
 }

@@ -12,7 +12,7 @@ use moim_core::merkle::Place;
 use moim_protocol::limits::scaled;
 use moim_protocol::options::Options;
 use moim_state::store::NamespaceSizes;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::evictors::Evictors;
 
@@ -48,13 +48,13 @@ impl Share {
         Self { assigned_bytes: u64::MAX, owned_bytes: u64::MAX, lowest_bytes: 0 };
 
     /// Computes the shares after a change of the record or of the evictors.
-    pub(super) fn assign(&mut self, namespace: NamespaceId, evictors: &Evictors, turn: &mut Turn) {
-        let Some(policy) = turn.placement.policy(namespace) else { return };
+    pub(super) fn assign(&mut self, namespace: NamespaceId, evictors: &Evictors, state: &mut NodeState) {
+        let Some(policy) = state.placement.policy(namespace) else { return };
         let (mut assigned, mut owned) = (Vec::new(), 0);
-        for partition in turn.partitions_in_force().all() {
-            let is_owned = turn.placement.owns_place(Place { partition, namespace });
+        for partition in state.partitions_in_force().all() {
+            let is_owned = state.placement.owns_place(Place { partition, namespace });
             owned += usize::from(is_owned);
-            assigned.push(is_owned && evictors.of(partition, policy, turn) == Some(turn.own()));
+            assigned.push(is_owned && evictors.of(partition, policy, state) == Some(state.own()));
         }
         let total = if policy.only_slot().is_some() { 1 } else { assigned.len() as u64 };
         let share = |count: usize| {
@@ -65,11 +65,11 @@ impl Share {
             (share(assigned.iter().filter(|it| **it).count()), share(owned));
         // A node that starts far above its ceiling was stopped while it was shrinking.
         let was_shrinking = owned_before == 0
-            && turn.store.sizes.of(namespace).stored_bytes > self.threshold(3, &turn.options);
+            && state.store.sizes.of(namespace).stored_bytes > self.threshold(3, &state.options);
         if self.owned_bytes < owned_before || was_shrinking {
             self.lowest_bytes = u64::MAX;
         }
-        turn.store.sizes.assign(namespace, assigned);
+        state.store.sizes.assign(namespace, assigned);
     }
 
     /// The size that is this many quarters above the share.
@@ -79,9 +79,9 @@ impl Share {
     }
 
     /// Lowers the thresholds while the namespace shrinks, and passes the ceiling to the replica.
-    pub(super) fn follow_size(&mut self, namespace: NamespaceId, turn: &mut Turn) {
-        self.lowest_bytes = self.lowest_bytes.min(turn.store.sizes.of(namespace).stored_bytes);
-        turn.limits.meter(namespace).ceiling_bytes = Some(self.threshold(2, &turn.options));
+    pub(super) fn follow_size(&mut self, namespace: NamespaceId, state: &mut NodeState) {
+        self.lowest_bytes = self.lowest_bytes.min(state.store.sizes.of(namespace).stored_bytes);
+        state.limits.meter(namespace).ceiling_bytes = Some(self.threshold(2, &state.options));
     }
 
     pub(super) fn excess(&self, sizes: &NamespaceSizes, options: &Options) -> Option<Excess> {

@@ -11,7 +11,7 @@ use moim_protocol::lease::{Ask, Grant, LEASE_MS, LeaseMessage};
 use moim_protocol::rule::{LeaseRule, Safeguard};
 use moim_protocol::target::Target;
 use moim_state::owners::Owners;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{
     ByKeyHash, KEY_BYTES_MAX, Leases, UNUSED_MS_MAX, WANTED_MAX, copy_hash, hash_in, key_hash,
@@ -51,36 +51,36 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    fn new(turn: &mut Turn) -> Self {
+    fn new(state: &mut NodeState) -> Self {
         Self {
-            id: turn.next_op().0,
-            record: turn.placement.version(),
+            id: state.next_op().0,
+            record: state.placement.version(),
             applied: None,
             renewed: None,
             next_renewal_mono_ms: 0,
             used_mono_ms: 0,
-            promises: ByKeyHash::with_hasher(FixedState::with_seed(turn.run)),
+            promises: ByKeyHash::with_hasher(FixedState::with_seed(state.run)),
             wanted: BTreeSet::new(),
             must_acknowledge: false,
         }
     }
 
     /// Either clock ends the lease. The wall clock can be set back, and the monotonic one stops in a suspended machine.
-    fn is_valid(&self, now: Now, turn: &Turn) -> bool {
+    fn is_valid(&self, now: Now, state: &NodeState) -> bool {
         let is_over = |now_ms: u64, asked_ms, rule| {
-            now_ms.saturating_sub(asked_ms) >= LEASE_MS && turn.keeps(rule)
+            now_ms.saturating_sub(asked_ms) >= LEASE_MS && state.keeps(rule)
         };
         // The node's time ignores a large jump until a peer has confirmed it.
-        self.record == turn.placement.version()
-            && !(turn.time.has_jumped() && turn.keeps(Safeguard::JumpEndsLeases))
+        self.record == state.placement.version()
+            && !(state.time.has_jumped() && state.keeps(Safeguard::JumpEndsLeases))
             && self.renewed.is_some_and(|asked| {
                 !is_over(now.mono_ms, asked.mono_ms, LeaseRule::Expiry)
                     && !is_over(now.wall_ms, asked.wall_ms, LeaseRule::WallClock)
             })
     }
 
-    fn is_active(&self, turn: &Turn) -> bool {
-        turn.now.mono_ms < self.used_mono_ms + ACTIVE_MS
+    fn is_active(&self, state: &NodeState) -> bool {
+        state.now.mono_ms < self.used_mono_ms + ACTIVE_MS
     }
 }
 
@@ -97,7 +97,7 @@ impl Leases {
         namespace: NamespaceId,
         key: &[u8],
         now: Now,
-        turn: &Turn,
+        state: &NodeState,
     ) -> bool {
         let hash = hash_in(namespace, moim_core::fingerprint(key));
         if self.held.values().any(|lease| lease.promises.contains_key(&hash))
@@ -105,8 +105,8 @@ impl Leases {
         {
             return false;
         }
-        let lease = batch_grantor(namespace, key, turn).and_then(|it| self.held.get_mut(&it));
-        let Some(lease) = lease.filter(|it| it.is_valid(now, turn)) else { return false };
+        let lease = batch_grantor(namespace, key, state).and_then(|it| self.held.get_mut(&it));
+        let Some(lease) = lease.filter(|it| it.is_valid(now, state)) else { return false };
         lease.used_mono_ms = now.mono_ms;
         self.expected.resize(expected_at(u64::MAX) + 1, 0);
         self.expected[expected_at(hash)] = hash;
@@ -121,20 +121,20 @@ impl Leases {
         owners: &[NodeId],
         needed: usize,
         now: Now,
-        turn: &Turn,
+        state: &NodeState,
     ) -> bool {
         assert!(needed > 0, "a read under leases needs at least one promise");
         let (key, copy) = (key_hash(target), copy_hash(target, copy));
-        let is_same = |promised: &u64| *promised == copy || !turn.keeps(LeaseRule::SameCopy);
+        let is_same = |promised: &u64| *promised == copy || !state.keeps(LeaseRule::SameCopy);
         let mut count = 0;
         for owner in owners {
             if let Some(lease) = self.held.get_mut(owner)
-                && lease.is_valid(now, turn)
+                && lease.is_valid(now, state)
                 && lease.promises.get(&key).is_some_and(is_same)
             {
                 lease.used_mono_ms = now.mono_ms;
                 count += 1;
-                if count == needed || !turn.keeps(LeaseRule::Quorum) {
+                if count == needed || !state.keeps(LeaseRule::Quorum) {
                     return true;
                 }
             }
@@ -150,20 +150,20 @@ impl Leases {
         owners: &[NodeId],
         needed: usize,
         now: Now,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let may_grant = |&owner: &NodeId| {
-            turn.peers.get(owner).is_some_and(|peer| peer.info.member.dc == turn.info.member.dc)
-                && turn.is_linked(owner)
-                && !turn.gossip.is_refilling(owner)
+            state.peers.get(owner).is_some_and(|peer| peer.info.member.dc == state.info.member.dc)
+                && state.is_linked(owner)
+                && !state.gossip.is_refilling(owner)
         };
         let mut grantors: Owners = owners.iter().copied().filter(may_grant).collect();
         if grantors.len() < needed || target.data_key.len() > KEY_BYTES_MAX {
             return;
         }
-        grantors.sort_unstable_by_key(|&owner| turn.grantor_rank(owner));
+        grantors.sort_unstable_by_key(|&owner| state.grantor_rank(owner));
         for &grantor in &grantors[..needed] {
-            let lease = self.held.entry(grantor).or_insert_with(|| Lease::new(turn));
+            let lease = self.held.entry(grantor).or_insert_with(|| Lease::new(state));
             lease.used_mono_ms = now.mono_ms;
             if lease.wanted.len() < WANTED_MAX && !lease.promises.contains_key(&key_hash(target)) {
                 lease.wanted.insert(target.data_key.clone());
@@ -171,13 +171,13 @@ impl Leases {
         }
     }
 
-    pub(super) fn on_grant(&mut self, (grantor, id): (NodeId, u64), grant: Grant, turn: &mut Turn) {
+    pub(super) fn on_grant(&mut self, (grantor, id): (NodeId, u64), grant: Grant, state: &mut NodeState) {
         let follows = |lease: &&mut Lease| {
-            (lease.id == id || !turn.keeps(LeaseRule::SameLease))
-                && (lease.applied == grant.previous || !turn.keeps(LeaseRule::NoGaps))
+            (lease.id == id || !state.keeps(LeaseRule::SameLease))
+                && (lease.applied == grant.previous || !state.keeps(LeaseRule::NoGaps))
         };
         let Some(lease) = self.held.get_mut(&grantor).filter(follows) else {
-            return self.release((grantor, id), turn);
+            return self.release((grantor, id), state);
         };
         lease.applied = Some(grant.number);
         lease.must_acknowledge |= !grant.recalled.is_empty();
@@ -193,32 +193,32 @@ impl Leases {
         lease.promises.extend(grant.promised);
         if let Some(asked) = grant.renewal {
             debug_assert!(
-                asked.mono_ms <= turn.now.mono_ms || !turn.keeps(LeaseRule::SameLease),
+                asked.mono_ms <= state.now.mono_ms || !state.keeps(LeaseRule::SameLease),
                 "a renewal quotes a past time of the holder"
             );
-            lease.renewed = Some(if turn.keeps(LeaseRule::FromAsking) { asked } else { turn.now });
+            lease.renewed = Some(if state.keeps(LeaseRule::FromAsking) { asked } else { state.now });
         }
     }
 
     /// Stops using a lease, if this node still holds it, and tells the grantor.
-    pub(super) fn release(&mut self, (grantor, id): (NodeId, u64), turn: &mut Turn) {
+    pub(super) fn release(&mut self, (grantor, id): (NodeId, u64), state: &mut NodeState) {
         if self.held.get(&grantor).is_some_and(|lease| lease.id == id) {
             self.held.remove(&grantor);
         }
-        send((grantor, id), LeaseMessage::Release, turn);
+        send((grantor, id), LeaseMessage::Release, state);
     }
 
     /// Returns the time of the next renewal.
-    pub(super) fn send_asks(&mut self, may_lease: bool, turn: &mut Turn) -> Option<u64> {
+    pub(super) fn send_asks(&mut self, may_lease: bool, state: &mut NodeState) -> Option<u64> {
         // Starting again drops the promises for the keys that are no longer read.
-        let (now, is_full) = (turn.now, self.promises() > promises_max(turn));
+        let (now, is_full) = (state.now, self.promises() > promises_max(state));
         self.held.retain(|&grantor, lease| {
             let is_unused = now.mono_ms >= lease.used_mono_ms + UNUSED_MS_MAX;
-            if !may_lease || is_full || is_unused || lease.record != turn.placement.version() {
-                send((grantor, lease.id), LeaseMessage::Release, turn);
+            if !may_lease || is_full || is_unused || lease.record != state.placement.version() {
+                send((grantor, lease.id), LeaseMessage::Release, state);
                 return false;
             }
-            let renews = lease.is_active(turn) && now.mono_ms >= lease.next_renewal_mono_ms;
+            let renews = lease.is_active(state) && now.mono_ms >= lease.next_renewal_mono_ms;
             if renews {
                 lease.next_renewal_mono_ms = now.mono_ms + RENEWAL_MS;
             }
@@ -230,22 +230,22 @@ impl Leases {
                     renewal: renews.then_some(now),
                     keys,
                 };
-                send((grantor, lease.id), LeaseMessage::Ask(ask), turn);
+                send((grantor, lease.id), LeaseMessage::Ask(ask), state);
             }
             true
         });
-        let active = self.held.values().filter(|lease| lease.is_active(turn));
+        let active = self.held.values().filter(|lease| lease.is_active(state));
         active.map(|lease| lease.next_renewal_mono_ms).min()
     }
 }
 
 /// The owner that a batched read of a key usually asks, if it promises the keys that it serves.
-fn batch_grantor(namespace: NamespaceId, key: &[u8], turn: &Turn) -> Option<NodeId> {
-    let placement = &turn.placement;
+fn batch_grantor(namespace: NamespaceId, key: &[u8], state: &NodeState) -> Option<NodeId> {
+    let placement = &state.placement;
     let (owners, sets) =
         placement.owners_for(placement.partition_of(namespace, key)?, placement.policy(namespace)?);
     if !sets.are_few() {
         return None;
     }
-    owners.iter().copied().filter(|&it| it != turn.own()).min_by_key(|&it| turn.grantor_rank(it))
+    owners.iter().copied().filter(|&it| it != state.own()).min_by_key(|&it| state.grantor_rank(it))
 }

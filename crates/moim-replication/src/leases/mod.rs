@@ -30,7 +30,7 @@ use moim_protocol::membership::ClusterRecord;
 use moim_protocol::message::Message;
 use moim_protocol::rule::LeaseRule;
 use moim_protocol::target::Target;
-use moim_state::node_state::{QuorumReply, Timer, Turn};
+use moim_state::node_state::{QuorumReply, Timer, NodeState};
 
 use self::grantor::Granted;
 use self::holder::Lease;
@@ -97,34 +97,34 @@ impl Leases {
         lease: (NodeId, u64),
         message: LeaseMessage,
         may_lease: bool,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Vec<Target> {
         match message {
-            LeaseMessage::Ask(ask) => return self.on_ask(lease, &ask, may_lease, turn),
-            LeaseMessage::Grant(grant) => self.on_grant(lease, grant, turn),
-            LeaseMessage::Revoke => self.release(lease, turn),
+            LeaseMessage::Ask(ask) => return self.on_ask(lease, &ask, may_lease, state),
+            LeaseMessage::Grant(grant) => self.on_grant(lease, grant, state),
+            LeaseMessage::Revoke => self.release(lease, state),
             LeaseMessage::Release => self.on_release(lease),
         }
-        self.update_store(turn);
+        self.update_store(state);
         Vec::new()
     }
 
     /// Sends a reply once the recalls that are now open in its partition have ended.
-    pub fn send_reply(&mut self, reply: QuorumReply, turn: &mut Turn) {
-        self.recall_changes(turn);
-        self.recalls.send(reply, turn);
+    pub fn send_reply(&mut self, reply: QuorumReply, state: &mut NodeState) {
+        self.recall_changes(state);
+        self.recalls.send(reply, state);
     }
 
     /// Whether this node could send its copy of a key to a quorum read at once. `batch` has written the copy.
     #[inline]
-    pub fn may_reveal(&mut self, target: &Target, batch: BatchId, turn: &mut Turn) -> bool {
-        self.recall_changes(turn);
-        self.recalls.may_reveal(target, batch, turn)
+    pub fn may_reveal(&mut self, target: &Target, batch: BatchId, state: &mut NodeState) -> bool {
+        self.recall_changes(state);
+        self.recalls.may_reveal(target, batch, state)
     }
 
     /// Returns a later record if the node may store it now. Otherwise [`Self::take_records`] returns it later.
-    pub fn admit_record(&mut self, record: ClusterRecord, turn: &Turn) -> Option<ClusterRecord> {
-        if self.records.is_empty() && !self.has_holders(turn) {
+    pub fn admit_record(&mut self, record: ClusterRecord, state: &NodeState) -> Option<ClusterRecord> {
+        if self.records.is_empty() && !self.has_holders(state) {
             return Some(record);
         }
         self.records.insert(record.version, record);
@@ -132,25 +132,25 @@ impl Leases {
     }
 
     /// Returns the records that have waited, if all granted leases have ended.
-    pub fn take_records(&mut self, turn: &Turn) -> BTreeMap<u64, ClusterRecord> {
-        if self.records.is_empty() || self.has_holders(turn) {
+    pub fn take_records(&mut self, state: &NodeState) -> BTreeMap<u64, ClusterRecord> {
+        if self.records.is_empty() || self.has_holders(state) {
             return BTreeMap::new();
         }
         std::mem::take(&mut self.records)
     }
 
     /// Whether a peer may still rely on a lease from this run or an earlier one.
-    fn has_holders(&self, turn: &Turn) -> bool {
-        let has_leases = || turn.placement.namespaces().every().any(|id| turn.has_leases(id));
-        (!self.granted.is_empty() || (has_just_started(turn) && has_leases()))
-            && turn.keeps(LeaseRule::RecordWaits)
+    fn has_holders(&self, state: &NodeState) -> bool {
+        let has_leases = || state.placement.namespaces().every().any(|id| state.has_leases(id));
+        (!self.granted.is_empty() || (has_just_started(state) && has_leases()))
+            && state.keeps(LeaseRule::RecordWaits)
     }
 
     /// Ends the recalls and leases that have run out, and sends the replies that no longer wait.
-    pub fn expire(&mut self, may_lease: bool, turn: &mut Turn) {
-        self.expire_granted(may_lease, turn);
-        self.recalls.send_due(turn);
-        self.update_store(turn);
+    pub fn expire(&mut self, may_lease: bool, state: &mut NodeState) {
+        self.expire_granted(may_lease, state);
+        self.recalls.send_due(state);
+        self.update_store(state);
     }
 
     /// Sends the turn's messages. `is_reserved` says whether a read of a key must wait for a step.
@@ -158,42 +158,42 @@ impl Leases {
         &mut self,
         may_lease: bool,
         is_reserved: impl Fn(&Target) -> bool,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         debug_assert!(
-            turn.store.leased.is_on || self.granted.values().all(|it| it.promised.is_empty()),
+            state.store.leased.is_on || self.granted.values().all(|it| it.promised.is_empty()),
             "the store reports its changes while any key is promised"
         );
-        self.recall_changes(turn);
+        self.recall_changes(state);
         let due = [
-            self.send_grants(is_reserved, turn),
-            self.send_asks(may_lease, turn),
-            has_just_started(turn).then(|| turn.now.mono_ms + GRANT_MS - turn.uptime_ms()),
+            self.send_grants(is_reserved, state),
+            self.send_asks(may_lease, state),
+            has_just_started(state).then(|| state.now.mono_ms + GRANT_MS - state.uptime_ms()),
         ];
         if let Some(due_ms) = due.into_iter().flatten().min()
-            && (due_ms < self.timer_mono_ms || self.timer_mono_ms <= turn.now.mono_ms)
+            && (due_ms < self.timer_mono_ms || self.timer_mono_ms <= state.now.mono_ms)
         {
             self.timer_mono_ms = due_ms;
-            turn.timers.set(due_ms, Timer::Leases);
+            state.timers.set(due_ms, Timer::Leases);
         }
-        self.update_store(turn);
+        self.update_store(state);
     }
 
-    fn update_store(&self, turn: &mut Turn) {
+    fn update_store(&self, state: &mut NodeState) {
         let held = self.held.values().map(|lease| table_bytes(&lease.promises));
         let granted = self.granted.values().map(|lease| table_bytes(&lease.promised));
-        turn.store.leased.bytes = held.chain(granted).sum();
-        turn.store.leased.is_on = !self.granted.is_empty();
+        state.store.leased.bytes = held.chain(granted).sum();
+        state.store.leased.is_on = !self.granted.is_empty();
     }
 }
 
 /// Whether a lease from this node's previous run may still be in use.
-fn has_just_started(turn: &Turn) -> bool {
-    turn.uptime_ms() < GRANT_MS && turn.keeps(LeaseRule::Restart)
+fn has_just_started(state: &NodeState) -> bool {
+    state.uptime_ms() < GRANT_MS && state.keeps(LeaseRule::Restart)
 }
 
-fn promises_max(turn: &Turn) -> usize {
-    let count = (turn.options.cache_bytes / CACHE_BYTES_PER_PROMISE).min(PROMISES_MAX);
+fn promises_max(state: &NodeState) -> usize {
+    let count = (state.options.cache_bytes / CACHE_BYTES_PER_PROMISE).min(PROMISES_MAX);
     usize::try_from(count).unwrap_or(usize::MAX)
 }
 
@@ -215,6 +215,6 @@ fn copy_hash(target: &Target, copy: Option<&Header>) -> u64 {
     digest ^ moim_core::fingerprint(&target.data_key)
 }
 
-fn send((peer, id): (NodeId, u64), message: LeaseMessage, turn: &mut Turn) {
-    turn.send_plain(peer, Message::Lease(id, Box::new(message)));
+fn send((peer, id): (NodeId, u64), message: LeaseMessage, state: &mut NodeState) {
+    state.send_plain(peer, Message::Lease(id, Box::new(message)));
 }

@@ -7,7 +7,7 @@ use moim_protocol::api::BatchId;
 use moim_protocol::message::Message;
 use moim_protocol::rule::LeaseRule;
 use moim_protocol::target::Target;
-use moim_state::node_state::{QuorumReply, Turn};
+use moim_state::node_state::{QuorumReply, NodeState};
 
 use super::{ALL_KEYS, has_just_started, key_hash};
 
@@ -57,25 +57,25 @@ impl Recalls {
     }
 
     /// Whether a copy is durable and not locked, and no holder may still read an earlier one.
-    pub(super) fn may_reveal(&self, target: &Target, batch: BatchId, turn: &Turn) -> bool {
+    pub(super) fn may_reveal(&self, target: &Target, batch: BatchId, state: &NodeState) -> bool {
         assert!(
-            turn.store.leased.changed.is_empty(),
+            state.store.leased.changed.is_empty(),
             "writes and votes recall their keys before a copy is promised or returned"
         );
         let is_recalled = !self.by_key.is_empty() && {
             let has = |key| self.by_key.range((key, 0)..=(key, u64::MAX)).next().is_some();
             has(key_hash(target)) || has(ALL_KEYS)
         };
-        let must_wait = turn.withholds_copy(target, None, batch, |rule| turn.keeps(rule))
-            || (is_recalled && turn.keeps(LeaseRule::PromisesWait))
-            || (has_just_started(turn) && turn.has_leases(target.namespace));
+        let must_wait = state.withholds_copy(target, None, batch, |rule| state.keeps(rule))
+            || (is_recalled && state.keeps(LeaseRule::PromisesWait))
+            || (has_just_started(state) && state.has_leases(target.namespace));
         !must_wait
     }
 
     /// Sends a reply, or keeps it. Beyond the limit it is dropped, like a lost message.
-    pub(super) fn send(&mut self, reply: QuorumReply, turn: &mut Turn) {
+    pub(super) fn send(&mut self, reply: QuorumReply, state: &mut NodeState) {
         assert!(
-            turn.store.leased.changed.is_empty(),
+            state.store.leased.changed.is_empty(),
             "writes and votes recall their keys before a reply leaves"
         );
         let rule = match reply.message {
@@ -83,26 +83,26 @@ impl Recalls {
             Message::AtomicWriteReply(_) | Message::Fence(_) => LeaseRule::StepsWait,
             _ => LeaseRule::ReadsWait,
         };
-        self.needs_check |= has_just_started(turn);
-        let must_wait = has_just_started(turn) || has_any(&self.by_place, &reply, u64::MAX);
-        if !must_wait || !turn.keeps(rule) {
-            turn.send(reply.to, reply.reveals, reply.message);
-        } else if self.replies.len() < turn.options.held_max {
+        self.needs_check |= has_just_started(state);
+        let must_wait = has_just_started(state) || has_any(&self.by_place, &reply, u64::MAX);
+        if !must_wait || !state.keeps(rule) {
+            state.send(reply.to, reply.reveals, reply.message);
+        } else if self.replies.len() < state.options.held_max {
             self.replies.push((self.last_serial, reply));
         }
     }
 
     /// Sends the replies whose recalls have ended. Later recalls do not delay them.
-    pub(super) fn send_due(&mut self, turn: &mut Turn) {
-        if turn.halted.is_some() {
+    pub(super) fn send_due(&mut self, state: &mut NodeState) {
+        if state.halted.is_some() {
             self.replies.clear();
         }
-        if has_just_started(turn) || !std::mem::take(&mut self.needs_check) {
+        if has_just_started(state) || !std::mem::take(&mut self.needs_check) {
             return;
         }
         let is_due = |it: &mut (u64, QuorumReply)| !has_any(&self.by_place, &it.1, it.0);
         for (_, reply) in self.replies.extract_if(.., is_due) {
-            turn.send(reply.to, reply.reveals, reply.message);
+            state.send(reply.to, reply.reveals, reply.message);
         }
     }
 }

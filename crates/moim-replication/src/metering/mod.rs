@@ -15,7 +15,7 @@ use moim_core::ring::{Copies, Partition};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::limits::{LimitMessage, NamespaceUsage, Traffic, UsageReport, scaled};
 use moim_protocol::namespace::Namespace;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use self::recounts::Recounts;
 
@@ -56,56 +56,56 @@ impl Metering {
         &mut self,
         from: NodeId,
         reports: Vec<(NamespaceId, UsageReport)>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         self.peers.insert(from, reports.into_iter().collect());
         for &id in self.own.keys() {
-            if turn.placement.policy(id).is_some_and(|it| it.max_bytes.is_some() && !it.evicts()) {
-                turn.limits.meter(id).bytes = self.usage(id, turn).bytes;
+            if state.placement.policy(id).is_some_and(|it| it.max_bytes.is_some() && !it.evicts()) {
+                state.limits.meter(id).bytes = self.usage(id, state).bytes;
             }
         }
     }
 
     /// Continues the recounts. If a report is due, sends it and updates the estimates.
-    pub fn on_tick(&mut self, group_keys: GroupKeys<'_>, turn: &mut Turn) {
-        turn.store.start_counting();
-        self.recounts.on_tick(turn);
-        let now_ms = turn.now.mono_ms;
+    pub fn on_tick(&mut self, group_keys: GroupKeys<'_>, state: &mut NodeState) {
+        state.store.start_counting();
+        self.recounts.on_tick(state);
+        let now_ms = state.now.mono_ms;
         if now_ms < self.due_mono_ms {
             return;
         }
-        let (own, mut peers) = (self.measure_all(group_keys, turn), turn.peers.connected());
-        peers.retain(|&peer| turn.can_ask(peer));
+        let (own, mut peers) = (self.measure_all(group_keys, state), state.peers.connected());
+        peers.retain(|&peer| state.can_ask(peer));
         let factor =
             (1 + peers.len() / PEERS_PER_INTERVAL) * (1 + own.len() / NAMESPACES_PER_INTERVAL);
         self.due_mono_ms = now_ms + INTERVAL_MS * factor as u64;
         if own != self.own || peers != self.informed || now_ms >= self.repeat_mono_ms {
             self.repeat_mono_ms = now_ms + REPEAT_INTERVALS * (self.due_mono_ms - now_ms);
             for &peer in &peers {
-                turn.send_limits(peer, LimitMessage::Usage(own.clone().into_iter().collect()));
+                state.send_limits(peer, LimitMessage::Usage(own.clone().into_iter().collect()));
             }
         }
         (self.own, self.informed) = (own, peers);
-        self.peers.retain(|&peer, _| turn.peers.is_connected(peer));
-        turn.limits.meters.retain(|&id, _| turn.placement.policy(id).is_some());
+        self.peers.retain(|&peer, _| state.peers.is_connected(peer));
+        state.limits.meters.retain(|&id, _| state.placement.policy(id).is_some());
         for &id in self.own.keys() {
-            let bytes = self.usage(id, turn).bytes;
-            turn.limits.meter(id).bytes = bytes;
+            let bytes = self.usage(id, state).bytes;
+            state.limits.meter(id).bytes = bytes;
         }
     }
 
-    pub fn usage(&self, id: NamespaceId, turn: &Turn) -> NamespaceUsage {
+    pub fn usage(&self, id: NamespaceId, state: &NodeState) -> NamespaceUsage {
         let peers = self
             .peers
             .iter()
-            .filter(|(peer, _)| turn.peers.is_up(**peer))
+            .filter(|(peer, _)| state.peers.is_up(**peer))
             .filter_map(|(_, it)| it.get(&id));
         let sum = |field: fn(&UsageReport) -> u64| {
             peers.clone().chain(self.own.get(&id)).map(field).fold(0, u64::saturating_add)
         };
-        let has_one_slot = turn.placement.policy(id).and_then(Namespace::only_slot).is_some();
-        let partitions = if has_one_slot { 1 } else { turn.placement.partition_count().into() };
-        let (reported, meter) = (sum(|it| it.partitions), turn.limits.meters.get(&id));
+        let has_one_slot = state.placement.policy(id).and_then(Namespace::only_slot).is_some();
+        let partitions = if has_one_slot { 1 } else { state.placement.partition_count().into() };
+        let (reported, meter) = (sum(|it| it.partitions), state.limits.meters.get(&id));
         let own = meter.map(|it| it.traffic).unwrap_or_default();
         NamespaceUsage {
             keys: scaled(sum(|it| it.keys), partitions, reported),
@@ -113,13 +113,13 @@ impl Metering {
             is_partial: reported < partitions,
             cluster: peers.clone().map(|it| it.traffic).fold(own, Traffic::plus),
             own,
-            stored_bytes: turn.store.sizes.of(id).stored_bytes,
+            stored_bytes: state.store.sizes.of(id).stored_bytes,
             evicted_age_ms: meter.map_or(0, |it| it.evicted_age_ms),
         }
     }
 
-    fn measure_all(&mut self, group_keys: GroupKeys<'_>, turn: &Turn) -> Reports {
-        let basis = (turn.placement.version(), turn.completeness.has_all());
+    fn measure_all(&mut self, group_keys: GroupKeys<'_>, state: &NodeState) -> Reports {
+        let basis = (state.placement.version(), state.completeness.has_all());
         if std::mem::replace(&mut self.basis, basis) != basis {
             self.measured.clear();
             self.owned.clear();
@@ -127,23 +127,23 @@ impl Metering {
         let report = |policy: &Namespace| {
             let id = policy.id();
             // A group can delete a key without a change of the sizes.
-            let applied = if policy.is_consistent() { turn.stats.entries_applied } else { 0 };
-            let changes = turn.store.sizes.of(id).changes + applied;
+            let applied = if policy.is_consistent() { state.stats.entries_applied } else { 0 };
+            let changes = state.store.sizes.of(id).changes + applied;
             let is_current = self.measured.insert(id, changes) == Some(changes);
             let sizes = match self.own.get(&id) {
-                _ if !turn.completeness.has_all() => UsageReport::default(),
+                _ if !state.completeness.has_all() => UsageReport::default(),
                 Some(report) if is_current => *report,
-                _ => self.measure(policy, group_keys, turn),
+                _ => self.measure(policy, group_keys, state),
             };
             (
                 id,
                 UsageReport {
-                    traffic: turn.limits.meters.get(&id).map(|it| it.traffic).unwrap_or_default(),
+                    traffic: state.limits.meters.get(&id).map(|it| it.traffic).unwrap_or_default(),
                     ..sizes
                 },
             )
         };
-        turn.placement.namespaces().all().map(report).collect()
+        state.placement.namespaces().all().map(report).collect()
     }
 
     /// Adds up the partitions that this node owns now. Hints and partitions that are moving here do not count.
@@ -151,10 +151,10 @@ impl Metering {
         &mut self,
         policy: &Namespace,
         group_keys: GroupKeys<'_>,
-        turn: &Turn,
+        state: &NodeState,
     ) -> UsageReport {
-        let (all, namespace) = (turn.partitions_in_force(), policy.id());
-        let is_own = |at: &Partition| turn.placement.is_in_force(*at, policy);
+        let (all, namespace) = (state.partitions_in_force(), policy.id());
+        let is_own = |at: &Partition| state.placement.is_in_force(*at, policy);
         let partitions = match policy.only_slot() {
             Some(slot) => is_own(&all.of(slot)).into(),
             None => *self
@@ -164,7 +164,7 @@ impl Metering {
         };
         let mut report = UsageReport { partitions, ..UsageReport::default() };
         for (&partition, tree) in
-            turn.store.sizes.of(namespace).trees.iter().filter(|(at, _)| is_own(at))
+            state.store.sizes.of(namespace).trees.iter().filter(|(at, _)| is_own(at))
         {
             let (place, counted) = (Place { partition, namespace }, tree.keys());
             let mut bytes = if policy.evicts() { tree.stored_bytes() } else { tree.live_bytes() };

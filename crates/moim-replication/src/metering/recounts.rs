@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use moim_core::merkle::Place;
 use moim_protocol::api::{Effect, ListedPage, ReadId};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_storage::Family;
 
 use super::Metering;
@@ -33,26 +33,26 @@ impl Recounts {
         }
     }
 
-    pub(super) fn on_tick(&mut self, turn: &mut Turn) {
+    pub(super) fn on_tick(&mut self, state: &mut NodeState) {
         if self.current.is_empty() {
             self.current = std::mem::take(&mut self.next);
         }
         self.pages_left = PAGES_PER_TICK;
-        self.read_page(turn);
+        self.read_page(state);
     }
 
-    fn read_page(&mut self, turn: &mut Turn) {
-        if !turn.store.is_recounting() {
-            self.last = self.current.pop_first().inspect(|&place| turn.store.start_recount(place));
+    fn read_page(&mut self, state: &mut NodeState) {
+        if !state.store.is_recounting() {
+            self.last = self.current.pop_first().inspect(|&place| state.store.start_recount(place));
         }
         if self.reading.is_none()
             && self.pages_left > 0
-            && let Some((from, to)) = turn.store.next_recount_range(turn.durable())
+            && let Some((from, to)) = state.store.next_recount_range(state.durable())
         {
             self.pages_left -= 1;
             let (id, limit) =
-                (*self.reading.insert(turn.store.next_read()), turn.options.sweep_page_keys);
-            turn.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
+                (*self.reading.insert(state.store.next_read()), state.options.sweep_page_keys);
+            state.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
         }
     }
 }
@@ -63,11 +63,11 @@ impl Metering {
     }
 
     /// Handles the page of a recount. After a read error, the next tick tries again.
-    pub fn on_page(&mut self, page: Option<ListedPage>, turn: &mut Turn) {
+    pub fn on_page(&mut self, page: Option<ListedPage>, state: &mut NodeState) {
         self.recounts.reading = None;
         if let Some(page) = page {
-            turn.store.add_recount_page(page);
-            self.recounts.read_page(turn);
+            state.store.add_recount_page(page);
+            self.recounts.read_page(state);
         }
     }
 }

@@ -13,7 +13,7 @@ use moim_protocol::program::Program;
 use moim_protocol::target::Target;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::owners::{OwnerSets, Owners, Voters, majority};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use smallvec::SmallVec;
 
 use super::{Operation, Quorums};
@@ -35,10 +35,10 @@ impl Quorums {
         request: &Request,
         allowed_bytes: u64,
         elsewhere: usize,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<AdmittedRequest, Failure> {
-        if self.load() - self.operations.grouped() + elsewhere >= turn.options.operations_max {
-            let limit = turn.options.operations_max as u64;
+        if self.load() - self.operations.grouped() + elsewhere >= state.options.operations_max {
+            let limit = state.options.operations_max as u64;
             return Err(Failure::Overloaded { queue: Queue::Operations, limit });
         }
         let (namespace, key) = (request.namespace, &request.key);
@@ -49,38 +49,38 @@ impl Quorums {
             Action::Objects { query, .. } => {
                 Some(Target::new(namespace, key, query.partitions().0))
             }
-            _ => turn.target(namespace, key),
+            _ => state.target(namespace, key),
         };
-        let policy = turn.placement.policy(request.namespace).ok_or(Failure::NoSuchNamespace)?;
+        let policy = state.placement.policy(request.namespace).ok_or(Failure::NoSuchNamespace)?;
         // The limit of the node that the client asked applies, so the result does not depend on the coordinator.
         let pair_bytes_max = match allowed_bytes {
             // Only a restore gets here. Its values were accepted when they were written, perhaps under a higher limit.
-            0 if turn.awaits_restore(request) => PAIR_BYTES_MAX,
+            0 if state.awaits_restore(request) => PAIR_BYTES_MAX,
             0 => policy.pair_bytes_max(),
             forwarded => forwarded.min(PAIR_BYTES_MAX),
         };
         check_size(pair_bytes_max, request)?;
-        let (started_mono_ms, deadline_mono_ms) = time_span(request, turn)?;
+        let (started_mono_ms, deadline_mono_ms) = time_span(request, state)?;
         if !request.action.is_read() {
-            if turn.placement.is_switching(namespace) {
+            if state.placement.is_switching(namespace) {
                 return Err(Failure::NotReady(NotReady::Switching));
             }
             // The owners of a group do not wait for this node's disk.
             if !policy.is_consistent() {
-                turn.admit_write(deadline_mono_ms, || sent_bytes(&request.action))?;
+                state.admit_write(deadline_mono_ms, || sent_bytes(&request.action))?;
             }
         }
         let unfounded = Failure::NotReady(NotReady::Stopping);
         let target = target.ok_or(unfounded)?;
-        let (owners, sets) = Self::owners(target.partition, policy, turn);
+        let (owners, sets) = Self::owners(target.partition, policy, state);
         let level = |asked: Option<Level>, usual| {
             asked.filter(|_| !policy.is_consistent()).unwrap_or(usual)
         };
         let (r, w) = (level(request.r, policy.r), level(request.w, policy.w));
         check_levels(&request.action, r, w, sets)?;
-        let centres = turn.placement.centres(&owners, policy);
+        let centres = state.placement.centres(&owners, policy);
         Ok(AdmittedRequest {
-            record: turn.placement.version(),
+            record: state.placement.version(),
             centres,
             usual: (policy.r, policy.w),
             pair_bytes_max,
@@ -93,8 +93,8 @@ impl Quorums {
             w,
             deadline_mono_ms,
             started_mono_ms,
-            admitted_wall_ms: turn.now.wall_ms,
-            begun: turn.clock.last(),
+            admitted_wall_ms: state.now.wall_ms,
+            begun: state.clock.last(),
             is_use: !matches!(request.action, Action::Peek),
             wants_elements: matches!(request.action, Action::Fetch),
             atomic: None,
@@ -116,14 +116,14 @@ impl Quorums {
     /// One replica suffices if the namespace's levels do not promise strong reads.
     pub(super) fn write_back(
         admitted: &AdmittedRequest,
-        turn: &Turn,
+        state: &NodeState,
     ) -> SmallVec<[(Voters, u8); 1]> {
         let groups = admitted.sets.voters_for(admitted.r, &admitted.centres);
         if !admitted.is_strong(groups[0].count()) {
             return SmallVec::from_iter([(admitted.sets.voters(), 1)]);
         }
-        let lasting = |copies| Self::lasting(admitted.usual.0.resolve(copies), copies, turn);
-        if admitted.sets.is_moving() && turn.is_any_full() {
+        let lasting = |copies| Self::lasting(admitted.usual.0.resolve(copies), copies, state);
+        if admitted.sets.is_moving() && state.is_any_full() {
             // One threshold for both sets can ask for a copy more than is needed, and a new owner
             // may have no room for that.
             let sets = groups.iter().flat_map(|readers| [readers.in_force, readers.next]);
@@ -138,10 +138,10 @@ impl Quorums {
     ///
     /// If the namespace's levels do not promise strong reads, this is all owners, because a write
     /// at level ALL must not lose against an older write there.
-    pub(super) fn shown(admitted: &AdmittedRequest, turn: &Turn) -> u8 {
+    pub(super) fn shown(admitted: &AdmittedRequest, state: &NodeState) -> u8 {
         let in_force = admitted.sets.in_force;
         let shown = if admitted.is_strong(in_force) {
-            Self::lasting(Self::least_read(admitted), in_force, turn).max(majority(in_force))
+            Self::lasting(Self::least_read(admitted), in_force, state).max(majority(in_force))
         } else {
             in_force
         };
@@ -156,32 +156,32 @@ impl Quorums {
     }
 
     /// How many of `copies` replicas must hold a version so that every later read of `r` replicas finds it.
-    fn lasting(r: u8, copies: u8, turn: &Turn) -> u8 {
+    fn lasting(r: u8, copies: u8, state: &NodeState) -> u8 {
         let readers = copies.saturating_sub(r) + 1;
-        if turn.has_bug(Mutation::WriteBackFew) { readers } else { readers.max(majority(copies)) }
+        if state.has_bug(Mutation::WriteBackFew) { readers } else { readers.max(majority(copies)) }
     }
 
     /// Reacts to a ring change since record version `before`. Operations on partitions whose owners
     /// changed start again, and their earlier votes are discarded.
-    pub fn ring_changed(&mut self, before: u64, turn: &mut Turn) {
+    pub fn ring_changed(&mut self, before: u64, state: &mut NodeState) {
         let has_moved =
-            |target: &Target, turn: &Turn| !turn.placement.is_known_at(before, target.partition);
+            |target: &Target, state: &NodeState| !state.placement.is_known_at(before, target.partition);
         for id in self.operations.ids() {
             let target = self.operations.get(id).and_then(Operation::target);
-            if target.is_none_or(|target| !has_moved(target, turn)) {
+            if target.is_none_or(|target| !has_moved(target, state)) {
                 continue;
             }
             match self.operations.remove(id) {
-                Some(Operation::Write(write)) => self.write_anew(write, turn),
-                Some(Operation::Read(read)) => self.restart_read(id, read, turn),
+                Some(Operation::Write(write)) => self.write_anew(write, state),
+                Some(Operation::Read(read)) => self.restart_read(id, read, state),
                 _ => unreachable!("only writes and reads have a target"),
             }
         }
     }
 
-    fn owners(partition: Partition, policy: &Namespace, turn: &Turn) -> (Owners, OwnerSets) {
-        let (mut owners, sets) = turn.placement.owners_for(partition, policy);
-        if !turn.has_bug(Mutation::NextOwnersIgnored) {
+    fn owners(partition: Partition, policy: &Namespace, state: &NodeState) -> (Owners, OwnerSets) {
+        let (mut owners, sets) = state.placement.owners_for(partition, policy);
+        if !state.has_bug(Mutation::NextOwnersIgnored) {
             return (owners, sets);
         }
         owners.truncate(usize::from(sets.in_force));
@@ -189,23 +189,23 @@ impl Quorums {
     }
 
     /// Updates the owners of a request if the ring has changed while the request was waiting.
-    pub fn follow_ring(admitted: &mut AdmittedRequest, turn: &Turn) {
-        if admitted.record != turn.placement.version() {
-            Self::place_anew(admitted, turn);
+    pub fn follow_ring(admitted: &mut AdmittedRequest, state: &NodeState) {
+        if admitted.record != state.placement.version() {
+            Self::place_anew(admitted, state);
         }
     }
 
     /// Looks up the owners of an admitted request again.
-    pub fn place_anew(admitted: &mut AdmittedRequest, turn: &Turn) {
-        let Some(policy) = turn.placement.policy(admitted.target.namespace) else { return };
-        let (owners, sets) = Self::owners(admitted.target.partition, policy, turn);
-        admitted.centres = turn.placement.centres(&owners, policy);
+    pub fn place_anew(admitted: &mut AdmittedRequest, state: &NodeState) {
+        let Some(policy) = state.placement.policy(admitted.target.namespace) else { return };
+        let (owners, sets) = Self::owners(admitted.target.partition, policy, state);
+        admitted.centres = state.placement.centres(&owners, policy);
         admitted.usual = (if admitted.is_fenced { admitted.usual.0 } else { policy.r }, policy.w);
         debug_assert!(
-            admitted.record <= turn.placement.version(),
+            admitted.record <= state.placement.version(),
             "the record version moved backwards"
         );
-        admitted.record = turn.placement.version();
+        admitted.record = state.placement.version();
         (admitted.owners, admitted.sets) = (owners, sets);
     }
 }
@@ -225,8 +225,8 @@ pub(crate) fn seen_by(
 ///
 /// Replicas do not check the limit. A write that only some of them reject would fail and still leave a version behind.
 #[inline]
-pub fn check_limit(request: &Request, turn: &mut Turn) -> Result<(), Failure> {
-    turn.limits.meter(request.namespace).traffic.requests +=
+pub fn check_limit(request: &Request, state: &mut NodeState) -> Result<(), Failure> {
+    state.limits.meter(request.namespace).traffic.requests +=
         request.action.programs().len().max(1) as u64;
     let adds_data = match &request.action {
         Action::Put { .. } | Action::Update(_) => true,
@@ -235,7 +235,7 @@ pub fn check_limit(request: &Request, turn: &mut Turn) -> Result<(), Failure> {
         }
         _ => false,
     };
-    let fullness = if adds_data { turn.fullness(request.namespace) } else { None };
+    let fullness = if adds_data { state.fullness(request.namespace) } else { None };
     fullness.map_or(Ok(()), |it| Err(Failure::NamespaceFull(it)))
 }
 
@@ -283,16 +283,16 @@ fn check_levels(action: &Action, r: Level, w: Level, sets: OwnerSets) -> Result<
 }
 
 /// Returns when a request arrived and when it times out. Fails if it has spent its time waiting for the turn.
-fn time_span(request: &Request, turn: &Turn) -> Result<(u64, u64), Failure> {
-    let started_mono_ms = turn.now.mono_ms.saturating_sub(u64::from(turn.queued_ms));
+fn time_span(request: &Request, state: &NodeState) -> Result<(u64, u64), Failure> {
+    let started_mono_ms = state.now.mono_ms.saturating_sub(u64::from(state.queued_ms));
     let timeout_ms = request.timeout_ms.unwrap_or_else(|| {
         let extra = request.action.programs().iter().map(Program::extra_time_ms);
-        extra.fold(turn.options.request_timeout_ms, u32::saturating_add)
+        extra.fold(state.options.request_timeout_ms, u32::saturating_add)
     });
-    let timeout_ms = timeout_ms.min(turn.options.request_timeout_max_ms);
+    let timeout_ms = timeout_ms.min(state.options.request_timeout_max_ms);
     let wait_ms = request.action.watch().map_or(0, Watch::bounded_wait_ms);
     let deadline_mono_ms = started_mono_ms + u64::from(timeout_ms) + u64::from(wait_ms);
-    if timeout_ms > 0 && deadline_mono_ms <= turn.now.mono_ms {
+    if timeout_ms > 0 && deadline_mono_ms <= state.now.mono_ms {
         let limit = u64::from(timeout_ms);
         return Err(Failure::Overloaded { queue: Queue::TurnDelay, limit });
     }

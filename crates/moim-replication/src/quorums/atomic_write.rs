@@ -12,7 +12,7 @@ use moim_core::NodeId;
 use moim_protocol::api::BatchId;
 use moim_protocol::message::{AtomicWrite, KeyWrite, Message, OpId};
 use moim_state::admitted::AtomicWriteId;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Quorums;
 use crate::quorums::write::WriteOp;
@@ -44,20 +44,20 @@ impl Outbox {
         &mut self,
         (id, op): (OpId, &WriteOp),
         (atomic, node, fallback_for): (AtomicWriteId, NodeId, Option<NodeId>),
-        turn: &Turn,
+        state: &NodeState,
     ) {
         let target = &op.admitted.target;
         let (reveals, message) =
             self.messages.entry((atomic, node, fallback_for)).or_insert_with(|| {
                 let (namespace, writes) = (target.namespace, Vec::new());
-                let budget_ms = turn.budget_ms(op.admitted.deadline_mono_ms);
+                let budget_ms = state.budget_ms(op.admitted.deadline_mono_ms);
                 let uses_margin = op.uses_margin;
                 (
                     BatchId::default(),
                     AtomicWrite { namespace, fallback_for, uses_margin, writes, budget_ms },
                 )
             });
-        *reveals = op.reveals(turn).max(*reveals);
+        *reveals = op.reveals(state).max(*reveals);
         message.writes.push(KeyWrite {
             op: id,
             key: target.shared_key(),
@@ -65,9 +65,9 @@ impl Outbox {
         });
     }
 
-    pub(super) fn flush(&mut self, turn: &mut Turn) {
+    pub(super) fn flush(&mut self, state: &mut NodeState) {
         while let Some(((_, node, _), (reveals, atomic))) = self.messages.pop_first() {
-            turn.send(node, reveals, Message::AtomicWrite(Box::new(atomic)));
+            state.send(node, reveals, Message::AtomicWrite(Box::new(atomic)));
         }
     }
 }
@@ -86,7 +86,7 @@ impl Quorums {
 
     /// Sends the atomic writes of this turn.
     #[inline]
-    pub fn send_atomic_writes(&mut self, turn: &mut Turn) {
-        self.outbox.flush(turn);
+    pub fn send_atomic_writes(&mut self, state: &mut NodeState) {
+        self.outbox.flush(state);
     }
 }

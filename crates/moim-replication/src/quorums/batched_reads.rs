@@ -14,7 +14,7 @@ use moim_protocol::message::{Message, OpId, ReadPart, ReadResult};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::{AdmittedRequest, LockState};
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::hedge::Pace;
 use super::holders::{DigestedObject, HolderReply, ReadOp};
@@ -88,21 +88,21 @@ impl BatchedReads {
 
 impl Job {
     /// Whether this node and any one peer can answer the read, and its deadline is later than the timer of a batch.
-    fn fits_batch(&self, turn: &Turn) -> bool {
+    fn fits_batch(&self, state: &NodeState) -> bool {
         let admitted = &self.admitted;
         admitted.needs_r() == 2
             && admitted.r != Level::EachQuorum
             && !admitted.sets.is_moving()
             && admitted.lock == LockState::Unseen
             // A batch would latch no key.
-            && (admitted.pass.is_none() || !turn.keeps(FenceRule::BatchMarks))
+            && (admitted.pass.is_none() || !state.keeps(FenceRule::BatchMarks))
             && admitted.target.data_key.len() <= KEY_BYTES_MAX
-            && admitted.deadline_mono_ms > turn.now.mono_ms + u64::from(turn.options.read_retry_ms)
-            && admitted.owners.contains(&turn.own())
+            && admitted.deadline_mono_ms > state.now.mono_ms + u64::from(state.options.read_retry_ms)
+            && admitted.owners.contains(&state.own())
             && !matches!(self.origin, Origin::Readers(_))
             && self.origin.grantor().is_none()
             // The peer promises the keys of a batch, and a step would probably write them next.
-            && (self.origin.is_asked() || !turn.has_leases(admitted.target.namespace))
+            && (self.origin.is_asked() || !state.has_leases(admitted.target.namespace))
     }
 
     #[inline]
@@ -120,11 +120,11 @@ fn have_same_owners(one: &AdmittedRequest, other: &AdmittedRequest) -> bool {
 impl Quorums {
     /// Starts a read at the request's level, now or with the turn's batches.
     #[inline]
-    pub fn begin_read(&mut self, job: Job, turn: &mut Turn) {
-        if self.batched.is_open && job.fits_batch(turn) {
+    pub fn begin_read(&mut self, job: Job, state: &mut NodeState) {
+        if self.batched.is_open && job.fits_batch(state) {
             self.batched.queued.push(job);
         } else {
-            self.begin_read_at(job, None, turn);
+            self.begin_read_at(job, None, state);
         }
     }
 
@@ -137,8 +137,8 @@ impl Quorums {
     /// `own_copy` returns the reply of this node's replica, unless that has to wait.
     pub fn send_read_batches(
         &mut self,
-        mut own_copy: impl FnMut(&AdmittedRequest, &mut Turn) -> Option<CachedCopy>,
-        turn: &mut Turn,
+        mut own_copy: impl FnMut(&AdmittedRequest, &mut NodeState) -> Option<CachedCopy>,
+        state: &mut NodeState,
     ) -> bool {
         self.batched.is_open = false;
         if self.batched.queued.is_empty() {
@@ -148,12 +148,12 @@ impl Quorums {
             (std::mem::take(&mut self.batched.queued), self.batched.batches.len());
         let room = queued.len().min(FIRST_READS_MAX);
         for job in queued.drain(..) {
-            if self.may_batch(&job, turn)
-                && let Some(peer) = self.choose_peer(&job.admitted, first, turn)
-                && let Some(own) = own_copy(&job.admitted, turn)
+            if self.may_batch(&job, state)
+                && let Some(peer) = self.choose_peer(&job.admitted, first, state)
+                && let Some(own) = own_copy(&job.admitted, state)
             {
-                let at = self.batch_for(peer, first, room, turn);
-                let op = turn.next_op();
+                let at = self.batch_for(peer, first, room, state);
+                let op = state.next_op();
                 if job.may_share() {
                     self.sharing.note(&job.admitted.target, op);
                 }
@@ -161,98 +161,98 @@ impl Quorums {
                 self.batched.sent += 1;
                 self.batched.batches[at].reads.push(BatchedRead { op, job, own });
             } else if job.may_share() {
-                self.read_or_share(job, turn);
+                self.read_or_share(job, state);
             } else {
-                self.begin_read_at(job, None, turn);
+                self.begin_read_at(job, None, state);
             }
         }
-        self.send_batches_from(first, turn);
+        self.send_batches_from(first, state);
         queued.shrink_to(READS_MAX);
         (self.batched.queued, self.batched.is_open) = (queued, true);
         true
     }
 
     /// A read needs an operation if other reads of its key can share that, or if it is sampled for staleness.
-    fn may_batch(&mut self, job: &Job, turn: &Turn) -> bool {
+    fn may_batch(&mut self, job: &Job, state: &NodeState) -> bool {
         let latest =
             job.may_share().then(|| self.sharing.latest_op(&job.admitted.target)).flatten();
         let is_hot =
             latest.is_some_and(|op| self.batched.may_have(op) || self.operations.get(op).is_some());
-        job.admitted.record == turn.placement.version()
+        job.admitted.record == state.placement.version()
             && !is_hot
-            && !(job.origin.is_asked() && self.needs_sample(turn.now.mono_ms, turn))
+            && !(job.origin.is_asked() && self.needs_sample(state.now.mono_ms, state))
     }
 
     /// Returns the peer that a read would ask beside this node. The batches from `first` on are not sent yet.
-    fn choose_peer(&self, admitted: &AdmittedRequest, first: usize, turn: &Turn) -> Option<NodeId> {
+    fn choose_peer(&self, admitted: &AdmittedRequest, first: usize, state: &NodeState) -> Option<NodeId> {
         if let Some(last) = self.batched.batches[first..].last()
             && have_same_owners(&last.reads[0].job.admitted, admitted)
         {
             return Some(last.peer);
         }
-        self.read_peer(admitted, turn)
+        self.read_peer(admitted, state)
     }
 
     /// Returns the best owner beside this node, if this node is the best of all. With leases, that is the usual grantor.
-    fn read_peer(&self, admitted: &AdmittedRequest, turn: &Turn) -> Option<NodeId> {
-        let mut order = self.read_order(admitted.read_owners(), false, turn);
-        if turn.has_leases(admitted.target.namespace) {
-            order.sort_by_key(|&(distance, node)| (distance.max(NEAR), turn.grantor_rank(node)));
+    fn read_peer(&self, admitted: &AdmittedRequest, state: &NodeState) -> Option<NodeId> {
+        let mut order = self.read_order(admitted.read_owners(), false, state);
+        if state.has_leases(admitted.target.namespace) {
+            order.sort_by_key(|&(distance, node)| (distance.max(NEAR), state.grantor_rank(node)));
         }
         match order[..] {
-            [(_, own), (_, peer), ..] if own == turn.own() && turn.can_ask(peer) => Some(peer),
+            [(_, own), (_, peer), ..] if own == state.own() && state.can_ask(peer) => Some(peer),
             _ => None,
         }
     }
 
     /// Returns the best owner beside this node, if it is in this data centre and usually answers within `read_retry_ms`.
-    pub fn fast_read_peer(&self, admitted: &AdmittedRequest, turn: &Turn) -> Option<NodeId> {
-        let peer = self.read_peer(admitted, turn)?;
-        let pace = self.hedging.pace(peer, turn.now.mono_ms, &turn.options);
-        (turn.is_near(peer) && pace != Pace::Slow).then_some(peer)
+    pub fn fast_read_peer(&self, admitted: &AdmittedRequest, state: &NodeState) -> Option<NodeId> {
+        let peer = self.read_peer(admitted, state)?;
+        let pace = self.hedging.pace(peer, state.now.mono_ms, &state.options);
+        (state.is_near(peer) && pace != Pace::Slow).then_some(peer)
     }
 
     /// How many milliseconds a read waits for this peer before it may ask another.
-    pub fn hedge_delay_ms(&mut self, peer: NodeId, turn: &Turn) -> u64 {
-        let now_ms = turn.now.mono_ms;
-        self.hedging.review(now_ms, |peer| turn.is_near(peer));
-        self.hedging.delay_ms(peer, || turn.is_near(peer), now_ms, &turn.options).into()
+    pub fn hedge_delay_ms(&mut self, peer: NodeId, state: &NodeState) -> u64 {
+        let now_ms = state.now.mono_ms;
+        self.hedging.review(now_ms, |peer| state.is_near(peer));
+        self.hedging.delay_ms(peer, || state.is_near(peer), now_ms, &state.options).into()
     }
 
     /// Records how long a read has waited for a peer.
-    pub fn observe_read(&mut self, peer: NodeId, asked_mono_ms: u64, turn: &Turn) {
-        self.hedging.observe(peer, turn.now.mono_ms, turn.now.mono_ms - asked_mono_ms);
+    pub fn observe_read(&mut self, peer: NodeId, asked_mono_ms: u64, state: &NodeState) {
+        self.hedging.observe(peer, state.now.mono_ms, state.now.mono_ms - asked_mono_ms);
     }
 
     /// Returns the position of an unsent batch for this peer that is not full.
-    fn batch_for(&mut self, peer: NodeId, first: usize, room: usize, turn: &mut Turn) -> usize {
+    fn batch_for(&mut self, peer: NodeId, first: usize, room: usize, state: &mut NodeState) -> usize {
         let batches = &mut self.batched.batches;
         let is_open = |batch: &Batch| batch.peer == peer && batch.reads.len() < READS_MAX;
         if let Some(at) = batches[first..].iter().position(is_open) {
             return first + at;
         }
-        turn.addressed.note(peer);
-        let (id, asked_mono_ms) = (turn.next_op(), turn.now.mono_ms);
+        state.addressed.note(peer);
+        let (id, asked_mono_ms) = (state.next_op(), state.now.mono_ms);
         batches.push(Batch { id, peer, asked_mono_ms, reads: Vec::with_capacity(room) });
         batches.len() - 1
     }
 
-    fn send_batches_from(&mut self, first: usize, turn: &mut Turn) {
-        let now_ms = turn.now.mono_ms;
-        self.hedging.review(now_ms, |peer| turn.is_near(peer));
+    fn send_batches_from(&mut self, first: usize, state: &mut NodeState) {
+        let now_ms = state.now.mono_ms;
+        self.hedging.review(now_ms, |peer| state.is_near(peer));
         for &Batch { id, peer, ref reads, .. } in &self.batched.batches[first..] {
             let request = |read: &BatchedRead| DigestRequest {
                 op: read.op,
                 data_key: read.job.admitted.target.data_key.clone(),
                 is_use: read.job.admitted.is_use,
-                budget_ms: turn.budget_ms(read.job.admitted.deadline_mono_ms),
+                budget_ms: state.budget_ms(read.job.admitted.deadline_mono_ms),
             };
             let requests = reads.iter().map(request).collect();
-            turn.send_plain(peer, Message::ReadDigests(id, requests));
-            self.hedging.observe(turn.own(), now_ms, 0);
+            state.send_plain(peer, Message::ReadDigests(id, requests));
+            self.hedging.observe(state.own(), now_ms, 0);
             let delay_ms =
-                self.hedging.delay_ms(peer, || turn.is_near(peer), now_ms, &turn.options);
-            turn.timers.set(now_ms + u64::from(delay_ms), Timer::ReadBatch(id));
+                self.hedging.delay_ms(peer, || state.is_near(peer), now_ms, &state.options);
+            state.timers.set(now_ms + u64::from(delay_ms), Timer::ReadBatch(id));
         }
     }
 
@@ -262,13 +262,13 @@ impl Quorums {
         from: NodeId,
         id: OpId,
         replies: Vec<DigestReply>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(batch) = self.batched.take(|batch| (batch.id, batch.peer) == (id, from)) else {
-            return replies.into_iter().for_each(|reply| self.on_digest(from, reply, turn));
+            return replies.into_iter().for_each(|reply| self.on_digest(from, reply, state));
         };
         if !replies.is_empty() {
-            self.observe_read(from, batch.asked_mono_ms, turn);
+            self.observe_read(from, batch.asked_mono_ms, state);
         }
         let mut replies = replies.into_iter().peekable();
         for read in batch.reads {
@@ -276,63 +276,63 @@ impl Quorums {
                 Some(reply)
                     if reply.digest == read.own.stored.as_ref().map(|it| it.header.digest()) =>
                 {
-                    self.end_batched_read(read, reply.complete, turn);
+                    self.end_batched_read(read, reply.complete, state);
                 }
                 reply => {
-                    let op = self.make_operation(read, from, batch.asked_mono_ms, turn);
-                    self.look_later(op, turn);
+                    let op = self.make_operation(read, from, batch.asked_mono_ms, state);
+                    self.look_later(op, state);
                     if let Some(reply) = reply {
-                        self.on_digest(from, reply, turn);
+                        self.on_digest(from, reply, state);
                     }
                 }
             }
         }
     }
 
-    fn on_digest(&mut self, from: NodeId, reply: DigestReply, turn: &mut Turn) {
+    fn on_digest(&mut self, from: NodeId, reply: DigestReply, state: &mut NodeState) {
         self.on_read_reply(
             from,
             reply.op,
             ReadResult::Digest(reply.digest),
             false,
             reply.complete,
-            turn,
+            state,
         );
     }
 
-    fn end_batched_read(&mut self, read: BatchedRead, complete: Hlc, turn: &mut Turn) {
+    fn end_batched_read(&mut self, read: BatchedRead, complete: Hlc, state: &mut NodeState) {
         let BatchedRead { mut job, own, .. } = read;
-        job.note_read(plausible(own.complete, turn).max(plausible(complete, turn)));
-        Self::observe_latency(&job.origin, job.admitted.started_mono_ms, turn);
-        self.note_use(&job, own.stored.as_ref(), turn);
+        job.note_read(plausible(own.complete, state).max(plausible(complete, state)));
+        Self::observe_latency(&job.origin, job.admitted.started_mono_ms, state);
+        self.note_use(&job, own.stored.as_ref(), state);
         self.finish_read(
             (job.origin, job.admitted.admitted_wall_ms),
             own.stored.as_ref(),
             false,
-            turn,
+            state,
         );
     }
 
     /// Lets the reads of a batch ask other replicas, if its peer has not answered yet.
-    pub fn on_late_read_batch(&mut self, id: OpId, turn: &mut Turn) {
+    pub fn on_late_read_batch(&mut self, id: OpId, state: &mut NodeState) {
         let Some(batch) = self.batched.take(|batch| batch.id == id) else { return };
         for read in batch.reads {
-            let op = self.make_operation(read, batch.peer, batch.asked_mono_ms, turn);
-            self.on_read_retry(op, turn);
+            let op = self.make_operation(read, batch.peer, batch.asked_mono_ms, state);
+            self.on_read_retry(op, state);
         }
     }
 
     /// Turns all reads into operations, before an event that the operations must handle.
-    pub fn dissolve_read_batches(&mut self, turn: &mut Turn) {
+    pub fn dissolve_read_batches(&mut self, state: &mut NodeState) {
         self.batched.is_open = false;
         while let Some(batch) = self.batched.take(|_| true) {
             for read in batch.reads {
-                let op = self.make_operation(read, batch.peer, batch.asked_mono_ms, turn);
-                self.look_later(op, turn);
+                let op = self.make_operation(read, batch.peer, batch.asked_mono_ms, state);
+                self.look_later(op, state);
             }
         }
         for job in std::mem::take(&mut self.batched.queued) {
-            self.begin_read_at(job, None, turn);
+            self.begin_read_at(job, None, state);
         }
     }
 
@@ -342,23 +342,23 @@ impl Quorums {
         read: BatchedRead,
         peer: NodeId,
         asked_mono_ms: u64,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> OpId {
         let BatchedRead { op, job, own } = read;
-        if Self::may_seek_fallbacks(&job.admitted, turn) {
-            Self::watch_owners(op, job.admitted.target.namespace, turn);
+        if Self::may_seek_fallbacks(&job.admitted, state) {
+            Self::watch_owners(op, job.admitted.target.namespace, state);
         }
-        let owners = self.read_order(job.admitted.read_owners(), true, turn);
+        let owners = self.read_order(job.admitted.read_owners(), true, state);
         let mut read = Box::new(ReadOp::new(job, owners.into_iter().map(|(_, it)| it), None, None));
         let object = own.stored.map(|stored| Box::new(DigestedObject::new(stored)));
-        read.set(turn.own(), HolderReply::Object(object));
-        read.note_complete(turn.own(), plausible(own.complete, turn));
+        read.set(state.own(), HolderReply::Object(object));
+        read.note_complete(state.own(), plausible(own.complete, state));
         read.set(peer, HolderReply::Asked(ReadPart::Digest, asked_mono_ms));
         self.operations.insert(op, Operation::Read(read));
         op
     }
 }
 
-fn plausible(time: Hlc, turn: &Turn) -> Hlc {
-    if turn.is_plausible(time) { time } else { Hlc::ZERO }
+fn plausible(time: Hlc, state: &NodeState) -> Hlc {
+    if state.is_plausible(time) { time } else { Hlc::ZERO }
 }

@@ -15,7 +15,7 @@ use moim_core::{MachineId, NodeId};
 use moim_protocol::api::{CountsPage, Intent, Outcome, PartitionValues, ReplicaError};
 use moim_protocol::message::{Message, OpId, OverviewMessage, ValueSums};
 use moim_state::admitted::unavailable;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{Job, Operation, Quorums};
 
@@ -34,8 +34,8 @@ impl CountingOp {
     }
 
     /// Whether the record has changed since the members were asked. A new owner may have answered before it had its keys.
-    fn is_outdated(&self, turn: &Turn) -> bool {
-        self.job.admitted.record != turn.placement.version()
+    fn is_outdated(&self, state: &NodeState) -> bool {
+        self.job.admitted.record != state.placement.version()
     }
 
     /// Whether further answers are unnecessary: either R owners of every partition have certainly
@@ -60,8 +60,8 @@ impl CountingOp {
 }
 
 impl Quorums {
-    pub fn begin_counting(&mut self, job: Job, from: Partition, turn: &mut Turn) {
-        let ring = turn.placement.ring_for(job.admitted.r, &job.admitted.centres);
+    pub fn begin_counting(&mut self, job: Job, from: Partition, state: &mut NodeState) {
+        let ring = state.placement.ring_for(job.admitted.r, &job.admitted.centres);
         let Some(ring) = ring else { return };
         let members: Vec<NodeId> = ring.members().iter().map(|member| member.node).collect();
         let machines = ring.members().iter().map(|member| member.machine).collect();
@@ -70,15 +70,15 @@ impl Quorums {
         let id = self.register(
             deadline,
             Operation::Counting(Box::new(CountingOp { job, answers, machines })),
-            turn,
+            state,
         );
-        let budget_ms = turn.budget_ms(deadline);
+        let budget_ms = state.budget_ms(deadline);
         for member in members {
-            if turn.can_ask(member) {
+            if state.can_ask(member) {
                 let message = OverviewMessage::Count { op: id, namespace, from, budget_ms };
-                turn.send_plain(member, Message::Overview(message));
+                state.send_plain(member, Message::Overview(message));
             } else {
-                self.on_count_reply(member, id, Err(turn.why_not(member)), turn);
+                self.on_count_reply(member, id, Err(state.why_not(member)), state);
             }
         }
     }
@@ -88,7 +88,7 @@ impl Quorums {
         from: NodeId,
         id: OpId,
         result: Result<ValueSums, ReplicaError>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(Operation::Counting(op)) = self.operations.get_mut(id) else { return };
         let open =
@@ -99,27 +99,27 @@ impl Quorums {
         if op.is_complete()
             && let Some(Operation::Counting(op)) = self.operations.remove(id)
         {
-            if op.is_outdated(turn) {
+            if op.is_outdated(state) {
                 let mut job = op.job;
-                Self::place_anew(&mut job.admitted, turn);
+                Self::place_anew(&mut job.admitted, state);
                 let first = job.admitted.target.partition;
-                return self.begin_counting(job, first, turn);
+                return self.begin_counting(job, first, state);
             }
-            self.answer_counting(*op, turn);
+            self.answer_counting(*op, state);
         }
     }
 
-    pub(crate) fn counting_deadline(&mut self, mut op: CountingOp, turn: &mut Turn) {
-        let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);
+    pub(crate) fn counting_deadline(&mut self, mut op: CountingOp, state: &mut NodeState) {
+        let waited_ms = op.job.admitted.waited_ms(state.now.mono_ms);
         for (_, answer) in &mut op.answers {
             answer.get_or_insert(Err(ReplicaError::NoAnswer(waited_ms)));
         }
-        self.answer_counting(op, turn);
+        self.answer_counting(op, state);
     }
 
-    fn answer_counting(&mut self, op: CountingOp, turn: &mut Turn) {
+    fn answer_counting(&mut self, op: CountingOp, state: &mut NodeState) {
         debug_assert!(op.is_complete(), "the count is still waiting for owners");
-        let outcome = match Self::join_sums(&op, turn) {
+        let outcome = match Self::join_sums(&op, state) {
             Ok(page) => Outcome::Counts(page),
             Err(got) => {
                 let admitted = &op.job.admitted;
@@ -130,19 +130,19 @@ impl Quorums {
                 unavailable(Intent::Read, admitted.r, (admitted.needs_r(), got), missing)
             }
         };
-        self.finish(op.job.origin, outcome, turn);
+        self.finish(op.job.origin, outcome, state);
     }
 
     /// Joins the members' sums for the partitions that all their pages cover. Each member counts
     /// only for the partitions that it owns. If fewer than R owners of a partition answered, the
     /// error is their number.
-    fn join_sums(op: &CountingOp, turn: &Turn) -> Result<CountsPage, u8> {
-        if op.is_outdated(turn) {
+    fn join_sums(op: &CountingOp, state: &NodeState) -> Result<CountsPage, u8> {
+        if op.is_outdated(state) {
             return Err(0);
         }
         let admitted = &op.job.admitted;
-        let policy = turn.placement.policy(admitted.target.namespace);
-        let Some((ring, policy)) = turn.placement.ring().zip(policy) else { return Err(0) };
+        let policy = state.placement.policy(admitted.target.namespace);
+        let Some((ring, policy)) = state.placement.ring().zip(policy) else { return Err(0) };
         let (copies, needed) = admitted.readers_in_force();
         let good = op.good();
         let next = good.values().filter_map(|sums| sums.next).min();

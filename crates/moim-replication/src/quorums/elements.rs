@@ -14,7 +14,7 @@ use moim_protocol::found::COPIED_BYTES_MAX;
 use moim_protocol::message::{OpId, ReadPart};
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::{Task, Timer, Turn};
+use moim_state::node_state::{Task, Timer, NodeState};
 
 use super::holders::{DigestedObject, Holder, HolderReply, ReadOp};
 use super::write::WriteOp;
@@ -33,11 +33,11 @@ pub(super) enum Unreadable {
 
 impl ReadOp {
     /// Starts to fetch the next stub whose elements the read needs. Returns whether there is one.
-    pub(super) fn fetch_elements(&mut self, id: OpId, turn: &mut Turn) -> bool {
+    pub(super) fn fetch_elements(&mut self, id: OpId, state: &mut NodeState) -> bool {
         let mut has_stub = false;
         for holder in &mut self.holders {
             if let HolderReply::Object(Some(held)) = &mut holder.reply {
-                if let Some(filled) = turn.store.large.filled(&held.stored.header) {
+                if let Some(filled) = state.store.large.filled(&held.stored.header) {
                     held.stored.header = filled;
                 }
                 has_stub |= held.stored.header.stub().is_some();
@@ -48,9 +48,9 @@ impl ReadOp {
         };
         let admitted = self.admitted();
         let wanted = (admitted.target.apart(), stub.clone(), admitted.deadline_mono_ms);
-        turn.tasks.push_back(Task::Fetch(id, holder, Box::new(wanted)));
+        state.tasks.push_back(Task::Fetch(id, holder, Box::new(wanted)));
         if let Origin::Step(_) = self.job.origin {
-            turn.timers.set(turn.now.mono_ms + super::owner_loads::SLOW_MS, Timer::SlowLoad(id));
+            state.timers.set(state.now.mono_ms + super::owner_loads::SLOW_MS, Timer::SlowLoad(id));
         }
         self.is_fetching = true;
         true
@@ -173,10 +173,10 @@ impl WriteOp {
 
 impl Quorums {
     /// Drops a write-back, and repeats its read within the original deadline.
-    pub(super) fn repeat_read(&mut self, id: OpId, turn: &mut Turn) {
+    pub(super) fn repeat_read(&mut self, id: OpId, state: &mut NodeState) {
         let Some(Operation::Write(op)) = self.operations.remove(id) else { return };
         if let (Some(origin), Some(admitted)) = (op.origin, op.reread) {
-            self.begin_read(Job { origin, admitted: *admitted }, turn);
+            self.begin_read(Job { origin, admitted: *admitted }, state);
         }
     }
 
@@ -186,12 +186,12 @@ impl Quorums {
         id: OpId,
         holder: NodeId,
         result: Result<Collection, ReplicaError>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let read = match self.operations.get_mut(id) {
             Some(Operation::Read(read)) => read,
             Some(Operation::Objects(_)) => {
-                return self.on_objects_fetched(id, holder, result, turn);
+                return self.on_objects_fetched(id, holder, result, state);
             }
             _ => return,
         };
@@ -203,13 +203,13 @@ impl Quorums {
                 read.set(holder, HolderReply::Object(Some(Box::new(DigestedObject::new(stored)))));
             }
             // The holder's copy has probably been replaced.
-            Err(ReplicaError::CatchUp) if turn.can_ask(holder) => {
+            Err(ReplicaError::CatchUp) if state.can_ask(holder) => {
                 let is_fallback = read.holders.iter().any(|it| it.node == holder && it.is_fallback);
                 let want = if is_fallback { ReadPart::Hinted } else { ReadPart::Object };
-                self.ask(id, holder, want, turn);
+                self.ask(id, holder, want, state);
             }
             Err(why) => read.set(holder, HolderReply::Failed(why)),
         }
-        self.drive_read(id, turn);
+        self.drive_read(id, state);
     }
 }

@@ -7,7 +7,7 @@
 use moim_protocol::api::{Intent, ReplicaError};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::rule::FenceRule;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::votes::Vote;
 use super::write::WriteOp;
@@ -34,12 +34,12 @@ impl OwnCopy {
 
 impl WriteOp {
     /// Makes a client's write reach another node before this one, if its level needs another node anyway.
-    pub(super) fn store_own_copy_last(&mut self, turn: &Turn) {
+    pub(super) fn store_own_copy_last(&mut self, state: &NodeState) {
         let applies = self.intent == Intent::Write
             && !matches!(self.origin, Some(Origin::Step(_)))
             && self.votes.needed() > 1
             && self.admitted.has_fenced_steps()
-            && turn.keeps(FenceRule::OwnLast);
+            && state.keeps(FenceRule::OwnLast);
         if applies {
             self.own_copy = OwnCopy::Last(None);
         }
@@ -53,25 +53,25 @@ impl WriteOp {
     }
 
     /// Sends the waiting write to this node's replica once another node has answered.
-    pub(super) fn advance_own_copy(&mut self, turn: &mut Turn) {
+    pub(super) fn advance_own_copy(&mut self, state: &mut NodeState) {
         let OwnCopy::Last(waiting) = &mut self.own_copy else { return };
         if self.votes.got() > 0 || self.votes.is_contested() {
             if let Some(message) = waiting.take() {
-                turn.send(turn.own(), self.reveals(turn), message);
+                state.send(state.own(), self.reveals(state), message);
             }
-            self.own_copy = OwnCopy::Released(turn.now.mono_ms);
+            self.own_copy = OwnCopy::Released(state.now.mono_ms);
         }
     }
 
     /// Drops the waiting write if no other node will answer. Returns whether it has done so.
-    pub(super) fn drop_own_copy(&mut self, turn: &Turn) -> bool {
+    pub(super) fn drop_own_copy(&mut self, state: &NodeState) -> bool {
         let OwnCopy::Last(waiting @ Some(_)) = &mut self.own_copy else { return false };
         let fallbacks = self.votes.awaited_fallbacks().map(|(node, _)| node);
-        if self.votes.awaited().chain(fallbacks).any(|node| node != turn.own()) {
+        if self.votes.awaited().chain(fallbacks).any(|node| node != state.own()) {
             return false;
         }
         *waiting = None;
-        self.votes.vote(turn.own(), Vote::Failed(ReplicaError::Alone))
+        self.votes.vote(state.own(), Vote::Failed(ReplicaError::Alone))
     }
 }
 

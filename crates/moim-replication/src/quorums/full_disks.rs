@@ -15,41 +15,41 @@ use moim_protocol::api::{Intent, Outcome, ReplicaError};
 use moim_protocol::message::OpId;
 use moim_protocol::namespace::Conflict;
 use moim_state::admitted::{AdmittedRequest, unavailable};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::write::WriteOp;
 use super::{Operation, Origin, Quorums};
 
 impl Quorums {
     /// Returns the failure for a write of values that cannot reach its level because disks are known to be full.
-    pub fn lack_of_room(admitted: &AdmittedRequest, turn: &mut Turn) -> Option<Outcome> {
-        if !turn.is_any_full() {
+    pub fn lack_of_room(admitted: &AdmittedRequest, state: &mut NodeState) -> Option<Outcome> {
+        if !state.is_any_full() {
             return None;
         }
-        let outcome = Self::too_few_have_room(admitted, turn).or_else(|| {
-            let own = turn.own();
+        let outcome = Self::too_few_have_room(admitted, state).or_else(|| {
+            let own = state.own();
             let needs_own_copy = admitted.conflict == Conflict::Siblings;
-            (needs_own_copy && turn.is_full(own)).then(|| no_room(admitted, 1, &[own]))
+            (needs_own_copy && state.is_full(own)).then(|| no_room(admitted, 1, &[own]))
         })?;
-        turn.stats.disk_full_refused += 1;
+        state.stats.disk_full_refused += 1;
         Some(outcome)
     }
 
     /// Whether a write with these owners and this level would be rejected for lack of room.
-    pub fn lacks_room(admitted: &AdmittedRequest, turn: &Turn) -> bool {
-        turn.is_any_full() && Self::too_few_have_room(admitted, turn).is_some()
+    pub fn lacks_room(admitted: &AdmittedRequest, state: &NodeState) -> bool {
+        state.is_any_full() && Self::too_few_have_room(admitted, state).is_some()
     }
 
-    fn too_few_have_room(admitted: &AdmittedRequest, turn: &Turn) -> Option<Outcome> {
-        let has_fallback = Self::next_fallback(admitted, |node| turn.is_full(node), turn).is_some();
+    fn too_few_have_room(admitted: &AdmittedRequest, state: &NodeState) -> Option<Outcome> {
+        let has_fallback = Self::next_fallback(admitted, |node| state.is_full(node), state).is_some();
         let groups = admitted.sets.voters_for(admitted.w, &admitted.centres).into_iter();
         let sets = groups.flat_map(|voters| [voters.in_force, voters.next]);
         sets.filter(|&set| set != 0).find_map(|set| {
             let owners = admitted.owners.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1);
-            let usable = owners.filter(|(_, owner)| has_fallback || turn.can_ask(**owner));
+            let usable = owners.filter(|(_, owner)| has_fallback || state.can_ask(**owner));
             let (full, able): (Vec<NodeId>, Vec<NodeId>) = usable
                 .map(|(_, &owner)| owner)
-                .partition(|&owner| turn.is_full(owner) && turn.can_ask(owner));
+                .partition(|&owner| state.is_full(owner) && state.can_ask(owner));
             let needed = admitted.w.resolve(u8::try_from(set.count_ones()).unwrap_or(u8::MAX));
             // If the write would fail even with room, the usual path reports the owners that are away.
             let is_short = (able.len() + 1..=able.len() + full.len()).contains(&needed.into());
@@ -75,10 +75,10 @@ impl WriteOp {
 
 impl Quorums {
     /// Sends a write-back to its owners again, and lets them use their margins.
-    pub(super) fn write_back_into_margin(&mut self, id: OpId, turn: &mut Turn) {
+    pub(super) fn write_back_into_margin(&mut self, id: OpId, state: &mut NodeState) {
         let Some(Operation::Write(mut op)) = self.operations.remove(id) else { return };
         op.uses_margin = true;
         op.votes = op.votes.again(&op.admitted.owners);
-        self.send_round(op, None, turn);
+        self.send_round(op, None, state);
     }
 }

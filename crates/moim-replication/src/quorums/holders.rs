@@ -15,7 +15,7 @@ use moim_protocol::message::fence::Pass;
 use moim_protocol::message::{ReadPart, ReadResult};
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use smallvec::SmallVec;
 
 use super::Job;
@@ -258,12 +258,12 @@ impl ReadOp {
 
     /// The reply for a result that shares its bytes with this node's cache, which has decoded them already. The header of a
     /// string is cheaper to read than to look up.
-    pub(super) fn cached_reply(&self, result: &ReadResult, turn: &Turn) -> Option<HolderReply> {
+    pub(super) fn cached_reply(&self, result: &ReadResult, state: &NodeState) -> Option<HolderReply> {
         let ReadResult::Object(Some(encoded)) = result else { return None };
         if moim_core::object::Header::front(encoded).is_some() {
             return None;
         }
-        let stored = turn.store.decoded(&self.admitted().target.data_key, encoded)?;
+        let stored = state.store.decoded(&self.admitted().target.data_key, encoded)?;
         Some(HolderReply::Object(Some(Box::new(DigestedObject::new(stored)))))
     }
 
@@ -482,18 +482,18 @@ impl ReadOp {
     /// If the copies differ, ignores those whose timestamps are too far in the future. The other
     /// replicas reject such a version until its time comes, so the read could not write it back.
     /// Returns whether any copy was ignored.
-    pub(super) fn leave_out_early(&mut self, turn: &Turn) -> bool {
+    pub(super) fn leave_out_early(&mut self, state: &NodeState) -> bool {
         let mut states = self.holders.iter().map(|holder| holder.reply.state());
-        let first = states.find(|&state| state != CopyState::Unknown);
-        if states.all(|state| state == CopyState::Unknown || Some(state) == first) {
+        let first = states.find(|&copy| copy != CopyState::Unknown);
+        if states.all(|copy| copy == CopyState::Unknown || Some(copy) == first) {
             return false;
         }
         let mut left_out = false;
         for holder in &mut self.holders {
             if let HolderReply::Object(Some(held)) = &holder.reply
-                && turn.is_early(held.stored.header.written())
+                && state.is_early(held.stored.header.written())
             {
-                let ahead_ms = held.stored.header.written().millis() - turn.now.wall_ms;
+                let ahead_ms = held.stored.header.written().millis() - state.now.wall_ms;
                 holder.reply = HolderReply::Failed(ReplicaError::ClockSkew(ahead_ms));
                 left_out = true;
             }
@@ -502,7 +502,7 @@ impl ReadOp {
     }
 
     /// The join of all objects received.
-    pub(super) fn joined(&self, turn: &mut Turn) -> Option<Cow<'_, DigestedObject>> {
+    pub(super) fn joined(&self, state: &mut NodeState) -> Option<Cow<'_, DigestedObject>> {
         let held = self.holders.iter().filter_map(|holder| match &holder.reply {
             HolderReply::Object(Some(held)) => Some(Cow::Borrowed(&**held)),
             _ => None,
@@ -511,7 +511,7 @@ impl ReadOp {
             Ok(JoinResult::Incoming) => b,
             Ok(JoinResult::Merged(object)) => {
                 let stored =
-                    turn.store.large.encode_merged(&self.admitted().target.data_key, &object);
+                    state.store.large.encode_merged(&self.admitted().target.data_key, &object);
                 Cow::Owned(DigestedObject::new(stored.unwrap_or_else(|| StoredObject::new(object))))
             }
             Ok(JoinResult::Unchanged) | Err(_) => a,

@@ -8,7 +8,7 @@ use moim_core::NodeId;
 use moim_protocol::api::Outcome;
 use moim_protocol::message::{Message, OpId, ReadPart, ReadResult};
 use moim_state::owners::Owners;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{Job, Operation, Quorums};
 
@@ -28,18 +28,18 @@ impl IdleOp {
 }
 
 impl Quorums {
-    pub fn begin_idle(&mut self, job: Job, turn: &mut Turn) {
+    pub fn begin_idle(&mut self, job: Job, state: &mut NodeState) {
         let (awaited, target) = (job.admitted.owners.clone(), job.admitted.target.clone());
-        if !awaited.iter().all(|&owner| turn.can_ask(owner)) {
-            return self.finish(job.origin, Outcome::Idle { seconds: 0 }, turn);
+        if !awaited.iter().all(|&owner| state.can_ask(owner)) {
+            return self.finish(job.origin, Outcome::Idle { seconds: 0 }, state);
         }
         let deadline_mono_ms = job.admitted.deadline_mono_ms;
         let question = IdleOp { job, awaited: awaited.clone(), seconds: u32::MAX };
-        let op = self.register(deadline_mono_ms, Operation::Idle(Box::new(question)), turn);
-        let (namespace, budget_ms) = (target.namespace, turn.budget_ms(deadline_mono_ms));
+        let op = self.register(deadline_mono_ms, Operation::Idle(Box::new(question)), state);
+        let (namespace, budget_ms) = (target.namespace, state.budget_ms(deadline_mono_ms));
         for owner in awaited {
             let (key, want) = (target.shared_key(), ReadPart::Idle);
-            turn.send_plain(
+            state.send_plain(
                 owner,
                 Message::Read { op, namespace, key, want, is_use: false, budget_ms },
             );
@@ -52,7 +52,7 @@ impl Quorums {
         from: NodeId,
         id: OpId,
         result: &ReadResult,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(Operation::Idle(op)) = self.operations.get_mut(id) else { return };
         op.awaited.retain(|owner| *owner != from);
@@ -61,12 +61,12 @@ impl Quorums {
         if op.awaited.is_empty()
             && let Some(Operation::Idle(op)) = self.operations.remove(id)
         {
-            self.end_idle(*op, turn);
+            self.end_idle(*op, state);
         }
     }
 
-    pub(super) fn end_idle(&mut self, op: IdleOp, turn: &mut Turn) {
+    pub(super) fn end_idle(&mut self, op: IdleOp, state: &mut NodeState) {
         let seconds = if op.awaited.is_empty() { op.seconds } else { 0 };
-        self.finish(op.job.origin, Outcome::Idle { seconds }, turn);
+        self.finish(op.job.origin, Outcome::Idle { seconds }, state);
     }
 }

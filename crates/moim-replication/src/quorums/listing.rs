@@ -21,7 +21,7 @@ use moim_protocol::stored::without_bytes;
 use moim_protocol::target::Target;
 use moim_state::admitted::unavailable;
 use moim_state::owners::Owners;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{Job, Operation, Quorums};
 
@@ -52,7 +52,7 @@ impl InspectOp {
 }
 
 impl Quorums {
-    pub fn begin_listing(&mut self, job: Job, from_hash: u32, limit: u16, turn: &mut Turn) {
+    pub fn begin_listing(&mut self, job: Job, from_hash: u32, limit: u16, state: &mut NodeState) {
         // Ask all eligible owners at once, and return the page as soon as R have answered.
         let owners: Owners = job.admitted.read_owners().collect();
         debug_assert!(!owners.is_empty(), "the listing has no owner to ask");
@@ -60,11 +60,11 @@ impl Quorums {
         let Target { namespace, partition, .. } = job.admitted.target;
         let answers = owners.iter().map(|&owner| (owner, None)).collect();
         let id =
-            self.register(deadline, Operation::Listing(Box::new(ListingOp { job, answers })), turn);
+            self.register(deadline, Operation::Listing(Box::new(ListingOp { job, answers })), state);
         let limit = clamp_limit(limit);
-        let budget_ms = turn.budget_ms(deadline);
+        let budget_ms = state.budget_ms(deadline);
         for owner in owners {
-            if turn.can_ask(owner) {
+            if state.can_ask(owner) {
                 let page = Message::Overview(OverviewMessage::Keys {
                     op: id,
                     namespace,
@@ -73,9 +73,9 @@ impl Quorums {
                     limit,
                     budget_ms,
                 });
-                turn.send_plain(owner, page);
+                state.send_plain(owner, page);
             } else {
-                self.on_keys_reply(owner, id, Err(turn.why_not(owner)), turn);
+                self.on_keys_reply(owner, id, Err(state.why_not(owner)), state);
             }
         }
     }
@@ -85,7 +85,7 @@ impl Quorums {
         from: NodeId,
         id: OpId,
         result: Result<KeyEntries, ReplicaError>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(Operation::Listing(op)) = self.operations.get_mut(id) else { return };
         if let Some(slot) =
@@ -97,25 +97,25 @@ impl Quorums {
         let good = op.answers.iter().filter(|(_, answer)| matches!(answer, Some(Ok(_)))).count();
         let open = op.answers.iter().filter(|(_, answer)| answer.is_none()).count();
         if good >= needed || good + open < needed {
-            self.end_listing(id, turn);
+            self.end_listing(id, state);
         }
     }
 
-    fn end_listing(&mut self, id: OpId, turn: &mut Turn) {
+    fn end_listing(&mut self, id: OpId, state: &mut NodeState) {
         if let Some(Operation::Listing(op)) = self.operations.remove(id) {
-            self.answer_listing(*op, turn);
+            self.answer_listing(*op, state);
         }
     }
 
-    pub(crate) fn listing_deadline(&mut self, mut op: ListingOp, turn: &mut Turn) {
-        let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);
+    pub(crate) fn listing_deadline(&mut self, mut op: ListingOp, state: &mut NodeState) {
+        let waited_ms = op.job.admitted.waited_ms(state.now.mono_ms);
         for (_, answer) in &mut op.answers {
             answer.get_or_insert(Err(ReplicaError::NoAnswer(waited_ms)));
         }
-        self.answer_listing(op, turn);
+        self.answer_listing(op, state);
     }
 
-    fn answer_listing(&mut self, op: ListingOp, turn: &mut Turn) {
+    fn answer_listing(&mut self, op: ListingOp, state: &mut NodeState) {
         let mut pages = Vec::new();
         let mut missing = Vec::new();
         for (node, answer) in op.answers {
@@ -132,19 +132,19 @@ impl Quorums {
         } else {
             unavailable(Intent::Read, op.job.admitted.r, (needed, got), missing.into_iter())
         };
-        self.finish(op.job.origin, outcome, turn);
+        self.finish(op.job.origin, outcome, state);
     }
 
-    pub fn begin_inspect(&mut self, job: Job, turn: &mut Turn) {
+    pub fn begin_inspect(&mut self, job: Job, state: &mut NodeState) {
         let owners = job.admitted.owners.clone();
         let target = job.admitted.target.clone();
         let deadline = job.admitted.deadline_mono_ms;
         let copies = owners.iter().map(|&owner| (owner, None)).collect();
         let id =
-            self.register(deadline, Operation::Inspect(Box::new(InspectOp { job, copies })), turn);
-        let budget_ms = turn.budget_ms(deadline);
+            self.register(deadline, Operation::Inspect(Box::new(InspectOp { job, copies })), state);
+        let budget_ms = state.budget_ms(deadline);
         for owner in owners {
-            if turn.can_ask(owner) {
+            if state.can_ask(owner) {
                 let (namespace, key) = (target.namespace, target.shared_key());
                 let message = Message::Read {
                     op: id,
@@ -154,9 +154,9 @@ impl Quorums {
                     is_use: false,
                     budget_ms,
                 };
-                turn.send_plain(owner, message);
+                state.send_plain(owner, message);
             } else {
-                self.inspect_refused(id, owner, turn.why_not(owner), turn);
+                self.inspect_refused(id, owner, state.why_not(owner), state);
             }
         }
     }
@@ -166,7 +166,7 @@ impl Quorums {
         from: NodeId,
         id: OpId,
         result: ReadResult,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let copy = match result {
             ReadResult::Object(None) => ReplicaCopy::Missing,
@@ -179,7 +179,7 @@ impl Quorums {
             }
             ReadResult::Refused(why) => ReplicaCopy::Unknown(why),
         };
-        self.inspected(from, id, copy, turn);
+        self.inspected(from, id, copy, state);
     }
 
     pub(crate) fn inspect_refused(
@@ -187,12 +187,12 @@ impl Quorums {
         id: OpId,
         node: NodeId,
         why: ReplicaError,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        self.inspected(node, id, ReplicaCopy::Unknown(why), turn);
+        self.inspected(node, id, ReplicaCopy::Unknown(why), state);
     }
 
-    fn inspected(&mut self, node: NodeId, id: OpId, copy: ReplicaCopy, turn: &mut Turn) {
+    fn inspected(&mut self, node: NodeId, id: OpId, copy: ReplicaCopy, state: &mut NodeState) {
         let Some(Operation::Inspect(op)) = self.operations.get_mut(id) else { return };
         if let Some(slot) =
             op.copies.iter_mut().find(|(owner, copy)| *owner == node && copy.is_none())
@@ -202,18 +202,18 @@ impl Quorums {
         if op.copies.iter().all(|(_, copy)| copy.is_some())
             && let Some(Operation::Inspect(op)) = self.operations.remove(id)
         {
-            self.answer_inspect(*op, 0, turn);
+            self.answer_inspect(*op, 0, state);
         }
     }
 
-    pub(crate) fn inspect_deadline(&mut self, op: InspectOp, turn: &mut Turn) {
-        let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);
-        self.answer_inspect(op, waited_ms, turn);
+    pub(crate) fn inspect_deadline(&mut self, op: InspectOp, state: &mut NodeState) {
+        let waited_ms = op.job.admitted.waited_ms(state.now.mono_ms);
+        self.answer_inspect(op, waited_ms, state);
     }
 
-    fn answer_inspect(&mut self, op: InspectOp, waited_ms: u32, turn: &mut Turn) {
+    fn answer_inspect(&mut self, op: InspectOp, waited_ms: u32, state: &mut NodeState) {
         let target = &op.job.admitted.target;
-        let only_slot = turn.placement.policy(target.namespace).and_then(Namespace::only_slot);
+        let only_slot = state.placement.policy(target.namespace).and_then(Namespace::only_slot);
         let silent = || ReplicaCopy::Unknown(ReplicaError::NoAnswer(waited_ms));
         let inspection = Inspection {
             slot: only_slot.unwrap_or_else(|| Slot::of_key(target.key())).get(),
@@ -224,7 +224,7 @@ impl Quorums {
                 .map(|(node, copy)| (node, copy.unwrap_or_else(silent)))
                 .collect(),
         };
-        self.finish(op.job.origin, Outcome::Inspected(inspection), turn);
+        self.finish(op.job.origin, Outcome::Inspected(inspection), state);
     }
 }
 

@@ -97,7 +97,7 @@ use moim_protocol::status::StalenessView;
 use moim_protocol::target::Target;
 use moim_state::admitted::OwnWrite;
 use moim_state::overload::Shedding;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use admission::seen_by;
 use atomic_write::Outbox;
@@ -192,11 +192,11 @@ impl Quorums {
 
 impl Quorums {
     /// Called when a turn begins.
-    pub fn begin_turn(&mut self, turn: &mut Turn) {
-        self.sharing.begin_turn(turn.last_op());
+    pub fn begin_turn(&mut self, state: &mut NodeState) {
+        self.sharing.begin_turn(state.last_op());
         self.open_read_batches();
-        turn.heat.advance(turn.now.mono_ms, turn.stats.replica_requests);
-        self.shedding.observe(turn.now.mono_ms, turn.queued_ms, &turn.options);
+        state.heat.advance(state.now.mono_ms, state.stats.replica_requests);
+        self.shedding.observe(state.now.mono_ms, state.queued_ms, &state.options);
     }
 
     /// Whether load shedding rejects the next request.
@@ -206,23 +206,23 @@ impl Quorums {
     }
 
     /// Ends an operation whose deadline has passed. Returns whether it is a quorum operation.
-    pub fn on_deadline(&mut self, id: OpId, turn: &mut Turn) -> bool {
+    pub fn on_deadline(&mut self, id: OpId, state: &mut NodeState) -> bool {
         match self.operations.remove(id) {
             // The deadline has moved since the timer was set.
             Some(Operation::Write(write))
-                if turn.now.mono_ms < write.admitted.deadline_mono_ms && turn.halted.is_none() =>
+                if state.now.mono_ms < write.admitted.deadline_mono_ms && state.halted.is_none() =>
             {
-                turn.timers.set(write.admitted.deadline_mono_ms, Timer::Deadline(id));
+                state.timers.set(write.admitted.deadline_mono_ms, Timer::Deadline(id));
                 self.operations.insert(id, Operation::Write(write));
             }
-            Some(Operation::Write(write)) => self.write_deadline(write, turn),
-            Some(Operation::Read(read)) => self.read_deadline(id, *read, turn),
-            Some(Operation::Listing(listing)) => self.listing_deadline(*listing, turn),
-            Some(Operation::Inspect(inspect)) => self.inspect_deadline(*inspect, turn),
-            Some(Operation::Counting(counting)) => self.counting_deadline(*counting, turn),
-            Some(Operation::Objects(objects)) => self.objects_deadline(*objects, turn),
-            Some(Operation::Heat(heat)) => self.heat_deadline(*heat, turn),
-            Some(Operation::Idle(idle)) => self.end_idle(*idle, turn),
+            Some(Operation::Write(write)) => self.write_deadline(write, state),
+            Some(Operation::Read(read)) => self.read_deadline(id, *read, state),
+            Some(Operation::Listing(listing)) => self.listing_deadline(*listing, state),
+            Some(Operation::Inspect(inspect)) => self.inspect_deadline(*inspect, state),
+            Some(Operation::Counting(counting)) => self.counting_deadline(*counting, state),
+            Some(Operation::Objects(objects)) => self.objects_deadline(*objects, state),
+            Some(Operation::Heat(heat)) => self.heat_deadline(*heat, state),
+            Some(Operation::Idle(idle)) => self.end_idle(*idle, state),
             Some(Operation::Staleness(check)) => self.end_staleness(&check),
             Some(Operation::Load(op)) => self.load_deadline(*op),
             None => return false,
@@ -259,19 +259,19 @@ impl Quorums {
 
     /// Records that `node` failed its part of an operation. Returns whether the operation belongs
     /// to this part.
-    pub fn refused(&mut self, id: OpId, node: NodeId, why: ReplicaError, turn: &mut Turn) -> bool {
+    pub fn refused(&mut self, id: OpId, node: NodeId, why: ReplicaError, state: &mut NodeState) -> bool {
         match self.operations.get(id) {
-            Some(Operation::Write(_)) => self.write_refused(id, node, why, turn),
-            Some(Operation::Read(_)) => self.read_refused(id, node, why, turn),
-            Some(Operation::Listing(_)) => self.on_keys_reply(node, id, Err(why), turn),
-            Some(Operation::Inspect(_)) => self.inspect_refused(id, node, why, turn),
-            Some(Operation::Counting(_)) => self.on_count_reply(node, id, Err(why), turn),
-            Some(Operation::Objects(_)) => self.on_objects_reply(node, id, Err(why), turn),
-            Some(Operation::Heat(_)) => self.on_heat_reply(node, id, Err(why), turn),
-            Some(Operation::Idle(_)) => self.idle_reply(node, id, &ReadResult::Refused(why), turn),
+            Some(Operation::Write(_)) => self.write_refused(id, node, why, state),
+            Some(Operation::Read(_)) => self.read_refused(id, node, why, state),
+            Some(Operation::Listing(_)) => self.on_keys_reply(node, id, Err(why), state),
+            Some(Operation::Inspect(_)) => self.inspect_refused(id, node, why, state),
+            Some(Operation::Counting(_)) => self.on_count_reply(node, id, Err(why), state),
+            Some(Operation::Objects(_)) => self.on_objects_reply(node, id, Err(why), state),
+            Some(Operation::Heat(_)) => self.on_heat_reply(node, id, Err(why), state),
+            Some(Operation::Idle(_)) => self.idle_reply(node, id, &ReadResult::Refused(why), state),
             Some(Operation::Staleness(_)) => self.staleness_refused(id, node),
             Some(Operation::Load(_)) => {
-                self.on_load_reply(node, id, WriteResult::Refused(why), turn);
+                self.on_load_reply(node, id, WriteResult::Refused(why), state);
             }
             None => return false,
         }
@@ -283,11 +283,11 @@ impl Quorums {
         &mut self,
         deadline_mono_ms: u64,
         operation: Operation,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> OpId {
-        let id = turn.next_op();
+        let id = state.next_op();
         self.operations.insert(id, operation);
-        turn.timers.set(deadline_mono_ms, Timer::Deadline(id));
+        state.timers.set(deadline_mono_ms, Timer::Deadline(id));
         id
     }
 }

@@ -10,7 +10,7 @@ use moim_commands::events::{Class, Notifier, events_of_set};
 use moim_protocol::api::{Action, Effect, Expiry, Outcome, Request, RequestId};
 use moim_protocol::outcome::each_result;
 use moim_protocol::pubsub::Publication;
-use moim_state::node_state::{CheckResult, Turn};
+use moim_state::node_state::{CheckResult, NodeState};
 
 use super::Quorums;
 use crate::quorums::Referral;
@@ -42,21 +42,21 @@ impl Quorums {
         &mut self,
         next: Notifying,
         mut outcome: Outcome,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         each_result(&mut outcome, &mut |result| drop(result.take_published()));
         match next {
             // If the probe has failed, the write goes ahead as if the key existed.
             Notifying::Probe(id, write, notifier) => {
                 let existed = outcome.reply().and_then(EncodedReply::integer) != Some(0);
-                let messages = messages_of(&write, notifier.as_ref().map(|it| (it, existed)), turn);
-                self.refer(Referral::Probed(id, write, messages), turn);
+                let messages = messages_of(&write, notifier.as_ref().map(|it| (it, existed)), state);
+                self.refer(Referral::Probed(id, write, messages), state);
             }
             Notifying::Reply(id, messages) => {
                 if matches!(outcome, Outcome::Written { .. }) {
-                    turn.outbox.publish(messages);
+                    state.outbox.publish(messages);
                 }
-                turn.effects.push(Effect::Reply(id, outcome));
+                state.effects.push(Effect::Reply(id, outcome));
             }
             Notifying::Deadline(row) => {
                 let result = match outcome.reply().and_then(EncodedReply::integer) {
@@ -64,7 +64,7 @@ impl Quorums {
                     Some(1) => CheckResult::Exists,
                     _ => CheckResult::Missing,
                 };
-                turn.end_check(row, result);
+                state.end_check(row, result);
             }
         }
     }
@@ -74,13 +74,13 @@ impl Quorums {
 pub fn messages_of(
     write: &Request,
     events: Option<(&Notifier, bool)>,
-    turn: &Turn,
+    state: &NodeState,
 ) -> Vec<Publication> {
     let mut messages = Vec::new();
     match (events, &write.action) {
         (Some((notifier, existed)), Action::Put { expiry, .. }) => {
             let deadline_ms = if let Expiry::At(at_ms) = expiry { Some(*at_ms) } else { None };
-            let is_live = deadline_ms.is_none_or(|at_ms| at_ms > turn.now.wall_ms);
+            let is_live = deadline_ms.is_none_or(|at_ms| at_ms > state.now.wall_ms);
             for (class, event) in events_of_set(existed, deadline_ms.is_some(), is_live) {
                 messages.extend(notifier.messages(class, event, &write.key));
             }

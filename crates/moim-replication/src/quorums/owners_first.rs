@@ -9,7 +9,7 @@ use moim_core::quorum::Level;
 use moim_protocol::message::OpId;
 use moim_protocol::rule::FenceRule;
 use moim_state::owners::{Owners, majority};
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::fallback::is_settled;
 use super::votes::Vote;
@@ -31,13 +31,13 @@ pub(super) struct Repeats {
 }
 
 /// The reachable peers on other machines.
-fn witnesses(turn: &Turn) -> impl Iterator<Item = NodeId> {
-    turn.peers.iter().map(|(peer, _)| peer).filter(|&peer| is_witness(peer, turn))
+fn witnesses(state: &NodeState) -> impl Iterator<Item = NodeId> {
+    state.peers.iter().map(|(peer, _)| peer).filter(|&peer| is_witness(peer, state))
 }
 
 impl WriteOp {
     /// Whether the write is not on a majority of its owners yet, and may still get there.
-    pub(super) fn needs_owners_first(&self, turn: &Turn) -> bool {
+    pub(super) fn needs_owners_first(&self, state: &NodeState) -> bool {
         let admitted = &self.admitted;
         let (copies, voters, owners) =
             (admitted.sets.in_force, admitted.sets.voters(), &admitted.owners);
@@ -46,51 +46,51 @@ impl WriteOp {
             // With two copies, one failure already leaves no majority.
             && copies > majority(copies)
             && admitted.w.resolve(copies) >= majority(copies)
-            && turn.keeps(FenceRule::OwnersFirst);
+            && state.keeps(FenceRule::OwnersFirst);
         let has_stored = |owner| self.votes.of_owner(owner) == Some(&Vote::Stored);
         applies
             && !voters.is_reached(Level::Quorum, owners, has_stored)
-            && voters.is_reached(Level::Quorum, owners, |owner| !self.has_failed(owner, turn))
+            && voters.is_reached(Level::Quorum, owners, |owner| !self.has_failed(owner, state))
     }
 
     /// Whether an owner has failed in a way that an outage of this node cannot explain.
-    fn has_failed(&self, owner: NodeId, turn: &Turn) -> bool {
+    fn has_failed(&self, owner: NodeId, state: &NodeState) -> bool {
         match self.votes.of_owner(owner) {
             Some(vote) if *vote == Vote::Waiting || vote.is_away() => {}
             vote => return matches!(vote, Some(Vote::Failed(_))),
         }
-        let is_lost = !turn.is_linked(owner);
+        let is_lost = !state.is_linked(owner);
         let is_confirmed_by = |witness| {
-            (is_lost && !turn.peer_reaches(witness, owner))
-                || (is_settled(witness, turn) && is_settled(owner, turn))
+            (is_lost && !state.peer_reaches(witness, owner))
+                || (is_settled(witness, state) && is_settled(owner, state))
         };
-        (is_lost || self.repeats.are_owners_stalled) && witnesses(turn).any(is_confirmed_by)
+        (is_lost || self.repeats.are_owners_stalled) && witnesses(state).any(is_confirmed_by)
     }
 
     /// Schedules another try of the owners. Returns whether it is worth waiting for, which it is not on an isolated node.
-    pub(super) fn await_owners(&mut self, id: OpId, turn: &mut Turn) -> bool {
+    pub(super) fn await_owners(&mut self, id: OpId, state: &mut NodeState) -> bool {
         if !std::mem::replace(&mut self.repeats.is_timer_set, true) {
-            turn.timers.set(turn.now.mono_ms + 1, Timer::WriteAgain(id));
+            state.timers.set(state.now.mono_ms + 1, Timer::WriteAgain(id));
         }
-        witnesses(turn).next().is_some()
+        witnesses(state).next().is_some()
     }
 
     /// Sends a superseded write again if a short outage may have lost it: when its awaited owners return, or after a timeout.
-    pub(super) fn repeat_after_outage(&mut self, id: OpId, turn: &mut Turn) {
-        let own = turn.own();
+    pub(super) fn repeat_after_outage(&mut self, id: OpId, state: &mut NodeState) {
+        let own = state.own();
         let peers = || self.votes.awaited().filter(move |&owner| owner != own);
         let since_ms =
-            turn.now.mono_ms.saturating_sub(2 * u64::from(turn.options.ping_interval_ms));
-        let is_silent = peers().any(|owner| turn.peers.is_silent_since(owner, since_ms));
+            state.now.mono_ms.saturating_sub(2 * u64::from(state.options.ping_interval_ms));
+        let is_silent = peers().any(|owner| state.peers.is_silent_since(owner, since_ms));
         let is_overdue = self.repeats.superseded == 0
-            && self.asked_mono_ms + u64::from(turn.options.request_timeout_ms) < turn.now.mono_ms;
+            && self.asked_mono_ms + u64::from(state.options.request_timeout_ms) < state.now.mono_ms;
         if (self.repeats.was_silent || is_overdue)
             && !is_silent
             && !self.uses_margin
             && self.admitted.atomic.is_none()
         {
             for owner in peers() {
-                self.send_again(id, owner, turn);
+                self.send_again(id, owner, state);
             }
             self.repeats.superseded += 1;
         }
@@ -98,16 +98,16 @@ impl WriteOp {
     }
 
     /// Returns whether a repeat to the silent owners is due, and records it. A large object may still be on its way.
-    fn begin_repeat(&mut self, turn: &Turn) -> bool {
-        let silence_ms = u64::from(turn.options.silence_ms);
+    fn begin_repeat(&mut self, state: &NodeState) -> bool {
+        let silence_ms = u64::from(state.options.silence_ms);
         let interval_ms =
             silence_ms * 2 / 3 + (self.stored.encoded.len() / REPEAT_BYTES_PER_MS) as u64;
         let (waited_ms, last_ms) =
-            (turn.now.mono_ms - self.asked_mono_ms, u64::from(self.repeats.last_after_ms));
+            (state.now.mono_ms - self.asked_mono_ms, u64::from(self.repeats.last_after_ms));
         if waited_ms < last_ms + interval_ms {
             return false;
         }
-        let noticed_ms = silence_ms + 2 * u64::from(turn.options.ping_interval_ms);
+        let noticed_ms = silence_ms + 2 * u64::from(state.options.ping_interval_ms);
         self.repeats.are_owners_stalled = last_ms >= noticed_ms;
         self.repeats.last_after_ms = u32::try_from(waited_ms).unwrap_or(u32::MAX);
         true
@@ -116,29 +116,29 @@ impl WriteOp {
 
 impl Quorums {
     /// Sends a write to the owners that have returned or are silent, and checks whether it may use fallbacks now.
-    pub fn on_write_again(&mut self, id: OpId, turn: &mut Turn) {
+    pub fn on_write_again(&mut self, id: OpId, state: &mut NodeState) {
         let Some(Operation::Write(op)) = self.operations.get_mut(id) else { return };
         if !op.is_open() {
             return;
         }
-        let next_ms = turn.now.mono_ms + u64::from(turn.options.read_retry_ms.max(1));
-        turn.timers.set(next_ms, Timer::WriteAgain(id));
-        if op.needs_owners_first(turn) {
-            let is_due = op.begin_repeat(turn);
-            let is_peer = |owner| owner != turn.own() && turn.is_linked(owner);
+        let next_ms = state.now.mono_ms + u64::from(state.options.read_retry_ms.max(1));
+        state.timers.set(next_ms, Timer::WriteAgain(id));
+        if op.needs_owners_first(state) {
+            let is_due = op.begin_repeat(state);
+            let is_peer = |owner| owner != state.own() && state.is_linked(owner);
             let mut owners: Owners =
                 op.votes.awaited().filter(|&owner| is_due && is_peer(owner)).collect();
             owners.extend(op.votes.await_returned(is_peer));
             for owner in owners {
-                op.send_again(id, owner, turn);
+                op.send_again(id, owner, state);
             }
         }
-        self.judge_write(id, turn);
+        self.judge_write(id, state);
     }
 }
 
 /// Whether a peer is reachable, and would not be cut off together with this node.
-pub fn is_witness(peer: NodeId, turn: &Turn) -> bool {
-    let machine = turn.peers.info_of(peer).map(|info| info.member.machine);
-    machine.is_some_and(|it| it != turn.info.member.machine) && turn.is_linked(peer)
+pub fn is_witness(peer: NodeId, state: &NodeState) -> bool {
+    let machine = state.peers.info_of(peer).map(|info| info.member.machine);
+    machine.is_some_and(|it| it != state.info.member.machine) && state.is_linked(peer)
 }

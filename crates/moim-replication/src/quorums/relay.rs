@@ -7,7 +7,7 @@
 
 use moim_core::NodeId;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use smallvec::SmallVec;
 
 use super::Quorums;
@@ -18,7 +18,7 @@ pub(super) type Relays = SmallVec<[(NodeId, Vec<NodeId>); 1]>;
 impl Quorums {
     /// Chooses one relay for each data centre that does not count towards the level and has several
     /// reachable owners.
-    pub(super) fn relays(admitted: &AdmittedRequest, turn: &Turn) -> Relays {
+    pub(super) fn relays(admitted: &AdmittedRequest, state: &NodeState) -> Relays {
         if admitted.centres.is_empty() || admitted.atomic.is_some() {
             return Relays::new();
         }
@@ -27,7 +27,7 @@ impl Quorums {
         let owners = admitted.owners.iter().enumerate();
         let of_centre = |&centre: &u32| {
             let of_centre = owners.clone().filter(move |(at, _)| centre >> at & 1 == 1);
-            let mut able = of_centre.map(|(_, &node)| node).filter(|&node| turn.can_ask(node));
+            let mut able = of_centre.map(|(_, &node)| node).filter(|&node| state.can_ask(node));
             let first = able.next()?;
             let others: Vec<_> = able.collect();
             (!others.is_empty()).then_some((first, others))

@@ -30,7 +30,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::rule::Safeguard;
 use moim_protocol::stored::StoredObject;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::votes::Vote;
 use super::write::{WriteOp, votes_of};
@@ -44,13 +44,13 @@ impl Quorums {
         node: NodeId,
         by: Hlc,
         held_ms: u32,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        if !turn.is_plausible(by) {
-            let ahead_ms = by.millis().saturating_sub(turn.now.wall_ms);
-            return self.write_refused(id, node, ReplicaError::ClockSkew(ahead_ms), turn);
+        if !state.is_plausible(by) {
+            let ahead_ms = by.millis().saturating_sub(state.now.wall_ms);
+            return self.write_refused(id, node, ReplicaError::ClockSkew(ahead_ms), state);
         }
-        turn.clock.observe(by);
+        state.clock.observe(by);
         if let Some(Operation::Write(op)) = self.operations.get_mut(id) {
             op.meets_eviction |= held_ms == HELD_SINCE_EVICTION;
         }
@@ -61,26 +61,26 @@ impl Quorums {
         {
             let is_owner = op.admitted.owners.contains(&node);
             let vote = if is_owner { Vote::Stored } else { Vote::Failed(ReplicaError::Forgotten) };
-            return self.write_vote(id, node, vote, turn);
+            return self.write_vote(id, node, vote, state);
         }
         // Only a background repair can accept that. A read must return a version that later reads
         // will find.
         let is_content = |op: &WriteOp| match op.origin {
             None | Some(Origin::Nobody) => op.intent == Intent::Read,
-            Some(_) => op.intent == Intent::Read && turn.has_bug(Mutation::ReadsContent),
+            Some(_) => op.intent == Intent::Read && state.has_bug(Mutation::ReadsContent),
         };
         let is_content = matches!(self.operations.get(id), Some(Operation::Write(op))
-            if is_content(op) || op.came_first(held_ms, turn));
-        self.write_vote(id, node, if is_content { Vote::Stored } else { Vote::Superseded }, turn);
-        if turn.has_bug(Mutation::RestampAtOnce) && !is_content {
-            self.begin_anew(id, turn);
+            if is_content(op) || op.came_first(held_ms, state));
+        self.write_vote(id, node, if is_content { Vote::Stored } else { Vote::Superseded }, state);
+        if state.has_bug(Mutation::RestampAtOnce) && !is_content {
+            self.begin_anew(id, state);
         } else if !is_content {
-            Self::restamp_later(id, turn);
+            Self::restamp_later(id, state);
         }
     }
 
     /// Ends the open writes of these requests at once, so that none of them is restamped.
-    pub fn abandon_writes(&mut self, requests: &BTreeSet<RequestId>, turn: &mut Turn) {
+    pub fn abandon_writes(&mut self, requests: &BTreeSet<RequestId>, state: &mut NodeState) {
         let is_abandoned = |operation: &Operation| {
             let Operation::Write(op) = operation else { return false };
             op.origin.as_ref().and_then(Origin::client).is_some_and(|id| requests.contains(&id))
@@ -89,32 +89,32 @@ impl Quorums {
             if let Some(Operation::Write(mut op)) = self.operations.remove(id) {
                 // The owners have not missed a deadline.
                 op.admitted.counts_misses = false;
-                self.write_deadline(op, turn);
+                self.write_deadline(op, state);
             }
         }
     }
 
-    fn restamp_later(id: OpId, turn: &mut Turn) {
-        let retry_at = turn.now.mono_ms + u64::from(turn.options.read_retry_ms);
-        turn.timers.set(retry_at, Timer::Restamp(id));
+    fn restamp_later(id: OpId, state: &mut NodeState) {
+        let retry_at = state.now.mono_ms + u64::from(state.options.read_retry_ms);
+        state.timers.set(retry_at, Timer::Restamp(id));
     }
 
     /// Handles the timer of a superseded write. The write keeps waiting for reachable owners,
     /// because they may have served it to a read. It does not wait for unreachable ones.
-    pub fn on_restamp(&mut self, id: OpId, turn: &mut Turn) {
+    pub fn on_restamp(&mut self, id: OpId, state: &mut NodeState) {
         let Some(Operation::Write(op)) = self.operations.get_mut(id) else { return };
-        if op.is_open() && op.votes.awaited().any(|owner| turn.can_ask(owner)) {
-            op.wait_for_slow_owner(turn);
-            op.repeat_after_outage(id, turn);
-            return Self::restamp_later(id, turn);
+        if op.is_open() && op.votes.awaited().any(|owner| state.can_ask(owner)) {
+            op.wait_for_slow_owner(state);
+            op.repeat_after_outage(id, state);
+            return Self::restamp_later(id, state);
         }
-        self.begin_anew(id, turn);
+        self.begin_anew(id, state);
     }
 
     /// Restamps a superseded write, unless it has already been answered.
-    pub(super) fn begin_anew(&mut self, id: OpId, turn: &mut Turn) {
+    pub(super) fn begin_anew(&mut self, id: OpId, state: &mut NodeState) {
         if matches!(self.operations.get(id), Some(Operation::Write(op)) if op.is_open()) {
-            self.outranked(id, turn);
+            self.outranked(id, state);
         }
     }
 
@@ -132,16 +132,16 @@ impl Quorums {
     /// Handles a write that too few owners stored because they hold later versions. A blind write
     /// gets a later timestamp and is sent again. A revision is decided again, and a read starts
     /// again.
-    pub(super) fn outranked(&mut self, id: OpId, turn: &mut Turn) {
+    pub(super) fn outranked(&mut self, id: OpId, state: &mut NodeState) {
         let Some(Operation::Write(mut op)) = self.operations.remove(id) else { return };
         debug_assert!(op.is_open(), "an answered write must not be restamped");
-        if op.has_more_to_hear(turn) {
+        if op.has_more_to_hear(state) {
             op.asked_again = true;
             op.votes = op.votes.again(&op.admitted.owners);
-            return self.send_round(op, None, turn);
+            return self.send_round(op, None, state);
         }
         match op.origin.take() {
-            Some(origin) if op.intent == Intent::Read => return self.read_again(origin, *op, turn),
+            Some(origin) if op.intent == Intent::Read => return self.read_again(origin, *op, state),
             Some(Origin::Step(key_id)) if key_id.runs_again => {
                 let may_be_read = op.votes.may_hold() >= Self::least_read(&op.admitted);
                 return self.note_step(key_id, StepEvent::Outranked { may_be_read });
@@ -152,16 +152,16 @@ impl Quorums {
             // A fallback rejects a whole group if one of its strings is too old. The group's
             // collections travel again with those strings, and keep their timestamps.
             op.votes = op.votes.again(&op.admitted.owners);
-            return self.send_round(op, None, turn);
+            return self.send_round(op, None, state);
         };
-        turn.stats.restamped += 1;
-        let written = turn.stamp();
+        state.stats.restamped += 1;
+        let written = state.stamp();
         debug_assert!(written > version.written, "the new timestamp is not later");
         debug_assert!(op.intent == Intent::Write, "a write-back must not be restamped");
         // A deletion that found nothing now deletes the version that superseded it.
         let created_ms = version.creation_ms();
         let object = Object::Lww(
-            if op.may_have_been_read_and_evicted(turn) && turn.keeps(Safeguard::EvictedRestamp) {
+            if op.may_have_been_read_and_evicted(state) && state.keeps(Safeguard::EvictedRestamp) {
                 Version { dot: version.dot, ..tombstone(written) }
             } else {
                 Version { written, created_ms, ..version }
@@ -171,36 +171,36 @@ impl Quorums {
         op.stored = StoredObject::new(object);
         op.votes = op.votes.again(&op.admitted.owners);
         (op.asked_again, op.meets_eviction) = (false, false);
-        self.send_round(op, None, turn);
+        self.send_round(op, None, state);
     }
 
     /// Sends the same version to the key's new owners and discards the earlier votes. If the write
     /// has already been acknowledged, silent owners get a write retry, and new owners receive it
     /// through anti-entropy.
-    pub(super) fn write_anew(&mut self, mut op: Box<WriteOp>, turn: &mut Turn) {
+    pub(super) fn write_anew(&mut self, mut op: Box<WriteOp>, state: &mut NodeState) {
         let Some(origin) = op.origin.take() else {
             op.votes.close(&ReplicaError::Unreachable);
-            return Self::write_complete(&op, turn);
+            return Self::write_complete(&op, state);
         };
         if op.intent == Intent::Read {
-            return self.read_again(origin, *op, turn);
+            return self.read_again(origin, *op, state);
         }
         op.origin = Some(origin);
-        Self::place_anew(&mut op.admitted, turn);
-        op.votes = op.votes.again_among(votes_of(&op.admitted, turn));
+        Self::place_anew(&mut op.admitted, state);
+        op.votes = op.votes.again_among(votes_of(&op.admitted, state));
         op.stop_holding_sufficient_copy();
-        self.send_round(op, None, turn);
+        self.send_round(op, None, state);
     }
 
     /// Starts a read again because the version that it was about to return has been replaced.
-    fn read_again(&mut self, origin: Origin, op: WriteOp, turn: &mut Turn) {
+    fn read_again(&mut self, origin: Origin, op: WriteOp, state: &mut NodeState) {
         debug_assert!(op.intent == Intent::Read, "only a write-back can read again");
         let mut admitted = op.admitted;
-        Self::place_anew(&mut admitted, turn);
-        let policy = turn.placement.policy(admitted.target.namespace);
+        Self::place_anew(&mut admitted, state);
+        let policy = state.placement.policy(admitted.target.namespace);
         admitted.sloppy = policy.is_some_and(|policy| policy.sloppy);
         // Repair cannot bring the later version to full owners, so asking them again would never find it.
-        self.begin_read_at(Job { origin, admitted }, op.votes.later_than_full(), turn);
+        self.begin_read_at(Job { origin, admitted }, op.votes.later_than_full(), state);
     }
 }
 
@@ -213,49 +213,49 @@ const LEASE_DRIFT_PART: u64 = 6;
 impl WriteOp {
     /// Moves the default deadline of a client's request once. Only the last owner can break the tie between two others, and
     /// its slow disk must not fail the request.
-    fn wait_for_slow_owner(&mut self, turn: &Turn) {
-        let (admitted, timeout_ms) = (&mut self.admitted, turn.options.request_timeout_ms);
+    fn wait_for_slow_owner(&mut self, state: &NodeState) {
+        let (admitted, timeout_ms) = (&mut self.admitted, state.options.request_timeout_ms);
         if admitted.waited_ms(admitted.deadline_mono_ms) == timeout_ms
-            && turn.now.mono_ms < admitted.deadline_mono_ms
+            && state.now.mono_ms < admitted.deadline_mono_ms
             && self
                 .origin
                 .as_ref()
                 .is_some_and(|it| it.is_of_client() || matches!(it, Origin::Readers(_)))
-            && turn.keeps(Safeguard::SlowTieBreaker)
+            && state.keeps(Safeguard::SlowTieBreaker)
         {
-            admitted.deadline_mono_ms = admitted.deadline(turn).for_slow_owner();
+            admitted.deadline_mono_ms = admitted.deadline(state).for_slow_owner();
         }
     }
 
     /// Whether a later version that an owner has held for `held_ms` arrived after this write began.
     /// If so, the write counts as stored there before that version.
-    fn came_first(&self, held_ms: u32, turn: &Turn) -> bool {
+    fn came_first(&self, held_ms: u32, state: &NodeState) -> bool {
         let asked_after_ms = self.asked_mono_ms - self.admitted.started_mono_ms;
-        let has_leases = turn.has_leases(self.admitted.target.namespace);
+        let has_leases = state.has_leases(self.admitted.target.namespace);
         let drift_ms = if has_leases { u64::from(held_ms) / LEASE_DRIFT_PART } else { 0 };
         self.is_independent()
             && u64::from(held_ms) + drift_ms + CLOCKS_APART_MS <= asked_after_ms
-            && !turn.has_bug(Mutation::LaterUndated)
+            && !state.has_bug(Mutation::LaterUndated)
     }
 
     /// Whether to ask the owners again before restamping. An owner that was away and is back may
     /// have received the write from a read, which then returned it. An owner with a later version
     /// may report that this version arrived after the write began. Neither matters if so many
     /// owners hold a later version that no read can have returned the write.
-    fn has_more_to_hear(&self, turn: &Turn) -> bool {
+    fn has_more_to_hear(&self, state: &NodeState) -> bool {
         let may_have_come_first = self.is_independent() && !self.asked_again;
         !self.votes.standing().outranked
-            && !turn.has_bug(Mutation::RestampAtOnce)
-            && (may_have_come_first || self.votes.have_returned(|owner| turn.can_ask(owner)))
+            && !state.has_bug(Mutation::RestampAtOnce)
+            && (may_have_come_first || self.votes.have_returned(|owner| state.can_ask(owner)))
     }
 
     /// Whether an eviction outranks this write, although a strong read may have returned it.
-    fn may_have_been_read_and_evicted(&self, turn: &Turn) -> bool {
+    fn may_have_been_read_and_evicted(&self, state: &NodeState) -> bool {
         self.meets_eviction
             && self.is_independent()
             && self.admitted.is_strong(self.admitted.sets.in_force)
             && !self.votes.standing().outranked
-            && turn
+            && state
                 .placement
                 .policy(self.admitted.target.namespace)
                 .is_some_and(Namespace::is_cache)

@@ -6,7 +6,7 @@ use moim_protocol::api::ReplicaError;
 use moim_protocol::message::OpId;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::ring_waits::RETRY_MS;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::holders::{HolderReply, ReadOp};
 use super::write::WriteOp;
@@ -16,11 +16,11 @@ use super::{Operation, Origin, Quorums};
 pub(super) fn is_repeated(
     admitted: &AdmittedRequest,
     reasons: impl Iterator<Item = ReplicaError>,
-    turn: &Turn,
+    state: &NodeState,
 ) -> bool {
     !admitted.is_fenced
-        && admitted.has_time_to_retry(turn)
-        && turn.is_due_to_ring_change(admitted, &reasons.collect::<Vec<_>>())
+        && admitted.has_time_to_retry(state)
+        && state.is_due_to_ring_change(admitted, &reasons.collect::<Vec<_>>())
 }
 
 fn is_awaited(origin: &Origin) -> bool {
@@ -28,35 +28,35 @@ fn is_awaited(origin: &Origin) -> bool {
 }
 
 impl ReadOp {
-    pub(super) fn waits_for_ring(&self, turn: &Turn) -> bool {
+    pub(super) fn waits_for_ring(&self, state: &NodeState) -> bool {
         let reasons = self.holders.iter().filter_map(|holder| match &holder.reply {
             HolderReply::Failed(why) => Some(why.clone()),
             _ => None,
         });
-        is_awaited(&self.job.origin) && is_repeated(self.admitted(), reasons, turn)
+        is_awaited(&self.job.origin) && is_repeated(self.admitted(), reasons, state)
     }
 }
 
 impl WriteOp {
     /// The writes of an atomic step cannot be repeated one by one.
-    pub(super) fn waits_for_ring(&self, turn: &Turn) -> bool {
+    pub(super) fn waits_for_ring(&self, state: &NodeState) -> bool {
         self.origin.as_ref().is_some_and(is_awaited)
             && self.admitted.atomic.is_none()
-            && is_repeated(&self.admitted, self.votes.missing().map(|(_, why)| why), turn)
+            && is_repeated(&self.admitted, self.votes.missing().map(|(_, why)| why), state)
     }
 }
 
 impl Quorums {
-    pub(super) fn retry_for_ring(id: OpId, turn: &mut Turn) {
-        turn.timers.set(turn.now.mono_ms + RETRY_MS, Timer::RingRetry(id));
+    pub(super) fn retry_for_ring(id: OpId, state: &mut NodeState) {
+        state.timers.set(state.now.mono_ms + RETRY_MS, Timer::RingRetry(id));
     }
 
     /// Starts a read or a write again, unless it has ended meanwhile.
-    pub fn on_ring_retry(&mut self, id: OpId, turn: &mut Turn) {
+    pub fn on_ring_retry(&mut self, id: OpId, state: &mut NodeState) {
         match self.operations.remove(id) {
-            Some(Operation::Read(read)) => self.restart_read(id, read, turn),
-            Some(Operation::Write(write)) => self.write_anew(write, turn),
-            Some(Operation::Load(load)) => self.load_anew(id, load, turn),
+            Some(Operation::Read(read)) => self.restart_read(id, read, state),
+            Some(Operation::Write(write)) => self.write_anew(write, state),
+            Some(Operation::Load(load)) => self.load_anew(id, load, state),
             Some(_) => unreachable!("no other operation sets this timer"),
             None => {}
         }

@@ -20,7 +20,7 @@ use moim_protocol::message::OpId;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::target::Target;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{Job, Operation, Origin, Quorums};
 
@@ -122,7 +122,7 @@ impl Sharing {
     }
 
     /// Adds a read to the quorum read of `shared`.
-    fn add(&mut self, shared: &mut Job, job: Job, turn: &mut Turn) {
+    fn add(&mut self, shared: &mut Job, job: Job, state: &mut NodeState) {
         debug_assert!(!shared.is_full(), "too many reads share one quorum read");
         let reader = |job: Job| Reader {
             origin: job.origin,
@@ -130,7 +130,7 @@ impl Sharing {
             admitted_wall_ms: job.admitted.admitted_wall_ms,
         };
         self.readers += 1;
-        turn.stats.reads_shared += 1;
+        state.stats.reads_shared += 1;
         let deadline_mono_ms = &mut shared.admitted.deadline_mono_ms;
         *deadline_mono_ms = job.admitted.deadline_mono_ms.min(*deadline_mono_ms);
         if let Origin::Readers(readers) = &mut shared.origin {
@@ -161,67 +161,67 @@ fn are_alike(first: &AdmittedRequest, second: &AdmittedRequest, apart_ms: u64) -
 
 impl Quorums {
     /// Starts a client's read, sharing a quorum read with other reads of the key if possible.
-    pub fn read_or_share(&mut self, job: Job, turn: &mut Turn) {
-        let wait_ms_max = u64::from(turn.options.read_retry_ms);
-        let has_time = job.admitted.deadline_mono_ms >= turn.now.mono_ms + 2 * wait_ms_max;
+    pub fn read_or_share(&mut self, job: Job, state: &mut NodeState) {
+        let wait_ms_max = u64::from(state.options.read_retry_ms);
+        let has_time = job.admitted.deadline_mono_ms >= state.now.mono_ms + 2 * wait_ms_max;
         let last = self.sharing.last(&job.admitted.target).filter(|_| has_time);
-        let Some(LatestRead { op: id, .. }) = last else { return self.begin_read(job, turn) };
+        let Some(LatestRead { op: id, .. }) = last else { return self.begin_read(job, state) };
         let read = match self.operations.get_mut(id) {
             Some(Operation::Read(read))
                 if are_alike(read.admitted(), &job.admitted, wait_ms_max) =>
             {
                 read
             }
-            _ => return self.begin_read(job, turn),
+            _ => return self.begin_read(job, state),
         };
-        let joins = self.sharing.is_of_this_turn(id) || turn.has_bug(Mutation::LateReadersJoin);
+        let joins = self.sharing.is_of_this_turn(id) || state.has_bug(Mutation::LateReadersJoin);
         if joins && !read.job.is_full() {
-            return self.sharing.add(&mut read.job, job, turn);
+            return self.sharing.add(&mut read.job, job, state);
         }
         let Some(next) = &mut read.next else {
             self.sharing.place(job.admitted.target.hash()).is_awaited = true;
             read.next = Some(Box::new(job));
             return;
         };
-        self.sharing.add(next, job, turn);
+        self.sharing.add(next, job, state);
         if next.is_full() {
-            self.begin_next(id, turn);
+            self.begin_next(id, state);
         }
     }
 
     /// Starts the reads that are waiting for this key, so that they precede a write that arrived
     /// after them.
-    pub fn begin_reads_before(&mut self, target: &Target, turn: &mut Turn) {
+    pub fn begin_reads_before(&mut self, target: &Target, state: &mut NodeState) {
         if let Some(place) = self.sharing.last(target).filter(|place| place.is_awaited) {
-            self.begin_next(place.op, turn);
+            self.begin_next(place.op, state);
         }
     }
 
     /// Stops reads from waiting for this quorum read, and starts the next one if any were waiting.
-    pub(super) fn begin_next(&mut self, id: OpId, turn: &mut Turn) {
+    pub(super) fn begin_next(&mut self, id: OpId, state: &mut NodeState) {
         let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return };
         self.sharing.forget(&read.job.admitted.target, id);
         let next = read.next.take();
-        self.begin_waiting(next, turn);
+        self.begin_waiting(next, state);
     }
 
     /// Starts the reads that were waiting for a quorum read that has ended.
-    pub(super) fn read_ended(&mut self, id: OpId, next: Option<Box<Job>>, turn: &mut Turn) {
+    pub(super) fn read_ended(&mut self, id: OpId, next: Option<Box<Job>>, state: &mut NodeState) {
         if let Some(next) = &next {
             self.sharing.forget(&next.admitted.target, id);
         }
-        self.begin_waiting(next, turn);
+        self.begin_waiting(next, state);
     }
 
-    fn begin_waiting(&mut self, next: Option<Box<Job>>, turn: &mut Turn) {
+    fn begin_waiting(&mut self, next: Option<Box<Job>>, state: &mut NodeState) {
         let Some(mut job) = next else { return };
-        if let Some(reason) = turn.halted.clone() {
-            return self.finish(job.origin, Outcome::Failed(Failure::Stopped(reason)), turn);
+        if let Some(reason) = state.halted.clone() {
+            return self.finish(job.origin, Outcome::Failed(Failure::Stopped(reason)), state);
         }
         // These reads have sent nothing yet and did not hold back the low watermark, so they begin
         // now.
-        job.admitted.begun = turn.clock.last();
-        self.begin_read(*job, turn);
+        job.admitted.begun = state.clock.last();
+        self.begin_read(*job, state);
     }
 
     /// Gives the same outcome to all reads that shared a quorum read or its write-back.
@@ -229,11 +229,11 @@ impl Quorums {
         &mut self,
         readers: Vec<Reader>,
         outcome: &Outcome,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         self.sharing.answered(readers.len());
         for reader in readers {
-            self.finish(reader.origin, outcome.clone(), turn);
+            self.finish(reader.origin, outcome.clone(), state);
         }
     }
 }

@@ -7,7 +7,7 @@ use moim_protocol::api::Outcome;
 use moim_protocol::namespace::Conflict;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::NewVersion;
-use moim_state::node_state::{CreatedSibling, NewSibling, Task, Turn};
+use moim_state::node_state::{CreatedSibling, NewSibling, Task, NodeState};
 
 use super::{Job, Origin, Quorums, seen_by};
 
@@ -18,11 +18,11 @@ impl Quorums {
         job: Job,
         new: NewVersion,
         context: Option<Context>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         match seen_by(context) {
-            Ok(seen) => self.have_made(job, new, seen, turn),
-            Err(failure) => self.finish(job.origin, Outcome::Failed(failure), turn),
+            Ok(seen) => self.have_made(job, new, seen, state),
+            Err(failure) => self.finish(job.origin, Outcome::Failed(failure), state),
         }
     }
 
@@ -32,13 +32,13 @@ impl Quorums {
         &mut self,
         job: Job,
         context: Option<Context>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         if context.is_some() {
-            return self.begin_sibling_write(job, NewVersion::deletion(), context, turn);
+            return self.begin_sibling_write(job, NewVersion::deletion(), context, state);
         }
         let admitted = job.admitted.clone();
-        self.begin_read(Job { origin: Origin::DeleteOfRead(Box::new(job)), admitted }, turn);
+        self.begin_read(Job { origin: Origin::DeleteOfRead(Box::new(job)), admitted }, state);
     }
 
     /// Continues a deletion once it has read the versions to delete.
@@ -46,15 +46,15 @@ impl Quorums {
         &mut self,
         job: Job,
         object: Option<&StoredObject>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let seen = seen_in(object.map(|object| &object.header));
-        self.have_made(job, NewVersion::deletion(), seen, turn);
+        self.have_made(job, NewVersion::deletion(), seen, state);
     }
 
-    fn have_made(&mut self, job: Job, new: NewVersion, seen: VersionVector, turn: &mut Turn) {
-        let wanted = self.want_sibling(job, new, seen, turn);
-        turn.tasks.push_back(Task::MakeSibling(Box::new(wanted)));
+    fn have_made(&mut self, job: Job, new: NewVersion, seen: VersionVector, state: &mut NodeState) {
+        let wanted = self.want_sibling(job, new, seen, state);
+        state.tasks.push_back(Task::MakeSibling(Box::new(wanted)));
     }
 
     /// Records the origin of a new version, and returns the request for the replica.
@@ -63,14 +63,14 @@ impl Quorums {
         mut job: Job,
         new: NewVersion,
         seen: VersionVector,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> NewSibling {
         debug_assert_eq!(
             job.admitted.conflict,
             Conflict::Siblings,
             "the namespace does not keep siblings"
         );
-        Self::follow_ring(&mut job.admitted, turn);
+        Self::follow_ring(&mut job.admitted, state);
         self.last_sibling += 1;
         let number = self.last_sibling;
         self.siblings.insert(number, job.origin);
@@ -82,16 +82,16 @@ impl Quorums {
         &mut self,
         number: u64,
         made: Result<Box<CreatedSibling>, Outcome>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         debug_assert!(self.siblings.contains_key(&number), "no write is waiting for this sibling");
         let Some(origin) = self.siblings.remove(&number) else { return };
         match made {
             Ok(made) => {
                 let CreatedSibling { admitted, stored, context, batch } = *made;
-                self.begin_write(Job { origin, admitted }, stored, Some((context, batch)), turn);
+                self.begin_write(Job { origin, admitted }, stored, Some((context, batch)), state);
             }
-            Err(outcome) => self.finish(origin, outcome, turn),
+            Err(outcome) => self.finish(origin, outcome, state),
         }
     }
 }

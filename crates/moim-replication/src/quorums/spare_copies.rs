@@ -4,7 +4,7 @@
 //! complete the write before that copy is durable, so its own sync gains nothing. If they are not, the client needs that
 //! sync. So a copy waits only after many writes in a row that did not need it. A read of the key ends the wait.
 
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::failed_writes::OwnCopy;
 use super::write::WriteOp;
@@ -30,12 +30,12 @@ impl SpareCopies {
                 > usize::from(op.votes.needed())
     }
 
-    pub(super) fn note_acknowledged(&mut self, op: &WriteOp, turn: &Turn) {
+    pub(super) fn note_acknowledged(&mut self, op: &WriteOp, state: &NodeState) {
         if let OwnCopy::Released(released_ms) = op.own_copy
-            && op.admitted.owners.contains(&turn.own())
+            && op.admitted.owners.contains(&state.own())
         {
             let was_spare =
-                op.waits_for(turn.own()) && turn.now.mono_ms <= released_ms + SPREAD_MS_MAX;
+                op.waits_for(state.own()) && state.now.mono_ms <= released_ms + SPREAD_MS_MAX;
             self.streak = if was_spare { self.streak.saturating_add(1) } else { 0 };
         }
     }

@@ -23,7 +23,7 @@ use moim_protocol::status::{LAG_BOUNDS_MS, StalenessView};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{Operation, Quorums};
 
@@ -223,25 +223,25 @@ fn covers(object: &Header, version: &Version<()>) -> bool {
 
 impl Quorums {
     /// Whether a read that needs no operation must have one, so that it is sampled.
-    pub(super) fn needs_sample(&mut self, mono_ms: u64, turn: &Turn) -> bool {
+    pub(super) fn needs_sample(&mut self, mono_ms: u64, state: &NodeState) -> bool {
         self.staleness.is_due(
             mono_ms,
-            turn.options.staleness_one_in,
-            turn.options.staleness_checks_max,
+            state.options.staleness_one_in,
+            state.options.staleness_checks_max,
         )
     }
 
     /// The same for a read between two turns. One such read suffices, although the sample stays due until the next turn.
-    pub fn diverts_local_read(&mut self, mono_ms: u64, turn: &Turn) -> bool {
-        self.needs_sample(mono_ms, turn)
+    pub fn diverts_local_read(&mut self, mono_ms: u64, state: &NodeState) -> bool {
+        self.needs_sample(mono_ms, state)
             && self.staleness.diverted_mono_ms.replace(mono_ms) != Some(mono_ms)
     }
 
     /// Returns the position of the read to sample among so many reads, if there is one.
-    pub fn sample_among(&mut self, reads: usize, turn: &Turn) -> Option<usize> {
+    pub fn sample_among(&mut self, reads: usize, state: &NodeState) -> Option<usize> {
         let (one_in, checks_max) =
-            (turn.options.staleness_one_in, turn.options.staleness_checks_max);
-        (0..reads).find(|_| self.staleness.samples(turn.now.mono_ms, one_in, checks_max))
+            (state.options.staleness_one_in, state.options.staleness_checks_max);
+        (0..reads).find(|_| self.staleness.samples(state.now.mono_ms, one_in, checks_max))
     }
 
     /// Checks a sampled read that this node and `peer` have answered.
@@ -250,22 +250,22 @@ impl Quorums {
         admitted: &AdmittedRequest,
         (target, answer): (Target, Option<Header>),
         peer: NodeId,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let others = admitted.owners.iter().copied().filter(|&it| it != peer && it != turn.own());
+        let others = admitted.owners.iter().copied().filter(|&it| it != peer && it != state.own());
         let op = StalenessOp::new(admitted, admitted.admitted_wall_ms, answer, others);
-        self.check_staleness(StalenessOp { target, ..op }, turn);
+        self.check_staleness(StalenessOp { target, ..op }, state);
     }
 
     /// Starts a check by asking the owners that did not take part in the read.
-    pub(crate) fn check_staleness(&mut self, op: StalenessOp, turn: &mut Turn) {
-        let deadline = turn.now.mono_ms + u64::from(turn.options.request_timeout_ms);
+    pub(crate) fn check_staleness(&mut self, op: StalenessOp, state: &mut NodeState) {
+        let deadline = state.now.mono_ms + u64::from(state.options.request_timeout_ms);
         let others: Vec<NodeId> = op.others.iter().map(|&(owner, _)| owner).collect();
         self.staleness.checks += 1;
-        let id = self.register(deadline, Operation::Staleness(Box::new(op)), turn);
+        let id = self.register(deadline, Operation::Staleness(Box::new(op)), state);
         for owner in others {
-            if turn.can_ask(owner) {
-                self.ask_staleness(id, owner, ReadPart::Digest, turn);
+            if state.can_ask(owner) {
+                self.ask_staleness(id, owner, ReadPart::Digest, state);
             } else {
                 self.hear_staleness(id, owner, OwnerReply::Failed);
             }
@@ -273,11 +273,11 @@ impl Quorums {
         self.end_staleness_if_complete(id);
     }
 
-    fn ask_staleness(&mut self, id: OpId, owner: NodeId, want: ReadPart, turn: &mut Turn) {
+    fn ask_staleness(&mut self, id: OpId, owner: NodeId, want: ReadPart, state: &mut NodeState) {
         let Some(Operation::Staleness(op)) = self.operations.get_mut(id) else { return };
         let (namespace, key) = (op.target.namespace, op.target.shared_key());
-        let budget_ms = turn.options.request_timeout_ms;
-        turn.send_plain(
+        let budget_ms = state.options.request_timeout_ms;
+        state.send_plain(
             owner,
             Message::Read { op: id, namespace, key, want, is_use: false, budget_ms },
         );
@@ -289,7 +289,7 @@ impl Quorums {
         from: NodeId,
         id: OpId,
         result: ReadResult,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(Operation::Staleness(op)) = self.operations.get_mut(id) else { return };
         if !op.waits_for(from) {
@@ -298,7 +298,7 @@ impl Quorums {
         let answered = op.answer.as_ref().map(Header::digest);
         let heard = match result {
             ReadResult::Digest(digest) if digest == answered => OwnerReply::Same,
-            ReadResult::Digest(_) => return self.ask_staleness(id, from, ReadPart::Object, turn),
+            ReadResult::Digest(_) => return self.ask_staleness(id, from, ReadPart::Object, state),
             ReadResult::Object(None) => OwnerReply::Holds(None),
             ReadResult::Object(Some(encoded)) => StoredObject::decode(encoded)
                 .map_or(OwnerReply::Failed, |stored| OwnerReply::Holds(Some(stored.header))),

@@ -8,13 +8,13 @@ use moim_protocol::api::Intent;
 use moim_protocol::message::OpId;
 use moim_protocol::rule::FenceRule;
 use moim_state::owners::majority;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{Operation, Quorums};
 
 impl Quorums {
     /// Whether an operation must treat an unsettled reply as a refusal.
-    pub fn needs_settled_replies(&self, id: OpId, turn: &Turn) -> bool {
+    pub fn needs_settled_replies(&self, id: OpId, state: &NodeState) -> bool {
         let (admitted, level) = match self.operations.get(id) {
             Some(Operation::Read(read)) => (read.admitted(), read.admitted().r),
             Some(Operation::Write(write)) if write.intent == Intent::Read => {
@@ -24,13 +24,13 @@ impl Quorums {
             _ => return false,
         };
         // A write-back lists only the stale owners.
-        let Some(policy) = turn.placement.policy(admitted.target.namespace) else { return false };
-        let (owners, sets) = turn.placement.owners_for(admitted.target.partition, policy);
+        let Some(policy) = state.placement.policy(admitted.target.namespace) else { return false };
+        let (owners, sets) = state.placement.owners_for(admitted.target.partition, policy);
         !level.is_local()
             && level.resolve(sets.in_force) >= majority(sets.in_force)
-            && sets.voters().is_reached(Level::Quorum, &owners, |owner| turn.can_ask(owner))
+            && sets.voters().is_reached(Level::Quorum, &owners, |owner| state.can_ask(owner))
             // A takeover needs disk space, and reads must go on without any.
-            && !turn.has_full_disk(owners.iter().copied())
-            && turn.keeps(FenceRule::HoldOn)
+            && !state.has_full_disk(owners.iter().copied())
+            && state.keeps(FenceRule::HoldOn)
     }
 }

@@ -21,7 +21,7 @@ use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::admitted::{AdmittedRequest, NewVersion, passing, unavailable};
 use moim_state::owners::{Centres, Owners, Voters};
-use moim_state::node_state::{NOTHING, Task, Timer, Turn};
+use moim_state::node_state::{NOTHING, Task, Timer, NodeState};
 use smallvec::SmallVec;
 
 use super::failed_writes::OwnCopy;
@@ -106,26 +106,26 @@ impl WriteOp {
     /// The batch that must be durable before other nodes may see the version. A write-back waits
     /// for nothing, because its object is already durable on a replica and carries no new timestamp
     /// from this node.
-    pub(super) fn reveals(&self, turn: &Turn) -> BatchId {
+    pub(super) fn reveals(&self, state: &NodeState) -> BatchId {
         match self.intent {
             Intent::Read => NOTHING,
-            Intent::Write => turn.clock_bound_batch(self.stored.header.written()),
+            Intent::Write => state.clock_bound_batch(self.stored.header.written()),
         }
     }
 
     /// When a step next repeats this write-back. A large object may still be on its way.
-    fn repeat_mono_ms(&self, turn: &Turn) -> u64 {
-        repeat_mono_ms(self.asked_mono_ms, turn)
+    fn repeat_mono_ms(&self, state: &NodeState) -> u64 {
+        repeat_mono_ms(self.asked_mono_ms, state)
             + (self.stored.encoded.len() / REPEAT_BYTES_PER_MS) as u64
     }
 
     /// Sends the object to an owner once more in the same round.
-    pub(super) fn send_again(&self, op: OpId, owner: NodeId, turn: &mut Turn) {
+    pub(super) fn send_again(&self, op: OpId, owner: NodeId, state: &mut NodeState) {
         let AdmittedRequest { target, deadline_mono_ms, .. } = &self.admitted;
-        let (namespace, budget_ms) = (target.namespace, turn.budget_ms(*deadline_mono_ms));
+        let (namespace, budget_ms) = (target.namespace, state.budget_ms(*deadline_mono_ms));
         let (key, object) = (target.shared_key(), self.stored.encoded.clone());
         let message = Message::Write { op, namespace, key, object, budget_ms };
-        turn.send(owner, self.reveals(turn), passing(self.admitted.pass.as_deref(), message));
+        state.send(owner, self.reveals(state), passing(self.admitted.pass.as_deref(), message));
     }
 
     /// Whether the write has not been answered yet.
@@ -171,70 +171,70 @@ impl Quorums {
         value: Draft,
         expiry: Expiry,
         context: Option<Context>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let policy = turn.placement.policy(job.admitted.target.namespace);
+        let policy = state.placement.policy(job.admitted.target.namespace);
         let expires_ms =
-            policy.map(Namespace::ttl).unwrap_or_default().deadline(expiry, turn.now.wall_ms);
-        let dead = expires_ms != 0 && expires_ms <= turn.now.wall_ms;
+            policy.map(Namespace::ttl).unwrap_or_default().deadline(expiry, state.now.wall_ms);
+        let dead = expires_ms != 0 && expires_ms <= state.now.wall_ms;
         match job.admitted.conflict {
-            _ if dead => self.begin_delete_of(job, context, turn),
-            _ if let Some(outcome) = Self::lack_of_room(&job.admitted, turn) => {
-                self.finish(job.origin, outcome, turn);
+            _ if dead => self.begin_delete_of(job, context, state),
+            _ if let Some(outcome) = Self::lack_of_room(&job.admitted, state) => {
+                self.finish(job.origin, outcome, state);
             }
             Conflict::Siblings => {
                 self.begin_sibling_write(
                     job,
                     NewVersion::value(value.into_value(), expires_ms),
                     context,
-                    turn,
+                    state,
                 );
             }
-            Conflict::Lww => match Self::observe_context(context.as_ref(), turn) {
+            Conflict::Lww => match Self::observe_context(context.as_ref(), state) {
                 Ok(()) => {
                     let new = NewVersion::independent(Content::Value(()), expires_ms);
-                    let version = self.new_version(&job.admitted.target, new, turn);
+                    let version = self.new_version(&job.admitted.target, new, state);
                     let (header, encoded) = value.into_object(version);
-                    self.begin_write(job, StoredObject { header, encoded }, None, turn);
+                    self.begin_write(job, StoredObject { header, encoded }, None, state);
                 }
-                Err(failure) => self.finish(job.origin, Outcome::Failed(failure), turn),
+                Err(failure) => self.finish(job.origin, Outcome::Failed(failure), state),
             },
         }
     }
 
     /// Handles a put of a value that has already expired, by writing a deletion.
-    fn begin_delete_of(&mut self, job: Job, context: Option<Context>, turn: &mut Turn) {
+    fn begin_delete_of(&mut self, job: Job, context: Option<Context>, state: &mut NodeState) {
         match job.admitted.conflict {
             Conflict::Siblings => {
-                self.begin_sibling_write(job, NewVersion::deletion(), context, turn);
+                self.begin_sibling_write(job, NewVersion::deletion(), context, state);
             }
-            Conflict::Lww => self.begin_lww_after(job, context.as_ref(), turn),
+            Conflict::Lww => self.begin_lww_after(job, context.as_ref(), state),
         }
     }
 
     /// Deletes a key unconditionally.
-    pub fn begin_delete(&mut self, job: Job, context: Option<Context>, turn: &mut Turn) {
+    pub fn begin_delete(&mut self, job: Job, context: Option<Context>, state: &mut NodeState) {
         match job.admitted.conflict {
-            Conflict::Siblings => self.begin_sibling_delete(job, context, turn),
-            Conflict::Lww => self.begin_lww_after(job, context.as_ref(), turn),
+            Conflict::Siblings => self.begin_sibling_delete(job, context, state),
+            Conflict::Lww => self.begin_lww_after(job, context.as_ref(), state),
         }
     }
 
     /// Writes an `lww` deletion that is later than the version in `context`.
-    fn begin_lww_after(&mut self, job: Job, context: Option<&Context>, turn: &mut Turn) {
-        match Self::observe_context(context, turn) {
-            Ok(()) => self.begin_lww(job, NewVersion::deletion(), turn),
-            Err(failure) => self.finish(job.origin, Outcome::Failed(failure), turn),
+    fn begin_lww_after(&mut self, job: Job, context: Option<&Context>, state: &mut NodeState) {
+        match Self::observe_context(context, state) {
+            Ok(()) => self.begin_lww(job, NewVersion::deletion(), state),
+            Err(failure) => self.finish(job.origin, Outcome::Failed(failure), state),
         }
     }
 
     /// Advances the clock past an `lww` context, so that the write supersedes the version that the
     /// client read.
-    fn observe_context(context: Option<&Context>, turn: &mut Turn) -> Result<(), Failure> {
+    fn observe_context(context: Option<&Context>, state: &mut NodeState) -> Result<(), Failure> {
         match context {
             None => Ok(()),
-            Some(Context::Lww(seen)) if turn.is_plausible(*seen) => {
-                turn.clock.observe(*seen);
+            Some(Context::Lww(seen)) if state.is_plausible(*seen) => {
+                state.clock.observe(*seen);
                 Ok(())
             }
             Some(_) => Err(Failure::BadContext),
@@ -242,9 +242,9 @@ impl Quorums {
     }
 
     /// Stamps an `lww` version and sends it to all owners.
-    pub fn begin_lww(&mut self, job: Job, new: NewVersion, turn: &mut Turn) {
-        let version = self.new_version(&job.admitted.target, new, turn);
-        self.begin_write(job, StoredObject::new(Object::Lww(version)), None, turn);
+    pub fn begin_lww(&mut self, job: Job, new: NewVersion, state: &mut NodeState) {
+        let version = self.new_version(&job.admitted.target, new, state);
+        self.begin_write(job, StoredObject::new(Object::Lww(version)), None, state);
     }
 
     /// Stamps an `lww` version.
@@ -252,16 +252,16 @@ impl Quorums {
         &mut self,
         target: &Target,
         NewVersion { content, expires_ms, base, unchanged_since, item }: NewVersion<V>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Version<V> {
-        let written = turn.stamp();
+        let written = state.stamp();
         let is_later = base.is_none_or(|base| base.written < written);
         debug_assert!(is_later, "a revision must be stamped later than its base");
-        let dot = self.next_lww_dot(turn);
+        let dot = self.next_lww_dot(state);
         self.lww_counter += 1;
         // Keep the creation time of the live value, if it is cached.
-        let held = turn.store.peek_header(&target.data_key);
-        let created_ms = held.and_then(|held| held.created_ms(turn.now.wall_ms));
+        let held = state.store.peek_header(&target.data_key);
+        let created_ms = held.and_then(|held| held.created_ms(state.now.wall_ms));
         let created_ms = created_ms.unwrap_or_else(|| written.millis());
         let base = base.map(Box::new);
         let mut version = Version { written, dot, created_ms, expires_ms, content, base, item };
@@ -272,9 +272,9 @@ impl Quorums {
     }
 
     /// The dot that the next `lww` version will get.
-    pub fn next_lww_dot(&self, turn: &Turn) -> Dot {
-        let epoch = Epoch { run: turn.run, serial: 0 };
-        Dot { actor: Actor { node: turn.own(), epoch }, counter: self.lww_counter + 1 }
+    pub fn next_lww_dot(&self, state: &NodeState) -> Dot {
+        let epoch = Epoch { run: state.run, serial: 0 };
+        Dot { actor: Actor { node: state.own(), epoch }, counter: self.lww_counter + 1 }
     }
 
     /// Sends an object to all owners. If the local replica created the version, `made` holds the
@@ -285,17 +285,17 @@ impl Quorums {
         mut job: Job,
         stored: StoredObject,
         made: Option<(Context, BatchId)>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let (context, local_batch) = match made {
             Some((context, batch)) => (context, Some(batch)),
             None => (stored.header.context(), None),
         };
-        Self::follow_ring(&mut job.admitted, turn);
-        let votes = votes_of(&job.admitted, turn);
+        Self::follow_ring(&mut job.admitted, state);
+        let votes = votes_of(&job.admitted, state);
         let mut op = Box::write(Box::new_uninit(), WriteOp::new(job, stored, context, votes));
-        op.store_own_copy_last(turn);
-        self.send_round(op, local_batch, turn);
+        op.store_own_copy_last(state);
+        self.send_round(op, local_batch, state);
     }
 
     /// Writes a joined object back to the `stale` owners, and answers the read once the quotas in
@@ -306,7 +306,7 @@ impl Quorums {
         stored: StoredObject,
         stale: Owners,
         votes: Votes,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let reread = super::elements::reread_of(&job, &stored);
         (job.admitted.owners, job.admitted.centres) = (stale, Centres::new());
@@ -314,35 +314,35 @@ impl Quorums {
         let context = stored.header.context();
         let op =
             WriteOp { intent: Intent::Read, reread, ..WriteOp::new(job, stored, context, votes) };
-        self.send_round(Box::new(op), None, turn);
+        self.send_round(Box::new(op), None, state);
     }
 
     /// Sends a step's write-back again to the owners that have not answered. A lost message must not hold up its slot.
-    pub(super) fn repeat_write_back(id: OpId, op: &WriteOp, turn: &mut Turn) {
-        if !op.is_open() || op.uses_margin || !turn.keeps(Safeguard::RepeatWriteBacks) {
+    pub(super) fn repeat_write_back(id: OpId, op: &WriteOp, state: &mut NodeState) {
+        if !op.is_open() || op.uses_margin || !state.keeps(Safeguard::RepeatWriteBacks) {
             return;
         }
-        turn.timers.set(op.repeat_mono_ms(turn), Timer::ReadRetry(id));
+        state.timers.set(op.repeat_mono_ms(state), Timer::ReadRetry(id));
         for owner in op.votes.awaited() {
-            if owner != turn.own() && turn.can_ask(owner) {
-                op.send_again(id, owner, turn);
+            if owner != state.own() && state.can_ask(owner) {
+                op.send_again(id, owner, state);
             }
         }
     }
 
     /// Registers a round of a write, and sets its timers.
-    fn register_round(&mut self, op: Box<WriteOp>, turn: &mut Turn) -> OpId {
+    fn register_round(&mut self, op: Box<WriteOp>, state: &mut NodeState) -> OpId {
         let (deadline_ms, watched) =
-            (op.admitted.deadline_mono_ms, Self::may_seek_fallbacks(&op.admitted, turn));
+            (op.admitted.deadline_mono_ms, Self::may_seek_fallbacks(&op.admitted, state));
         let namespace = op.admitted.target.namespace;
         let is_repeated = op.admitted.is_fenced && op.intent == Intent::Read;
-        let repeat_ms = is_repeated.then(|| op.repeat_mono_ms(turn));
-        let id = self.register(deadline_ms, Operation::Write(op), turn);
+        let repeat_ms = is_repeated.then(|| op.repeat_mono_ms(state));
+        let id = self.register(deadline_ms, Operation::Write(op), state);
         if watched {
-            Self::watch_owners(id, namespace, turn);
+            Self::watch_owners(id, namespace, state);
         }
         if let Some(repeat_ms) = repeat_ms {
-            turn.timers.set(repeat_ms, Timer::ReadRetry(id));
+            state.timers.set(repeat_ms, Timer::ReadRetry(id));
         }
         id
     }
@@ -352,41 +352,41 @@ impl Quorums {
         &mut self,
         mut op: Box<WriteOp>,
         local_batch: Option<BatchId>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let is_awaited = |&owner: &NodeId| op.waits_for(owner);
         debug_assert!(op.admitted.owners.iter().all(is_awaited), "a new round already has votes");
-        (op.asked_mono_ms, op.repeats) = (turn.now.mono_ms, Repeats::default());
+        (op.asked_mono_ms, op.repeats) = (state.now.mono_ms, Repeats::default());
         if local_batch.is_some() {
-            let away = op.admitted.owners.iter().copied().find(|&owner| !turn.can_ask(owner));
-            op.votes.is_kept_by(turn.own(), away);
+            let away = op.admitted.owners.iter().copied().find(|&owner| !state.can_ask(owner));
+            op.votes.is_kept_by(state.own(), away);
         }
         let owners = op.admitted.owners.clone();
-        let own = turn.own();
+        let own = state.own();
         let is_own_last = op.own_copy.begin_round();
-        let reveals = op.reveals(turn);
+        let reveals = op.reveals(state);
         let Target { namespace, partition, .. } = op.admitted.target;
         // `repeat_n` moves the last pair instead of cloning it.
         let parts = (op.admitted.target.shared_key(), op.stored.encoded.clone());
         let parts = std::iter::repeat_n(parts, owners.len());
-        let budget_ms = turn.budget_ms(op.admitted.deadline_mono_ms);
-        let relays = Self::relays(&op.admitted, turn);
+        let budget_ms = state.budget_ms(op.admitted.deadline_mono_ms);
+        let relays = Self::relays(&op.admitted, state);
         let (atomic, uses_margin) = (op.admitted.atomic, op.uses_margin);
         let pass = op.admitted.pass.clone();
         // Such a write fails without waiting for any vote.
         let asks_too_much = op.votes.ask_too_much();
-        let id = self.register_round(op, turn);
+        let id = self.register_round(op, state);
         for (&owner, (key, object)) in owners.iter().zip(parts) {
             match local_batch {
-                Some(_) if owner == own && !turn.completeness.serves(partition, namespace) => {
-                    Self::vote(id, WriteResult::Refused(ReplicaError::NotReady), NOTHING, turn);
+                Some(_) if owner == own && !state.completeness.serves(partition, namespace) => {
+                    Self::vote(id, WriteResult::Refused(ReplicaError::NotReady), NOTHING, state);
                 }
-                Some(batch) if owner == own => Self::vote(id, WriteResult::Stored, batch, turn),
+                Some(batch) if owner == own => Self::vote(id, WriteResult::Stored, batch, state),
                 _ if relays.iter().any(|(_, others)| others.contains(&owner)) => {}
-                _ if turn.can_ask(owner) => {
+                _ if state.can_ask(owner) => {
                     if let Some(atomic) = atomic {
                         if let Some(Operation::Write(op)) = self.operations.get(id) {
-                            self.outbox.add((id, op), (atomic, owner, None), turn);
+                            self.outbox.add((id, op), (atomic, owner, None), state);
                         }
                         continue;
                     }
@@ -406,24 +406,24 @@ impl Quorums {
                     if is_own_last && owner == own {
                         self.hold_own_copy(id, message);
                     } else {
-                        turn.send(owner, reveals, passing(pass.as_deref(), message));
+                        state.send(owner, reveals, passing(pass.as_deref(), message));
                     }
                 }
-                _ => self.write_skipped(id, owner, turn),
+                _ => self.write_skipped(id, owner, state),
             }
         }
         if let Some(batch) = local_batch.filter(|_| !owners.contains(&own)) {
-            Self::vote(id, WriteResult::Stored, batch, turn);
+            Self::vote(id, WriteResult::Stored, batch, state);
         }
-        if asks_too_much || (is_own_last && !owners.iter().any(|&it| it != own && turn.can_ask(it)))
+        if asks_too_much || (is_own_last && !owners.iter().any(|&it| it != own && state.can_ask(it)))
         {
-            self.judge_write(id, turn);
+            self.judge_write(id, state);
         }
     }
 
     /// Sends the vote of the local replica, which already has the object.
-    fn vote(op: OpId, result: WriteResult, reveals: BatchId, turn: &mut Turn) {
-        turn.send(turn.own(), reveals, Message::WriteReply { op, result });
+    fn vote(op: OpId, result: WriteResult, reveals: BatchId, state: &mut NodeState) {
+        state.send(state.own(), reveals, Message::WriteReply { op, result });
     }
 
     /// Handles the reply of an owner or fallback to a write. Returns the result if the write does
@@ -433,33 +433,33 @@ impl Quorums {
         from: NodeId,
         id: OpId,
         result: WriteResult,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<WriteResult> {
         match (self.operations.get_mut(id), result) {
             (Some(Operation::Write(op)), WriteResult::Stored) => {
                 let counts = op.votes.vote(from, Vote::Stored);
                 if counts {
-                    self.judge_write(id, turn);
+                    self.judge_write(id, state);
                 }
             }
             (Some(Operation::Write(_)), WriteResult::Superseded { by, held_ms }) => {
-                self.write_superseded(id, from, by, held_ms, turn);
+                self.write_superseded(id, from, by, held_ms, state);
             }
             (Some(Operation::Write(_)), WriteResult::Refused(why)) => {
-                self.write_refused(id, from, why, turn);
+                self.write_refused(id, from, why, state);
             }
-            (Some(Operation::Load(_)), result) => self.on_load_reply(from, id, result, turn),
+            (Some(Operation::Load(_)), result) => self.on_load_reply(from, id, result, state),
             (_, result) => return Some(result),
         }
         None
     }
 
     /// Marks an unreachable owner as failed without asking it.
-    fn write_skipped(&mut self, id: OpId, owner: NodeId, turn: &mut Turn) {
-        let why = turn.why_not(owner);
+    fn write_skipped(&mut self, id: OpId, owner: NodeId, state: &mut NodeState) {
+        let why = state.why_not(owner);
         if let Some(Operation::Write(op)) = self.operations.get_mut(id) {
             op.votes.skip(owner, why);
-            self.judge_write(id, turn);
+            self.judge_write(id, state);
         }
     }
 
@@ -468,7 +468,7 @@ impl Quorums {
         id: OpId,
         node: NodeId,
         why: ReplicaError,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         // The version that a read was about to return has been deleted and forgotten, so the read
         // returns nothing.
@@ -477,7 +477,7 @@ impl Quorums {
             && op.intent == Intent::Read
             && let Some(origin) = op.origin.take()
         {
-            self.finish_read((origin, turn.now.wall_ms), None, false, turn);
+            self.finish_read((origin, state.now.wall_ms), None, false, state);
         }
         // An owner with a slow disk may reject a repeat after storing the first copy. Its other answer decides.
         if why == ReplicaError::Overloaded
@@ -485,33 +485,33 @@ impl Quorums {
         {
             return;
         }
-        self.write_vote(id, node, Vote::Failed(why), turn);
+        self.write_vote(id, node, Vote::Failed(why), state);
     }
 
-    pub(super) fn write_vote(&mut self, id: OpId, node: NodeId, vote: Vote, turn: &mut Turn) {
+    pub(super) fn write_vote(&mut self, id: OpId, node: NodeId, vote: Vote, state: &mut NodeState) {
         if let Some(Operation::Write(op)) = self.operations.get_mut(id)
             && op.votes.vote(node, vote)
         {
-            self.judge_write(id, turn);
+            self.judge_write(id, state);
         }
     }
 
     /// Answers the write if the verdict is known, and ends the operation once all nodes have voted.
-    pub(super) fn judge_write(&mut self, id: OpId, turn: &mut Turn) {
+    pub(super) fn judge_write(&mut self, id: OpId, state: &mut NodeState) {
         let Some(Operation::Write(op)) = self.operations.get_mut(id) else { return };
-        op.advance_own_copy(turn);
+        op.advance_own_copy(state);
         let mut standing = op.votes.standing();
         let mut op = op;
         if standing.shortage > 0 && op.is_open() && !standing.contested {
-            if self.seek_fallbacks(id, turn) {
+            if self.seek_fallbacks(id, state) {
                 return;
             }
             let Some(Operation::Write(again)) = self.operations.get_mut(id) else { return };
             standing = again.votes.standing();
             op = again;
         }
-        if op.drop_own_copy(turn) {
-            return self.judge_write(id, turn);
+        if op.drop_own_copy(state) {
+            return self.judge_write(id, state);
         }
         let VoteSummary { verdict, complete, outranked, contested, .. } = standing;
         let answer = match verdict {
@@ -524,57 +524,57 @@ impl Quorums {
                 if self.is_in_doubt(id) {
                     return;
                 }
-                return self.outranked(id, turn);
+                return self.outranked(id, state);
             }
             Verdict::Impossible if op.needs_margin() => {
-                return self.write_back_into_margin(id, turn);
+                return self.write_back_into_margin(id, state);
             }
             Verdict::Impossible if op.needs_reread() => {
-                return self.repeat_read(id, turn);
+                return self.repeat_read(id, state);
             }
             // Wait for the remaining votes, so that the error can say how many replicas hold the
             // write.
             Verdict::Impossible if !complete => None,
-            Verdict::Impossible if op.waits_for_ring(turn) => {
-                return Self::retry_for_ring(id, turn);
+            Verdict::Impossible if op.waits_for_ring(state) => {
+                return Self::retry_for_ring(id, state);
             }
             Verdict::Impossible => op.take_answer(WriteOp::failure),
         };
         if verdict == Verdict::Reached && answer.is_some() {
-            turn.stats.sloppy_writes += u64::from(op.votes.is_sloppy());
-            self.spare_copies.note_acknowledged(op, turn);
+            state.stats.sloppy_writes += u64::from(op.votes.is_sloppy());
+            self.spare_copies.note_acknowledged(op, state);
         }
         // Remove the operation first, because delivering the answer may start other operations.
         let ended = if complete { self.operations.remove(id) } else { None };
         if let Some(answer) = answer {
-            self.give_answer(answer, turn);
+            self.give_answer(answer, state);
         }
         if let Some(Operation::Write(op)) = ended {
-            Self::write_complete(&op, turn);
+            Self::write_complete(&op, state);
         }
     }
 
-    fn give_answer(&mut self, answer: ClientAnswer, turn: &mut Turn) {
+    fn give_answer(&mut self, answer: ClientAnswer, state: &mut NodeState) {
         let ClientAnswer { origin, outcome, started_mono_ms, admitted_wall_ms, read } = answer;
-        Self::observe_latency(&origin, started_mono_ms, turn);
+        Self::observe_latency(&origin, started_mono_ms, state);
         match read {
             Some(object) => {
-                self.finish_read((origin, admitted_wall_ms), Some(&object), false, turn);
+                self.finish_read((origin, admitted_wall_ms), Some(&object), false, state);
             }
-            None => self.finish(origin, outcome, turn),
+            None => self.finish(origin, outcome, state),
         }
     }
 
     /// Schedules write retries for the owners that lack the write, after all votes are in or the
     /// deadline has passed.
-    pub(super) fn write_complete(op: &WriteOp, turn: &mut Turn) {
+    pub(super) fn write_complete(op: &WriteOp, state: &mut NodeState) {
         debug_assert!(!op.is_open(), "a write ended without an answer");
         if op.origin.is_none()
             && op.intent == Intent::Write
             && op.votes.is_contested()
             && op.votes.standing().verdict == Verdict::Reached
         {
-            turn.stats.lww_discarded += 1;
+            state.stats.lww_discarded += 1;
         }
         // The client was told that the write was rejected, so it must not be retried.
         if op.votes.hints_full().is_some() {
@@ -589,40 +589,40 @@ impl Quorums {
             return;
         }
         for owner in op.votes.lacking() {
-            if !turn.placement.owners_to_have(&op.admitted.target).contains(&owner) {
+            if !state.placement.owners_to_have(&op.admitted.target).contains(&owner) {
                 continue;
             }
             let lacking = (op.admitted.target.clone(), op.stored.clone(), op.admitted.begun);
-            turn.tasks.push_back(Task::RetryWrite(owner, Box::new(lacking)));
+            state.tasks.push_back(Task::RetryWrite(owner, Box::new(lacking)));
         }
     }
 
-    pub(crate) fn write_deadline(&mut self, mut op: Box<WriteOp>, turn: &mut Turn) {
-        let waited_ms = op.admitted.waited_ms(turn.now.mono_ms);
+    pub(crate) fn write_deadline(&mut self, mut op: Box<WriteOp>, state: &mut NodeState) {
+        let waited_ms = op.admitted.waited_ms(state.now.mono_ms);
         for node in op.votes.close(&ReplicaError::NoAnswer(waited_ms)) {
             if op.admitted.counts_misses {
-                turn.missed_deadline(node);
+                state.missed_deadline(node);
             }
         }
         if let Some(answer) = op.take_answer(WriteOp::failure) {
-            self.give_answer(answer, turn);
+            self.give_answer(answer, state);
         }
-        Self::write_complete(&op, turn);
+        Self::write_complete(&op, state);
     }
 }
 
 /// Starts counting the votes on a write, with the quotas that its level requires.
-pub(super) fn votes_of(admitted: &AdmittedRequest, turn: &Turn) -> Votes {
+pub(super) fn votes_of(admitted: &AdmittedRequest, state: &NodeState) -> Votes {
     let needed = |copies: u8| {
         let needed = admitted.w.resolve(copies.max(1));
-        if turn.has_bug(Mutation::WriteQuorumShort) { needed.max(2) - 1 } else { needed }
+        if state.has_bug(Mutation::WriteQuorumShort) { needed.max(2) - 1 } else { needed }
     };
     let all = admitted.sets.voters();
     let quota = |voters: Voters| Quota {
         voters,
         needed: needed(voters.count()),
         needed_next: needed(voters.count_next()),
-        shown: if voters == all { Quorums::shown(admitted, turn) } else { voters.shown() },
+        shown: if voters == all { Quorums::shown(admitted, state) } else { voters.shown() },
     };
     if admitted.centres.is_empty() {
         return Votes::among(&admitted.owners, SmallVec::from_buf([quota(all)]));
@@ -630,7 +630,7 @@ pub(super) fn votes_of(admitted: &AdmittedRequest, turn: &Turn) -> Votes {
     let groups = admitted.sets.voters_for(admitted.w, &admitted.centres);
     let votes = Votes::among(&admitted.owners, groups.into_iter().map(quota).collect());
     if admitted.is_strong(admitted.sets.in_force) {
-        votes.shown_globally_at(all, Quorums::shown(admitted, turn))
+        votes.shown_globally_at(all, Quorums::shown(admitted, state))
     } else {
         votes
     }

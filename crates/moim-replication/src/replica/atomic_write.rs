@@ -19,7 +19,7 @@ use moim_protocol::message::{AtomicWrite, KeyWrite, Message, OpId, WriteResult};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
 use moim_state::fence_tasks::{FenceTask, VoteRef};
-use moim_state::node_state::{NOTHING, NewSibling, Purpose, Turn};
+use moim_state::node_state::{NOTHING, NewSibling, Purpose, NodeState};
 
 use super::collections::{Need, Waiter};
 use super::entries::entry_refusal;
@@ -102,43 +102,43 @@ impl Writes {
 
 impl Replica {
     /// Handles the writes of one step from a coordinator.
-    pub fn on_atomic_write(&mut self, from: NodeId, atomic: &AtomicWrite, turn: &mut Turn) {
-        turn.stats.replica_requests += atomic.writes.len() as u64;
+    pub fn on_atomic_write(&mut self, from: NodeId, atomic: &AtomicWrite, state: &mut NodeState) {
+        state.stats.replica_requests += atomic.writes.len() as u64;
         let Some(first) = atomic.writes.first() else { return };
-        let asker = turn.asker(from, first.op, atomic.budget_ms);
+        let asker = state.asker(from, first.op, atomic.budget_ms);
         let ops = atomic.writes.iter().map(|write| write.op);
         let mut bytes = 0;
         let writes = atomic.writes.iter().map(|write| {
             bytes += write.object.len();
-            self.admit_key_write(asker, atomic, write, bytes, turn)
+            self.admit_key_write(asker, atomic, write, bytes, state)
         });
         let writes = match writes.collect::<Result<Vec<_>, _>>() {
             Ok(writes) => writes,
             Err(result) => {
-                let reveals = Self::revealed_by(&result, turn);
-                return answer(from, ops.map(|op| (op, result.clone())), reveals, turn);
+                let reveals = Self::revealed_by(&result, state);
+                return answer(from, ops.map(|op| (op, result.clone())), reveals, state);
             }
         };
         let sender = Sender::Coordinator { node: from, fallback_for: atomic.fallback_for };
         let writes = Writes::Sent { sender, objects: writes };
-        self.begin_atomic(writes, asker.until_mono_ms, turn);
+        self.begin_atomic(writes, asker.until_mono_ms, state);
     }
 
     /// Creates the sibling versions of one step for this node's coordinator.
-    pub fn on_atomic_siblings(&mut self, wanted: Vec<NewSibling>, turn: &mut Turn) {
+    pub fn on_atomic_siblings(&mut self, wanted: Vec<NewSibling>, state: &mut NodeState) {
         let Some(first) = wanted.first() else { return };
         let until_mono_ms = first.admitted.deadline_mono_ms;
-        self.begin_atomic(Writes::Wanted(wanted), until_mono_ms, turn);
+        self.begin_atomic(Writes::Wanted(wanted), until_mono_ms, state);
     }
 
-    pub(super) fn begin_atomic(&mut self, writes: Writes, until_mono_ms: u64, turn: &mut Turn) {
-        writes.targets().for_each(|target| turn.store.pin(&target.data_key));
+    pub(super) fn begin_atomic(&mut self, writes: Writes, until_mono_ms: u64, state: &mut NodeState) {
+        writes.targets().for_each(|target| state.store.pin(&target.data_key));
         self.atomic_writes.last += 1;
-        let (number, arrived) = (self.atomic_writes.last, turn.clock.last());
+        let (number, arrived) = (self.atomic_writes.last, state.clock.last());
         let atomic =
             WaitingWrite { writes, until_mono_ms, arrived, awaited: 0, kept: BTreeMap::new() };
         self.atomic_writes.waiting.insert(number, atomic);
-        self.advance_atomic(number, turn);
+        self.advance_atomic(number, state);
     }
 
     /// Checks one key of an atomic write. `bytes` counts its object and those before it.
@@ -148,77 +148,77 @@ impl Replica {
         atomic: &AtomicWrite,
         write: &KeyWrite,
         bytes: usize,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<(OpId, Target, StoredObject), WriteResult> {
         let KeyWrite { op, key, object } = write.clone();
         let namespace = atomic.namespace;
         // A copy, so that a small value in the cache does not keep the whole message in memory.
-        let object = if asker.node == turn.own() { object } else { object.to_vec().into() };
+        let object = if asker.node == state.own() { object } else { object.to_vec().into() };
         let purpose = if atomic.uses_margin { Purpose::WriteBack } else { Purpose::Ordinary };
         let (target, incoming) = match atomic.fallback_for {
             Some(owner) => {
                 let request = HintRequest { namespace, key, owner, object };
-                self.admit_fallback(asker.until_mono_ms, request, bytes, turn)?
+                self.admit_fallback(asker.until_mono_ms, request, bytes, state)?
             }
             // This node admitted the step while its disk kept up, and its next step builds on its
             // own copy.
-            None if asker.node == turn.own() => Self::admit(
+            None if asker.node == state.own() => Self::admit(
                 Asker { until_mono_ms: u64::MAX, ..asker },
                 (namespace, &key),
                 object,
                 purpose,
-                turn,
+                state,
             )
             .map_err(WriteResult::Refused)?,
-            None => Self::admit(asker, (namespace, &key), object, purpose, turn)
+            None => Self::admit(asker, (namespace, &key), object, purpose, state)
                 .map_err(WriteResult::Refused)?,
         };
         Ok((op, target, incoming))
     }
 
     /// One key of an atomic write has been read from disk.
-    pub(super) fn on_atomic_key(&mut self, number: u64, turn: &mut Turn) {
+    pub(super) fn on_atomic_key(&mut self, number: u64, state: &mut NodeState) {
         let Some(atomic) = self.atomic_writes.waiting.get_mut(&number) else { return };
         atomic.awaited -= 1;
         if atomic.awaited == 0 {
-            self.advance_atomic(number, turn);
+            self.advance_atomic(number, state);
         }
     }
 
     /// Stores an atomic write if all its keys are in memory, and otherwise waits for those that are not.
-    fn advance_atomic(&mut self, number: u64, turn: &mut Turn) {
+    fn advance_atomic(&mut self, number: u64, state: &mut NodeState) {
         let Some(atomic) = self.atomic_writes.waiting.get_mut(&number) else { return };
-        if atomic.until_mono_ms <= turn.now.mono_ms {
-            turn.stats.expired += 1;
+        if atomic.until_mono_ms <= state.now.mono_ms {
+            state.stats.expired += 1;
             if self.atomic_writes.source_of(number).is_some() {
-                return self.refuse_atomic(number, &ReplicaError::Overloaded, turn);
+                return self.refuse_atomic(number, &ReplicaError::Overloaded, state);
             }
             // A coordinator that sent objects has its own deadline and needs no reply.
-            if let Some(Writes::Wanted(wanted)) = self.remove_atomic(number, turn) {
+            if let Some(Writes::Wanted(wanted)) = self.remove_atomic(number, state) {
                 for write in wanted {
-                    let waited_ms = write.admitted.waited_ms(turn.now.mono_ms);
-                    Self::not_made(&write, ReplicaError::NoAnswer(waited_ms), turn);
+                    let waited_ms = write.admitted.waited_ms(state.now.mono_ms);
+                    Self::not_made(&write, ReplicaError::NoAnswer(waited_ms), state);
                 }
             }
             return;
         }
         if let Writes::Sent { sender: Sender::Fence { .. }, .. } = atomic.writes
-            && !atomic.writes.targets().all(|target| turn.placement.owns(target))
+            && !atomic.writes.targets().all(|target| state.placement.owns(target))
         {
-            return self.refuse_atomic(number, &ReplicaError::NotReady, turn);
+            return self.refuse_atomic(number, &ReplicaError::NotReady, state);
         }
         let is_absent = |target: &&Target| {
-            self.loads.has(&target.data_key) || !turn.store.knows(&target.data_key)
+            self.loads.has(&target.data_key) || !state.store.knows(&target.data_key)
         };
         let absent: Vec<Target> = atomic.writes.targets().filter(is_absent).cloned().collect();
         atomic.awaited = absent.len();
         if absent.is_empty() {
-            self.store_atomic(number, turn);
-            return turn.store.pages.end_renames();
+            self.store_atomic(number, state);
+            return state.store.pages.end_renames();
         }
         for target in absent {
             if self.atomic_writes.waiting.contains_key(&number) {
-                self.work(Work::AtomicKey { number, target }, turn);
+                self.work(Work::AtomicKey { number, target }, state);
             }
         }
     }
@@ -228,13 +228,13 @@ impl Replica {
         &mut self,
         number: u64,
         fetched: Option<(usize, Collection)>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let writes = self.atomic_writes.waiting.get_mut(&number).map(|atomic| &mut atomic.writes);
         if let (Some(Writes::Sent { objects, .. }), Some((at, whole))) = (writes, fetched) {
             objects[at].2.header = Header::Collection(whole);
         }
-        self.advance_atomic(number, turn);
+        self.advance_atomic(number, state);
     }
 
     /// Returns the first key of an atomic write that has to wait for elements. The deltas of all writes are applied at once,
@@ -242,71 +242,71 @@ impl Replica {
     fn first_need(
         &self,
         atomic: &mut WaitingWrite,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<(usize, Target, Need, usize)> {
         let Writes::Sent { objects, .. } = &mut atomic.writes else { return None };
         if objects.iter().any(|(.., it)| it.header.large().is_some_and(Collection::is_renamed)) {
             let writes = objects.iter_mut().map(|(_, target, write)| (&target.data_key, write));
-            turn.store.begin_renames(&mut writes.collect::<Vec<_>>());
-            let first = self.first_need_of(objects, &mut atomic.kept, turn)?;
-            turn.store.pages.end_renames();
+            state.store.begin_renames(&mut writes.collect::<Vec<_>>());
+            let first = self.first_need_of(objects, &mut atomic.kept, state)?;
+            state.store.pages.end_renames();
             // A job runs without the renames. If the write needs nothing then, its job would end at once and start again.
             // That write uses the old volume, so the renamed collections are copied instead.
             if self
-                .first_need_of(&mut objects[first.0..=first.0], &mut BTreeMap::new(), turn)
+                .first_need_of(&mut objects[first.0..=first.0], &mut BTreeMap::new(), state)
                 .is_some()
             {
                 return Some(first);
             }
         }
-        self.first_need_of(objects, &mut atomic.kept, turn)
+        self.first_need_of(objects, &mut atomic.kept, state)
     }
 
     fn first_need_of(
         &self,
         objects: &mut [(OpId, Target, StoredObject)],
         kept: &mut BTreeMap<usize, Header>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<(usize, Target, Need, usize)> {
         let (mut first, mut bytes) = (None, 0);
         for (at, (_, target, incoming)) in objects.iter_mut().enumerate() {
             let key = &target.data_key;
-            let held = self.current_header(key, turn);
-            if let Some(filled) = held.as_ref().and_then(|held| turn.store.large.filled(held)) {
+            let held = self.current_header(key, state);
+            if let Some(filled) = held.as_ref().and_then(|held| state.store.large.filled(held)) {
                 kept.insert(at, filled);
             }
-            let need = Need::of_join(key, held.as_ref(), incoming, turn);
+            let need = Need::of_join(key, held.as_ref(), incoming, state);
             first = first.or_else(|| need.map(|need| (at, target.clone(), need)));
             bytes += incoming.encoded.len();
         }
         first.map(|(at, target, need)| (at, target, need, bytes))
     }
 
-    fn store_atomic(&mut self, number: u64, turn: &mut Turn) {
+    fn store_atomic(&mut self, number: u64, state: &mut NodeState) {
         let Some(mut atomic) = self.atomic_writes.waiting.remove(&number) else { return };
-        if let Some((at, target, need, bytes)) = self.first_need(&mut atomic, turn) {
+        if let Some((at, target, need, bytes)) = self.first_need(&mut atomic, state) {
             let limits = (atomic.until_mono_ms, bytes);
             self.atomic_writes.waiting.insert(number, atomic);
-            return self.await_elements(&target, (need, Waiter::Atomic(number, at)), limits, turn);
+            return self.await_elements(&target, (need, Waiter::Atomic(number, at)), limits, state);
         }
         let (sender, objects) = match atomic.writes {
             Writes::Sent { sender: Sender::Fence { vote, is_chosen: false, .. }, objects } => {
                 let checked = objects.into_iter().map(|(_, target, stored)| {
-                    turn.store.unpin(&target.data_key);
+                    state.store.unpin(&target.data_key);
                     StepWrite { target, stored, frees_room: false, read: None }
                 });
                 let checked = FenceTask::Checked(vote, Ok(checked.collect()));
-                return turn.queue_fence(checked);
+                return state.queue_fence(checked);
             }
             Writes::Sent { sender, objects } => (sender, objects),
             Writes::Wanted(wanted) => {
                 let keys: Vec<Bytes> =
                     wanted.iter().map(|write| write.admitted.target.data_key.clone()).collect();
-                let held = keys.iter().map(|key| self.pinned_header(key, turn).0);
+                let held = keys.iter().map(|key| self.pinned_header(key, state).0);
                 let writes = wanted.into_iter().zip(held).collect();
-                self.make_siblings(writes, turn);
+                self.make_siblings(writes, state);
                 for key in &keys {
-                    turn.store.unpin(key);
+                    state.store.unpin(key);
                 }
                 return;
             }
@@ -317,22 +317,22 @@ impl Replica {
         let place = objects.first().map(|(_, target, _)| target.place());
         for (op, target, incoming) in objects {
             let key = target.data_key.clone();
-            let (held, batch) = self.pinned_header(&key, turn);
+            let (held, batch) = self.pinned_header(&key, state);
             let (result, batch) =
-                self.join_write(target, fallback_for, (held.as_ref(), batch), incoming, turn);
-            turn.store.unpin(&key);
+                self.join_write(target, fallback_for, (held.as_ref(), batch), incoming, state);
+            state.store.unpin(&key);
             results.push((op, result));
             reveals = reveals.max(batch);
         }
         match sender {
             Sender::Coordinator { node, .. } => {
                 if let Some(place) = place {
-                    turn.send_about(place, node, reveals, Message::AtomicWriteReply(results));
+                    state.send_about(place, node, reveals, Message::AtomicWriteReply(results));
                 }
             }
             Sender::Fence { vote, .. } => {
                 let refusal = results.into_iter().find_map(|(_, result)| entry_refusal(result));
-                turn.queue_fence(FenceTask::Stored(vote, refusal.map_or(Ok(reveals), Err)));
+                state.queue_fence(FenceTask::Stored(vote, refusal.map_or(Ok(reveals), Err)));
             }
         }
     }
@@ -342,29 +342,29 @@ impl Replica {
     pub(super) fn pinned_header(
         &mut self,
         key: &Bytes,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> (Option<Header>, BatchId) {
-        self.header_for_join(key, turn).expect("the key is pinned in memory")
+        self.header_for_join(key, state).expect("the key is pinned in memory")
     }
 
     /// The same for a key that may not be in memory.
     pub(super) fn header_for_join(
         &mut self,
         key: &Bytes,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<(Option<Header>, BatchId)> {
-        let (held, batch) = turn.store.header(key, &mut turn.stats)?;
-        Some(match turn.implied(key, held.as_ref()) {
+        let (held, batch) = state.store.header(key, &mut state.stats)?;
+        Some(match state.implied(key, held.as_ref()) {
             Some((until, raised)) => (Some(Header::Lww(tombstone(until))), batch.max(raised)),
-            None => (self.unless_left_over(held, key, turn), batch),
+            None => (self.unless_left_over(held, key, state), batch),
         })
     }
 
     /// Rejects an atomic write because one of its keys could not be read.
-    pub(super) fn refuse_atomic(&mut self, number: u64, why: &ReplicaError, turn: &mut Turn) {
-        match self.remove_atomic(number, turn) {
+    pub(super) fn refuse_atomic(&mut self, number: u64, why: &ReplicaError, state: &mut NodeState) {
+        match self.remove_atomic(number, state) {
             Some(Writes::Sent { sender: Sender::Fence { vote, is_chosen, .. }, .. }) => {
-                turn.queue_fence(if is_chosen {
+                state.queue_fence(if is_chosen {
                     FenceTask::Stored(vote, Err(why.clone()))
                 } else {
                     FenceTask::Checked(vote, Err(why.clone()))
@@ -372,20 +372,20 @@ impl Replica {
             }
             Some(Writes::Sent { sender: Sender::Coordinator { node: from, .. }, objects }) => {
                 let refused = |(op, ..): &(OpId, _, _)| (*op, WriteResult::Refused(why.clone()));
-                answer(from, objects.iter().map(refused), NOTHING, turn);
+                answer(from, objects.iter().map(refused), NOTHING, state);
             }
             Some(Writes::Wanted(wanted)) => {
                 for write in wanted {
-                    Self::not_made(&write, why.clone(), turn);
+                    Self::not_made(&write, why.clone(), state);
                 }
             }
             None => {}
         }
     }
 
-    fn remove_atomic(&mut self, number: u64, turn: &mut Turn) -> Option<Writes> {
+    fn remove_atomic(&mut self, number: u64, state: &mut NodeState) -> Option<Writes> {
         let writes = self.atomic_writes.waiting.remove(&number)?.writes;
-        writes.targets().for_each(|target| turn.store.unpin(&target.data_key));
+        writes.targets().for_each(|target| state.store.unpin(&target.data_key));
         Some(writes)
     }
 }
@@ -394,7 +394,7 @@ fn answer(
     to: NodeId,
     results: impl Iterator<Item = (OpId, WriteResult)>,
     reveals: BatchId,
-    turn: &mut Turn,
+    state: &mut NodeState,
 ) {
-    turn.send(to, reveals, Message::AtomicWriteReply(results.collect()));
+    state.send(to, reveals, Message::AtomicWriteReply(results.collect()));
 }

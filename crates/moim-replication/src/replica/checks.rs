@@ -9,7 +9,7 @@ use moim_protocol::namespace::Conflict;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
 use moim_state::admitted::OwnWrite;
-use moim_state::node_state::{Purpose, Turn};
+use moim_state::node_state::{Purpose, NodeState};
 
 use super::Replica;
 
@@ -21,25 +21,25 @@ impl Replica {
         (namespace, key): (NamespaceId, &[u8]),
         object: Bytes,
         purpose: Purpose,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<(Target, StoredObject), ReplicaError> {
-        let target = Self::local_target(namespace, key, turn)?;
-        let incoming = Self::admit_object(asker.until_mono_ms, namespace, object, purpose, turn)?;
-        turn.check_ceiling(&target, &incoming.header)?;
+        let target = Self::local_target(namespace, key, state)?;
+        let incoming = Self::admit_object(asker.until_mono_ms, namespace, object, purpose, state)?;
+        state.check_ceiling(&target, &incoming.header)?;
         Ok((target, incoming))
     }
 
     pub(super) fn check_own(
         until_mono_ms: u64,
         own: &OwnWrite,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<(), ReplicaError> {
-        Self::check_served(&own.target, turn)?;
+        Self::check_served(&own.target, state)?;
         if !own.is_admitted {
-            Self::check_behind(until_mono_ms, || own.stored.encoded.len(), turn)?;
+            Self::check_behind(until_mono_ms, || own.stored.encoded.len(), state)?;
         }
-        turn.check_ceiling(&own.target, &own.stored.header)?;
-        Self::check_object(own.target.namespace, &own.stored, Purpose::Ordinary, turn)
+        state.check_ceiling(&own.target, &own.stored.header)?;
+        Self::check_object(own.target.namespace, &own.stored, Purpose::Ordinary, state)
     }
 
     /// Decodes an incoming object and checks that it may be joined.
@@ -48,12 +48,12 @@ impl Replica {
         namespace: NamespaceId,
         object: Bytes,
         purpose: Purpose,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<StoredObject, ReplicaError> {
-        Self::check_behind(until_mono_ms, || object.len(), turn)?;
+        Self::check_behind(until_mono_ms, || object.len(), state)?;
         let incoming =
             StoredObject::decode(object).map_err(|_damaged| ReplicaError::Unsupported)?;
-        Self::check_object(namespace, &incoming, purpose, turn)?;
+        Self::check_object(namespace, &incoming, purpose, state)?;
         Ok(incoming)
     }
 
@@ -62,11 +62,11 @@ impl Replica {
     pub(super) fn check_behind(
         until_mono_ms: u64,
         bytes: impl FnOnce() -> usize,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Result<(), ReplicaError> {
-        let is_full = turn.disk_room == DiskRoom::Exhausted;
-        let is_behind = turn.store.is_queue_full(turn.options.unsynced_bytes_max, bytes)
-            || turn.sync_outlasts(until_mono_ms);
+        let is_full = state.disk_room == DiskRoom::Exhausted;
+        let is_behind = state.store.is_queue_full(state.options.unsynced_bytes_max, bytes)
+            || state.sync_outlasts(until_mono_ms);
         if is_behind && !is_full { Err(ReplicaError::Overloaded) } else { Ok(()) }
     }
 
@@ -74,28 +74,28 @@ impl Replica {
         namespace: NamespaceId,
         incoming: &StoredObject,
         purpose: Purpose,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<(), ReplicaError> {
-        if turn.placement.is_switching(namespace) {
+        if state.placement.is_switching(namespace) {
             return Err(ReplicaError::NotReady);
         }
-        turn.check_room(&incoming.header, incoming.encoded.len(), purpose)?;
-        Self::check_kind(namespace, &incoming.header, turn)?;
-        Self::check_skew(incoming.header.written(), turn)
+        state.check_room(&incoming.header, incoming.encoded.len(), purpose)?;
+        Self::check_kind(namespace, &incoming.header, state)?;
+        Self::check_skew(incoming.header.written(), state)
     }
 
     /// Locates a key, if this node is one of its owners or may be a fallback for it.
     pub(super) fn hinted_target(
         namespace: NamespaceId,
         key: &[u8],
-        turn: &Turn,
+        state: &NodeState,
     ) -> Result<Target, ReplicaError> {
-        if turn.halted.is_some() {
+        if state.halted.is_some() {
             return Err(ReplicaError::Disk);
         }
-        let target = turn.placement.locate(namespace, key).ok_or(ReplicaError::NotReady)?;
-        let policy = turn.placement.policy(namespace).ok_or(ReplicaError::Namespace)?;
-        if policy.sloppy || turn.placement.owns(&target) {
+        let target = state.placement.locate(namespace, key).ok_or(ReplicaError::NotReady)?;
+        let policy = state.placement.policy(namespace).ok_or(ReplicaError::Namespace)?;
+        if policy.sloppy || state.placement.owns(&target) {
             Ok(target)
         } else {
             Err(ReplicaError::Namespace)
@@ -106,34 +106,34 @@ impl Replica {
     pub(super) fn local_target(
         namespace: NamespaceId,
         key: &[u8],
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<Target, ReplicaError> {
-        if turn.halted.is_some() {
+        if state.halted.is_some() {
             return Err(ReplicaError::Disk);
         }
-        let target = turn.target(namespace, key).ok_or(ReplicaError::NotReady)?;
-        Self::check_served(&target, turn)?;
+        let target = state.target(namespace, key).ok_or(ReplicaError::NotReady)?;
+        Self::check_served(&target, state)?;
         Ok(target)
     }
 
-    pub(super) fn check_served(target: &Target, turn: &Turn) -> Result<(), ReplicaError> {
-        if turn.halted.is_some() {
+    pub(super) fn check_served(target: &Target, state: &NodeState) -> Result<(), ReplicaError> {
+        if state.halted.is_some() {
             return Err(ReplicaError::Disk);
         }
-        if turn.placement.owns(target) {
+        if state.placement.owns(target) {
             return Ok(());
         }
-        let is_defined = turn.placement.policy(target.namespace).is_some();
+        let is_defined = state.placement.policy(target.namespace).is_some();
         if is_defined { Err(ReplicaError::NotReady) } else { Err(ReplicaError::Namespace) }
     }
 
     pub(super) fn check_kind(
         namespace: NamespaceId,
         header: &Header,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Result<(), ReplicaError> {
         let conflict =
-            turn.placement.policy(namespace).filter(|it| !it.is_consistent()).map(|it| it.conflict);
+            state.placement.policy(namespace).filter(|it| !it.is_consistent()).map(|it| it.conflict);
         match (conflict, header) {
             (Some(Conflict::Lww), Header::Lww(_) | Header::Collection(_))
             | (Some(Conflict::Siblings), Header::Siblings(_)) => Ok(()),
@@ -143,12 +143,12 @@ impl Replica {
 
     /// Rejects a timestamp that is too far in the future, because it would advance every clock that
     /// sees it.
-    pub(super) fn check_skew(stamp: Hlc, turn: &mut Turn) -> Result<(), ReplicaError> {
-        let ahead_ms = turn.ahead_ms(stamp);
-        if ahead_ms <= turn.options.max_clock_skew_ms {
+    pub(super) fn check_skew(stamp: Hlc, state: &mut NodeState) -> Result<(), ReplicaError> {
+        let ahead_ms = state.ahead_ms(stamp);
+        if ahead_ms <= state.options.max_clock_skew_ms {
             return Ok(());
         }
-        turn.stats.clock_skew_refused += 1;
+        state.stats.clock_skew_refused += 1;
         Err(ReplicaError::ClockSkew(ahead_ms))
     }
 }

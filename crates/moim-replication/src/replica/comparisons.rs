@@ -13,7 +13,7 @@ use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_state::fence_tasks::{FenceTask, ReplicaJob};
 use moim_state::locks::table_key;
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 use super::{Replica, Work};
 
@@ -36,8 +36,8 @@ pub(super) struct Comparison {
 
 impl Comparison {
     /// The lock tables and parts that the step has read, in order. They matter only if this replica knows a lock.
-    fn read_locks(&self, turn: &Turn) -> Vec<&[u8]> {
-        if turn.store.locks.is_empty() {
+    fn read_locks(&self, state: &NodeState) -> Vec<&[u8]> {
+        if state.store.locks.is_empty() {
             return Vec::new();
         }
         let mut keys: Vec<_> =
@@ -46,84 +46,84 @@ impl Comparison {
         keys
     }
 
-    fn unpin(&self, turn: &mut Turn) {
-        self.targets.iter().for_each(|target| turn.store.unpin(&target.data_key));
+    fn unpin(&self, state: &mut NodeState) {
+        self.targets.iter().for_each(|target| state.store.unpin(&target.data_key));
     }
 }
 
 /// Whether this replica knows a lock on a key, and the step has not read the lock's table or part.
-fn misses_lock(target: &Target, read_locks: &[&[u8]], turn: &Turn) -> bool {
-    if turn.store.locks.is_empty() {
+fn misses_lock(target: &Target, read_locks: &[&[u8]], state: &NodeState) -> bool {
+    if state.store.locks.is_empty() {
         return false;
     }
     let (namespace, key) = (target.namespace, target.key());
     let is_unread = |lock: &[u8]| read_locks.binary_search(&lock).is_err();
-    (turn.store.locks.is_in_table(namespace, key) && is_unread(&table_key(Slot::of_key(key))))
-        || turn.parts_locking(namespace, key).any(|((_, part), _)| is_unread(part))
+    (state.store.locks.is_in_table(namespace, key) && is_unread(&table_key(Slot::of_key(key))))
+        || state.parts_locking(namespace, key).any(|((_, part), _)| is_unread(part))
 }
 
 impl Replica {
-    pub(super) fn begin_comparison(&mut self, it: Comparison, turn: &mut Turn) {
+    pub(super) fn begin_comparison(&mut self, it: Comparison, state: &mut NodeState) {
         let is_absent = |target: &&Target| {
-            !turn.store.knows(&target.data_key) || self.loads.has(&target.data_key)
+            !state.store.knows(&target.data_key) || self.loads.has(&target.data_key)
         };
         let absent: Vec<Target> = it.targets.iter().filter(is_absent).cloned().collect();
         if absent.is_empty() {
-            return self.compare(it, turn);
+            return self.compare(it, state);
         }
-        it.targets.iter().for_each(|target| turn.store.pin(&target.data_key));
+        it.targets.iter().for_each(|target| state.store.pin(&target.data_key));
         self.comparisons.last += 1;
         let number = self.comparisons.last;
         self.comparisons.waiting.insert(number, (absent.len(), it));
         for target in absent {
             if self.comparisons.waiting.contains_key(&number) {
-                self.work(Work::ComparedKey { number, target }, turn);
+                self.work(Work::ComparedKey { number, target }, state);
             }
         }
     }
 
     /// One key of a comparison has been read from disk.
-    pub(super) fn on_compared_key(&mut self, number: u64, turn: &mut Turn) {
+    pub(super) fn on_compared_key(&mut self, number: u64, state: &mut NodeState) {
         let Some((awaited, _)) = self.comparisons.waiting.get_mut(&number) else { return };
         *awaited -= 1;
         if *awaited == 0
             && let Some((_, it)) = self.comparisons.waiting.remove(&number)
         {
-            it.unpin(turn);
-            self.compare(it, turn);
+            it.unpin(state);
+            self.compare(it, state);
         }
     }
 
-    pub(super) fn refuse_comparison(&mut self, number: u64, why: ReplicaError, turn: &mut Turn) {
+    pub(super) fn refuse_comparison(&mut self, number: u64, why: ReplicaError, state: &mut NodeState) {
         if let Some((_, it)) = self.comparisons.waiting.remove(&number) {
-            it.unpin(turn);
-            turn.queue_fence(FenceTask::Checked(it.job.vote, Err(why)));
+            it.unpin(state);
+            state.queue_fence(FenceTask::Checked(it.job.vote, Err(why)));
         }
     }
 
-    fn compare(&mut self, it: Comparison, turn: &mut Turn) {
+    fn compare(&mut self, it: Comparison, state: &mut NodeState) {
         let ran_wall_ms = it.has_entry.then_some(it.check.ran_wall_ms);
         let (mut differing, mut reveals) = (Vec::new(), NOTHING);
-        let read_locks = it.read_locks(turn);
+        let read_locks = it.read_locks(state);
         for ((read, target), at) in it.check.reads.iter().zip(&it.targets).zip(0..) {
             // A ring change can have dropped a pinned key.
-            let Some((held, batch)) = self.header_for_join(&target.data_key, turn) else {
+            let Some((held, batch)) = self.header_for_join(&target.data_key, state) else {
                 differing.push(at);
                 continue;
             };
             reveals = reveals.max(batch);
-            if !turn.confirms((target, held.as_ref()), read, ran_wall_ms)
-                || misses_lock(target, &read_locks, turn)
+            if !state.confirms((target, held.as_ref()), read, ran_wall_ms)
+                || misses_lock(target, &read_locks, state)
             {
                 differing.push(at);
             }
         }
-        if !differing.is_empty() && turn.keeps(FenceRule::Compare) {
-            turn.queue_fence(FenceTask::Differs(it.job.vote, differing));
+        if !differing.is_empty() && state.keeps(FenceRule::Compare) {
+            state.queue_fence(FenceTask::Differs(it.job.vote, differing));
         } else if it.has_entry {
-            self.check_elements(it.job, turn);
+            self.check_elements(it.job, state);
         } else {
-            turn.queue_fence(FenceTask::Confirmed(it.job.vote, reveals));
+            state.queue_fence(FenceTask::Confirmed(it.job.vote, reveals));
         }
     }
 }

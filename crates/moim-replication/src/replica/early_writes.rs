@@ -13,7 +13,7 @@ use moim_protocol::rule::FenceRule;
 use moim_protocol::target::{Passage, Target};
 use moim_state::fence_tasks::FenceTask;
 use moim_state::read_latches::Hold;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{Replica, Work};
 
@@ -40,7 +40,7 @@ impl EarlyWrites {
         work: &Work,
         held: Option<&Header>,
         hold: Hold,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> bool {
         let (Work::Join { asker, target, incoming, fallback_for: None }
         | Work::Merge { asker, target, incoming }) = work
@@ -50,30 +50,30 @@ impl EarlyWrites {
         let (Header::Lww(version), Passage::Plain) = (&incoming.header, asker.passage) else {
             return false;
         };
-        if turn.read_latches.is_recovering(target) {
+        if state.read_latches.is_recovering(target) {
             self.latest = self.latest.max(version.written);
         }
-        let Some(recovered) = turn.read_latches.recovered else { return false };
-        let options = &turn.options;
+        let Some(recovered) = state.read_latches.recovered else { return false };
+        let options = &state.options;
         let age_ms =
-            |time: Hlc| turn.now.wall_ms.saturating_sub(time.millis() + options.max_clock_skew_ms);
+            |time: Hlc| state.now.wall_ms.saturating_sub(time.millis() + options.max_clock_skew_ms);
         if age_ms(recovered) > u64::from(options.request_timeout_max_ms) {
-            turn.read_latches.recovered = None;
+            state.read_latches.recovered = None;
             self.repaired.clear();
             return false;
         }
         let awaited_ms = (AWAITED_TIMEOUTS * u64::from(options.request_timeout_ms))
-            .max(asker.until_mono_ms.saturating_sub(turn.now.mono_ms));
+            .max(asker.until_mono_ms.saturating_sub(state.now.mono_ms));
         // A copy from another node waits too, because the coordinator's own write would then count as stored.
         let is_early = hold == Hold::None
             && version.written <= self.latest.max(recovered)
             && age_ms(version.written) <= awaited_ms
             && held.is_none_or(|it| it.written() != version.written)
             && !self.repaired.contains(&target.data_key)
-            && turn.keeps(FenceRule::RepairFirst);
+            && state.keeps(FenceRule::RepairFirst);
         if is_early {
             if self.due.is_empty() {
-                turn.queue_fence(FenceTask::EarlyWrites);
+                state.queue_fence(FenceTask::EarlyWrites);
             }
             self.due.push(target.apart());
         }

@@ -12,7 +12,7 @@ use moim_protocol::limits::{latest_time, tombstone};
 use moim_protocol::rule::EvictionRule;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::node_state::{Turn, Victim};
+use moim_state::node_state::{NodeState, Victim};
 
 use super::{Replica, Work};
 
@@ -24,13 +24,13 @@ pub(super) fn stored_tombstone(until: Hlc) -> StoredObject {
 }
 
 impl Work {
-    /// Like [`Turn::implied`], but the work that removes objects sees them as they are stored.
+    /// Like [`NodeState::implied`], but the work that removes objects sees them as they are stored.
     #[inline]
-    pub(super) fn implied(&self, held: Option<&Header>, turn: &Turn) -> Option<(Hlc, BatchId)> {
-        let (until, batch) = turn.implied(self.data_key(), held)?;
+    pub(super) fn implied(&self, held: Option<&Header>, state: &NodeState) -> Option<(Hlc, BatchId)> {
+        let (until, batch) = state.implied(self.data_key(), held)?;
         let applies = match self {
             Self::Forget { .. } | Self::Evict(_) => false,
-            Self::Read { .. } => turn.keeps(EvictionRule::Read),
+            Self::Read { .. } => state.keeps(EvictionRule::Read),
             _ => true,
         };
         applies.then_some((until, batch))
@@ -39,25 +39,25 @@ impl Work {
 
 impl Replica {
     /// The header of a cached key as a join sees it: missing if it is left over, and a tombstone if it is evicted.
-    pub(super) fn current_header(&self, key: &Bytes, turn: &mut Turn) -> Option<Header> {
-        let held = self.unless_left_over(turn.store.peek_header(key), key, turn);
-        turn.implied(key, held.as_ref()).map(|(until, _)| Header::Lww(tombstone(until))).or(held)
+    pub(super) fn current_header(&self, key: &Bytes, state: &mut NodeState) -> Option<Header> {
+        let held = self.unless_left_over(state.store.peek_header(key), key, state);
+        state.implied(key, held.as_ref()).map(|(until, _)| Header::Lww(tombstone(until))).or(held)
     }
 
     /// The object of a key that was just joined, for the answer to a repair.
-    pub(super) fn repaired_object(key: &Bytes, turn: &Turn) -> Option<StoredObject> {
-        let held = turn.store.peek(key);
-        let implied = turn.implied(key, held.as_ref().map(|it| &it.header));
+    pub(super) fn repaired_object(key: &Bytes, state: &NodeState) -> Option<StoredObject> {
+        let held = state.store.peek(key);
+        let implied = state.implied(key, held.as_ref().map(|it| &it.header));
         implied
-            .filter(|_| turn.keeps(EvictionRule::Repair))
+            .filter(|_| state.keeps(EvictionRule::Repair))
             .map(|(until, _)| stored_tombstone(until))
             .or(held)
     }
 
     /// Whether a deliberate bug joins `incoming` without the implied tombstone `held`.
-    pub(super) fn ignores_eviction(held: &Header, incoming: &Header, turn: &Turn) -> bool {
-        let goes_by_time = !turn.keeps(EvictionRule::ByBase) || !turn.keeps(EvictionRule::Mark);
-        let is_ignored = !turn.keeps(EvictionRule::Join)
+    pub(super) fn ignores_eviction(held: &Header, incoming: &Header, state: &NodeState) -> bool {
+        let goes_by_time = !state.keeps(EvictionRule::ByBase) || !state.keeps(EvictionRule::Mark);
+        let is_ignored = !state.keeps(EvictionRule::Join)
             || (goes_by_time && incoming.written() > held.written());
         is_ignored
             && moim_protocol::limits::is_eviction(held)
@@ -69,52 +69,52 @@ impl Replica {
     /// That includes every older object while the tree is being filled. The source may have evicted its successor, and the
     /// comparison with the source may have passed its key already.
     #[inline]
-    pub(super) fn is_evicted_on_arrival(target: &Target, object: &Header, turn: &Turn) -> bool {
+    pub(super) fn is_evicted_on_arrival(target: &Target, object: &Header, state: &NodeState) -> bool {
         let key = &target.data_key;
-        !turn.store.evicted.is_empty()
-            && (turn.implied(key, Some(object)).is_some()
-                || (turn.completeness.is_receiving(target.partition)
-                    && turn
+        !state.store.evicted.is_empty()
+            && (state.implied(key, Some(object)).is_some()
+                || (state.completeness.is_receiving(target.partition)
+                    && state
                         .implied(key, None)
                         .is_some_and(|(until, _)| latest_time(object) <= until)))
     }
 
     /// Starts to evict keys. Repair makes up for those that are dropped because the disk is behind.
-    pub fn evict_all(&mut self, victims: Vec<Victim>, turn: &mut Turn) {
+    pub fn evict_all(&mut self, victims: Vec<Victim>, state: &mut NodeState) {
         for victim in victims {
-            if self.loads.waiting() < turn.options.reads_waiting_max / 2 {
-                turn.limits.meter(victim.target.namespace).removing +=
+            if self.loads.waiting() < state.options.reads_waiting_max / 2 {
+                state.limits.meter(victim.target.namespace).removing +=
                     usize::from(victim.is_chosen_here);
-                self.work(Work::Evict(victim), turn);
+                self.work(Work::Evict(victim), state);
             }
         }
     }
 
-    pub(super) fn end_eviction(victim: &Victim, turn: &mut Turn) {
-        let removing = &mut turn.limits.meter(victim.target.namespace).removing;
+    pub(super) fn end_eviction(victim: &Victim, state: &mut NodeState) {
+        let removing = &mut state.limits.meter(victim.target.namespace).removing;
         *removing = removing.saturating_sub(victim.is_chosen_here.into());
     }
 
     /// Evicts a key, unless it has been written again. If the tree's own time is too early, a tombstone stays.
-    pub(super) fn evict(&mut self, victim: Victim, held: Option<&Header>, turn: &mut Turn) {
-        Self::end_eviction(&victim, turn);
+    pub(super) fn evict(&mut self, victim: Victim, held: Option<&Header>, state: &mut NodeState) {
+        Self::end_eviction(&victim, state);
         let Victim { target, until, is_chosen_here } = victim;
-        let Some(held) = held.filter(|_| turn.placement.repairs(target.place())) else { return };
-        let hidden = turn.implied(&target.data_key, Some(held));
+        let Some(held) = held.filter(|_| state.placement.repairs(target.place())) else { return };
+        let hidden = state.implied(&target.data_key, Some(held));
         let until = hidden.map_or(until, |(own, _)| own);
-        if latest_time(held) > until && turn.keeps(EvictionRule::Covered) {
+        if latest_time(held) > until && state.keeps(EvictionRule::Covered) {
             return;
         }
-        if is_chosen_here && hidden.is_none() && held.created_ms(turn.now.wall_ms).is_some() {
-            let age_ms = turn.now.wall_ms.saturating_sub(held.written().millis());
-            let meter = turn.limits.meter(target.namespace);
+        if is_chosen_here && hidden.is_none() && held.created_ms(state.now.wall_ms).is_some() {
+            let age_ms = state.now.wall_ms.saturating_sub(held.written().millis());
+            let meter = state.limits.meter(target.namespace);
             meter.traffic.evictions += 1;
             let samples = meter.traffic.evictions.min(AGE_SAMPLES);
             meter.evicted_age_ms = (meter.evicted_age_ms * (samples - 1) + age_ms) / samples;
-            if let Some(notifier) = turn.notifier(target.namespace) {
-                turn.outbox.publish(notifier.messages(Class::Evicted, "evicted", target.key()));
+            if let Some(notifier) = state.notifier(target.namespace) {
+                state.outbox.publish(notifier.messages(Class::Evicted, "evicted", target.key()));
             }
         }
-        self.keep(target, stored_tombstone(until), None, turn);
+        self.keep(target, stored_tombstone(until), None, state);
     }
 }

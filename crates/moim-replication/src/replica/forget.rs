@@ -13,7 +13,7 @@ use moim_protocol::namespace::SCRIPTS;
 use moim_protocol::rule::{EvictionRule, Safeguard};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Replica;
 
@@ -78,27 +78,27 @@ impl ForgetRules {
 }
 
 impl Replica {
-    pub(super) fn moment(target: &Target, turn: &Turn) -> ForgetRules {
-        let stable = if turn.has_bug(Mutation::RetireTombstonesByAge) {
+    pub(super) fn moment(target: &Target, state: &NodeState) -> ForgetRules {
+        let stable = if state.has_bug(Mutation::RetireTombstonesByAge) {
             // The deliberate bug forgets anything a few seconds old, even if some owners have not
             // received it.
-            Hlc::from_millis(turn.now.wall_ms.saturating_sub(MUTANT_GRACE_MS))
+            Hlc::from_millis(state.now.wall_ms.saturating_sub(MUTANT_GRACE_MS))
         } else {
-            turn.stable_until(target.place())
+            state.stable_until(target.place())
         };
-        let refreshes_known_ms = if turn.has_bug(Mutation::ExpiredForgottenEarly)
-            || turn.has_bug(Mutation::ForgottenByElement)
+        let refreshes_known_ms = if state.has_bug(Mutation::ExpiredForgottenEarly)
+            || state.has_bug(Mutation::ForgottenByElement)
         {
             u64::MAX
         } else {
-            stable.millis().saturating_sub(turn.options.max_clock_skew_ms)
+            stable.millis().saturating_sub(state.options.max_clock_skew_ms)
         };
         ForgetRules {
             stable,
             refreshes_known_ms,
-            wall_ms: turn.passed_ms(),
-            clock_error_ms: turn.options.max_clock_skew_ms,
-            clock_pairs_max: turn.options.clock_pairs_max,
+            wall_ms: state.passed_ms(),
+            clock_error_ms: state.options.max_clock_skew_ms,
+            clock_pairs_max: state.options.clock_pairs_max,
         }
     }
 
@@ -106,54 +106,54 @@ impl Replica {
     ///
     /// Deadlines are capped to `max_ttl_ms`, and a timestamp is never behind the clock that capped
     /// its deadline. The record's [`Lifetime`] also covers the values from before that limit.
-    pub(crate) fn is_outlived(namespace: NamespaceId, written: Hlc, turn: &Turn) -> bool {
-        let margin_ms = 2 * turn.options.max_clock_skew_ms;
-        let lifetime = Self::lifetime(namespace, written.millis().saturating_add(margin_ms), turn);
-        lifetime.is_some_and(|it| it.is_over(written, turn.passed_ms().saturating_sub(margin_ms)))
+    pub(crate) fn is_outlived(namespace: NamespaceId, written: Hlc, state: &NodeState) -> bool {
+        let margin_ms = 2 * state.options.max_clock_skew_ms;
+        let lifetime = Self::lifetime(namespace, written.millis().saturating_add(margin_ms), state);
+        lifetime.is_some_and(|it| it.is_over(written, state.passed_ms().saturating_sub(margin_ms)))
     }
 
     /// Returns a lifetime that holds for the values written up to this Unix millisecond.
-    fn lifetime(namespace: NamespaceId, until_ms: u64, turn: &Turn) -> Option<Lifetime> {
-        let limit_ms = turn.placement.policy(namespace)?.max_ttl_ms?;
+    fn lifetime(namespace: NamespaceId, until_ms: u64, state: &NodeState) -> Option<Lifetime> {
+        let limit_ms = state.placement.policy(namespace)?.max_ttl_ms?;
         // The limit of the scripts is a constant.
-        if namespace == SCRIPTS || !turn.keeps(Safeguard::ConfirmedLimit) {
+        if namespace == SCRIPTS || !state.keeps(Safeguard::ConfirmedLimit) {
             return Some(Lifetime::of_limit(limit_ms));
         }
         // A later record may have raised the limit.
-        if turn.record_latest_ms < until_ms && turn.keeps(Safeguard::LatestLimit) {
+        if state.record_latest_ms < until_ms && state.keeps(Safeguard::LatestLimit) {
             return None;
         }
-        let known = *turn.record()?.lifetimes.get(&namespace)?;
+        let known = *state.record()?.lifetimes.get(&namespace)?;
         // A higher limit in the configuration applies before the record has it.
         Some(Lifetime { longest_ms: known.longest_ms.max(limit_ms), ..known })
     }
 
     /// Removes or prunes a key's object if that is safe.
-    pub(crate) fn forget(target: &Target, stored: Option<StoredObject>, turn: &mut Turn) {
+    pub(crate) fn forget(target: &Target, stored: Option<StoredObject>, state: &mut NodeState) {
         // A wide step may still move the deadline of a locked key.
-        let Some(stored) = stored.filter(|_| !turn.is_locked(target)) else { return };
-        if turn.awaits_announcement(target, &stored.header) {
+        let Some(stored) = stored.filter(|_| !state.is_locked(target)) else { return };
+        if state.awaits_announcement(target, &stored.header) {
             return;
         }
         // Locks and parts never expire, so an absent owner could bring them back.
         let is_hidden = moim_protocol::keyspace::is_hidden(&target.data_key);
         let is_outlived =
-            !is_hidden && Self::is_outlived(target.namespace, stored.header.written(), turn);
-        let rules = Self::moment(target, turn);
+            !is_hidden && Self::is_outlived(target.namespace, stored.header.written(), state);
+        let rules = Self::moment(target, state);
         let place = target.place();
-        if (turn.has_evictions(place)
-            || (is_eviction(&stored.header) && !turn.has_eviction_ended(place)))
+        if (state.has_evictions(place)
+            || (is_eviction(&stored.header) && !state.has_eviction_ended(place)))
             && !is_hidden
-            && turn.keeps(EvictionRule::Forget)
+            && state.keeps(EvictionRule::Forget)
         {
-            return Self::forget_evicted(target, &stored.header, rules, turn);
+            return Self::forget_evicted(target, &stored.header, rules, state);
         }
         match rules.judge(&stored.header, is_outlived) {
             ForgetAction::Keep => {}
             ForgetAction::Whole => {
-                let is_dead = stored.header.created_ms(turn.now.wall_ms).is_none();
+                let is_dead = stored.header.created_ms(state.now.wall_ms).is_none();
                 assert!(is_dead, "a live value was about to be forgotten");
-                turn.stats.forgotten += 1;
+                state.stats.forgotten += 1;
                 let may_return = match &stored.header {
                     Header::Lww(_) => false,
                     Header::Siblings(_) => true,
@@ -161,15 +161,15 @@ impl Replica {
                     Header::Collection(collection) => collection.written() > rules.stable,
                 };
                 if may_return {
-                    turn.epochs.forget(&target.data_key);
+                    state.epochs.forget(&target.data_key);
                 }
-                turn.store.remove(&target.data_key);
+                state.store.remove(&target.data_key);
             }
             ForgetAction::Pairs => {
                 let mut pruned = stored.clone();
-                Self::prune(target, &mut pruned, turn);
+                Self::prune(target, &mut pruned, state);
                 if pruned.header.digest() != stored.header.digest() {
-                    turn.store.put(target.data_key.clone(), pruned);
+                    state.store.put(target.data_key.clone(), pruned);
                 }
             }
         }
@@ -177,42 +177,42 @@ impl Replica {
 
     /// Removes a dead object only if the eviction time covers it. Stability is not enough, because the tombstone of an
     /// eviction can be stable by its timestamp before any other owner has it.
-    fn forget_evicted(target: &Target, object: &Header, rules: ForgetRules, turn: &mut Turn) {
-        let time = turn.store.evicted.of(target.place());
+    fn forget_evicted(target: &Target, object: &Header, rules: ForgetRules, state: &mut NodeState) {
+        let time = state.store.evicted.of(target.place());
         let is_dead = ForgetRules { stable: rules.stable.max(time.until), ..rules }
             .judge(object, false)
             == ForgetAction::Whole;
         if time.hides(object) || (is_dead && latest_time(object) <= time.until) {
-            turn.stats.forgotten += 1;
-            turn.store.remove(&target.data_key);
+            state.stats.forgotten += 1;
+            state.store.remove(&target.data_key);
         } else if is_dead {
-            turn.limits.stable_garbage.insert(target.place());
+            state.limits.stable_garbage.insert(target.place());
         }
     }
 
     /// Prunes an object's vector clock as far as is safe, and counts clocks that stay above the
     /// limit. Expired values that compaction could reclaim are reclaimed here too, because a cached
     /// value would otherwise keep its pair alive.
-    pub(crate) fn prune(target: &Target, stored: &mut StoredObject, turn: &mut Turn) {
-        let pairs_max = turn.options.clock_pairs_max;
+    pub(crate) fn prune(target: &Target, stored: &mut StoredObject, state: &mut NodeState) {
+        let pairs_max = state.options.clock_pairs_max;
         let Header::Siblings(siblings) = &stored.header else { return };
         if siblings.context().len() <= pairs_max {
             return;
         }
-        let due_ms = turn.passed_ms().saturating_sub(turn.options.max_clock_skew_ms);
+        let due_ms = state.passed_ms().saturating_sub(state.options.max_clock_skew_ms);
         let mut small = match stored.whole().reclaim(due_ms) {
             Reclaim::Shrink(Object::Siblings(shrunk)) => shrunk,
             Reclaim::Shrink(Object::Lww(_) | Object::Collection(_)) | Reclaim::Keep => {
                 siblings.clone()
             }
         };
-        let gone = small.prune(turn.stable_until(target.place()), pairs_max);
-        turn.stats.clock_pairs_pruned += gone as u64;
+        let gone = small.prune(state.stable_until(target.place()), pairs_max);
+        state.stats.clock_pairs_pruned += gone as u64;
         if small.context().len() > pairs_max {
-            turn.stats.clocks_above_max += 1;
+            state.stats.clocks_above_max += 1;
         }
         if gone > 0 {
-            turn.epochs.forget(&target.data_key);
+            state.epochs.forget(&target.data_key);
             *stored = StoredObject::new(Object::Siblings(small));
         }
     }

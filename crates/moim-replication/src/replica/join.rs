@@ -13,7 +13,7 @@ use moim_protocol::rule::{EvictionRule, Safeguard};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::read_latches::{Hold, Reason};
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 use super::Replica;
 use super::refusal::Admission;
@@ -27,28 +27,28 @@ impl Replica {
         fallback_for: Option<NodeId>,
         (held, batch): (Option<&Header>, BatchId),
         mut incoming: StoredObject,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> (WriteResult, BatchId) {
-        turn.clock.observe(incoming.header.written());
-        let Ok(paged) = turn.join_paged(&target.data_key, held, &incoming.header) else {
+        state.clock.observe(incoming.header.written());
+        let Ok(paged) = state.join_paged(&target.data_key, held, &incoming.header) else {
             return (WriteResult::Refused(ReplicaError::CatchUp), NOTHING);
         };
-        let filled = held.and_then(|held| turn.store.large.filled(held));
+        let filled = held.and_then(|held| state.store.large.filled(held));
         let held = filled.as_ref().or(held);
-        match Self::admit_incoming(&target, held, &mut incoming, turn) {
+        match Self::admit_incoming(&target, held, &mut incoming, state) {
             Admission::Join => {}
             Admission::Known => return (WriteResult::Stored, batch),
             Admission::Refuse(why) => return (WriteResult::Refused(why), batch),
         }
         let joined = match paged {
-            None => Self::joined(held, &incoming.header, turn),
+            None => Self::joined(held, &incoming.header, state),
             Some(both) if held.is_some_and(|held| held.digest() == both.digest()) => {
                 Ok(JoinResult::Unchanged)
             }
             Some(both)
                 if incoming.header.large().is_some_and(|it| it.digest() == both.digest()) =>
             {
-                incoming.header = Header::Collection(both.to_large(turn.own()));
+                incoming.header = Header::Collection(both.to_large(state.own()));
                 Ok(JoinResult::Incoming)
             }
             Some(both) => Ok(JoinResult::Merged(Object::Collection(both))),
@@ -58,23 +58,23 @@ impl Replica {
             // A version that merges has removed only some elements of a collection, so the others
             // supersede it.
             Ok(JoinResult::Merged(both)) => {
-                match turn.store.large.encode_merged(&target.data_key, &both) {
-                    Some(both) => (both, self.verdict(held, &incoming.header, turn)),
+                match state.store.large.encode_merged(&target.data_key, &both) {
+                    Some(both) => (both, self.verdict(held, &incoming.header, state)),
                     None => return (WriteResult::Refused(ReplicaError::TooLarge), NOTHING),
                 }
             }
             Ok(JoinResult::Unchanged) => {
-                return (self.verdict(held, &incoming.header, turn), batch);
+                return (self.verdict(held, &incoming.header, state), batch);
             }
             Err(why) => return (WriteResult::Refused(why), NOTHING),
         };
-        self.remember(&target, &stored.header, held, turn);
+        self.remember(&target, &stored.header, held, state);
         // The object that replaces an expired collection may lack writes that this copy once had.
         if matches!(held, Some(Header::Collection(held)) if held.is_remnant()) {
-            turn.epochs.forget(&target.data_key);
+            state.epochs.forget(&target.data_key);
         }
-        Self::prune(&target, &mut stored, turn);
-        (result, self.keep(target, stored, fallback_for, turn))
+        Self::prune(&target, &mut stored, state);
+        (result, self.keep(target, stored, fallback_for, state))
     }
 
     /// Writes an object as an owner or, together with a hint, as a fallback. Returns the batch.
@@ -83,43 +83,43 @@ impl Replica {
         target: Target,
         stored: StoredObject,
         fallback_for: Option<NodeId>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> BatchId {
-        if !turn.placement.owns(&target) {
+        if !state.placement.owns(&target) {
             // The namespace was deleted while the write waited. No owner would ever take the hint.
-            if turn.placement.is_abandoned(target.place()) && turn.keeps(Safeguard::NoAbandonedHint)
+            if state.placement.is_abandoned(target.place()) && state.keeps(Safeguard::NoAbandonedHint)
             {
-                return turn.store.last_batch();
+                return state.store.last_batch();
             }
-            self.add_hint(&target, &stored, fallback_for, turn);
+            self.add_hint(&target, &stored, fallback_for, state);
             let has_hint = self.hints.record(&target.data_key).is_some();
             assert!(has_hint, "a fallback stored an object without a hint");
         } else if let Header::Collection(collection) = &stored.header {
-            turn.epochs.confirm(&target.data_key, turn.own(), collection);
+            state.epochs.confirm(&target.data_key, state.own(), collection);
         }
-        self.write_retries.outrank(&target.data_key, &stored.header, &mut turn.stats);
-        self.note_stored(&target.data_key, &stored.header, turn);
-        if Self::is_evicted_on_arrival(&target, &stored.header, turn) {
-            turn.note_deadlines(&target, &Header::Lww(tombstone(stored.header.written())));
-            return turn.store.remove_evicted(&target.data_key);
+        self.write_retries.outrank(&target.data_key, &stored.header, &mut state.stats);
+        self.note_stored(&target.data_key, &stored.header, state);
+        if Self::is_evicted_on_arrival(&target, &stored.header, state) {
+            state.note_deadlines(&target, &Header::Lww(tombstone(stored.header.written())));
+            return state.store.remove_evicted(&target.data_key);
         }
-        turn.note_deadlines(&target, &stored.header);
-        turn.store.put(target.data_key, stored)
+        state.note_deadlines(&target, &stored.header);
+        state.store.put(target.data_key, stored)
     }
 
     fn joined(
         held: Option<&Header>,
         incoming: &Header,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Result<JoinResult, ReplicaError> {
-        let held = held.filter(|held| !Self::ignores_eviction(held, incoming, turn));
+        let held = held.filter(|held| !Self::ignores_eviction(held, incoming, state));
         let Some(held) = held else { return Ok(JoinResult::Incoming) };
         let joined = held.join(incoming).map_err(|error| match error {
             JoinError::KindMismatch => ReplicaError::Namespace,
             JoinError::NeedsElements => ReplicaError::CatchUp,
         })?;
         Ok(match joined {
-            JoinResult::Merged(both) if turn.has_bug(Mutation::DropConcurrentSibling) => {
+            JoinResult::Merged(both) if state.has_bug(Mutation::DropConcurrentSibling) => {
                 // The deliberate bug keeps only one of two concurrent histories.
                 if held.written() >= both.written() {
                     JoinResult::Unchanged
@@ -135,15 +135,15 @@ impl Replica {
     /// is *superseded*, because a write that begins after another was acknowledged must end up above
     /// it. The exception is a write that this replica has already had. Siblings and collections
     /// merge, so they always count as stored.
-    fn verdict(&self, held: Option<&Header>, incoming: &Header, turn: &Turn) -> WriteResult {
+    fn verdict(&self, held: Option<&Header>, incoming: &Header, state: &NodeState) -> WriteResult {
         match (held.and_then(ranked), incoming) {
             (Some(held), Header::Lww(new))
-                if !self.has_had(&held, new, turn)
-                    && (turn.keeps(EvictionRule::Restamp) || !held.is_eviction())
-                    && !turn.has_bug(Mutation::HideSuperseded) =>
+                if !self.has_had(&held, new, state)
+                    && (state.keeps(EvictionRule::Restamp) || !held.is_eviction())
+                    && !state.has_bug(Mutation::HideSuperseded) =>
             {
                 let by = held.written.max(held.base().written);
-                let (stamps, now) = ((new.base(), held.stamp()), turn.now.mono_ms);
+                let (stamps, now) = ((new.base(), held.stamp()), state.now.mono_ms);
                 let held_ms = self.recent.outranked_ms(stamps, now).unwrap_or(LONG_HELD);
                 WriteResult::Superseded { by, held_ms }
             }
@@ -155,40 +155,40 @@ impl Replica {
     /// the replica holds this version or a revision of it, or held it a moment ago. It is also so
     /// if the write is a revision and the replica holds a newer blind write, because the revision
     /// is then ordered just before that write.
-    fn has_had(&self, held: &Version<()>, new: &Version<()>, turn: &Turn) -> bool {
-        let is_told = turn.has_bug(Mutation::RevisionsTold);
+    fn has_had(&self, held: &Version<()>, new: &Version<()>, state: &NodeState) -> bool {
+        let is_told = state.has_bug(Mutation::RevisionsTold);
         held.stamp() == new.stamp()
             || (new.is_revision() && held.base() > new.base() && !is_told)
             || held.base().is_based_on(new.stamp())
-            || (self.recent.has(new) && !turn.has_bug(Mutation::DisplacedForgotten))
+            || (self.recent.has(new) && !state.has_bug(Mutation::DisplacedForgotten))
     }
 
     /// Remembers an accepted version, because its coordinator may still be counting votes after it
     /// has been replaced.
-    fn remember(&mut self, target: &Target, incoming: &Header, held: Option<&Header>, turn: &Turn) {
+    fn remember(&mut self, target: &Target, incoming: &Header, held: Option<&Header>, state: &NodeState) {
         let Some((stamp, base)) = stamps(incoming) else { return };
-        let (patience_ms, now) = (u64::from(turn.options.request_timeout_ms), turn.now);
+        let (patience_ms, now) = (u64::from(state.options.request_timeout_ms), state.now);
         let age_ms = now.wall_ms.saturating_sub(stamp.written.millis());
-        if age_ms > patience_ms + turn.options.max_clock_skew_ms {
+        if age_ms > patience_ms + state.options.max_clock_skew_ms {
             return;
         }
         let replaced = held.and_then(stamps).map(|(stamp, _)| stamp);
         // During a refill the replica cannot know how long it has had a version, since it may have
         // had it before.
-        let is_filled = turn.completeness.serves(target.partition, target.namespace);
+        let is_filled = state.completeness.serves(target.partition, target.namespace);
         // The repair of a skipped entry does not say which version the step has read.
-        let is_dated = is_filled && !is_under_repair(target, turn);
+        let is_dated = is_filled && !is_under_repair(target, state);
         self.recent.note((stamp, base), replaced, if is_dated { now.mono_ms } else { 0 });
     }
 }
 
 /// Whether this owner holds a key because it may have skipped a step's entry.
-fn is_under_repair(target: &Target, turn: &Turn) -> bool {
+fn is_under_repair(target: &Target, state: &NodeState) -> bool {
     let hold_for = |reason: Reason, _: bool| match reason {
         Reason::Repair(_) => Hold::Waits,
         Reason::Step(_) | Reason::Restart => Hold::None,
     };
-    turn.read_latches.may_have(target) && turn.read_latches.hold(target, hold_for) == Hold::Waits
+    state.read_latches.may_have(target) && state.read_latches.hold(target, hold_for) == Hold::Waits
 }
 
 /// The stamp and the base of the version that [`ranked`] returns.

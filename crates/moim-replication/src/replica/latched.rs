@@ -11,7 +11,7 @@ use moim_protocol::message::fence::FenceMessage;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Passage;
 use moim_state::read_latches::Hold;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{Replica, Work};
 
@@ -42,41 +42,41 @@ impl Replica {
         &mut self,
         work: Work,
         held: Option<&Header>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<(Work, bool)> {
         let hold = match &work {
-            _ if turn.read_latches.is_empty() => Hold::None,
+            _ if state.read_latches.is_empty() => Hold::None,
             Work::Join { asker, target, .. } | Work::Merge { asker, target, .. } => {
-                turn.write_hold(target, asker.passage)
+                state.write_hold(target, asker.passage)
             }
-            Work::Read { asker, target, .. } => turn.read_hold(target, held, asker.passage),
+            Work::Read { asker, target, .. } => state.read_hold(target, held, asker.passage),
             _ => Hold::None,
         };
         let is_early =
-            turn.read_latches.follows_restart() && self.early_writes.delays(&work, held, hold, turn);
+            state.read_latches.follows_restart() && self.early_writes.delays(&work, held, hold, state);
         if hold != Hold::Waits && !is_early {
-            if !turn.read_latches.is_empty() {
-                self.note_passing_write(&work, held, turn);
+            if !state.read_latches.is_empty() {
+                self.note_passing_write(&work, held, state);
             }
             return Some((work, hold == Hold::Overdue));
         }
-        self.wait_for_latches(work, turn);
+        self.wait_for_latches(work, state);
         None
     }
 
     /// Records a version that passes a step's latch, if that step may have written it. The step has
     /// then read the latched copy, and may have missed every later write.
-    fn note_passing_write(&mut self, work: &Work, held: Option<&Header>, turn: &Turn) {
+    fn note_passing_write(&mut self, work: &Work, held: Option<&Header>, state: &NodeState) {
         let (Work::Join { asker, target, incoming, .. } | Work::Merge { asker, target, incoming }) =
             work
         else {
             return;
         };
-        let Some(base) = incoming.header.base().filter(|_| turn.read_latches.may_have(target)) else {
+        let Some(base) = incoming.header.base().filter(|_| state.read_latches.may_have(target)) else {
             return;
         };
         let author = base.dot.actor.node;
-        let steps = turn.read_latches.steps_of(target).filter(|it| it.ballot.node == author).count();
+        let steps = state.read_latches.steps_of(target).filter(|it| it.ballot.node == author).count();
         // A step's write-back never carries that step's own write.
         let may_be_of_step = if asker.node == author {
             asker.passage == Passage::Step && steps > 1
@@ -84,30 +84,30 @@ impl Replica {
             steps > 0
         };
         let read = held.and_then(Header::base);
-        if may_be_of_step && read < Some(base) && turn.keeps(FenceRule::Missed) {
+        if may_be_of_step && read < Some(base) && state.keeps(FenceRule::Missed) {
             let read = read.map_or((Hlc::ZERO, author), |it| (it.written, it.dot.actor.node));
             self.recent.note_step(base, read);
         }
     }
 
-    fn wait_for_latches(&mut self, work: Work, turn: &mut Turn) {
-        if self.latched.0.len() >= turn.options.reads_waiting_max {
-            return self.refuse(work, ReplicaError::Overloaded, turn);
+    fn wait_for_latches(&mut self, work: Work, state: &mut NodeState) {
+        if self.latched.0.len() >= state.options.reads_waiting_max {
+            return self.refuse(work, ReplicaError::Overloaded, state);
         }
-        turn.stats.requests_held += 1;
-        self.latched.0.push((turn.clock.last(), work));
-        turn.read_latches.waiting = self.latched.0.len();
+        state.stats.requests_held += 1;
+        self.latched.0.push((state.clock.last(), work));
+        state.read_latches.waiting = self.latched.0.len();
     }
 
     /// Runs the waiting work again, except the writes whose latches have not changed.
-    pub fn on_unlatched(&mut self, turn: &mut Turn) {
-        let (waiting, held) = (std::mem::take(&mut self.latched.0), turn.stats.requests_held);
-        let woken = std::mem::take(&mut turn.read_latches.woken);
+    pub fn on_unlatched(&mut self, state: &mut NodeState) {
+        let (waiting, held) = (std::mem::take(&mut self.latched.0), state.stats.requests_held);
+        let woken = std::mem::take(&mut state.read_latches.woken);
         self.latched.0.reserve(waiting.len());
         for (arrived, work) in waiting {
             if let Work::Join { target, .. } | Work::Merge { target, .. } = &work
                 && !woken.has(target.hash())
-                && work.until_mono_ms() > turn.now.mono_ms
+                && work.until_mono_ms() > state.now.mono_ms
                 // A write follows an earlier read of its key to the disk, so that it stays behind that read.
                 && !self.loads.has(&target.data_key)
             {
@@ -115,9 +115,9 @@ impl Replica {
                 continue;
             }
             let before = self.latched.0.len();
-            self.work(work, turn);
+            self.work(work, state);
             self.latched.0[before..].iter_mut().for_each(|again| again.0 = arrived);
         }
-        (turn.read_latches.waiting, turn.stats.requests_held) = (self.latched.0.len(), held);
+        (state.read_latches.waiting, state.stats.requests_held) = (self.latched.0.len(), held);
     }
 }

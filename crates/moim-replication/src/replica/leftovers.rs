@@ -17,7 +17,7 @@ use moim_core::merkle::Place;
 use moim_protocol::api::BatchId;
 use moim_protocol::keyspace;
 use moim_protocol::rule::Safeguard;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_storage::{Family, Write};
 
 use super::Replica;
@@ -53,18 +53,18 @@ impl Leftovers {
 impl Replica {
     /// Queues trees that this node no longer owns. A queued tree that it owns again is removed now,
     /// because its contents are stale.
-    pub(super) fn leave(&mut self, mut places: BTreeSet<Place>, turn: &mut Turn) {
-        let is_back = |place: &Place| turn.placement.owns_place(*place);
+    pub(super) fn leave(&mut self, mut places: BTreeSet<Place>, state: &mut NodeState) {
+        let is_back = |place: &Place| state.placement.owns_place(*place);
         let back: BTreeSet<_> =
             self.leftovers.places.extract_if(.., |place| is_back(place)).collect();
         // There may be many, so they are removed over several turns.
         self.leftovers.places.append(&mut places);
         self.remove(
             back.into_iter().filter(|&place| !self.hints.has_any_in(place)).collect(),
-            turn,
+            state,
         );
         // Later writes go into another batch, so that the removal does not cover them.
-        turn.end_batch();
+        state.end_batch();
         self.leftovers.is_due = true;
     }
 
@@ -74,26 +74,26 @@ impl Replica {
         &self,
         copy: Option<T>,
         key: &Bytes,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<T> {
-        if copy.is_some() && self.is_left_over(key, turn) {
-            turn.epochs.forget(key);
+        if copy.is_some() && self.is_left_over(key, state) {
+            state.epochs.forget(key);
             return None;
         }
         copy
     }
 
     /// Whether a copy is here only because it has not been removed yet.
-    fn is_left_over(&self, key: &Bytes, turn: &Turn) -> bool {
+    fn is_left_over(&self, key: &Bytes, state: &NodeState) -> bool {
         let may_be_any = !self.leftovers.places.is_empty()
             || (!self.leftovers.is_complete
-                && turn.placement.version() > self.leftovers.none_at.max(1));
+                && state.placement.version() > self.leftovers.none_at.max(1));
         // A removed node keeps its data, and supplies the large collections that it hands over.
         may_be_any
             && self.removal.is_none()
             && self.hints.is_read()
             && self.hints.record(key).is_none()
-            && keyspace::place_of(key).is_some_and(|(place, ..)| !turn.placement.owns_place(place))
+            && keyspace::place_of(key).is_some_and(|(place, ..)| !state.placement.owns_place(place))
     }
 
     /// Schedules a check for trees that can be removed. Called on every tick.
@@ -102,45 +102,45 @@ impl Replica {
     }
 
     /// Removes queued trees if a check is scheduled. Called when a turn ends.
-    pub fn drop_leftovers(&mut self, turn: &mut Turn) {
-        let is_known = self.hints.is_read() && turn.record().is_some();
+    pub fn drop_leftovers(&mut self, state: &mut NodeState) {
+        let is_known = self.hints.is_read() && state.record().is_some();
         if self.leftovers.is_due && is_known && self.removal.is_none() {
-            self.drop_next_leftovers(turn);
+            self.drop_next_leftovers(state);
         }
     }
 
-    fn drop_next_leftovers(&mut self, turn: &mut Turn) {
-        if self.leftovers.awaited > Some(turn.durable()) {
+    fn drop_next_leftovers(&mut self, state: &mut NodeState) {
+        if self.leftovers.awaited > Some(state.durable()) {
             return;
         }
         self.leftovers.is_due = false;
         if !std::mem::replace(&mut self.leftovers.is_complete, true) {
-            self.leftovers.places.extend(left_since(self.leftovers.none_at, turn));
+            self.leftovers.places.extend(left_since(self.leftovers.none_at, state));
         }
         let hints = &self.hints;
         let count = REMOVED_PER_TURN.max(self.leftovers.places.len() / TURNS_MAX);
         let dropped = self.leftovers.places.extract_if(.., |&place| !hints.has_any_in(place));
         let dropped = dropped.take(count).collect();
-        self.remove(dropped, turn);
+        self.remove(dropped, state);
         let has_more = !self.leftovers.places.is_empty();
-        self.leftovers.awaited = has_more.then(|| turn.store.last_batch());
-        self.note_none(turn);
+        self.leftovers.awaited = has_more.then(|| state.store.last_batch());
+        self.note_none(state);
     }
 
     /// Stores the record's version if no tree is left, so that the next start need not search.
-    fn note_none(&mut self, turn: &mut Turn) {
-        let version = turn.placement.version();
+    fn note_none(&mut self, state: &mut NodeState) {
+        let version = state.placement.version();
         if self.leftovers.places.is_empty() && version > self.leftovers.none_at.max(1) {
             self.leftovers.none_at = version;
             let value = Bytes::copy_from_slice(&version.to_be_bytes());
             let key = Bytes::from_static(keyspace::META_LEFTOVERS);
-            turn.store.write(Write::Put { family: Family::Meta, key, value });
+            state.store.write(Write::Put { family: Family::Meta, key, value });
         }
     }
 
-    fn remove(&mut self, mut places: BTreeSet<Place>, turn: &mut Turn) {
+    fn remove(&mut self, mut places: BTreeSet<Place>, state: &mut NodeState) {
         // A consistent group drops its keys together with its votes.
-        places.retain(|place| !turn.placement.is_consistent(place.namespace));
+        places.retain(|place| !state.placement.is_consistent(place.namespace));
         if places.is_empty() || self.removal.is_some() {
             return;
         }
@@ -150,26 +150,26 @@ impl Replica {
             keyspace::place_of(key).is_some_and(|(place, ..)| places.contains(&place))
         });
         for place in &places {
-            if turn.keeps(Safeguard::NewEpochs) {
-                turn.epochs.forget_partition(place.partition);
+            if state.keeps(Safeguard::NewEpochs) {
+                state.epochs.forget_partition(place.partition);
             }
         }
-        turn.store.drop_places(places);
+        state.store.drop_places(places);
     }
 }
 
 /// Returns the trees that an earlier run may have left, if the record has changed since `version`.
 /// Trees that look empty are included, because tombstones are not counted in them. A namespace that
 /// is only missing from the configuration keeps its data.
-fn left_since(version: u64, turn: &Turn) -> Vec<Place> {
-    let is_later = turn.placement.version() > version.max(1);
-    let Some(ring) = turn.placement.ring().filter(|_| is_later) else { return Vec::new() };
-    let deleted = turn.placement.deleted().filter(|&(_, since)| since > version);
+fn left_since(version: u64, state: &NodeState) -> Vec<Place> {
+    let is_later = state.placement.version() > version.max(1);
+    let Some(ring) = state.placement.ring().filter(|_| is_later) else { return Vec::new() };
+    let deleted = state.placement.deleted().filter(|&(_, since)| since > version);
     let namespaces: Vec<_> =
-        turn.placement.namespaces().every().chain(deleted.map(|(id, _)| id)).collect();
+        state.placement.namespaces().every().chain(deleted.map(|(id, _)| id)).collect();
     let of = |partition| namespaces.iter().map(move |&namespace| Place { partition, namespace });
     let all = ring.partitions().all().flat_map(of);
-    all.filter(|place| !turn.placement.owns_place(*place)).collect()
+    all.filter(|place| !state.placement.owns_place(*place)).collect()
 }
 
 #[cfg(test)]
@@ -181,17 +181,17 @@ mod tests {
 
     #[test]
     fn a_removal_waits_until_the_previous_one_is_durable() {
-        let (mut replica, turn) = (Replica::new(1, 0), &mut Turn::first_of_three());
+        let (mut replica, state) = (Replica::new(1, 0), &mut NodeState::first_of_three());
         let partitions = PartitionCount::DEFAULT.all().take(3 * REMOVED_PER_TURN);
         replica.leftovers.places =
             partitions.map(|partition| Place { partition, namespace: NamespaceId(1) }).collect();
         for removals_left in [2, 1, 0] {
             for _ in 0..2 {
-                replica.drop_next_leftovers(turn);
-                turn.end_batch();
+                replica.drop_next_leftovers(state);
+                state.end_batch();
                 assert_eq!(replica.leftovers.places.len(), removals_left * REMOVED_PER_TURN);
             }
-            turn.on_durable(turn.store.last_batch());
+            state.on_durable(state.store.last_batch());
         }
     }
 }

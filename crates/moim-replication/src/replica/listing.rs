@@ -14,7 +14,7 @@ use moim_protocol::exchange::last_whole_hash;
 use moim_protocol::keyspace;
 use moim_protocol::message::{KeyEntries, Message, OverviewMessage, ValueSums, clamp_limit};
 use moim_protocol::target::Asker;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Replica;
 
@@ -29,30 +29,30 @@ impl Replica {
         asker: Asker,
         namespace: NamespaceId,
         page: (Partition, u32, u16),
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let (partition, from_hash, limit) = page;
-        if asker.until_mono_ms <= turn.now.mono_ms {
-            turn.stats.expired += 1;
+        if asker.until_mono_ms <= state.now.mono_ms {
+            state.stats.expired += 1;
             return;
         }
         let refusal = match () {
-            () if turn.halted.is_some() => Some(ReplicaError::Disk),
-            () if turn.placement.record().is_none()
-                || !turn.is_filled(Place { partition, namespace }) =>
+            () if state.halted.is_some() => Some(ReplicaError::Disk),
+            () if state.placement.record().is_none()
+                || !state.is_filled(Place { partition, namespace }) =>
             {
                 Some(ReplicaError::NotReady)
             }
-            () if !turn.may_list() => Some(ReplicaError::Overloaded),
+            () if !state.may_list() => Some(ReplicaError::Overloaded),
             () => None,
         };
         if let Some(why) = refusal {
             let reply =
                 Message::Overview(OverviewMessage::KeysReply { op: asker.op, result: Err(why) });
-            return turn.send_plain(asker.node, reply);
+            return state.send_plain(asker.node, reply);
         }
         let range = keyspace::data_range(partition, namespace, from_hash);
-        let id = turn.list(range, usize::from(clamp_limit(limit)));
+        let id = state.list(range, usize::from(clamp_limit(limit)));
         self.listings.insert(id, asker);
     }
 
@@ -61,33 +61,33 @@ impl Replica {
         &mut self,
         id: ReadId,
         page: &mut Result<ListedPage, String>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> bool {
         let Some(asker) = self.listings.remove(&id) else { return false };
-        if asker.until_mono_ms <= turn.now.mono_ms {
-            turn.stats.expired += 1;
+        if asker.until_mono_ms <= state.now.mono_ms {
+            state.stats.expired += 1;
             return true;
         }
         let page = std::mem::replace(page, Ok(ListedPage::default()));
         let result = page
-            .map(|page| Self::key_entries(page, turn))
+            .map(|page| Self::key_entries(page, state))
             .map_err(|_unreadable| ReplicaError::Disk);
         let reply = OverviewMessage::KeysReply { op: asker.op, result };
-        turn.send_plain(asker.node, Message::Overview(reply));
+        state.send_plain(asker.node, Message::Overview(reply));
         true
     }
 
-    fn key_entries(page: ListedPage, turn: &mut Turn) -> KeyEntries {
+    fn key_entries(page: ListedPage, state: &mut NodeState) -> KeyEntries {
         let mut keys: Vec<(u32, (Bytes, Hlc, bool))> = Vec::with_capacity(page.entries.len());
         for (persisted, encoded) in page.entries {
             let Some((_, hash, key)) = keyspace::split_data_key(&persisted) else { continue };
             match Object::decode(encoded) {
                 Ok(object) => {
-                    let live = object.created_ms(turn.now.wall_ms).is_some()
+                    let live = object.created_ms(state.now.wall_ms).is_some()
                         && !keyspace::is_unlisted(&persisted);
                     keys.push((hash, (key, object.written(), live)));
                 }
-                Err(_) => turn.stats.undecodable += 1,
+                Err(_) => state.stats.undecodable += 1,
             }
         }
         let complete_below = page.more.then(|| last_whole_hash(&keys)).flatten();
@@ -97,33 +97,33 @@ impl Replica {
     }
 
     /// Handles a coordinator's request for the number of values.
-    pub fn on_count(asker: Asker, namespace: NamespaceId, from: Partition, turn: &mut Turn) {
+    pub fn on_count(asker: Asker, namespace: NamespaceId, from: Partition, state: &mut NodeState) {
         let result = match () {
-            () if turn.halted.is_some() => Err(ReplicaError::Disk),
-            () if turn.placement.record().is_none()
-                || !turn.completeness.has_all()
-                || turn.completeness.lost.iter().any(|place| place.namespace == namespace) =>
+            () if state.halted.is_some() => Err(ReplicaError::Disk),
+            () if state.placement.record().is_none()
+                || !state.completeness.has_all()
+                || state.completeness.lost.iter().any(|place| place.namespace == namespace) =>
             {
                 Err(ReplicaError::NotReady)
             }
-            () => Ok(Self::value_sums(namespace, from, turn)),
+            () => Ok(Self::value_sums(namespace, from, state)),
         };
-        let reveals = turn.store.last_batch();
+        let reveals = state.store.last_batch();
         let reply = OverviewMessage::CountReply { op: asker.op, result };
-        turn.send(asker.node, reveals, Message::Overview(reply));
+        state.send(asker.node, reveals, Message::Overview(reply));
     }
 
-    fn value_sums(namespace: NamespaceId, from: Partition, turn: &Turn) -> ValueSums {
-        let trees = turn.store.trees();
+    fn value_sums(namespace: NamespaceId, from: Partition, state: &NodeState) -> ValueSums {
+        let trees = state.store.trees();
         let mut page = ValueSums::default();
-        let partitions = turn.placement.ring().and_then(|ring| ring.partitions().all().last());
+        let partitions = state.placement.ring().and_then(|ring| ring.partitions().all().last());
         let Some(last) = partitions else { return page };
         for place in trees.places(from..=last).filter(|place| place.namespace == namespace) {
             if page.sums.len() >= SUMS_PER_PAGE {
                 page.next = Some(place.partition);
                 break;
             }
-            let slices = trees.slices(place, turn.now.wall_ms);
+            let slices = trees.slices(place, state.now.wall_ms);
             page.sums.extend(slices.map(|(slice, sum)| (place.partition, slice, sum)));
         }
         let gets_on = page.next.is_none_or(|next| next > from);

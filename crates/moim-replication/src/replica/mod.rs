@@ -65,7 +65,7 @@ use moim_protocol::message::{Message, OpId, ReadPart, ReadResult, WriteBack, Wri
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
 use moim_state::admitted::OwnWrite;
-use moim_state::node_state::{NOTHING, Purpose, Turn};
+use moim_state::node_state::{NOTHING, Purpose, NodeState};
 
 use atomic_write::AtomicWrites;
 use collections::CollectionTransfers;
@@ -155,15 +155,15 @@ impl Replica {
         asker: Asker,
         at: (NamespaceId, &[u8]),
         object: Bytes,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        self.write(asker, at, object, Purpose::Ordinary, turn);
+        self.write(asker, at, object, Purpose::Ordinary, state);
     }
 
     /// Handles a write that a read waits for.
-    pub fn on_write_back(&mut self, asker: Asker, write: WriteBack, turn: &mut Turn) {
-        turn.stats.replica_requests += 1;
-        self.write(asker, (write.namespace, &write.key), write.object, Purpose::WriteBack, turn);
+    pub fn on_write_back(&mut self, asker: Asker, write: WriteBack, state: &mut NodeState) {
+        state.stats.replica_requests += 1;
+        self.write(asker, (write.namespace, &write.key), write.object, Purpose::WriteBack, state);
     }
 
     fn write(
@@ -172,49 +172,49 @@ impl Replica {
         at: (NamespaceId, &[u8]),
         object: Bytes,
         purpose: Purpose,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let kept = (turn.disk_room != DiskRoom::Enough).then(|| object.clone());
-        match Self::admit(asker, at, object, purpose, turn) {
+        let kept = (state.disk_room != DiskRoom::Enough).then(|| object.clone());
+        match Self::admit(asker, at, object, purpose, state) {
             Ok((target, incoming)) => {
-                self.last_writes.note(asker.node, &target, turn);
-                self.work(Work::Join { asker, target, incoming, fallback_for: None }, turn);
+                self.last_writes.note(asker.node, &target, state);
+                self.work(Work::Join { asker, target, incoming, fallback_for: None }, state);
             }
             Err(ReplicaError::DiskFull)
                 if let Some(Ok(incoming)) = kept.clone().map(StoredObject::decode)
-                    && let Ok(target) = Self::local_target(at.0, at.1, turn) =>
+                    && let Ok(target) = Self::local_target(at.0, at.1, state) =>
             {
-                self.confirm(asker, target, &incoming.header, turn);
+                self.confirm(asker, target, &incoming.header, state);
             }
-            Err(why) => Self::refuse_write(asker, why, turn),
+            Err(why) => Self::refuse_write(asker, why, state),
         }
     }
 
     /// Handles a write that the disk has no room for. A read's write-back often carries a version
     /// that this replica already has, and acknowledging that needs no room.
-    fn confirm(&mut self, asker: Asker, target: Target, incoming: &Header, turn: &mut Turn) {
-        if turn.completeness.serves(target.partition, target.namespace) {
-            self.work(Work::Confirm { asker, target, digest: incoming.digest() }, turn);
+    fn confirm(&mut self, asker: Asker, target: Target, incoming: &Header, state: &mut NodeState) {
+        if state.completeness.serves(target.partition, target.namespace) {
+            self.work(Work::Confirm { asker, target, digest: incoming.digest() }, state);
         } else {
-            Self::refuse_write(asker, ReplicaError::DiskFull, turn);
+            Self::refuse_write(asker, ReplicaError::DiskFull, state);
         }
     }
 
     /// Handles a write from this node's own coordinator, which has already located the key and
     /// decoded the object.
-    pub fn on_own_write(&mut self, asker: Asker, own: OwnWrite, turn: &mut Turn) {
-        match Self::check_own(asker.until_mono_ms, &own, turn) {
+    pub fn on_own_write(&mut self, asker: Asker, own: OwnWrite, state: &mut NodeState) {
+        match Self::check_own(asker.until_mono_ms, &own, state) {
             Ok(()) => {}
             Err(ReplicaError::DiskFull) => {
-                return self.confirm(asker, own.target, &own.stored.header, turn);
+                return self.confirm(asker, own.target, &own.stored.header, state);
             }
-            Err(why) => return Self::refuse_write(asker, why, turn),
+            Err(why) => return Self::refuse_write(asker, why, state),
         }
         let OwnWrite { target, stored: incoming, may_wait, .. } = own;
-        let start = turn.store.batch_len();
-        self.work(Work::Join { asker, target, incoming, fallback_for: None }, turn);
-        if may_wait && turn.store.batch_len() > start {
-            turn.delay_writes_from(start);
+        let start = state.store.batch_len();
+        self.work(Work::Join { asker, target, incoming, fallback_for: None }, state);
+        if may_wait && state.store.batch_len() > start {
+            state.delay_writes_from(start);
         }
     }
 
@@ -224,14 +224,14 @@ impl Replica {
         asker: Asker,
         at: (NamespaceId, &[u8]),
         object: Bytes,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let moving = turn.completeness.moving.as_ref().zip(turn.placement.partition_of(at.0, at.1));
+        let moving = state.completeness.moving.as_ref().zip(state.placement.partition_of(at.0, at.1));
         let is_rescue = moving.is_some_and(|(moving, partition)| moving.is_rescue(partition));
         let purpose = if is_rescue { Purpose::Rescue } else { Purpose::Ordinary };
-        match Self::admit(asker, at, object, purpose, turn) {
-            Ok((target, incoming)) => self.work(Work::Merge { asker, target, incoming }, turn),
-            Err(why) => Self::answer_exchange(asker, Err(why), NOTHING, turn),
+        match Self::admit(asker, at, object, purpose, state) {
+            Ok((target, incoming)) => self.work(Work::Merge { asker, target, incoming }, state),
+            Err(why) => Self::answer_exchange(asker, Err(why), NOTHING, state),
         }
     }
 
@@ -241,15 +241,15 @@ impl Replica {
         asker: Asker,
         (namespace, key): (NamespaceId, &[u8]),
         want: (ReadPart, bool),
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let target = match want.0 {
-            ReadPart::Hinted => Self::hinted_target(namespace, key, turn),
+            ReadPart::Hinted => Self::hinted_target(namespace, key, state),
             ReadPart::Object | ReadPart::Digest | ReadPart::Idle => {
-                Self::local_target(namespace, key, turn)
+                Self::local_target(namespace, key, state)
             }
         };
-        self.read(asker, target, want, turn);
+        self.read(asker, target, want, state);
     }
 
     /// Handles a read from this node's own coordinator.
@@ -258,10 +258,10 @@ impl Replica {
         asker: Asker,
         target: Target,
         want: (ReadPart, bool),
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let target = Self::check_served(&target, turn).map(|()| target);
-        self.read(asker, target, want, turn);
+        let target = Self::check_served(&target, state).map(|()| target);
+        self.read(asker, target, want, state);
     }
 
     fn read(
@@ -269,20 +269,20 @@ impl Replica {
         asker: Asker,
         target: Result<Target, ReplicaError>,
         (want, is_use): (ReadPart, bool),
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         match target {
-            Ok(target) if !turn.completeness.serves(target.partition, target.namespace) => {
-                Self::refuse_read(asker, ReplicaError::NotReady, turn);
+            Ok(target) if !state.completeness.serves(target.partition, target.namespace) => {
+                Self::refuse_read(asker, ReplicaError::NotReady, state);
             }
             Ok(target) if want == ReadPart::Idle => {
-                let seconds = turn.store.unread_s(&target.data_key, turn.uptime_ms());
-                Self::reply_read(asker, ReadResult::Idle { seconds }, turn);
+                let seconds = state.store.unread_s(&target.data_key, state.uptime_ms());
+                Self::reply_read(asker, ReadResult::Idle { seconds }, state);
             }
             Ok(target) => {
-                self.work(Work::Read { asker, target, want, is_use, from_disk: false }, turn);
+                self.work(Work::Read { asker, target, want, is_use, from_disk: false }, state);
             }
-            Err(why) => Self::refuse_read(asker, why, turn),
+            Err(why) => Self::refuse_read(asker, why, state),
         }
     }
 
@@ -290,24 +290,24 @@ impl Replica {
         asker: Asker,
         result: Result<Answer, ReplicaError>,
         reveals: BatchId,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        turn.send(asker.node, reveals, Message::ExchangeReply { op: asker.op, result });
+        state.send(asker.node, reveals, Message::ExchangeReply { op: asker.op, result });
     }
 
     /// Sends a reply that says nothing about the copy.
-    fn reply_read(asker: Asker, result: ReadResult, turn: &mut Turn) {
+    fn reply_read(asker: Asker, result: ReadResult, state: &mut NodeState) {
         let reply =
             Message::ReadReply { op: asker.op, result, from_disk: false, complete: Hlc::ZERO };
-        turn.send(asker.node, NOTHING, reply);
+        state.send(asker.node, NOTHING, reply);
     }
 
-    fn refuse_write(asker: Asker, why: ReplicaError, turn: &mut Turn) {
+    fn refuse_write(asker: Asker, why: ReplicaError, state: &mut NodeState) {
         let result = WriteResult::Refused(why);
-        turn.send(asker.node, NOTHING, Message::WriteReply { op: asker.op, result });
+        state.send(asker.node, NOTHING, Message::WriteReply { op: asker.op, result });
     }
 
-    fn refuse_read(asker: Asker, why: ReplicaError, turn: &mut Turn) {
-        Self::reply_read(asker, ReadResult::Refused(why), turn);
+    fn refuse_read(asker: Asker, why: ReplicaError, state: &mut NodeState) {
+        Self::reply_read(asker, ReadResult::Refused(why), state);
     }
 }

@@ -13,7 +13,7 @@ use moim_protocol::message::{Message, OverviewMessage, clamp_limit};
 use moim_protocol::objects::{Answer, Listed, Listing, Part, Question, Span};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Asker;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Replica;
 
@@ -35,13 +35,13 @@ pub(super) struct ObjectListing {
 
 impl Replica {
     /// Handles a coordinator's question.
-    pub fn on_objects(&mut self, asker: Asker, question: Question, turn: &mut Turn) {
-        let result = match self.begin_answer(asker, question, turn) {
+    pub fn on_objects(&mut self, asker: Asker, question: Question, state: &mut NodeState) {
+        let result = match self.begin_answer(asker, question, state) {
             Ok(None) => return,
             Ok(Some(answer)) => Ok(answer),
             Err(why) => Err(why),
         };
-        reply(asker, result, turn);
+        reply(asker, result, state);
     }
 
     /// Returns the answer, unless it has to wait for the disk.
@@ -49,19 +49,19 @@ impl Replica {
         &mut self,
         asker: Asker,
         question: Question,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<Option<Answer>, ReplicaError> {
         let Question { namespace, first, last, part, .. } = question;
-        if turn.halted.is_some() {
+        if state.halted.is_some() {
             return Err(ReplicaError::Disk);
         }
-        let partitions = turn.record().ok_or(ReplicaError::NotReady)?.ring.partitions();
-        let policy = turn.placement.policy(namespace).ok_or(ReplicaError::Namespace)?;
+        let partitions = state.record().ok_or(ReplicaError::NotReady)?.ring.partitions();
+        let policy = state.placement.policy(namespace).ok_or(ReplicaError::Namespace)?;
         partitions.partition(first.get()).ok_or(ReplicaError::Unsupported)?;
         let place_of = |partition| Place { partition, namespace };
         // The leader of a consistent group may be one of its next owners.
-        let is_owner = |at| policy.is_consistent() || turn.placement.is_in_force(at, policy);
-        let serves = |at| is_owner(at) && turn.is_filled(place_of(at));
+        let is_owner = |at| policy.is_consistent() || state.placement.is_in_force(at, policy);
+        let serves = |at| is_owner(at) && state.is_filled(place_of(at));
         let range = partitions.all().filter(|at| (first..=last).contains(at));
         let place = place_of(first);
         let (keys, limit) = match &part {
@@ -73,7 +73,7 @@ impl Replica {
                 return Ok(Some(Answer::Partitions(hinted.map(without_root).collect())));
             }
             Part::Roots => {
-                let root = |at| (at, turn.store.trees().root(place_of(at), turn.now.wall_ms));
+                let root = |at| (at, state.store.trees().root(place_of(at), state.now.wall_ms));
                 let roots = range.filter(|&at| serves(at)).map(root);
                 return Ok(Some(Answer::Partitions(roots.collect())));
             }
@@ -89,20 +89,20 @@ impl Replica {
             }
             Part::Objects(_) | Part::Digests(_) => return Err(ReplicaError::NotReady),
         };
-        if !turn.may_list() {
+        if !state.may_list() {
             return Err(ReplicaError::Overloaded);
         }
-        let is_complete = !matches!(part, Part::Hints(_)) && !turn.placement.is_lost(place);
+        let is_complete = !matches!(part, Part::Hints(_)) && !state.placement.is_lost(place);
         let listing = ObjectListing {
             asker,
             place,
             part,
-            record: turn.placement.version(),
-            complete_until: if is_complete { turn.completeness.complete_until(first) } else { Hlc::ZERO },
+            record: state.placement.version(),
+            complete_until: if is_complete { state.completeness.complete_until(first) } else { Hlc::ZERO },
             entries: Vec::new(),
             complete_below: None,
         };
-        self.object_listings.insert(turn.list(keys, usize::from(clamp_limit(limit))), listing);
+        self.object_listings.insert(state.list(keys, usize::from(clamp_limit(limit))), listing);
         Ok(None)
     }
 
@@ -116,21 +116,21 @@ impl Replica {
         &mut self,
         id: ReadId,
         chunk: Result<ListedPage, String>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(mut listing) = self.object_listings.remove(&id) else { return };
         let (asker, Place { partition, namespace }) = (listing.asker, listing.place);
         let Ok(chunk) = chunk else {
-            turn.stats.disk_reads_failed += 1;
-            return reply(asker, Err(ReplicaError::Disk), turn);
+            state.stats.disk_reads_failed += 1;
+            return reply(asker, Err(ReplicaError::Disk), state);
         };
-        if asker.until_mono_ms <= turn.now.mono_ms {
-            turn.stats.expired += 1;
+        if asker.until_mono_ms <= state.now.mono_ms {
+            state.stats.expired += 1;
             return;
         }
         // The partition may have been dropped while it was read.
-        if !turn.placement.is_known_at(listing.record, partition) {
-            return reply(asker, Err(ReplicaError::NotReady), turn);
+        if !state.placement.is_known_at(listing.record, partition) {
+            return reply(asker, Err(ReplicaError::NotReady), state);
         }
         let last_key = chunk.entries.last().filter(|_| chunk.more).map(|(key, _)| key.clone());
         listing.entries.extend(chunk.entries);
@@ -139,17 +139,17 @@ impl Replica {
             if keyspace::hash_of(&listing.entries[0].0) == hash {
                 listing.complete_below = hash.checked_add(1);
                 let to = end_of_hash(Place { partition, namespace }, hash);
-                let id = turn.list((keyspace::after(&last_key), to), usize::from(clamp_limit(0)));
+                let id = state.list((keyspace::after(&last_key), to), usize::from(clamp_limit(0)));
                 self.object_listings.insert(id, listing);
                 return;
             }
             listing.complete_below = Some(hash);
         }
-        let result = self.answer_of(listing, turn);
-        reply(asker, result.map(Answer::Listing), turn);
+        let result = self.answer_of(listing, state);
+        reply(asker, result.map(Answer::Listing), state);
     }
 
-    fn answer_of(&self, listing: ObjectListing, turn: &mut Turn) -> Result<Listing, ReplicaError> {
+    fn answer_of(&self, listing: ObjectListing, state: &mut NodeState) -> Result<Listing, ReplicaError> {
         let ObjectListing { part, complete_until, complete_below, .. } = listing;
         let mut entries = Vec::with_capacity(listing.entries.len());
         for (persisted, encoded) in listing.entries {
@@ -167,12 +167,12 @@ impl Replica {
             }
             // A backup must not silently omit a damaged object. Other owners take this node's place.
             let Ok(mut stored) = StoredObject::decode(encoded) else {
-                turn.stats.undecodable += 1;
+                state.stats.undecodable += 1;
                 return Err(ReplicaError::Disk);
             };
             // Only the current state of a large collection can supply its elements.
             if stored.header.large().is_some() {
-                stored = turn.store.peek(&persisted).unwrap_or(stored);
+                stored = state.store.peek(&persisted).unwrap_or(stored);
             }
             entries.push(match part {
                 Part::Digests(_) => (key, Listed::Digest(stored.header.digest())),
@@ -183,9 +183,9 @@ impl Replica {
     }
 }
 
-fn reply(asker: Asker, result: Result<Answer, ReplicaError>, turn: &mut Turn) {
+fn reply(asker: Asker, result: Result<Answer, ReplicaError>, state: &mut NodeState) {
     let reply = OverviewMessage::ObjectsReply { op: asker.op, result: Box::new(result) };
-    turn.send_plain(asker.node, Message::Overview(reply));
+    state.send_plain(asker.node, Message::Overview(reply));
 }
 
 fn without_root(partition: Partition) -> (Partition, Cell) {

@@ -9,7 +9,7 @@ use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Replica;
 
@@ -24,11 +24,11 @@ const KEY_BYTES_MAX: usize = 1 << 20;
 pub(super) struct LastWrites(VecMap<NodeId, (VecDeque<(u64, Target)>, usize)>);
 
 impl LastWrites {
-    pub(super) fn note(&mut self, from: NodeId, target: &Target, turn: &Turn) {
+    pub(super) fn note(&mut self, from: NodeId, target: &Target, state: &NodeState) {
         let (writes, bytes) = self.0.entry(from).or_default();
-        writes.push_back((turn.now.mono_ms, target.clone()));
+        writes.push_back((state.now.mono_ms, target.clone()));
         *bytes += target.data_key.len();
-        let oldest_ms = turn.now.mono_ms.saturating_sub(turn.options.silence_ms.into());
+        let oldest_ms = state.now.mono_ms.saturating_sub(state.options.silence_ms.into());
         while let Some((arrived_ms, first)) = writes.front()
             && (*arrived_ms < oldest_ms || writes.len() > WRITES_MAX || *bytes > KEY_BYTES_MAX)
         {
@@ -40,12 +40,12 @@ impl LastWrites {
 
 impl Replica {
     /// Returns the keys that the unreachable peers wrote just before they were lost.
-    pub fn take_orphans(&mut self, turn: &Turn) -> Vec<Target> {
-        let recent_ms = u64::from(turn.options.silence_ms + turn.options.request_timeout_ms);
+    pub fn take_orphans(&mut self, state: &NodeState) -> Vec<Target> {
+        let recent_ms = u64::from(state.options.silence_ms + state.options.request_timeout_ms);
         let is_orphan = |arrived_ms: u64| {
-            turn.now.mono_ms <= arrived_ms + recent_ms && turn.keeps(FenceRule::Orphans)
+            state.now.mono_ms <= arrived_ms + recent_ms && state.keeps(FenceRule::Orphans)
         };
-        let lost = self.last_writes.0.remove_if(|&peer, _| !turn.can_ask(peer));
+        let lost = self.last_writes.0.remove_if(|&peer, _| !state.can_ask(peer));
         let writes = lost.flat_map(|(_, (writes, _))| writes).filter(|it| is_orphan(it.0));
         let mut targets: Vec<Target> = writes.map(|(_, target)| target).collect();
         targets.sort_unstable_by(|one, other| one.data_key.cmp(&other.data_key));

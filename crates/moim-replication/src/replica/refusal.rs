@@ -12,7 +12,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::mutations::collections::without_elements_until;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Replica;
 
@@ -34,20 +34,20 @@ impl Replica {
         target: &Target,
         held: Option<&Header>,
         incoming: &mut StoredObject,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Admission {
         // Look this up only when it matters, because it is far in memory from the rest of a write's
         // data. In a namespace with fewer replicas, this node may not be an owner although it owns
         // the partition for other namespaces. It then never had the key, so the key's absence means
         // nothing.
         let complete = || {
-            if turn.placement.owns(target) && !turn.placement.is_lost(target.place()) {
-                turn.completeness.complete_until(target.partition)
+            if state.placement.owns(target) && !state.placement.is_lost(target.place()) {
+                state.completeness.complete_until(target.partition)
             } else {
                 Hlc::ZERO
             }
         };
-        if turn.has_bug(Mutation::RetireTombstonesByAge) {
+        if state.has_bug(Mutation::RetireTombstonesByAge) {
             return Admission::Join;
         }
         // The tombstone of an eviction is a new write with an old timestamp. It does not cover the deletions that were
@@ -55,7 +55,7 @@ impl Replica {
         if is_eviction(&incoming.header) {
             return Admission::Join;
         }
-        let is_live = || incoming.header.created_ms(turn.now.wall_ms).is_some();
+        let is_live = || incoming.header.created_ms(state.now.wall_ms).is_some();
         let held = held.filter(|held| {
             !(is_eviction(held) && incoming.header.base() >= held.base() && is_live())
         });
@@ -65,14 +65,14 @@ impl Replica {
             (object @ (Header::Lww(_) | Header::Collection(_)), None)
                 if object.written() <= complete() =>
             {
-                if object.created_ms(turn.now.wall_ms).is_some() {
-                    Self::refuse_forgotten(turn)
+                if object.created_ms(state.now.wall_ms).is_some() {
+                    Self::refuse_forgotten(state)
                 } else {
                     Admission::Known
                 }
             }
             (Header::Collection(collection), None)
-                if turn.has_bug(Mutation::ForgottenByElement) =>
+                if state.has_bug(Mutation::ForgottenByElement) =>
             {
                 *incoming = StoredObject::new(without_elements_until(collection, complete()));
                 Admission::Join
@@ -86,10 +86,10 @@ impl Replica {
                 let (kept, any) = siblings.without_forgotten(known, complete);
                 let nothing_new = held.is_none() && kept.versions().is_empty();
                 match () {
-                    () if nothing_new && any => Self::refuse_forgotten(turn),
+                    () if nothing_new && any => Self::refuse_forgotten(state),
                     () if nothing_new && siblings.written() <= complete => Admission::Known,
                     () if any => {
-                        turn.stats.forgotten_refused += 1;
+                        state.stats.forgotten_refused += 1;
                         *incoming = StoredObject::new(Object::Siblings(kept));
                         Admission::Join
                     }
@@ -100,8 +100,8 @@ impl Replica {
         }
     }
 
-    fn refuse_forgotten(turn: &mut Turn) -> Admission {
-        turn.stats.forgotten_refused += 1;
+    fn refuse_forgotten(state: &mut NodeState) -> Admission {
+        state.stats.forgotten_refused += 1;
         Admission::Refuse(ReplicaError::Forgotten)
     }
 }

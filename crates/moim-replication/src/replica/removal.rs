@@ -28,7 +28,7 @@ use moim_protocol::message::{Message, OpId, WriteResult};
 use moim_protocol::namespace::Namespaces;
 use moim_protocol::recovery::{RemovalView, RemovalWait};
 use moim_protocol::{keyspace, wire};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_storage::{Family, Write};
 
 use super::Replica;
@@ -77,13 +77,13 @@ struct SentChunk {
 }
 
 impl Removal {
-    pub(super) fn new(former: ClusterRecord, turn: &Turn) -> Self {
+    pub(super) fn new(former: ClusterRecord, state: &NodeState) -> Self {
         Self {
-            namespaces: turn.placement.configured().in_record(&former),
+            namespaces: state.placement.configured().in_record(&former),
             former,
             judged: 0,
             lost: BTreeSet::new(),
-            from: turn.bookmarks.removal.clone(),
+            from: state.bookmarks.removal.clone(),
             stage: Stage::Paused(0),
             view: RemovalView::default(),
         }
@@ -115,15 +115,15 @@ impl Removal {
 
     /// Decides by the current record which trees are handed over, and counts the partitions that
     /// are kept.
-    fn judge(&mut self, now: &ClusterRecord, turn: &Turn) {
-        let own = turn.own();
+    fn judge(&mut self, now: &ClusterRecord, state: &NodeState) {
+        let own = state.own();
         let is_awaited =
             |place| now.losses.iter().any(|it| it.holders.contains(&own) && it.covers(place));
         let (mut lost, mut kept) = (BTreeSet::new(), BTreeMap::new());
-        for place in self.places().filter(|&place| !turn.placement.is_abandoned(place)) {
+        for place in self.places().filter(|&place| !state.placement.is_abandoned(place)) {
             let damage = self.damage(place, now, own);
-            let is_defined = turn.placement.policy(place.namespace).is_some();
-            let mut trees = turn.store.trees().places(place.partition..=place.partition);
+            let is_defined = state.placement.policy(place.namespace).is_some();
+            let mut trees = state.store.trees().places(place.partition..=place.partition);
             if damage > Damage::None && is_defined && is_awaited(place) {
                 lost.insert(place);
             } else if damage > Damage::None && trees.any(|held| held == place) {
@@ -138,97 +138,97 @@ impl Removal {
         (self.judged, self.lost, self.stage) = (now.version, lost, Stage::Paused(0));
     }
 
-    fn go_on(&mut self, turn: &mut Turn) {
-        let Some(now) = turn.record().filter(|_| turn.has_left() && !self.view.is_done) else {
+    fn go_on(&mut self, state: &mut NodeState) {
+        let Some(now) = state.record().filter(|_| state.has_left() && !self.view.is_done) else {
             return;
         };
-        if now.member(turn.own()).is_some() {
+        if now.member(state.own()).is_some() {
             // The losses are listed when the partitions of the excluded members have moved.
             self.view.wait = Some(RemovalWait::Recovery);
             return;
         }
         if now.version != self.judged {
-            self.judge(now, turn);
+            self.judge(now, state);
         }
         match &self.stage {
-            Stage::Paused(until) if *until <= turn.now.mono_ms => self.read_chunk(turn),
+            Stage::Paused(until) if *until <= state.now.mono_ms => self.read_chunk(state),
             Stage::Sending(chunk) => {
-                let is_late = chunk.until_mono_ms <= turn.now.mono_ms;
+                let is_late = chunk.until_mono_ms <= state.now.mono_ms;
                 let mut owners = chunk.awaited.values().copied();
-                if let Some(owner) = owners.find(|&it| is_late || !turn.peers.is_connected(it)) {
+                if let Some(owner) = owners.find(|&it| is_late || !state.peers.is_connected(it)) {
                     let why = if is_late {
                         ReplicaError::NoAnswer(CHUNK_MS)
                     } else {
                         ReplicaError::Unreachable
                     };
-                    self.retry(RemovalWait::Owner(owner, why), turn);
+                    self.retry(RemovalWait::Owner(owner, why), state);
                 }
             }
             Stage::Paused(_) | Stage::Reading(_) => {}
         }
     }
 
-    fn retry(&mut self, wait: RemovalWait, turn: &Turn) {
-        (self.view.wait, self.stage) = (Some(wait), Stage::Paused(turn.now.mono_ms + RETRY_MS));
+    fn retry(&mut self, wait: RemovalWait, state: &NodeState) {
+        (self.view.wait, self.stage) = (Some(wait), Stage::Paused(state.now.mono_ms + RETRY_MS));
     }
 
     /// Reads a chunk from the next tree that is not finished. The chunk may reach into later trees,
     /// so empty trees cost no read each.
-    fn read_chunk(&mut self, turn: &mut Turn) {
+    fn read_chunk(&mut self, state: &mut NodeState) {
         let range = |place: &Place| keyspace::data_range(place.partition, place.namespace, 0);
         while self.lost.first().is_some_and(|place| range(place).1 <= self.from) {
             self.lost.pop_first();
         }
-        let Some((start, _)) = self.lost.first().map(range) else { return self.finish(turn) };
-        let (id, from) = (turn.store.next_read(), start.max(self.from.clone()));
+        let Some((start, _)) = self.lost.first().map(range) else { return self.finish(state) };
+        let (id, from) = (state.store.next_read(), start.max(self.from.clone()));
         self.stage = Stage::Reading(id);
         let (family, to) = (Family::Data, keyspace::data_end());
-        turn.effects.push(Effect::List { id, family, from, to, limit: CHUNK_KEYS });
+        state.effects.push(Effect::List { id, family, from, to, limit: CHUNK_KEYS });
     }
 
-    fn send_chunk(&mut self, chunk: ListedPage, turn: &mut Turn) {
+    fn send_chunk(&mut self, chunk: ListedPage, state: &mut NodeState) {
         let last = chunk.entries.last().filter(|_| chunk.more);
         let next = last.map_or_else(keyspace::data_end, |(key, _)| keyspace::after(key));
-        let until_mono_ms = turn.now.mono_ms + u64::from(CHUNK_MS);
+        let until_mono_ms = state.now.mono_ms + u64::from(CHUNK_MS);
         let mut sent = SentChunk { awaited: BTreeMap::new(), objects: 0, next, until_mono_ms };
         for (persisted, object) in chunk.entries {
-            let target = turn.placement.target_of(&persisted);
+            let target = state.placement.target_of(&persisted);
             let Some(target) = target.filter(|it| self.lost.contains(&it.place())) else {
                 continue;
             };
             sent.objects += 1;
-            for owner in turn.placement.handoff_targets(&target) {
-                if !turn.can_ask(owner) {
-                    return self.retry(RemovalWait::Owner(owner, turn.why_not(owner)), turn);
+            for owner in state.placement.handoff_targets(&target) {
+                if !state.can_ask(owner) {
+                    return self.retry(RemovalWait::Owner(owner, state.why_not(owner)), state);
                 }
-                let (op, key, object) = (turn.next_op(), target.shared_key(), object.clone());
+                let (op, key, object) = (state.next_op(), target.shared_key(), object.clone());
                 let (namespace, budget_ms) = (target.namespace, CHUNK_MS);
                 sent.awaited.insert(op, owner);
-                turn.send_plain(owner, Message::Write { op, namespace, key, object, budget_ms });
+                state.send_plain(owner, Message::Write { op, namespace, key, object, budget_ms });
             }
         }
         self.stage = Stage::Sending(sent);
-        self.end_chunk(turn);
+        self.end_chunk(state);
     }
 
     /// Goes on to the next chunk if the owners have acknowledged every write of this one.
-    fn end_chunk(&mut self, turn: &mut Turn) {
+    fn end_chunk(&mut self, state: &mut NodeState) {
         if let Stage::Sending(chunk) = &self.stage
             && chunk.awaited.is_empty()
         {
             self.view.handed_over += chunk.objects;
             (self.from, self.view.wait) = (chunk.next.clone(), None);
-            (turn.bookmarks.removal, turn.bookmarks.is_changed) = (self.from.clone(), true);
-            self.read_chunk(turn);
+            (state.bookmarks.removal, state.bookmarks.is_changed) = (self.from.clone(), true);
+            self.read_chunk(state);
         }
     }
 
-    fn finish(&mut self, turn: &mut Turn) {
+    fn finish(&mut self, state: &mut NodeState) {
         (self.view.is_done, self.view.wait, self.stage) = (true, None, Stage::Paused(u64::MAX));
-        (turn.bookmarks.removal, turn.bookmarks.is_changed) = (Bytes::new(), true);
+        (state.bookmarks.removal, state.bookmarks.is_changed) = (Bytes::new(), true);
         if !self.view.keeps_data() {
             let key = Bytes::from_static(keyspace::META_FORMER_RECORD);
-            turn.store.write(Write::Delete { family: Family::Meta, key });
+            state.store.write(Write::Delete { family: Family::Meta, key });
         }
     }
 }
@@ -236,34 +236,34 @@ impl Removal {
 impl Replica {
     /// Stores the current record as the former one, if `later` excludes this node and the cluster
     /// may lack some of its data. Must be called before `later` is stored.
-    pub fn prepare_removal(&mut self, later: &ClusterRecord, turn: &mut Turn) {
-        let own = turn.own();
-        let is_outsider = later.is_outsider(own) && !turn.has_left() && self.removal.is_none();
-        let Some(former) = turn.record().filter(|_| is_outsider) else { return };
+    pub fn prepare_removal(&mut self, later: &ClusterRecord, state: &mut NodeState) {
+        let own = state.own();
+        let is_outsider = later.is_outsider(own) && !state.has_left() && self.removal.is_none();
+        let Some(former) = state.record().filter(|_| is_outsider) else { return };
         if later.version == former.version + 1 && !former.gone.contains(&own) {
             // The ring change has waited for this node, and has copied its data.
             return;
         }
-        let removal = Removal::new(former.clone(), turn);
+        let removal = Removal::new(former.clone(), state);
         let is_damaged = |place| removal.damage(place, later, own) > Damage::None;
         if removal.is_excluded_by(later) || removal.places().any(is_damaged) {
             let key = Bytes::from_static(keyspace::META_FORMER_RECORD);
             let value = wire::encode_record(former);
-            turn.store.write(Write::Put { family: Family::Meta, key, value });
+            state.store.write(Write::Put { family: Family::Meta, key, value });
             self.removal = Some(Box::new(removal));
         }
     }
 
     /// Resumes the hand-over of an earlier run.
-    pub fn resume_removal(&mut self, former: Option<ClusterRecord>, turn: &Turn) {
-        let former = former.filter(|_| turn.has_left());
-        self.removal = former.map(|former| Box::new(Removal::new(former, turn)));
+    pub fn resume_removal(&mut self, former: Option<ClusterRecord>, state: &NodeState) {
+        let former = former.filter(|_| state.has_left());
+        self.removal = former.map(|former| Box::new(Removal::new(former, state)));
     }
 
     /// Starts the hand-over, or retries a chunk. Called on every tick.
-    pub fn continue_removal(&mut self, turn: &mut Turn) {
+    pub fn continue_removal(&mut self, state: &mut NodeState) {
         if let Some(removal) = &mut self.removal {
-            removal.go_on(turn);
+            removal.go_on(state);
         }
     }
 
@@ -274,29 +274,29 @@ impl Replica {
             .is_some_and(|it| matches!(it.stage, Stage::Reading(read) if read == id))
     }
 
-    pub fn on_removal_chunk(&mut self, chunk: Result<ListedPage, String>, turn: &mut Turn) {
+    pub fn on_removal_chunk(&mut self, chunk: Result<ListedPage, String>, state: &mut NodeState) {
         let Some(removal) = &mut self.removal else { return };
         match chunk {
-            Ok(chunk) => removal.send_chunk(chunk, turn),
-            Err(error) => removal.retry(RemovalWait::Disk(error), turn),
+            Ok(chunk) => removal.send_chunk(chunk, state),
+            Err(error) => removal.retry(RemovalWait::Disk(error), state),
         }
     }
 
     /// Handles an owner's answer, if it is for a write of the hand-over.
-    pub(super) fn on_removal_reply(&mut self, op: OpId, result: &WriteResult, turn: &mut Turn) {
+    pub(super) fn on_removal_reply(&mut self, op: OpId, result: &WriteResult, state: &mut NodeState) {
         let Some(removal) = &mut self.removal else { return };
         let Stage::Sending(chunk) = &mut removal.stage else { return };
         let Some(owner) = chunk.awaited.remove(&op) else { return };
         match result {
-            WriteResult::Stored | WriteResult::Superseded { .. } => removal.end_chunk(turn),
+            WriteResult::Stored | WriteResult::Superseded { .. } => removal.end_chunk(state),
             WriteResult::Refused(why) => {
-                removal.retry(RemovalWait::Owner(owner, why.clone()), turn);
+                removal.retry(RemovalWait::Owner(owner, why.clone()), state);
             }
         }
     }
 
-    pub fn removal(&self, turn: &Turn) -> Option<RemovalView> {
-        let (removal, now) = (self.removal.as_ref()?, turn.record().filter(|_| turn.has_left())?);
+    pub fn removal(&self, state: &NodeState) -> Option<RemovalView> {
+        let (removal, now) = (self.removal.as_ref()?, state.record().filter(|_| state.has_left())?);
         Some(RemovalView { is_excluded: removal.is_excluded_by(now), ..removal.view.clone() })
     }
 }

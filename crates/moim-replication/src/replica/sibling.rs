@@ -15,7 +15,7 @@ use moim_protocol::api::{Failure, Intent, NotReady, Outcome, Queue, ReplicaError
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::{AdmittedRequest, NewVersion, unavailable};
-use moim_state::node_state::{CreatedSibling, NewSibling, Task, Turn};
+use moim_state::node_state::{CreatedSibling, NewSibling, Task, NodeState};
 
 use super::Replica;
 
@@ -41,12 +41,12 @@ impl Replica {
         &mut self,
         write: NewSibling,
         held: Option<StoredObject>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let number = write.number;
-        match self.draft_sibling(write, held.map(|held| held.header), 0, turn) {
-            Ok(draft) => self.keep_sibling(draft, turn),
-            Err(outcome) => turn.tasks.push_back(Task::SiblingMade(number, Err(outcome))),
+        match self.draft_sibling(write, held.map(|held| held.header), 0, state) {
+            Ok(draft) => self.keep_sibling(draft, state),
+            Err(outcome) => state.tasks.push_back(Task::SiblingMade(number, Err(outcome))),
         }
     }
 
@@ -55,29 +55,29 @@ impl Replica {
     pub(super) fn make_siblings(
         &mut self,
         writes: Vec<(NewSibling, Option<Header>)>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let numbers: Vec<u64> = writes.iter().map(|(write, _)| write.number).collect();
         let mut bytes = 0;
         let drafts = writes.into_iter().map(|(write, held)| {
-            let draft = self.draft_sibling(write, held, bytes, turn)?;
+            let draft = self.draft_sibling(write, held, bytes, state)?;
             bytes += draft.stored.encoded.len();
             Ok(draft)
         });
         match drafts.collect::<Result<Vec<_>, Outcome>>() {
-            Ok(drafts) => drafts.into_iter().for_each(|draft| self.keep_sibling(draft, turn)),
+            Ok(drafts) => drafts.into_iter().for_each(|draft| self.keep_sibling(draft, state)),
             Err(outcome) => {
                 let refuse = |number| Task::SiblingMade(number, Err(outcome.clone()));
-                turn.tasks.extend(numbers.into_iter().map(refuse));
+                state.tasks.extend(numbers.into_iter().map(refuse));
             }
         }
     }
 
-    fn keep_sibling(&mut self, draft: SiblingDraft, turn: &mut Turn) {
+    fn keep_sibling(&mut self, draft: SiblingDraft, state: &mut NodeState) {
         let SiblingDraft { number, admitted, stored, context, away } = draft;
-        let batch = self.keep(admitted.target.clone(), stored.clone(), away, turn);
+        let batch = self.keep(admitted.target.clone(), stored.clone(), away, state);
         let made = CreatedSibling { admitted, stored, context: Context::Siblings(context), batch };
-        turn.tasks.push_back(Task::SiblingMade(number, Ok(Box::new(made))));
+        state.tasks.push_back(Task::SiblingMade(number, Ok(Box::new(made))));
     }
 
     /// Creates a version and checks that there is room for it, in addition to `other_bytes` of the
@@ -87,10 +87,10 @@ impl Replica {
         write: NewSibling,
         held: Option<Header>,
         other_bytes: usize,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<SiblingDraft, Outcome> {
         let NewSibling { number, admitted, new, seen } = write;
-        if turn.placement.is_switching(admitted.target.namespace) {
+        if state.placement.is_switching(admitted.target.namespace) {
             return Err(Outcome::Failed(Failure::NotReady(NotReady::Switching)));
         }
         let siblings = match held {
@@ -101,18 +101,18 @@ impl Replica {
             }
         };
         let survivors = survivors(&siblings, &seen, &new.content).map_err(Outcome::Failed)?;
-        Self::check_clock(&siblings, &seen, turn).map_err(Outcome::Failed)?;
-        let (siblings, mut context) = Self::with_version(&admitted, siblings, new, seen, turn);
+        Self::check_clock(&siblings, &seen, state).map_err(Outcome::Failed)?;
+        let (siblings, mut context) = Self::with_version(&admitted, siblings, new, seen, state);
         let Some(mut stored) = StoredObject::readable(&Object::Siblings(siblings)) else {
             return Err(Outcome::Failed(Failure::Conflict { siblings: survivors }));
         };
-        Self::prune(&admitted.target, &mut stored, turn);
+        Self::prune(&admitted.target, &mut stored, state);
         // A pruned pair covers no remaining version. If the client got it, the client would only
         // send it back.
         if let Object::Siblings(kept) = &stored.header {
             context.retain(|actor| kept.context().get(actor) > 0);
         }
-        let away = self.may_keep(&admitted, other_bytes + stored.encoded.len(), turn)?;
+        let away = self.may_keep(&admitted, other_bytes + stored.encoded.len(), state)?;
         Ok(SiblingDraft { number, admitted, stored, context, away })
     }
 
@@ -123,17 +123,17 @@ impl Replica {
         mut siblings: Siblings,
         new: NewVersion,
         seen: VersionVector,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> (Siblings, VersionVector) {
-        turn.clock.observe(siblings.written());
-        let written = turn.stamp();
-        let forgotten = turn.epochs.last_forgotten(&admitted.target.data_key);
-        let node = turn.own();
-        let dot = siblings.next_dot(node, forgotten, &seen, || turn.epochs.begin());
-        debug_assert_eq!(dot.actor.epoch.run, turn.run, "the dot continues an earlier run");
+        state.clock.observe(siblings.written());
+        let written = state.stamp();
+        let forgotten = state.epochs.last_forgotten(&admitted.target.data_key);
+        let node = state.own();
+        let dot = siblings.next_dot(node, forgotten, &seen, || state.epochs.begin());
+        debug_assert_eq!(dot.actor.epoch.run, state.run, "the dot continues an earlier run");
         match new.content {
             Content::Value(_) => {
-                let created_ms = created_ms(&siblings, &seen, turn.now.wall_ms)
+                let created_ms = created_ms(&siblings, &seen, state.now.wall_ms)
                     .unwrap_or_else(|| written.millis());
                 let NewVersion { content, expires_ms, base, .. } = new;
                 assert!(base.is_none(), "a sibling cannot be a revision");
@@ -162,8 +162,8 @@ impl Replica {
     /// Rejects a put that would make the vector clock too long. A put adds its own pair if its
     /// writer has not seen all versions. It also adds every unknown pair in its context, and a
     /// client can invent any number of those.
-    fn check_clock(siblings: &Siblings, seen: &VersionVector, turn: &Turn) -> Result<(), Failure> {
-        let (known, pairs_max) = (siblings.context(), turn.options.clock_pairs_refused);
+    fn check_clock(siblings: &Siblings, seen: &VersionVector, state: &NodeState) -> Result<(), Failure> {
+        let (known, pairs_max) = (siblings.context(), state.options.clock_pairs_refused);
         let unknown = seen.entries().iter().filter(|(actor, _)| known.get(*actor) == 0).count();
         let adds = unknown > 0 || !seen.descends(known);
         if adds && known.len() + unknown >= pairs_max {
@@ -178,17 +178,17 @@ impl Replica {
         &mut self,
         admitted: &AdmittedRequest,
         bytes: usize,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<Option<NodeId>, Outcome> {
-        let own = turn.own();
+        let own = state.own();
         if admitted.owners.contains(&own) {
             return Ok(None);
         }
         let away: Vec<_> =
-            admitted.owners.iter().copied().filter(|&owner| !turn.can_ask(owner)).collect();
-        let mut missing: Vec<_> = away.iter().map(|&owner| (owner, turn.why_not(owner))).collect();
+            admitted.owners.iter().copied().filter(|&owner| !state.can_ask(owner)).collect();
+        let mut missing: Vec<_> = away.iter().map(|&owner| (owner, state.why_not(owner))).collect();
         if admitted.sloppy {
-            match self.hint_room(&admitted.target, bytes, turn) {
+            match self.hint_room(&admitted.target, bytes, state) {
                 Ok(()) => return Ok(away.first().copied()),
                 Err(ReplicaError::HintsFull(limit)) => {
                     let failure = Failure::Overloaded { queue: Queue::HintStore, limit };
@@ -202,11 +202,11 @@ impl Replica {
     }
 
     /// Tells the coordinator that the version could not be created.
-    pub(super) fn not_made(write: &NewSibling, why: ReplicaError, turn: &mut Turn) {
-        let (own, admitted) = (turn.own(), &write.admitted);
+    pub(super) fn not_made(write: &NewSibling, why: ReplicaError, state: &mut NodeState) {
+        let (own, admitted) = (state.own(), &write.admitted);
         let counts = (admitted.needs_w(), 0);
         let outcome = unavailable(Intent::Write, admitted.w, counts, std::iter::once((own, why)));
-        turn.tasks.push_back(Task::SiblingMade(write.number, Err(outcome)));
+        state.tasks.push_back(Task::SiblingMade(write.number, Err(outcome)));
     }
 }
 

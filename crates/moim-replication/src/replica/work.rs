@@ -13,7 +13,7 @@ use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
 use moim_state::fence_tasks::{FenceTask, OwnCopy};
 use moim_state::store::CacheLookup;
-use moim_state::node_state::{NOTHING, NewSibling, Turn, Victim};
+use moim_state::node_state::{NOTHING, NewSibling, NodeState, Victim};
 use moim_storage::Family;
 
 use super::handoff::HintTransfer;
@@ -130,49 +130,49 @@ impl Work {
 impl Replica {
     /// Runs work now if its key is in memory, and otherwise after reading the key. Work whose
     /// deadline has passed is dropped; time spent in queues and on the disk counts.
-    pub fn work(&mut self, work: Work, turn: &mut Turn) {
-        if work.until_mono_ms() <= turn.now.mono_ms {
-            return Self::expire(work, turn);
+    pub fn work(&mut self, work: Work, state: &mut NodeState) {
+        if work.until_mono_ms() <= state.now.mono_ms {
+            return Self::expire(work, state);
         }
         // Work that is already waiting for the key goes first. Otherwise the read would race with a
         // write.
         if !self.loads.has(work.data_key()) {
             if work.takes_header()
-                && let Some((held, batch)) = turn.store.header(work.data_key(), &mut turn.stats)
+                && let Some((held, batch)) = state.store.header(work.data_key(), &mut state.stats)
             {
-                return self.run_on_header(work, held.as_ref(), batch, turn);
+                return self.run_on_header(work, held.as_ref(), batch, state);
             }
             if let CacheLookup::Ready(stored, batch) =
-                turn.store.look(work.data_key(), &mut turn.stats)
+                state.store.look(work.data_key(), &mut state.stats)
             {
-                return self.run(work, stored, batch, turn);
+                return self.run(work, stored, batch, state);
             }
         }
-        if self.loads.waiting() >= turn.options.reads_waiting_max {
-            self.refuse(work, ReplicaError::Overloaded, turn);
+        if self.loads.waiting() >= state.options.reads_waiting_max {
+            self.refuse(work, ReplicaError::Overloaded, state);
         } else {
-            self.begin_load(work, turn);
+            self.begin_load(work, state);
         }
     }
 
     /// Queues work until its key has been read, and starts the read if necessary.
-    fn begin_load(&mut self, work: Work, turn: &mut Turn) {
-        turn.stats.cache_misses += 1;
+    fn begin_load(&mut self, work: Work, state: &mut NodeState) {
+        state.stats.cache_misses += 1;
         if self.loads.has(work.data_key()) {
             return self.loads.queue(work);
         }
         debug_assert!(
-            self.loads.waiting() < turn.options.reads_waiting_max,
+            self.loads.waiting() < state.options.reads_waiting_max,
             "too much work is waiting"
         );
-        let (id, key) = (turn.store.next_read(), work.data_key().clone());
-        self.loads.begin(id, work, turn.clock.last());
+        let (id, key) = (state.store.next_read(), work.data_key().clone());
+        self.loads.begin(id, work, state.clock.last());
         if keyspace::place_of(&key)
-            .is_some_and(|(place, ..)| turn.placement.is_consistent(place.namespace))
+            .is_some_and(|(place, ..)| state.placement.is_consistent(place.namespace))
         {
-            turn.store.watch_read(key.clone());
+            state.store.watch_read(key.clone());
         }
-        turn.effects.push(Effect::Load(id, Family::Data, key));
+        state.effects.push(Effect::Load(id, Family::Data, key));
     }
 
     /// The key of a read that is in progress.
@@ -190,47 +190,47 @@ impl Replica {
         &mut self,
         id: ReadId,
         found: LoadResult,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<(Bytes, WaitingWork)> {
         let is_outdated = self.loads.is_outdated(id);
         let (key, waiting) = self.loads.end(id)?;
         // If an entry has changed the key meanwhile, the work looks it up again.
-        if let (LoadResult::Read(stored), false) = (found, turn.store.was_overwritten(&key)) {
+        if let (LoadResult::Read(stored), false) = (found, state.store.was_overwritten(&key)) {
             let is_wanted = waiting.iter().any(|work| !work.takes_header());
-            turn.store.note_loaded(&key, stored.filter(|_| !is_outdated), is_wanted);
+            state.store.note_loaded(&key, stored.filter(|_| !is_outdated), is_wanted);
         }
         Some((key, waiting))
     }
 
     /// Drops work whose deadline has passed. The requester has already timed out and needs no
     /// reply.
-    fn expire(work: Work, turn: &mut Turn) {
+    fn expire(work: Work, state: &mut NodeState) {
         debug_assert!(work.until_mono_ms() < u64::MAX, "background work has no deadline");
-        turn.stats.expired += 1;
+        state.stats.expired += 1;
         if let Work::MakeSibling(write) = work {
-            let waited_ms = write.admitted.waited_ms(turn.now.mono_ms);
-            Self::not_made(&write, ReplicaError::NoAnswer(waited_ms), turn);
+            let waited_ms = write.admitted.waited_ms(state.now.mono_ms);
+            Self::not_made(&write, ReplicaError::NoAnswer(waited_ms), state);
         }
     }
 
     /// Rejects work whose key could not be read.
-    pub fn refuse(&mut self, work: Work, why: ReplicaError, turn: &mut Turn) {
+    pub fn refuse(&mut self, work: Work, why: ReplicaError, state: &mut NodeState) {
         match work {
-            Work::Join { asker, .. } => Self::refuse_write(asker, why, turn),
-            Work::Confirm { asker, .. } => Self::refuse_write(asker, ReplicaError::DiskFull, turn),
-            Work::Merge { asker, .. } => Self::answer_exchange(asker, Err(why), NOTHING, turn),
-            Work::Read { asker, .. } => Self::refuse_read(asker, why, turn),
-            Work::AtomicKey { number, .. } => self.refuse_atomic(number, &why, turn),
-            Work::ComparedKey { number, .. } => self.refuse_comparison(number, why, turn),
-            Work::Load { op, .. } => turn.queue_fence(FenceTask::Loaded(op, None)),
-            Work::CatchUp { target } => self.refuse_catch_up(&target.data_key, &why, turn),
-            Work::Supply { asker, .. } => Self::send_chunk(asker, None, NOTHING, turn),
-            Work::MakeSibling(write) => Self::not_made(&write, why, turn),
-            Work::HandOff(handoff) => self.handoff_failed(&handoff, turn),
-            Work::Release { target } => self.release_failed(&target, turn),
+            Work::Join { asker, .. } => Self::refuse_write(asker, why, state),
+            Work::Confirm { asker, .. } => Self::refuse_write(asker, ReplicaError::DiskFull, state),
+            Work::Merge { asker, .. } => Self::answer_exchange(asker, Err(why), NOTHING, state),
+            Work::Read { asker, .. } => Self::refuse_read(asker, why, state),
+            Work::AtomicKey { number, .. } => self.refuse_atomic(number, &why, state),
+            Work::ComparedKey { number, .. } => self.refuse_comparison(number, why, state),
+            Work::Load { op, .. } => state.queue_fence(FenceTask::Loaded(op, None)),
+            Work::CatchUp { target } => self.refuse_catch_up(&target.data_key, &why, state),
+            Work::Supply { asker, .. } => Self::send_chunk(asker, None, NOTHING, state),
+            Work::MakeSibling(write) => Self::not_made(&write, why, state),
+            Work::HandOff(handoff) => self.handoff_failed(&handoff, state),
+            Work::Release { target } => self.release_failed(&target, state),
             // The next sweep tries again.
             Work::Forget { .. } => {}
-            Work::Evict(victim) => Self::end_eviction(&victim, turn),
+            Work::Evict(victim) => Self::end_eviction(&victim, state),
         }
     }
 
@@ -240,51 +240,51 @@ impl Replica {
         work: Work,
         held: Option<&Header>,
         batch: BatchId,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let held = self.unless_left_over(held, work.data_key(), turn);
+        let held = self.unless_left_over(held, work.data_key(), state);
         let implied =
-            work.implied(held, turn).map(|(until, raised)| (Header::Lww(tombstone(until)), raised));
+            work.implied(held, state).map(|(until, raised)| (Header::Lww(tombstone(until)), raised));
         let (held, batch) =
             implied.as_ref().map_or((held, batch), |(it, raised)| (Some(it), batch.max(*raised)));
-        let Some((work, is_unsettled)) = self.unless_latched(work, held, turn) else { return };
-        let Some(work) = self.unless_lacking(work, held, turn) else { return };
+        let Some((work, is_unsettled)) = self.unless_latched(work, held, state) else { return };
+        let Some(work) = self.unless_lacking(work, held, state) else { return };
         match work {
             Work::Join { asker, target, incoming, fallback_for } => {
-                let is_locked = turn.is_locked(&target);
+                let is_locked = state.is_locked(&target);
                 let place = target.place();
                 let (result, reveals) =
-                    self.join_write(target, fallback_for, (held, batch), incoming, turn);
+                    self.join_write(target, fallback_for, (held, batch), incoming, state);
                 let reply = marked(Message::WriteReply { op: asker.op, result }, is_locked);
-                turn.send_about(place, asker.node, reveals, unsettled(reply, is_unsettled));
+                state.send_about(place, asker.node, reveals, unsettled(reply, is_unsettled));
             }
             Work::Read { asker, target, is_use, from_disk, .. } => {
                 if is_use {
-                    turn.store.note_read(&target.data_key, turn.uptime_ms());
+                    state.store.note_read(&target.data_key, state.uptime_ms());
                 }
                 let (result, complete) =
-                    (ReadResult::Digest(held.map(Header::digest)), turn.seen_until(&target, held));
+                    (ReadResult::Digest(held.map(Header::digest)), state.seen_until(&target, held));
                 let reply = Message::ReadReply { op: asker.op, result, from_disk, complete };
-                let reply = unsettled(turn.with_locks(reply, &target, asker.passage), is_unsettled);
-                turn.send_about(target.place(), asker.node, batch, reply);
+                let reply = unsettled(state.with_locks(reply, &target, asker.passage), is_unsettled);
+                state.send_about(target.place(), asker.node, batch, reply);
             }
             Work::Confirm { asker, target, digest } if held.map(Header::digest) == Some(digest) => {
                 let result = WriteResult::Stored;
-                turn.send_about(
+                state.send_about(
                     target.place(),
                     asker.node,
                     batch,
                     Message::WriteReply { op: asker.op, result },
                 );
             }
-            Work::Confirm { asker, .. } => Self::refuse_write(asker, ReplicaError::DiskFull, turn),
-            Work::AtomicKey { number, .. } => self.on_atomic_key(number, turn),
-            Work::ComparedKey { number, .. } => self.on_compared_key(number, turn),
-            Work::CatchUp { target } => self.advance_catch_up(&target.data_key, turn),
+            Work::Confirm { asker, .. } => Self::refuse_write(asker, ReplicaError::DiskFull, state),
+            Work::AtomicKey { number, .. } => self.on_atomic_key(number, state),
+            Work::ComparedKey { number, .. } => self.on_compared_key(number, state),
+            Work::CatchUp { target } => self.advance_catch_up(&target.data_key, state),
             Work::Supply { asker, target, request } => {
-                self.supply_own((asker, target, request), (held, batch), turn);
+                self.supply_own((asker, target, request), (held, batch), state);
             }
-            Work::Evict(victim) => self.evict(victim, held, turn),
+            Work::Evict(victim) => self.evict(victim, held, state),
             work => unreachable!("the work needs more than a header: {work:?}"),
         }
     }
@@ -297,14 +297,14 @@ impl Replica {
         fallback_for: Option<NodeId>,
         held: (Option<&Header>, BatchId),
         incoming: StoredObject,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> (WriteResult, BatchId) {
-        let is_filled = turn.completeness.serves(target.partition, target.namespace);
+        let is_filled = state.completeness.serves(target.partition, target.namespace);
         debug_assert!(
             !self.loads.has(&target.data_key),
             "a read from disk would replace the write"
         );
-        match self.join(target, fallback_for, held, incoming, turn) {
+        match self.join(target, fallback_for, held, incoming, state) {
             // The write is stored, but this replica cannot tell yet whether another version
             // supersedes it.
             (WriteResult::Stored | WriteResult::Superseded { .. }, reveals) if !is_filled => {
@@ -314,15 +314,15 @@ impl Replica {
         }
     }
 
-    fn run(&mut self, work: Work, stored: Option<StoredObject>, batch: BatchId, turn: &mut Turn) {
-        let stored = self.unless_left_over(stored, work.data_key(), turn);
-        let (stored, batch) = match work.implied(stored.as_ref().map(|it| &it.header), turn) {
+    fn run(&mut self, work: Work, stored: Option<StoredObject>, batch: BatchId, state: &mut NodeState) {
+        let stored = self.unless_left_over(stored, work.data_key(), state);
+        let (stored, batch) = match work.implied(stored.as_ref().map(|it| &it.header), state) {
             Some((until, raised)) => (Some(evicted::stored_tombstone(until)), batch.max(raised)),
             None => (stored, batch),
         };
         let held = stored.as_ref().map(|stored| &stored.header);
-        let Some((work, is_unsettled)) = self.unless_latched(work, held, turn) else { return };
-        let Some(work) = self.unless_lacking(work, held, turn) else { return };
+        let Some((work, is_unsettled)) = self.unless_latched(work, held, state) else { return };
+        let Some(work) = self.unless_lacking(work, held, state) else { return };
         match work {
             Work::Join { .. }
             | Work::Confirm { .. }
@@ -332,11 +332,11 @@ impl Replica {
             | Work::Supply { .. }
             | Work::Evict(_)
             | Work::Read { want: ReadPart::Digest, .. } => {
-                self.run_on_header(work, held, batch, turn);
+                self.run_on_header(work, held, batch, state);
             }
             Work::Merge { asker, target, incoming } => {
                 let (came, data_key) = (incoming.header.clone(), target.data_key.clone());
-                let (result, reveals) = self.join(target, None, (held, batch), incoming, turn);
+                let (result, reveals) = self.join(target, None, (held, batch), incoming, state);
                 let answer = match result {
                     // Return the object without its values, so that the sender's join removes them
                     // too.
@@ -348,30 +348,30 @@ impl Replica {
                     WriteResult::Refused(ReplicaError::TooLarge) => Err(ReplicaError::Forgotten),
                     WriteResult::Refused(why) => Err(why),
                     WriteResult::Stored | WriteResult::Superseded { .. } => {
-                        let held = Self::repaired_object(&data_key, turn);
+                        let held = Self::repaired_object(&data_key, state);
                         let more = held.filter(|held| !came.covers(&held.header));
                         Ok(Answer::Object(more.map(|held| held.encoded)))
                     }
                 };
-                Self::answer_exchange(asker, answer, reveals, turn);
+                Self::answer_exchange(asker, answer, reveals, state);
             }
             Work::Read { asker, target, is_use, from_disk, .. } => {
                 if is_use {
-                    turn.store.note_read(&target.data_key, turn.uptime_ms());
+                    state.store.note_read(&target.data_key, state.uptime_ms());
                 }
-                let complete = turn.seen_until(&target, held);
+                let complete = state.seen_until(&target, held);
                 let result = ReadResult::Object(stored.map(|stored| stored.encoded));
                 let reply = Message::ReadReply { op: asker.op, result, from_disk, complete };
-                let reply = unsettled(turn.with_locks(reply, &target, asker.passage), is_unsettled);
-                turn.send_about(target.place(), asker.node, batch, reply);
+                let reply = unsettled(state.with_locks(reply, &target, asker.passage), is_unsettled);
+                state.send_about(target.place(), asker.node, batch, reply);
             }
             Work::Load { op, .. } => {
-                turn.queue_fence(FenceTask::Loaded(op, Some(OwnCopy { stored, batch })));
+                state.queue_fence(FenceTask::Loaded(op, Some(OwnCopy { stored, batch })));
             }
-            Work::MakeSibling(write) => self.make_sibling(*write, stored, turn),
-            Work::HandOff(handoff) => self.send_hint(handoff, stored, batch, turn),
-            Work::Release { target } => self.release(&target, turn),
-            Work::Forget { target } => Self::forget(&target, stored, turn),
+            Work::MakeSibling(write) => self.make_sibling(*write, stored, state),
+            Work::HandOff(handoff) => self.send_hint(handoff, stored, batch, state),
+            Work::Release { target } => self.release(&target, state),
+            Work::Forget { target } => Self::forget(&target, stored, state),
         }
     }
 }

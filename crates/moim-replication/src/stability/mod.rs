@@ -73,7 +73,7 @@ use moim_protocol::message::Message;
 use moim_protocol::options::Options;
 use moim_protocol::status::StabilityView;
 use moim_state::completeness::{Progress, Track};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_storage::{Family, Write};
 
 use sweep::Sweep;
@@ -114,32 +114,32 @@ pub struct Stability {
 
 impl Stability {
     /// Handles a co-owner's report that it is complete up to `until` in all its partitions.
-    pub fn on_complete(&mut self, from: NodeId, until: Hlc, turn: &mut Turn) {
-        if turn.peers.record_of(from) != turn.placement.version() {
+    pub fn on_complete(&mut self, from: NodeId, until: Hlc, state: &mut NodeState) {
+        if state.peers.record_of(from) != state.placement.version() {
             // The peer has a different record, so its report is about other partitions.
             return;
         }
-        let at = turn.clock.last();
+        let at = state.clock.last();
         if !self.complete.entry(from).or_default().grow(at, until) {
             // The peer has started again from zero, because it restarted or is refilling.
-            self.forget_completeness_of(from, turn);
+            self.forget_completeness_of(from, state);
         }
     }
 
     /// Discards a peer's reported completeness, because the peer may restart and lose it.
-    pub fn forget_completeness_of(&mut self, node: NodeId, turn: &mut Turn) {
+    pub fn forget_completeness_of(&mut self, node: NodeId, state: &mut NodeState) {
         self.complete.remove(&node);
-        for progress in turn.completeness.progress.values_mut() {
+        for progress in state.completeness.progress.values_mut() {
             progress.begin_again();
         }
     }
 
     /// Restarts the calculation after ownership has changed from the record with version `before`. This node has no
     /// completeness in the partitions that it has `gained`, because other nodes may hold versions that it has not seen.
-    pub fn ring_changed(&mut self, before: u64, gained: &BTreeSet<Partition>, turn: &mut Turn) {
+    pub fn ring_changed(&mut self, before: u64, gained: &BTreeSet<Partition>, state: &mut NodeState) {
         self.complete.clear();
         (self.next, self.least, self.own_complete) = (0, None, Hlc::ZERO);
-        let Turn { completeness, placement, .. } = turn;
+        let NodeState { completeness, placement, .. } = state;
         let all = placement.ring().into_iter().flat_map(|ring| ring.partitions().all());
         for partition in all.filter(|&partition| !placement.is_known_at(before, partition)) {
             completeness.comparisons.forget(partition);
@@ -148,45 +148,45 @@ impl Stability {
             progress.begin_again();
             !gained.contains(&partition) && placement.is_in_force_in_any(partition)
         });
-        self.stable = least_stable(turn);
-        self.write_completeness(turn);
+        self.stable = least_stable(state);
+        self.write_completeness(state);
     }
 
     /// Advances stability, reports completeness to co-owners, and continues the sweep. `pending` is this node's low
     /// watermark.
-    pub fn advance(&mut self, pending: Hlc, turn: &mut Turn) {
+    pub fn advance(&mut self, pending: Hlc, state: &mut NodeState) {
         if self.started_ms == 0 {
-            self.started_ms = turn.now.wall_ms;
+            self.started_ms = state.now.wall_ms;
         }
-        let low_watermark = members_low_watermark(pending, turn);
+        let low_watermark = members_low_watermark(pending, state);
         debug_assert!(low_watermark <= pending, "this node may still send something older");
-        self.low_watermarks.grow(turn.clock.last(), low_watermark);
-        self.advance_partitions(low_watermark, turn);
-        self.stable = least_stable(turn);
-        self.tell_completeness(turn);
-        self.sweep.go_on(turn);
+        self.low_watermarks.grow(state.clock.last(), low_watermark);
+        self.advance_partitions(low_watermark, state);
+        self.stable = least_stable(state);
+        self.tell_completeness(state);
+        self.sweep.go_on(state);
     }
 
-    fn advance_partitions(&mut self, low_watermark: Hlc, turn: &mut Turn) {
-        let count = turn.placement.partition_count();
-        let own = turn.own();
+    fn advance_partitions(&mut self, low_watermark: Hlc, state: &mut NodeState) {
+        let count = state.placement.partition_count();
+        let own = state.own();
         for _ in 0..PARTITIONS_PER_TICK.min(usize::from(count)) {
             let Some(partition) = keyspace::partition(self.next).filter(|_| self.next < count)
             else {
-                self.end_pass(turn);
+                self.end_pass(state);
                 continue;
             };
             self.next += 1;
-            let mut owners = turn.placement.owners_in_any(partition);
+            let mut owners = state.placement.owners_in_any(partition);
             if !owners.contains(&own) {
                 continue;
             }
             // Nothing is forgotten in a moving partition, and its progress stays as it is.
-            if turn.placement.is_moving(partition) {
+            if state.placement.is_moving(partition) {
                 continue;
             }
             owners.retain(|owner| *owner != own);
-            let complete = self.advance_partition(partition, &owners, low_watermark, turn);
+            let complete = self.advance_partition(partition, &owners, low_watermark, state);
             let least = self.least.unwrap_or(complete).min(complete);
             self.least = Some(least);
         }
@@ -198,18 +198,18 @@ impl Stability {
         partition: Partition,
         others: &[NodeId],
         low_watermark: Hlc,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Hlc {
-        debug_assert!(!turn.placement.is_moving(partition), "the partition is moving");
-        debug_assert!(!others.contains(&turn.own()), "a node would wait to compare with itself");
-        if !turn.completeness.is_filled(partition) {
-            turn.completeness.progress.remove(&partition);
+        debug_assert!(!state.placement.is_moving(partition), "the partition is moving");
+        debug_assert!(!others.contains(&state.own()), "a node would wait to compare with itself");
+        if !state.completeness.is_filled(partition) {
+            state.completeness.progress.remove(&partition);
             return Hlc::ZERO;
         }
-        let now = turn.clock.last();
+        let now = state.clock.last();
         // The start of the last comparison that found this node and the other equal.
         let equal_since = |&other: &NodeId| {
-            turn.completeness.comparisons.equal_since(other, partition).unwrap_or(Hlc::ZERO)
+            state.completeness.comparisons.equal_since(other, partition).unwrap_or(Hlc::ZERO)
         };
         let compared = others.iter().map(equal_since).min().unwrap_or(now);
         let everywhere = |at: Hlc| {
@@ -217,103 +217,103 @@ impl Stability {
             others.iter().map(before).min().unwrap_or(now)
         };
         let (watermark, everywhere) = (self.low_watermarks.before(compared), everywhere(compared));
-        let progress = turn.completeness.progress.entry(partition).or_default();
+        let progress = state.completeness.progress.entry(partition).or_default();
         progress.advance((now, low_watermark), watermark, everywhere);
         progress.complete
     }
 
     /// Ends a pass over all partitions. Their lowest completeness becomes the value that is reported to co-owners.
-    fn end_pass(&mut self, turn: &mut Turn) {
+    fn end_pass(&mut self, state: &mut NodeState) {
         self.next = 0;
         if let Some(least) = self.least.take() {
             self.own_complete = least;
-            self.keep_completeness(turn);
+            self.keep_completeness(state);
         }
     }
 
     /// Writes the completeness to disk if it has changed. Nothing may rely on it before that.
-    fn keep_completeness(&mut self, turn: &mut Turn) {
-        if !turn.completeness.progress.values().all(Progress::is_kept) {
-            self.write_completeness(turn);
+    fn keep_completeness(&mut self, state: &mut NodeState) {
+        if !state.completeness.progress.values().all(Progress::is_kept) {
+            self.write_completeness(state);
         }
     }
 
     /// Stores the progress, which is valid only with the current version of the record.
-    pub fn write_completeness(&mut self, turn: &mut Turn) {
-        let partitions = turn.completeness.progress.iter_mut();
+    pub fn write_completeness(&mut self, state: &mut NodeState) {
+        let partitions = state.completeness.progress.iter_mut();
         let reached = partitions.map(|(&at, progress)| (at, progress.keep()));
-        let value = keyspace::encode_complete(turn.placement.fingerprint(), reached);
+        let value = keyspace::encode_complete(state.placement.fingerprint(), reached);
         let (family, key) = (Family::Meta, Bytes::from_static(keyspace::META_COMPLETE));
-        self.kept_batch = turn.store.write(Write::Put { family, key, value });
+        self.kept_batch = state.store.write(Write::Put { family, key, value });
     }
 
-    fn tell_completeness(&self, turn: &mut Turn) {
+    fn tell_completeness(&self, state: &mut NodeState) {
         let until = self.own_complete;
         debug_assert!(
-            self.kept_batch <= turn.store.last_batch(),
+            self.kept_batch <= state.store.last_batch(),
             "the complete time was not written"
         );
-        for node in turn.placement.co_owners().to_vec() {
-            if turn.peers.is_connected(node) {
-                turn.send(node, self.kept_batch, Message::Complete { until });
+        for node in state.placement.co_owners().to_vec() {
+            if state.peers.is_connected(node) {
+                state.send(node, self.kept_batch, Message::Complete { until });
             }
         }
     }
 
     /// Reports up to what time deletions, expired values and old version vector pairs can be forgotten.
-    pub fn view(&self, turn: &Turn) -> StabilityView {
+    pub fn view(&self, state: &NodeState) -> StabilityView {
         let until_ms = Some(self.stable.millis()).filter(|&ms| ms > 0);
-        StabilityView { until_ms, lag_ms: self.lag_ms(turn), held_back_by: self.held_back_by(turn) }
+        StabilityView { until_ms, lag_ms: self.lag_ms(state), held_back_by: self.held_back_by(state) }
     }
 
     /// How far the stable time is behind the clock, in milliseconds.
-    pub fn lag_ms(&self, turn: &Turn) -> u64 {
+    pub fn lag_ms(&self, state: &NodeState) -> u64 {
         match (self.started_ms, self.stable.millis()) {
             (0, _) => 0,
-            (since_ms, 0) | (_, since_ms) => turn.now.wall_ms.saturating_sub(since_ms),
+            (since_ms, 0) | (_, since_ms) => state.now.wall_ms.saturating_sub(since_ms),
         }
     }
 
     /// Returns the member that is holding back stability: the one with the oldest low watermark if that is too old, and
     /// otherwise a co-owner that is disconnected or not yet complete.
-    fn held_back_by(&self, turn: &Turn) -> Option<NodeId> {
-        let members = turn.placement.record().into_iter().flat_map(|record| &record.members);
+    fn held_back_by(&self, state: &NodeState) -> Option<NodeId> {
+        let members = state.placement.record().into_iter().flat_map(|record| &record.members);
         let low_watermarks = members.map(|info| info.member.node).map(|node| {
-            let low_watermark = turn.gossip.low_watermark([node]);
+            let low_watermark = state.gossip.low_watermark([node]);
             (low_watermark, node)
         });
-        let oldest_ms = turn.now.wall_ms.saturating_sub(BEHIND_MS);
+        let oldest_ms = state.now.wall_ms.saturating_sub(BEHIND_MS);
         let behind =
             low_watermarks.min().filter(|(low_watermark, _)| low_watermark.millis() < oldest_ms);
         let completing = || {
             let said = |node: &NodeId| self.complete.get(node).map(Track::last);
             let nothing = |node: &NodeId| said(node).unwrap_or_default() == Hlc::ZERO;
-            turn.placement.co_owners().iter().copied().find(nothing)
+            state.placement.co_owners().iter().copied().find(nothing)
         };
         behind.map(|(_, node)| node).or_else(completing)
     }
 }
 
-fn least_stable(turn: &Turn) -> Hlc {
-    turn.completeness.progress.values().map(|progress| progress.stable).min().unwrap_or(Hlc::ZERO)
+fn least_stable(state: &NodeState) -> Hlc {
+    state.completeness.progress.values().map(|progress| progress.stable).min().unwrap_or(Hlc::ZERO)
 }
 
 /// Returns the lowest low watermark of the ring's members, less a safety margin. Dead members count until they are
 /// removed.
-fn members_low_watermark(pending: Hlc, turn: &Turn) -> Hlc {
-    if turn.placement.ring().is_none() {
+fn members_low_watermark(pending: Hlc, state: &NodeState) -> Hlc {
+    if state.placement.ring().is_none() {
         return Hlc::ZERO;
     }
     // Any member can coordinate a write, so all of them count.
-    let others = turn.placement.other_members();
-    let heard = if others.is_empty() { pending } else { turn.gossip.low_watermark(others) };
+    let others = state.placement.other_members();
+    let heard = if others.is_empty() { pending } else { state.gossip.low_watermark(others) };
     let least = pending.min(heard);
     // A node that lost its disk has also lost its clock bound. Its timestamps restart at the wall
     // clock, which may be behind hybrid time by the tolerated clock skew.
-    let lost_bound_ms = 2 * turn.options.max_clock_skew_ms;
+    let lost_bound_ms = 2 * state.options.max_clock_skew_ms;
     // A hint counts by its timestamp. If it is a revision, its base was read up to one request
     // timeout earlier.
-    let read_ms = u64::from(turn.options.request_timeout_ms);
+    let read_ms = u64::from(state.options.request_timeout_ms);
     let millis = least.millis().saturating_sub(lost_bound_ms + read_ms);
     Hlc::from_millis(millis)
 }

@@ -16,7 +16,7 @@ use moim_core::object::Header;
 use moim_protocol::api::{Effect, ListedPage, ReadId};
 use moim_protocol::keyspace;
 use moim_protocol::target::Target;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_storage::Family;
 
 use super::Stability;
@@ -72,61 +72,61 @@ const REST_KEYS_MIN: usize = 1_024;
 
 impl Sweep {
     /// Continues the current pass, or starts a new one if it is due.
-    pub(super) fn go_on(&mut self, turn: &mut Turn) {
-        if self.written != turn.store.written() {
-            self.written_batch = turn.store.last_batch();
+    pub(super) fn go_on(&mut self, state: &mut NodeState) {
+        if self.written != state.store.written() {
+            self.written_batch = state.store.last_batch();
         }
-        self.pages_left = self.pages_of_tick(turn);
-        let begins = self.from.get_or_insert_with(|| turn.bookmarks.sweep.clone()).is_empty();
+        self.pages_left = self.pages_of_tick(state);
+        let begins = self.from.get_or_insert_with(|| state.bookmarks.sweep.clone()).is_empty();
         // Eviction hides values without a write.
-        let rests = turn.store.evicted.is_empty()
+        let rests = state.store.evicted.is_empty()
             && self.keys_read >= REST_KEYS_MIN
             && self.clean_at == Some(self.written)
-            && turn.now.mono_ms < self.read_mono_ms + REST_MS;
-        if begins && (rests || turn.now.mono_ms < self.next_pass_mono_ms) {
+            && state.now.mono_ms < self.read_mono_ms + REST_MS;
+        if begins && (rests || state.now.mono_ms < self.next_pass_mono_ms) {
             return;
         }
         if begins {
             self.keys_read = 0;
             // A page may miss the writes that are not on disk yet.
-            let sees_all = turn.durable() >= self.written_batch;
+            let sees_all = state.durable() >= self.written_batch;
             self.clean_at = (sees_all && self.reading.is_none()).then_some(self.written);
-            self.next_pass_mono_ms = turn.now.mono_ms + u64::from(turn.options.sweep_period_ms);
-            self.bookmark_mono_ms = turn.now.mono_ms + BOOKMARK_MS;
+            self.next_pass_mono_ms = state.now.mono_ms + u64::from(state.options.sweep_period_ms);
+            self.bookmark_mono_ms = state.now.mono_ms + BOOKMARK_MS;
         }
-        self.read_page(turn);
+        self.read_page(state);
     }
 
-    fn pages_of_tick(&mut self, turn: &Turn) -> u64 {
+    fn pages_of_tick(&mut self, state: &NodeState) -> u64 {
         let since = |last: &mut u64, now: u64| now - std::mem::replace(last, now);
-        let written = since(&mut self.written, turn.store.written());
-        let forgotten = since(&mut self.forgotten, turn.stats.forgotten);
+        let written = since(&mut self.written, state.store.written());
+        let forgotten = since(&mut self.forgotten, state.stats.forgotten);
         let more_keys = KEYS_PER_FORGOTTEN * forgotten.min(written.max(BACKLOG_KEYS));
-        let more_pages = more_keys / turn.options.sweep_page_keys as u64;
-        u64::from(turn.options.sweep_pages_per_tick) + more_pages
+        let more_pages = more_keys / state.options.sweep_page_keys as u64;
+        u64::from(state.options.sweep_pages_per_tick) + more_pages
     }
 
-    fn read_page(&mut self, turn: &mut Turn) {
+    fn read_page(&mut self, state: &mut NodeState) {
         if self.reading.is_some() || self.pages_left == 0 {
             return;
         }
         self.pages_left -= 1;
-        let id = turn.store.next_read();
+        let id = state.store.next_read();
         self.reading = Some(id);
         let (from, to) = (self.from.clone().unwrap_or_default(), Bytes::from_static(END));
-        let (family, limit) = (Family::Data, turn.options.sweep_page_keys);
-        turn.effects.push(Effect::List { id, family, from, to, limit });
+        let (family, limit) = (Family::Data, state.options.sweep_page_keys);
+        state.effects.push(Effect::List { id, family, from, to, limit });
     }
 
     /// Sets the key at which to continue. An empty key ends the pass.
-    fn move_to(&mut self, from: Bytes, turn: &mut Turn) {
+    fn move_to(&mut self, from: Bytes, state: &mut NodeState) {
         if from.is_empty() {
             self.skipped = (0, self.skipped.0);
         }
-        let is_due = from.is_empty() || self.bookmark_mono_ms <= turn.now.mono_ms;
-        if is_due && turn.bookmarks.sweep != from {
-            (turn.bookmarks.sweep, turn.bookmarks.is_changed) = (from.clone(), true);
-            self.bookmark_mono_ms = turn.now.mono_ms + BOOKMARK_MS;
+        let is_due = from.is_empty() || self.bookmark_mono_ms <= state.now.mono_ms;
+        if is_due && state.bookmarks.sweep != from {
+            (state.bookmarks.sweep, state.bookmarks.is_changed) = (from.clone(), true);
+            self.bookmark_mono_ms = state.now.mono_ms + BOOKMARK_MS;
         }
         self.from = Some(from);
     }
@@ -144,26 +144,26 @@ impl Stability {
     }
 
     /// Moves on to the next page, or to the next partition if the page could not be read.
-    pub fn end_page(&mut self, page: &Result<ListedPage, String>, turn: &mut Turn) {
+    pub fn end_page(&mut self, page: &Result<ListedPage, String>, state: &mut NodeState) {
         let sweep = &mut self.sweep;
         let from = sweep.from.take().unwrap_or_default();
         let is_clean =
             |page: &ListedPage| !page.entries.iter().any(|it| may_be_forgotten(&it.1, u64::MAX));
         sweep.clean_at.take_if(|_| !page.as_ref().is_ok_and(is_clean));
-        sweep.read_mono_ms = turn.now.mono_ms;
+        sweep.read_mono_ms = state.now.mono_ms;
         sweep.keys_read += page.as_ref().map_or(0, |page| page.entries.len());
         let next = if let Ok(page) = page {
             page.entries.last().filter(|_| page.more).map(|it| keyspace::after(&it.0))
         } else {
             sweep.skipped.0 += 1;
-            next_partition(&from, turn.placement.partition_count())
+            next_partition(&from, state.placement.partition_count())
         };
         debug_assert!(next.as_ref().is_none_or(|next| *next > from), "the sweep would never end");
         let goes_on = next.is_some();
         sweep.reading = None;
-        sweep.move_to(next.unwrap_or_default(), turn);
+        sweep.move_to(next.unwrap_or_default(), state);
         if goes_on {
-            sweep.read_page(turn);
+            sweep.read_page(state);
         }
     }
 }
@@ -177,19 +177,19 @@ fn next_partition(persisted: &[u8], count: u16) -> Option<Bytes> {
 
 /// Returns the keys in a page that might be forgotten. The page may be older than the cache, so the caller must judge
 /// each key by its current state.
-pub fn to_forget(page: &Result<ListedPage, String>, turn: &Turn) -> Vec<Target> {
+pub fn to_forget(page: &Result<ListedPage, String>, state: &NodeState) -> Vec<Target> {
     // Reads and anti-entropy report and repair damage, so skip the page.
     let Ok(page) = page else { return Vec::new() };
     let is_hidden = |key, encoded| {
-        !turn.store.evicted.is_empty() && turn.implied(key, Header::of(encoded).as_ref()).is_some()
+        !state.store.evicted.is_empty() && state.implied(key, Header::of(encoded).as_ref()).is_some()
     };
     let candidates = page
         .entries
         .iter()
-        .filter(|(key, it)| may_be_forgotten(it, turn.now.wall_ms) || is_hidden(key, it));
-    let targets = candidates.filter_map(|(key, _)| turn.placement.target_of(key));
+        .filter(|(key, it)| may_be_forgotten(it, state.now.wall_ms) || is_hidden(key, it));
+    let targets = candidates.filter_map(|(key, _)| state.placement.target_of(key));
     // Skip copies that this node holds as a fallback. They are removed with their hints.
-    targets.filter(|target| turn.placement.repairs(target.place())).collect()
+    targets.filter(|target| state.placement.repairs(target.place())).collect()
 }
 
 /// Whether an encoded object might be forgotten. Reads only the fixed header fields.
@@ -204,9 +204,9 @@ mod tests {
     use super::*;
 
     /// Lets time pass. If a pass then begins, ends it with a page of these objects, and returns true.
-    fn sweeps(it: &mut Stability, after_ms: u64, objects: &[&[u8]], turn: &mut Turn) -> bool {
-        turn.now.mono_ms += after_ms;
-        it.sweep.go_on(turn);
+    fn sweeps(it: &mut Stability, after_ms: u64, objects: &[&[u8]], state: &mut NodeState) -> bool {
+        state.now.mono_ms += after_ms;
+        it.sweep.go_on(state);
         let reads = it.sweep.reading.is_some();
         if reads {
             let entries = objects
@@ -215,7 +215,7 @@ mod tests {
                 .take(REST_KEYS_MIN)
                 .map(|it| (Bytes::new(), Bytes::copy_from_slice(it)))
                 .collect();
-            it.end_page(&Ok(ListedPage { entries, more: false }), turn);
+            it.end_page(&Ok(ListedPage { entries, more: false }), state);
         }
         reads
     }
@@ -224,12 +224,12 @@ mod tests {
     fn the_sweep_rests_only_while_it_has_nothing_to_forget() {
         // The format, the kind and the deadline.
         let (value, tombstone, expiring) = ([1, 1], [1, 2], [1, 1, 1, 0, 0, 0, 0, 0, 0, 0]);
-        let (it, turn) = (&mut Stability::default(), &mut Turn::first_of_three());
-        let period_ms = turn.options.sweep_period_ms.into();
-        assert!(sweeps(it, period_ms, &[&value, &tombstone], turn));
-        assert!(sweeps(it, period_ms, &[&value, &expiring], turn));
-        assert!(sweeps(it, period_ms, &[&value], turn));
-        assert!(!sweeps(it, period_ms, &[&value], turn));
-        assert!(sweeps(it, REST_MS, &[&value], turn));
+        let (it, state) = (&mut Stability::default(), &mut NodeState::first_of_three());
+        let period_ms = state.options.sweep_period_ms.into();
+        assert!(sweeps(it, period_ms, &[&value, &tombstone], state));
+        assert!(sweeps(it, period_ms, &[&value, &expiring], state));
+        assert!(sweeps(it, period_ms, &[&value], state));
+        assert!(!sweeps(it, period_ms, &[&value], state));
+        assert!(sweeps(it, REST_MS, &[&value], state));
     }
 }

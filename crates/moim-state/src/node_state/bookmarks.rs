@@ -10,7 +10,7 @@ use moim_core::codec::{DecodeError, Put, Reader};
 use moim_protocol::keyspace;
 use moim_storage::{Family, Write};
 
-use super::Turn;
+use super::NodeState;
 use crate::completeness::Completeness;
 use crate::placement::Placement;
 
@@ -50,7 +50,7 @@ impl Bookmarks {
     }
 }
 
-impl Turn {
+impl NodeState {
     /// Writes the bookmarks if they have changed. Called when a turn ends.
     pub fn keep_bookmarks(&mut self) {
         self.completeness.note_blank(self.store.trees());

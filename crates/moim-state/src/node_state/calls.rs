@@ -5,9 +5,9 @@ use moim_protocol::api::Effect;
 use moim_protocol::message::Message;
 use moim_protocol::message::fence::{CALLS_MAX, Call, FenceMessage};
 
-use super::Turn;
+use super::NodeState;
 
-impl Turn {
+impl NodeState {
     /// Sends a call. A short call joins the last message to that peer if that has short calls too.
     /// The peer therefore gets all messages in their order.
     pub fn send_call(&mut self, to: NodeId, call: Call) {
@@ -42,12 +42,12 @@ mod tests {
 
     /// Sends a number of calls, a ping and two more calls. Returns the number of calls in each message.
     fn sent(count: usize) -> Vec<usize> {
-        let (mut turn, to) = (Turn::first_of_three(), NodeId(2));
+        let (mut state, to) = (NodeState::first_of_three(), NodeId(2));
         let body = CallBody::Answer(ClockReading::default(), Answer::Again);
-        let call = Call { from: turn.own(), to, op: OpId(1), body };
-        (0..count).for_each(|_| turn.send_call(to, call.clone()));
-        turn.send_plain(to, Message::Ping);
-        (0..2).for_each(|_| turn.send_call(to, call.clone()));
+        let call = Call { from: state.own(), to, op: OpId(1), body };
+        (0..count).for_each(|_| state.send_call(to, call.clone()));
+        state.send_plain(to, Message::Ping);
+        (0..2).for_each(|_| state.send_call(to, call.clone()));
         let calls = |effect: &Effect| match effect {
             Effect::Send(_, Message::Fence(it)) if let FenceMessage::Calls(calls) = &**it => {
                 calls.len()
@@ -55,7 +55,7 @@ mod tests {
             Effect::Send(_, Message::Fence(_)) => 1,
             _ => 0,
         };
-        turn.effects.iter().map(calls).collect()
+        state.effects.iter().map(calls).collect()
     }
 
     #[test]

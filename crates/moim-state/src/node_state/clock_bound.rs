@@ -10,7 +10,7 @@ use moim_protocol::api::BatchId;
 use moim_protocol::keyspace;
 use moim_storage::{Family, Write};
 
-use super::{NOTHING, Turn};
+use super::{NOTHING, NodeState};
 
 /// A bound on the clock, and the batch that persists it.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ impl ClockBound {
     }
 }
 
-impl Turn {
+impl NodeState {
     /// Returns a timestamp above all that the node has seen, and keeps the persisted bound ahead of
     /// it.
     pub fn stamp(&mut self) -> Hlc {

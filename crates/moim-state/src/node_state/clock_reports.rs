@@ -10,7 +10,7 @@ use moim_protocol::message::Message;
 use moim_protocol::message::fence::{ClockReading, FenceMessage};
 use moim_protocol::rule::{FenceRule, Safeguard};
 
-use super::Turn;
+use super::NodeState;
 use crate::peers::Rotation;
 
 /// The interval between clock reports while no peer is lost or found, in milliseconds.
@@ -72,7 +72,7 @@ impl PeerReport {
     }
 }
 
-impl Turn {
+impl NodeState {
     pub fn clock_reading(&self) -> ClockReading {
         ClockReading { run: self.run, mono_ms: self.now.mono_ms }
     }

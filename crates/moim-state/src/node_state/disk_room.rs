@@ -28,7 +28,7 @@ use moim_protocol::message::Message;
 use moim_protocol::namespace::Conflict;
 use moim_protocol::status::heat::Usage;
 
-use super::Turn;
+use super::NodeState;
 use crate::admitted::AdmittedRequest;
 
 /// The interval at which a full node repeats its announcement, in milliseconds.
@@ -67,7 +67,7 @@ pub(crate) struct FullDisks {
     spent_bytes: u64,
 }
 
-impl Turn {
+impl NodeState {
     /// Records the state of this node's disk, and tells the peers if the node has become full or has room again.
     pub fn set_disk_room(&mut self, room: DiskRoom) {
         let was_full = self.is_full(self.own());

@@ -10,7 +10,7 @@ use moim_core::merkle::Place;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 
-use super::Turn;
+use super::NodeState;
 
 /// A fetch is slow after this part of the request timeout.
 const SLOW_PART: u32 = 5;
@@ -34,7 +34,7 @@ impl Fetches {
     }
 }
 
-impl Turn {
+impl NodeState {
     /// Whether the fetch of a collection is slow in the group of this partition.
     pub fn has_slow_fetch(&self, place: Place) -> bool {
         let slow_ms = u64::from(self.options.request_timeout_ms / SLOW_PART);

@@ -8,7 +8,7 @@ use moim_protocol::api::Now;
 use moim_protocol::boot::Boot;
 use moim_protocol::membership::{ClusterRecord, Hello, MemberInfo, PROTOCOL};
 
-use super::Turn;
+use super::NodeState;
 
 fn info(number: u64) -> MemberInfo {
     let (zone, dc) = ("z".to_owned(), "dc".to_owned());
@@ -21,7 +21,7 @@ fn info(number: u64) -> MemberInfo {
     }
 }
 
-impl Turn {
+impl NodeState {
     /// The state of node 1, which is connected to nodes 2 and 3.
     pub fn first_of_three() -> Self {
         let members: Vec<_> = (1..=3).map(info).collect();
@@ -30,7 +30,7 @@ impl Turn {
         let stored_record =
             Some(moim_protocol::wire::encode_record(&ClusterRecord::new(7, ring, members)));
         let boot = Boot { stored_record, founding_members: 3, ..Boot::on_empty_disk(info(1)) };
-        let mut turn = Self::new(Now { mono_ms: 5_000, wall_ms: 1 << 40 }, boot).unwrap();
+        let mut state = Self::new(Now { mono_ms: 5_000, wall_ms: 1 << 40 }, boot).unwrap();
         for number in [2, 3] {
             let hello = Hello {
                 protocol: PROTOCOL,
@@ -45,8 +45,8 @@ impl Turn {
                 seen: moim_protocol::membership::SeenRuns::default(),
                 one_slot: [].into(),
             };
-            turn.peers.up(&hello, 5_000, &turn.options);
+            state.peers.up(&hello, 5_000, &state.options);
         }
-        turn
+        state
     }
 }

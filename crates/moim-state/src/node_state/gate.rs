@@ -17,7 +17,7 @@ use moim_protocol::membership::ClusterRecord;
 use moim_protocol::message::fence::{FenceMessage, GroupMessage};
 use moim_protocol::message::{MembershipMessage, Message, ReadResult, WriteResult};
 
-use super::{Task, Turn};
+use super::{Task, NodeState};
 
 /// A cluster record that must be durable before the node adopts it.
 #[derive(Debug)]
@@ -122,7 +122,7 @@ impl Gate {
     }
 }
 
-impl Turn {
+impl NodeState {
     /// Whether a message that reveals this batch has to wait.
     #[inline]
     pub fn holds_back(&self, reveals: BatchId) -> bool {

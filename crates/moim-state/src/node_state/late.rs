@@ -17,7 +17,7 @@ use moim_protocol::message::Message;
 use moim_protocol::message::fence::{FenceMessage, LateMessage};
 use moim_protocol::rule::Safeguard;
 
-use super::{Timer, Turn};
+use super::{Timer, NodeState};
 use crate::owners::OwnerSets;
 use crate::peers::{LongestDelay, Probe, Witness};
 
@@ -57,7 +57,7 @@ impl LatePeers {
     }
 }
 
-impl Turn {
+impl NodeState {
     /// How long a request waits for a quiet peer before it probes the peer.
     pub fn probe_after_ms(&self) -> u64 {
         self.late_after_ms().div_ceil(3)

@@ -9,7 +9,7 @@ use moim_protocol::rule::LeaseRule;
 use moim_protocol::scope::GroupId;
 use moim_protocol::target::{Passage, Target};
 
-use super::{Task, Turn};
+use super::{Task, NodeState};
 use crate::read_latches::Hold;
 
 /// A reply that counts towards a quorum.
@@ -23,7 +23,7 @@ pub struct QuorumReply {
     pub message: Message,
 }
 
-impl Turn {
+impl NodeState {
     /// Whether the replica would delay or mark a reply with this copy, which `batch` has written.
     /// A read from the cache must not return such a copy. `keeps` says whether a rule applies.
     #[inline]

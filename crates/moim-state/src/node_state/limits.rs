@@ -21,7 +21,7 @@ use moim_protocol::program::Program;
 use moim_protocol::rule::{EvictionRule, Safeguard};
 use moim_protocol::target::Target;
 
-use super::{NOTHING, Turn};
+use super::{NOTHING, NodeState};
 
 /// The state of one namespace.
 #[derive(Debug, Default)]
@@ -121,7 +121,7 @@ pub struct Victim {
     pub is_chosen_here: bool,
 }
 
-impl Turn {
+impl NodeState {
     /// Moves the counters of each namespace from its generation in `before` to its current one.
     pub fn keep_traffic(&mut self, before: &Generations) {
         let mut moved = Vec::new();

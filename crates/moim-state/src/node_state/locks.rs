@@ -8,10 +8,10 @@ use moim_protocol::message::wide::{WideMessage, marked};
 use moim_protocol::rule::WideRule;
 use moim_protocol::target::{Passage, Target};
 
-use super::Turn;
+use super::NodeState;
 use crate::locks::parts::{PartId, StoredPart};
 
-impl Turn {
+impl NodeState {
     pub fn send_wide(&mut self, to: NodeId, message: WideMessage) {
         self.send_fence(to, FenceMessage::Wide(message));
     }

@@ -2,8 +2,9 @@
 //! local store, and the effects to return at the end of the turn.
 //!
 //! Each part (`moim_replication::replica`, `moim_steps::coordinator`, `moim_replication::anti_entropy`,
-//! `moim_replication::stability`) owns its own state and receives the [`Turn`] as its last argument. Parts
-//! never call each other. A part that needs another returns a value or queues a [`Task`].
+//! `moim_replication::stability`) owns its own state and receives the [`NodeState`] as its last
+//! argument. Parts never call each other. A part that needs another returns a value or queues a
+//! [`Task`].
 //!
 //! | file | contents |
 //! |---|---|
@@ -120,7 +121,7 @@ use timer::Timers;
 
 /// The state that all parts of a node share.
 #[derive(Debug)]
-pub struct Turn {
+pub struct NodeState {
     /// The node's time, which is the machine's unless the majority of machines disagrees.
     pub now: Now,
     started_mono_ms: u64,
@@ -213,7 +214,7 @@ fn record_with_own_addresses(boot: &Boot) -> Result<Option<ClusterRecord>, BootE
     Ok(record)
 }
 
-impl Turn {
+impl NodeState {
     /// Creates the shared state from the persisted state.
     #[expect(clippy::too_many_lines, reason = "each field takes a line")]
     pub fn new(now: Now, mut boot: Boot) -> Result<Self, BootError> {

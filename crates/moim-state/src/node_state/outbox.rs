@@ -10,7 +10,7 @@ use moim_protocol::api::{Action, Outcome, Request};
 use moim_protocol::outcome::each_result;
 use moim_protocol::pubsub::{Item, MessageTicket, Publication, Publisher};
 
-use super::Turn;
+use super::NodeState;
 
 /// This node's items follow those that it has received within this many milliseconds.
 const RECENT_MS: u64 = 1_000;
@@ -61,7 +61,7 @@ impl Outbox {
     }
 }
 
-impl Turn {
+impl NodeState {
     /// Makes this node's unsent and later items follow this many items of a publisher.
     pub fn publish_after(&mut self, publisher: Publisher, position: u64) {
         if position == 0 || publisher == (self.own(), self.run) {

@@ -5,12 +5,12 @@ use moim_core::object::paged::{Allowance, Miss};
 use moim_core::object::{Collection, Contents, Header, Kind};
 use moim_protocol::api::DiskRoom;
 
-use super::Turn;
+use super::NodeState;
 
 /// Most collections are large above this many bytes, because a fenced write logs a whole one twice.
 const WHOLE_BYTES_MAX: u64 = 4 << 10;
 
-impl Turn {
+impl NodeState {
     /// Whether `contents` of this many bytes are stored as a large collection in place of `held`.
     pub fn is_large(&self, contents: &Contents, bytes: u64, held: Option<&Header>) -> bool {
         if self.options.large_collection_bytes <= WHOLE_BYTES_MAX || contents.kind() == Kind::Bitmap

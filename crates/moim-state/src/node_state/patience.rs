@@ -8,7 +8,7 @@ use moim_core::ring::Slot;
 use moim_protocol::api::Request;
 use moim_protocol::rule::WideRule;
 
-use super::Turn;
+use super::NodeState;
 use crate::admitted::AdmittedRequest;
 
 /// The leader returns a waiting request after this many milliseconds, or after a quarter of the default timeout.
@@ -16,12 +16,12 @@ const PARKED_MS: u32 = 200;
 
 impl AdmittedRequest {
     /// Moves the deadline of a request that a leader has returned, unless this node has stalled far beyond it.
-    pub fn wait_longer(&mut self, request: &Request, turn: &Turn) {
-        self.deadline_mono_ms = self.deadline(turn).for_lock(request);
+    pub fn wait_longer(&mut self, request: &Request, state: &NodeState) {
+        self.deadline_mono_ms = self.deadline(state).for_lock(request);
     }
 }
 
-impl Turn {
+impl NodeState {
     /// How long a request waits for a lock before the leader returns it, in milliseconds.
     pub fn parked_ms(&self) -> u32 {
         PARKED_MS.min(self.options.request_timeout_ms / 4)

@@ -11,7 +11,7 @@ use moim_core::maps::VecMap;
 use moim_protocol::api::Now;
 use moim_protocol::consensus::Round;
 
-use super::Turn;
+use super::NodeState;
 
 #[derive(Debug)]
 pub(super) struct PeerClocks {
@@ -66,7 +66,7 @@ impl PeerClocks {
     }
 }
 
-impl Turn {
+impl NodeState {
     /// Records the timestamp with which a peer has begun a comparison.
     pub fn hear_time(&mut self, peer: NodeId, time: Hlc) {
         self.peer_clocks.hear(peer, time);

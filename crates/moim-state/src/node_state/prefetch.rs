@@ -11,7 +11,7 @@ use moim_protocol::api::{Action, Input, ReadId};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::target::{PrefetchedKey, Target};
 
-use super::Turn;
+use super::NodeState;
 
 /// The number of inputs whose keys are prefetched together. It is large enough for their cache
 /// misses to overlap, and small enough that the first is still cached when it is processed.
@@ -37,7 +37,7 @@ impl Prefetcher {
     }
 }
 
-impl Turn {
+impl NodeState {
     /// Drops the prefetched keys of this turn, because a later record may place them elsewhere.
     pub fn forget_prefetched(&mut self) {
         self.prefetcher.keys.clear();

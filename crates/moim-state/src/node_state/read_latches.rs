@@ -10,14 +10,14 @@ use moim_protocol::scope::GroupId;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Passage, Target};
 
-use super::{Timer, Turn, field_deadline_ms, key_deadline_ms};
+use super::{Timer, NodeState, field_deadline_ms, key_deadline_ms};
 use crate::fence_tasks::{FenceTask, OwnCopy};
 use crate::read_latches::{Hold, Reason};
 
 /// A write that no client waits for may wait this many milliseconds to share a sync with the next vote.
 const DELAY_MS: u64 = 5;
 
-impl Turn {
+impl NodeState {
     /// How latches affect a write of a key.
     #[inline]
     pub fn write_hold(&self, target: &Target, passage: Passage) -> Hold {

@@ -19,7 +19,7 @@
 use moim_protocol::api::Request;
 use moim_protocol::program::Program;
 
-use super::Turn;
+use super::NodeState;
 use crate::admitted::AdmittedRequest;
 
 /// A wait for locks moves no deadline beyond this many milliseconds after the request's start.
@@ -44,8 +44,8 @@ pub struct Deadline {
 
 impl AdmittedRequest {
     #[inline]
-    pub fn deadline(&self, turn: &Turn) -> Deadline {
-        Deadline::new(self.started_mono_ms, self.deadline_mono_ms, turn)
+    pub fn deadline(&self, state: &NodeState) -> Deadline {
+        Deadline::new(self.started_mono_ms, self.deadline_mono_ms, state)
     }
 }
 
@@ -55,9 +55,9 @@ impl Deadline {
     pub const GRACE_TIMEOUTS_MAX: u8 = 3;
 
     #[inline]
-    pub fn new(started_ms: u64, at_ms: u64, turn: &Turn) -> Self {
-        let timeout_ms = turn.options.request_timeout_ms.into();
-        Self { started_ms, at_ms, now_ms: turn.now.mono_ms, timeout_ms }
+    pub fn new(started_ms: u64, at_ms: u64, state: &NodeState) -> Self {
+        let timeout_ms = state.options.request_timeout_ms.into();
+        Self { started_ms, at_ms, now_ms: state.now.mono_ms, timeout_ms }
     }
 
     /// The end of the wait for a write's outcome. `is_open` says that its leader may still answer.
@@ -70,8 +70,8 @@ impl Deadline {
     /// The part of the grace in which owners may still vote for a step. The rest is for storing the
     /// step and for the answer.
     #[inline]
-    pub fn overtime_ms(request: &Request, turn: &Turn) -> u32 {
-        if request.has_grace() { turn.options.request_timeout_ms / 4 * 3 } else { 0 }
+    pub fn overtime_ms(request: &Request, state: &NodeState) -> u32 {
+        if request.has_grace() { state.options.request_timeout_ms / 4 * 3 } else { 0 }
     }
 
     /// For a write whose first owner has used up its time and then declined it.

@@ -9,7 +9,7 @@ use moim_core::NodeId;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::rule::Safeguard;
 
-use super::Turn;
+use super::NodeState;
 use crate::admitted::AdmittedRequest;
 
 /// The pause before such a retry, in milliseconds.
@@ -18,7 +18,7 @@ pub const RETRY_MS: u64 = 20;
 /// The owners have settled this many request timeouts after a record of a ring change.
 const SETTLING_TIMEOUTS: u64 = 3;
 
-impl Turn {
+impl NodeState {
     /// Whether all owners of a request are up, and are taking up a new record.
     pub fn are_owners_settling(&self, admitted: &AdmittedRequest) -> bool {
         let settling_ms = SETTLING_TIMEOUTS * u64::from(self.options.request_timeout_ms);
@@ -58,16 +58,16 @@ impl Turn {
 
 impl AdmittedRequest {
     /// Whether the deadline leaves time for a retry.
-    pub fn has_time_to_retry(&self, turn: &Turn) -> bool {
-        turn.now.mono_ms + 2 * RETRY_MS < self.deadline_mono_ms
+    pub fn has_time_to_retry(&self, state: &NodeState) -> bool {
+        state.now.mono_ms + 2 * RETRY_MS < self.deadline_mono_ms
     }
 
     /// Moves the deadline of a request that a ring change has delayed, unless its client has set the
     /// timeout. Returns whether there is time for a retry.
-    pub fn wait_for_ring(&mut self, is_patient: bool, turn: &Turn) -> bool {
+    pub fn wait_for_ring(&mut self, is_patient: bool, state: &NodeState) -> bool {
         if is_patient {
-            self.deadline_mono_ms = self.deadline(turn).for_ring_change();
+            self.deadline_mono_ms = self.deadline(state).for_ring_change();
         }
-        self.has_time_to_retry(turn)
+        self.has_time_to_retry(state)
     }
 }

@@ -17,7 +17,7 @@ use moim_protocol::message::fence::{DiskReport, FenceMessage, LateMessage};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::status::PeerState;
 
-use super::Turn;
+use super::NodeState;
 use super::late::YIELD_MS;
 
 /// A slow commit takes at least this many times as long as those of most co-owners.
@@ -65,7 +65,7 @@ pub(super) struct SlowDisk {
 }
 
 /// Timing the commits.
-impl Turn {
+impl NodeState {
     /// Records how late this turn has begun. A busy node submits its commits late, and notices their end late.
     #[inline]
     pub fn note_turn_delay(&mut self, late_ms: u64) {
@@ -136,7 +136,7 @@ impl Turn {
 }
 
 /// Yielding.
-impl Turn {
+impl NodeState {
     /// Begins or ends this node's yield, and sends the reports that are due. Called on every tick.
     pub(super) fn review_disk(&mut self) {
         if self.admission().is_err() {
@@ -259,25 +259,25 @@ mod tests {
 
     use super::*;
 
-    fn pass(turn: &mut Turn, ms: u64, late_ms: u64) {
-        turn.begin_at(Now { mono_ms: turn.now.mono_ms + ms, ..turn.now });
-        turn.note_turn_delay(late_ms);
+    fn pass(state: &mut NodeState, ms: u64, late_ms: u64) {
+        state.begin_at(Now { mono_ms: state.now.mono_ms + ms, ..state.now });
+        state.note_turn_delay(late_ms);
     }
 
     /// Makes ten commits. The node notices the end of each after `ms`, in a turn that is `late_ms` late.
-    fn commit(turn: &mut Turn, ms: u64, late_ms: u64) {
+    fn commit(state: &mut NodeState, ms: u64, late_ms: u64) {
         for _ in 0..10 {
             let key = bytes::Bytes::from_static(b"k");
-            let batch = turn.store.write(Write::Delete { family: Family::Data, key });
-            turn.end_batch();
-            pass(turn, ms, late_ms);
-            turn.on_durable(batch);
-            turn.review_disk();
+            let batch = state.store.write(Write::Delete { family: Family::Data, key });
+            state.end_batch();
+            pass(state, ms, late_ms);
+            state.on_durable(batch);
+            state.review_disk();
         }
     }
 
-    fn sent_to(turn: &Turn, peer: u64) -> Vec<LateMessage> {
-        let sent = turn.effects.iter().filter_map(|effect| match effect {
+    fn sent_to(state: &NodeState, peer: u64) -> Vec<LateMessage> {
+        let sent = state.effects.iter().filter_map(|effect| match effect {
             Effect::Send(to, Message::Fence(message)) if to.0 == peer => match **message {
                 FenceMessage::Late(message) => Some(message),
                 _ => None,
@@ -289,40 +289,40 @@ mod tests {
 
     #[test]
     fn a_fast_disk_sends_no_report() {
-        let mut turn = Turn::first_of_three();
-        commit(&mut turn, 3, 0);
-        assert_eq!(sent_to(&turn, 2), []);
+        let mut state = NodeState::first_of_three();
+        commit(&mut state, 3, 0);
+        assert_eq!(sent_to(&state, 2), []);
     }
 
     #[test]
     fn a_node_is_stuck_only_if_its_disk_alone_takes_half_a_timeout() {
-        let mut turn = Turn::first_of_three();
+        let mut state = NodeState::first_of_three();
         let stuck = [(200, true), (600, false), (600, true)].map(|(commit_ms, yields)| {
-            turn.on_disk_report(NodeId(2), DiskReport { commit_ms, yields });
-            turn.is_stuck(NodeId(2))
+            state.on_disk_report(NodeId(2), DiskReport { commit_ms, yields });
+            state.is_stuck(NodeId(2))
         });
         assert_eq!(stuck, [false, false, true]);
-        assert!(!turn.is_stuck(NodeId(1)));
+        assert!(!state.is_stuck(NodeId(1)));
     }
 
     #[test]
     fn long_turns_do_not_count_against_the_disk() {
-        let mut turn = Turn::first_of_three();
-        commit(&mut turn, 100, 50);
-        assert!(!turn.yields_for_disk(NodeId(1)));
-        commit(&mut turn, 100, 5);
-        assert!(turn.yields_for_disk(NodeId(1)));
+        let mut state = NodeState::first_of_three();
+        commit(&mut state, 100, 50);
+        assert!(!state.yields_for_disk(NodeId(1)));
+        commit(&mut state, 100, 5);
+        assert!(state.yields_for_disk(NodeId(1)));
     }
 
     #[test]
     fn a_yield_is_reported_and_moves_the_deadlines_to_the_next_owner() {
-        let (mut turn, owners) = (Turn::first_of_three(), [1, 2, 3].map(NodeId));
-        commit(&mut turn, 100, 0);
-        assert_eq!(turn.deadline_examiner(&owners), Some(NodeId(2)));
+        let (mut state, owners) = (NodeState::first_of_three(), [1, 2, 3].map(NodeId));
+        commit(&mut state, 100, 0);
+        assert_eq!(state.deadline_examiner(&owners), Some(NodeId(2)));
 
-        turn.effects.clear();
-        commit(&mut turn, 100, 0);
-        assert!(matches!(sent_to(&turn, 2)[..], [LateMessage::Disk(it)] if it.yields));
-        assert!(turn.is_bypassed_in(NamespaceId(0), &owners, NodeId(1)));
+        state.effects.clear();
+        commit(&mut state, 100, 0);
+        assert!(matches!(sent_to(&state, 2)[..], [LateMessage::Disk(it)] if it.yields));
+        assert!(state.is_bypassed_in(NamespaceId(0), &owners, NodeId(1)));
     }
 }

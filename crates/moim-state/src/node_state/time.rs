@@ -12,7 +12,7 @@ use moim_protocol::message::Message;
 use moim_protocol::message::clock::ClockMessage;
 use moim_protocol::rule::Safeguard;
 
-use super::Turn;
+use super::NodeState;
 use crate::time::{POLL_MS, SOURCES_MAX};
 
 /// The interval between questions while the time is in question, in milliseconds.
@@ -32,7 +32,7 @@ pub(super) struct TimeSources {
     jumps: VecMap<NodeId, u64>,
 }
 
-impl Turn {
+impl NodeState {
     /// Sets the time of a new turn from a reading of the machine's clocks.
     #[inline]
     pub fn begin_at(&mut self, machine: Now) {

@@ -90,7 +90,7 @@ impl Placement {
         self.record.as_deref()
     }
 
-    /// The same record, for a caller that changes the turn while it reads it.
+    /// The same record, for a caller that changes the node's state while it reads it.
     pub fn shared_record(&self) -> Option<Arc<ClusterRecord>> {
         self.record.clone()
     }

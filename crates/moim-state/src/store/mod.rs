@@ -547,7 +547,7 @@ impl Store {
 
     /// Prefetches the cache entries of keys that are about to be read or written, and the tree
     /// cells of those to be written.
-    pub(crate) fn prefetch<'turn>(&self, keys: impl Iterator<Item = &'turn PrefetchedKey>) {
+    pub(crate) fn prefetch<'state>(&self, keys: impl Iterator<Item = &'state PrefetchedKey>) {
         let prefetched: Vec<_> = keys.collect();
         if prefetched.is_empty() {
             return;

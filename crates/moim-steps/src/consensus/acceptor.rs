@@ -11,7 +11,7 @@ use moim_protocol::consensus::{Ballot, Entry, GroupMessage, LoggedKind, Promise,
 use moim_protocol::keyspace;
 use moim_protocol::rule::Rule;
 use moim_protocol::stored::StoredObject;
-use moim_state::node_state::{NOTHING, Timer, Turn};
+use moim_state::node_state::{NOTHING, Timer, NodeState};
 use moim_storage::{Family, Write};
 
 use super::group::Group;
@@ -22,13 +22,13 @@ impl Group {
     /// Whether this owner takes part in a ballot. It rejects the ballot of an older record.
     fn may_vote(&mut self, ballot: Ballot, cx: &mut Context<'_>) -> bool {
         self.round = self.round.max(ballot.round);
-        let version = cx.turn.placement.version();
-        if ballot.record < version && cx.turn.keeps(Rule::SameRecord) {
+        let version = cx.state.placement.version();
+        if ballot.record < version && cx.state.keeps(Rule::SameRecord) {
             self.reject(ballot, cx);
             return false;
         }
-        let is_named = cx.shared.is_disk_named || !cx.turn.keeps(Rule::NamedDisk);
-        ballot.record <= version && is_named && !cx.turn.completeness.is_rejoining()
+        let is_named = cx.shared.is_disk_named || !cx.state.keeps(Rule::NamedDisk);
+        ballot.record <= version && is_named && !cx.state.completeness.is_rejoining()
     }
 
     fn reject(&self, ballot: Ballot, cx: &mut Context<'_>) {
@@ -36,9 +36,9 @@ impl Group {
     }
 
     /// Stores the votes. Returns the batch that must be durable before one of them is sent.
-    fn store_votes(&self, turn: &mut Turn) -> BatchId {
-        let batch = self.hard.store(self.place, &mut turn.store);
-        if turn.keeps(Rule::DurableVotes) { batch } else { NOTHING }
+    fn store_votes(&self, state: &mut NodeState) -> BatchId {
+        let batch = self.hard.store(self.place, &mut state.store);
+        if state.keeps(Rule::DurableVotes) { batch } else { NOTHING }
     }
 
     pub(super) fn on_prepare(&mut self, round: Round, cx: &mut Context<'_>) {
@@ -49,7 +49,7 @@ impl Group {
         }
         let is_new = ballot > self.hard.promised;
         if ballot < self.hard.promised
-            || (is_new && self.leader_before(ballot.node, cx.turn).is_some())
+            || (is_new && self.leader_before(ballot.node, cx.state).is_some())
         {
             return self.reject(ballot, cx);
         }
@@ -57,10 +57,10 @@ impl Group {
         let promise = Promise {
             applied: self.hard.applied,
             accepted: self.hard.accepted.clone(),
-            has_lost_votes: self.hard.lost_until > 0 && cx.turn.keeps(Rule::LostVotes),
+            has_lost_votes: self.hard.lost_until > 0 && cx.state.keeps(Rule::LostVotes),
             is_copying: self.hard.is_copying,
         };
-        let (batch, wall_ms) = (self.store_votes(cx.turn), cx.turn.now.wall_ms);
+        let (batch, wall_ms) = (self.store_votes(cx.state), cx.state.now.wall_ms);
         cx.send_after(
             batch,
             ballot.node,
@@ -81,18 +81,18 @@ impl Group {
         if !self.may_vote(ballot, cx) {
             return;
         }
-        if ballot < self.hard.promised && (entry.is_none() || cx.turn.keeps(Rule::Promise)) {
+        if ballot < self.hard.promised && (entry.is_none() || cx.state.keeps(Rule::Promise)) {
             return self.reject(ballot, cx);
         }
-        self.served = Some((ballot.node, cx.turn.now.mono_ms));
-        self.archive.is_leading &= entry.is_none() || ballot.node == cx.turn.own();
+        self.served = Some((ballot.node, cx.state.now.mono_ms));
+        self.archive.is_leading &= entry.is_none() || ballot.node == cx.state.own();
         self.step_down_for(ballot, cx);
         let batch = match entry {
             Some(entry) => self.accept(round, entry, cx),
             None => Some(NOTHING),
         };
         if let Some(batch) = batch {
-            let vote = GroupMessage::Accepted(round, cx.turn.now.wall_ms);
+            let vote = GroupMessage::Accepted(round, cx.state.now.wall_ms);
             cx.send_after(batch, ballot.node, self.place, vote);
         }
     }
@@ -100,7 +100,7 @@ impl Group {
     /// Stores an entry as accepted, if it is the next one. Returns the batch that the vote must wait for.
     fn accept(&mut self, round: Round, entry: Arc<Entry>, cx: &mut Context<'_>) -> Option<BatchId> {
         let (ballot, index) = (round.ballot, entry.state.index);
-        if self.abstains(cx.turn) {
+        if self.abstains(cx.state) {
             return None;
         }
         if self.has_keys() && index <= self.applied() {
@@ -108,7 +108,7 @@ impl Group {
             self.on_fetch(ballot.node, index - 1, cx);
             return None;
         }
-        if !self.has_keys() || (index > self.applied() + 1 && cx.turn.keeps(Rule::InOrder)) {
+        if !self.has_keys() || (index > self.applied() + 1 && cx.state.keeps(Rule::InOrder)) {
             self.early = Some((round, entry)).filter(|_| self.has_keys());
             self.note_ahead(ballot.node, index - 1, true, cx);
             return None;
@@ -124,11 +124,11 @@ impl Group {
                 self.early = Some((round, entry));
                 return None;
             }
-            store_entry(self.place, &entry, &mut cx.turn.store);
+            store_entry(self.place, &entry, &mut cx.state.store);
         }
         self.hard.promised = self.hard.promised.max(ballot);
         self.hard.accepted = Some((ballot, entry));
-        Some(self.store_votes(cx.turn))
+        Some(self.store_votes(cx.state))
     }
 
     /// Accepts the entry that had to wait, if it is the next one now.
@@ -144,7 +144,7 @@ impl Group {
     pub(super) fn on_chosen(&mut self, ballot: Ballot, index: u64, cx: &mut Context<'_>) {
         if let Some((held, entry)) = &self.hard.accepted
             && entry.state.index == index
-            && (*held == ballot || !cx.turn.keeps(Rule::SameBallot))
+            && (*held == ballot || !cx.state.keeps(Rule::SameBallot))
         {
             self.apply(&Arc::clone(entry), cx);
         }
@@ -155,20 +155,20 @@ impl Group {
         if !self.has_keys() || entry.state.index != self.applied() + 1 {
             return;
         }
-        let writes_before = cx.turn.store.batch_len();
-        if cx.turn.keeps(Rule::OneBatch) {
+        let writes_before = cx.state.store.batch_len();
+        if cx.state.keeps(Rule::OneBatch) {
             self.write_keys(entry, cx);
             self.arrive_at(entry, cx);
         } else {
             self.arrive_at(entry, cx);
-            cx.turn.end_batch();
+            cx.state.end_batch();
             self.write_keys(entry, cx);
         }
-        let until_ms = cx.turn.now.mono_ms + DELAY_MS;
-        if cx.turn.store.allow_delay(writes_before, until_ms) {
-            cx.turn.timers.set(until_ms, Timer::Updates);
+        let until_ms = cx.state.now.mono_ms + DELAY_MS;
+        if cx.state.store.allow_delay(writes_before, until_ms) {
+            cx.state.timers.set(until_ms, Timer::Updates);
         }
-        cx.turn.store.take_snapshots(self.place, entry);
+        cx.state.store.take_snapshots(self.place, entry);
         self.notify_watchers(entry, cx);
     }
 
@@ -178,46 +178,46 @@ impl Group {
         let data_key = |key: &[u8]| keyspace::data_key(partition, namespace, key);
         for change in &entry.changes {
             match &change.kind {
-                LoggedKind::String(object) => put_object(data_key(&change.key), object, cx.turn),
+                LoggedKind::String(object) => put_object(data_key(&change.key), object, cx.state),
                 LoggedKind::Collection => {}
                 LoggedKind::Deleted | LoggedKind::Expired => {
-                    cx.turn.store.overwrite(data_key(&change.key), None);
+                    cx.state.store.overwrite(data_key(&change.key), None);
                     if !moim_core::hidden::is_unlisted(&change.key) {
-                        cx.turn.store.observed.stamp_deletion(change.stamp);
+                        cx.state.store.observed.stamp_deletion(change.stamp);
                     }
                 }
             }
         }
         for (key, object) in &entry.collections {
-            put_object(data_key(key), object, cx.turn);
+            put_object(data_key(key), object, cx.state);
         }
-        self.postponed.write_rows(self.place, &entry.rows, cx.turn);
+        self.postponed.write_rows(self.place, &entry.rows, cx.state);
         self.append(entry, cx);
     }
 
     pub(super) fn append(&mut self, entry: &Arc<Entry>, cx: &mut Context<'_>) {
-        self.log.push(Arc::clone(entry), &mut cx.turn.store.log_bytes);
+        self.log.push(Arc::clone(entry), &mut cx.state.store.log_bytes);
         self.gap_mono_ms = None;
-        self.garbage.note(&entry.rows, cx.turn.now.mono_ms);
-        cx.shared.logged.push_back((cx.turn.now.mono_ms, self.place, entry.state.index));
+        self.garbage.note(&entry.rows, cx.state.now.mono_ms);
+        cx.shared.logged.push_back((cx.state.now.mono_ms, self.place, entry.state.index));
     }
 
     /// Records that an entry is the last one that was applied.
     pub(super) fn arrive_at(&mut self, entry: &Arc<Entry>, cx: &mut Context<'_>) {
         let is_stored = self.hard.accepted.take().is_some_and(|(_, it)| Arc::ptr_eq(&it, entry));
         if !is_stored {
-            store_entry(self.place, entry, &mut cx.turn.store);
+            store_entry(self.place, entry, &mut cx.state.store);
         }
         let before = std::mem::replace(&mut self.hard.applied, entry.state);
         if entry.state.record >= self.hard.lost_until {
             self.hard.lost_until = 0;
         }
-        let batch = self.hard.store(self.place, &mut cx.turn.store);
+        let batch = self.hard.store(self.place, &mut cx.state.store);
         if before.record != entry.state.record {
             self.record_batch = batch;
         }
         (self.is_last_entry_old, self.asked.1) = (false, 0);
-        cx.turn.stats.entries_applied += 1;
+        cx.state.stats.entries_applied += 1;
         self.restart_local_reads(cx);
         if self.lead.is_some() {
             self.check_lead(cx);
@@ -226,15 +226,15 @@ impl Group {
 }
 
 /// Stores an encoded object in an allocation of its own.
-pub(super) fn put_object(data_key: Bytes, object: &[u8], turn: &mut Turn) {
+pub(super) fn put_object(data_key: Bytes, object: &[u8], state: &mut NodeState) {
     let Ok(stored) = StoredObject::decode(Bytes::copy_from_slice(object)) else {
-        turn.stats.undecodable += 1;
+        state.stats.undecodable += 1;
         let value = Bytes::copy_from_slice(object);
-        turn.store.write(Write::Put { family: Family::Data, key: data_key, value });
+        state.store.write(Write::Put { family: Family::Data, key: data_key, value });
         return;
     };
-    let stored = with_holder(stored, turn.own());
-    turn.store.overwrite(data_key, Some(stored));
+    let stored = with_holder(stored, state.own());
+    state.store.overwrite(data_key, Some(stored));
 }
 
 /// Changes a stub to name `node` as the holder of its rows.

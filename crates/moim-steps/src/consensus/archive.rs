@@ -16,7 +16,7 @@ use moim_core::merkle::Place;
 use moim_protocol::api::{DiskRoom, ListedPage};
 use moim_protocol::consensus::{Entry, GroupMessage, Round};
 use moim_protocol::keyspace;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_storage::{Family, Write};
 
 use super::catch_up::{ENTRIES_BYTES, first_entries};
@@ -72,8 +72,8 @@ struct Follower {
 
 impl Follower {
     /// An owner with a gap needs entries again once it is back, because its copy applies them.
-    fn lacks(&self, index: u64, turn: &Turn) -> bool {
-        self.needs <= index && (!self.has_gap || turn.can_ask(self.node))
+    fn lacks(&self, index: u64, state: &NodeState) -> bool {
+        self.needs <= index && (!self.has_gap || state.can_ask(self.node))
     }
 }
 
@@ -137,20 +137,20 @@ impl Archive {
     }
 
     /// Whether the next batch must wait for an owner that fetches from the archive.
-    pub(super) fn delays_batch(&self, turn: &Turn) -> bool {
+    pub(super) fn delays_batch(&self, state: &NodeState) -> bool {
         let until_ms =
-            self.proposed_mono_ms + u64::from(turn.options.request_timeout_ms) / DELAY_PART;
-        self.debt_bytes > turn.options.pages.turn_bytes
-            && turn.now.mono_ms < until_ms.min(self.fetching_until_mono_ms)
+            self.proposed_mono_ms + u64::from(state.options.request_timeout_ms) / DELAY_PART;
+        self.debt_bytes > state.options.pages.turn_bytes
+            && state.now.mono_ms < until_ms.min(self.fetching_until_mono_ms)
     }
 
-    fn is_needed(&self, index: u64, turn: &Turn) -> bool {
-        self.followers.iter().any(|it| it.lacks(index, turn))
+    fn is_needed(&self, index: u64, state: &NodeState) -> bool {
+        self.followers.iter().any(|it| it.lacks(index, state))
     }
 
-    fn push(&mut self, place: Place, entry: &Entry, bytes_max: u64, turn: &mut Turn) {
+    fn push(&mut self, place: Place, entry: &Entry, bytes_max: u64, state: &mut NodeState) {
         if self.is_empty() {
-            mark(place, &ID, turn);
+            mark(place, &ID, state);
         }
         let (index, value) =
             (entry.state.index, Bytes::from([&[ROW_FORMAT], &entry.encoded()[..]].concat()));
@@ -161,14 +161,14 @@ impl Archive {
             }
             _ => self.segments.push_back(Segment { indexes: index..index + 1, bytes }),
         }
-        turn.store.write(Write::Put { family: Family::Data, key: key_of(place, index), value });
+        state.store.write(Write::Put { family: Family::Data, key: key_of(place, index), value });
     }
 
     /// Deletes the oldest segments while no owner needs them, or while the archive has more than `bytes_max`.
-    pub(super) fn trim(&mut self, place: Place, bytes_max: u64, turn: &mut Turn) {
+    pub(super) fn trim(&mut self, place: Place, bytes_max: u64, state: &mut NodeState) {
         let (mut bytes, mut end) = (self.segments.iter().map(|it| it.bytes).sum::<u64>(), None);
         while let Some(first) = self.segments.front()
-            && (bytes > bytes_max || !self.is_needed(first.indexes.end - 1, turn))
+            && (bytes > bytes_max || !self.is_needed(first.indexes.end - 1, state))
         {
             (bytes, end) = (bytes - first.bytes, Some(first.indexes.end));
             self.segments.pop_front();
@@ -178,37 +178,37 @@ impl Archive {
             follower.has_gap |= follower.needs < end;
         }
         if self.is_empty() {
-            delete_marked(&keyspace::group_marker(place, &ID), turn);
+            delete_marked(&keyspace::group_marker(place, &ID), state);
         } else {
             let (from, to) = (key_of(place, 0), key_of(place, end));
-            turn.store.write(Write::DeleteRange { family: Family::Data, from, to });
+            state.store.write(Write::DeleteRange { family: Family::Data, from, to });
         }
     }
 }
 
 impl Group {
-    fn archive_bytes_max(&self, turn: &Turn) -> u64 {
-        let is_allowed = turn.disk_room == DiskRoom::Enough && self.is_large(turn);
-        if is_allowed { self.stored_bytes(turn) / 2 } else { 0 }
+    fn archive_bytes_max(&self, state: &NodeState) -> u64 {
+        let is_allowed = state.disk_room == DiskRoom::Enough && self.is_large(state);
+        if is_allowed { self.stored_bytes(state) / 2 } else { 0 }
     }
 
     /// Archives the entries up to `index` that the log is about to drop, if an owner lacks them.
-    pub(super) fn archive_entries(&mut self, index: u64, turn: &mut Turn) {
-        if !self.archive.is_leading || !self.archive.is_needed(index, turn) || !self.has_keys() {
+    pub(super) fn archive_entries(&mut self, index: u64, state: &mut NodeState) {
+        if !self.archive.is_leading || !self.archive.is_needed(index, state) || !self.has_keys() {
             return;
         }
         // The last entry stays in the log.
-        let (bytes_max, end) = (self.archive_bytes_max(turn), self.applied().min(index + 1));
+        let (bytes_max, end) = (self.archive_bytes_max(state), self.applied().min(index + 1));
         for entry in self.log.entries().take_while(|it| it.state.index < end && bytes_max > 0) {
-            if self.archive.is_needed(entry.state.index, turn) {
-                self.archive.push(self.place, entry, bytes_max, turn);
+            if self.archive.is_needed(entry.state.index, state) {
+                self.archive.push(self.place, entry, bytes_max, state);
             }
         }
     }
 
-    pub(super) fn trim_archive(&mut self, turn: &mut Turn) {
-        self.archive.keep_followers(&self.voters(turn));
-        self.archive.trim(self.place, self.archive_bytes_max(turn), turn);
+    pub(super) fn trim_archive(&mut self, state: &mut NodeState) {
+        self.archive.keep_followers(&self.voters(state));
+        self.archive.trim(self.place, self.archive_bytes_max(state), state);
     }
 
     /// Starts to read the entries after an index for another owner. Returns false if the archive does not have them.
@@ -224,7 +224,7 @@ impl Group {
             let (from, to) = (key_of(place, first), key_of(place, indexes.end));
             let (read, limit) =
                 (Read::Archive(place, asker, self.generation), usize::try_from(limit));
-            cx.shared.list(read, Family::Data, from, to, limit.unwrap_or(usize::MAX), cx.turn);
+            cx.shared.list(read, Family::Data, from, to, limit.unwrap_or(usize::MAX), cx.state);
         }
         true
     }
@@ -249,7 +249,7 @@ impl Group {
         );
         let bytes: u64 = entries.iter().map(|entry| entry.encoded().len() as u64).sum();
         self.archive.debt_bytes = self.archive.debt_bytes.saturating_sub(bytes / 2);
-        self.archive.fetching_until_mono_ms = cx.turn.now.mono_ms + FETCHING_MS;
+        self.archive.fetching_until_mono_ms = cx.state.now.mono_ms + FETCHING_MS;
         cx.send(asker, self.place, GroupMessage::Entries(entries, self.applied()));
         cx.shared.wake(self.place);
     }

@@ -8,7 +8,7 @@ use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_protocol::consensus::{Entry, GroupMessage};
 use moim_state::owners::Owners;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Consensus;
 use super::group::Group;
@@ -106,14 +106,14 @@ pub(super) fn first_entries(
 
 impl Consensus {
     /// Starts the fetches and copies for which there is room.
-    pub(super) fn start_transfers(&mut self, turn: &mut Turn) {
+    pub(super) fn start_transfers(&mut self, state: &mut NodeState) {
         while let Some(place) = self.shared.fetches.grant(FETCHES_MAX) {
-            if self.with_group(place, turn, Group::fetch).is_none() {
+            if self.with_group(place, state, Group::fetch).is_none() {
                 self.shared.fetches.release(place);
             }
         }
         while let Some(place) = self.shared.copies.grant(COPIES_MAX) {
-            if self.with_group(place, turn, Group::start_copy).is_none() {
+            if self.with_group(place, state, Group::start_copy).is_none() {
                 self.shared.copies.release(place);
             }
         }
@@ -129,7 +129,7 @@ impl Group {
         is_urgent: bool,
         cx: &mut Context<'_>,
     ) {
-        if source == cx.turn.own()
+        if source == cx.state.own()
             || (self.keeps_damaged_keys() && self.has_damaged_keys_beyond(index))
         {
             return;
@@ -137,7 +137,7 @@ impl Group {
         if !self.has_keys() {
             return self.want_copy(source, is_urgent, cx);
         }
-        if index <= self.applied() || self.abstains(cx.turn) {
+        if index <= self.applied() || self.abstains(cx.state) {
             return;
         }
         let lag = self.lag.get_or_insert_with(|| {
@@ -159,7 +159,7 @@ impl Group {
 
     /// Asks the source for the next entries, or ends the fetch if there are none.
     fn fetch(&mut self, cx: &mut Context<'_>) {
-        let (applied, may_fetch) = (self.applied(), self.has_keys() && !self.abstains(cx.turn));
+        let (applied, may_fetch) = (self.applied(), self.has_keys() && !self.abstains(cx.state));
         let is_paused = self.waits_for_disk(UNSYNCED_PART, cx);
         let Some(lag) = self.lag.as_mut().filter(|lag| lag.index > applied && may_fetch) else {
             return self.end_fetch(cx);
@@ -168,7 +168,7 @@ impl Group {
         if is_paused {
             return;
         }
-        lag.until_mono_ms = Some(cx.turn.now.mono_ms + ANSWER_MS);
+        lag.until_mono_ms = Some(cx.state.now.mono_ms + ANSWER_MS);
         cx.send(lag.source, self.place, GroupMessage::Fetch(applied));
         cx.tick(self.place);
     }
@@ -180,11 +180,11 @@ impl Group {
     }
 
     /// Whether this owner would keep a large group waiting if it led, because its fetch takes long.
-    pub(super) fn is_far_behind(&self, turn: &Turn) -> bool {
+    pub(super) fn is_far_behind(&self, state: &NodeState) -> bool {
         self.lag.as_ref().is_some_and(|lag| {
             let is_long =
-                self.gap_mono_ms.is_some() || lag.fetched_bytes >= turn.options.pages.turn_bytes;
-            is_long && lag.index > self.applied() && self.is_large(turn)
+                self.gap_mono_ms.is_some() || lag.fetched_bytes >= state.options.pages.turn_bytes;
+            is_long && lag.index > self.applied() && self.is_large(state)
         })
     }
 
@@ -192,7 +192,7 @@ impl Group {
         if let Some(lag) = &mut self.lag {
             lag.fetched_bytes += entries.iter().map(|it| it.encoded().len() as u64).sum::<u64>();
         }
-        if self.is_far_behind(cx.turn) {
+        if self.is_far_behind(cx.state) {
             self.resign(cx);
         }
     }
@@ -250,7 +250,7 @@ impl Group {
     }
 
     fn try_next_source(&mut self, cx: &mut Context<'_>) {
-        let others = self.voters(cx.turn).reachable_others(cx.turn);
+        let others = self.voters(cx.state).reachable_others(cx.state);
         let Some(lag) = &mut self.lag else { return };
         lag.tried.push(lag.source);
         if let Some(&next) = others.iter().find(|owner| !lag.tried.contains(owner)) {
@@ -260,10 +260,10 @@ impl Group {
         let (holder, index, is_urgent) = (lag.holder, lag.index, lag.is_urgent);
         let holder = holder.filter(|_| index > self.applied() + 1);
         if holder.is_some()
-            && self.waits_for_archive(cx.turn)
+            && self.waits_for_archive(cx.state)
             && let Some(lag) = &mut self.lag
         {
-            (lag.tried, lag.until_mono_ms) = (Owners::new(), Some(cx.turn.now.mono_ms + ANSWER_MS));
+            (lag.tried, lag.until_mono_ms) = (Owners::new(), Some(cx.state.now.mono_ms + ANSWER_MS));
             self.resign(cx);
             return cx.tick(self.place);
         }
@@ -276,7 +276,7 @@ impl Group {
     pub(super) fn watch_fetch(&mut self, cx: &mut Context<'_>) {
         let Some(lag) = &self.lag else { return };
         let Some(until_ms) = lag.until_mono_ms else { return };
-        if until_ms <= cx.turn.now.mono_ms || !cx.turn.can_ask(lag.source) {
+        if until_ms <= cx.state.now.mono_ms || !cx.state.can_ask(lag.source) {
             self.try_next_source(cx);
         } else {
             cx.tick(self.place);

@@ -131,7 +131,7 @@ pub(super) struct ChunkRead {
 impl Group {
     /// Queues a copy, unless one is in progress.
     pub(super) fn want_copy(&mut self, source: NodeId, is_urgent: bool, cx: &mut Context<'_>) {
-        if self.abstains(cx.turn) {
+        if self.abstains(cx.state) {
             return;
         }
         if self.copy.is_none() {
@@ -156,15 +156,15 @@ impl Group {
 
     pub(super) fn start_copy(&mut self, cx: &mut Context<'_>) {
         let Some(copy) = &mut self.copy else { return cx.shared.copies.release(self.place) };
-        self.copy_progress.get_or_insert_with(|| Box::new(CopyProgress::new(cx.turn.now.mono_ms)));
+        self.copy_progress.get_or_insert_with(|| Box::new(CopyProgress::new(cx.state.now.mono_ms)));
         if let Some(copied) = &mut self.hard.copied {
             // The last entry is applied again, because the log must end with it.
             copied.until = copied.until.max(copied.replayed);
             copied.replayed = copied.replayed.min(copied.until.saturating_sub(1));
-            self.log.clear(&mut cx.turn.store.log_bytes);
+            self.log.clear(&mut cx.state.store.log_bytes);
             copy.phase = Phase::Paused;
         } else {
-            copy.phase = Phase::Draining(cx.turn.store.next_read());
+            copy.phase = Phase::Draining(cx.state.store.next_read());
         }
         self.watch_copy(cx);
     }
@@ -175,20 +175,20 @@ impl Group {
         if let Some(progress) = self.copy_progress.as_mut().filter(|_| !self.hard.is_copying) {
             progress.dropped = self.log.entries().cloned().collect();
         }
-        if !cx.turn.keeps(Rule::CopyKeepsVotes) {
+        if !cx.state.keeps(Rule::CopyKeepsVotes) {
             self.hard = HardState::default();
         }
-        self.hard.is_copying = cx.turn.keeps(Rule::MarkedCopy);
+        self.hard.is_copying = cx.state.keeps(Rule::MarkedCopy);
         self.hard.copied = None;
-        self.clear_damage(cx.turn);
-        self.forget_rows(cx.turn);
-        self.hard.store(self.place, &mut cx.turn.store);
-        self.log.clear(&mut cx.turn.store.log_bytes);
+        self.clear_damage(cx.state);
+        self.forget_rows(cx.state);
+        self.hard.store(self.place, &mut cx.state.store);
+        self.log.clear(&mut cx.state.store.log_bytes);
         self.generation = cx.shared.next_number();
         if has_any {
-            cx.turn.store.drop_places(BTreeSet::from([self.place]));
+            cx.state.store.drop_places(BTreeSet::from([self.place]));
             // Later writes go into another batch, so that the removal does not cover them.
-            cx.turn.end_batch();
+            cx.state.end_batch();
         }
     }
 
@@ -196,9 +196,9 @@ impl Group {
         let Some(copy) = &self.copy else { return };
         match copy.phase {
             Phase::Queued => return,
-            Phase::Draining(id) if cx.turn.is_listing_before(id) => {}
+            Phase::Draining(id) if cx.state.is_listing_before(id) => {}
             // The source has failed while the copy was queued, so this owner's keys may be the last ones.
-            Phase::Draining(_) if !self.hard.is_copying && !cx.turn.can_ask(copy.source) => {
+            Phase::Draining(_) if !self.hard.is_copying && !cx.state.can_ask(copy.source) => {
                 self.copy_progress = None;
                 return self.end_copy(cx);
             }
@@ -208,9 +208,9 @@ impl Group {
             }
             Phase::Paused => self.continue_copy(cx),
             Phase::Chunk(_, until_ms) | Phase::Entries(until_ms) => {
-                if !cx.turn.can_ask(copy.source) {
+                if !cx.state.can_ask(copy.source) {
                     self.change_source(cx);
-                } else if until_ms <= cx.turn.now.mono_ms {
+                } else if until_ms <= cx.state.now.mono_ms {
                     self.note_late_source(cx);
                 }
             }
@@ -220,17 +220,17 @@ impl Group {
 
     /// Asks for whatever the copy needs next, or ends it.
     fn continue_copy(&mut self, cx: &mut Context<'_>) {
-        let must_wait = self.abstains(cx.turn) || self.waits_for_disk(UNSYNCED_PART, cx);
+        let must_wait = self.abstains(cx.state) || self.waits_for_disk(UNSYNCED_PART, cx);
         let Some(copy) = &mut self.copy else { return };
         let answer_ms = self.copy_progress.as_ref().map_or(ANSWER_MS, |it| it.answer_ms);
-        let (turn, until_ms, copied) =
-            (&cx.turn, cx.turn.now.mono_ms + answer_ms, self.hard.copied.as_ref());
+        let (state, until_ms, copied) =
+            (&cx.state, cx.state.now.mono_ms + answer_ms, self.hard.copied.as_ref());
         if must_wait
-            || turn.store.unsynced_bytes() > turn.options.unsynced_bytes_max / UNSYNCED_PART
+            || state.store.unsynced_bytes() > state.options.unsynced_bytes_max / UNSYNCED_PART
         {
             copy.phase = Phase::Paused;
         } else if copied
-            .is_some_and(|it| recoveries(it.record) < recoveries(turn.placement.version()))
+            .is_some_and(|it| recoveries(it.record) < recoveries(state.placement.version()))
         {
             // A forced recovery may have continued from an earlier entry.
             self.restart_copy(cx);
@@ -240,14 +240,14 @@ impl Group {
             copy.phase = Phase::Entries(until_ms);
             cx.send(copy.source, self.place, GroupMessage::Fetch(copied.replayed));
         } else if let Some(next) = copied.map_or(Some(Bytes::new()), |it| it.next.clone()) {
-            let op = cx.turn.next_op();
+            let op = cx.state.next_op();
             copy.phase = Phase::Chunk(op, until_ms);
             cx.send(copy.source, self.place, GroupMessage::WantChunk(op, next));
         } else if let Some(last) = copy.last.take() {
             self.end_copy(cx);
             (self.hard.is_copying, self.hard.copied, self.copy_progress) = (false, None, None);
             self.arrive_at(&last, cx);
-            cx.turn.stats.groups_copied += 1;
+            cx.state.stats.groups_copied += 1;
         }
     }
 
@@ -267,7 +267,7 @@ impl Group {
 
     /// Asks the next owner. If all have been too slow, they get more time.
     fn note_late_source(&mut self, cx: &mut Context<'_>) {
-        let others = self.voters(cx.turn).reachable_others(cx.turn);
+        let others = self.voters(cx.state).reachable_others(cx.state);
         if let (Some(copy), Some(progress)) = (&mut self.copy, &mut self.copy_progress) {
             // The owners are asked in turn. If one is late again, the others were late too or had no keys.
             let is_repeated = copy.late.contains(&copy.source);
@@ -287,12 +287,12 @@ impl Group {
             (copy.failures, copy.late, copy.without_entries) = (0, Owners::new(), Owners::new());
         }
         self.hard.copied = Some(copied);
-        self.hard.store(self.place, &mut cx.turn.store);
+        self.hard.store(self.place, &mut cx.state.store);
         self.continue_copy(cx);
     }
 
     fn change_source(&mut self, cx: &mut Context<'_>) {
-        let others = self.voters(cx.turn).reachable_others(cx.turn);
+        let others = self.voters(cx.state).reachable_others(cx.state);
         let Some(copy) = &mut self.copy else { return };
         copy.failures += 1;
         let after = others.iter().position(|&owner| owner == copy.source).map_or(0, |at| at + 1);
@@ -303,7 +303,7 @@ impl Group {
             }
             _ => {
                 let have_all_answered =
-                    !copy.has_timed_out && self.voters(cx.turn).all().all(|it| cx.turn.can_ask(it));
+                    !copy.has_timed_out && self.voters(cx.state).all().all(|it| cx.state.can_ask(it));
                 self.end_copy(cx);
                 if have_all_answered && self.hard.copied.is_none() && self.hard.damaged.is_none() {
                     self.abandon_copy(cx);
@@ -317,10 +317,10 @@ impl Group {
     pub(super) fn abandon_copy(&mut self, cx: &mut Context<'_>) {
         let HardState { promised, lost_until, applied, ref accepted, .. } = self.hard;
         let voted = accepted.as_ref().map_or(0, |(ballot, _)| ballot.record).max(applied.record);
-        if recoveries(voted) < recoveries(cx.turn.placement.version()) {
+        if recoveries(voted) < recoveries(cx.state.placement.version()) {
             self.drop_keys(cx);
             self.hard = HardState { promised, lost_until, ..HardState::default() };
-            self.hard.store(self.place, &mut cx.turn.store);
+            self.hard.store(self.place, &mut cx.state.store);
             self.copy_progress = None;
         }
     }
@@ -345,23 +345,23 @@ impl Group {
         if let Some(copy) = &mut self.copy {
             let bytes: usize = chunk.rows.iter().map(|(key, value)| key.len() + value.len()).sum();
             // A chunk can be empty, if the source has left out deleted rows.
-            let bytes = cx.turn.options.catch_up_chunk_bytes.max(bytes as u64);
+            let bytes = cx.state.options.catch_up_chunk_bytes.max(bytes as u64);
             copy.owed_bytes = copy.owed_bytes.saturating_sub(bytes);
         }
         for (key, value) in chunk.rows {
             let key = Bytes::copy_from_slice(&key);
             if keyspace::place_of_row(&key).is_some() {
                 let value = Bytes::copy_from_slice(&value);
-                cx.turn.store.write_group_row(Write::Put { family: Family::Data, key, value });
+                cx.state.store.write_group_row(Write::Put { family: Family::Data, key, value });
             } else {
-                put_object(key, &value, cx.turn);
+                put_object(key, &value, cx.state);
             }
         }
         if let Some(progress) = &mut self.copy_progress {
-            progress.note_chunk(chunk.next.as_ref(), cx.turn.now.mono_ms);
+            progress.note_chunk(chunk.next.as_ref(), cx.state.now.mono_ms);
         }
         // The entry of the first chunk is applied too, so that the log has a last entry.
-        let (replayed, record) = (chunk.before.index - 1, cx.turn.placement.version());
+        let (replayed, record) = (chunk.before.index - 1, cx.state.placement.version());
         let first = Copied { next: None, replayed, until: 0, record };
         let copied = self.hard.copied.take().unwrap_or(first);
         let until = copied.until.max(chunk.after).max(chunk.before.index);
@@ -389,14 +389,14 @@ impl Group {
             if entry.state.index != next {
                 break;
             }
-            if cx.turn.keeps(Rule::Replay) {
+            if cx.state.keeps(Rule::Replay) {
                 self.write_keys(entry, cx);
             } else {
                 self.append(entry, cx);
             }
             last = Some(Arc::clone(entry));
         }
-        let is_large = self.is_large(cx.turn);
+        let is_large = self.is_large(cx.state);
         let Some(copy) = &mut self.copy else { return };
         if let Some(last) = last {
             if is_large {
@@ -410,7 +410,7 @@ impl Group {
             let is_ahead = index > start;
             let is_repeated = is_ahead && copy.without_entries.contains(&from);
             copy.without_entries.extend(is_ahead.then_some(from));
-            if is_repeated && !self.waits_for_archive(cx.turn) {
+            if is_repeated && !self.waits_for_archive(cx.state) {
                 self.restart_copy(cx);
             } else {
                 self.change_source(cx);
@@ -440,9 +440,9 @@ impl Group {
             return cx.send(from, self.place, GroupMessage::Chunk(op, None));
         };
         let (generation, before) = (self.generation, self.hard.applied);
-        let mut bytes_max = cx.turn.options.catch_up_chunk_bytes;
+        let mut bytes_max = cx.state.options.catch_up_chunk_bytes;
         let mut limit = usize::try_from(bytes_max.div_ceil(KEY_BYTES)).unwrap_or(usize::MAX);
-        if then.is_none() && self.is_large(cx.turn) {
+        if then.is_none() && self.is_large(cx.state) {
             // The pages of collections are far larger than keys, so most rows of a full listing would be read in vain.
             (bytes_max, limit) =
                 (LARGE_CHUNK_FACTOR * bytes_max, self.chunk_rows.max(limit.div_ceil(16)));
@@ -451,7 +451,7 @@ impl Group {
             self.place,
             ChunkRead { asker: (from, op), generation, before, then, bytes_max },
         );
-        cx.shared.list(read, Family::Data, start.clone(), end.clone(), limit, cx.turn);
+        cx.shared.list(read, Family::Data, start.clone(), end.clone(), limit, cx.state);
     }
 
     pub(super) fn send_chunk(
@@ -473,7 +473,7 @@ impl Group {
                 if rows.len() < listed { rows.len() } else { listed + listed / 4 } + 1;
             let last = rows.last().filter(|_| more || rows.len() < listed);
             let next = last.map(|(key, _)| keyspace::after(key)).or_else(|| read.then.clone());
-            if !cx.turn.has_bug(Mutation::Pages(PageMutation::PostponedRowsCopied)) {
+            if !cx.state.has_bug(Mutation::Pages(PageMutation::PostponedRowsCopied)) {
                 rows.retain(|(key, _)| !self.postponed.contains(key));
             }
             Chunk { rows, next, before: read.before, after: self.applied() }

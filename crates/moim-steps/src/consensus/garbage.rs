@@ -10,7 +10,7 @@ use moim_core::object::paged::{Name, Volume};
 use moim_protocol::consensus::RowWrite;
 use moim_protocol::keyspace;
 use moim_state::pages::COLLECTED_ROWS;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// A list with up to this many pages waits for the next write of its collection.
 const SHORT_LIST_PAGES: usize = 32;
@@ -55,16 +55,16 @@ impl Garbage {
         &mut self,
         place: Place,
         is_written: impl Fn(u128) -> bool,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Vec<RowWrite> {
-        let (mut rows, now_ms) = (Vec::new(), turn.now.mono_ms);
+        let (mut rows, now_ms) = (Vec::new(), state.now.mono_ms);
         for (&(id, version), due_ms) in &mut self.0 {
             let (start, room) = (rows.len(), (2 * COLLECTED_ROWS).saturating_sub(rows.len()));
             if room == 0 || *due_ms > now_ms || is_written(id) {
                 continue;
             }
             *due_ms = now_ms + RETRY_MS;
-            let volume = turn.store.pages.volume(&keyspace::group_row(place, &id.to_be_bytes()));
+            let volume = state.store.pages.volume(&keyspace::group_row(place, &id.to_be_bytes()));
             volume.collect(version.saturating_sub(1), version, room, &mut rows);
             // A read has failed, so the list is unchanged.
             if let [(_, Some(_))] = rows[start..] {

@@ -9,7 +9,7 @@ use moim_protocol::api::{BatchId, DiskRoom};
 use moim_protocol::consensus::{Entry, Round};
 use moim_protocol::rule::Safeguard;
 use moim_state::owners::Owners;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::archive::Archive;
 use super::batch::Batch;
@@ -115,8 +115,8 @@ impl Group {
         }
     }
 
-    pub(super) fn voters(&self, turn: &Turn) -> Voters {
-        Voters::of(self.place, turn)
+    pub(super) fn voters(&self, state: &NodeState) -> Voters {
+        Voters::of(self.place, state)
     }
 
     pub(super) fn applied(&self) -> u64 {
@@ -129,53 +129,53 @@ impl Group {
     }
 
     /// Drops the state that describes the group's rows, because the caller deletes them.
-    pub(super) fn forget_rows(&mut self, turn: &mut Turn) {
+    pub(super) fn forget_rows(&mut self, state: &mut NodeState) {
         self.garbage = Garbage::default();
-        self.archive.trim(self.place, 0, turn);
-        self.postponed.clear(self.place, turn);
+        self.archive.trim(self.place, 0, state);
+        self.postponed.clear(self.place, state);
     }
 
     /// Whether this owner leaves the group to the others, because its disk is full and theirs are not.
-    pub(super) fn abstains(&self, turn: &Turn) -> bool {
-        let has_room = |node| node != turn.own() && turn.can_ask(node) && !turn.is_full(node);
-        match turn.disk_room {
+    pub(super) fn abstains(&self, state: &NodeState) -> bool {
+        let has_room = |node| node != state.own() && state.can_ask(node) && !state.is_full(node);
+        match state.disk_room {
             DiskRoom::Enough => false,
-            DiskRoom::Low => self.voters(turn).is_quorum(has_room),
+            DiskRoom::Low => self.voters(state).is_quorum(has_room),
             DiskRoom::Exhausted => true,
         }
     }
 
     /// The owners that this node can reach, in the order in which they should lead.
-    pub(super) fn reachable_leaders(&self, turn: &Turn) -> Owners {
-        let mut owners = self.voters(turn).leaders(self.place.namespace, turn);
-        owners.retain(|owner| turn.can_ask(*owner));
+    pub(super) fn reachable_leaders(&self, state: &NodeState) -> Owners {
+        let mut owners = self.voters(state).leaders(self.place.namespace, state);
+        owners.retain(|owner| state.can_ask(*owner));
         owners
     }
 
     /// The leader that this owner has just served, if it is preferred to `rival` and still answers. Without this
     /// preference, two owners that are cut apart would depose each other with every request.
-    pub(super) fn leader_before(&self, rival: NodeId, turn: &Turn) -> Option<NodeId> {
+    pub(super) fn leader_before(&self, rival: NodeId, state: &NodeState) -> Option<NodeId> {
         let (leader, served_ms) = self.served.filter(|(leader, _)| *leader != rival)?;
-        let is_recent = turn.now.mono_ms < served_ms + u64::from(turn.options.silence_ms);
+        let is_recent = state.now.mono_ms < served_ms + u64::from(state.options.silence_ms);
         let is_active =
-            is_recent && turn.can_ask(leader) && (leader != turn.own() || self.lead.is_some());
+            is_recent && state.can_ask(leader) && (leader != state.own() || self.lead.is_some());
         let precedes = || {
-            let leaders = self.voters(turn).leaders(self.place.namespace, turn);
+            let leaders = self.voters(state).leaders(self.place.namespace, state);
             leaders.into_iter().find(|&it| it == leader || it == rival) == Some(leader)
         };
-        (is_active && !Self::seems_stalled(leader, rival, turn) && precedes()).then_some(leader)
+        (is_active && !Self::seems_stalled(leader, rival, state) && precedes()).then_some(leader)
     }
 
     /// Whether `rival` may replace a leader that has gone quiet. Only two nodes probe a leader before it is bypassed, so the
     /// other owners trust a rival that has a link to it.
-    fn seems_stalled(leader: NodeId, rival: NodeId, turn: &Turn) -> bool {
-        let quiet_since_ms = turn.now.mono_ms.saturating_sub(turn.probe_after_ms());
-        let is_stalled = if rival == turn.own() {
-            turn.is_late(leader)
+    fn seems_stalled(leader: NodeId, rival: NodeId, state: &NodeState) -> bool {
+        let quiet_since_ms = state.now.mono_ms.saturating_sub(state.probe_after_ms());
+        let is_stalled = if rival == state.own() {
+            state.is_late(leader)
         } else {
-            turn.peers.is_silent_since(leader, quiet_since_ms) && turn.are_linked(rival, leader)
+            state.peers.is_silent_since(leader, quiet_since_ms) && state.are_linked(rival, leader)
         };
-        is_stalled && turn.keeps(Safeguard::BypassInGroups)
+        is_stalled && state.keeps(Safeguard::BypassInGroups)
     }
 
     /// The batch with this number, if it still exists. The group continues at the end of the turn.

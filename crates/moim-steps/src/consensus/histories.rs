@@ -63,9 +63,9 @@ impl Group {
         }
         // A forced recovery and a new namespace of the same name both start a new history. After a
         // recovery, salvaged keys have a new time but still name their old record.
-        let made = cx.turn.placement.policy(self.place.namespace).map_or(0, |policy| policy.made);
+        let made = cx.state.placement.policy(self.place.namespace).map_or(0, |policy| policy.made);
         let is_expected = recoveries(own.record) != recoveries(other.record)
-            || recoveries(own.record) < recoveries(cx.turn.placement.version())
+            || recoveries(own.record) < recoveries(cx.state.placement.version())
             || own.record.min(other.record) < made;
         let reports = &mut cx.shared.divergences;
         if is_expected || reports.recent.iter().any(|(report, ..)| report.place == self.place) {
@@ -86,7 +86,7 @@ impl Group {
         reports.count += 1;
         let report =
             Divergence { number: reports.count, place: self.place, peer, time: own.time, entries };
-        reports.recent.push_back((report, cx.turn.now.mono_ms + KEPT_MS, bytes));
+        reports.recent.push_back((report, cx.state.now.mono_ms + KEPT_MS, bytes));
     }
 
     /// Whether this owner's history cannot have this time at this index.

@@ -8,7 +8,7 @@ use moim_protocol::consensus::{Answer, Ballot, Entry, GroupMessage, Promise, Rou
 use moim_protocol::membership::recoveries;
 use moim_protocol::rule::Rule;
 use moim_state::owners::Owners;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::batch::{Batch, Conversion, Progress, Proposal};
 use super::group::{Group, Wants};
@@ -79,20 +79,20 @@ impl Lead {
 
 impl Group {
     /// Whether this owner could lead the group now.
-    pub(super) fn can_lead(&self, turn: &Turn) -> bool {
-        let has_majority = |voters: &Voters| voters.is_quorum(|node| turn.can_ask(node));
+    pub(super) fn can_lead(&self, state: &NodeState) -> bool {
+        let has_majority = |voters: &Voters| voters.is_quorum(|node| state.can_ask(node));
         let has_majority = match &self.lead {
             Some(lead) => has_majority(&lead.voters),
-            None => has_majority(&self.voters(turn)),
+            None => has_majority(&self.voters(state)),
         };
-        let is_stalled = self.is_disk_behind(1, turn)
-            && turn.store.sync_behind_ms(turn.now.mono_ms)
-                >= u64::from(turn.options.request_timeout_ms / 2);
-        let is_slow = is_stalled || self.is_far_behind(turn);
+        let is_stalled = self.is_disk_behind(1, state)
+            && state.store.sync_behind_ms(state.now.mono_ms)
+                >= u64::from(state.options.request_timeout_ms / 2);
+        let is_slow = is_stalled || self.is_far_behind(state);
         has_majority
             && self.has_keys()
-            && turn.admission().is_ok()
-            && !self.abstains(turn)
+            && state.admission().is_ok()
+            && !self.abstains(state)
             && !is_slow
     }
 
@@ -100,12 +100,12 @@ impl Group {
     pub(super) fn lead(&mut self, scripts: &mut dyn ScriptEngine, cx: &mut Context<'_>) {
         let has_work = !self.queue.is_empty() || self.wants != Wants::default();
         if has_work && self.lead.as_ref().is_none_or(|lead| lead.is_idle()) {
-            if !self.can_lead(cx.turn) {
+            if !self.can_lead(cx.state) {
                 return self.resign(cx);
             }
-            if self.waits_for_disk(1, cx) || self.archive.delays_batch(cx.turn) {
+            if self.waits_for_disk(1, cx) || self.archive.delays_batch(cx.state) {
                 self.keep_ballot_alive(cx);
-                self.restamp_old_requests(cx.turn);
+                self.restamp_old_requests(cx.state);
                 return cx.wake_on_tick(self.place);
             }
             let Some(lead) = &mut self.lead else { return self.prepare(0, cx) };
@@ -119,11 +119,11 @@ impl Group {
             }
             batch.serve(std::mem::take(&mut self.wants), cx);
             (lead.phase, lead.since_mono_ms) =
-                (Phase::Running(Box::new(batch)), cx.turn.now.mono_ms);
+                (Phase::Running(Box::new(batch)), cx.state.now.mono_ms);
         }
         let Some(lead) = &mut self.lead else { return };
         let Phase::Running(batch) = &mut lead.phase else { return };
-        let now_ms = cx.turn.leader_time_ms();
+        let now_ms = cx.state.leader_time_ms();
         let progress = batch.run((&self.log, &lead.voters), now_ms, scripts, cx);
         batch.take_lacks().into_iter().for_each(|lack| self.load(lack, cx));
         if progress == Progress::Computes {
@@ -137,7 +137,7 @@ impl Group {
         };
         cx.shared.wake(self.place);
         if progress == Progress::Failed {
-            return batch.into_waiters().for_each(|waiter| waiter.refuse(Answer::Refused, cx.turn));
+            return batch.into_waiters().for_each(|waiter| waiter.refuse(Answer::Refused, cx.state));
         }
         batch.take_postponed().rev().for_each(|waiter| self.queue.push_front(waiter));
         self.take_parked(&mut batch, cx);
@@ -149,10 +149,10 @@ impl Group {
 
     /// Adds background work to a batch that has ended, and starts the vote on it.
     fn propose(&mut self, mut batch: Batch, cx: &mut Context<'_>) {
-        let record = self.record_of_next_entry(cx.turn);
+        let record = self.record_of_next_entry(cx.state);
         let Some(lead) = &mut self.lead else { return };
         batch.convert(&mut lead.conversion, cx);
-        batch.collect_garbage(&mut self.garbage, cx.turn);
+        batch.collect_garbage(&mut self.garbage, cx.state);
         let makes_entry = batch.makes_entry();
         let Some(proposal) = batch.propose(record, cx) else {
             if makes_entry {
@@ -161,7 +161,7 @@ impl Group {
             return;
         };
         self.wants.sweep |= proposal.has_more_expired;
-        if proposal.entry.is_none() && !cx.turn.keeps(Rule::ConfirmedReads) {
+        if proposal.entry.is_none() && !cx.state.keeps(Rule::ConfirmedReads) {
             return proposal.finish(cx);
         }
         self.enter(Phase::Voting(Box::new(proposal)), cx);
@@ -169,9 +169,9 @@ impl Group {
 
     fn prepare(&mut self, retries: u8, cx: &mut Context<'_>) {
         self.round = self.round.max(self.hard.promised.round) + 1;
-        let turn = &cx.turn;
-        let (record, node, run) = (turn.placement.version(), turn.own(), turn.run);
-        let voters = self.voters(turn);
+        let state = &cx.state;
+        let (record, node, run) = (state.placement.version(), state.own(), state.run);
+        let voters = self.voters(state);
         self.archive.begin_ballot(&voters, node);
         self.lead = Some(Box::new(Lead {
             ballot: Ballot { record, round: self.round, node, run },
@@ -191,12 +191,12 @@ impl Group {
 
     fn enter(&mut self, phase: Phase, cx: &mut Context<'_>) {
         let Some(lead) = &mut self.lead else { return };
-        (lead.phase, lead.round, lead.since_mono_ms) = (phase, lead.round + 1, cx.turn.now.mono_ms);
+        (lead.phase, lead.round, lead.since_mono_ms) = (phase, lead.round + 1, cx.state.now.mono_ms);
         lead.votes.clear();
         if let Phase::Voting(proposal) = &lead.phase
             && let Some(entry) = &proposal.entry
         {
-            self.archive.note_proposal(lead.round, entry, cx.turn.now.mono_ms);
+            self.archive.note_proposal(lead.round, entry, cx.state.now.mono_ms);
         }
         self.ask(cx);
         cx.tick(self.place);
@@ -205,7 +205,7 @@ impl Group {
     /// Sends the question of this round to the owners that have not answered it.
     fn ask(&mut self, cx: &mut Context<'_>) {
         let Some(lead) = &mut self.lead else { return };
-        let now_ms = cx.turn.now.mono_ms;
+        let now_ms = cx.state.now.mono_ms;
         lead.resend_mono_ms = now_ms + RESEND_MS + (now_ms - lead.since_mono_ms);
         let round = Round { ballot: lead.ballot, number: lead.round, sent_mono_ms: now_ms };
         let message = match &lead.phase {
@@ -215,7 +215,7 @@ impl Group {
                 GroupMessage::Accept(round, lead.chosen.0, proposal.entry.clone())
             }
             Phase::CatchingUp(index, _) => {
-                let (index, others) = (*index, lead.voters.reachable_others(cx.turn));
+                let (index, others) = (*index, lead.voters.reachable_others(cx.state));
                 return others
                     .first()
                     .into_iter()
@@ -224,7 +224,7 @@ impl Group {
             Phase::Idle | Phase::Running(_) => return,
         };
         for owner in lead.voters.all().filter(|owner| !lead.votes.contains(owner)) {
-            if cx.turn.can_ask(owner) {
+            if cx.state.can_ask(owner) {
                 cx.send(owner, self.place, message.clone());
             }
         }
@@ -232,16 +232,16 @@ impl Group {
 
     /// Tells the owners that this leader is still at work, so that they go on relaying requests to it.
     pub(super) fn keep_ballot_alive(&mut self, cx: &mut Context<'_>) {
-        let now_ms = cx.turn.now.mono_ms;
+        let now_ms = cx.state.now.mono_ms;
         let is_due = |lead: &&mut Box<Lead>| {
             lead.heartbeat_mono_ms <= now_ms && !matches!(lead.phase, Phase::Preparing(_))
         };
         let Some(lead) = self.lead.as_mut().filter(is_due) else { return };
-        lead.heartbeat_mono_ms = now_ms + u64::from(cx.turn.options.silence_ms / 4);
+        lead.heartbeat_mono_ms = now_ms + u64::from(cx.state.options.silence_ms / 4);
         // Rounds are numbered from 1, so the answers count for none of them.
         let round = Round { ballot: lead.ballot, number: 0, sent_mono_ms: now_ms };
         for owner in lead.voters.all() {
-            if cx.turn.can_ask(owner) {
+            if cx.state.can_ask(owner) {
                 cx.send(owner, self.place, GroupMessage::Accept(round, lead.chosen.0, None));
             }
         }
@@ -261,13 +261,13 @@ impl Group {
         }
         lead.votes.push(from);
         promises.push((from, promise));
-        let made = cx.turn.placement.policy(self.place.namespace).map_or(0, |policy| policy.made);
-        let Some((holder, index, found)) = take_over(promises, &lead.voters, made, cx.turn) else {
+        let made = cx.state.placement.policy(self.place.namespace).map_or(0, |policy| policy.made);
+        let Some((holder, index, found)) = take_over(promises, &lead.voters, made, cx.state) else {
             return;
         };
-        cx.turn.stats.takeovers += 1;
-        let index = if cx.turn.keeps(Rule::CurrentLeader) { index } else { 0 };
-        (lead.phase, lead.since_mono_ms) = (Phase::CatchingUp(index, found), cx.turn.now.mono_ms);
+        cx.state.stats.takeovers += 1;
+        let index = if cx.state.keeps(Rule::CurrentLeader) { index } else { 0 };
+        (lead.phase, lead.since_mono_ms) = (Phase::CatchingUp(index, found), cx.state.now.mono_ms);
         self.note_ahead(holder, index, true, cx);
         self.check_lead(cx);
     }
@@ -281,8 +281,8 @@ impl Group {
                 let found = found.take().filter(|entry| entry.state.index == applied.index + 1);
                 lead.phase = Phase::Idle;
                 cx.shared.wake(self.place);
-                if let Some(entry) = found.filter(|_| cx.turn.keeps(Rule::Recovery)) {
-                    let proposal = Proposal::recovered(entry, self.place.namespace, cx.turn);
+                if let Some(entry) = found.filter(|_| cx.state.keeps(Rule::Recovery)) {
+                    let proposal = Proposal::recovered(entry, self.place.namespace, cx.state);
                     self.enter(Phase::Voting(Box::new(proposal)), cx);
                 }
             }
@@ -316,7 +316,7 @@ impl Group {
         if let Some(entry) = &proposal.entry {
             lead.chosen = (entry.state.index, false);
             if cx.shared.unannounced.is_empty() {
-                cx.turn.timers.set(cx.turn.now.mono_ms + DELAY_MS, Timer::Notices);
+                cx.state.timers.set(cx.state.now.mono_ms + DELAY_MS, Timer::Notices);
             }
             cx.shared.unannounced.insert(self.place);
             self.apply(entry, cx);
@@ -331,7 +331,7 @@ impl Group {
     pub(super) fn announce_chosen(&mut self, cx: &mut Context<'_>) {
         let Some(lead) = self.lead.as_mut().filter(|lead| !lead.chosen.1) else { return };
         lead.chosen.1 = true;
-        for owner in lead.voters.reachable_others(cx.turn) {
+        for owner in lead.voters.reachable_others(cx.state) {
             cx.send(owner, self.place, GroupMessage::Chosen(lead.ballot, lead.chosen.0));
         }
     }
@@ -358,14 +358,14 @@ impl Group {
 
     /// Repeats questions that have no answer, and gives up a round that takes too long.
     pub(super) fn watch_lead(&mut self, cx: &mut Context<'_>) {
-        let now_ms = cx.turn.now.mono_ms;
+        let now_ms = cx.state.now.mono_ms;
         let Some(lead) = self.lead.as_ref().filter(|lead| !lead.is_idle()) else { return };
         let limit_ms = match lead.phase {
             Phase::Preparing(_) | Phase::CatchingUp(..) => TAKEOVER_MS_MAX,
             Phase::Voting(_) => ROUND_MS_MAX,
             Phase::Idle | Phase::Running(_) => u64::MAX,
         };
-        let has_majority = lead.voters.is_quorum(|node| cx.turn.can_ask(node));
+        let has_majority = lead.voters.is_quorum(|node| cx.state.can_ask(node));
         if !has_majority || now_ms - lead.since_mono_ms > limit_ms {
             return self.resign(cx);
         }
@@ -378,7 +378,7 @@ impl Group {
             self.keep_ballot_alive(cx);
         }
         if is_slow {
-            self.drop_expired_requests(cx.turn);
+            self.drop_expired_requests(cx.state);
         }
         cx.tick(self.place);
     }
@@ -402,7 +402,7 @@ impl Group {
         self.start_over(cx);
         self.wants = Wants::default();
         for waiter in std::mem::take(&mut self.queue).into_iter().chain(self.parked.drain(..)) {
-            waiter.refuse(Answer::Refused, cx.turn);
+            waiter.refuse(Answer::Refused, cx.state);
         }
     }
 }
@@ -416,10 +416,10 @@ fn take_over(
     promises: &[(NodeId, Promise)],
     voters: &Voters,
     made: u64,
-    turn: &Turn,
+    state: &NodeState,
 ) -> Option<(NodeId, u64, Option<Arc<Entry>>)> {
     let newest = promises.iter().map(|(_, promise)| promise.applied.record).fold(made, u64::max);
-    let reopens = recoveries(newest) < recoveries(turn.placement.version());
+    let reopens = recoveries(newest) < recoveries(state.placement.version());
     let of = |node| promises.iter().find(|(from, _)| *from == node).map(|(_, promise)| promise);
     let is_enough = if reopens {
         voters.all().all(|node| of(node).is_some())
@@ -433,7 +433,7 @@ fn take_over(
     let next = accepted.filter(|(_, entry)| {
         entry.state.index == best.applied.index + 1 && entry.before == best.applied.time
     });
-    let found = if turn.keeps(Rule::HighestBallot) {
+    let found = if state.keeps(Rule::HighestBallot) {
         next.max_by_key(|(ballot, _)| *ballot)
     } else {
         next.min_by_key(|(ballot, _)| *ballot)

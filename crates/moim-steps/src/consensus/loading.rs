@@ -18,7 +18,7 @@ use moim_protocol::api::{Failure, Intent, ReplicaError};
 use moim_protocol::consensus::{Answer, Route};
 use moim_protocol::message::OpId;
 use moim_protocol::target::Target;
-use moim_state::node_state::{Task, Turn};
+use moim_state::node_state::{Task, NodeState};
 
 use super::group::Group;
 use super::requests::{RETURN_MS, Waiter};
@@ -70,8 +70,8 @@ struct Load {
 
 impl Loads {
     /// Whether a slow load has just ended.
-    pub(super) fn is_recent(&self, turn: &Turn) -> bool {
-        turn.now.mono_ms < self.recent_until_mono_ms
+    pub(super) fn is_recent(&self, state: &NodeState) -> bool {
+        state.now.mono_ms < self.recent_until_mono_ms
     }
 
     /// The number of attempts that wait.
@@ -79,42 +79,42 @@ impl Loads {
         self.by_keys.values().map(|load| load.waiters.len()).sum()
     }
 
-    pub(super) fn refuse_all(&mut self, turn: &mut Turn) {
+    pub(super) fn refuse_all(&mut self, state: &mut NodeState) {
         for (_, waiter) in self.by_keys.values_mut().flat_map(|load| load.waiters.drain(..)) {
-            waiter.refuse(Answer::Refused, turn);
+            waiter.refuse(Answer::Refused, state);
         }
     }
 }
 
 impl Waiter {
     /// Whether the request's time is too short to wait any longer. A write needs time for its votes.
-    fn is_short_of_time(&self, turn: &Turn) -> bool {
-        let votes_ms = (turn.options.request_timeout_ms / 4).min(self.submission.budget_ms / 2);
+    fn is_short_of_time(&self, state: &NodeState) -> bool {
+        let votes_ms = (state.options.request_timeout_ms / 4).min(self.submission.budget_ms / 2);
         let needed_ms = if self.is_read() { RETURN_MS } else { RETURN_MS.max(votes_ms.into()) };
-        self.asker.until_mono_ms <= turn.now.mono_ms + needed_ms
+        self.asker.until_mono_ms <= state.now.mono_ms + needed_ms
     }
 
     /// Whether the request has waited here so long that its votes would probably come after its deadline.
-    pub(super) fn has_waited_too_long(&self, turn: &Turn) -> bool {
-        let left_ms = self.asker.until_mono_ms.saturating_sub(turn.now.mono_ms);
-        left_ms + SLOW_MS <= u64::from(self.submission.budget_ms) && self.is_short_of_time(turn)
+    pub(super) fn has_waited_too_long(&self, state: &NodeState) -> bool {
+        let left_ms = self.asker.until_mono_ms.saturating_sub(state.now.mono_ms);
+        left_ms + SLOW_MS <= u64::from(self.submission.budget_ms) && self.is_short_of_time(state)
     }
 
     /// Whether a slow load has left the request too little time for its votes. The budget of the attempt does not show
     /// that, because the coordinator sends new attempts until the deadline.
-    pub(super) fn is_late_after_load(&self, turn: &Turn) -> bool {
-        let votes_ms = u64::from(turn.options.request_timeout_ms / 4);
-        self.follows_load && self.asker.until_mono_ms <= turn.now.mono_ms + votes_ms
+    pub(super) fn is_late_after_load(&self, state: &NodeState) -> bool {
+        let votes_ms = u64::from(state.options.request_timeout_ms / 4);
+        self.follows_load && self.asker.until_mono_ms <= state.now.mono_ms + votes_ms
     }
 
-    fn reject_as_loading(self, turn: &mut Turn) {
-        self.refuse(still_loading(turn), turn);
+    fn reject_as_loading(self, state: &mut NodeState) {
+        self.refuse(still_loading(state), state);
     }
 }
 
 /// The answer that ends a request without effect, because a load has taken its time.
-pub(super) fn still_loading(turn: &Turn) -> Answer {
-    let missing = vec![(turn.own(), ReplicaError::CatchUp)];
+pub(super) fn still_loading(state: &NodeState) -> Answer {
+    let missing = vec![(state.own(), ReplicaError::CatchUp)];
     let (intent, level) = (Intent::Read, Level::Count(1));
     Answer::Rejected(Failure::Unavailable { intent, level, needed: 1, got: 0, missing })
 }
@@ -123,15 +123,15 @@ impl Group {
     /// Starts to load the elements that a batch lacks, unless they are being loaded.
     pub(super) fn load(&mut self, lack: Lack, cx: &mut Context<'_>) {
         let (keys, now_ms): (LoadedKeys, _) =
-            (lack.stubs.keys().cloned().collect(), cx.turn.now.mono_ms);
+            (lack.stubs.keys().cloned().collect(), cx.state.now.mono_ms);
         let load = self.loads.by_keys.entry(Arc::clone(&keys)).or_insert_with(|| {
             let mut awaited = BTreeSet::new();
             for (target, stub) in lack.stubs.into_values() {
-                let op = cx.turn.next_op();
+                let op = cx.state.next_op();
                 awaited.insert(op);
                 cx.shared.loads.insert(op, (self.place, Arc::clone(&keys), target.clone()));
                 let wanted = Box::new((target, stub, now_ms + QUEUED_MS_MAX));
-                cx.turn.tasks.push_back(Task::Fetch(op, cx.turn.own(), wanted));
+                cx.state.tasks.push_back(Task::Fetch(op, cx.state.own(), wanted));
             }
             Load { awaited, began_mono_ms: now_ms, ..Load::default() }
         });
@@ -157,7 +157,7 @@ impl Group {
         match whole {
             Ok(mut whole) => {
                 if self.lead.is_some() {
-                    whole = cx.turn.store.large.indexed(&target.data_key, &whole).unwrap_or(whole);
+                    whole = cx.state.store.large.indexed(&target.data_key, &whole).unwrap_or(whole);
                 }
                 load.kept.insert(target.shared_key(), whole);
             }
@@ -166,7 +166,7 @@ impl Group {
             Err(_) => load.has_failed = true,
         }
         // A request that has waited before continues on the next tick, so that one turn cannot repeat it without end.
-        let is_quick = cx.turn.now.mono_ms < load.began_mono_ms + SLOW_MS
+        let is_quick = cx.state.now.mono_ms < load.began_mono_ms + SLOW_MS
             && load.waiters.iter().all(|(_, waiter)| waiter.kept.is_none());
         if load.awaited.is_empty()
             && is_quick
@@ -183,15 +183,15 @@ impl Group {
             return;
         }
         self.keep_ballot_alive(cx);
-        let now_ms = cx.turn.now.mono_ms;
+        let now_ms = cx.state.now.mono_ms;
         for load in self.loads.by_keys.values_mut() {
-            let is_late = |(_, waiter): &mut (u64, Waiter)| waiter.is_short_of_time(cx.turn);
+            let is_late = |(_, waiter): &mut (u64, Waiter)| waiter.is_short_of_time(cx.state);
             for (_, waiter) in load.waiters.extract_if(.., is_late).collect::<Vec<_>>() {
-                waiter.reject_as_loading(cx.turn);
+                waiter.reject_as_loading(cx.state);
             }
             let is_running = !load.awaited.is_empty();
             for (_, waiter) in load.waiters.extract_if(.., |it| is_running && it.0 <= now_ms) {
-                waiter.refuse(Answer::Refused, cx.turn);
+                waiter.refuse(Answer::Refused, cx.state);
             }
         }
         let ended: Vec<_> =
@@ -206,7 +206,7 @@ impl Group {
         let kept: Arc<[Collection]> = load.kept.into_values().collect();
         let leads = self.lead.is_some() && !load.has_failed;
         self.wants.sweep |= leads && load.is_for_sweep;
-        let (now_ms, timeout_ms) = (cx.turn.now.mono_ms, cx.turn.options.request_timeout_ms);
+        let (now_ms, timeout_ms) = (cx.state.now.mono_ms, cx.state.options.request_timeout_ms);
         let is_slow = now_ms >= load.began_mono_ms + ATTEMPT_MS;
         if is_slow {
             self.loads.recent_until_mono_ms = now_ms + u64::from(timeout_ms / 4);
@@ -217,7 +217,7 @@ impl Group {
             match waiter.submission.route {
                 Route::Local(_) => self.read_locally(waiter, !load.has_failed, cx),
                 Route::Direct | Route::Relayed(_) if leads => self.queue.push_front(waiter),
-                Route::Direct | Route::Relayed(_) => waiter.refuse(Answer::Refused, cx.turn),
+                Route::Direct | Route::Relayed(_) => waiter.refuse(Answer::Refused, cx.state),
             }
         }
         cx.shared.wake(self.place);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_protocol::consensus::{Entry, RequestKey};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Consensus;
 
@@ -86,15 +86,15 @@ impl Log {
 
 impl Consensus {
     /// Drops the oldest entries of all groups while they are too old or take too much memory.
-    pub(super) fn trim_logs(&mut self, turn: &mut Turn) {
-        let (bytes_max, keep_ms) = (turn.options.log_bytes(), u64::from(turn.options.log_keep_ms));
+    pub(super) fn trim_logs(&mut self, state: &mut NodeState) {
+        let (bytes_max, keep_ms) = (state.options.log_bytes(), u64::from(state.options.log_keep_ms));
         while let Some(&(applied_ms, place, index)) = self.shared.logged.front()
-            && (turn.store.log_bytes > bytes_max || applied_ms + keep_ms <= turn.now.mono_ms)
+            && (state.store.log_bytes > bytes_max || applied_ms + keep_ms <= state.now.mono_ms)
         {
             self.shared.logged.pop_front();
             if let Some(group) = self.groups.get_mut(&place) {
-                group.archive_entries(index, turn);
-                group.log.trim(index, &mut turn.store.log_bytes);
+                group.archive_entries(index, state);
+                group.log.trim(index, &mut state.store.log_bytes);
                 group.is_last_entry_old = index == group.hard.applied.index;
             }
         }

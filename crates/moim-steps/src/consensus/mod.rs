@@ -63,7 +63,7 @@ use moim_core::object::Collection;
 use moim_protocol::api::{ListedPage, ReadId, ReplicaError};
 use moim_protocol::consensus::GroupMessage;
 use moim_protocol::message::OpId;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use self::group::Group;
 use self::ownership::Ownership;
@@ -87,15 +87,15 @@ impl Consensus {
     fn with_group<R>(
         &mut self,
         place: Place,
-        turn: &mut Turn,
+        state: &mut NodeState,
         work: impl FnOnce(&mut Group, &mut Context<'_>) -> R,
     ) -> Option<R> {
-        if !self.ownership.is_loaded() || turn.halted.is_some() || !turn.placement.owns_group(place)
+        if !self.ownership.is_loaded() || state.halted.is_some() || !state.placement.owns_group(place)
         {
             return None;
         }
         let group = self.groups.entry(place).or_insert_with(|| Box::new(Group::new(place)));
-        Some(work(group, &mut Context { shared: &mut self.shared, turn }))
+        Some(work(group, &mut Context { shared: &mut self.shared, state }))
     }
 
     /// Handles a message from an owner of a group.
@@ -104,15 +104,15 @@ impl Consensus {
         from: NodeId,
         place: Place,
         message: GroupMessage,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        self.with_group(place, turn, |group, cx| match message {
+        self.with_group(place, state, |group, cx| match message {
             GroupMessage::Prepare(round) => group.on_prepare(round, cx),
             GroupMessage::Promise(round, wall_ms, promise) => {
-                cx.turn.hear_voter_time(from, &round, wall_ms);
+                cx.state.hear_voter_time(from, &round, wall_ms);
                 group.compare_history(from, promise.applied, cx);
                 if !promise.is_copying {
-                    group.note_applied_by(from, promise.applied.index, cx.turn);
+                    group.note_applied_by(from, promise.applied.index, cx.state);
                 }
                 group.on_promise(from, &round, promise, cx);
             }
@@ -124,7 +124,7 @@ impl Consensus {
                 group.on_accept(round, entry, cx);
             }
             GroupMessage::Accepted(round, wall_ms) => {
-                cx.turn.hear_voter_time(from, &round, wall_ms);
+                cx.state.hear_voter_time(from, &round, wall_ms);
                 group.on_accepted(from, &round, cx);
             }
             GroupMessage::Reject(ballot, promised) => group.on_reject(ballot, promised, cx),
@@ -144,7 +144,7 @@ impl Consensus {
                 group.on_entries(from, &entries, applied, cx);
             }
             GroupMessage::WantEntry(after) => {
-                group.note_wanted_entry(from, after, cx.turn);
+                group.note_wanted_entry(from, after, cx.state);
                 group.on_want(from, after, false, cx);
             }
             GroupMessage::WantSweep(applied) => group.on_want(from, applied, true, cx),
@@ -168,34 +168,34 @@ impl Consensus {
         &mut self,
         id: ReadId,
         result: Result<Option<Bytes>, String>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(Read::Key(place, batch, key)) = self.shared.reads.remove(&id) else { return };
-        turn.stats.disk_reads_failed += u64::from(result.is_err());
-        self.with_group(place, turn, |group, cx| {
+        state.stats.disk_reads_failed += u64::from(result.is_err());
+        self.with_group(place, state, |group, cx| {
             if let Some(batch) = group.batch_mut(batch, cx) {
-                batch.on_loaded(&key, result, cx.turn);
+                batch.on_loaded(&key, result, cx.state);
             }
         });
     }
 
     /// Handles a page that was read from disk.
-    pub fn on_listed(&mut self, id: ReadId, page: Option<ListedPage>, turn: &mut Turn) {
-        turn.stats.disk_reads_failed += u64::from(page.is_none());
+    pub fn on_listed(&mut self, id: ReadId, page: Option<ListedPage>, state: &mut NodeState) {
+        state.stats.disk_reads_failed += u64::from(page.is_none());
         match self.shared.reads.remove(&id) {
-            Some(Read::Groups) => self.on_groups_listed(page, turn),
+            Some(Read::Groups) => self.on_groups_listed(page, state),
             Some(Read::Deadlines(place, batch)) => {
-                self.with_group(place, turn, |group, cx| {
+                self.with_group(place, state, |group, cx| {
                     if let Some(batch) = group.batch_mut(batch, cx) {
                         batch.on_deadlines(page, cx);
                     }
                 });
             }
             Some(Read::Chunk(place, read)) => {
-                self.with_group(place, turn, |group, cx| group.send_chunk(&read, page, cx));
+                self.with_group(place, state, |group, cx| group.send_chunk(&read, page, cx));
             }
             Some(Read::Archive(place, asker, generation)) => {
-                self.with_group(place, turn, |it, cx| {
+                self.with_group(place, state, |it, cx| {
                     it.send_archived(asker, generation, page, cx);
                 });
             }
@@ -213,36 +213,36 @@ impl Consensus {
         &mut self,
         op: OpId,
         whole: Result<Collection, ReplicaError>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some((place, keys, target)) = self.shared.loads.remove(&op) else { return };
-        self.with_group(place, turn, |group, cx| group.on_elements(op, &keys, &target, whole, cx));
+        self.with_group(place, state, |group, cx| group.on_elements(op, &keys, &target, whole, cx));
     }
 
     /// Continues all groups that have work. Called at the end of a turn, so that a batch has all requests of the turn.
     /// Returns whether it has done anything.
-    pub fn advance(&mut self, scripts: &mut dyn ScriptEngine, turn: &mut Turn) -> bool {
-        if !self.ownership.is_used() || turn.halted.is_some() {
+    pub fn advance(&mut self, scripts: &mut dyn ScriptEngine, state: &mut NodeState) -> bool {
+        if !self.ownership.is_used() || state.halted.is_some() {
             return false;
         }
-        self.start_transfers(turn);
-        let mut has_advanced = !self.shared.paused.is_empty() && self.resume_paused(turn);
-        while let Some(place) = self.shared.next_ready(turn) {
+        self.start_transfers(state);
+        let mut has_advanced = !self.shared.paused.is_empty() && self.resume_paused(state);
+        while let Some(place) = self.shared.next_ready(state) {
             has_advanced = true;
-            self.with_group(place, turn, |group, cx| {
+            self.with_group(place, state, |group, cx| {
                 group.serve_local_reads(scripts, cx);
                 group.lead(scripts, cx);
             });
         }
-        self.shared.start_listings(turn);
-        self.trim_logs(turn);
+        self.shared.start_listings(state);
+        self.trim_logs(state);
         has_advanced
     }
 
     /// Continues the groups that wait for an answer or for a time.
-    pub fn on_tick(&mut self, turn: &mut Turn) {
+    pub fn on_tick(&mut self, state: &mut NodeState) {
         for place in self.shared.take_due() {
-            self.with_group(place, turn, |group, cx| {
+            self.with_group(place, state, |group, cx| {
                 group.watch_lead(cx);
                 group.watch_loads(cx);
                 group.watch_parked(cx);
@@ -254,9 +254,9 @@ impl Consensus {
     }
 
     /// Tells the other owners about the chosen entries that no later round has announced.
-    pub fn on_notices_due(&mut self, turn: &mut Turn) {
+    pub fn on_notices_due(&mut self, state: &mut NodeState) {
         for place in std::mem::take(&mut self.shared.unannounced) {
-            self.with_group(place, turn, Group::announce_chosen);
+            self.with_group(place, state, Group::announce_chosen);
         }
     }
 }

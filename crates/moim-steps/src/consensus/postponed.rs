@@ -13,7 +13,7 @@ use moim_core::object::paged::{NAME_BYTES, Name, Volume};
 use moim_protocol::consensus::RowWrite;
 use moim_protocol::keyspace;
 use moim_protocol::mutations::{Mutation, PageMutation};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_storage::{Family, Write};
 
 use super::acceptor::row_write;
@@ -37,23 +37,23 @@ struct Deletions {
 }
 
 /// Stores the marker of the row with this name, or of all rows with this id.
-pub(super) fn mark(place: Place, name: &[u8], turn: &mut Turn) {
-    if !turn.has_bug(Mutation::Pages(PageMutation::PostponedRowsUnmarked)) {
+pub(super) fn mark(place: Place, name: &[u8], state: &mut NodeState) {
+    if !state.has_bug(Mutation::Pages(PageMutation::PostponedRowsUnmarked)) {
         let key = keyspace::group_marker(place, name);
-        turn.store.write(Write::Put { family: Family::Meta, key, value: Bytes::new() });
+        state.store.write(Write::Put { family: Family::Meta, key, value: Bytes::new() });
     }
 }
 
 /// Deletes a marker and its rows. Returns false if the meta key is not a marker.
-pub(super) fn delete_marked(marker: &Bytes, turn: &mut Turn) -> bool {
+pub(super) fn delete_marked(marker: &Bytes, state: &mut NodeState) -> bool {
     let Some(key) = keyspace::marked_group_rows(marker) else { return false };
-    turn.store.write(if keyspace::is_row_of_volume(&key) {
+    state.store.write(if keyspace::is_row_of_volume(&key) {
         Write::Delete { family: Family::Data, key }
     } else {
         let (from, to) = keyspace::rows_range(&key);
         Write::DeleteRange { family: Family::Data, from, to }
     });
-    turn.store.write(Write::Delete { family: Family::Meta, key: marker.clone() });
+    state.store.write(Write::Delete { family: Family::Meta, key: marker.clone() });
     true
 }
 
@@ -63,7 +63,7 @@ impl Postponed {
     }
 
     /// Writes the rows of an entry, apart from the deletions that must wait for a reader.
-    pub(super) fn write_rows(&mut self, place: Place, rows: &[RowWrite], turn: &mut Turn) {
+    pub(super) fn write_rows(&mut self, place: Place, rows: &[RowWrite], state: &mut NodeState) {
         let list_of = |row: &RowWrite| match row.in_volume()? {
             (_, Name::Garbage(version)) => Some(version),
             _ => None,
@@ -72,8 +72,8 @@ impl Postponed {
         for rows in rows.split_inclusive(|row| list_of(row).is_some()) {
             let dropped_by = rows.last().and_then(list_of).unwrap_or(u64::MAX);
             for row in rows {
-                if self.postpone(place, row, dropped_by, turn).is_none() {
-                    turn.store.write_group_row(row_write(place, row));
+                if self.postpone(place, row, dropped_by, state).is_none() {
+                    state.store.write_group_row(row_write(place, row));
                 }
             }
         }
@@ -85,15 +85,15 @@ impl Postponed {
         place: Place,
         row: &RowWrite,
         dropped_by: u64,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<()> {
         let (id, page) = match (row, row.in_volume()) {
-            _ if turn.has_bug(Mutation::Pages(PageMutation::GroupReadersIgnored)) => return None,
+            _ if state.has_bug(Mutation::Pages(PageMutation::GroupReadersIgnored)) => return None,
             (RowWrite::Delete(name), Some((id, Name::Page(page)))) => (id, Some((name, page))),
             (RowWrite::DeleteAll(id), _) => (*id, None),
             _ => return None,
         };
-        let volume = turn.store.pages.in_use(&keyspace::group_row(place, &id.to_be_bytes()))?;
+        let volume = state.store.pages.in_use(&keyspace::group_row(place, &id.to_be_bytes()))?;
         page.is_none_or(|(_, page)| volume.is_in_use(page, dropped_by)).then_some(())?;
         let deletions = self.0.entry(id).or_insert_with(|| Deletions {
             volume: Arc::clone(volume),
@@ -104,10 +104,10 @@ impl Postponed {
         if let Some((name, page)) = page {
             deletions.pages.insert(page);
             deletions.queue.push_back((page, dropped_by));
-            mark(place, name, turn);
+            mark(place, name, state);
         } else {
             deletions.is_dropped = true;
-            mark(place, &id.to_be_bytes(), turn);
+            mark(place, &id.to_be_bytes(), state);
         }
         Some(())
     }
@@ -122,7 +122,7 @@ impl Postponed {
     }
 
     /// Deletes rows whose readers are gone. No page of a copy may be on its way from the disk, because it could have them.
-    pub(super) fn release(&mut self, place: Place, turn: &mut Turn) {
+    pub(super) fn release(&mut self, place: Place, state: &mut NodeState) {
         let mut room = RELEASED_PAGES_MAX;
         self.0.retain(|id, Deletions { volume, pages, queue, is_dropped }| {
             while room > 0
@@ -130,12 +130,12 @@ impl Postponed {
             {
                 let key = volume.key(Name::Page(page));
                 let name = &key[key.len() - size_of::<u128>() - NAME_BYTES..];
-                delete_marked(&keyspace::group_marker(place, name), turn);
+                delete_marked(&keyspace::group_marker(place, name), state);
                 pages.remove(&page);
                 room -= 1;
             }
             if *is_dropped && volume.oldest_in_use().is_none() {
-                delete_marked(&keyspace::group_marker(place, &id.to_be_bytes()), turn);
+                delete_marked(&keyspace::group_marker(place, &id.to_be_bytes()), state);
                 *is_dropped = false;
             }
             *is_dropped || !queue.is_empty()
@@ -143,11 +143,11 @@ impl Postponed {
     }
 
     /// Deletes all markers, because the caller deletes all rows of the group.
-    pub(super) fn clear(&mut self, place: Place, turn: &mut Turn) {
+    pub(super) fn clear(&mut self, place: Place, state: &mut NodeState) {
         if !std::mem::take(self).is_empty() {
             let [from, to] = [0, keyspace::LOCAL_ROWS]
                 .map(|id| keyspace::group_marker(place, &id.to_be_bytes()));
-            turn.store.write(Write::DeleteRange { family: Family::Meta, from, to });
+            state.store.write(Write::DeleteRange { family: Family::Meta, from, to });
         }
     }
 }

@@ -26,7 +26,7 @@ use moim_protocol::recovery::GroupCopy;
 use moim_protocol::stored::StoredObject;
 use moim_state::lost_writes;
 use moim_state::owners::Owners;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_storage::{Batch, Family, Write};
 
 use super::Consensus;
@@ -158,31 +158,31 @@ impl Group {
     }
 
     /// Removes the mark of damaged keys, and the records of their losses. The caller must store the state.
-    pub(super) fn clear_damage(&mut self, turn: &mut Turn) {
+    pub(super) fn clear_damage(&mut self, state: &mut NodeState) {
         if self.hard.damaged.take().is_some() {
             for range in keyspace::group_ranges(self.place) {
-                turn.store.write(lost_writes::delete(&range));
+                state.store.write(lost_writes::delete(&range));
             }
         }
     }
 
     /// Takes the merged keys as this owner's state, under a time that no other owner has.
     fn adopt_merged_keys(&mut self, state: State, cx: &mut Context<'_>) {
-        let rank = self.voters(cx.turn).all().take_while(|&owner| owner != cx.turn.own()).count();
+        let rank = self.voters(cx.state).all().take_while(|&owner| owner != cx.state.own()).count();
         let after = Hlc::from_millis(state.time.millis() + 1);
         let time = Hlc::from_u64(after.as_u64() + rank as u64);
         let state = State { index: state.index.max(1), time, ..state };
         let contents = Contents { state, before: time, ..Contents::default() };
         let entry = Arc::new(Entry::decode(contents.encode()).expect("an empty entry is valid"));
         self.hard.is_copying = false;
-        self.clear_damage(cx.turn);
-        self.log.clear(&mut cx.turn.store.log_bytes);
+        self.clear_damage(cx.state);
+        self.log.clear(&mut cx.state.store.log_bytes);
         self.append(&entry, cx);
         self.arrive_at(&entry, cx);
         self.copy_progress = None;
-        for owner in self.voters(cx.turn).reachable_others(cx.turn) {
+        for owner in self.voters(cx.state).reachable_others(cx.state) {
             let progress = ConsensusMessage::Progress(vec![(self.place, state.index)]);
-            cx.turn.send_plain(owner, Message::Consensus(Box::new(progress)));
+            cx.state.send_plain(owner, Message::Consensus(Box::new(progress)));
         }
     }
 }
@@ -203,12 +203,12 @@ impl Consensus {
     }
 
     /// Applies the accepted entry to a group's damaged keys, because it may have been chosen.
-    pub fn apply_to_damaged_keys(&mut self, place: Place, turn: &mut Turn) {
-        self.with_group(place, turn, |group, cx| {
+    pub fn apply_to_damaged_keys(&mut self, place: Place, state: &mut NodeState) {
+        self.with_group(place, state, |group, cx| {
             if let Some((_, entry)) = group.hard.accepted.clone() {
-                let writes = writes_of(place, &entry, cx.turn.own());
+                let writes = writes_of(place, &entry, cx.state.own());
                 for record in lost_writes::records_of(&writes, entry.state.time) {
-                    cx.turn.store.write(record);
+                    cx.state.store.write(record);
                 }
                 group.write_keys(&entry, cx);
                 group.arrive_at(&entry, cx);
@@ -217,41 +217,41 @@ impl Consensus {
     }
 
     /// Replaces a group's damaged keys with the intact copy of `source`.
-    pub fn replace_damaged_keys(&mut self, place: Place, source: NodeId, turn: &mut Turn) {
-        self.with_group(place, turn, |group, cx| group.want_copy(source, true, cx));
+    pub fn replace_damaged_keys(&mut self, place: Place, source: NodeId, state: &mut NodeState) {
+        self.with_group(place, state, |group, cx| group.want_copy(source, true, cx));
     }
 
-    /// Continues a group from its merged keys. No key is later than the time in `state`.
-    pub fn adopt_merged_keys(&mut self, place: Place, state: State, turn: &mut Turn) {
-        self.with_group(place, turn, |group, cx| group.adopt_merged_keys(state, cx));
+    /// Continues a group from its merged keys. No key is later than the time in `group_state`.
+    pub fn adopt_merged_keys(&mut self, place: Place, group_state: State, state: &mut NodeState) {
+        self.with_group(place, state, |group, cx| group.adopt_merged_keys(group_state, cx));
     }
 
     /// Returns the partitions in which a group still has damaged keys after a forced recovery.
-    pub fn unmerged_partitions(&self, turn: &Turn) -> BTreeSet<Partition> {
-        let groups = self.groups.values().filter(|it| it.awaits_salvage_merge(turn.placement.version()));
+    pub fn unmerged_partitions(&self, state: &NodeState) -> BTreeSet<Partition> {
+        let groups = self.groups.values().filter(|it| it.awaits_salvage_merge(state.placement.version()));
         groups.map(|group| group.place.partition).collect()
     }
 
     /// Returns the groups with damaged keys whose loss a forced recovery has accepted. Each comes with the owners whose
     /// copies can be read, in order of preference.
-    pub fn groups_to_merge(&self, turn: &Turn) -> Vec<(Place, Owners)> {
-        let version = turn.placement.version();
+    pub fn groups_to_merge(&self, state: &NodeState) -> Vec<(Place, Owners)> {
+        let version = state.placement.version();
         if recoveries(version) == 0 || !self.shared.is_disk_named {
             return Vec::new();
         }
         let due = self.groups.values().filter(|it| it.awaits_salvage_merge(version));
-        due.map(|group| (group.place, group.voters(turn).all().collect::<Owners>())).collect()
+        due.map(|group| (group.place, group.voters(state).all().collect::<Owners>())).collect()
     }
 
     /// Called with a record that does not name this node's disk. A recovery up to that record has not seen the damage,
     /// so it has not accepted the loss.
-    pub(super) fn date_damaged_keys(&mut self, turn: &mut Turn) {
-        let version = turn.placement.version();
+    pub(super) fn date_damaged_keys(&mut self, state: &mut NodeState) {
+        let version = state.placement.version();
         for group in self.groups.values_mut() {
             let is_older = |it: &&mut DamagedKeys| recoveries(it.record) < recoveries(version);
             if let Some(damaged) = group.hard.damaged.as_mut().filter(is_older) {
                 damaged.record = version;
-                group.hard.store(group.place, &mut turn.store);
+                group.hard.store(group.place, &mut state.store);
             }
         }
     }

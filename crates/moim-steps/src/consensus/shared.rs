@@ -12,7 +12,7 @@ use moim_protocol::consensus::{Answer, ConsensusMessage, GroupMessage};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::target::Target;
 use moim_state::node_state::wake_ups::WakeUps;
-use moim_state::node_state::{NOTHING, Timer, Turn};
+use moim_state::node_state::{NOTHING, Timer, NodeState};
 use moim_storage::Family;
 
 use super::catch_up::Slots;
@@ -80,7 +80,7 @@ pub(super) enum Read {
 /// Everything outside a group that the group works with.
 pub(super) struct Context<'a> {
     pub(super) shared: &'a mut Shared,
-    pub(super) turn: &'a mut Turn,
+    pub(super) state: &'a mut NodeState,
 }
 
 impl Shared {
@@ -98,12 +98,12 @@ impl Shared {
     }
 
     /// The next group that can continue. If the turn's time is spent, the groups wait for the next turn.
-    pub(super) fn next_ready(&mut self, turn: &mut Turn) -> Option<Place> {
-        if self.spent.0 != turn.now.mono_ms {
-            self.spent = (turn.now.mono_ms, 0);
+    pub(super) fn next_ready(&mut self, state: &mut NodeState) -> Option<Place> {
+        if self.spent.0 != state.now.mono_ms {
+            self.spent = (state.now.mono_ms, 0);
         }
         if self.is_spent() && !self.ready.is_empty() {
-            turn.timers.set(turn.now.mono_ms + 1, Timer::Updates);
+            state.timers.set(state.now.mono_ms + 1, Timer::Updates);
             return None;
         }
         let place = self.ready.pop_front()?;
@@ -134,18 +134,18 @@ impl Shared {
         from: Bytes,
         to: Bytes,
         limit: usize,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let id = turn.store.next_read();
+        let id = state.store.next_read();
         self.reads.insert(id, read);
         let effect = Effect::List { id, family, from, to, limit };
-        self.listings.push_back((turn.store.last_batch(), effect));
+        self.listings.push_back((state.store.last_batch(), effect));
     }
 
-    pub(super) fn start_listings(&mut self, turn: &mut Turn) {
-        let durable = turn.durable();
+    pub(super) fn start_listings(&mut self, state: &mut NodeState) {
+        let durable = state.durable();
         while let Some((_, effect)) = self.listings.pop_front_if(|(batch, _)| *batch <= durable) {
-            turn.effects.push(effect);
+            state.effects.push(effect);
         }
     }
 }
@@ -154,7 +154,7 @@ impl Context<'_> {
     /// Has a group looked at on the next tick.
     pub(super) fn tick(&mut self, place: Place) {
         if self.shared.due.is_empty() {
-            self.turn.timers.set(self.turn.now.mono_ms + TICK_MS, Timer::Groups);
+            self.state.timers.set(self.state.now.mono_ms + TICK_MS, Timer::Groups);
         }
         self.shared.due.insert(place);
     }
@@ -179,7 +179,7 @@ impl Context<'_> {
         message: GroupMessage,
     ) {
         let message = ConsensusMessage::Group(place, message);
-        self.turn.send(to, batch, Message::Consensus(Box::new(message)));
+        self.state.send(to, batch, Message::Consensus(Box::new(message)));
     }
 }
 
@@ -188,7 +188,7 @@ pub(super) fn answer_after(
     batch: BatchId,
     (to, op): (NodeId, OpId),
     answer: Answer,
-    turn: &mut Turn,
+    state: &mut NodeState,
 ) {
-    turn.send(to, batch, Message::Consensus(Box::new(ConsensusMessage::Answer(op, answer))));
+    state.send(to, batch, Message::Consensus(Box::new(ConsensusMessage::Answer(op, answer))));
 }

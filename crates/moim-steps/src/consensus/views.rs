@@ -10,7 +10,7 @@ use moim_protocol::consistent::GroupsView;
 use moim_protocol::message::ValueSums;
 use moim_protocol::status::heat::Fitness;
 use moim_protocol::status::{TransferReason, TransferView};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Consensus;
 use super::group::Group;
@@ -24,25 +24,25 @@ impl Group {
 
     /// The number of keys, and a sum that is equal on owners with the same keys. An accepted entry may have been chosen,
     /// so an owner that has one agrees with no other.
-    fn cell(&self, turn: &Turn) -> Cell {
+    fn cell(&self, state: &NodeState) -> Cell {
         let (applied, accepted) = (self.hard.applied, self.hard.accepted.as_ref());
         let count =
             accepted.map_or(0, |(_, entry)| entry.state.visible_keys()).max(applied.visible_keys());
-        let own = accepted.map_or(0, |_| turn.own().0 | 1 << 63);
+        let own = accepted.map_or(0, |_| state.own().0 | 1 << 63);
         if count == 0 { Cell::default() } else { Cell { sum: applied.time.as_u64() ^ own, count } }
     }
 }
 
 impl Consensus {
     /// Whether this node's counts can be part of a majority's.
-    fn may_count(&self, turn: &Turn) -> bool {
-        self.shared.is_disk_named && !turn.completeness.is_rejoining() && turn.halted.is_none()
+    fn may_count(&self, state: &NodeState) -> bool {
+        self.shared.is_disk_named && !state.completeness.is_rejoining() && state.halted.is_none()
     }
 
     /// Whether a group's keys on this node's disk are those of one state.
-    pub fn has_keys(&self, place: Place, turn: &Turn) -> bool {
+    pub fn has_keys(&self, place: Place, state: &NodeState) -> bool {
         let has_keys = self.groups.get(&place).is_none_or(|group| group.has_keys());
-        has_keys && self.ownership.is_loaded() && turn.placement.owns_group(place)
+        has_keys && self.ownership.is_loaded() && state.placement.owns_group(place)
     }
 
     /// The number of keys in a group, unless they are being loaded or copied.
@@ -58,20 +58,20 @@ impl Consensus {
         &self,
         namespace: NamespaceId,
         first: Partition,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Result<ValueSums, ReplicaError> {
         let groups = self.groups.range(Place { partition: first, namespace }..).map(|(_, it)| it);
         let groups = groups.filter(|group| group.place.namespace == namespace);
-        let policy = turn.placement.policy(namespace).ok_or(ReplicaError::Namespace)?;
+        let policy = state.placement.policy(namespace).ok_or(ReplicaError::Namespace)?;
         // Groups that have moved here count too, because the coordinator may already know that the ring change has ended.
         let groups = groups.filter(|it| {
-            turn.placement.is_in_force(it.place.partition, policy)
-                || (turn.placement.owns_group(it.place) && it.is_witness())
+            state.placement.is_in_force(it.place.partition, policy)
+                || (state.placement.owns_group(it.place) && it.is_witness())
         });
-        if !self.may_count(turn) || !groups.clone().all(|group| group.is_witness()) {
+        if !self.may_count(state) || !groups.clone().all(|group| group.is_witness()) {
             return Err(ReplicaError::NotReady);
         }
-        let sums = groups.map(|group| (group.place.partition, Slice::NEVER, group.cell(turn)));
+        let sums = groups.map(|group| (group.place.partition, Slice::NEVER, group.cell(state)));
         Ok(ValueSums { sums: sums.filter(|(.., cell)| cell.count > 0).collect(), next: None })
     }
 
@@ -81,26 +81,26 @@ impl Consensus {
         namespace: NamespaceId,
         first: Partition,
         last: Partition,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Vec<(Partition, Cell)> {
-        let range = turn.partitions_in_force().all().filter(|at| (first..=last).contains(at));
-        let policy = turn.placement.policy(namespace).filter(|_| self.may_count(turn));
-        let owned = range.filter(|&at| policy.is_some_and(|it| turn.placement.is_in_force(at, it)));
+        let range = state.partitions_in_force().all().filter(|at| (first..=last).contains(at));
+        let policy = state.placement.policy(namespace).filter(|_| self.may_count(state));
+        let owned = range.filter(|&at| policy.is_some_and(|it| state.placement.is_in_force(at, it)));
         let root = |partition| match self.groups.get(&Place { partition, namespace }) {
-            Some(group) => group.is_witness().then(|| (partition, group.cell(turn))),
+            Some(group) => group.is_witness().then(|| (partition, group.cell(state))),
             None => Some((partition, Cell::default())),
         };
         owned.filter_map(root).collect()
     }
 
     /// Whether a namespace may get keys on this node without a new request.
-    pub fn has_unapplied_writes(&self, namespace: NamespaceId, turn: &Turn) -> bool {
+    pub fn has_unapplied_writes(&self, namespace: NamespaceId, state: &NodeState) -> bool {
         let is_busy = |group: &Group| {
             let is_leading = group.lead.as_ref().is_some_and(|lead| !lead.is_idle());
             is_leading || group.hard.accepted.is_some() || !group.has_keys()
         };
         let mut groups = self.groups.values().filter(|group| group.place.namespace == namespace);
-        turn.placement.is_consistent(namespace)
+        state.placement.is_consistent(namespace)
             && (!self.ownership.is_loaded() || groups.any(|group| is_busy(group)))
     }
 
@@ -112,8 +112,8 @@ impl Consensus {
     }
 
     /// The groups in which this node's promises do not count.
-    pub fn without_vote(&self, turn: &Turn) -> impl Iterator<Item = Place> {
-        turn.placement.owned_groups().filter(|place| {
+    pub fn without_vote(&self, state: &NodeState) -> impl Iterator<Item = Place> {
+        state.placement.owned_groups().filter(|place| {
             !self.shared.is_disk_named
                 || self
                     .groups
@@ -123,22 +123,22 @@ impl Consensus {
     }
 
     /// The groups that this node is copying while most of their owners are unreachable. It has dropped their old keys.
-    pub fn stranded_copies(&self, turn: &Turn) -> impl Iterator<Item = Place> {
-        let is_present = |node| node == turn.own() || turn.can_ask(node);
+    pub fn stranded_copies(&self, state: &NodeState) -> impl Iterator<Item = Place> {
+        let is_present = |node| node == state.own() || state.can_ask(node);
         let copying = self.groups.values().filter(|group| group.hard.is_copying);
         copying
-            .filter(move |group| !group.voters(turn).is_current_majority(is_present))
+            .filter(move |group| !group.voters(state).is_current_majority(is_present))
             .map(|group| group.place)
     }
 
     /// Adds the votes and the keys of the groups to this node's report before a ring change.
-    pub fn add_to(&self, mut fitness: Fitness, turn: &Turn) -> Fitness {
+    pub fn add_to(&self, mut fitness: Fitness, state: &NodeState) -> Fitness {
         let mut keys = BTreeMap::<NamespaceId, u64>::new();
         for group in self.groups.values().filter(|group| group.hard.applied.visible_keys() > 0) {
             *keys.entry(group.place.namespace).or_default() += group.hard.applied.visible_keys();
         }
         fitness.keys.extend(keys);
-        Fitness { lacks_group_votes: self.without_vote(turn).next().is_some(), ..fitness }
+        Fitness { lacks_group_votes: self.without_vote(state).next().is_some(), ..fitness }
     }
 
     /// Describes the copies of groups, if one has begun.
@@ -149,13 +149,13 @@ impl Consensus {
         TransferView::of_many(TransferReason::Groups, copying.count() as u64, times)
     }
 
-    pub fn view(&self, turn: &Turn) -> GroupsView {
-        let mut view = GroupsView { log_bytes: turn.store.log_bytes, ..GroupsView::default() };
+    pub fn view(&self, state: &NodeState) -> GroupsView {
+        let mut view = GroupsView { log_bytes: state.store.log_bytes, ..GroupsView::default() };
         view.diverged = self.shared.divergences.count;
-        view.without_vote = self.without_vote(turn).count() as u64;
-        for place in turn.placement.owned_groups() {
+        view.without_vote = self.without_vote(state).count() as u64;
+        for place in state.placement.owned_groups() {
             view.owned += 1;
-            let has_majority = Voters::of(place, turn).is_quorum(|owner| turn.can_ask(owner));
+            let has_majority = Voters::of(place, state).is_quorum(|owner| state.can_ask(owner));
             view.without_majority += u64::from(!has_majority);
         }
         for group in self.groups.values() {

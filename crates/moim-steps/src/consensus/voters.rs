@@ -8,7 +8,7 @@ use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::rule::{Rule, Safeguard};
 use moim_state::owners::{OwnerSets, Owners};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// The owners of a group under the adopted record. The masks select from `owners`.
 #[derive(Debug)]
@@ -21,17 +21,17 @@ pub(super) struct Voters {
 }
 
 impl Voters {
-    pub(super) fn of(place: Place, turn: &Turn) -> Self {
-        let policy = turn.placement.policy(place.namespace);
-        let found = policy.map(|policy| turn.placement.owners_for(place.partition, policy));
+    pub(super) fn of(place: Place, state: &NodeState) -> Self {
+        let policy = state.placement.policy(place.namespace);
+        let found = policy.map(|policy| state.placement.owners_for(place.partition, policy));
         let (owners, sets) = found.unwrap_or_else(|| (Owners::new(), OwnerSets::at_rest(0)));
-        let counted = mask(&owners, |node| turn.record().is_none_or(|it| !it.is_excluded(node)));
-        let present = mask(&owners, |node| !turn.placement.is_gone(node));
+        let counted = mask(&owners, |node| state.record().is_none_or(|it| !it.is_excluded(node)));
+        let present = mask(&owners, |node| !state.placement.is_gone(node));
         let (mut current, mut next) = (sets.voters().in_force & counted, sets.next & counted);
-        if next != 0 && !turn.keeps(Rule::CurrentOwnersVote) {
+        if next != 0 && !state.keeps(Rule::CurrentOwnersVote) {
             current = 0;
         }
-        if !turn.keeps(Rule::NextOwnersVote) {
+        if !state.keeps(Rule::NextOwnersVote) {
             next = 0;
         }
         Self { owners, current, next, present }
@@ -44,8 +44,8 @@ impl Voters {
     }
 
     /// The other owners that this node can reach, in order of preference.
-    pub(super) fn reachable_others(&self, turn: &Turn) -> Owners {
-        self.all().filter(|&node| node != turn.own() && turn.can_ask(node)).collect()
+    pub(super) fn reachable_others(&self, state: &NodeState) -> Owners {
+        self.all().filter(|&node| node != state.own() && state.can_ask(node)).collect()
     }
 
     /// Whether the owners for which `has_voted` holds form a quorum.
@@ -65,16 +65,16 @@ impl Voters {
     }
 
     /// The number of current owners, and of those that this node can reach.
-    pub(super) fn reach(&self, turn: &Turn) -> (u8, u8) {
+    pub(super) fn reach(&self, state: &NodeState) -> (u8, u8) {
         let count = |set: u32| u8::try_from(set.count_ones()).unwrap_or(u8::MAX);
-        (count(self.current), count(self.current & mask(&self.owners, |it| turn.can_ask(it))))
+        (count(self.current), count(self.current & mask(&self.owners, |it| state.can_ask(it))))
     }
 
     /// The owners in the order in which they should lead. Those that have stalled or yield come last.
-    pub(super) fn leaders(&self, namespace: NamespaceId, turn: &Turn) -> Owners {
+    pub(super) fn leaders(&self, namespace: NamespaceId, state: &NodeState) -> Owners {
         let mut owners: Owners = self.all().collect();
-        if turn.keeps(Safeguard::BypassInGroups) {
-            owners.sort_by_key(|&it| turn.is_bypassed_in(namespace, &self.owners, it));
+        if state.keeps(Safeguard::BypassInGroups) {
+            owners.sort_by_key(|&it| state.is_bypassed_in(namespace, &self.owners, it));
         }
         owners
     }

@@ -8,7 +8,7 @@ use moim_protocol::api::{Failure, Outcome, Queue};
 use moim_protocol::consensus::{Answer, Entry, LoggedChange, LoggedKind, Reply};
 use moim_protocol::consistent::{Change, ChangeKind, Changes, Watch};
 use moim_protocol::rule::Rule;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::group::Group;
 use super::log::Log;
@@ -29,9 +29,9 @@ const WATCHERS_MAX: usize = 10_000;
 const RETURN_MS: u64 = 500;
 
 /// Answers a watch from a log whose last entry has this time.
-pub(super) fn read(log: &Log, time: Hlc, key: &[u8], watch: Watch, turn: &Turn) -> Answer {
+pub(super) fn read(log: &Log, time: Hlc, key: &[u8], watch: Watch, state: &NodeState) -> Answer {
     let after = watch.after.unwrap_or(time);
-    if after < log.start() && turn.keeps(Rule::ReportedGaps) {
+    if after < log.start() && state.keeps(Rule::ReportedGaps) {
         return Answer::Gap;
     }
     done(changes(log.later_than(after), (after, time), key, watch.is_prefix))
@@ -95,10 +95,10 @@ impl Group {
         if self.watchers.len() >= WATCHERS_MAX {
             let failure =
                 Failure::Overloaded { queue: Queue::Operations, limit: WATCHERS_MAX as u64 };
-            return waiter.refuse(Answer::Rejected(failure), cx.turn);
+            return waiter.refuse(Answer::Rejected(failure), cx.state);
         }
         let wait_ms = waiter.watch().map_or(0, |(_, watch)| watch.bounded_wait_ms());
-        let until_ms = cx.turn.now.mono_ms + u64::from(wait_ms);
+        let until_ms = cx.state.now.mono_ms + u64::from(wait_ms);
         let until_ms = until_ms.min(waiter.asker.until_mono_ms.saturating_sub(RETURN_MS));
         // The stamp now says how far the log has been searched.
         let mut waiter = Waiter { has_waited: true, ..waiter };
@@ -117,14 +117,14 @@ impl Group {
                 waiter.submission.stamp = entry.state.time;
                 self.watchers.push((until_ms, waiter));
             } else {
-                waiter.answer(done(changes), cx.turn);
+                waiter.answer(done(changes), cx.state);
             }
         }
     }
 
     /// Queues the watchers that have waited long enough. The round that answers them shows that this owner still leads.
     pub(super) fn end_waits(&mut self, cx: &mut Context<'_>) {
-        let (now_ms, is_stopping) = (cx.turn.now.mono_ms, cx.turn.is_stopping());
+        let (now_ms, is_stopping) = (cx.state.now.mono_ms, cx.state.is_stopping());
         let is_over = |(until_ms, _): &mut (u64, Waiter)| *until_ms <= now_ms || is_stopping;
         for (_, waiter) in self.watchers.extract_if(.., is_over).collect::<Vec<_>>() {
             if self.lead.is_some() {
@@ -134,7 +134,7 @@ impl Group {
                 let searched = waiter.submission.stamp;
                 let after = waiter.watch().and_then(|(_, watch)| watch.after);
                 let position = after.map_or(searched, |after| after.max(searched));
-                waiter.answer(done(Changes { changes: Vec::new(), position }), cx.turn);
+                waiter.answer(done(Changes { changes: Vec::new(), position }), cx.state);
             }
         }
         if !self.watchers.is_empty() {

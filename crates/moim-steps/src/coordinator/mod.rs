@@ -18,7 +18,7 @@ use moim_protocol::api::ReplicaError;
 use moim_protocol::message::OpId;
 use moim_protocol::message::wide::WideMessage;
 use moim_replication::quorums::{Quorums, Referral, WideEvent};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use crate::delivery::Delivery;
 use crate::executor::Queues;
@@ -77,43 +77,43 @@ impl Coordinator {
     }
 
     /// Called when a turn begins.
-    pub fn begin_turn(&mut self, turn: &mut Turn) {
-        self.quorums_mut().begin_turn(turn);
-        self.delivery.advance_handover(turn);
+    pub fn begin_turn(&mut self, state: &mut NodeState) {
+        self.quorums_mut().begin_turn(state);
+        self.delivery.advance_handover(state);
     }
 
     /// Starts, runs and ends the steps of all queues. Returns whether anything happened.
-    pub fn advance_queues(&mut self, scripts: &mut dyn ScriptEngine, turn: &mut Turn) -> bool {
+    pub fn advance_queues(&mut self, scripts: &mut dyn ScriptEngine, state: &mut NodeState) -> bool {
         let (queues, quorums) = self.queues_mut();
-        queues.advance_steps(scripts, quorums, turn)
+        queues.advance_steps(scripts, quorums, state)
     }
 
     /// Starts and continues wide steps. Returns whether anything happened.
-    pub fn advance_wide(&mut self, scripts: &mut dyn ScriptEngine, turn: &mut Turn) -> bool {
-        self.wide.advance_wide(scripts, &mut Cx { delivery: &mut self.delivery, turn })
+    pub fn advance_wide(&mut self, scripts: &mut dyn ScriptEngine, state: &mut NodeState) -> bool {
+        self.wide.advance_wide(scripts, &mut Cx { delivery: &mut self.delivery, state })
     }
 
-    pub fn on_wide_tick(&mut self, turn: &mut Turn) {
-        self.wide.on_wide_tick(&mut Cx { delivery: &mut self.delivery, turn });
+    pub fn on_wide_tick(&mut self, state: &mut NodeState) {
+        self.wide.on_wide_tick(&mut Cx { delivery: &mut self.delivery, state });
     }
 
-    pub fn on_wide_message(&mut self, from: NodeId, message: WideMessage, turn: &mut Turn) {
-        self.wide.on_wide_message(from, message, &mut Cx { delivery: &mut self.delivery, turn });
+    pub fn on_wide_message(&mut self, from: NodeId, message: WideMessage, state: &mut NodeState) {
+        self.wide.on_wide_message(from, message, &mut Cx { delivery: &mut self.delivery, state });
     }
 
     /// Continues the oldest request that a lower part has referred to a higher one. Returns whether there was one.
-    pub fn continue_referral(&mut self, turn: &mut Turn) -> bool {
+    pub fn continue_referral(&mut self, state: &mut NodeState) -> bool {
         let Self { delivery, wide } = self;
         match delivery.quorums_mut().take_referral() {
             Some(Referral::Probed(id, write, messages)) => {
-                delivery.write_and_announce(id, write, messages, turn);
+                delivery.write_and_announce(id, write, messages, state);
             }
-            Some(Referral::Moved(job, request)) => delivery.forward_moved(job, request, turn),
+            Some(Referral::Moved(job, request)) => delivery.forward_moved(job, request, state),
             Some(Referral::Wide(job, request, refused)) => {
-                wide.begin_wide(job, request, refused, &mut Cx { delivery, turn });
+                wide.begin_wide(job, request, refused, &mut Cx { delivery, state });
             }
             Some(Referral::LockedRead(job)) => {
-                Wide::read_after_lock(job, &mut Cx { delivery, turn });
+                Wide::read_after_lock(job, &mut Cx { delivery, state });
             }
             None => return false,
         }
@@ -126,24 +126,24 @@ impl Coordinator {
         id: OpId,
         holder: NodeId,
         result: Result<Collection, ReplicaError>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         if self.quorums().has_operation(id) {
-            self.quorums_mut().on_fetched(id, holder, result, turn);
+            self.quorums_mut().on_fetched(id, holder, result, state);
         } else if self.delivery.has_operation(id) {
-            self.delivery.on_submission_fetched(id, result, turn);
+            self.delivery.on_submission_fetched(id, result, state);
         } else {
             self.wide.note_transfer(id, WideEvent::Fetched(result), &mut self.delivery);
         }
     }
 
     /// Ends all operations, because the node has halted.
-    pub fn end_all(&mut self, turn: &mut Turn) {
+    pub fn end_all(&mut self, state: &mut NodeState) {
         loop {
-            self.delivery.end_all(turn);
+            self.delivery.end_all(state);
             // A request that waits for a lock ends through an event. An event or a referral can start another operation.
-            if !self.continue_referral(turn)
-                && !self.wide.deliver_wide_events(&mut Cx { delivery: &mut self.delivery, turn })
+            if !self.continue_referral(state)
+                && !self.wide.deliver_wide_events(&mut Cx { delivery: &mut self.delivery, state })
             {
                 return;
             }

@@ -32,11 +32,11 @@ fn info(number: u64) -> MemberInfo {
 }
 
 /// The state of the first of three members, connected to the other two.
-fn turn() -> Turn {
+fn node_state() -> NodeState {
     turn_of(3, Namespaces::default())
 }
 
-fn turn_of(count: u64, namespaces: Namespaces) -> Turn {
+fn turn_of(count: u64, namespaces: Namespaces) -> NodeState {
     let members: Vec<_> = (1..=count).map(info).collect();
     let placed = members.iter().map(|info| info.member.clone()).collect();
     let ring = Ring::found(PartitionCount::DEFAULT, placed, 3).expect("a few members");
@@ -48,7 +48,7 @@ fn turn_of(count: u64, namespaces: Namespaces) -> Turn {
         namespaces,
         ..Boot::on_empty_disk(members[0].clone())
     };
-    let mut turn = Turn::new(now, boot).expect("the node starts");
+    let mut state = NodeState::new(now, boot).expect("the node starts");
     for info in members.into_iter().skip(1) {
         let hello = Hello {
             protocol: PROTOCOL,
@@ -63,9 +63,9 @@ fn turn_of(count: u64, namespaces: Namespaces) -> Turn {
             seen: moim_protocol::membership::SeenRuns::default(),
             one_slot: [].into(),
         };
-        turn.peers.up(&hello, now.mono_ms, &turn.options);
+        state.peers.up(&hello, now.mono_ms, &state.options);
     }
-    turn
+    state
 }
 
 fn put(key: &'static str) -> Request {
@@ -80,8 +80,8 @@ fn get(key: &'static str) -> Request {
 }
 
 /// The id of the write that was sent to this node's own replica.
-fn asked(turn: &mut Turn) -> OpId {
-    match turn.local.pop_front() {
+fn asked(state: &mut NodeState) -> OpId {
+    match state.local.pop_front() {
         Some(Message::Write { op, .. }) => op,
         other => panic!("expected a write to the local replica, got {other:?}"),
     }
@@ -89,87 +89,87 @@ fn asked(turn: &mut Turn) -> OpId {
 
 #[test]
 fn a_put_is_acknowledged_at_w_and_retried_for_the_missing_owner() {
-    let (mut coordinator, mut turn) = (Coordinator::new(1), turn());
-    coordinator.delivery_mut().on_request(RequestId(9), put("k"), &mut turn);
+    let (mut coordinator, mut state) = (Coordinator::new(1), node_state());
+    coordinator.delivery_mut().on_request(RequestId(9), put("k"), &mut state);
     // The clock bound is not durable yet, so the timestamp must not leave the node.
-    assert!(turn.local.is_empty() && turn.effects.is_empty());
-    turn.end_batch();
-    turn.on_durable(turn.store.last_batch());
-    let sent = turn.effects.drain(..).filter_map(|effect| match effect {
+    assert!(state.local.is_empty() && state.effects.is_empty());
+    state.end_batch();
+    state.on_durable(state.store.last_batch());
+    let sent = state.effects.drain(..).filter_map(|effect| match effect {
         Effect::Send(_, Message::Write { op, .. }) => Some(op),
         _ => None,
     });
     let [op, _] = sent.collect::<Vec<_>>()[..] else { panic!("both peers must get the write") };
-    assert!(turn.local.is_empty(), "this node stores the write only after a peer has");
+    assert!(state.local.is_empty(), "this node stores the write only after a peer has");
     for owner in [2, 1] {
         if owner == 1 {
-            assert_eq!(asked(&mut turn), op);
+            assert_eq!(asked(&mut state), op);
         }
-        assert!(turn.effects.is_empty(), "only one replica has answered");
+        assert!(state.effects.is_empty(), "only one replica has answered");
         let unknown = coordinator.quorums_mut().on_write_reply(
             NodeId(owner),
             op,
             WriteResult::Stored,
-            &mut turn,
+            &mut state,
         );
         assert_eq!(unknown, None);
     }
-    assert!(matches!(turn.effects[..], [Effect::Reply(RequestId(9), Outcome::Written { .. })]));
-    assert!(turn.tasks.is_empty(), "the third may still answer");
-    turn.now.mono_ms += u64::from(turn.options.request_timeout_ms);
-    assert!(coordinator.delivery_mut().on_deadline(op, &mut turn));
-    assert!(matches!(turn.tasks.pop_front(), Some(Task::RetryWrite(NodeId(3), _))));
+    assert!(matches!(state.effects[..], [Effect::Reply(RequestId(9), Outcome::Written { .. })]));
+    assert!(state.tasks.is_empty(), "the third may still answer");
+    state.now.mono_ms += u64::from(state.options.request_timeout_ms);
+    assert!(coordinator.delivery_mut().on_deadline(op, &mut state));
+    assert!(matches!(state.tasks.pop_front(), Some(Task::RetryWrite(NodeId(3), _))));
     assert_eq!(
-        (coordinator.load(), coordinator.delivery_mut().on_deadline(op, &mut turn)),
+        (coordinator.load(), coordinator.delivery_mut().on_deadline(op, &mut state)),
         (0, false)
     );
 }
 
 /// The requests sent to other nodes, with one letter for each message.
-fn sent(turn: &mut Turn) -> String {
-    turn.local.clear();
+fn sent(state: &mut NodeState) -> String {
+    state.local.clear();
     let letter = |effect: Effect| match effect {
         Effect::Send(_, Message::Read { .. }) => Some('r'),
         Effect::Send(_, Message::Write { .. }) => Some('w'),
         _ => None,
     };
-    turn.effects.drain(..).filter_map(letter).collect()
+    state.effects.drain(..).filter_map(letter).collect()
 }
 
 /// Begins a turn in which each read is an operation of its own, as it is after the turn's batches have left.
-fn begin_turn_without_batches(coordinator: &mut Coordinator, turn: &mut Turn) {
-    coordinator.begin_turn(turn);
-    assert!(!coordinator.quorums_mut().send_read_batches(|_, _| None, turn));
+fn begin_turn_without_batches(coordinator: &mut Coordinator, state: &mut NodeState) {
+    coordinator.begin_turn(state);
+    assert!(!coordinator.quorums_mut().send_read_batches(|_, _| None, state));
 }
 
 #[test]
 fn waiting_reads_are_sent_before_a_later_write() {
-    let (mut coordinator, mut turn) = (Coordinator::new(1), turn());
-    coordinator.delivery_mut().on_request(RequestId(1), put("k"), &mut turn);
-    turn.end_batch();
-    turn.on_durable(turn.store.last_batch());
-    assert_eq!(sent(&mut turn), "ww");
+    let (mut coordinator, mut state) = (Coordinator::new(1), node_state());
+    coordinator.delivery_mut().on_request(RequestId(1), put("k"), &mut state);
+    state.end_batch();
+    state.on_durable(state.store.last_batch());
+    assert_eq!(sent(&mut state), "ww");
     for (id, asked) in [(2, "r"), (3, ""), (4, "")] {
-        begin_turn_without_batches(&mut coordinator, &mut turn);
-        coordinator.delivery_mut().on_request(RequestId(id), get("k"), &mut turn);
-        assert_eq!(sent(&mut turn), asked, "read {id}");
+        begin_turn_without_batches(&mut coordinator, &mut state);
+        coordinator.delivery_mut().on_request(RequestId(id), get("k"), &mut state);
+        assert_eq!(sent(&mut state), asked, "read {id}");
     }
-    coordinator.delivery_mut().on_request(RequestId(5), get("another"), &mut turn);
-    assert_eq!(sent(&mut turn), "r");
-    coordinator.delivery_mut().on_request(RequestId(6), put("k"), &mut turn);
-    assert_eq!(sent(&mut turn), "rww");
-    assert_eq!((turn.stats.reads, turn.stats.reads_shared), (4, 1));
+    coordinator.delivery_mut().on_request(RequestId(5), get("another"), &mut state);
+    assert_eq!(sent(&mut state), "r");
+    coordinator.delivery_mut().on_request(RequestId(6), put("k"), &mut state);
+    assert_eq!(sent(&mut state), "rww");
+    assert_eq!((state.stats.reads, state.stats.reads_shared), (4, 1));
 }
 
 #[test]
 fn the_number_of_reads_sharing_a_quorum_read_is_limited() {
-    let (mut coordinator, mut turn) = (Coordinator::new(1), turn());
-    begin_turn_without_batches(&mut coordinator, &mut turn);
+    let (mut coordinator, mut state) = (Coordinator::new(1), node_state());
+    begin_turn_without_batches(&mut coordinator, &mut state);
     for id in 0..=2 * READERS_MAX as u64 {
-        coordinator.delivery_mut().on_request(RequestId(id), get("k"), &mut turn);
+        coordinator.delivery_mut().on_request(RequestId(id), get("k"), &mut state);
     }
-    assert_eq!(sent(&mut turn), "rr");
-    assert_eq!(turn.stats.reads_shared, 2 * (READERS_MAX as u64 - 1));
+    assert_eq!(sent(&mut state), "rr");
+    assert_eq!(state.stats.reads_shared, 2 * (READERS_MAX as u64 - 1));
 }
 
 #[test]
@@ -181,11 +181,11 @@ fn a_write_is_relayed_to_a_data_centre_outside_its_level() {
     };
     let namespaces = Namespaces::new(&numbered, Vec::new()).expect("the numbered ones");
     for (w, sent) in [(None, 2 + 1), (Some(Level::Quorum), 5), (Some(Level::EachQuorum), 5)] {
-        let (mut coordinator, mut turn) = (Coordinator::new(1), turn_of(6, namespaces.clone()));
-        coordinator.delivery_mut().on_request(RequestId(9), Request { w, ..put("k") }, &mut turn);
-        turn.end_batch();
-        turn.on_durable(turn.store.last_batch());
-        let writes = turn.effects.iter().filter(|effect| {
+        let (mut coordinator, mut state) = (Coordinator::new(1), turn_of(6, namespaces.clone()));
+        coordinator.delivery_mut().on_request(RequestId(9), Request { w, ..put("k") }, &mut state);
+        state.end_batch();
+        state.on_durable(state.store.last_batch());
+        let writes = state.effects.iter().filter(|effect| {
             matches!(effect, Effect::Send(_, Message::Write { .. } | Message::Relay { .. }))
         });
         assert_eq!(writes.count(), sent, "{w:?}");
@@ -205,17 +205,17 @@ fn local_levels_are_coordinated_in_the_local_data_centre() {
     let namespace = carts.id();
     let namespaces = Namespaces::new(&Namespace::new("0"), vec![carts]).expect("two kinds");
     let coordinators = |w, near_is_up: bool| {
-        let (mut coordinator, mut turn) = (Coordinator::new(1), turn_of(6, namespaces.clone()));
+        let (mut coordinator, mut state) = (Coordinator::new(1), turn_of(6, namespaces.clone()));
         if !near_is_up {
             for node in [2, 3] {
-                turn.peers.down(NodeId(node), turn.now.mono_ms, &turn.options);
+                state.peers.down(NodeId(node), state.now.mono_ms, &state.options);
             }
         }
         for key in ["a", "b", "c", "d", "e", "f", "g", "h"] {
             let request = Request { namespace, w: Some(w), ..put(key) };
-            coordinator.delivery_mut().on_request(RequestId(9), request, &mut turn);
+            coordinator.delivery_mut().on_request(RequestId(9), request, &mut state);
         }
-        let forwarded = turn.effects.iter().filter_map(|effect| match effect {
+        let forwarded = state.effects.iter().filter_map(|effect| match effect {
             Effect::Send(node, Message::Forward { .. }) => Some(node.0 > 3),
             _ => None,
         });

@@ -10,15 +10,15 @@ use moim_protocol::api::Failure;
 use moim_protocol::rule::Safeguard;
 use moim_protocol::{Outcome, RequestId};
 use moim_replication::quorums::Job;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Delivery;
 use super::operations::Operation;
 
 impl Delivery {
     /// Ends these requests if they wait for a leader, or for the owners of a plain write.
-    pub fn abandon(&mut self, requests: &BTreeSet<RequestId>, turn: &mut Turn) {
-        if !turn.keeps(Safeguard::AbandonedRequests) {
+    pub fn abandon(&mut self, requests: &BTreeSet<RequestId>, state: &mut NodeState) {
+        if !state.keeps(Safeguard::AbandonedRequests) {
             return;
         }
         let is_abandoned = |operation: &Operation| {
@@ -37,10 +37,10 @@ impl Delivery {
                 Some(Operation::Attempt(op)) => op.job,
                 Some(Operation::Snapshot(_)) | None => continue,
             };
-            let waited_ms = job.admitted.waited_ms(turn.now.mono_ms);
-            let failure = Failure::Timeout { node: turn.own(), waited_ms };
-            self.quorums.finish(job.origin, Outcome::Failed(failure), turn);
+            let waited_ms = job.admitted.waited_ms(state.now.mono_ms);
+            let failure = Failure::Timeout { node: state.own(), waited_ms };
+            self.quorums.finish(job.origin, Outcome::Failed(failure), state);
         }
-        self.quorums.abandon_writes(requests, turn);
+        self.quorums.abandon_writes(requests, state);
     }
 }

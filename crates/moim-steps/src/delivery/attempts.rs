@@ -17,7 +17,7 @@ use moim_protocol::rule::FenceRule;
 use moim_replication::quorums::{Job, Origin, Quorums, Referral, is_witness};
 use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::owners::{Owners, majority};
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::leaders;
 use super::{Delivery, Operation};
@@ -69,13 +69,13 @@ struct Sent {
 }
 
 impl Sent {
-    fn is_open(&self, turn: &Turn) -> bool {
-        turn.is_linked(self.via) && turn.are_linked(self.via, self.owner)
+    fn is_open(&self, state: &NodeState) -> bool {
+        state.is_linked(self.via) && state.are_linked(self.via, self.owner)
     }
 
-    fn call(&self, op: OpId, body: CallBody, turn: &mut Turn) {
-        let call = Call { from: turn.own(), to: self.owner, op, body };
-        turn.send_call(self.via, call);
+    fn call(&self, op: OpId, body: CallBody, state: &mut NodeState) {
+        let call = Call { from: state.own(), to: self.owner, op, body };
+        state.send_call(self.via, call);
     }
 }
 
@@ -92,87 +92,87 @@ impl AttemptOp {
 
     /// When this node stops waiting. No step starts after the deadline, but a write that has started in time gets more time
     /// for its reply. Otherwise a slow disk would lose popped jobs. A timeout that the client has set is exact.
-    fn until_mono_ms(&self, turn: &Turn) -> u64 {
+    fn until_mono_ms(&self, state: &NodeState) -> u64 {
         if !self.request.has_grace() {
             return self.job.admitted.deadline_mono_ms;
         }
-        self.job.admitted.deadline(turn).with_grace(self.sent.is_some_and(|it| it.is_open(turn)))
+        self.job.admitted.deadline(state).with_grace(self.sent.is_some_and(|it| it.is_open(state)))
     }
 
-    fn next_route(&self, turn: &Turn) -> Option<Sent> {
-        let leaders = turn.placement.leaders_of(self.job.admitted.target.place());
+    fn next_route(&self, state: &NodeState) -> Option<Sent> {
+        let leaders = state.placement.leaders_of(self.job.admitted.target.place());
         let owners = leaders.as_ref().unwrap_or(&self.job.admitted.owners);
         let is_candidate =
-            |it: &NodeId| !self.declined.contains(it) && !turn.placement.is_gone(*it);
-        let is_bypassed = |it: &&NodeId| turn.is_bypassed_in(self.request.namespace, owners, **it);
+            |it: &NodeId| !self.declined.contains(it) && !state.placement.is_gone(*it);
+        let is_bypassed = |it: &&NodeId| state.is_bypassed_in(self.request.namespace, owners, **it);
         let in_order =
             owners.iter().filter(|it| !is_bypassed(it)).chain(owners.iter().filter(is_bypassed));
         in_order.copied().filter(is_candidate).find_map(|owner| {
-            let via = if turn.is_linked(owner) { owner } else { self.relay_to(owner, turn)? };
-            Some(Sent { owner, via, mono_ms: turn.now.mono_ms, record: turn.placement.version() })
+            let via = if state.is_linked(owner) { owner } else { self.relay_to(owner, state)? };
+            Some(Sent { owner, via, mono_ms: state.now.mono_ms, record: state.placement.version() })
         })
     }
 
     /// A peer that reaches an owner which this node does not reach.
-    fn relay_to(&self, owner: NodeId, turn: &Turn) -> Option<NodeId> {
+    fn relay_to(&self, owner: NodeId, state: &NodeState) -> Option<NodeId> {
         let owners = &self.job.admitted.owners;
         // In a large cluster, only the other owners notice soon that an owner has failed.
-        let owners_know = turn.peers.is_large() && owners.iter().any(|&it| is_witness(it, turn));
-        let others = turn.peers.iter().map(|(peer, _)| peer).take_while(|_| !owners_know);
+        let owners_know = state.peers.is_large() && owners.iter().any(|&it| is_witness(it, state));
+        let others = state.peers.iter().map(|(peer, _)| peer).take_while(|_| !owners_know);
         let others = others.filter(|peer| !owners.contains(peer));
-        let peers = owners.iter().copied().chain(others).filter(|&peer| is_witness(peer, turn));
+        let peers = owners.iter().copied().chain(others).filter(|&peer| is_witness(peer, state));
         let reaches = |&peer: &NodeId| {
-            turn.are_linked(peer, owner) && !self.dead_ends.contains(&(peer, owner))
+            state.are_linked(peer, owner) && !self.dead_ends.contains(&(peer, owner))
         };
-        peers.take(RELAYS_MAX).find(reaches).filter(|_| turn.keeps(FenceRule::Relay))
+        peers.take(RELAYS_MAX).find(reaches).filter(|_| state.keeps(FenceRule::Relay))
     }
 
     /// Whether the current attempt should be given up, because its route is closed or its leader is bypassed.
-    pub(super) fn needs_other_route(&self, turn: &Turn) -> bool {
-        let next = || Some(self.next_route(turn)?.owner);
+    pub(super) fn needs_other_route(&self, state: &NodeState) -> bool {
+        let next = || Some(self.next_route(state)?.owner);
         self.sent.is_some_and(|sent| {
-            !sent.is_open(turn)
-                || (leaders::should_leave(sent.owner, next, &self.job.admitted, turn)
+            !sent.is_open(state)
+                || (leaders::should_leave(sent.owner, next, &self.job.admitted, state)
                     && leaders::is_brief(&self.request.action))
         })
     }
 
     /// Whether a majority is missing only because owners have just reported this node as silent. A node that was paused
     /// finds such reports when it continues, and the owners withdraw them when they hear from it.
-    fn is_briefly_unheard(&self, turn: &Turn) -> bool {
+    fn is_briefly_unheard(&self, state: &NodeState) -> bool {
         let AdmittedRequest { owners, sets, .. } = &self.job.admitted;
-        let since_ms = turn.now.mono_ms.saturating_sub(turn.options.silence_ms.into());
+        let since_ms = state.now.mono_ms.saturating_sub(state.options.silence_ms.into());
         let may_hear = |it| {
-            turn.is_linked(it)
-                || (turn.can_ask(it) && turn.link_changed_mono_ms(it) > Some(since_ms))
+            state.is_linked(it)
+                || (state.can_ask(it) && state.link_changed_mono_ms(it) > Some(since_ms))
         };
-        !sets.voters().is_reached(Level::Quorum, owners, |it| turn.is_linked(it))
+        !sets.voters().is_reached(Level::Quorum, owners, |it| state.is_linked(it))
             && sets.voters().is_reached(Level::Quorum, owners, may_hear)
     }
 
     /// Whether the key's only owner runs version 0.5.0, whose own updates merge. A request that
     /// may have run must still ask the group.
-    fn has_owner_without_group(&self, turn: &Turn) -> bool {
+    fn has_owner_without_group(&self, state: &NodeState) -> bool {
         let admitted = &self.job.admitted;
         admitted.sets.in_force == 1
             && self.doubted.is_none()
-            && !turn.peers.speaks(admitted.owners[0], FeatureLevel::FIVE.protocol())
+            && !state.peers.speaks(admitted.owners[0], FeatureLevel::FIVE.protocol())
     }
 
     /// Whether the request may run without a leader.
-    fn may_merge(&self, turn: &Turn) -> bool {
+    fn may_merge(&self, state: &NodeState) -> bool {
         if let Origin::Recovery(_) = self.job.origin {
             return false;
         }
         let (admitted, is_read) = (&self.job.admitted, self.request.action.is_read());
         let copies = admitted.sets.in_force;
         let level = if is_read { admitted.r } else { admitted.w };
-        let has_fallback = || Quorums::next_fallback(admitted, |_| false, turn).is_some();
-        let has_company = || turn.peers.iter().any(|(peer, _)| is_witness(peer, turn));
+        let has_fallback = || Quorums::next_fallback(admitted, |_| false, state).is_some();
+        let has_company = || state.peers.iter().any(|(peer, _)| is_witness(peer, state));
         level.resolve(copies) < majority(copies)
-            || (is_read && turn.is_any_full() && self.may_read_without_vote())
+            || (is_read && state.is_any_full() && self.may_read_without_vote())
             || (has_fallback() && has_company())
-            || (admitted.sloppy && self.has_lost_majority(turn))
+            || (admitted.sloppy && self.has_lost_majority(state))
     }
 
     /// Records that the owner of the current attempt has lost its vote, if its answer says so.
@@ -187,18 +187,18 @@ impl AttemptOp {
     }
 
     /// Whether so many owners have lost their votes that no fenced step can run before a recovery.
-    fn has_lost_majority(&self, turn: &Turn) -> bool {
+    fn has_lost_majority(&self, state: &NodeState) -> bool {
         let AdmittedRequest { sets, owners, .. } = &self.job.admitted;
         let may_vote = |owner| !self.without_vote.contains(&owner);
         !self.without_vote.is_empty()
             && !sets.voters().is_reached(Level::Quorum, owners, may_vote)
-            && turn.keeps(FenceRule::MergeWithoutVotes)
+            && state.keeps(FenceRule::MergeWithoutVotes)
     }
 
     /// Whether a request on several slots can run in a wide step, although its group has no leader.
-    fn may_go_wide(&self, turn: &Turn) -> bool {
-        turn.placement.spans_slots(&self.request)
-            && (self.request.action.is_read() || (!self.has_able_owner && self.may_merge(turn)))
+    fn may_go_wide(&self, state: &NodeState) -> bool {
+        state.placement.spans_slots(&self.request)
+            && (self.request.action.is_read() || (!self.has_able_owner && self.may_merge(state)))
     }
 
     /// A takeover needs disk space, and reads must go on without any. In a strict namespace, a read of several keys must
@@ -212,9 +212,9 @@ impl AttemptOp {
 
     /// Whether a read without a vote needs a wide step, which reads its keys twice. The disks can get room during the read,
     /// and a merging step could then see a part of a new entry.
-    fn must_read_twice(&self, turn: &Turn) -> bool {
+    fn must_read_twice(&self, state: &NodeState) -> bool {
         let (admitted, programs) = (&self.job.admitted, self.request.action.programs());
-        let policy = turn.placement.policy(self.request.namespace);
+        let policy = state.placement.policy(self.request.namespace);
         matches!(self.job.origin, Origin::Client(_))
             && self.request.action.is_read()
             && !admitted.sloppy
@@ -226,41 +226,41 @@ impl AttemptOp {
     }
 
     /// Whether this node's check of a deadline would go on at another leader, which has dropped its row.
-    fn would_lose_expiry(&self, turn: &Turn) -> bool {
+    fn would_lose_expiry(&self, state: &NodeState) -> bool {
         self.job.origin.is_deadline()
-            && turn.notifier(self.request.namespace).is_some()
-            && self.sent.is_some_and(|it| it.owner == turn.own())
-            && self.next_route(turn).is_some_and(|it| it.owner != turn.own())
+            && state.notifier(self.request.namespace).is_some()
+            && self.sent.is_some_and(|it| it.owner == state.own())
+            && self.next_route(state).is_some_and(|it| it.owner != state.own())
     }
 
     /// Moves the deadline of a write once, if the first owner that declines it has used up its time.
-    fn leave_time_for_next_owner(&mut self, turn: &Turn) {
+    fn leave_time_for_next_owner(&mut self, state: &NodeState) {
         if self.has_able_owner && self.failure.is_none() && self.request.has_grace() {
-            self.job.admitted.deadline_mono_ms = self.job.admitted.deadline(turn).for_next_owner();
+            self.job.admitted.deadline_mono_ms = self.job.admitted.deadline(state).for_next_owner();
         }
     }
 
     /// Whether a ring change explains this failure, or the lack of an answer. If so, the request gets
     /// time for another attempt.
-    fn waits_for_ring(&mut self, failure: Option<&Failure>, turn: &Turn) -> bool {
+    fn waits_for_ring(&mut self, failure: Option<&Failure>, state: &NodeState) -> bool {
         let admitted = &mut self.job.admitted;
-        Quorums::follow_ring(admitted, turn);
+        Quorums::follow_ring(admitted, state);
         let is_explained = match failure {
             Some(Failure::Unavailable { intent: Intent::Read, missing, .. }) => {
-                turn.is_due_to_ring_change(admitted, missing.iter().map(|(_, why)| why))
+                state.is_due_to_ring_change(admitted, missing.iter().map(|(_, why)| why))
             }
             Some(Failure::NotReady(NotReady::Stopping) | Failure::Timeout { .. }) | None => {
-                turn.are_owners_settling(admitted)
+                state.are_owners_settling(admitted)
             }
             Some(_) => false,
         };
         is_explained
             && !matches!(self.job.origin, Origin::Recovery(_))
-            && admitted.wait_for_ring(self.request.is_patient(&turn.options), turn)
+            && admitted.wait_for_ring(self.request.is_patient(&state.options), state)
     }
 
     /// The outcome of a request that no owner has accepted.
-    fn lack_of_leader(&mut self, turn: &Turn) -> Outcome {
+    fn lack_of_leader(&mut self, state: &NodeState) -> Outcome {
         if let Some(mut failure) = self.failure.take() {
             if let Failure::Unavailable { intent, missing, .. } = &mut failure
                 && !self.request.action.is_read()
@@ -271,7 +271,7 @@ impl AttemptOp {
             return Outcome::Failed(failure);
         }
         let AdmittedRequest { owners, sets, .. } = &self.job.admitted;
-        let why_not = |it| if turn.can_ask(it) { ReplicaError::NotReady } else { turn.why_not(it) };
+        let why_not = |it| if state.can_ask(it) { ReplicaError::NotReady } else { state.why_not(it) };
         let missing = owners.iter().map(|&owner| (owner, why_not(owner)));
         unavailable(Intent::Read, Level::Quorum, (majority(sets.in_force), 0), missing)
     }
@@ -279,11 +279,11 @@ impl AttemptOp {
 
 impl Delivery {
     /// Starts a request whose step is fenced.
-    pub(super) fn begin_attempts(&mut self, job: Job, request: Request, turn: &mut Turn) {
+    pub(super) fn begin_attempts(&mut self, job: Job, request: Request, state: &mut NodeState) {
         let op = AttemptOp {
             job,
             request,
-            id: self.next_request_key(turn),
+            id: self.next_request_key(state),
             sent: None,
             doubted: None,
             declined: Owners::new(),
@@ -295,23 +295,23 @@ impl Delivery {
             insists: false,
             retries: 0,
         };
-        self.send_attempt(Box::new(op), turn);
+        self.send_attempt(Box::new(op), state);
     }
 
-    fn send_attempt(&mut self, mut op: Box<AttemptOp>, turn: &mut Turn) {
-        let budget_ms = turn.budget_ms(op.job.admitted.deadline_mono_ms);
-        if turn.placement.policy(op.request.namespace).is_none() {
-            return self.fail_attempts(*op, Outcome::Failed(Failure::NoSuchNamespace), turn);
+    fn send_attempt(&mut self, mut op: Box<AttemptOp>, state: &mut NodeState) {
+        let budget_ms = state.budget_ms(op.job.admitted.deadline_mono_ms);
+        if state.placement.policy(op.request.namespace).is_none() {
+            return self.fail_attempts(*op, Outcome::Failed(Failure::NoSuchNamespace), state);
         }
         if budget_ms == 0 && op.doubted.is_none() {
-            return self.attempts_deadline(*op, turn);
+            return self.attempts_deadline(*op, state);
         }
-        Quorums::follow_ring(&mut op.job.admitted, turn);
-        if op.has_owner_without_group(turn) {
-            return self.run_without_group(*op, turn);
+        Quorums::follow_ring(&mut op.job.admitted, state);
+        if op.has_owner_without_group(state) {
+            return self.run_without_group(*op, state);
         }
-        let Some(sent) = op.next_route(turn) else { return self.no_leader(op, turn) };
-        let (heard, sent_mono_ms) = turn.clock_of(sent.owner);
+        let Some(sent) = op.next_route(state) else { return self.no_leader(op, state) };
+        let (heard, sent_mono_ms) = state.clock_of(sent.owner);
         let doubt = op.doubted.map(|first| Doubt {
             age_ms: u32::try_from(sent.mono_ms - first.mono_ms).unwrap_or(u32::MAX),
             record: first.record,
@@ -329,80 +329,80 @@ impl Delivery {
             insists: op.insists,
         };
         op.sent = Some(sent);
-        let id = self.wait_for_attempt(op, POLL_MS, turn);
-        sent.call(id, CallBody::Attempt(Box::new(attempt)), turn);
-        if sent.owner != turn.own() {
-            turn.timers.set(sent.mono_ms + turn.probe_after_ms(), Timer::SlowAttempt(id));
+        let id = self.wait_for_attempt(op, POLL_MS, state);
+        sent.call(id, CallBody::Attempt(Box::new(attempt)), state);
+        if sent.owner != state.own() {
+            state.timers.set(sent.mono_ms + state.probe_after_ms(), Timer::SlowAttempt(id));
         }
     }
 
     /// Probes the leader of an unanswered attempt if it has gone quiet. The checks become rarer until polls take over.
-    pub fn on_slow_attempt(&self, id: OpId, turn: &mut Turn) {
+    pub fn on_slow_attempt(&self, id: OpId, state: &mut NodeState) {
         let Some(Operation::Attempt(op)) = self.operations.get(id) else { return };
         let Some(sent) = op.sent else { return };
-        let now_ms = turn.now.mono_ms;
+        let now_ms = state.now.mono_ms;
         if !leaders::is_brief(&op.request.action) || now_ms >= sent.mono_ms + POLL_MS {
             return;
         }
         if sent.via == sent.owner {
-            leaders::probe_if_quiet(sent.owner, &op.job.admitted, turn);
-        } else if turn.peers.is_large() {
+            leaders::probe_if_quiet(sent.owner, &op.job.admitted, state);
+        } else if state.peers.is_large() {
             // The relay may have lost the leader since. In a large cluster its clock report takes a
             // while to say so.
-            sent.call(id, CallBody::Poll(op.job.admitted.target.place(), op.id), turn);
+            sent.call(id, CallBody::Poll(op.job.admitted.target.place(), op.id), state);
         }
-        turn.timers
-            .set(now_ms + leaders::next_probe_ms(sent.mono_ms, turn), Timer::SlowAttempt(id));
+        state.timers
+            .set(now_ms + leaders::next_probe_ms(sent.mono_ms, state), Timer::SlowAttempt(id));
     }
 
-    fn wait_for_attempt(&mut self, op: Box<AttemptOp>, wait_ms: u64, turn: &mut Turn) -> OpId {
-        let id = turn.next_op();
-        turn.timers.set(op.until_mono_ms(turn).min(turn.now.mono_ms + wait_ms), Timer::Attempt(id));
+    fn wait_for_attempt(&mut self, op: Box<AttemptOp>, wait_ms: u64, state: &mut NodeState) -> OpId {
+        let id = state.next_op();
+        state.timers.set(op.until_mono_ms(state).min(state.now.mono_ms + wait_ms), Timer::Attempt(id));
         self.operations.insert(id, Operation::Attempt(op));
         id
     }
 
     /// Continues a request that all reachable owners have declined.
-    fn no_leader(&mut self, mut op: Box<AttemptOp>, turn: &mut Turn) {
+    fn no_leader(&mut self, mut op: Box<AttemptOp>, state: &mut NodeState) {
         // A request that may have run in a fenced step must not run in a merging one too.
-        let is_in_doubt = op.doubted.is_some() && turn.keeps(FenceRule::NoRerun);
-        let has_time = turn.now.mono_ms < op.job.admitted.deadline_mono_ms;
+        let is_in_doubt = op.doubted.is_some() && state.keeps(FenceRule::NoRerun);
+        let has_time = state.now.mono_ms < op.job.admitted.deadline_mono_ms;
         // Owners that have only just fallen silent may be busy.
-        let may_return = (turn.peers.is_majority_briefly_silent() || op.is_briefly_unheard(turn))
-            && !op.may_merge(turn);
+        let may_return = (state.peers.is_majority_briefly_silent() || op.is_briefly_unheard(state))
+            && !op.may_merge(state);
         let failure = op.failure.clone();
-        if op.waits_for_ring(failure.as_ref(), turn)
+        if op.waits_for_ring(failure.as_ref(), state)
             || is_in_doubt
             || (has_time && (may_return || (op.has_able_owner && !op.insists)))
         {
             (op.declined, op.has_able_owner, op.insists) = (Owners::new(), false, true);
-            self.wait_for_attempt(op, PAUSE_MS, turn);
-        } else if has_time && op.may_go_wide(turn) {
-            self.go_wide(*op, Reason::Owners, turn);
-        } else if has_time && !op.has_able_owner && op.may_merge(turn) {
-            turn.stats.unfenced_requests += 1;
-            if op.must_read_twice(turn) {
-                return self.go_wide(*op, Reason::Owners, turn);
+            self.wait_for_attempt(op, PAUSE_MS, state);
+        } else if has_time && op.may_go_wide(state) {
+            self.go_wide(*op, Reason::Owners, state);
+        } else if has_time && !op.has_able_owner && op.may_merge(state) {
+            state.stats.unfenced_requests += 1;
+            if op.must_read_twice(state) {
+                return self.go_wide(*op, Reason::Owners, state);
             }
-            self.merge(*op, turn);
+            self.merge(*op, state);
         } else {
-            let outcome = op.lack_of_leader(turn);
-            self.fail_attempts(*op, outcome, turn);
+            let outcome = op.lack_of_leader(state);
+            self.fail_attempts(*op, outcome, state);
         }
     }
 
     /// Passes a request that its group has refused to the wide steps, which choose its next route.
-    fn go_wide(&mut self, op: AttemptOp, reason: Reason, turn: &mut Turn) {
-        self.quorums.refer(Referral::Wide(op.job, op.request, Some(reason)), turn);
+    fn go_wide(&mut self, op: AttemptOp, reason: Reason, state: &mut NodeState) {
+        self.quorums.refer(Referral::Wide(op.job, op.request, Some(reason)), state);
     }
 
     /// Runs a request in a merging step, because its slot has no leader.
-    fn merge(&mut self, op: AttemptOp, turn: &mut Turn) {
+    fn merge(&mut self, op: AttemptOp, state: &mut NodeState) {
         if op.job.origin.is_of_client() {
-            let facts = route_facts::within_slot(&op.request, &op.job.admitted, turn);
-            turn.routes.add(choose(&facts.after(Refusal::NoMajority)), 1);
+            let facts = route_facts::within_slot(&op.request, &op.job.admitted, state);
+            state.routes.add(choose(&facts.after(Refusal::NoMajority)), 1);
         }
-        self.serve_or_forward(op.job, op.request, turn);
+        self.serve_or_forward(op.job, op.request, state);
     }
 
     fn take_attempt(&mut self, id: OpId) -> Option<Box<AttemptOp>> {
@@ -411,7 +411,7 @@ impl Delivery {
     }
 
     /// Handles a leader's answer to the current attempt of a request.
-    pub fn on_attempt_answer(&mut self, id: OpId, answer: Answer, turn: &mut Turn) {
+    pub fn on_attempt_answer(&mut self, id: OpId, answer: Answer, state: &mut NodeState) {
         let Some(mut op) = self.take_attempt(id) else { return };
         op.has_able_owner |= matches!(answer, Answer::Declined(_));
         // A new leader rejects the attempt that began its takeover. During another pause, a rival could depose it.
@@ -424,131 +424,131 @@ impl Delivery {
         match answer {
             // A script has used a key of another group.
             Answer::Done(Outcome::Ran(ProgramResult::Needs(Need::Key(_))))
-                if turn.placement.spans_slots(&op.request) =>
+                if state.placement.spans_slots(&op.request) =>
             {
-                return self.go_wide(*op, Reason::Owners, turn);
+                return self.go_wide(*op, Reason::Owners, state);
             }
-            Answer::Done(outcome) => return self.quorums.finish(op.job.origin, outcome, turn),
-            Answer::Failed(failure) => return self.on_attempt_failed(op, failure, turn),
+            Answer::Done(outcome) => return self.quorums.finish(op.job.origin, outcome, state),
+            Answer::Failed(failure) => return self.on_attempt_failed(op, failure, state),
             // Only this node still has the deadline row, so no other leader could announce the expiry.
             Answer::Declined(_) | Answer::NoMajority(_) | Answer::Unsettled(_)
                 if op.job.origin.is_deadline()
-                    && op.sent.is_some_and(|it| it.owner == turn.own()) =>
+                    && op.sent.is_some_and(|it| it.owner == state.own()) =>
             {
-                return self.examine_here(op.job, op.request.action, turn);
+                return self.examine_here(op.job, op.request.action, state);
             }
-            Answer::Again | Answer::Unknown if op.would_lose_expiry(turn) => {
-                return self.examine_here(op.job, op.request.action, turn);
+            Answer::Again | Answer::Unknown if op.would_lose_expiry(state) => {
+                return self.examine_here(op.job, op.request.action, state);
             }
             Answer::Declined(failure)
             | Answer::NoMajority(failure)
             | Answer::Unsettled(failure) => {
-                op.leave_time_for_next_owner(turn);
+                op.leave_time_for_next_owner(state);
                 op.declined.extend(op.sent.take().map(|sent| sent.owner));
                 if op.failure.is_none() || !matches!(failure, Failure::NotReady(_)) {
                     op.failure = Some(failure);
                 }
-                return self.send_attempt(op, turn);
+                return self.send_attempt(op, state);
             }
             // The answer was about the groups of an earlier record.
             Answer::SpansGroups
-                if !turn.placement.spans_slots(&op.request)
-                    && op.sent.is_some_and(|it| it.record < turn.placement.version()) =>
+                if !state.placement.spans_slots(&op.request)
+                    && op.sent.is_some_and(|it| it.record < state.placement.version()) =>
             {
                 op.sent = None;
             }
-            Answer::SpansGroups => return self.run_without_group(*op, turn),
+            Answer::SpansGroups => return self.run_without_group(*op, state),
             // Only a wide step gets several slots in turn. A step could wait for ever until all are free at once.
-            Answer::Locked if op.doubted.is_none() && turn.placement.spans_slots(&op.request) => {
-                op.job.admitted.wait_longer(&op.request, turn);
-                return self.go_wide(*op, Reason::Conflict, turn);
+            Answer::Locked if op.doubted.is_none() && state.placement.spans_slots(&op.request) => {
+                op.job.admitted.wait_longer(&op.request, state);
+                return self.go_wide(*op, Reason::Conflict, state);
             }
             Answer::Locked => {
-                let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);
+                let waited_ms = op.job.admitted.waited_ms(state.now.mono_ms);
                 op.failure =
                     op.sent.take().map(|it| Failure::Timeout { node: it.owner, waited_ms });
-                op.job.admitted.wait_longer(&op.request, turn);
+                op.job.admitted.wait_longer(&op.request, state);
                 op.declined.clear();
-                return self.send_attempt(op, turn);
+                return self.send_attempt(op, state);
             }
             Answer::Unknown => op.doubt(),
             Answer::Again => op.sent = None,
         }
         op.retries += 1;
         if op.retries <= QUICK_RETRIES || skips_pause {
-            return self.send_attempt(op, turn);
+            return self.send_attempt(op, state);
         }
         // An earlier owner may have returned, and would keep taking the group back.
         op.declined.clear();
-        self.wait_for_attempt(op, PAUSE_MS, turn);
+        self.wait_for_attempt(op, PAUSE_MS, state);
     }
 
     /// Continues a request that its group cannot run. No earlier attempt may have run.
-    fn run_without_group(&mut self, op: AttemptOp, turn: &mut Turn) {
-        if turn.placement.spans_slots(&op.request) {
-            self.go_wide(op, Reason::Owners, turn);
+    fn run_without_group(&mut self, op: AttemptOp, state: &mut NodeState) {
+        if state.placement.spans_slots(&op.request) {
+            self.go_wide(op, Reason::Owners, state);
         } else if op.job.origin.is_deadline() {
-            self.examine_here(op.job, op.request.action, turn);
+            self.examine_here(op.job, op.request.action, state);
         } else {
-            self.merge(op, turn);
+            self.merge(op, state);
         }
     }
 
     /// Handles a request that has failed in a step without running.
-    fn on_attempt_failed(&mut self, mut op: Box<AttemptOp>, failure: Failure, turn: &mut Turn) {
-        if !op.waits_for_ring(Some(&failure), turn) {
-            return self.fail_attempts(*op, Outcome::Failed(failure), turn);
+    fn on_attempt_failed(&mut self, mut op: Box<AttemptOp>, failure: Failure, state: &mut NodeState) {
+        if !op.waits_for_ring(Some(&failure), state) {
+            return self.fail_attempts(*op, Outcome::Failed(failure), state);
         }
         if matches!(failure, Failure::Timeout { .. }) {
             op.doubt();
         }
         // An entry that was not chosen may have a reply under the old id.
         if op.doubted.is_none() {
-            op.id = self.next_request_key(turn);
+            op.id = self.next_request_key(state);
         }
         (op.sent, op.failure) = (None, Some(failure));
         op.declined.clear();
-        self.wait_for_attempt(op, PAUSE_MS, turn);
+        self.wait_for_attempt(op, PAUSE_MS, state);
     }
 
     /// Sends a request on another route, because its relay does not reach the owner.
-    pub fn on_undeliverable(&mut self, id: OpId, turn: &mut Turn) {
+    pub fn on_undeliverable(&mut self, id: OpId, state: &mut NodeState) {
         if let Some(mut op) = self.take_attempt(id) {
             op.dead_ends.extend(op.sent.take().map(|sent| (sent.via, sent.owner)));
-            self.send_attempt(op, turn);
+            self.send_attempt(op, state);
         }
     }
 
     /// Ends a pause, checks on a leader that has not answered, or gives up.
-    pub fn on_attempt_timer(&mut self, id: OpId, turn: &mut Turn) {
+    pub fn on_attempt_timer(&mut self, id: OpId, state: &mut NodeState) {
         let Some(Operation::Attempt(op)) = self.operations.get(id) else { return };
-        let (now_ms, until_ms) = (turn.now.mono_ms, op.until_mono_ms(turn));
+        let (now_ms, until_ms) = (state.now.mono_ms, op.until_mono_ms(state));
         match op.sent {
-            _ if now_ms >= until_ms => drop(self.on_deadline(id, turn)),
-            Some(sent) if sent.is_open(turn) => {
-                sent.call(id, CallBody::Poll(op.job.admitted.target.place(), op.id), turn);
-                turn.timers.set(until_ms.min(now_ms + POLL_MS), Timer::Attempt(id));
+            _ if now_ms >= until_ms => drop(self.on_deadline(id, state)),
+            Some(sent) if sent.is_open(state) => {
+                sent.call(id, CallBody::Poll(op.job.admitted.target.place(), op.id), state);
+                state.timers.set(until_ms.min(now_ms + POLL_MS), Timer::Attempt(id));
             }
-            Some(_) => self.on_attempt_answer(id, Answer::Unknown, turn),
-            None => self.take_attempt(id).into_iter().for_each(|op| self.send_attempt(op, turn)),
+            Some(_) => self.on_attempt_answer(id, Answer::Unknown, state),
+            None => self.take_attempt(id).into_iter().for_each(|op| self.send_attempt(op, state)),
         }
     }
 
-    pub(super) fn attempts_deadline(&mut self, mut op: AttemptOp, turn: &mut Turn) {
-        if op.waits_for_ring(None, turn) {
+    pub(super) fn attempts_deadline(&mut self, mut op: AttemptOp, state: &mut NodeState) {
+        if op.waits_for_ring(None, state) {
             op.doubt();
-            return self.send_attempt(Box::new(op), turn);
+            return self.send_attempt(Box::new(op), state);
         }
         op.doubted = op.sent.or(op.doubted);
-        let outcome = op.lack_of_leader(turn);
-        self.fail_attempts(op, outcome, turn);
+        let outcome = op.lack_of_leader(state);
+        self.fail_attempts(op, outcome, state);
     }
 
     /// Ends a request with the failure of its last attempt, or with a timeout if an earlier attempt may have run.
-    fn fail_attempts(&mut self, op: AttemptOp, failed: Outcome, turn: &mut Turn) {
-        let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);
+    fn fail_attempts(&mut self, op: AttemptOp, failed: Outcome, state: &mut NodeState) {
+        let waited_ms = op.job.admitted.waited_ms(state.now.mono_ms);
         let timeout =
             |sent: Sent| Outcome::Failed(Failure::Timeout { node: sent.owner, waited_ms });
-        self.quorums.finish(op.job.origin, op.doubted.map_or(failed, timeout), turn);
+        self.quorums.finish(op.job.origin, op.doubted.map_or(failed, timeout), state);
     }
 }

@@ -11,7 +11,7 @@ use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin, QueueId, Referral, check_limit};
 use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::fence_tasks::Admitted;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Delivery;
 use super::forward::ForwardOp;
@@ -20,16 +20,16 @@ use crate::executor::{Task, use_majority};
 
 impl Delivery {
     /// Handles a client's request.
-    pub fn on_request(&mut self, id: RequestId, request: Request, turn: &mut Turn) {
+    pub fn on_request(&mut self, id: RequestId, request: Request, state: &mut NodeState) {
         if matches!(request.action, Action::Heat) {
-            return self.quorums.begin_heat(Origin::Client(id), request.timeout_ms, turn);
+            return self.quorums.begin_heat(Origin::Client(id), request.timeout_ms, state);
         }
         if self.quorums.sheds() {
-            let limit = u64::from(turn.options.turn_delay_target_ms);
+            let limit = u64::from(state.options.turn_delay_target_ms);
             let failure = Failure::Overloaded { queue: Queue::TurnDelay, limit };
-            return self.quorums.finish(Origin::Client(id), Outcome::Failed(failure), turn);
+            return self.quorums.finish(Origin::Client(id), Outcome::Failed(failure), state);
         }
-        self.coordinate_for_client(id, request, turn);
+        self.coordinate_for_client(id, request, state);
     }
 
     /// Serves a request here, or forwards it to the node that must serve it. `allowed_bytes` is the forwarding node's limit
@@ -39,43 +39,43 @@ impl Delivery {
         origin: Origin,
         mut request: Request,
         allowed_bytes: u64,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         // A stopping node rejects a forwarded request only after the requests that it accepted
         // earlier.
         let is_in_order = |failure: &Failure| {
             matches!(failure, Failure::NotReady(NotReady::Stopping))
                 && (matches!(origin, Origin::Forwarded(..))
-                    || (matches!(origin, Origin::Wide(_)) && turn.is_stopping()))
+                    || (matches!(origin, Origin::Wide(_)) && state.is_stopping()))
         };
-        let refused = turn.admission().err().filter(|failure| !is_in_order(failure));
-        let admitted = refused.map_or_else(|| self.admit(&request, allowed_bytes, turn), Err);
+        let refused = state.admission().err().filter(|failure| !is_in_order(failure));
+        let admitted = refused.map_or_else(|| self.admit(&request, allowed_bytes, state), Err);
         let admitted = match admitted {
             Ok(admitted) => admitted,
-            Err(failure) => return self.quorums.finish(origin, Outcome::Failed(failure), turn),
+            Err(failure) => return self.quorums.finish(origin, Outcome::Failed(failure), state),
         };
         debug_assert!(admitted.sets.in_force > 0, "the request has no owner");
         if let Action::GetEach(_) = request.action {
-            return self.get_each(Job { origin, admitted }, request, turn);
+            return self.get_each(Job { origin, admitted }, request, state);
         }
         let route = if origin.is_of_client() && request.action.is_of_key() {
-            turn.heat.count(&admitted.target);
-            let route = route_for_client(&mut request, &admitted, turn);
-            count_later_keys(&request, turn);
-            if let Err(failure) = check_limit(&request, turn) {
-                return self.quorums.finish(origin, Outcome::Failed(failure), turn);
+            state.heat.count(&admitted.target);
+            let route = route_for_client(&mut request, &admitted, state);
+            count_later_keys(&request, state);
+            if let Err(failure) = check_limit(&request, state) {
+                return self.quorums.finish(origin, Outcome::Failed(failure), state);
             }
             let Some(route) = route else {
                 let referral = Referral::Wide(Job { origin, admitted }, request, None);
-                return self.quorums.refer(referral, turn);
+                return self.quorums.refer(referral, state);
             };
-            turn.routes.add(route, 1);
+            state.routes.add(route, 1);
             route
         } else {
-            route_in_slot(&origin, &request, &admitted, turn)
+            route_in_slot(&origin, &request, &admitted, state)
         };
-        if turn.avoids_stamps() && !request.action.is_read() && admitted.needs_w() > 1 {
-            return self.quorums.finish(origin, without_peers(&admitted, turn), turn);
+        if state.avoids_stamps() && !request.action.is_read() && admitted.needs_w() > 1 {
+            return self.quorums.finish(origin, without_peers(&admitted, state), state);
         }
         let job = Job { origin, admitted };
         if route == Route::Log && request.action.needs_leader() {
@@ -84,155 +84,155 @@ impl Delivery {
                 return self.quorums.finish(
                     job.origin,
                     Outcome::Failed(Failure::NoSuchNamespace),
-                    turn,
+                    state,
                 );
             }
-            return self.submit(job, request, turn);
+            return self.submit(job, request, state);
         }
         if let Action::Consistent(_) = request.action {
-            return self.serve(job, request.action, turn);
+            return self.serve(job, request.action, state);
         }
         if request.action.is_read() {
-            turn.stats.reads += 1;
+            state.stats.reads += 1;
             if !request.action.is_serialised() {
-                return self.serve(job, request.action, turn);
+                return self.serve(job, request.action, state);
             }
         } else {
-            turn.stats.writes += 1;
-            self.quorums.begin_reads_before(&job.admitted.target, turn);
+            state.stats.writes += 1;
+            self.quorums.begin_reads_before(&job.admitted.target, state);
         }
         if route == Route::Group {
-            return match self.snapshot_peer(&job, &request, turn) {
-                Some(peer) => self.begin_snapshot(job, request, peer, turn),
-                None => self.begin_attempts(job, request, turn),
+            return match self.snapshot_peer(&job, &request, state) {
+                Some(peer) => self.begin_snapshot(job, request, peer, state),
+                None => self.begin_attempts(job, request, state),
             };
         }
-        self.serve_or_forward(job, request, turn);
+        self.serve_or_forward(job, request, state);
     }
 
     /// Coordinates a plain write or a merging step here, or forwards it to the node that must do so.
-    pub(crate) fn serve_or_forward(&mut self, job: Job, request: Request, turn: &mut Turn) {
+    pub(crate) fn serve_or_forward(&mut self, job: Job, request: Request, state: &mut NodeState) {
         if let Origin::Forwarded(..) = job.origin
-            && let Some(failure) = self.refusal(&job.admitted, &request.action, turn)
+            && let Some(failure) = self.refusal(&job.admitted, &request.action, state)
         {
-            return self.quorums.finish(job.origin, Outcome::Failed(failure), turn);
+            return self.quorums.finish(job.origin, Outcome::Failed(failure), state);
         }
-        match self.next_coordinator(&job, &request.action, &[], turn) {
-            Some(node) if node != turn.own() => {
-                self.forward(ForwardOp::new(job, node, request, turn), turn);
+        match self.next_coordinator(&job, &request.action, &[], state) {
+            Some(node) if node != state.own() => {
+                self.forward(ForwardOp::new(job, node, request, state), state);
             }
-            _ => self.serve(job, request.action, turn),
+            _ => self.serve(job, request.action, state),
         }
     }
 
     /// Coordinates a request on this node, or fails it if this node cannot.
-    pub(crate) fn serve(&mut self, job: Job, action: Action, turn: &mut Turn) {
+    pub(crate) fn serve(&mut self, job: Job, action: Action, state: &mut NodeState) {
         debug_assert!(
-            job.admitted.record <= turn.placement.version(),
+            job.admitted.record <= state.placement.version(),
             "the request refers to an unknown ring"
         );
-        if !turn.has_room_for(&job.admitted, &action) {
-            let failure = turn.disk_full();
-            return self.quorums.finish(job.origin, Outcome::Failed(failure), turn);
+        if !state.has_room_for(&job.admitted, &action) {
+            let failure = state.disk_full();
+            return self.quorums.finish(job.origin, Outcome::Failed(failure), state);
         }
-        if !Self::may_serve(&job.admitted, &action, turn) {
-            let own = std::iter::once((turn.own(), ReplicaError::NotReady));
+        if !Self::may_serve(&job.admitted, &action, state) {
+            let own = std::iter::once((state.own(), ReplicaError::NotReady));
             let (w, needed) = (job.admitted.w, job.admitted.needs_w());
             let outcome = unavailable(Intent::Write, w, (needed, 0), own);
-            return self.quorums.finish(job.origin, outcome, turn);
+            return self.quorums.finish(job.origin, outcome, state);
         }
         match action {
-            Action::Get => self.quorums.read_or_share(job, turn),
-            Action::Peek | Action::Fetch => self.quorums.begin_read(job, turn),
-            Action::GetEach(_) => self.decline_each(job, turn),
-            Action::Idle => self.quorums.begin_idle(job, turn),
+            Action::Get => self.quorums.read_or_share(job, state),
+            Action::Peek | Action::Fetch => self.quorums.begin_read(job, state),
+            Action::GetEach(_) => self.decline_each(job, state),
+            Action::Idle => self.quorums.begin_idle(job, state),
             Action::Put { value, expiry, context } => {
-                self.quorums.begin_put(job, value, expiry, context, turn);
+                self.quorums.begin_put(job, value, expiry, context, state);
             }
-            Action::Delete { context } => self.quorums.begin_delete(job, context, turn),
+            Action::Delete { context } => self.quorums.begin_delete(job, context, state),
             Action::Update(update) => {
-                self.queues.queue_update(job, Task::Update(update), &mut self.quorums, turn);
+                self.queues.queue_update(job, Task::Update(update), &mut self.quorums, state);
             }
             Action::Run(program) => {
-                self.queues.queue_update(job, Task::of_program(program), &mut self.quorums, turn);
+                self.queues.queue_update(job, Task::of_program(program), &mut self.quorums, state);
             }
             Action::Pipeline(programs) => {
-                self.queues.queue_update(job, Task::Pipeline(programs), &mut self.quorums, turn);
+                self.queues.queue_update(job, Task::Pipeline(programs), &mut self.quorums, state);
             }
-            Action::Inspect => self.quorums.begin_inspect(job, turn),
+            Action::Inspect => self.quorums.begin_inspect(job, state),
             Action::Keys { from_hash, limit, .. } => {
-                self.quorums.begin_listing(job, from_hash, limit, turn);
+                self.quorums.begin_listing(job, from_hash, limit, state);
             }
-            Action::Count { from } => self.quorums.begin_counting(job, from, turn),
+            Action::Count { from } => self.quorums.begin_counting(job, from, state),
             Action::Objects { query, allow_incomplete } => {
-                self.quorums.begin_objects(job, query, allow_incomplete, turn);
+                self.quorums.begin_objects(job, query, allow_incomplete, state);
             }
-            Action::Heat => self.quorums.begin_heat(job.origin, None, turn),
+            Action::Heat => self.quorums.begin_heat(job.origin, None, state),
             Action::Consistent(_) => {
-                self.quorums.finish(job.origin, Outcome::Failed(Failure::NotConsistent), turn);
+                self.quorums.finish(job.origin, Outcome::Failed(Failure::NotConsistent), state);
             }
         }
     }
 
     /// Queues a request that this node has admitted as the leader.
-    pub fn run_fenced(&mut self, it: Admitted, turn: &mut Turn) {
+    pub fn run_fenced(&mut self, it: Admitted, state: &mut NodeState) {
         let Admitted { ticket, request, pair_bytes_max } = it;
         let origin = Origin::Fenced(Box::new(ticket));
         // This node's own attempt has passed the limit of operations already.
-        let is_own = ticket.id.origin.0 == turn.own();
+        let is_own = ticket.id.origin.0 == state.own();
         let others = if is_own { 0 } else { self.operations.len() + self.queues.len() };
-        match self.quorums.admit(&request, pair_bytes_max, others, turn) {
+        match self.quorums.admit(&request, pair_bytes_max, others, state) {
             Ok(mut admitted) => {
-                use_majority(&mut admitted, turn);
+                use_majority(&mut admitted, state);
                 admitted.is_use = !ticket.checks_expiry;
                 self.queues.drop_deposed_step(
-                    QueueId::of(&origin, &admitted.target, turn),
+                    QueueId::of(&origin, &admitted.target, state),
                     ticket.ballot,
                     &mut self.quorums,
-                    turn,
+                    state,
                 );
-                self.serve(Job { origin, admitted }, request.action, turn);
+                self.serve(Job { origin, admitted }, request.action, state);
             }
-            Err(failure) => self.quorums.finish(origin, Outcome::Failed(failure), turn),
+            Err(failure) => self.quorums.finish(origin, Outcome::Failed(failure), state),
         }
     }
 
     /// Reads a key that a lost peer has written here, so that the read repairs the other owners.
-    pub fn repair_orphan(&mut self, target: &Target, turn: &mut Turn) {
+    pub fn repair_orphan(&mut self, target: &Target, state: &mut NodeState) {
         let (namespace, key, r) = (target.namespace, target.shared_key(), Some(Level::Quorum));
         let request =
             Request { namespace, key, action: Action::Peek, r, w: None, timeout_ms: None };
-        if turn.admission().is_ok()
-            && let Ok(mut admitted) = self.admit(&request, PAIR_BYTES_MAX, turn)
+        if state.admission().is_ok()
+            && let Ok(mut admitted) = self.admit(&request, PAIR_BYTES_MAX, state)
             && admitted.has_fenced_steps()
             && admitted
                 .sets
                 .voters()
-                .is_reached(Level::Quorum, &admitted.owners, |it| turn.can_ask(it))
+                .is_reached(Level::Quorum, &admitted.owners, |it| state.can_ask(it))
         {
             (admitted.sloppy, admitted.counts_misses) = (false, false);
             self.quorums.begin_read_at(
                 Job { origin: Origin::Nobody, admitted },
-                Some(turn.own()),
-                turn,
+                Some(state.own()),
+                state,
             );
         }
     }
 }
 
 /// The outcome of a write on a node that has had no answer from another machine since its start.
-fn without_peers(admitted: &AdmittedRequest, turn: &Turn) -> Outcome {
-    let others = admitted.owners.iter().copied().filter(|&owner| owner != turn.own());
-    let missing = others.map(|owner| (owner, turn.why_not(owner)));
+fn without_peers(admitted: &AdmittedRequest, state: &NodeState) -> Outcome {
+    let others = admitted.owners.iter().copied().filter(|&owner| owner != state.own());
+    let missing = others.map(|owner| (owner, state.why_not(owner)));
     unavailable(Intent::Write, admitted.w, (admitted.needs_w(), 0), missing)
 }
 
 /// Counts the keys of a pipeline's later programs towards the hot keys.
 #[inline]
-fn count_later_keys(request: &Request, turn: &mut Turn) {
+fn count_later_keys(request: &Request, state: &mut NodeState) {
     for pair in request.action.programs().windows(2).filter(|it| it[0].keys[0] != it[1].keys[0]) {
-        if let Some(target) = turn.placement.locate(request.namespace, &pair[1].keys[0]) {
-            turn.heat.count(&target);
+        if let Some(target) = state.placement.locate(request.namespace, &pair[1].keys[0]) {
+            state.heat.count(&target);
         }
     }
 }
@@ -243,15 +243,15 @@ pub(super) fn route_in_slot(
     origin: &Origin,
     request: &Request,
     admitted: &AdmittedRequest,
-    turn: &Turn,
+    state: &NodeState,
 ) -> Route {
-    let mut facts = route_facts::within_slot(request, admitted, turn);
+    let mut facts = route_facts::within_slot(request, admitted, state);
     // A node forwards an update only if it has found no leader. But the steps may merge in its
     // older ring, and version 0.5.0 seeks no leader for a single copy.
     if let Origin::Forwarded(from, _) = *origin
         && request.action.is_serialised()
-        && turn.placement.is_known_at(turn.peers.record_of(from), admitted.target.partition)
-        && (admitted.sets.in_force > 1 || admitted.owners[0] != turn.own())
+        && state.placement.is_known_at(state.peers.record_of(from), admitted.target.partition)
+        && (admitted.sets.in_force > 1 || admitted.owners[0] != state.own())
     {
         facts.refusal = Some(Refusal::NoMajority);
     }
@@ -264,23 +264,23 @@ pub(super) fn route_in_slot(
 fn route_for_client(
     request: &mut Request,
     admitted: &AdmittedRequest,
-    turn: &Turn,
+    state: &NodeState,
 ) -> Option<Route> {
     if request.action.programs().is_empty() {
         if is_hidden(&request.key) {
             return None;
         }
-    } else if turn.placement.spans_slots(request) {
-        let route = |request: &Request| choose(&route_facts::across_slots(request, admitted, turn));
+    } else if state.placement.spans_slots(request) {
+        let route = |request: &Request| choose(&route_facts::across_slots(request, admitted, state));
         if route(request) == Route::Group {
             return Some(Route::Group);
         }
-        if !super::pipelines::shorten(request, admitted, turn) {
+        if !super::pipelines::shorten(request, admitted, state) {
             return None;
         }
-        if turn.placement.spans_slots(request) {
+        if state.placement.spans_slots(request) {
             return (route(request) == Route::Group).then_some(Route::Group);
         }
     }
-    Some(choose(&route_facts::within_slot(request, admitted, turn)))
+    Some(choose(&route_facts::within_slot(request, admitted, state)))
 }

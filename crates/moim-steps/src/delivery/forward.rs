@@ -19,7 +19,7 @@ use moim_protocol::api::{Failure, Intent, NotReady, Outcome, ReplicaError, Reque
 use moim_protocol::message::{Message, OpId};
 use moim_replication::quorums::{Job, Origin, Quorums};
 use moim_state::admitted::{AdmittedRequest, unavailable};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{Delivery, Operation};
 
@@ -36,8 +36,8 @@ pub(crate) struct ForwardOp {
 }
 
 impl ForwardOp {
-    pub(super) fn new(job: Job, node: NodeId, request: Request, turn: &Turn) -> Self {
-        Self { job, node, request, refused: Vec::new(), started_mono_ms: turn.now.mono_ms }
+    pub(super) fn new(job: Job, node: NodeId, request: Request, state: &NodeState) -> Self {
+        Self { job, node, request, refused: Vec::new(), started_mono_ms: state.now.mono_ms }
     }
 }
 
@@ -87,20 +87,20 @@ impl Delivery {
     }
 
     /// Sends a request to the node in `op`.
-    pub(super) fn forward(&mut self, mut op: ForwardOp, turn: &mut Turn) {
+    pub(super) fn forward(&mut self, mut op: ForwardOp, state: &mut NodeState) {
         let AdmittedRequest { deadline_mono_ms, pair_bytes_max, r, w, .. } = op.job.admitted;
         // This data centre has no owners, so local levels mean the plain ones. Keep that meaning on
         // the receiver.
         if !op.job.admitted.centres.is_empty() && !op.job.admitted.has_near_owners() {
             (op.request.r, op.request.w) = (Some(r.anywhere()), Some(w.anywhere()));
         }
-        let (node, budget_ms) = (op.node, turn.budget_ms(deadline_mono_ms));
-        debug_assert_ne!(node, turn.own(), "a node forwarded a request to itself");
-        op.started_mono_ms = turn.now.mono_ms;
+        let (node, budget_ms) = (op.node, state.budget_ms(deadline_mono_ms));
+        debug_assert_ne!(node, state.own(), "a node forwarded a request to itself");
+        op.started_mono_ms = state.now.mono_ms;
         op.request.timeout_ms = Some(budget_ms.saturating_sub(RETURN_MS).max(1));
         let request = Box::new(op.request.clone());
-        let id = self.register(deadline_mono_ms, Operation::Forward(Box::new(op)), turn);
-        turn.send_plain(node, Message::Forward { op: id, request, budget_ms, pair_bytes_max });
+        let id = self.register(deadline_mono_ms, Operation::Forward(Box::new(op)), state);
+        state.send_plain(node, Message::Forward { op: id, request, budget_ms, pair_bytes_max });
     }
 
     /// Coordinates a request that a peer has forwarded. A duplicate message is dropped, because the
@@ -113,21 +113,21 @@ impl Delivery {
         mut request: Request,
         budget_ms: u32,
         pair_bytes_max: u64,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         if !self.forwarded.insert(from, id) {
             return;
         }
         // The budget has the time in transit deducted. The sender has given up if none is left.
         if budget_ms == 0 {
-            turn.stats.expired += 1;
+            state.stats.expired += 1;
             return;
         }
         request.timeout_ms = request.timeout_ms.map(|timeout_ms| timeout_ms.min(budget_ms));
-        self.coordinate(Origin::Forwarded(from, id), request, pair_bytes_max, turn);
+        self.coordinate(Origin::Forwarded(from, id), request, pair_bytes_max, state);
     }
 
-    pub fn on_forward_reply(&mut self, from: NodeId, id: OpId, outcome: Outcome, turn: &mut Turn) {
+    pub fn on_forward_reply(&mut self, from: NodeId, id: OpId, outcome: Outcome, state: &mut NodeState) {
         let awaited =
             matches!(self.operations.get_mut(id), Some(Operation::Forward(op)) if op.node == from);
         if !awaited {
@@ -135,56 +135,56 @@ impl Delivery {
         }
         let Some(Operation::Forward(op)) = self.operations.remove(id) else { return };
         let mut op = *op;
-        Quorums::follow_ring(&mut op.job.admitted, turn);
+        Quorums::follow_ring(&mut op.job.admitted, state);
         self.handover.note_answer(from, is_refusal(&outcome));
         if !is_refusal(&outcome) {
-            return self.quorums.finish(op.job.origin, outcome, turn);
+            return self.quorums.finish(op.job.origin, outcome, state);
         }
-        self.forward_to_next(op, outcome, turn);
+        self.forward_to_next(op, outcome, state);
     }
 
     /// Handles a forwarded request whose coordinator will not answer. A read-only request moves on
     /// to the next owner.
-    pub(super) fn forward_lost(&mut self, id: OpId, turn: &mut Turn) {
+    pub(super) fn forward_lost(&mut self, id: OpId, state: &mut NodeState) {
         let Some(Operation::Forward(mut op)) = self.operations.remove(id) else { return };
         if !op.request.action.is_read() {
-            return self.forward_deadline(*op, turn);
+            return self.forward_deadline(*op, state);
         }
-        Quorums::follow_ring(&mut op.job.admitted, turn);
-        self.forward_to_next(*op, Outcome::Failed(Failure::NotReady(NotReady::Stopping)), turn);
+        Quorums::follow_ring(&mut op.job.admitted, state);
+        self.forward_to_next(*op, Outcome::Failed(Failure::NotReady(NotReady::Stopping)), state);
     }
 
-    fn forward_to_next(&mut self, mut op: ForwardOp, outcome: Outcome, turn: &mut Turn) {
+    fn forward_to_next(&mut self, mut op: ForwardOp, outcome: Outcome, state: &mut NodeState) {
         op.refused.push(op.node);
-        match self.next_coordinator(&op.job, &op.request.action, &op.refused, turn) {
-            Some(node) if node == turn.own() => {
-                self.serve(op.job, op.request.action, turn);
+        match self.next_coordinator(&op.job, &op.request.action, &op.refused, state) {
+            Some(node) if node == state.own() => {
+                self.serve(op.job, op.request.action, state);
             }
-            Some(node) => self.forward(ForwardOp { node, ..op }, turn),
+            Some(node) => self.forward(ForwardOp { node, ..op }, state),
             // The other clocks are as far ahead and accept this node's stamps, or the request needs no stamp.
-            None if turn.is_ahead() || op.request.action.is_read() => {
-                self.serve(op.job, op.request.action, turn);
+            None if state.is_ahead() || op.request.action.is_read() => {
+                self.serve(op.job, op.request.action, state);
             }
             None => {
                 let outcome = nobody(&op, outcome);
-                self.quorums.finish(op.job.origin, outcome, turn);
+                self.quorums.finish(op.job.origin, outcome, state);
             }
         }
     }
 
     /// Forwards a request whose slot has moved away from this node to an owner.
-    pub(crate) fn forward_moved(&mut self, job: Job, request: Request, turn: &mut Turn) {
+    pub(crate) fn forward_moved(&mut self, job: Job, request: Request, state: &mut NodeState) {
         if job.admitted.has_fenced_steps() {
-            return self.begin_attempts(job, request, turn);
+            return self.begin_attempts(job, request, state);
         }
-        let next = self.next_coordinator(&job, &request.action, &[], turn);
+        let next = self.next_coordinator(&job, &request.action, &[], state);
         if let Some(owner) = next.filter(|node| job.admitted.owners.contains(node)) {
-            return self.forward(ForwardOp::new(job, owner, request, turn), turn);
+            return self.forward(ForwardOp::new(job, owner, request, state), state);
         }
         let missing = job.admitted.owners.iter().map(|&owner| (owner, ReplicaError::NotReady));
         let counts = (job.admitted.needs_w(), 0);
         let outcome = unavailable(Intent::Write, job.admitted.w, counts, missing);
-        self.quorums.finish(job.origin, outcome, turn);
+        self.quorums.finish(job.origin, outcome, state);
     }
 
     /// Lets forwarded requests try `node` again, because it has started to accept updates.
@@ -196,14 +196,14 @@ impl Delivery {
         }
     }
 
-    pub(crate) fn forward_deadline(&mut self, op: ForwardOp, turn: &mut Turn) {
-        turn.missed_deadline(op.node);
-        let waited_ms = turn.now.mono_ms.saturating_sub(op.started_mono_ms);
+    pub(crate) fn forward_deadline(&mut self, op: ForwardOp, state: &mut NodeState) {
+        state.missed_deadline(op.node);
+        let waited_ms = state.now.mono_ms.saturating_sub(op.started_mono_ms);
         let waited_ms = u32::try_from(waited_ms).unwrap_or(u32::MAX);
         self.quorums.finish(
             op.job.origin,
             Outcome::Failed(Failure::Timeout { node: op.node, waited_ms }),
-            turn,
+            state,
         );
     }
 }

@@ -15,7 +15,7 @@ use moim_core::NodeId;
 use moim_core::maps::{VecMap, VecSet};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::mutations::Mutation;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Delivery;
 
@@ -61,16 +61,16 @@ enum Stage {
 impl Delivery {
     /// Sends the handover once this node is serving, and releases the queued updates when no peer
     /// is pending. Called at the start of each turn.
-    pub(crate) fn advance_handover(&mut self, turn: &mut Turn) {
+    pub(crate) fn advance_handover(&mut self, state: &mut NodeState) {
         if matches!(self.handover.stage, Stage::Starting)
-            && turn.adopted
-            && !turn.completeness.is_rejoining()
+            && state.adopted
+            && !state.completeness.is_rejoining()
         {
-            self.claim_keys(turn.peers.connected(), turn);
+            self.claim_keys(state.peers.connected(), state);
         }
         let Stage::Awaits { peers, until_mono_ms, .. } = &mut self.handover.stage else { return };
-        peers.retain(|&peer| turn.peers.is_reachable(peer));
-        if peers.is_empty() || *until_mono_ms <= turn.now.mono_ms {
+        peers.retain(|&peer| state.peers.is_reachable(peer));
+        if peers.is_empty() || *until_mono_ms <= state.now.mono_ms {
             self.handover.stage = Stage::Done;
             self.queues.release(&mut self.quorums);
         }
@@ -80,46 +80,46 @@ impl Delivery {
     /// with an older ring replies once it has adopted the new one.
     ///
     /// A large cluster asks only the co-owners, if `former` has those of the previous record.
-    pub fn claim_keys_again(&mut self, former: Option<&[NodeId]>, turn: &mut Turn) {
+    pub fn claim_keys_again(&mut self, former: Option<&[NodeId]>, state: &mut NodeState) {
         if !matches!(self.handover.stage, Stage::Starting) {
             self.queues.hold();
-            let mut peers = turn.peers.connected();
-            if let Some(former) = former.filter(|_| turn.peers.is_large()) {
-                peers.retain(|it| former.contains(it) || turn.placement.co_owners().contains(it));
+            let mut peers = state.peers.connected();
+            if let Some(former) = former.filter(|_| state.peers.is_large()) {
+                peers.retain(|it| former.contains(it) || state.placement.co_owners().contains(it));
             }
-            self.claim_keys(peers, turn);
-            self.advance_handover(turn);
+            self.claim_keys(peers, state);
+            self.advance_handover(state);
         }
     }
 
-    fn claim_keys(&mut self, mut peers: Vec<NodeId>, turn: &mut Turn) {
-        let op = turn.next_op();
+    fn claim_keys(&mut self, mut peers: Vec<NodeId>, state: &mut NodeState) {
+        let op = state.next_op();
         // A peer without a record has accepted no updates, and would not reply until it has one.
-        peers.retain(|&peer| turn.peers.record_of(peer) > 0);
-        if turn.has_bug(Mutation::SerialiseAtOnce) {
+        peers.retain(|&peer| state.peers.record_of(peer) > 0);
+        if state.has_bug(Mutation::SerialiseAtOnce) {
             peers.clear();
         }
         for &peer in &peers {
-            turn.send_plain(peer, Message::Handover { op });
+            state.send_plain(peer, Message::Handover { op });
         }
         // Leave the other half of the timeout for the updates that are queued here.
-        let until_mono_ms = turn.now.mono_ms + u64::from(turn.options.request_timeout_ms / 2);
+        let until_mono_ms = state.now.mono_ms + u64::from(state.options.request_timeout_ms / 2);
         let peers = peers.into_iter().collect();
         self.handover.stage = Stage::Awaits { op, peers, until_mono_ms };
     }
 
     /// Makes the clients that wait for keys on this node ask again, because some groups have another leader.
-    pub fn renew_wake_ups(&mut self, turn: &mut Turn) {
-        self.queues.wake_all(turn);
+    pub fn renew_wake_ups(&mut self, state: &mut NodeState) {
+        self.queues.wake_all(state);
     }
 
     /// Records that a peer has finished its updates of this node's keys.
-    pub fn on_handed_over(&mut self, from: NodeId, id: OpId, turn: &mut Turn) {
+    pub fn on_handed_over(&mut self, from: NodeId, id: OpId, state: &mut NodeState) {
         if let Stage::Awaits { op, peers, .. } = &mut self.handover.stage
             && *op == id
         {
             peers.remove(&from);
-            self.advance_handover(turn);
+            self.advance_handover(state);
         }
     }
 
@@ -133,8 +133,8 @@ impl Delivery {
 
     /// Replies to the handovers of peers whose keys have no more updates on this node. Called at
     /// the end of each turn.
-    pub fn hand_over_keys(&mut self, turn: &mut Turn) {
-        let own = turn.own();
+    pub fn hand_over_keys(&mut self, state: &mut NodeState) {
+        let own = state.own();
         debug_assert!(self.queues.gets_on(), "a queue is stuck");
         let Self { handover, queues, .. } = self;
         let is_done = |peer: NodeId| !queues.has_any(|owners| comes_before(peer, own, owners));
@@ -142,7 +142,7 @@ impl Delivery {
         let done: Vec<(NodeId, OpId)> = claims.map(|(&peer, &op)| (peer, op)).collect();
         for (peer, op) in done {
             self.handover.claims.remove(&peer);
-            turn.send_plain(peer, Message::HandedOver { op });
+            state.send_plain(peer, Message::HandedOver { op });
         }
     }
 }

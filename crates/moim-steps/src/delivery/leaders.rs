@@ -8,7 +8,7 @@ use moim_core::NodeId;
 use moim_protocol::api::Action;
 use moim_protocol::consensus::RequestKey;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{Delivery, Operation};
 
@@ -25,8 +25,8 @@ pub(super) fn is_brief(action: &Action) -> bool {
 }
 
 /// Whether a request asks this owner only after the others.
-pub(super) fn is_bypassed(owner: NodeId, admitted: &AdmittedRequest, turn: &Turn) -> bool {
-    turn.is_bypassed_in(admitted.target.namespace, &admitted.owners, owner)
+pub(super) fn is_bypassed(owner: NodeId, admitted: &AdmittedRequest, state: &NodeState) -> bool {
+    state.is_bypassed_in(admitted.target.namespace, &admitted.owners, owner)
 }
 
 /// Whether a brief request should leave its leader for the owner that `next` returns.
@@ -34,46 +34,46 @@ pub(super) fn should_leave(
     leader: NodeId,
     next: impl FnOnce() -> Option<NodeId>,
     admitted: &AdmittedRequest,
-    turn: &Turn,
+    state: &NodeState,
 ) -> bool {
-    leader != turn.own()
-        && is_bypassed(leader, admitted, turn)
-        && turn.now.mono_ms < admitted.deadline_mono_ms
-        && next().is_some_and(|it| !is_bypassed(it, admitted, turn))
+    leader != state.own()
+        && is_bypassed(leader, admitted, state)
+        && state.now.mono_ms < admitted.deadline_mono_ms
+        && next().is_some_and(|it| !is_bypassed(it, admitted, state))
 }
 
 /// Probes the leader of a brief request if it has gone quiet.
-pub(super) fn probe_if_quiet(leader: NodeId, admitted: &AdmittedRequest, turn: &mut Turn) {
+pub(super) fn probe_if_quiet(leader: NodeId, admitted: &AdmittedRequest, state: &mut NodeState) {
     let AdmittedRequest { target, owners, sets, .. } = admitted;
-    let quiet_since_ms = turn.now.mono_ms.saturating_sub(turn.probe_after_ms() / 2);
-    if turn.peers.is_silent_since(leader, quiet_since_ms)
-        && let Some(witness) = turn.witness_against(leader, target.namespace, owners, *sets)
+    let quiet_since_ms = state.now.mono_ms.saturating_sub(state.probe_after_ms() / 2);
+    if state.peers.is_silent_since(leader, quiet_since_ms)
+        && let Some(witness) = state.witness_against(leader, target.namespace, owners, *sets)
     {
-        turn.probe(leader, Some(witness));
+        state.probe(leader, Some(witness));
     }
 }
 
 /// The time until the next probe for an attempt that was sent at this time. The probes become rarer.
-pub(super) fn next_probe_ms(sent_mono_ms: u64, turn: &Turn) -> u64 {
-    turn.probe_after_ms().max((turn.now.mono_ms - sent_mono_ms) / 2)
+pub(super) fn next_probe_ms(sent_mono_ms: u64, state: &NodeState) -> u64 {
+    state.probe_after_ms().max((state.now.mono_ms - sent_mono_ms) / 2)
 }
 
 impl Delivery {
     /// Returns the id for a new request.
-    pub(super) fn next_request_key(&mut self, turn: &Turn) -> RequestKey {
+    pub(super) fn next_request_key(&mut self, state: &NodeState) -> RequestKey {
         self.last_submission += 1;
-        RequestKey { origin: (turn.own(), turn.run), number: self.last_submission }
+        RequestKey { origin: (state.own(), state.run), number: self.last_submission }
     }
 
     /// Retries the requests whose leader is bypassed, or can no longer be reached on their route.
-    pub fn reroute(&mut self, turn: &mut Turn) {
+    pub fn reroute(&mut self, state: &mut NodeState) {
         let is_held_up = |op: &Operation| match op {
-            Operation::Attempt(op) => op.needs_other_route(turn),
-            Operation::Submission(op) => op.needs_other_route(turn),
+            Operation::Attempt(op) => op.needs_other_route(state),
+            Operation::Submission(op) => op.needs_other_route(state),
             Operation::Forward(_) | Operation::Snapshot(_) => false,
         };
         for id in self.operations.ids_where(is_held_up) {
-            self.on_lost(id, turn);
+            self.on_lost(id, state);
         }
     }
 }

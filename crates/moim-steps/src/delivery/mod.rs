@@ -41,7 +41,7 @@ use moim_protocol::message::OpId;
 use moim_protocol::message::fence::Answer;
 use moim_replication::quorums::Quorums;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use self::forward::RecentForwards;
 use self::handover::Handover;
@@ -107,21 +107,21 @@ impl Delivery {
         &mut self,
         request: &Request,
         allowed_bytes: u64,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<AdmittedRequest, Failure> {
-        self.quorums.admit(request, allowed_bytes, self.operations.len() + self.queues.len(), turn)
+        self.quorums.admit(request, allowed_bytes, self.operations.len() + self.queues.len(), state)
     }
 
     /// Gives the running requests their new owners after a ring change since record version `before`.
-    pub fn ring_changed(&mut self, before: u64, turn: &mut Turn) {
-        self.quorums.dissolve_read_batches(turn);
+    pub fn ring_changed(&mut self, before: u64, state: &mut NodeState) {
+        self.quorums.dissolve_read_batches(state);
         let place = |admitted: &mut AdmittedRequest| {
-            if !turn.placement.is_known_at(before, admitted.target.partition) {
-                Quorums::place_anew(admitted, turn);
+            if !state.placement.is_known_at(before, admitted.target.partition) {
+                Quorums::place_anew(admitted, state);
             }
         };
         self.queues.place_anew(place, &mut self.quorums);
-        self.quorums.ring_changed(before, turn);
+        self.quorums.ring_changed(before, state);
     }
 
     /// Whether this request waits for another node.
@@ -130,38 +130,38 @@ impl Delivery {
     }
 
     /// Ends an operation whose deadline has passed. Returns whether it belongs to this part or to the quorums.
-    pub fn on_deadline(&mut self, id: OpId, turn: &mut Turn) -> bool {
+    pub fn on_deadline(&mut self, id: OpId, state: &mut NodeState) -> bool {
         match self.operations.remove(id) {
-            Some(Operation::Forward(op)) => self.forward_deadline(*op, turn),
-            Some(Operation::Submission(op)) => self.submission_deadline(*op, turn),
-            Some(Operation::Attempt(op)) => self.attempts_deadline(*op, turn),
-            Some(Operation::Snapshot(op)) => self.on_late_snapshot(id, op, turn),
-            None => return self.quorums.on_deadline(id, turn),
+            Some(Operation::Forward(op)) => self.forward_deadline(*op, state),
+            Some(Operation::Submission(op)) => self.submission_deadline(*op, state),
+            Some(Operation::Attempt(op)) => self.attempts_deadline(*op, state),
+            Some(Operation::Snapshot(op)) => self.on_late_snapshot(id, op, state),
+            None => return self.quorums.on_deadline(id, state),
         }
         true
     }
 
     /// Records that `node` failed its part of an operation. Returns whether the operation belongs to this part or to the
     /// quorums.
-    pub fn refused(&mut self, id: OpId, node: NodeId, why: ReplicaError, turn: &mut Turn) -> bool {
-        self.on_lost(id, turn) || self.quorums.refused(id, node, why, turn)
+    pub fn refused(&mut self, id: OpId, node: NodeId, why: ReplicaError, state: &mut NodeState) -> bool {
+        self.on_lost(id, state) || self.quorums.refused(id, node, why, state)
     }
 
     /// Continues a request that will get no answer from its node. Returns whether there is such a request.
-    fn on_lost(&mut self, id: OpId, turn: &mut Turn) -> bool {
+    fn on_lost(&mut self, id: OpId, state: &mut NodeState) -> bool {
         match self.operations.get(id) {
-            Some(Operation::Forward(_)) => self.forward_lost(id, turn),
-            Some(Operation::Submission(_)) => self.submission_lost(id, turn),
-            Some(Operation::Attempt(_)) => self.on_attempt_answer(id, Answer::Unknown, turn),
-            Some(Operation::Snapshot(_)) => self.give_up_snapshot(id, turn),
+            Some(Operation::Forward(_)) => self.forward_lost(id, state),
+            Some(Operation::Submission(_)) => self.submission_lost(id, state),
+            Some(Operation::Attempt(_)) => self.on_attempt_answer(id, Answer::Unknown, state),
+            Some(Operation::Snapshot(_)) => self.give_up_snapshot(id, state),
             None => return false,
         }
         true
     }
 
     /// Stops all operations from waiting for `node`, which will send no more replies.
-    pub fn give_up_on(&mut self, node: NodeId, turn: &mut Turn) {
-        for id in self.all_operations(turn) {
+    pub fn give_up_on(&mut self, node: NodeId, state: &mut NodeState) {
+        for id in self.all_operations(state) {
             let waits = match self.operations.get(id) {
                 Some(Operation::Forward(op)) => op.node == node,
                 Some(Operation::Submission(op)) => op.waits_for(node),
@@ -170,21 +170,21 @@ impl Delivery {
                 None => self.quorums.waits_for(id, node),
             };
             if waits {
-                self.refused(id, node, ReplicaError::Unreachable, turn);
+                self.refused(id, node, ReplicaError::Unreachable, state);
             }
         }
     }
 
     /// Ends all operations as if their deadlines had passed.
-    pub(crate) fn end_all(&mut self, turn: &mut Turn) {
-        for id in self.all_operations(turn) {
-            self.on_deadline(id, turn);
+    pub(crate) fn end_all(&mut self, state: &mut NodeState) {
+        for id in self.all_operations(state) {
+            self.on_deadline(id, state);
         }
     }
 
     /// Turns the batched reads into operations, and returns the ids of all operations, oldest first.
-    fn all_operations(&mut self, turn: &mut Turn) -> Vec<OpId> {
-        self.quorums.dissolve_read_batches(turn);
+    fn all_operations(&mut self, state: &mut NodeState) -> Vec<OpId> {
+        self.quorums.dissolve_read_batches(state);
         let mut ids = self.quorums.operation_ids();
         ids.extend(self.operations.ids());
         ids.sort_unstable();
@@ -192,10 +192,10 @@ impl Delivery {
     }
 
     /// Registers an operation and sets the timer for its deadline.
-    fn register(&mut self, deadline_mono_ms: u64, operation: Operation, turn: &mut Turn) -> OpId {
-        let id = turn.next_op();
+    fn register(&mut self, deadline_mono_ms: u64, operation: Operation, state: &mut NodeState) -> OpId {
+        let id = state.next_op();
         self.operations.insert(id, operation);
-        turn.timers.set(deadline_mono_ms, Timer::Deadline(id));
+        state.timers.set(deadline_mono_ms, Timer::Deadline(id));
         id
     }
 }

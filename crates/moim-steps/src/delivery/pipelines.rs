@@ -7,7 +7,7 @@ use moim_protocol::program::Program;
 use moim_protocol::pushes;
 use moim_protocol::rule::Safeguard;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// This many ordinary steps in a row take about as long as one wide step, and lock nothing.
 const STEPS_MAX: usize = 3;
@@ -16,7 +16,7 @@ const STEPS_MAX: usize = 3;
 const NEIGHBOURS_MIN: usize = 64;
 
 /// Shortens a request that needs a wide step. Returns whether it has changed.
-pub(super) fn shorten(request: &mut Request, admitted: &AdmittedRequest, turn: &Turn) -> bool {
+pub(super) fn shorten(request: &mut Request, admitted: &AdmittedRequest, state: &NodeState) -> bool {
     let namespace = request.namespace;
     let Action::Pipeline(programs) = &mut request.action else { return false };
     // A bulk command needs a step of its own.
@@ -26,7 +26,7 @@ pub(super) fn shorten(request: &mut Request, admitted: &AdmittedRequest, turn: &
     }
     let has_groups = admitted.has_fenced_steps();
     let group_of = |slot| {
-        turn.placement.group_of(Place { partition: turn.partitions_in_force().of(slot), namespace })
+        state.placement.group_of(Place { partition: state.partitions_in_force().of(slot), namespace })
     };
     let share_step = |one: &Program, other: &Program| {
         if one.spans_slots() || other.spans_slots() {
@@ -43,7 +43,7 @@ pub(super) fn shorten(request: &mut Request, admitted: &AdmittedRequest, turn: &
     } else {
         // The transaction coordinator does not know which keys have blocked clients, so the removal
         // goes to its leader.
-        let removals = pushes::removals(programs.iter(), |_| turn.keeps(Safeguard::WaitersFirst));
+        let removals = pushes::removals(programs.iter(), |_| state.keeps(Safeguard::WaitersFirst));
         if !(1..STEPS_MAX).contains(&removals.len()) {
             return false;
         }

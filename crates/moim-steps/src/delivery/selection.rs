@@ -8,7 +8,7 @@ use moim_protocol::namespace::Conflict;
 use moim_protocol::rule::Safeguard;
 use moim_replication::quorums::{Job, Origin, Quorums};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Delivery;
 
@@ -18,13 +18,13 @@ impl Delivery {
         &self,
         admitted: &AdmittedRequest,
         action: &Action,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Option<Failure> {
-        let is_queued = action.is_serialised() && self.queues.has(&admitted.target, turn);
-        if turn.is_ahead() || (turn.is_stopping() && !is_queued) {
+        let is_queued = action.is_serialised() && self.queues.has(&admitted.target, state);
+        if state.is_ahead() || (state.is_stopping() && !is_queued) {
             return Some(Failure::NotReady(NotReady::Stopping));
         }
-        if Self::may_serve(admitted, action, turn) { None } else { turn.readiness().err() }
+        if Self::may_serve(admitted, action, state) { None } else { state.readiness().err() }
     }
 
     /// The next node to coordinate a write, among those that have not rejected it.
@@ -44,22 +44,22 @@ impl Delivery {
         job: &Job,
         action: &Action,
         refused: &[NodeId],
-        turn: &Turn,
+        state: &NodeState,
     ) -> Option<NodeId> {
         let Origin::Forwarded(from, _) = job.origin else {
-            return Self::choose_coordinator(&job.admitted, action, refused, turn);
+            return Self::choose_coordinator(&job.admitted, action, refused, state);
         };
-        let own = turn.own();
+        let own = state.own();
         let admitted = &job.admitted;
         let is_for_owners = admitted.conflict == Conflict::Siblings
             && !admitted.owners.contains(&own)
-            && turn.keeps(Safeguard::SiblingsToOwners);
-        if !(action.is_serialised() || is_for_owners) || turn.is_stopping() {
+            && state.keeps(Safeguard::SiblingsToOwners);
+        if !(action.is_serialised() || is_for_owners) || state.is_stopping() {
             return Some(own);
         }
         let is_able = |node| {
             node != from
-                && Self::can_take(node, admitted, action, turn)
+                && Self::can_take(node, admitted, action, state)
                 && !self.handover.is_refused_by(node)
         };
         let before = admitted.owners.iter().copied().take_while(|&owner| owner != own);
@@ -73,41 +73,41 @@ impl Delivery {
         admitted: &AdmittedRequest,
         action: &Action,
         refused: &[NodeId],
-        turn: &Turn,
+        state: &NodeState,
     ) -> Option<NodeId> {
-        let own = turn.own();
+        let own = state.own();
         let is_able = |node: NodeId| {
             let is_able = if node == own {
-                turn.has_room_for(admitted, action)
-                    && Self::may_serve(admitted, action, turn)
-                    && !turn.is_ahead()
+                state.has_room_for(admitted, action)
+                    && Self::may_serve(admitted, action, state)
+                    && !state.is_ahead()
             } else {
-                Self::can_take(node, admitted, action, turn)
+                Self::can_take(node, admitted, action, state)
             };
             is_able && !refused.contains(&node)
         };
-        let serialised = action.is_serialised() && !turn.has_bug(Mutation::UpdatesAnywhere);
+        let serialised = action.is_serialised() && !state.has_bug(Mutation::UpdatesAnywhere);
         let here = admitted.conflict == Conflict::Lww || admitted.owners.contains(&own);
         if !serialised && here && is_able(own) {
             return Some(own);
         }
         let owner = admitted.owners.iter().copied().find(|&node| is_able(node));
         let is_out =
-            |node| refused.contains(&node) || !Self::can_take(node, admitted, action, turn);
-        let other = owner.or_else(|| Quorums::next_fallback(admitted, is_out, turn));
-        if other.is_some() || !turn.is_ahead() || admitted.conflict != Conflict::Lww {
+            |node| refused.contains(&node) || !Self::can_take(node, admitted, action, state);
+        let other = owner.or_else(|| Quorums::next_fallback(admitted, is_out, state));
+        if other.is_some() || !state.is_ahead() || admitted.conflict != Conflict::Lww {
             return other;
         }
         // This node's clock is too far ahead, so use any peer whose timestamps the owners accept.
-        turn.peers.connected().into_iter().find(|&node| !is_out(node))
+        state.peers.connected().into_iter().find(|&node| !is_out(node))
     }
 
     /// Whether a peer can coordinate this request. A request with a local level
     /// must stay in this data centre, because a remote coordinator would count its own.
-    fn can_take(node: NodeId, admitted: &AdmittedRequest, action: &Action, turn: &Turn) -> bool {
+    fn can_take(node: NodeId, admitted: &AdmittedRequest, action: &Action, state: &NodeState) -> bool {
         let is_local = admitted.w.is_local() || (action.is_serialised() && admitted.r.is_local());
-        let is_near = || turn.placement.may_be_fallback(node, turn.own(), &admitted.target);
-        turn.can_ask(node) && (!(is_local && admitted.has_near_owners()) || is_near())
+        let is_near = || state.placement.may_be_fallback(node, state.own(), &admitted.target);
+        state.can_ask(node) && (!(is_local && admitted.has_near_owners()) || is_near())
     }
 
     /// Whether this node may coordinate a write of this key. A node that is not an owner always
@@ -120,14 +120,14 @@ impl Delivery {
     /// An owner serialises no updates until its rejoin check has finished. Its own copies do not
     /// count yet, so its decisions would depend on which peers it has reached. Peers that have not
     /// reached it would meanwhile serialise the key elsewhere.
-    pub(super) fn may_serve(admitted: &AdmittedRequest, action: &Action, turn: &Turn) -> bool {
-        let is_owner = admitted.owners.contains(&turn.own());
+    pub(super) fn may_serve(admitted: &AdmittedRequest, action: &Action, state: &NodeState) -> bool {
+        let is_owner = admitted.owners.contains(&state.own());
         match admitted.conflict {
             _ if !is_owner || (action.is_read() && !action.is_serialised()) => true,
             Conflict::Siblings => {
-                turn.completeness.serves(admitted.target.partition, admitted.target.namespace)
+                state.completeness.serves(admitted.target.partition, admitted.target.namespace)
             }
-            Conflict::Lww => !action.is_serialised() || !turn.completeness.is_rejoining(),
+            Conflict::Lww => !action.is_serialised() || !state.completeness.is_rejoining(),
         }
     }
 }

@@ -27,7 +27,7 @@ use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin};
 use moim_state::store::{CacheEntry, CacheHints};
-use moim_state::node_state::{Task, Timer, Turn, expires_between};
+use moim_state::node_state::{Task, Timer, NodeState, expires_between};
 
 use super::{Delivery, Operation};
 
@@ -98,9 +98,9 @@ fn command_of(program: &Program) -> Arguments<'_> {
 
 /// Whether only a step can read this copy: it joins the blocks of a bitmap, and it publishes the event `expired`.
 #[inline]
-fn needs_step(target: &Target, copy: &Header, turn: &Turn) -> bool {
+fn needs_step(target: &Target, copy: &Header, state: &NodeState) -> bool {
     matches!(copy, Header::Collection(it) if it.is_bitmap() || it.is_large())
-        || turn.may_announce_expiry(target, copy)
+        || state.may_announce_expiry(target, copy)
 }
 
 /// Runs a program on the next contents. Returns `None` if its reply would be an error.
@@ -126,12 +126,12 @@ fn run(program: &Program, contents: &mut std::slice::IterMut<'_, Content>) -> Op
 
 impl SnapshotOp {
     /// Returns the persisted keys, if all are valid and have the same owners.
-    fn keys(&self, turn: &Turn) -> Option<SnapshotKeys> {
+    fn keys(&self, state: &NodeState) -> Option<SnapshotKeys> {
         let (admitted, namespace) = (&self.job.admitted, self.request.namespace);
-        let scope = turn.placement.scope_of(admitted.target.place());
-        let has_all = scope.partitions().len() == usize::from(turn.placement.partition_count());
+        let scope = state.placement.scope_of(admitted.target.place());
+        let has_all = scope.partitions().len() == usize::from(state.placement.partition_count());
         let locate = |key: &[u8]| {
-            let partition = turn.placement.partition_of(namespace, key)?;
+            let partition = state.placement.partition_of(namespace, key)?;
             let is_valid = !is_hidden(key) && key.len() as u64 <= admitted.pair_bytes_max;
             (is_valid && (has_all || scope.contains(partition))).then_some(partition)
         };
@@ -149,18 +149,18 @@ impl SnapshotOp {
     /// Takes the first digest. Returns the keys for the peer, unless the request needs another path.
     fn begin(
         &mut self,
-        mut is_free: impl FnMut(&Target, Option<&Header>, BatchId, &mut Turn) -> bool,
-        turn: &mut Turn,
+        mut is_free: impl FnMut(&Target, Option<&Header>, BatchId, &mut NodeState) -> bool,
+        state: &mut NodeState,
     ) -> Option<SnapshotKeys> {
-        let keys = self.keys(turn)?;
+        let keys = self.keys(state)?;
         self.targets = keys.targets()?;
-        self.hints = turn.store.locate(&self.targets);
+        self.hints = state.store.locate(&self.targets);
         let values = if self.is_plain() { self.targets.len() } else { 0 };
         self.values.reserve(values);
         let mut room = BytesMut::with_capacity(values * ROOM_BYTES);
         let mut bytes = 0;
         for (target, &hint) in self.targets.iter().zip(&self.hints) {
-            let entry = turn.store.read(&target.data_key, hint, turn.uptime_ms())?;
+            let entry = state.store.read(&target.data_key, hint, state.uptime_ms())?;
             let (header, batch) = (entry.header(), entry.batch());
             let copy = header.as_ref();
             bytes += entry.record_bytes();
@@ -172,8 +172,8 @@ impl SnapshotOp {
                 }
             }
             if bytes > OBJECT_BYTES_MAX
-                || copy.is_some_and(|it| needs_step(target, it, turn))
-                || !is_free(target, copy, batch, turn)
+                || copy.is_some_and(|it| needs_step(target, it, state))
+                || !is_free(target, copy, batch, state)
             {
                 return None;
             }
@@ -185,38 +185,38 @@ impl SnapshotOp {
     /// Returns the contents of the keys, if this node's copies have been the same and free since the read began.
     fn contents(
         &self,
-        mut is_free: impl FnMut(&Target, Option<&Header>, BatchId, &mut Turn) -> bool,
-        turn: &mut Turn,
+        mut is_free: impl FnMut(&Target, Option<&Header>, BatchId, &mut NodeState) -> bool,
+        state: &mut NodeState,
     ) -> Option<Vec<Content>> {
         let admitted = &self.job.admitted;
-        if admitted.record != turn.placement.version()
-            || (self.ended_holds != turn.store.ended_holds
-                && turn.keeps(FenceRule::SnapshotUndisturbed))
+        if admitted.record != state.placement.version()
+            || (self.ended_holds != state.store.ended_holds
+                && state.keeps(FenceRule::SnapshotUndisturbed))
         {
             return None;
         }
-        let (begun_ms, now_ms) = (admitted.admitted_wall_ms, turn.now.wall_ms);
-        let checks_expiry = begun_ms < now_ms && turn.keeps(FenceRule::SnapshotUnexpired);
+        let (begun_ms, now_ms) = (admitted.admitted_wall_ms, state.now.wall_ms);
+        let checks_expiry = begun_ms < now_ms && state.keeps(FenceRule::SnapshotUnexpired);
         let mut digest = SnapshotDigest::default();
         let mut contents = Vec::with_capacity(self.targets.len());
         let mut room = BytesMut::with_capacity(self.targets.len() * ROOM_BYTES);
         for (target, &hint) in self.targets.iter().zip(&self.hints) {
-            let entry = turn.store.read(&target.data_key, hint, turn.uptime_ms())?;
+            let entry = state.store.read(&target.data_key, hint, state.uptime_ms())?;
             let (header, batch) = (entry.header(), entry.batch());
             let copy = header.as_ref();
             contents.push(Content::of(entry, copy, begun_ms, &mut room));
             let has_expired =
                 checks_expiry && copy.is_some_and(|it| expires_between(it, begun_ms, now_ms));
-            if has_expired || !is_free(target, copy, batch, turn) {
+            if has_expired || !is_free(target, copy, batch, state) {
                 return None;
             }
             digest.push(copy);
         }
-        (digest == self.digest || !turn.keeps(FenceRule::SnapshotUnchanged)).then_some(contents)
+        (digest == self.digest || !state.keeps(FenceRule::SnapshotUnchanged)).then_some(contents)
     }
 
     /// Builds the replies, and counts the reads.
-    fn outcome(&self, mut contents: Vec<Content>, turn: &mut Turn) -> Option<Outcome> {
+    fn outcome(&self, mut contents: Vec<Content>, state: &mut NodeState) -> Option<Outcome> {
         let rest = &mut contents.iter_mut();
         let outcome = match &self.request.action {
             Action::Run(program) => run(program, rest)?,
@@ -226,24 +226,24 @@ impl SnapshotOp {
             }
         };
         for (target, content) in self.targets.iter().zip(&contents) {
-            turn.limits.note_use(target, !matches!(content, Content::Missing), 1);
+            state.limits.note_use(target, !matches!(content, Content::Missing), 1);
         }
         Some(outcome)
     }
 
     /// Takes the values of an [`Action::GetEach`], and counts each key as a request.
-    fn take_values(&mut self, turn: &mut Turn) -> Option<Outcome> {
-        if self.job.admitted.record != turn.placement.version() {
+    fn take_values(&mut self, state: &mut NodeState) -> Option<Outcome> {
+        if self.job.admitted.record != state.placement.version() {
             return None;
         }
         for (target, value) in self.targets.iter().zip(&self.values) {
-            turn.heat.count(target);
-            turn.limits.note_use(target, value.is_some(), 1);
+            state.heat.count(target);
+            state.limits.note_use(target, value.is_some(), 1);
         }
         let count = self.values.len() as u64;
-        turn.stats.reads += count;
-        turn.routes.add(Route::Plain, count);
-        turn.limits.meter(self.request.namespace).traffic.requests += count;
+        state.stats.reads += count;
+        state.routes.add(Route::Plain, count);
+        state.limits.meter(self.request.namespace).traffic.requests += count;
         Some(Outcome::Strings(std::mem::take(&mut self.values)))
     }
 }
@@ -254,41 +254,41 @@ impl Delivery {
         &self,
         job: &Job,
         request: &Request,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Option<NodeId> {
         let programs = request.action.programs();
         // The router sends a single key as a program only if a plain read cannot answer it.
         let fits = (programs.len() > 1 || programs.iter().any(|it| it.keys.len() > 1))
             && programs.iter().all(reads_strings);
-        if fits { self.peer_for(job, request, turn) } else { None }
+        if fits { self.peer_for(job, request, state) } else { None }
     }
 
-    fn peer_for(&self, job: &Job, request: &Request, turn: &Turn) -> Option<NodeId> {
+    fn peer_for(&self, job: &Job, request: &Request, state: &NodeState) -> Option<NodeId> {
         let admitted = &job.admitted;
-        let needed_ms = RETRY_TIMES_MIN * u64::from(turn.options.read_retry_ms);
+        let needed_ms = RETRY_TIMES_MIN * u64::from(state.options.read_retry_ms);
         let fits = matches!(job.origin, Origin::Client(_))
             && admitted.sets.are_few()
             && admitted.sets.majority_reaches(admitted.r, &admitted.centres)
-            && admitted.deadline_mono_ms >= turn.now.mono_ms + needed_ms
-            && turn.notifier(request.namespace).is_none_or(|it| !it.classes.has(Class::Miss));
-        if fits { self.quorums.fast_read_peer(admitted, turn) } else { None }
+            && admitted.deadline_mono_ms >= state.now.mono_ms + needed_ms
+            && state.notifier(request.namespace).is_none_or(|it| !it.classes.has(Class::Miss));
+        if fits { self.quorums.fast_read_peer(admitted, state) } else { None }
     }
 
     /// Starts an [`Action::GetEach`].
-    pub(super) fn get_each(&mut self, job: Job, request: Request, turn: &mut Turn) {
+    pub(super) fn get_each(&mut self, job: Job, request: Request, state: &mut NodeState) {
         if job.admitted.needs_r() == 2
             && job.admitted.has_fenced_steps()
-            && !turn.placement.is_consistent(request.namespace)
-            && let Some(peer) = self.peer_for(&job, &request, turn)
+            && !state.placement.is_consistent(request.namespace)
+            && let Some(peer) = self.peer_for(&job, &request, state)
         {
-            self.begin_snapshot(job, request, peer, turn);
+            self.begin_snapshot(job, request, peer, state);
         } else {
-            self.decline_each(job, turn);
+            self.decline_each(job, state);
         }
     }
 
-    pub(super) fn decline_each(&mut self, job: Job, turn: &mut Turn) {
-        self.quorums.finish(job.origin, Outcome::Strings(Vec::new()), turn);
+    pub(super) fn decline_each(&mut self, job: Job, state: &mut NodeState) {
+        self.quorums.finish(job.origin, Outcome::Strings(Vec::new()), state);
     }
 
     pub(super) fn begin_snapshot(
@@ -296,39 +296,39 @@ impl Delivery {
         job: Job,
         request: Request,
         peer: NodeId,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let op = SnapshotOp {
             job,
             request,
             peer,
-            asked_mono_ms: turn.now.mono_ms,
+            asked_mono_ms: state.now.mono_ms,
             targets: Vec::new(),
             hints: CacheHints::new(),
             digest: SnapshotDigest::default(),
-            ended_holds: turn.store.ended_holds,
+            ended_holds: state.store.ended_holds,
             values: Vec::new(),
             sample: None,
         };
-        let late_ms = turn.now.mono_ms + self.quorums.hedge_delay_ms(peer, turn);
-        let id = self.register(late_ms, Operation::Snapshot(Box::new(op)), turn);
-        turn.tasks.push_back(Task::ReadSnapshot(id));
+        let late_ms = state.now.mono_ms + self.quorums.hedge_delay_ms(peer, state);
+        let id = self.register(late_ms, Operation::Snapshot(Box::new(op)), state);
+        state.tasks.push_back(Task::ReadSnapshot(id));
     }
 
     /// Takes the digest of this node's copies, and asks the peer for its own.
     pub fn send_snapshot(
         &mut self,
         id: OpId,
-        is_free: impl FnMut(&Target, Option<&Header>, BatchId, &mut Turn) -> bool,
-        turn: &mut Turn,
+        is_free: impl FnMut(&Target, Option<&Header>, BatchId, &mut NodeState) -> bool,
+        state: &mut NodeState,
     ) {
         let Some(Operation::Snapshot(op)) = self.operations.get_mut(id) else { return };
-        let Some(keys) = op.begin(is_free, turn) else { return self.give_up_snapshot(id, turn) };
-        if let Some(at) = self.quorums.sample_among(op.values.len(), turn) {
+        let Some(keys) = op.begin(is_free, state) else { return self.give_up_snapshot(id, state) };
+        if let Some(at) = self.quorums.sample_among(op.values.len(), state) {
             let target = &op.targets[at];
-            op.sample = Some((target.clone(), turn.store.peek_header(&target.data_key)));
+            op.sample = Some((target.clone(), state.store.peek_header(&target.data_key)));
         }
-        turn.send_plain(op.peer, Message::ReadSnapshot(id, keys));
+        state.send_plain(op.peer, Message::ReadSnapshot(id, keys));
     }
 
     /// Handles the peer's reply.
@@ -337,72 +337,72 @@ impl Delivery {
         from: NodeId,
         id: OpId,
         digest: Option<SnapshotDigest>,
-        is_free: impl FnMut(&Target, Option<&Header>, BatchId, &mut Turn) -> bool,
-        turn: &mut Turn,
+        is_free: impl FnMut(&Target, Option<&Header>, BatchId, &mut NodeState) -> bool,
+        state: &mut NodeState,
     ) {
         if !matches!(self.operations.get(id), Some(Operation::Snapshot(op)) if op.peer == from) {
             return;
         }
         let Some(Operation::Snapshot(mut op)) = self.operations.remove(id) else { return };
-        self.quorums.observe_read(from, op.asked_mono_ms, turn);
-        if digest.is_none_or(|it| it != op.digest && turn.keeps(FenceRule::SnapshotEqual)) {
-            return self.fall_back(*op, turn);
+        self.quorums.observe_read(from, op.asked_mono_ms, state);
+        if digest.is_none_or(|it| it != op.digest && state.keeps(FenceRule::SnapshotEqual)) {
+            return self.fall_back(*op, state);
         }
         let outcome = if op.is_plain() {
-            op.take_values(turn)
+            op.take_values(state)
         } else {
-            op.contents(is_free, turn).and_then(|contents| op.outcome(contents, turn))
+            op.contents(is_free, state).and_then(|contents| op.outcome(contents, state))
         };
-        let Some(outcome) = outcome else { return self.fall_back(*op, turn) };
+        let Some(outcome) = outcome else { return self.fall_back(*op, state) };
         let count = op.targets.len() as u64;
-        turn.stats.replica_requests += count;
-        turn.stats.cache_hits += count;
-        turn.stats.batched_reads += count;
+        state.stats.replica_requests += count;
+        state.stats.cache_hits += count;
+        state.stats.batched_reads += count;
         if let Some(sample) = op.sample.take() {
-            self.quorums.check_sample(&op.job.admitted, sample, from, turn);
+            self.quorums.check_sample(&op.job.admitted, sample, from, state);
         }
-        let now_ms = turn.now.mono_ms;
-        turn.rate_limiter.observe(now_ms, now_ms - op.job.admitted.started_mono_ms);
-        self.quorums.finish(op.job.origin, outcome, turn);
+        let now_ms = state.now.mono_ms;
+        state.rate_limiter.observe(now_ms, now_ms - op.job.admitted.started_mono_ms);
+        self.quorums.finish(op.job.origin, outcome, state);
     }
 
     /// Stops waiting for a silent peer after the delay of a hedge, and for a busy one after `read_retry_ms`.
-    pub(super) fn on_late_snapshot(&mut self, id: OpId, op: Box<SnapshotOp>, turn: &mut Turn) {
-        if let Some(reason) = turn.halted.clone() {
+    pub(super) fn on_late_snapshot(&mut self, id: OpId, op: Box<SnapshotOp>, state: &mut NodeState) {
+        if let Some(reason) = state.halted.clone() {
             return self.quorums.finish(
                 op.job.origin,
                 Outcome::Failed(Failure::Stopped(reason)),
-                turn,
+                state,
             );
         }
-        let retry_ms = op.asked_mono_ms + u64::from(turn.options.read_retry_ms);
-        if turn.peers.is_silent_since(op.peer, op.asked_mono_ms + 1) {
-            turn.probe(op.peer, None);
-        } else if turn.now.mono_ms < retry_ms {
-            turn.timers.set(retry_ms, Timer::Deadline(id));
+        let retry_ms = op.asked_mono_ms + u64::from(state.options.read_retry_ms);
+        if state.peers.is_silent_since(op.peer, op.asked_mono_ms + 1) {
+            state.probe(op.peer, None);
+        } else if state.now.mono_ms < retry_ms {
+            state.timers.set(retry_ms, Timer::Deadline(id));
             return self.operations.insert(id, Operation::Snapshot(op));
         }
-        self.quorums.observe_read(op.peer, op.asked_mono_ms, turn);
-        self.fall_back(*op, turn);
+        self.quorums.observe_read(op.peer, op.asked_mono_ms, state);
+        self.fall_back(*op, state);
     }
 
     /// Sends the request of a snapshot read to its leader, or back to the router.
-    pub(super) fn give_up_snapshot(&mut self, id: OpId, turn: &mut Turn) {
+    pub(super) fn give_up_snapshot(&mut self, id: OpId, state: &mut NodeState) {
         if let Some(Operation::Snapshot(op)) = self.operations.remove(id) {
-            self.fall_back(*op, turn);
+            self.fall_back(*op, state);
         }
     }
 
-    fn fall_back(&mut self, op: SnapshotOp, turn: &mut Turn) {
+    fn fall_back(&mut self, op: SnapshotOp, state: &mut NodeState) {
         if op.is_plain() {
-            return self.decline_each(op.job, turn);
+            return self.decline_each(op.job, state);
         }
         let SnapshotOp { job, request, peer, .. } = op;
-        if turn.now.mono_ms < job.admitted.deadline_mono_ms {
-            return self.begin_attempts(job, request, turn);
+        if state.now.mono_ms < job.admitted.deadline_mono_ms {
+            return self.begin_attempts(job, request, state);
         }
         let failure =
-            Failure::Timeout { node: peer, waited_ms: job.admitted.waited_ms(turn.now.mono_ms) };
-        self.quorums.finish(job.origin, Outcome::Failed(failure), turn);
+            Failure::Timeout { node: peer, waited_ms: job.admitted.waited_ms(state.now.mono_ms) };
+        self.quorums.finish(job.origin, Outcome::Failed(failure), state);
     }
 }

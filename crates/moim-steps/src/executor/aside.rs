@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use moim_core::object::Collection;
 use moim_replication::quorums::{QueueId, Quorums, SLOW_MS, StepEvent, StepKeyId};
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::kind::Phase;
 use super::queues::{Aside, Queues, wake};
@@ -36,7 +36,7 @@ impl Queues {
         &mut self,
         mut step: Box<Step>,
         at: usize,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Box<Step>> {
         let is_worn = |waiter: &Waiter| waiter.loads.times_set_aside >= SET_ASIDE_MAX;
         if step.kind.superseded() > 0
@@ -51,7 +51,7 @@ impl Queues {
             return Some(step);
         }
         step.loads.deferred_mono_ms = None;
-        self.put_aside(step, at, turn);
+        self.put_aside(step, at, state);
         None
     }
 
@@ -60,9 +60,9 @@ impl Queues {
     pub(super) fn set_deferred_aside(
         &mut self,
         step: Box<Step>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Box<Step>> {
-        let is_slow = |since_ms| since_ms + DEFERRED_MS <= turn.now.mono_ms;
+        let is_slow = |since_ms| since_ms + DEFERRED_MS <= state.now.mono_ms;
         let has_others = || step.pending.len() > 1 || !self.queues[&step.queue].waiting.is_empty();
         if !step.kind.is_fenced()
             || step.has_results
@@ -76,11 +76,11 @@ impl Queues {
         };
         let large = &step.loads.large;
         let at = large.iter().find(is_needed).or_else(|| large.last()).copied().unwrap_or(0);
-        self.put_aside(step, at, turn);
+        self.put_aside(step, at, state);
         None
     }
 
-    fn put_aside(&mut self, mut step: Box<Step>, at: usize, turn: &mut Turn) {
+    fn put_aside(&mut self, mut step: Box<Step>, at: usize, state: &mut NodeState) {
         let key = step.target_at(at).shared_key();
         let queue = self.queues.get_mut(&step.queue).expect("a step has a queue");
         let has_begun = step.rounds > 0 || step.loads.deferred_mono_ms.is_some();
@@ -92,15 +92,15 @@ impl Queues {
         }
         others.into_iter().rev().for_each(|waiter| queue.waiting.push_front(waiter));
         step.pending = staying;
-        step.abandon(turn);
+        step.abandon(state);
         queue.aside.push(Aside { key: Some(key), step, until_mono_ms: 0 });
     }
 
     /// Returns the requests that were set aside for pages to their queue, unless the pages are still being computed.
     /// They run after the step that has started meanwhile.
-    pub(super) fn resume_deferred(&mut self, id: QueueId, quorums: &mut Quorums, turn: &mut Turn) {
+    pub(super) fn resume_deferred(&mut self, id: QueueId, quorums: &mut Quorums, state: &mut NodeState) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
-        let pager = &turn.store.pages.pager;
+        let pager = &state.store.pages.pager;
         let is_deferred = |aside: &Aside| aside.step.loads.deferred_mono_ms.is_some();
         let is_ready = |aside: &mut Aside| {
             let awaited = aside.step.pending.front().map(|it| it.wanted.awaited_computations);
@@ -108,20 +108,20 @@ impl Queues {
         };
         let ready: Vec<Aside> = queue.aside.extract_if(.., is_ready).collect();
         if queue.aside.iter().any(is_deferred) && !self.paused.contains(&id) {
-            self.pause(id, turn);
+            self.pause(id, state);
         }
         for aside in ready {
-            self.end_aside(id, *aside.step, quorums, turn);
+            self.end_aside(id, *aside.step, quorums, state);
             quorums.step_events().push_back(wake(id));
         }
     }
 
     /// Rejects the requests of a queue that cannot wait any longer for their loads, and sets the timer for the next one.
-    pub(super) fn watch_aside(&mut self, id: QueueId, quorums: &mut Quorums, turn: &mut Turn) {
+    pub(super) fn watch_aside(&mut self, id: QueueId, quorums: &mut Quorums, state: &mut NodeState) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
-        let (now_ms, mut late) = (turn.now.mono_ms, Vec::new());
+        let (now_ms, mut late) = (state.now.mono_ms, Vec::new());
         for aside in queue.aside.iter_mut().filter(|aside| aside.until_mono_ms <= now_ms) {
-            let is_slow = turn.has_slow_fetch(aside.step.admitted.target.place());
+            let is_slow = state.has_slow_fetch(aside.step.admitted.target.place());
             let pending = &mut aside.step.pending;
             for waiter in std::mem::take(pending) {
                 if waiter.latest_start_mono_ms() <= now_ms || (is_slow && waiter.may_pass_on()) {
@@ -138,11 +138,11 @@ impl Queues {
         if let Some(at_ms) = next_ms.filter(|&at_ms| at_ms < u64::MAX)
             && self.aside_timers.insert((at_ms, id))
         {
-            turn.timers.set(at_ms, Timer::Updates);
+            state.timers.set(at_ms, Timer::Updates);
         }
         for waiter in late {
-            let failed = waiter.still_loading(turn);
-            self.answer_waiter(waiter, failed, quorums, turn);
+            let failed = waiter.still_loading(state);
+            self.answer_waiter(waiter, failed, quorums, state);
         }
     }
 
@@ -152,30 +152,30 @@ impl Queues {
         key_id: StepKeyId,
         event: StepEvent,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(queue) = self.queues.get_mut(&key_id.queue) else { return };
         let Some(at) = queue.aside.iter().position(|it| it.step.number == key_id.step) else {
             return;
         };
-        queue.aside[at].step.take_event(key_id.at, event, &self.budget, turn);
+        queue.aside[at].step.take_event(key_id.at, event, &self.budget, state);
         if !queue.aside[at].step.is_waiting() {
             let step = queue.aside.remove(at).step;
-            self.end_aside(key_id.queue, *step, quorums, turn);
+            self.end_aside(key_id.queue, *step, quorums, state);
         }
     }
 
     /// Returns the requests of a step to its queue. If the step has failed, so do those that it began with.
-    fn end_aside(&mut self, id: QueueId, mut step: Step, quorums: &mut Quorums, turn: &mut Turn) {
+    fn end_aside(&mut self, id: QueueId, mut step: Step, quorums: &mut Quorums, state: &mut NodeState) {
         if step.phase().is_writing() {
-            return self.answer_written(&mut step, quorums, turn);
+            return self.answer_written(&mut step, quorums, state);
         }
         let large = step.loads.large.iter().filter_map(|&at| step.large_at(at));
         let kept: Arc<[Collection]> = large.cloned().collect();
         while let Some(mut waiter) = step.pending.pop_back() {
             let is_in_time = waiter.admitted.deadline_mono_ms <= step.admitted.deadline_mono_ms;
             if let Some(failed) = step.failed.clone().filter(|_| is_in_time) {
-                self.answer_waiter(waiter, failed, quorums, turn);
+                self.answer_waiter(waiter, failed, quorums, state);
                 continue;
             }
             waiter.loads.times_set_aside = waiter.loads.times_set_aside.saturating_add(1);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use moim_protocol::read_window::ReadWindow;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// The work that steps may do in one millisecond of the node's clock, in nanoseconds. Steps beyond it wait for the next
 /// turn, so that the node keeps answering its peers and other clients.
@@ -79,11 +79,11 @@ impl Memory {
     }
 
     /// Reserves memory if it fits. The first reservation of the node always does.
-    pub(super) fn reserve(&mut self, bytes: u64, budget: &Budget, turn: &Turn) -> bool {
+    pub(super) fn reserve(&mut self, bytes: u64, budget: &Budget, state: &NodeState) -> bool {
         let total_bytes = self.share.total_bytes.load(Ordering::Relaxed);
         let needed_bytes = bytes.saturating_add(total_bytes + self.kept_bytes);
         let fits = !budget.is_memory_awaited
-            && (total_bytes == 0 || needed_bytes <= turn.options.step_bytes_max);
+            && (total_bytes == 0 || needed_bytes <= state.options.step_bytes_max);
         if fits {
             self.share.bytes += bytes;
             self.share.total_bytes.fetch_add(bytes, Ordering::Relaxed);

@@ -10,7 +10,7 @@ use moim_protocol::rule::FenceRule;
 use moim_replication::quorums::{Quorums, StepEvent};
 use moim_state::fence_tasks::{FenceTask, OwnCopy};
 use moim_state::read_latches::Reason;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::budget::Budget;
 use super::kind::{Phase, Reads, StepKind};
@@ -34,7 +34,7 @@ impl Step {
         at: usize,
         copy: Option<OwnCopy>,
         budget: &Budget,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         if let Phase::Abandoned = self.phase() {
             return;
@@ -44,10 +44,10 @@ impl Step {
         let is_confirmable = |copy: &OwnCopy| {
             copy.stored.as_ref().is_none_or(|it| {
                 it.header.large().is_none()
-                    && !turn.may_announce_expiry(&step_key.target, &it.header)
+                    && !state.may_announce_expiry(&step_key.target, &it.header)
                     && !(self.loads.may_write
                         && !self.admitted.sets.is_single()
-                        && turn.expires_within(&it.header, EXPIRING_MS))
+                        && state.expires_within(&it.header, EXPIRING_MS))
             })
         };
         let Some(OwnCopy { stored, batch }) = copy.filter(is_confirmable) else {
@@ -55,26 +55,26 @@ impl Step {
             return self.memory.rereads.push(at);
         };
         let (target, header) = (&step_key.target, stored.as_ref().map(|it| &it.header));
-        let is_live = stored.as_ref().is_some_and(|it| it.is_live(turn.now.wall_ms));
-        step_key.complete = turn.seen_until(target, header);
+        let is_live = stored.as_ref().is_some_and(|it| it.is_live(state.now.wall_ms));
+        step_key.complete = state.seen_until(target, header);
         fenced.reveals = fenced.reveals.max(batch);
         fenced.reads.push(CheckedRead {
             key: target.shared_key(),
             digest: header.map(moim_core::object::Header::digest),
             complete: (!is_live).then_some(step_key.complete),
         });
-        turn.stats.replica_requests += 1;
+        state.stats.replica_requests += 1;
         if self.admitted.is_use {
-            turn.store.note_read(&target.data_key, turn.uptime_ms());
-            turn.limits.note_use(target, is_live, 0);
+            state.store.note_read(&target.data_key, state.uptime_ms());
+            state.limits.note_use(target, is_live, 0);
         }
-        self.load(at, stored, budget, turn);
+        self.load(at, stored, budget, state);
     }
 }
 
 impl Queues {
     /// Reads a key from this node's replica, if the step may. Returns whether it does.
-    pub(super) fn read_own_copy(&mut self, step: &mut Step, at: usize, turn: &mut Turn) -> bool {
+    pub(super) fn read_own_copy(&mut self, step: &mut Step, at: usize, state: &mut NodeState) -> bool {
         let Some(fenced) = step.kind.fenced_mut().filter(|it| it.reading != Reads::Majority) else {
             return false;
         };
@@ -83,27 +83,27 @@ impl Queues {
         fenced.key_bytes += target.data_key.len();
         if step_key.needs_quorum
             || fenced.key_bytes > KEY_BYTES_MAX
-            || self.contested.has(target, turn)
-            || !turn.completeness.serves(target.partition, target.namespace)
-            || !turn.placement.owns(target)
+            || self.contested.has(target, state)
+            || !state.completeness.serves(target.partition, target.namespace)
+            || !state.placement.owns(target)
         {
             return false;
         }
-        if turn.keeps(FenceRule::LeaderMarks) {
+        if state.keeps(FenceRule::LeaderMarks) {
             let owner = (fenced.group, Reason::Step(fenced.step));
-            turn.read_latches.add(owner, std::iter::once(target), turn.now.mono_ms);
+            state.read_latches.add(owner, std::iter::once(target), state.now.mono_ms);
         }
-        if let Some(copy) = turn.cached_copy(target) {
-            step.take_own_copy(at, Some(copy), &self.budget, turn);
+        if let Some(copy) = state.cached_copy(target) {
+            step.take_own_copy(at, Some(copy), &self.budget, state);
         } else {
             let (op, until_ms) =
-                (turn.next_op(), (turn.now.mono_ms + LOAD_MS).next_multiple_of(LOAD_MS));
+                (state.next_op(), (state.now.mono_ms + LOAD_MS).next_multiple_of(LOAD_MS));
             if *fenced.loads_until_mono_ms.get_or_insert(until_ms) == until_ms
                 && self.aside_timers.insert((until_ms, step.queue))
             {
-                turn.timers.set(until_ms, Timer::Updates);
+                state.timers.set(until_ms, Timer::Updates);
             }
-            turn.queue_fence(FenceTask::Load(op, target.clone()));
+            state.queue_fence(FenceTask::Load(op, target.clone()));
             self.awaited.insert(op, step.key_id(at, false));
             step.awaited += 1;
         }
@@ -111,12 +111,12 @@ impl Queues {
     }
 
     /// Lets a step read its keys from a majority if this node's disk is too slow. Such a read has a deadline.
-    pub(super) fn watch_own_loads(&mut self, step: &mut Step, quorums: &mut Quorums, turn: &Turn) {
+    pub(super) fn watch_own_loads(&mut self, step: &mut Step, quorums: &mut Quorums, state: &NodeState) {
         if step.phase().is_writing() {
             return;
         }
         let StepKind::Fenced(fenced) = &mut step.kind else { return };
-        if fenced.loads_until_mono_ms.take_if(|it| *it <= turn.now.mono_ms).is_some() {
+        if fenced.loads_until_mono_ms.take_if(|it| *it <= state.now.mono_ms).is_some() {
             for (_, key_id) in self.awaited.extract_if(.., |_, key_id| key_id.step == step.number) {
                 quorums.note_step(key_id, StepEvent::Own(None));
             }

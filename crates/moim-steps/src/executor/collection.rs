@@ -12,14 +12,14 @@ use moim_core::object::{
 use moim_protocol::mutations::Mutation;
 use moim_protocol::mutations::collections::revised_wrongly;
 use moim_protocol::stored::StoredObject;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::ranks::floor_of;
 use super::step::StepKey;
 
 /// Returns the counter that stores the edit of a string, if the edit can merge with concurrent ones.
-pub(super) fn counter(held: Option<&Header>, edit: &Edit, turn: &Turn) -> Option<Contents> {
-    let wall_ms = turn.now.wall_ms;
+pub(super) fn counter(held: Option<&Header>, edit: &Edit, state: &NodeState) -> Option<Contents> {
+    let wall_ms = state.now.wall_ms;
     let live = held.and_then(|held| held.collection(wall_ms));
     // `GETDEL` and `GETSET key 0` take the count that they have read, and leave concurrent increments.
     let takes_count = || !edit.independent && live.is_some_and(Collection::has_counted);
@@ -42,42 +42,42 @@ pub(super) fn counter(held: Option<&Header>, edit: &Edit, turn: &Turn) -> Option
 pub(super) fn increment<'a>(
     held: Option<&'a Header>,
     edit: &Edit,
-    turn: &Turn,
+    state: &NodeState,
 ) -> Option<Increment<'a>> {
     // Deliberate bugs are only in the general path. An independent edit may have to rank at the time of a wide step.
-    if edit.independent || turn.options.bugs().enabled().is_some() {
+    if edit.independent || state.options.bugs().enabled().is_some() {
         return None;
     }
     Increment::of(held, edit.increments?)
 }
 
 /// Returns the next state of a key's counter, if the edit is an [`increment`].
-pub(super) fn incremented(step_key: &StepKey, edit: &Edit, turn: &mut Turn) -> Option<StoredObject> {
+pub(super) fn incremented(step_key: &StepKey, edit: &Edit, state: &mut NodeState) -> Option<StoredObject> {
     let NewValue::String(value) = &edit.value else { return None };
-    let increment = increment(step_key.held.as_ref(), edit, turn)?;
+    let increment = increment(step_key.held.as_ref(), edit, state)?;
     let (counter, encoded) =
-        increment.write(value.bytes.clone(), value.expires_ms, &author(step_key, false, turn));
-    turn.epochs.note_write((&step_key.target.data_key, turn.own()), &counter);
+        increment.write(value.bytes.clone(), value.expires_ms, &author(step_key, false, state));
+    state.epochs.note_write((&step_key.target.data_key, state.own()), &counter);
     Some(StoredObject { header: Header::Collection(counter), encoded })
 }
 
 /// Stamps the write of a key that the step has read, and chooses its epoch.
-fn author(step_key: &StepKey, independent: bool, turn: &mut Turn) -> Author {
-    let (key, held, node) = (&step_key.target.data_key, step_key.held.as_ref(), turn.own());
-    turn.clock.observe(held.map_or(Hlc::ZERO, Header::written).max(step_key.complete));
-    let floor = floor_of(step_key.target.place(), step_key.target.key(), step_key.complete, turn);
-    let own_copy = turn.store.peek_header(key).filter(|_| turn.placement.owns(&step_key.target));
-    let kept = turn.epochs.continued(key, node, held, own_copy.as_ref());
-    let may_pool = turn.is_clock_above_earlier_runs();
+fn author(step_key: &StepKey, independent: bool, state: &mut NodeState) -> Author {
+    let (key, held, node) = (&step_key.target.data_key, step_key.held.as_ref(), state.own());
+    state.clock.observe(held.map_or(Hlc::ZERO, Header::written).max(step_key.complete));
+    let floor = floor_of(step_key.target.place(), step_key.target.key(), step_key.complete, state);
+    let own_copy = state.store.peek_header(key).filter(|_| state.placement.owns(&step_key.target));
+    let kept = state.epochs.continued(key, node, held, own_copy.as_ref());
+    let may_pool = state.is_clock_above_earlier_runs();
     Author {
-        time: turn.stamp(),
-        wall_ms: turn.now.wall_ms,
+        time: state.stamp(),
+        wall_ms: state.now.wall_ms,
         complete: step_key.complete,
         floor: floor.unwrap_or(Stamp { written: Hlc::ZERO, dot: Dot::LAST }),
         independent: independent || (held.is_none() && floor.is_none()),
         kept: kept.map(|epoch| Actor { node, epoch }),
-        fresh: Actor { node, epoch: turn.epochs.unused() },
-        writers_max: may_pool.then_some(turn.options.collection_writers_max),
+        fresh: Actor { node, epoch: state.epochs.unused() },
+        writers_max: may_pool.then_some(state.options.collection_writers_max),
     }
 }
 
@@ -87,29 +87,29 @@ pub(super) fn revised(
     step_key: &StepKey,
     contents: &Contents,
     independent: bool,
-    turn: &mut Turn,
+    state: &mut NodeState,
 ) -> StoredObject {
-    let (key, held, node) = (&step_key.target.data_key, step_key.held.as_ref(), turn.own());
-    let author = author(step_key, independent, turn);
-    let stable = Some(turn.stable_until(step_key.target.place()));
-    let collection = match turn.options.bugs().enabled() {
+    let (key, held, node) = (&step_key.target.data_key, step_key.held.as_ref(), state.own());
+    let author = author(step_key, independent, state);
+    let stable = Some(state.stable_until(step_key.target.place()));
+    let collection = match state.options.bugs().enabled() {
         None => Collection::revise_with_history(held, contents, &author, stable),
         Some(mutation) => revised_wrongly(mutation, held, contents, author, stable),
     };
-    turn.epochs.note_write((key, node), &collection);
-    if turn.has_bug(Mutation::OwnCopyAssumed) {
-        turn.epochs.confirm(key, node, &collection);
+    state.epochs.note_write((key, node), &collection);
+    if state.has_bug(Mutation::OwnCopyAssumed) {
+        state.epochs.confirm(key, node, &collection);
     }
     // Hidden elements count too. Their size takes O(n), so it is computed only if the visible elements are few.
-    let is_large = |bytes| turn.is_large(contents, bytes, held);
+    let is_large = |bytes| state.is_large(contents, bytes, held);
     if collection.can_be_large()
         && !moim_protocol::keyspace::is_hidden(key)
-        && ((collection.is_paged() && turn.options.pages.is_paged(collection.size(), true))
+        && ((collection.is_paged() && state.options.pages.is_paged(collection.size(), true))
             || is_large(contents.bytes())
             || is_large(collection.size().bytes))
     {
         let before = held.and_then(Header::large).filter(|_| !contents.is_new());
-        return turn.store.large.encode_write(
+        return state.store.large.encode_write(
             key,
             &collection.indexed_after(contents.clone()),
             before,
@@ -117,7 +117,7 @@ pub(super) fn revised(
     }
     let collection = collection.resident();
     if let Some(Header::Collection(read)) = held {
-        turn.store.indexed.note_write(read, &collection, contents.clone());
+        state.store.indexed.note_write(read, &collection, contents.clone());
     }
     StoredObject::new(Object::Collection(collection))
 }

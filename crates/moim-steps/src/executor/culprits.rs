@@ -7,7 +7,7 @@ use moim_core::hidden::is_hidden;
 use moim_core::ring::Slot;
 use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::program::Program;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::step::Step;
 use super::waiter::Waiter;
@@ -51,8 +51,8 @@ impl Step {
     }
 
     /// The outcome for all requests of the step, if the step cannot continue.
-    pub(super) fn failure(&mut self, turn: &Turn) -> Option<Outcome> {
-        let halted = turn.halted.as_ref().filter(|_| !self.phase().is_writing());
+    pub(super) fn failure(&mut self, state: &NodeState) -> Option<Outcome> {
+        let halted = state.halted.as_ref().filter(|_| !self.phase().is_writing());
         let stopped = || Some(Outcome::Failed(Failure::Stopped(halted?.clone())));
         match self.failed.take().or_else(stopped) {
             // These errors promise that nothing was written, but a replica may hold the write of an
@@ -60,16 +60,16 @@ impl Step {
             Some(Outcome::Failed(Failure::Overloaded { .. } | Failure::Stopped(_)))
                 if self.kind.superseded() > 0 =>
             {
-                Some(self.outranked(turn))
+                Some(self.outranked(state))
             }
-            None if self.kind.superseded() >= ATTEMPTS_MAX => Some(self.outranked(turn)),
+            None if self.kind.superseded() >= ATTEMPTS_MAX => Some(self.outranked(state)),
             failed => failed,
         }
     }
 
     /// The outcome of a step that was superseded and does not run again.
-    pub(super) fn outranked(&self, turn: &Turn) -> Outcome {
-        let waited_ms = self.admitted.waited_ms(turn.now.mono_ms);
-        Outcome::Failed(Failure::Outranked { node: turn.own(), waited_ms })
+    pub(super) fn outranked(&self, state: &NodeState) -> Outcome {
+        let waited_ms = self.admitted.waited_ms(state.now.mono_ms);
+        Outcome::Failed(Failure::Outranked { node: state.own(), waited_ms })
     }
 }

@@ -4,7 +4,7 @@ use moim_commands::program::ScriptEngine;
 use moim_protocol::api::{Failure, NotReady, Outcome, Queue};
 use moim_protocol::consensus::Ballot;
 use moim_replication::quorums::{Job, Lane, QueueId, Quorums, StepEvent};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::budget::Budget;
 use super::kind::Phase;
@@ -23,27 +23,27 @@ impl Queues {
         job: Job,
         mut task: Task,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Job { origin, admitted } = job;
         if let Task::Pipeline(programs) = &mut task {
-            programs.truncate(self.wake_ups.runnable(admitted.target.namespace, programs, turn));
+            programs.truncate(self.wake_ups.runnable(admitted.target.namespace, programs, state));
         }
-        let id = QueueId::of(&origin, &admitted.target, turn);
-        let limit = turn.options.updates_per_slot_max;
+        let id = QueueId::of(&origin, &admitted.target, state);
+        let limit = state.options.updates_per_slot_max;
         // The leader limits the requests of a group.
         if !matches!(id.1, Lane::Group(_))
             && self.queues.get(&id).map_or(0, StepQueue::len) >= limit
         {
             let failure = Failure::Overloaded { queue: Queue::UpdatesPerSlot, limit: limit as u64 };
-            return quorums.finish(origin, Outcome::Failed(failure), turn);
+            return quorums.finish(origin, Outcome::Failed(failure), state);
         }
         let queue = self.queues.entry(id).or_default();
         if queue.step.is_none() && queue.waiting.is_empty() {
             quorums.step_events().push_back(wake(id));
         }
-        let waiter = Waiter::new(origin, admitted, task, turn);
-        self.requests += usize::from(!waiter.is_own_attempt(turn));
+        let waiter = Waiter::new(origin, admitted, task, state);
+        self.requests += usize::from(!waiter.is_own_attempt(state));
         queue.waiting.push_back(waiter);
     }
 
@@ -53,19 +53,19 @@ impl Queues {
         &mut self,
         scripts: &mut dyn ScriptEngine,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> bool {
         let Self { budget, paused, aside_timers, .. } = self;
         let events = quorums.step_events();
-        if budget.mono_ms != turn.now.mono_ms {
-            *budget = Budget { mono_ms: turn.now.mono_ms, ..Budget::default() };
+        if budget.mono_ms != state.now.mono_ms {
+            *budget = Budget { mono_ms: state.now.mono_ms, ..Budget::default() };
             paused.drain(..).rev().for_each(|id| events.push_front(wake(id)));
-            while let Some(&(_, id)) = aside_timers.first().filter(|it| it.0 <= turn.now.mono_ms) {
+            while let Some(&(_, id)) = aside_timers.first().filter(|it| it.0 <= state.now.mono_ms) {
                 aside_timers.pop_first();
                 events.push_back(wake(id));
             }
         }
-        let has_work = self.answer_synced(quorums, turn)
+        let has_work = self.answer_synced(quorums, state)
             || !quorums.step_events().is_empty()
             || quorums.has_unsent_writes();
         while let Some((key_id, event)) = quorums.step_events().pop_front() {
@@ -74,29 +74,29 @@ impl Queues {
             if let (Some(step), StepEvent::Finished(_)) = (&step, &event)
                 && let Phase::Proposed { mono_ms } = *step.phase()
             {
-                queue.round_ms = ROUND_MS_MAX.min(turn.now.mono_ms - mono_ms);
+                queue.round_ms = ROUND_MS_MAX.min(state.now.mono_ms - mono_ms);
             }
             match (step.as_mut().filter(|step| step.number == key_id.step), event) {
                 (_, StepEvent::Wake) => {
                     if let Some(step) = &mut step {
-                        self.watch_own_loads(step, quorums, turn);
+                        self.watch_own_loads(step, quorums, state);
                     }
                 }
                 (Some(_), StepEvent::Slow) => {
-                    step = step.and_then(|it| self.set_aside(it, key_id.at, turn));
+                    step = step.and_then(|it| self.set_aside(it, key_id.at, state));
                 }
-                (Some(step), StepEvent::Differs(keys)) => self.run_again(step, &keys, turn),
+                (Some(step), StepEvent::Differs(keys)) => self.run_again(step, &keys, state),
                 (Some(step), event) => {
-                    step.note_reported_locks(key_id, turn);
-                    step.take_event(key_id.at, event, &self.budget, turn);
+                    step.note_reported_locks(key_id, state);
+                    step.take_event(key_id.at, event, &self.budget, state);
                 }
-                (None, event) => self.take_aside_event(key_id, event, quorums, turn),
+                (None, event) => self.take_aside_event(key_id, event, quorums, state),
             }
-            self.advance_queue(key_id.queue, step, scripts, quorums, turn);
-            self.watch_aside(key_id.queue, quorums, turn);
-            self.resume_deferred(key_id.queue, quorums, turn);
+            self.advance_queue(key_id.queue, step, scripts, quorums, state);
+            self.watch_aside(key_id.queue, quorums, state);
+            self.resume_deferred(key_id.queue, quorums, state);
         }
-        quorums.send_atomic_writes(turn);
+        quorums.send_atomic_writes(state);
         has_work
     }
 
@@ -107,27 +107,27 @@ impl Queues {
         mut running: Option<Box<Step>>,
         scripts: &mut dyn ScriptEngine,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        while let Some(mut step) = running.take().or_else(|| self.next_step(id, quorums, turn)) {
-            let progress = self.advance_step(&mut step, scripts, quorums, turn);
+        while let Some(mut step) = running.take().or_else(|| self.next_step(id, quorums, state)) {
+            let progress = self.advance_step(&mut step, scripts, quorums, state);
             let queue = self.queues.get_mut(&id).expect("a step has a queue");
             queue.value_bytes = step.memory.kept_bytes / step.step_keys.len().max(1) as u64;
             step.take_postponed().rev().for_each(|waiter| queue.waiting.push_front(waiter));
             match progress {
                 Progress::Ended => {
-                    step.abandon(turn);
-                    self.unpark_after(&step, turn);
+                    step.abandon(state);
+                    self.unpark_after(&step, state);
                 }
                 Progress::Completes => {
-                    self.unpark_after(&step, turn);
+                    self.unpark_after(&step, state);
                     let queue = self.queues.get_mut(&id).expect("a step has a queue");
                     queue.aside.push(Aside::completing(step));
                 }
                 Progress::Waits => return queue.step = Some(step),
                 Progress::Paused => {
-                    self.pause(id, turn);
-                    if let Some(step) = self.set_deferred_aside(step, turn) {
+                    self.pause(id, state);
+                    if let Some(step) = self.set_deferred_aside(step, state) {
                         self.queues.get_mut(&id).expect("a step has a queue").step = Some(step);
                         return;
                     }
@@ -141,7 +141,7 @@ impl Queues {
         &mut self,
         id: QueueId,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Box<Step>> {
         let number = self.next_step_number();
         loop {
@@ -154,36 +154,36 @@ impl Queues {
             };
             if first.has_gained_group() {
                 let waiter = queue.waiting.pop_front()?;
-                self.pass_on(waiter, quorums, turn);
+                self.pass_on(waiter, quorums, state);
                 continue;
             }
             // A group's ballot keeps two leaders apart, so it needs no handover.
             let is_held = !self.released
                 && !matches!(id.1, Lane::Group(_))
-                && first.admitted.owners.contains(&turn.own());
+                && first.admitted.owners.contains(&state.own());
             if is_held || (first.is_late && !queue.aside.is_empty()) {
                 return None;
             }
             // A stopping node rejects late requests only now, when the earlier ones are done.
             // Otherwise the next owner would serve the slot while this node still does.
-            let refusal = match &turn.halted {
-                _ if first.is_late || first.has_lost_group(turn) => {
+            let refusal = match &state.halted {
+                _ if first.is_late || first.has_lost_group(state) => {
                     Some(Failure::NotReady(NotReady::Stopping))
                 }
                 Some(reason) => Some(Failure::Stopped(reason.clone())),
-                None => first.timeout(turn),
+                None => first.timeout(state),
             };
             let Some(refusal) = refusal else {
                 let share = self.memory.another();
                 self.last_serial += 1;
-                let step = Step::take(id, (number, self.last_serial), queue, share, turn);
+                let step = Step::take(id, (number, self.last_serial), queue, share, state);
                 if step.pending.is_empty() {
                     continue;
                 }
                 return Some(Box::new(step));
             };
             let waiter = queue.waiting.pop_front()?;
-            self.answer_waiter(waiter, Outcome::Failed(refusal), quorums, turn);
+            self.answer_waiter(waiter, Outcome::Failed(refusal), quorums, state);
         }
     }
 
@@ -194,7 +194,7 @@ impl Queues {
         id: QueueId,
         ballot: Ballot,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let is_deposed = |step: &mut Box<Step>| {
             step.is_waiting()
@@ -205,14 +205,14 @@ impl Queues {
         let mut deposed = Vec::new();
         if let Some(mut step) = queue.step.take_if(is_deposed) {
             deposed.extend(step.ran.drain(..).chain(step.pending.drain(..)));
-            step.abandon(turn);
+            step.abandon(state);
             quorums.step_events().push_back(wake(id));
         }
         let is_outdated = |waiter: &mut Waiter| waiter.ballot().is_some_and(|it| it < ballot);
         deposed.extend(std::iter::from_fn(|| queue.waiting.pop_front_if(is_outdated)));
         for waiter in deposed {
             let failure = Failure::NotReady(NotReady::Stopping);
-            self.answer_waiter(waiter, Outcome::Failed(failure), quorums, turn);
+            self.answer_waiter(waiter, Outcome::Failed(failure), quorums, state);
         }
     }
 }

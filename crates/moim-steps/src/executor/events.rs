@@ -5,7 +5,7 @@ use moim_protocol::api::Outcome;
 use moim_protocol::message::OpId;
 use moim_replication::quorums::{Quorums, StepEvent};
 use moim_state::fence_tasks::{Decision, OwnCopy};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::budget::Budget;
 use super::kind::{Phase, StepKind};
@@ -19,16 +19,16 @@ impl Step {
         at: usize,
         event: StepEvent,
         budget: &Budget,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         match event {
             StepEvent::Wake | StepEvent::Slow | StepEvent::Differs(_) => return,
-            StepEvent::Own(copy) => self.take_own_copy(at, copy, budget, turn),
+            StepEvent::Own(copy) => self.take_own_copy(at, copy, budget, state),
             StepEvent::Read(stored, complete) => {
                 self.step_keys[at].complete = complete;
                 self.step_keys[at].high_read = HighRead::Ended;
-                self.load(at, stored, budget, turn);
-                self.avoid_unread_ids(at, turn);
+                self.load(at, stored, budget, state);
+                self.avoid_unread_ids(at, state);
             }
             StepEvent::Loaded | StepEvent::Ended(Outcome::Written { .. }) => {}
             StepEvent::Finished(holders) => self.enter(Phase::Decided(holders)),
@@ -47,7 +47,7 @@ impl Step {
                 };
                 merging.written.iter_mut().for_each(|written| written.may_be_read |= may_be_read);
                 merging.superseded += 1;
-                return self.restart(turn);
+                return self.restart(state);
             }
         }
         self.awaited -= 1;
@@ -76,14 +76,14 @@ impl Queues {
     }
 
     /// Starts a step again, because no other owner has this node's copies of these keys.
-    pub(super) fn run_again(&mut self, step: &mut Step, keys: &[Bytes], turn: &Turn) {
+    pub(super) fn run_again(&mut self, step: &mut Step, keys: &[Bytes], state: &NodeState) {
         let step_keys = keys.iter().filter_map(|key| step.step_key(key));
-        self.contested.add(step_keys.map(|it| &it.target), turn);
+        self.contested.add(step_keys.map(|it| &it.target), state);
         step.kind.fenced_mut().expect("only a fenced step is checked").refuse();
         step.ran.iter_mut().for_each(|waiter| waiter.results.clear());
-        step.restart(turn);
+        step.restart(state);
         for key in keys {
-            step.want(key, turn);
+            step.want(key, state);
             if let Some(&at) = step.positions.get(key) {
                 step.step_keys[at].needs_quorum = true;
             }

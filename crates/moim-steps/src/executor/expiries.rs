@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use moim_core::object::Header;
 use moim_protocol::pubsub::Publication;
-use moim_state::node_state::{Turn, field_deadline_ms, key_deadline_ms};
+use moim_state::node_state::{NodeState, field_deadline_ms, key_deadline_ms};
 
 /// The deadlines of the keys that a step has read.
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ impl Expiries {
     }
 
     /// Publishes the events of the removals, which have been acknowledged.
-    pub(super) fn publish(&mut self, turn: &mut Turn) {
-        turn.outbox.publish(self.messages.drain(..));
+    pub(super) fn publish(&mut self, state: &mut NodeState) {
+        state.outbox.publish(self.messages.drain(..));
     }
 }

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use moim_protocol::mutations::Mutation;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::step::Step;
 
@@ -19,21 +19,21 @@ fn pop_due(deadlines: &mut BTreeSet<(u64, usize)>, wall_ms: u64) -> Option<(u64,
 
 impl Step {
     /// Handles the deadlines that have passed, before requests run at this time.
-    pub(super) fn pass_deadlines(&mut self, turn: &mut Turn) {
-        let wall_ms = turn.now.wall_ms;
+    pub(super) fn pass_deadlines(&mut self, state: &mut NodeState) {
+        let wall_ms = state.now.wall_ms;
         while let Some((deadline_ms, at)) = pop_due(&mut self.expiries.of_keys, wall_ms) {
             let target = self.target_at(at);
-            let is_skipped = turn.has_bug(Mutation::OverwriteHidesExpiry) && self.serves_clients();
+            let is_skipped = state.has_bug(Mutation::OverwriteHidesExpiry) && self.serves_clients();
             // A request of this step may have changed the key before its deadline.
             if !self.keys.is_changed(target.key())
                 && !self.keys.is_locked(target.key())
                 && !is_skipped
             {
-                turn.announce_expiry(&target, deadline_ms);
+                state.announce_expiry(&target, deadline_ms);
             }
         }
         while self.expiries.removes_fields
-            && !turn.has_bug(Mutation::ExpiredFieldsKept)
+            && !state.has_bug(Mutation::ExpiredFieldsKept)
             && let Some((_, at)) = pop_due(&mut self.expiries.of_fields, wall_ms)
         {
             let target = self.target_at(at);
@@ -45,7 +45,7 @@ impl Step {
                 self.expiries.messages.extend(messages);
                 // The stored hash may not show this deadline, or still show the one that is being handled.
                 if let Some(next_ms) = next_ms {
-                    turn.add_deadline(&target, next_ms.max(wall_ms + 1));
+                    state.add_deadline(&target, next_ms.max(wall_ms + 1));
                 }
             }
         }

@@ -7,7 +7,7 @@
 use moim_protocol::api::{Failure, Outcome, ReplicaError};
 use moim_protocol::rule::Safeguard;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::step::{HighRead, Step};
 
@@ -16,7 +16,7 @@ const READ_TIME_PART: u32 = 4;
 
 impl Step {
     /// Whether the key at this position must be read at the step's write level.
-    pub(super) fn needs_high_read(&self, at: usize, turn: &Turn) -> bool {
+    pub(super) fn needs_high_read(&self, at: usize, state: &NodeState) -> bool {
         let AdmittedRequest { owners, sets, centres, r, w, is_fenced, .. } = &self.admitted;
         *is_fenced
             && !sets.majority_reaches(*w, centres)
@@ -24,14 +24,14 @@ impl Step {
             && r.resolve(sets.in_force) <= w.resolve(sets.in_force)
             && self.loads.may_write
             && self.step_keys[at].high_read == HighRead::Untried
-            && sets.is_reached(*w, centres, owners, |it| turn.is_linked(it))
-            && turn.keeps(Safeguard::HighReads)
+            && sets.is_reached(*w, centres, owners, |it| state.is_linked(it))
+            && state.keeps(Safeguard::HighReads)
     }
 
     /// Raises the level of the read for the key at this position.
-    pub(super) fn begin_high_read(&mut self, at: usize, read: &mut AdmittedRequest, turn: &Turn) {
-        let left_ms = turn.budget_ms(read.deadline_mono_ms).min(turn.options.request_timeout_ms);
-        read.deadline_mono_ms = turn.now.mono_ms + u64::from(left_ms.div_ceil(READ_TIME_PART));
+    pub(super) fn begin_high_read(&mut self, at: usize, read: &mut AdmittedRequest, state: &NodeState) {
+        let left_ms = state.budget_ms(read.deadline_mono_ms).min(state.options.request_timeout_ms);
+        read.deadline_mono_ms = state.now.mono_ms + u64::from(left_ms.div_ceil(READ_TIME_PART));
         (read.r, read.counts_misses) = (read.w, false);
         self.step_keys[at].high_read = HighRead::Running;
     }

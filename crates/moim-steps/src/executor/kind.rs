@@ -11,7 +11,7 @@ use moim_protocol::scope::{GroupId, Scope};
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::owners::Owners;
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 /// How a step is kept apart from the steps of other nodes.
 #[derive(Debug)]
@@ -133,17 +133,17 @@ impl Fenced {
         group: GroupId,
         step: StepId,
         admitted: &AdmittedRequest,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Box<Self> {
         let AdmittedRequest { target, sets, centres, r, .. } = admitted;
         let is_checked = sets.is_single()
             || (sets.are_few()
                 && sets.majority_reaches(*r, centres)
-                && !turn.is_full(turn.own())
-                && !turn.has_slow_commit());
+                && !state.is_full(state.own())
+                && !state.has_slow_commit());
         Box::new(Self {
             group,
-            scope: turn.placement.scope_of(target.place()),
+            scope: state.placement.scope_of(target.place()),
             step,
             reading: if is_checked { Reads::Checked } else { Reads::Majority },
             reads: Vec::new(),
@@ -168,8 +168,8 @@ impl Fenced {
         self.pass.is_some()
     }
 
-    pub(super) fn note_run(&mut self, turn: &Turn) {
-        self.ran_wall_ms.get_or_insert(turn.now.wall_ms);
+    pub(super) fn note_run(&mut self, state: &NodeState) {
+        self.ran_wall_ms.get_or_insert(state.now.wall_ms);
     }
 
     /// Prepares the step to run again. Its latches stay, so this node's copies are still the same.

@@ -8,7 +8,7 @@ use moim_protocol::api::{Intent, Outcome, ReplicaError};
 use moim_protocol::mutations::Mutation;
 use moim_replication::quorums::{Origin, Quorums, SLOW_MS};
 use moim_state::admitted::{AdmittedRequest, unavailable};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::queues::Queues;
 use super::step::Step;
@@ -38,8 +38,8 @@ impl Waiter {
     }
 
     /// The failure of a request that has not run because of a load.
-    pub(super) fn still_loading(&self, turn: &Turn) -> Outcome {
-        let missing = std::iter::once((turn.own(), ReplicaError::CatchUp));
+    pub(super) fn still_loading(&self, state: &NodeState) -> Outcome {
+        let missing = std::iter::once((state.own(), ReplicaError::CatchUp));
         unavailable(Intent::Read, self.admitted.w, (self.admitted.needs_w(), 0), missing)
     }
 }
@@ -51,29 +51,29 @@ impl Step {
         at: usize,
         it: &Collection,
         was_indexed: bool,
-        turn: &Turn,
+        state: &NodeState,
     ) {
         if !it.is_large() || !it.has_elements() {
             return;
         }
         self.loads.large.insert(at);
         if !was_indexed && !it.is_paged() && it.size().elements >= SLOW_ELEMENTS {
-            self.loads.stale_mono_ms = Some(turn.now.mono_ms);
+            self.loads.stale_mono_ms = Some(state.now.mono_ms);
         }
     }
 
     /// Whether the step must wait for the next turn to learn how much time its requests have left.
-    pub(super) fn has_stale_clock(&self, turn: &Turn) -> bool {
-        self.loads.stale_mono_ms == Some(turn.now.mono_ms)
+    pub(super) fn has_stale_clock(&self, state: &NodeState) -> bool {
+        self.loads.stale_mono_ms == Some(state.now.mono_ms)
     }
 
     /// The failure for a request whose write could outlast its deadline.
-    pub(super) fn lack_of_time(&self, waiter: &Waiter, turn: &Turn) -> Option<Outcome> {
+    pub(super) fn lack_of_time(&self, waiter: &Waiter, state: &NodeState) -> Option<Outcome> {
         // After an earlier attempt, no failure may say that nothing was written.
         if self.loads.asked.is_empty() || self.kind.superseded() > 0 || !waiter.may_write() {
             return None;
         }
-        (turn.now.mono_ms > waiter.latest_start_mono_ms()).then(|| waiter.still_loading(turn))
+        (state.now.mono_ms > waiter.latest_start_mono_ms()).then(|| waiter.still_loading(state))
     }
 
     pub(super) fn note_rejection(&mut self) {
@@ -81,12 +81,12 @@ impl Step {
     }
 
     /// Lets the owners drop the collections that the step's requests have not changed.
-    pub(super) fn release_unchanged(&self, turn: &mut Turn) {
+    pub(super) fn release_unchanged(&self, state: &mut NodeState) {
         for &(at, _, op) in &self.loads.asked {
             let target = self.target_at(at);
             if !self.keys.is_changed(target.key()) && !self.loads.has_rejected {
                 let admitted = AdmittedRequest { target, ..self.admitted.clone() };
-                Quorums::release_owner_loads(op, &admitted, turn);
+                Quorums::release_owner_loads(op, &admitted, state);
             }
         }
     }
@@ -99,22 +99,22 @@ impl Step {
 impl Queues {
     /// Asks the owners to load this node's copy of a large collection whose elements the step is about to get. The read
     /// usually finds that state, so the step need not ask afterwards.
-    pub(super) fn load_ahead(step: &mut Step, at: usize, quorums: &mut Quorums, turn: &mut Turn) {
+    pub(super) fn load_ahead(step: &mut Step, at: usize, quorums: &mut Quorums, state: &mut NodeState) {
         if !step.loads.may_write {
             return;
         }
         let target = step.target_at(at);
-        let held = turn.store.peek_header(&target.data_key);
+        let held = state.store.peek_header(&target.data_key);
         let Some(own) = held.as_ref().and_then(Header::large) else { return };
         // An exclusive step keeps only the collections that it has reserved.
         let is_in_use = !step.memory.is_exclusive
-            && turn
+            && state
                 .store
                 .large
                 .find(own.digest())
                 .is_some_and(|it| it.is_indexed() || it.is_paged());
-        if (step.step_keys[at].is_reserved || is_in_use) && turn.placement.owns(&target) {
-            Self::load_at_owners(step, at, own, quorums, turn);
+        if (step.step_keys[at].is_reserved || is_in_use) && state.placement.owns(&target) {
+            Self::load_at_owners(step, at, own, quorums, state);
         }
     }
 
@@ -122,7 +122,7 @@ impl Queues {
     pub(super) fn load_what_was_read(
         step: &mut Step,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> bool {
         if !step.loads.may_write {
             return false;
@@ -131,7 +131,7 @@ impl Queues {
             let Some(read) = step.large_at(at).filter(|it| it.has_elements()).cloned() else {
                 continue;
             };
-            Self::load_at_owners(step, at, &read, quorums, turn);
+            Self::load_at_owners(step, at, &read, quorums, state);
         }
         step.is_waiting()
     }
@@ -141,10 +141,10 @@ impl Queues {
         at: usize,
         wanted: &Collection,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let is_asked = step.loads.asked.iter().any(|it| (it.0, it.1) == (at, wanted.digest()));
-        if is_asked || turn.has_bug(Mutation::OwnersLoadLate) {
+        if is_asked || state.has_bug(Mutation::OwnersLoadLate) {
             return;
         }
         let admitted = AdmittedRequest { target: step.target_at(at), ..step.admitted.clone() };
@@ -155,7 +155,7 @@ impl Queues {
             admitted,
             wanted,
             expects_load,
-            turn,
+            state,
         );
         step.awaited += 1;
         step.loads.asked.push((at, wanted.digest(), op));

@@ -14,7 +14,7 @@ use moim_protocol::rule::WideRule;
 use moim_replication::quorums::{Origin, QueueId, Quorums, StepKeyId};
 use moim_state::locks;
 use moim_state::locks::{Host, LockRequest, SlotWrites, Table};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::kind::StepKind;
 use super::queues::{Queues, wake};
@@ -32,34 +32,34 @@ impl StepLocks {
 
 impl Step {
     /// Adds a slot's lock table to the step's reads.
-    pub(super) fn want_locks(&mut self, slot: Slot, turn: &Turn) {
+    pub(super) fn want_locks(&mut self, slot: Slot, state: &NodeState) {
         let table = &mut self.locks.slots.entry(slot).or_default().table;
         if table.is_none() {
             let key = table.insert(locks::table_key(slot)).clone();
-            self.want(&key, turn);
+            self.want(&key, state);
         }
     }
 
     /// Adds the tables and parts in which this node knows a lock, for the keys from position `first`.
-    pub(super) fn want_known_locks(&mut self, first: usize, turn: &Turn) {
-        if !self.kind.is_fenced() || turn.store.locks.is_empty() {
+    pub(super) fn want_known_locks(&mut self, first: usize, state: &NodeState) {
+        if !self.kind.is_fenced() || state.store.locks.is_empty() {
             return;
         }
         for at in first..self.step_keys.len() {
-            self.want_parts(at, first, turn);
+            self.want_parts(at, first, state);
             let slot = self.slot_of(self.step_keys[at].target.key());
-            if turn.store.locks.has_locks(self.queue.0, slot) {
-                self.want_locks(slot, turn);
+            if state.store.locks.has_locks(self.queue.0, slot) {
+                self.want_locks(slot, state);
             }
         }
     }
 
     /// Records the locks that the replicas have reported with a read.
-    pub(super) fn note_reported_locks(&mut self, read: StepKeyId, turn: &Turn) {
+    pub(super) fn note_reported_locks(&mut self, read: StepKeyId, state: &NodeState) {
         if !read.is_locked {
             return;
         }
-        self.want_locks(self.slot_of(self.step_keys[read.at].target.key()), turn);
+        self.want_locks(self.slot_of(self.step_keys[read.at].target.key()), state);
         if read.is_prepared {
             self.note_prepared(read.at);
         }
@@ -77,23 +77,23 @@ impl Step {
     }
 
     /// Tells the commands which keys are locked.
-    pub(super) fn show_locks(&mut self, turn: &Turn) {
-        self.show_prepared(turn);
+    pub(super) fn show_locks(&mut self, state: &NodeState) {
+        self.show_prepared(state);
         let slots: Vec<Slot> = self.locks.slots.keys().copied().collect();
         for slot in slots {
-            self.show_locks_in(slot, turn);
+            self.show_locks_in(slot, state);
         }
     }
 
-    pub(super) fn show_prepared(&mut self, turn: &Turn) {
-        if !self.locks.prepared.is_empty() && turn.keeps(WideRule::StepsWait) {
+    pub(super) fn show_prepared(&mut self, state: &NodeState) {
+        if !self.locks.prepared.is_empty() && state.keeps(WideRule::StepsWait) {
             self.keys.set_locked(self.locks.prepared.clone());
         }
     }
 
     /// The transaction coordinator of the step that has locked a key, if this node knows it.
-    pub(super) fn holder_of(&self, key: &[u8], turn: &Turn) -> Option<NodeId> {
-        if let Some((_, part)) = turn.parts_locking(self.queue.0, key).next() {
+    pub(super) fn holder_of(&self, key: &[u8], state: &NodeState) -> Option<NodeId> {
+        if let Some((_, part)) = state.parts_locking(self.queue.0, key).next() {
             return Some(part.head.id.origin.0);
         }
         let table = Table::read(&self.keys, &locks::table_key(Slot::of_key(key)));
@@ -117,9 +117,9 @@ impl Step {
         self.locks.slots.get(&Slot::of_key(key)).is_some_and(|it| it.claimed.contains(key))
     }
 
-    fn show_locks_in(&mut self, slot: Slot, turn: &Turn) {
+    fn show_locks_in(&mut self, slot: Slot, state: &NodeState) {
         let table = self.locks.slots.get(&slot).and_then(|it| it.table.as_ref());
-        if let Some(key) = table.filter(|_| turn.keeps(WideRule::StepsWait)) {
+        if let Some(key) = table.filter(|_| state.keeps(WideRule::StepsWait)) {
             let locked = Table::read(&self.keys, key).locked(self.lacks_majority());
             self.keys.set_locked_in(slot, locked);
         }
@@ -139,13 +139,13 @@ impl Step {
         &mut self,
         request: &LockRequest,
         waiter: &mut Waiter,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Run {
-        let run = self.run_as_host(waiter, turn, |keys, host| request.run(keys, host));
+        let run = self.run_as_host(waiter, state, |keys, host| request.run(keys, host));
         if let Run::Done(_) = run {
             let slot = self.slot_of(waiter.admitted.target.key());
             self.locks.slots.entry(slot).or_default().has_released |= request.releases();
-            self.show_locks_in(slot, turn);
+            self.show_locks_in(slot, state);
             if let Some(writes) = request.writes() {
                 self.note_delivered(writes);
             }
@@ -157,7 +157,7 @@ impl Step {
     pub(super) fn run_as_host(
         &mut self,
         waiter: &mut Waiter,
-        turn: &Turn,
+        state: &NodeState,
         run: impl FnOnce(&mut Keys, &Host<'_>) -> Outcome,
     ) -> Run {
         let none = SlotLocks::default();
@@ -169,15 +169,15 @@ impl Step {
             has_earlier_waiters: locks.has_released && locks.has_parked,
             claimed: &locks.claimed,
             prepared: &self.locks.prepared,
-            is_first_owner: turn.placement.is_first_leader(waiter.admitted.target.place()),
+            is_first_owner: state.placement.is_first_leader(waiter.admitted.target.place()),
             headers: Some(&|key| self.step_keys[*self.positions.get(key)?].held.as_ref()),
-            eviction_end: turn.limits.ended.get(&self.queue.0).copied(),
-            own: turn.own(),
-            options: &turn.options,
+            eviction_end: state.limits.ended.get(&self.queue.0).copied(),
+            own: state.own(),
+            options: &state.options,
         };
-        let runner = Runner::new(turn.now.wall_ms, Edits::Joined);
+        let runner = Runner::new(state.now.wall_ms, Edits::Joined);
         let work = |keys: &mut Keys| run(keys, &host);
-        runner.run_unlimited(work, (&mut self.keys, &mut waiter.wanted), turn)
+        runner.run_unlimited(work, (&mut self.keys, &mut waiter.wanted), state)
     }
 
     /// Records the writes of a wide step that the last run has applied.
@@ -195,11 +195,11 @@ impl Step {
     /// Locks the key at position `at` if this node holds a part that locks it. The keys before `first` have been checked.
     ///
     /// A fenced step reads that part too, which tells the other owners that it knows the lock.
-    pub(super) fn want_parts(&mut self, at: usize, first: usize, turn: &Turn) {
-        for ((_, name), part) in turn.parts_locking(self.queue.0, self.step_keys[at].target.key()) {
+    pub(super) fn want_parts(&mut self, at: usize, first: usize, state: &NodeState) {
+        for ((_, name), part) in state.parts_locking(self.queue.0, self.step_keys[at].target.key()) {
             self.note_prepared(at);
             let position = self.step_keys.len();
-            self.want(name, turn);
+            self.want(name, state);
             // A repair has brought the part during this step, so the owners must not confirm the earlier keys.
             let is_earlier = |key| self.positions.get(key).is_some_and(|&it| it < first);
             if position < self.step_keys.len() && first > 0 && part.head.keys.iter().any(is_earlier) {
@@ -223,25 +223,25 @@ impl Queues {
         step: &mut Step,
         mut waiter: Waiter,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let claim =
             waiter.programs().first().map(|it| locks::claim_of(it, &step.keys)).unwrap_or_default();
         let slot = step.locked_slot(&waiter);
         step.locks.note_parked(slot, &claim);
-        let waited_ms = waiter.admitted.waited_ms(turn.now.mono_ms);
+        let waited_ms = waiter.admitted.waited_ms(state.now.mono_ms);
         if let Origin::Fenced(ticket) = &mut waiter.origin
             && ticket.is_patient
-            && turn.needs_more_time(step.queue.0, slot, waited_ms)
+            && state.needs_more_time(step.queue.0, slot, waited_ms)
         {
             ticket.needs_more_time = true;
-            let timeout = Failure::Timeout { node: turn.own(), waited_ms };
-            return self.answer_waiter(waiter, Outcome::Failed(timeout), quorums, turn);
+            let timeout = Failure::Timeout { node: state.own(), waited_ms };
+            return self.answer_waiter(waiter, Outcome::Failed(timeout), quorums, state);
         }
         let parked = self.parked.entry((step.queue, slot)).or_default();
         parked.claimed.add(&claim);
         let due_ms =
-            waiter.admitted.deadline_mono_ms.min(turn.now.mono_ms + u64::from(turn.parked_ms()));
+            waiter.admitted.deadline_mono_ms.min(state.now.mono_ms + u64::from(state.parked_ms()));
         parked.due_mono_ms = Some(parked.due_mono_ms.map_or(due_ms, |it| it.min(due_ms)));
         parked.waiters.push(waiter);
     }
@@ -257,10 +257,10 @@ impl Queues {
     }
 
     /// Lets parked requests run again if a step that has ended may have unlocked their keys.
-    pub(super) fn unpark_after(&mut self, step: &Step, turn: &Turn) {
+    pub(super) fn unpark_after(&mut self, step: &Step, state: &NodeState) {
         let may_be_free = |it: &SlotLocks| it.has_released || step.locks.has_released_part;
         for (&slot, _) in step.locks.slots.iter().filter(|(_, it)| may_be_free(it)) {
-            self.unpark(step.queue, slot, turn);
+            self.unpark(step.queue, slot, state);
         }
     }
 
@@ -269,23 +269,23 @@ impl Queues {
     }
 
     /// Lets parked requests run again if they are due, or if another node has unlocked their slot.
-    pub(crate) fn unpark_due(&mut self, quorums: &mut Quorums, turn: &Turn) {
+    pub(crate) fn unpark_due(&mut self, quorums: &mut Quorums, state: &NodeState) {
         let due = self.parked.iter().filter(|((id, slot), it)| {
-            it.due_mono_ms <= Some(turn.now.mono_ms) || !turn.store.locks.has_locks(id.0, *slot)
+            it.due_mono_ms <= Some(state.now.mono_ms) || !state.store.locks.has_locks(id.0, *slot)
         });
         for (id, slot) in due.map(|(&key, _)| key).collect::<Vec<_>>() {
-            self.unpark(id, slot, turn);
+            self.unpark(id, slot, state);
             quorums.step_events().push_back(wake(id));
         }
     }
 
-    pub(super) fn unpark(&mut self, id: QueueId, slot: Slot, turn: &Turn) {
+    pub(super) fn unpark(&mut self, id: QueueId, slot: Slot, state: &NodeState) {
         let Some(mut parked) = self.parked.remove(&(id, slot)) else { return };
         parked.waiters.sort_by_cached_key(|waiter| locks::turn_of(waiter.programs()));
         let queue = self.queues.entry(id).or_default();
         queue.step.iter_mut().for_each(|step| step.locks.note_parked(slot, &parked.claimed));
         for mut waiter in parked.waiters.into_iter().rev() {
-            Quorums::follow_ring(&mut waiter.admitted, turn);
+            Quorums::follow_ring(&mut waiter.admitted, state);
             queue.waiting.push_front(waiter);
         }
     }

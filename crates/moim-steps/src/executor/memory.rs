@@ -11,7 +11,7 @@ use moim_commands::Want;
 use moim_core::object::{Collection, Header};
 use moim_protocol::api::Outcome;
 use moim_protocol::stored::StoredObject;
-use moim_state::node_state::{Turn, field_deadline_ms};
+use moim_state::node_state::{NodeState, field_deadline_ms};
 use moim_state::wanted::PREFETCHED_BYTES_MAX;
 
 use super::budget::Budget;
@@ -37,13 +37,13 @@ impl StepKey {
 
 impl Step {
     /// Returns the error for the step's only request, if further reads cannot help it.
-    pub(super) fn early_rejection(&self, turn: &Turn) -> Option<Outcome> {
+    pub(super) fn early_rejection(&self, state: &NodeState) -> Option<Outcome> {
         let waiter = self.pending.front()?;
         if self.memory.has_several || matches!(waiter.task, Task::Update(_) | Task::Pipeline(_)) {
             return None;
         }
         let held = |key: &Bytes| self.keys.stored(key);
-        read_limits::early_rejection(waiter.programs(), self.memory.kept_bytes, held, turn)
+        read_limits::early_rejection(waiter.programs(), self.memory.kept_bytes, held, state)
     }
 
     /// Indexes a large collection that was read for its elements, and turns any other into its stub. A collection that is
@@ -53,7 +53,7 @@ impl Step {
         at: usize,
         collection: &mut Collection,
         budget: &Budget,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(location) = collection.location().filter(|_| collection.has_elements()) else {
             return;
@@ -63,13 +63,13 @@ impl Step {
             && (collection.is_indexed() || collection.is_paged())
             && !self.memory.is_exclusive
         {
-            step_key.is_reserved = self.memory.reserve(collection.memory_bytes(), budget, turn);
+            step_key.is_reserved = self.memory.reserve(collection.memory_bytes(), budget, state);
         }
         let indexed =
-            step_key.is_reserved.then(|| turn.store.large.indexed(&step_key.target.data_key, collection));
+            step_key.is_reserved.then(|| state.store.large.indexed(&step_key.target.data_key, collection));
         if let Some(Err(miss)) = indexed {
             self.culprits.push(at);
-            self.failed.get_or_insert_with(|| outcome_of_miss(miss, turn.own(), &turn.options));
+            self.failed.get_or_insert_with(|| outcome_of_miss(miss, state.own(), &state.options));
         }
         *collection = indexed.and_then(Result::ok).unwrap_or_else(|| collection.to_stub(location));
     }
@@ -79,15 +79,15 @@ impl Step {
         &mut self,
         waiter: &mut Waiter,
         budget: &mut Budget,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Loading {
         if waiter.origin.is_deadline() {
-            self.want_expired_fields(waiter, turn);
+            self.want_expired_fields(waiter, state);
         }
         if waiter.wanted.is_empty() {
             return Loading::Done;
         }
-        let room_bytes = turn.options.step_bytes_max.saturating_sub(self.memory.kept_bytes);
+        let room_bytes = state.options.step_bytes_max.saturating_sub(self.memory.kept_bytes);
         let bytes_of = |key: &[u8]| self.step_key(key).map_or(0, StepKey::large_bytes);
         let Some(mut keys) = waiter.wanted.next(&self.keys, room_bytes, bytes_of) else {
             // The values of other requests may take the room.
@@ -99,51 +99,51 @@ impl Step {
             return Loading::Done;
         }
         let bytes = keys.iter().map(|key| bytes_of(key)).fold(0, u64::saturating_add);
-        if !self.memory.reserve(bytes, budget, turn) {
+        if !self.memory.reserve(bytes, budget, state) {
             let may_wait = self.memory.share.bytes == 0 && !self.has_results;
             budget.is_memory_awaited |= may_wait;
             return Loading::Stopped(if may_wait { Stop::Pause } else { Stop::Full });
         }
         for key in keys {
-            self.load_elements(self.positions[&key], budget, turn);
+            self.load_elements(self.positions[&key], budget, state);
         }
-        self.prefetch(budget, turn);
+        self.prefetch(budget, state);
         Loading::Stopped(Stop::Read)
     }
 
     /// Asks for the elements of a hash whose expired fields this request is meant to remove.
-    fn want_expired_fields(&self, waiter: &mut Waiter, turn: &Turn) {
+    fn want_expired_fields(&self, waiter: &mut Waiter, state: &NodeState) {
         let key = waiter.admitted.target.shared_key();
         let deadline_ms = self.step_key(&key).and_then(|it| field_deadline_ms(it.held.as_ref()?));
-        if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= turn.now.wall_ms) {
+        if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= state.now.wall_ms) {
             waiter.wanted.add(&key, Want::Elements);
         }
     }
 
     /// Loads the step's smaller stubs too, as far as they fit.
-    fn prefetch(&mut self, budget: &Budget, turn: &mut Turn) {
+    fn prefetch(&mut self, budget: &Budget, state: &mut NodeState) {
         for at in 0..self.step_keys.len() {
             let (step_key, bytes) = (&self.step_keys[at], self.step_keys[at].large_bytes());
             // Half of the memory stays free, so that an exclusive step has room for the collections that it needs.
             let is_cheap = (1..=PREFETCHED_BYTES_MAX).contains(&bytes)
-                && self.memory.share.bytes + bytes <= turn.options.step_bytes_max / 2;
+                && self.memory.share.bytes + bytes <= state.options.step_bytes_max / 2;
             if is_cheap
                 && !step_key.is_reserved
                 && self.keys.lacks(step_key.target.key(), Want::Elements)
-                && self.memory.reserve(bytes, budget, turn)
+                && self.memory.reserve(bytes, budget, state)
             {
-                self.load_elements(at, budget, turn);
+                self.load_elements(at, budget, state);
             }
         }
     }
 
     /// Gives a stub its elements from memory, or has it read again. Its memory must be reserved.
-    fn load_elements(&mut self, at: usize, budget: &Budget, turn: &mut Turn) {
+    fn load_elements(&mut self, at: usize, budget: &Budget, state: &mut NodeState) {
         let step_key = &mut self.step_keys[at];
         step_key.is_reserved = true;
-        match step_key.held.as_ref().and_then(|held| turn.store.large.filled(held)) {
+        match step_key.held.as_ref().and_then(|held| state.store.large.filled(held)) {
             Some(header) => {
-                self.load(at, Some(StoredObject { header, encoded: Bytes::new() }), budget, turn);
+                self.load(at, Some(StoredObject { header, encoded: Bytes::new() }), budget, state);
             }
             None => self.memory.rereads.push(at),
         }
@@ -154,7 +154,7 @@ impl Step {
         at: usize,
         mut stored: Option<StoredObject>,
         budget: &Budget,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         self.memory.window.note(stored.as_ref().map_or(0, |it| it.encoded.len()));
         if self.step_keys[at].is_reserved {
@@ -162,14 +162,14 @@ impl Step {
         }
         if let Some(StoredObject { header: Header::Collection(it), .. }) = &mut stored {
             let was_indexed = it.is_indexed();
-            self.keep_or_drop_elements(at, it, budget, turn);
-            self.note_large(at, it, was_indexed, turn);
+            self.keep_or_drop_elements(at, it, budget, state);
+            self.note_large(at, it, was_indexed, state);
         }
         let key = self.step_keys[at].target.shared_key();
-        let kept_bytes_max = turn.options.kept_bytes_max_of(&key);
+        let kept_bytes_max = state.options.kept_bytes_max_of(&key);
         // A wide step may write a key that has expired since its programs ran.
         let mut wall_ms =
-            if self.locks.has_parts || self.reads_locks_of(&key) { 0 } else { turn.now.wall_ms };
+            if self.locks.has_parts || self.reads_locks_of(&key) { 0 } else { state.now.wall_ms };
         if let Some(StoredObject { header, .. }) = &stored {
             self.expiries.note(at, header, self.keys.events_need_reads());
             // A hash whose fields have all expired is loaded too, so that they can be removed. Commands do not see it.
@@ -177,7 +177,7 @@ impl Step {
             wall_ms = if has_room && field_deadline_ms(header).is_some() { 0 } else { wall_ms };
         }
         let held =
-            turn.store.held(stored.as_ref(), wall_ms, &mut self.memory.kept_bytes, kept_bytes_max);
+            state.store.held(stored.as_ref(), wall_ms, &mut self.memory.kept_bytes, kept_bytes_max);
         if let Some(written) = self.kind.written().filter(|written| written.key == key) {
             written.note_read(stored.as_ref());
         }

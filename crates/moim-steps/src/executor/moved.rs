@@ -6,7 +6,7 @@
 
 use moim_protocol::namespace::Conflict;
 use moim_replication::quorums::{Quorums, Referral};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::queues::Queues;
 use super::step::Step;
@@ -14,12 +14,12 @@ use super::waiter::Waiter;
 
 impl Step {
     /// Whether the step has changes that only an owner can write, and this node is not one.
-    pub(super) fn needs_owner(&self, turn: &Turn) -> bool {
+    pub(super) fn needs_owner(&self, state: &NodeState) -> bool {
         let admitted = &self.admitted;
         admitted.conflict == Conflict::Siblings
             && !admitted.sloppy
-            && !admitted.owners.contains(&turn.own())
-            && admitted.owners.iter().any(|&owner| turn.can_ask(owner))
+            && !admitted.owners.contains(&state.own())
+            && admitted.owners.iter().any(|&owner| state.can_ask(owner))
             && self.keys.has_edits()
     }
 }
@@ -30,7 +30,7 @@ impl Queues {
         &mut self,
         step: &mut Step,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> bool {
         if step.ran.iter().any(Waiter::has_gained_group) {
             while let Some(mut waiter) = step.ran.pop() {
@@ -39,17 +39,17 @@ impl Queues {
             }
             return true;
         }
-        let needs_owner = step.needs_owner(turn);
+        let needs_owner = step.needs_owner(state);
         if needs_owner {
-            step.ran.drain(..).for_each(|waiter| self.pass_on(waiter, quorums, turn));
+            step.ran.drain(..).for_each(|waiter| self.pass_on(waiter, quorums, state));
         }
         needs_owner
     }
 
     /// Forwards a request to an owner of its slot. The results that it had here are discarded.
-    pub(super) fn pass_on(&mut self, waiter: Waiter, quorums: &mut Quorums, turn: &mut Turn) {
+    pub(super) fn pass_on(&mut self, waiter: Waiter, quorums: &mut Quorums, state: &mut NodeState) {
         self.requests -= 1;
         let (job, request) = waiter.into_request();
-        quorums.refer(Referral::Moved(job, request), turn);
+        quorums.refer(Referral::Moved(job, request), state);
     }
 }

@@ -11,7 +11,7 @@ use moim_state::locks::parts::{
     Conditions, Expected, PartHead, PartReply, PartRequest, PartState, PartVerb,
 };
 use moim_state::locks::{SlotWrites, hidden_edit};
-use moim_state::node_state::{Turn, expires_between};
+use moim_state::node_state::{NodeState, expires_between};
 
 use super::step::Step;
 use super::waiter::Waiter;
@@ -25,7 +25,7 @@ impl Step {
         &mut self,
         PartRequest { head, verb }: &PartRequest,
         waiter: &mut Waiter,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Run {
         let key = waiter.admitted.target.shared_key();
         let reply = match (verb, PartHead::read(&self.keys, &key)) {
@@ -33,17 +33,17 @@ impl Step {
             (_, Some((stored, _))) if stored.state == PartState::Finished => PartReply::Finished,
             (_, Some((stored, _))) if stored.state == PartState::AbortRecord => PartReply::Absent,
             (PartVerb::Finish, Some((stored, writes))) => {
-                return self.finish_part(&stored, writes, waiter, turn);
+                return self.finish_part(&stored, writes, waiter, state);
             }
             (PartVerb::Abort, Some(_)) => {
                 self.locks.has_released_part = true;
-                self.edit_part(|keys| keys.apply(hidden_edit(key, NewValue::Deleted)), turn);
+                self.edit_part(|keys| keys.apply(hidden_edit(key, NewValue::Deleted)), state);
                 PartReply::Absent
             }
             (PartVerb::Suspend, Some((stored, writes))) if stored.state == PartState::Prepared => {
                 self.locks.has_released_part = true;
                 let suspended = PartHead { state: PartState::Suspended, ..stored };
-                self.edit_part(|keys| suspended.store(keys, &key, Some(writes)), turn);
+                self.edit_part(|keys| suspended.store(keys, &key, Some(writes)), state);
                 PartReply::Prepared
             }
             (_, Some((_, writes))) => PartReply::prepared(&writes),
@@ -56,16 +56,16 @@ impl Step {
                 return Run::Deferred;
             }
             (PartVerb::Prepare(conditions), None) => {
-                self.prepare_part(&key, head.clone(), Conditions::clone(conditions), turn)
+                self.prepare_part(&key, head.clone(), Conditions::clone(conditions), state)
             }
             (PartVerb::Confirm(conditions), None) => {
                 self.locks.awaited.extend_from_slice(&conditions.writes.awaited);
-                self.objection(head, conditions, false, turn).unwrap_or(PartReply::Prepared)
+                self.objection(head, conditions, false, state).unwrap_or(PartReply::Prepared)
             }
-            (PartVerb::Ask { records_abort: true }, None) if turn.keeps(WideRule::AbortRecord) => {
+            (PartVerb::Ask { records_abort: true }, None) if state.keeps(WideRule::AbortRecord) => {
                 self.edit_part(
                     |keys| head.in_state(PartState::AbortRecord).store(keys, &key, None),
-                    turn,
+                    state,
                 );
                 PartReply::Absent
             }
@@ -74,8 +74,8 @@ impl Step {
         Run::Done(reply.to_outcome())
     }
 
-    fn edit_part(&mut self, edit: impl FnOnce(&mut Keys), turn: &Turn) {
-        self.keys.begin(turn.now.wall_ms);
+    fn edit_part(&mut self, edit: impl FnOnce(&mut Keys), state: &NodeState) {
+        self.keys.begin(state.now.wall_ms);
         edit(&mut self.keys);
         self.keys.end().expect("an unchecked write cannot be refused");
     }
@@ -85,28 +85,28 @@ impl Step {
         key: &Bytes,
         head: PartHead,
         mut conditions: Conditions,
-        turn: &Turn,
+        state: &NodeState,
     ) -> PartReply {
         // The next owners of a key would not get a part that is anchored in another partition.
-        let is_first_owner = turn.placement.is_first_leader(self.admitted.target.place());
+        let is_first_owner = state.placement.is_first_leader(self.admitted.target.place());
         if self.admitted.sets.is_moving() || (conditions.needs_first_owner && !is_first_owner) {
             return PartReply::Unfit;
         }
         // The client gets its reply before the writes, so they must be possible.
         let mut replaced = conditions.writes.writes.iter().filter_map(|it| self.held(&it.key));
-        if !replaced.all(|it| turn.is_plausible(it.written())) {
+        if !replaced.all(|it| state.is_plausible(it.written())) {
             return PartReply::Unfit;
         }
-        if let Some(objection) = self.objection(&head, &conditions, true, turn) {
+        if let Some(objection) = self.objection(&head, &conditions, true, state) {
             return objection;
         }
         for (write, expected) in conditions.writes.writes.iter_mut().zip(conditions.expected) {
             if expected == Expected::Unread {
-                write.replace(self.held(&write.key), turn.now.wall_ms);
+                write.replace(self.held(&write.key), state.now.wall_ms);
             }
         }
         head.keys.iter().for_each(|key| self.locks.prepared.insert(key));
-        self.show_prepared(turn);
+        self.show_prepared(state);
         let head = PartHead { state: PartState::Prepared, ..head };
         let tables = self.lock_tables();
         let reply = PartReply::prepared(&conditions.writes);
@@ -117,7 +117,7 @@ impl Step {
                 locks::remove(keys, table, head.id);
             }
         };
-        self.edit_part(store, turn);
+        self.edit_part(store, state);
         reply
     }
 
@@ -128,7 +128,7 @@ impl Step {
         head: &PartHead,
         conditions: &Conditions,
         locks: bool,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Option<PartReply> {
         let mut conflicts: Vec<(Bytes, Option<NodeId>)> = Vec::new();
         for (key, &expected) in head.keys.iter().zip(&conditions.expected) {
@@ -141,13 +141,13 @@ impl Step {
             // A read may have reported the expiry already, and the step could bring the key back.
             let has_expired = is_read
                 && locks
-                && held.is_some_and(|it| expires_between(it, conditions.ran_ms, turn.now.wall_ms));
+                && held.is_some_and(|it| expires_between(it, conditions.ran_ms, state.now.wall_ms));
             let is_locked = self.keys.is_locked(key);
             if is_locked && !self.is_locked_only_by(head.id, key) {
-                let holder = self.holder_of(key, turn).unwrap_or(head.id.origin.0);
+                let holder = self.holder_of(key, state).unwrap_or(head.id.origin.0);
                 conflicts.push((key.clone(), Some(holder)));
-            } else if (has_changed && turn.keeps(WideRule::Unchanged))
-                || (has_expired && turn.keeps(WideRule::Unexpired))
+            } else if (has_changed && state.keeps(WideRule::Unchanged))
+                || (has_expired && state.keeps(WideRule::Unexpired))
                 || (locks && !is_locked && self.is_claimed(key))
             {
                 conflicts.push((key.clone(), None));
@@ -164,11 +164,11 @@ impl Step {
         head: &PartHead,
         writes: SlotWrites,
         waiter: &mut Waiter,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Run {
         let known = self.step_keys.len();
         for key in &head.keys {
-            self.want(key, turn);
+            self.want(key, state);
         }
         if self.step_keys.len() > known {
             return Run::Load(Vec::new());
@@ -176,7 +176,7 @@ impl Step {
         if !head.keys.iter().all(|key| self.positions.contains_key(key)) {
             return Run::Done(PartReply::Divided(writes).to_outcome());
         }
-        let run = self.run_as_host(waiter, turn, |keys, host| {
+        let run = self.run_as_host(waiter, state, |keys, host| {
             // The runner discards the edits and the outcome of a run that was refused.
             if writes.write(keys, host).is_ok() && host.options.keeps(WideRule::Remember) {
                 head.in_state(PartState::Finished).store(keys, host.table, None);

@@ -2,7 +2,7 @@
 
 use moim_commands::program::ScriptEngine;
 use moim_replication::quorums::Quorums;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::kind::{Phase, SingleWrite, StepKind};
 use super::queues::Queues;
@@ -27,30 +27,30 @@ impl Queues {
         step: &mut Step,
         scripts: &mut dyn ScriptEngine,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Progress {
         loop {
             if step.is_waiting() {
                 return Progress::Waits;
             }
-            if let Some(failed) = step.failure(turn) {
+            if let Some(failed) = step.failure(state) {
                 step.spare_others();
                 let unanswered = step.ran.drain(..).chain(step.pending.drain(..));
                 unanswered
-                    .for_each(|waiter| self.answer_waiter(waiter, failed.clone(), quorums, turn));
+                    .for_each(|waiter| self.answer_waiter(waiter, failed.clone(), quorums, state));
                 return Progress::Ended;
             }
             if step.phase().is_writing() {
-                if self.hold_replies(step, turn) {
+                if self.hold_replies(step, state) {
                     return Progress::Ended;
                 }
                 let leaves_queue = step.may_leave_queue();
-                if !Self::complete_level(step, quorums, turn) {
-                    self.answer_written(step, quorums, turn);
+                if !Self::complete_level(step, quorums, state) {
+                    self.answer_written(step, quorums, state);
                     return Progress::Ended;
                 }
                 if leaves_queue {
-                    step.expiries.publish(turn);
+                    step.expiries.publish(state);
                     return Progress::Completes;
                 }
                 continue;
@@ -58,35 +58,35 @@ impl Queues {
             if let Phase::CutShort = step.phase() {
                 step.ran.extend(step.pending.pop_front_if(|waiter| !waiter.results.is_empty()));
                 step.postponed = std::mem::take(&mut step.pending);
-                if self.pass_on_edits(step, quorums, turn) {
+                if self.pass_on_edits(step, quorums, state) {
                     return Progress::Ended;
                 }
-                self.commit(step, quorums, turn);
+                self.commit(step, quorums, state);
             } else if step.asked < step.step_keys.len() || !step.memory.rereads.is_empty() {
-                self.read_keys(step, quorums, turn);
+                self.read_keys(step, quorums, state);
             } else if let Some(version) = step.kind.written().and_then(SingleWrite::take_own) {
                 step.ran.extend(step.pending.drain(..));
-                Self::write_again(step, version, quorums, turn);
+                Self::write_again(step, version, quorums, state);
             } else if let StepKind::Merging(merging) = &mut step.kind
                 && let Some(written) = merging.written.take()
             {
                 step.pending.iter_mut().for_each(|waiter| waiter.results.clear());
-                step.failed = written.may_be_read.then(|| step.outranked(turn));
-            } else if Self::load_what_was_read(step, quorums, turn) {
+                step.failed = written.may_be_read.then(|| step.outranked(state));
+            } else if Self::load_what_was_read(step, quorums, state) {
                 return Progress::Waits;
-            } else if step.has_stale_clock(turn) {
+            } else if step.has_stale_clock(state) {
                 return Progress::Paused;
             } else {
-                match self.run_pending(step, scripts, quorums, turn) {
+                match self.run_pending(step, scripts, quorums, state) {
                     Some(Stop::Read) => {}
                     Some(Stop::Pause) => return Progress::Paused,
-                    Some(Stop::Full) | None if self.pass_on_edits(step, quorums, turn) => {
+                    Some(Stop::Full) | None if self.pass_on_edits(step, quorums, state) => {
                         return Progress::Ended;
                     }
-                    Some(Stop::Full) | None if step.announces_long_commit(turn) => {
+                    Some(Stop::Full) | None if step.announces_long_commit(state) => {
                         return Progress::Paused;
                     }
-                    Some(Stop::Full) | None => self.commit(step, quorums, turn),
+                    Some(Stop::Full) | None => self.commit(step, quorums, state),
                 }
             }
         }
@@ -97,13 +97,13 @@ impl Queues {
         &mut self,
         step: &mut Step,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let failed = step.failure(turn);
-        step.expiries.publish(turn);
+        let failed = step.failure(state);
+        step.expiries.publish(state);
         for mut waiter in step.ran.drain(..) {
             let outcome = failed.clone().unwrap_or_else(|| waiter.take_outcome());
-            self.answer_waiter(waiter, outcome, quorums, turn);
+            self.answer_waiter(waiter, outcome, quorums, state);
         }
     }
 }

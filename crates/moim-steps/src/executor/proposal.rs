@@ -12,7 +12,7 @@ use moim_replication::quorums::{Job, Origin, Quorums};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::fence_tasks::{FenceTask, Proposal};
 use moim_state::owners::majority;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::kind::{Fenced, Phase, StepKind};
 use super::queues::Queues;
@@ -38,13 +38,13 @@ impl Step {
 
     /// Tells the peers if making and storing the step's objects will take long, so that they do not depose this node.
     /// Returns whether the step must pause, because the message leaves only when the turn ends.
-    pub(super) fn announces_long_commit(&mut self, turn: &mut Turn) -> bool {
+    pub(super) fn announces_long_commit(&mut self, state: &mut NodeState) -> bool {
         let work_ns = self.kind.fenced_mut().map_or(0, |it| std::mem::take(&mut it.work_ns));
         let is_long = work_ns >= LONG_WORK_NS && self.keys.has_edits();
         if is_long {
             let busy_ms = u32::try_from(work_ns / 1_000_000 * BUSY_FACTOR).unwrap_or(u32::MAX);
-            for peer in turn.peers.connected() {
-                turn.send_fence(peer, FenceMessage::Busy(busy_ms));
+            for peer in state.peers.connected() {
+                state.send_fence(peer, FenceMessage::Busy(busy_ms));
             }
         }
         is_long
@@ -60,11 +60,11 @@ impl Waiter {
 }
 
 /// Makes a request read and load at a majority of the owners, or more. Fallbacks do not know the finished entries.
-pub(crate) fn use_majority(admitted: &mut AdmittedRequest, turn: &Turn) {
+pub(crate) fn use_majority(admitted: &mut AdmittedRequest, state: &NodeState) {
     let copies = admitted.sets.in_force;
     let AdmittedRequest { owners, sets, centres, r, .. } = &*admitted;
     let needs_fallbacks =
-        admitted.sloppy && !sets.is_reached(*r, centres, owners, |it| turn.can_ask(it));
+        admitted.sloppy && !sets.is_reached(*r, centres, owners, |it| state.can_ask(it));
     if needs_fallbacks || r.is_local() || r.resolve(copies) < majority(copies) {
         admitted.r = Level::Quorum;
     }
@@ -97,7 +97,7 @@ impl Queues {
         step: &mut Step,
         mut edits: Vec<Edit>,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(&Fenced { group, step: id, before_edits, .. }) = step.kind.fenced() else {
             return;
@@ -110,7 +110,7 @@ impl Queues {
         let spares_others = !step.culprits.is_empty();
         if let Some(failed) = step.failed.take_if(|_| before_edits > 0 && !spares_others) {
             for waiter in step.ran.split_off(before_edits) {
-                self.answer_waiter(waiter, failed.clone(), quorums, turn);
+                self.answer_waiter(waiter, failed.clone(), quorums, state);
             }
             step.expiries.discard_messages();
             edits.clear();
@@ -118,21 +118,21 @@ impl Queues {
         if step.failed.is_some() || (step.ran.is_empty() && edits.is_empty()) {
             return;
         }
-        let frees_room = step.frees_room(&edits, turn);
+        let frees_room = step.frees_room(&edits, state);
         let write = |edit: Edit| {
             let step_key = step.step_key(&edit.key);
             let target =
-                step_key.map_or_else(|| step.target_of(&edit.key, turn), |it| it.target.clone());
+                step_key.map_or_else(|| step.target_of(&edit.key, state), |it| it.target.clone());
             let read = edit.independent.then(|| {
                 let base = step_key.and_then(|it| it.held.as_ref()?.base());
                 base.map_or((Hlc::ZERO, NodeId(0)), |it| (it.written, it.dot.actor.node))
             });
-            let stored = Self::lww_object(step, (&target, step_key), edit, quorums, turn);
+            let stored = Self::lww_object(step, (&target, step_key), edit, quorums, state);
             StepWrite { target, stored, frees_room, read }
         };
         let writes: Vec<StepWrite> = edits.into_iter().map(write).collect();
         let reply = |(at, waiter): (usize, &Waiter)| {
-            let id = waiter.kept_id(at >= before_edits, turn)?;
+            let id = waiter.kept_id(at >= before_edits, state)?;
             Some((id, encode_outcome(&waiter.kept_outcome())))
         };
         let mut replies: Replies = step.ran.iter().enumerate().filter_map(reply).collect();
@@ -147,11 +147,11 @@ impl Queues {
             fenced.writes.clone_from(&writes);
         }
         let overtime_ms = step.ran.iter().filter_map(Waiter::overtime_ms).min();
-        let mut check = fenced.propose(&writes, admitted, turn);
+        let mut check = fenced.propose(&writes, admitted, state);
         check.replies_early &= !writes.is_empty() || !replies.is_empty();
-        let op = turn.next_op();
+        let op = state.next_op();
         self.awaited.insert(op, key_id);
-        turn.queue_fence(FenceTask::Propose(Proposal {
+        state.queue_fence(FenceTask::Propose(Proposal {
             op,
             group,
             ballot: id.ballot,
@@ -164,12 +164,12 @@ impl Queues {
             writes,
             replies,
         }));
-        step.enter(Phase::Proposed { mono_ms: turn.now.mono_ms });
+        step.enter(Phase::Proposed { mono_ms: state.now.mono_ms });
         step.awaited = 1;
     }
 
     /// Writes the objects of a finished step again if its level needs more copies. Returns whether the step must wait.
-    pub(super) fn complete_level(step: &mut Step, quorums: &mut Quorums, turn: &mut Turn) -> bool {
+    pub(super) fn complete_level(step: &mut Step, quorums: &mut Quorums, state: &mut NodeState) -> bool {
         let StepKind::Fenced(fenced) = &mut step.kind else { return false };
         let writes = std::mem::take(&mut fenced.writes);
         let Phase::Decided(holders) = step.phase() else { return false };
@@ -193,7 +193,7 @@ impl Queues {
                 Job { origin: Origin::Step(step.key_id(0, false)), admitted },
                 stored,
                 None,
-                turn,
+                state,
             );
         }
         true
@@ -210,7 +210,7 @@ impl Fenced {
         &mut self,
         writes: &[StepWrite],
         admitted: &AdmittedRequest,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Check {
         let is_ordinary = |write: &StepWrite| {
             write.stored.header.large().is_none()
@@ -218,13 +218,13 @@ impl Fenced {
         };
         Check {
             step: self.step.number,
-            ran_wall_ms: self.ran_wall_ms.unwrap_or(turn.now.wall_ms),
+            ran_wall_ms: self.ran_wall_ms.unwrap_or(state.now.wall_ms),
             reads: std::mem::take(&mut self.reads),
             replies_early: admitted.sets.are_few()
                 && admitted.sets.majority_reaches(admitted.w, &admitted.centres)
                 && writes.iter().all(is_ordinary)
-                && !turn.has_slow_commit()
-                && !turn.has_full_disk(admitted.owners.iter().copied()),
+                && !state.has_slow_commit()
+                && !state.has_full_disk(admitted.owners.iter().copied()),
         }
     }
 }

@@ -11,7 +11,7 @@ use moim_protocol::message::OpId;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Lane, Origin, QueueId, Quorums, StepEvent, StepKeyId};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::budget::{Budget, Share};
 use super::contested::Contested;
@@ -114,8 +114,8 @@ impl Queues {
     }
 
     /// Whether the queue of any slot of a tree has work.
-    pub fn has_any_in(&self, place: moim_core::merkle::Place, turn: &Turn) -> bool {
-        let partitions = turn.partitions_in_force();
+    pub fn has_any_in(&self, place: moim_core::merkle::Place, state: &NodeState) -> bool {
+        let partitions = state.partitions_in_force();
         let slots = partitions.partition(place.partition.get()).map(|at| partitions.slots(at));
         slots.is_some_and(|(first, last)| self.has_any_between(place.namespace, first, last))
     }
@@ -151,8 +151,8 @@ impl Queues {
     }
 
     /// Whether a request for this key's slot waits or runs.
-    pub(crate) fn has(&self, target: &Target, turn: &Turn) -> bool {
-        self.queues.contains_key(&QueueId::of_slot(target, turn))
+    pub(crate) fn has(&self, target: &Target, state: &NodeState) -> bool {
+        self.queues.contains_key(&QueueId::of_slot(target, state))
     }
 
     /// Whether any slot whose owners match `is_such` has a waiting or running request.
@@ -169,8 +169,8 @@ impl Queues {
     }
 
     /// Makes the clients that wait for keys on this node ask again.
-    pub(crate) fn wake_all(&mut self, turn: &mut Turn) {
-        self.wake_ups.wake_all(turn);
+    pub(crate) fn wake_all(&mut self, state: &mut NodeState) {
+        self.wake_ups.wake_all(state);
     }
 
     /// Steps of the slots that this node owns do not start until [`Self::release`].
@@ -192,9 +192,9 @@ impl Queues {
     }
 
     /// Wakes a queue in the next millisecond.
-    pub(super) fn pause(&mut self, id: QueueId, turn: &mut Turn) {
+    pub(super) fn pause(&mut self, id: QueueId, state: &mut NodeState) {
         if self.paused.is_empty() {
-            turn.timers.set(turn.now.mono_ms + 1, Timer::Updates);
+            state.timers.set(state.now.mono_ms + 1, Timer::Updates);
         }
         self.paused.push(id);
     }
@@ -204,14 +204,14 @@ impl Queues {
         waiter: Waiter,
         mut outcome: Outcome,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         debug_assert!(!matches!(waiter.origin, Origin::Step(_)), "steps are not nested");
-        self.requests -= usize::from(!waiter.is_own_attempt(turn));
+        self.requests -= usize::from(!waiter.is_own_attempt(state));
         // The leader's `fence` knows whether a fenced request can still run again.
         if !matches!(waiter.origin, Origin::Fenced(_)) {
-            turn.publish_ticketed(&mut outcome);
+            state.publish_ticketed(&mut outcome);
         }
-        quorums.finish(waiter.origin, outcome, turn);
+        quorums.finish(waiter.origin, outcome, state);
     }
 }

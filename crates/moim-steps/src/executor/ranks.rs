@@ -6,7 +6,7 @@ use moim_core::object::{Header, Stamp};
 use moim_protocol::limits::is_eviction;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::Safeguard;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// The blind write on which a revision of `held` is based. If the key was missing, the base is
 /// above every forgotten deletion and below every write in progress.
@@ -15,21 +15,21 @@ pub(super) fn base_of(
     key: &[u8],
     held: Option<&Header>,
     complete: Hlc,
-    turn: &Turn,
+    state: &NodeState,
 ) -> Option<Stamp> {
-    if turn.has_bug(Mutation::RevisionsAsWrites) {
+    if state.has_bug(Mutation::RevisionsAsWrites) {
         return None;
     }
     let may_be_outdated = |held: &Header| {
         is_eviction(held)
-            || (Some(held.written()) < forgotten_early(place, key, turn)
-                && held.created_ms(turn.now.wall_ms).is_none())
+            || (Some(held.written()) < forgotten_early(place, key, state)
+                && held.created_ms(state.now.wall_ms).is_none())
     };
     match held {
-        None => floor_of(place, key, complete, turn),
+        None => floor_of(place, key, complete, state),
         // Another owner may have a later eviction time, or may have forgotten a later deletion.
         Some(held) if may_be_outdated(held) => {
-            held.base().max(floor_of(place, key, complete, turn))
+            held.base().max(floor_of(place, key, complete, state))
         }
         Some(held) => held.base(),
     }
@@ -37,33 +37,33 @@ pub(super) fn base_of(
 
 /// The base for a write to a missing key, whose read was `complete` up to this time. Returns `None`
 /// if the write must be independent.
-pub(super) fn floor_of(place: Place, key: &[u8], complete: Hlc, turn: &Turn) -> Option<Stamp> {
+pub(super) fn floor_of(place: Place, key: &[u8], complete: Hlc, state: &NodeState) -> Option<Stamp> {
     // An evicting namespace forgets no deletion after its eviction time, and a read of a missing key returns that time.
-    if turn.evicts(place.namespace) && !moim_core::hidden::is_hidden(key) {
+    if state.evicts(place.namespace) && !moim_core::hidden::is_hidden(key) {
         return Some(Stamp { written: Hlc::ZERO, dot: Dot::LAST });
     }
     let partition = place.partition;
-    let written = if turn.has_bug(Mutation::RevisionsOfNothingFirst) {
+    let written = if state.has_bug(Mutation::RevisionsOfNothingFirst) {
         Hlc::ZERO
     } else {
-        turn.completeness.complete_until(partition).max(complete)
+        state.completeness.complete_until(partition).max(complete)
     };
-    let written = written.max(forgotten_early(place, key, turn).unwrap_or_default());
+    let written = written.max(forgotten_early(place, key, state).unwrap_or_default());
     // A removed owner may still hand over older values. A base below them would let them replace
     // this write.
-    let lost_ms = turn.record().and_then(|record| record.lost_since_ms(partition));
-    let is_below = |lost_ms: u64| written.millis() <= lost_ms + turn.options.max_clock_skew_ms;
+    let lost_ms = state.record().and_then(|record| record.lost_since_ms(partition));
+    let is_below = |lost_ms: u64| written.millis() <= lost_ms + state.options.max_clock_skew_ms;
     (!lost_ms.is_some_and(is_below)).then_some(Stamp { written, dot: Dot::LAST })
 }
 
 /// A time up to which owners may have forgotten deletions that were not stable. They do so under
 /// `max_ttl_ms`, and they did so if the namespace has stopped evicting.
-fn forgotten_early(place: Place, key: &[u8], turn: &Turn) -> Option<Hlc> {
-    let mut until = turn.limits.ended.get(&place.namespace).copied();
-    if let Some(lifetime) = turn.record().and_then(|it| it.lifetimes.get(&place.namespace))
-        && turn.keeps(Safeguard::FloorOfLimit)
+fn forgotten_early(place: Place, key: &[u8], state: &NodeState) -> Option<Hlc> {
+    let mut until = state.limits.ended.get(&place.namespace).copied();
+    if let Some(lifetime) = state.record().and_then(|it| it.lifetimes.get(&place.namespace))
+        && state.keeps(Safeguard::FloorOfLimit)
     {
-        until = until.max(Some(Hlc::from_millis(lifetime.forgotten_ms(turn.now.wall_ms))));
+        until = until.max(Some(Hlc::from_millis(lifetime.forgotten_ms(state.now.wall_ms))));
     }
     if until.is_some() && moim_core::hidden::is_hidden(key) { None } else { until }
 }
@@ -80,13 +80,13 @@ mod tests {
     #[test]
     fn a_revision_of_a_missing_key_is_based_on_the_time_up_to_which_the_partition_is_complete() {
         let partition = PartitionCount::DEFAULT.partition(5).expect("a partition");
-        let (mut turn, complete) = (Turn::first_of_three(), Hlc::from_millis(1_000));
-        turn.completeness.progress.insert(partition, Progress::complete_up_to(complete));
+        let (mut state, complete) = (NodeState::first_of_three(), Hlc::from_millis(1_000));
+        state.completeness.progress.insert(partition, Progress::complete_up_to(complete));
         let place = Place { partition, namespace: moim_core::NamespaceId(0) };
-        let base = base_of(place, b"k", None, Hlc::ZERO, &turn);
+        let base = base_of(place, b"k", None, Hlc::ZERO, &state);
         assert_eq!(base, Some(Stamp { written: complete, dot: Dot::LAST }));
         let of_another_owner = Hlc::from_millis(2_000);
-        let base = base_of(place, b"k", None, of_another_owner, &turn);
+        let base = base_of(place, b"k", None, of_another_owner, &state);
         assert_eq!(base, Some(Stamp { written: of_another_owner, dot: Dot::LAST }));
     }
 }

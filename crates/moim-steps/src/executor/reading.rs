@@ -2,7 +2,7 @@
 
 use moim_replication::quorums::{Job, Origin, Quorums};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::kind::Fenced;
 use super::queues::Queues;
@@ -11,21 +11,21 @@ use super::taking::STEP_KEYS;
 use crate::read_limits::keys_at_once;
 
 impl Queues {
-    pub(super) fn read_keys(&mut self, step: &mut Step, quorums: &mut Quorums, turn: &mut Turn) {
-        if let Some(rejection) = step.early_rejection(turn) {
+    pub(super) fn read_keys(&mut self, step: &mut Step, quorums: &mut Quorums, state: &mut NodeState) {
+        if let Some(rejection) = step.early_rejection(state) {
             step.failed = Some(rejection);
             return;
         }
-        let keys_max = STEP_KEYS.min(keys_at_once(&step.memory.window, 1, turn));
-        step.want_known_locks(step.asked, turn);
+        let keys_max = STEP_KEYS.min(keys_at_once(&step.memory.window, 1, state));
+        step.want_known_locks(step.asked, state);
         let end = step.step_keys.len().min(step.asked + keys_max);
         let unread = std::mem::replace(&mut step.asked, end)..end;
         let rereads = step.memory.rereads.len().min(keys_max - unread.len());
         let rereads: Vec<usize> = step.memory.rereads.drain(..rereads).collect();
         let mut is_first = true;
         for at in unread.chain(rereads) {
-            let is_high = step.needs_high_read(at, turn);
-            if !is_high && self.read_own_copy(step, at, turn) {
+            let is_high = step.needs_high_read(at, state);
+            if !is_high && self.read_own_copy(step, at, state) {
                 continue;
             }
             let origin = Origin::Step(step.key_id(at, false));
@@ -39,12 +39,12 @@ impl Queues {
                 ..step.admitted.clone()
             };
             if is_high {
-                step.begin_high_read(at, &mut admitted, turn);
+                step.begin_high_read(at, &mut admitted, state);
             }
-            quorums.begin_read(Job { origin, admitted }, turn);
+            quorums.begin_read(Job { origin, admitted }, state);
             // A failed load could not be told from a failed read.
             if !is_high {
-                Self::load_ahead(step, at, quorums, turn);
+                Self::load_ahead(step, at, quorums, state);
             }
         }
     }

@@ -9,7 +9,7 @@ use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::outcome::outcome_of;
 use moim_protocol::program::{Program, Watched};
 use moim_replication::quorums::{Origin, Quorums};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_state::wanted;
 use moim_state::wanted::Wanted;
 
@@ -38,17 +38,17 @@ impl Step {
         waiter: &mut Waiter,
         scripts: &mut dyn ScriptEngine,
         spent_ns: &mut u64,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Run {
         let first_key = waiter.next_program().and_then(|program| program.keys.first());
         self.keys.run_in(first_key.map_or_else(|| waiter.admitted.target.key(), Bytes::as_ref));
         let work = match &waiter.task {
             Task::Lock(_, request) => {
-                let run = self.run_lock_request(&Arc::clone(request), waiter, turn);
+                let run = self.run_lock_request(&Arc::clone(request), waiter, state);
                 return self.unless_too_large(run, waiter);
             }
             Task::Part(_, request) => {
-                let run = self.run_part_request(&Arc::clone(request), waiter, turn);
+                let run = self.run_part_request(&Arc::clone(request), waiter, state);
                 return self.unless_too_large(run, waiter);
             }
             Task::Update(update) => Work::Update(update, waiter.admitted.target.key()),
@@ -57,27 +57,27 @@ impl Step {
                 None => return Run::Rejected(Outcome::Failed(Failure::BadContext)),
             },
         };
-        if !turn.store.pages.pager.has_computed(waiter.wanted.awaited_computations) {
+        if !state.store.pages.pager.has_computed(waiter.wanted.awaited_computations) {
             return Run::Deferred;
         }
         self.keys.limit_pairs(waiter.admitted.pair_bytes_max);
-        let is_unchanged = |watched: &Watched, key: &Bytes, turn: &Turn| {
+        let is_unchanged = |watched: &Watched, key: &Bytes, state: &NodeState| {
             let Some(step_key) = self.positions.get(key).map(|&at| &self.step_keys[at]) else {
                 return false;
             };
-            let complete = turn.completeness.complete_until(step_key.target.partition);
-            watch::is_unchanged(watched, step_key.held.as_ref(), complete, turn)
+            let complete = state.completeness.complete_until(step_key.target.partition);
+            watch::is_unchanged(watched, step_key.held.as_ref(), complete, state)
         };
         let runner = Runner {
             rounds: self.rounds,
             // The group waits for this step, so the other half of the timeout is left for its queue.
-            has_time: waiter.admitted.waited_ms(turn.now.mono_ms)
-                < turn.options.request_timeout_ms / 2,
+            has_time: waiter.admitted.waited_ms(state.now.mono_ms)
+                < state.options.request_timeout_ms / 2,
             may_use_background: true,
-            ..Runner::new(turn.now.wall_ms, Edits::Joined)
+            ..Runner::new(state.now.wall_ms, Edits::Joined)
         };
         let run =
-            runner.run(work, (&mut self.keys, &mut waiter.wanted), &is_unchanged, scripts, turn);
+            runner.run(work, (&mut self.keys, &mut waiter.wanted), &is_unchanged, scripts, state);
         *spent_ns += self.keys.spent_ns();
         // The server pings the peers while a script runs.
         if let StepKind::Fenced(fenced) = &mut self.kind
@@ -117,19 +117,19 @@ impl Step {
         waiter: &mut Waiter,
         scripts: &mut dyn ScriptEngine,
         budget: &mut Budget,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Stop> {
         while waiter.results.is_empty() || waiter.has_more() {
             let is_script = waiter.next_program().is_some_and(Program::has_script);
             if budget.is_spent(is_script) || self.is_full() {
-                let has_time = turn.now.mono_ms < self.until_mono_ms && !self.is_full();
+                let has_time = state.now.mono_ms < self.until_mono_ms && !self.is_full();
                 return Some(if self.has_results && !has_time { Stop::Full } else { Stop::Pause });
             }
-            let ran = match self.load_wanted(waiter, budget, turn) {
-                Loading::Done => self.run_one(waiter, scripts, budget.spent_ns(is_script), turn),
+            let ran = match self.load_wanted(waiter, budget, state) {
+                Loading::Done => self.run_one(waiter, scripts, budget.spent_ns(is_script), state),
                 Loading::Stopped(stop) => return Some(stop),
                 Loading::TooLarge => {
-                    Run::Rejected(outcome_of(wanted::too_large(turn.options.step_bytes_max)))
+                    Run::Rejected(outcome_of(wanted::too_large(state.options.step_bytes_max)))
                 }
             };
             match ran {
@@ -137,7 +137,7 @@ impl Step {
                     self.reply_bytes += runner::reply_bytes(&outcome);
                     if let Some(program) = waiter.next_program().filter(|_| waiter.admitted.is_use)
                     {
-                        turn.limits.count_program(self.queue.0, program, &self.keys);
+                        state.limits.count_program(self.queue.0, program, &self.keys);
                     }
                     if waiter.results.is_empty() {
                         waiter.results.reserve_exact(waiter.programs().len().max(1));
@@ -148,7 +148,7 @@ impl Step {
                 }
                 Run::Load(keys) => {
                     for key in &keys {
-                        self.want(key, turn);
+                        self.want(key, state);
                     }
                     self.rounds += 1;
                     preview::offer(
@@ -157,7 +157,7 @@ impl Step {
                         self.queue.0,
                         Stored::AllKeys,
                         Unstored::default,
-                        turn,
+                        state,
                     );
                     return Some(Stop::Read);
                 }
@@ -168,7 +168,7 @@ impl Step {
                 }
                 Run::Omitted if waiter.wanted.add_run(&self.keys) => {}
                 Run::Deferred if !self.has_results => {
-                    self.loads.deferred_mono_ms.get_or_insert(turn.now.mono_ms);
+                    self.loads.deferred_mono_ms.get_or_insert(state.now.mono_ms);
                     return Some(Stop::Pause);
                 }
                 Run::Omitted | Run::Deferred => return Some(Stop::Full),
@@ -184,41 +184,41 @@ impl Queues {
         step: &mut Step,
         scripts: &mut dyn ScriptEngine,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Stop> {
         self.show_parked(step);
         if let StepKind::Fenced(fenced) = &mut step.kind {
-            fenced.note_run(turn);
+            fenced.note_run(state);
         }
-        step.show_locks(turn);
-        step.pass_deadlines(turn);
+        step.show_locks(state);
+        step.pass_deadlines(state);
         // The first requests have found undeclared keys, which one read can fetch together.
         let mut yielded = 0;
         while let Some(mut waiter) = step.pending.remove(yielded) {
             if waiter.results.is_empty()
-                && let Some(timeout) = waiter.timeout(turn)
+                && let Some(timeout) = waiter.timeout(state)
             {
-                self.answer_waiter(waiter, Outcome::Failed(timeout), quorums, turn);
+                self.answer_waiter(waiter, Outcome::Failed(timeout), quorums, state);
                 continue;
             }
             if waiter.results.is_empty()
-                && let Some(failed) = step.lack_of_time(&waiter, turn)
+                && let Some(failed) = step.lack_of_time(&waiter, state)
             {
                 step.note_rejection();
-                self.answer_waiter(waiter, failed, quorums, turn);
+                self.answer_waiter(waiter, failed, quorums, state);
                 continue;
             }
-            let stop = step.run_waiter(&mut waiter, scripts, &mut self.budget, turn);
+            let stop = step.run_waiter(&mut waiter, scripts, &mut self.budget, state);
             if let (Task::Program(program), [outcome]) = (&waiter.task, &waiter.results[..]) {
                 let node = match &waiter.origin {
                     Origin::Forwarded(node, _) => *node,
                     Origin::Fenced(ticket) => ticket.id.origin.0,
-                    _ => turn.own(),
+                    _ => state.own(),
                 };
-                self.wake_ups.note((node, step.queue.0), program, outcome, turn);
+                self.wake_ups.note((node, step.queue.0), program, outcome, state);
             }
             if waiter.results.is_empty() && stop.is_none() {
-                self.park(step, waiter, quorums, turn);
+                self.park(step, waiter, quorums, state);
             } else if matches!(stop, Some(Stop::Read)) && step.may_yield(&waiter) {
                 (waiter.has_yielded, step.rounds) = (true, 0);
                 step.pending.insert(yielded, waiter);
@@ -235,7 +235,7 @@ impl Queues {
                 // The request has seen only stored data, so it need not wait for the writes of
                 // later requests.
                 let outcome = waiter.take_outcome();
-                self.answer_waiter(waiter, outcome, quorums, turn);
+                self.answer_waiter(waiter, outcome, quorums, state);
             }
             if let Some(Stop::Full) = stop {
                 step.postponed = std::mem::take(&mut step.pending);

@@ -11,7 +11,7 @@ use moim_protocol::target::Target;
 use moim_replication::quorums::Quorums;
 use moim_state::admitted::NewVersion;
 use moim_state::locks::overwrite;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::collection;
 use super::queues::Queues;
@@ -22,8 +22,8 @@ use crate::runner::{adds_data, outcome_of_miss};
 impl Step {
     /// Whether the edits may use the margins of full disks. Even a write that only removes elements of a collection needs
     /// room. The transaction coordinator has checked the room for its writes.
-    pub(super) fn frees_room(&self, edits: &[Edit], turn: &Turn) -> bool {
-        turn.is_any_full()
+    pub(super) fn frees_room(&self, edits: &[Edit], state: &NodeState) -> bool {
+        state.is_any_full()
             && (self.locks.has_parts || edits.iter().any(is_collection))
             && !self.needs_room(edits)
     }
@@ -33,16 +33,16 @@ impl Step {
     }
 
     /// Turns the edit of a string that was only incremented into the edit of a counter, which is a collection.
-    pub(super) fn as_counter(&self, mut edit: Edit, turn: &Turn) -> Edit {
+    pub(super) fn as_counter(&self, mut edit: Edit, state: &NodeState) -> Edit {
         let held = self.held(&edit.key);
         // A step that never runs again writes an ordinary counter directly. Full disks need to know that it is a collection.
         if self.kind.is_fenced()
-            && !turn.is_any_full()
-            && collection::increment(held, &edit, turn).is_some()
+            && !state.is_any_full()
+            && collection::increment(held, &edit, state).is_some()
         {
             return edit;
         }
-        if let Some(counter) = collection::counter(held, &edit, turn) {
+        if let Some(counter) = collection::counter(held, &edit, state) {
             edit.value = NewValue::Collection(counter);
         }
         edit
@@ -57,7 +57,7 @@ impl Step {
     }
 
     /// Makes the next states of the paged collections. Returns the failure if a page cannot be read.
-    pub(super) fn revise_paged(&mut self, edits: &[Edit], turn: &mut Turn) -> Option<Outcome> {
+    pub(super) fn revise_paged(&mut self, edits: &[Edit], state: &mut NodeState) -> Option<Outcome> {
         for edit in edits {
             let NewValue::Collection(contents) = &edit.value else { continue };
             if self.is_replaced_by_wide_step(edit, contents) {
@@ -71,11 +71,11 @@ impl Step {
                     .and_then(Header::large)
                     .is_some_and(moim_core::object::Collection::is_paged)
             {
-                match attempt(|| collection::revised(step_key, contents, edit.independent, turn)) {
+                match attempt(|| collection::revised(step_key, contents, edit.independent, state)) {
                     Ok(revised) => step_key.revised = Some(revised),
                     Err(miss) => {
                         self.culprits.push(self.positions[&edit.key]);
-                        return Some(outcome_of_miss(miss, turn.own(), &turn.options));
+                        return Some(outcome_of_miss(miss, state.own(), &state.options));
                     }
                 }
             }
@@ -92,12 +92,12 @@ impl Queues {
         (target, step_key): (&Target, Option<&StepKey>),
         edit: Edit,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> StoredObject {
         let author = edit.author;
-        let stored = Self::stamp_edit(step, (target, step_key), edit, quorums, turn);
+        let stored = Self::stamp_edit(step, (target, step_key), edit, quorums, state);
         if let Some(author) = author {
-            turn.store.observed.note_author(author, &target.data_key, stored.header.digest());
+            state.store.observed.note_author(author, &target.data_key, stored.header.digest());
         }
         stored
     }
@@ -107,44 +107,44 @@ impl Queues {
         (target, step_key): (&Target, Option<&StepKey>),
         edit: Edit,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> StoredObject {
         let held = step_key.and_then(|it| it.held.as_ref());
-        observe(held, turn);
-        if let Some(counter) = step_key.and_then(|it| collection::incremented(it, &edit, turn)) {
+        observe(held, state);
+        if let Some(counter) = step_key.and_then(|it| collection::incremented(it, &edit, state)) {
             return counter;
         }
         if let NewValue::Collection(contents) = &edit.value
-            && !(contents.is_empty() && turn.has_bug(Mutation::EmptiedIsDeleted))
+            && !(contents.is_empty() && state.has_bug(Mutation::EmptiedIsDeleted))
         {
             let step_key = step_key.expect("a collection is read before it is written");
             if step.is_replaced_by_wide_step(&edit, contents)
                 && let Some(base) =
-                    Self::wide_base(step, &edit, held.and_then(Header::base), quorums, turn)
+                    Self::wide_base(step, &edit, held.and_then(Header::base), quorums, state)
             {
                 // The collection follows a deletion with that base.
                 let deletion =
                     NewVersion { base: Some(base), ..NewVersion::independent(Content::Deleted, 0) };
-                let held = Some(Header::Lww(quorums.new_version(target, deletion, turn)));
+                let held = Some(Header::Lww(quorums.new_version(target, deletion, state)));
                 let step_key = StepKey { target: target.clone(), held, revised: None, ..*step_key };
-                return collection::revised(&step_key, contents, false, turn);
+                return collection::revised(&step_key, contents, false, state);
             }
             return step_key
                 .revised
                 .clone()
-                .unwrap_or_else(|| collection::revised(step_key, contents, edit.independent, turn));
+                .unwrap_or_else(|| collection::revised(step_key, contents, edit.independent, state));
         }
         let complete = step_key.map_or(Hlc::ZERO, |it| it.complete);
-        turn.clock.observe(complete);
-        let base = base_of(target.place(), &edit.key, held, complete, turn);
-        let base = Self::wide_base(step, &edit, base, quorums, turn)
+        state.clock.observe(complete);
+        let base = base_of(target.place(), &edit.key, held, complete, state);
+        let base = Self::wide_base(step, &edit, base, quorums, state)
             .or_else(|| base.filter(|_| !edit.independent));
         let new = NewVersion {
             base,
             unchanged_since: (!edit.changed).then(|| unchanged_since(held)),
             ..version_of(edit.value)
         };
-        let version = quorums.new_version(target, new, turn);
+        let version = quorums.new_version(target, new, state);
         debug_assert!(
             !step.admitted.is_fenced || held.is_none_or(|held| held.written() < version.written),
             "a fenced write is stamped later than the version that it replaces"
@@ -158,10 +158,10 @@ impl Queues {
         edit: &Edit,
         replaced: Option<Stamp>,
         quorums: &mut Quorums,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Stamp> {
         let time = *step.locks.overwritten.get(&edit.key).filter(|_| edit.independent)?;
-        Some(overwrite::base(time.min(turn.stamp()), replaced, quorums.next_lww_dot(turn)))
+        Some(overwrite::base(time.min(state.stamp()), replaced, quorums.next_lww_dot(state)))
     }
 }
 
@@ -176,9 +176,9 @@ pub(super) fn version_of(value: NewValue) -> NewVersion {
 }
 
 /// Advances the clock past an object, unless its timestamp is implausible. The replicas will reject a deletion below it.
-pub(super) fn observe(held: Option<&Header>, turn: &mut Turn) {
-    if let Some(held) = held.filter(|held| turn.is_plausible(held.written())) {
-        turn.clock.observe(held.written());
+pub(super) fn observe(held: Option<&Header>, state: &mut NodeState) {
+    if let Some(held) = held.filter(|held| state.is_plausible(held.written())) {
+        state.clock.observe(held.written());
     }
 }
 

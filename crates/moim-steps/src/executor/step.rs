@@ -19,7 +19,7 @@ use moim_protocol::target::Target;
 use moim_replication::quorums::{Lane, QueueId, StepKeyId};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::fence_tasks::FenceTask;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::budget::{Memory, Share};
 use super::expiries::Expiries;
@@ -160,15 +160,15 @@ impl Step {
     }
 
     /// Gives a new step its kind.
-    pub(super) fn set_kind(&mut self, kind: StepKind, turn: &Turn) {
+    pub(super) fn set_kind(&mut self, kind: StepKind, state: &NodeState) {
         if let StepKind::Fenced(fenced) = &kind {
             // A fenced write is never restamped, so it must see the version that it replaces.
-            if turn.keeps(FenceRule::Undeclared) {
+            if state.keeps(FenceRule::Undeclared) {
                 self.keys.read_before_writes();
             }
-            if turn.placement.policy(self.queue.0).is_some_and(|it| it.only_slot().is_none()) {
+            if state.placement.policy(self.queue.0).is_some_and(|it| it.only_slot().is_none()) {
                 let partitions = Arc::clone(fenced.scope.partitions());
-                self.keys.serve_group(turn.partitions_in_force(), partitions);
+                self.keys.serve_group(state.partitions_in_force(), partitions);
             }
         }
         self.kind = kind;
@@ -179,11 +179,11 @@ impl Step {
         number: u32,
         admitted: AdmittedRequest,
         share: Share,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Self {
-        let is_first = turn.placement.is_first_leader(admitted.target.place())
-            || turn.has_bug(Mutation::IdsShareLane);
-        let keys = runner::new_keys((queue.0, admitted.target.key()), is_first, |it| it, turn);
+        let is_first = state.placement.is_first_leader(admitted.target.place())
+            || state.has_bug(Mutation::IdsShareLane);
+        let keys = runner::new_keys((queue.0, admitted.target.key()), is_first, |it| it, state);
         Self {
             queue,
             number,
@@ -218,7 +218,7 @@ impl Step {
 
     /// Adds a key to the step's reads. A key outside the step's slot or group is skipped, and the program that uses it is
     /// rejected.
-    pub(super) fn want(&mut self, key: &Bytes, turn: &Turn) {
+    pub(super) fn want(&mut self, key: &Bytes, state: &NodeState) {
         if self.positions.contains_key(key) || (!self.kind.is_fenced() && !self.keys.allows(key)) {
             return;
         }
@@ -226,7 +226,7 @@ impl Step {
         let target = match self.kind.fenced() {
             _ if first.key() == key => first.clone(),
             None => Target::new(first.namespace, key, first.partition),
-            Some(fenced) => match turn.placement.locate(first.namespace, key) {
+            Some(fenced) => match state.placement.locate(first.namespace, key) {
                 Some(target) if fenced.scope.contains(target.partition) => target,
                 _ => return,
             },
@@ -244,13 +244,13 @@ impl Step {
     }
 
     /// Locates a key that the step writes.
-    pub(super) fn target_of(&self, key: &[u8], turn: &Turn) -> Target {
+    pub(super) fn target_of(&self, key: &[u8], state: &NodeState) -> Target {
         if let Some(step_key) = self.step_key(key) {
             return step_key.target.clone();
         }
         let first = &self.admitted.target;
         let partition =
-            turn.placement.partition_of(first.namespace, key).filter(|_| self.kind.is_fenced());
+            state.placement.partition_of(first.namespace, key).filter(|_| self.kind.is_fenced());
         Target::new(first.namespace, key, partition.unwrap_or(first.partition))
     }
 
@@ -292,13 +292,13 @@ impl Step {
     }
 
     /// Ends the latches of a step that has sent no write and no proposal.
-    pub(super) fn abandon(&mut self, turn: &mut Turn) {
+    pub(super) fn abandon(&mut self, state: &mut NodeState) {
         if !matches!(self.phase, Phase::Running | Phase::CutShort | Phase::Stamping) {
             return;
         }
         self.enter(Phase::Abandoned);
         if let StepKind::Fenced(fenced) = &self.kind {
-            turn.queue_fence(FenceTask::Abandoned(fenced.group, fenced.step));
+            state.queue_fence(FenceTask::Abandoned(fenced.group, fenced.step));
         }
     }
 }

@@ -6,23 +6,23 @@
 use moim_core::NodeId;
 use moim_core::object::stream::IdLane;
 use moim_core::object::{Header, Kind};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::step::Step;
 
 impl Step {
     /// Changes the step's lane if the cached own copy of the key at this position is a stream with writes that the step has not read.
-    pub(super) fn avoid_unread_ids(&mut self, at: usize, turn: &mut Turn) {
+    pub(super) fn avoid_unread_ids(&mut self, at: usize, state: &mut NodeState) {
         let step_key = &self.step_keys[at];
-        let Some(own) = turn.store.peek_header(&step_key.target.data_key) else { return };
+        let Some(own) = state.store.peek_header(&step_key.target.data_key) else { return };
         if matches!(&own, Header::Collection(it) if it.kind() == Some(Kind::Stream))
-            && turn.placement.owns(&step_key.target)
+            && state.placement.owns(&step_key.target)
             && step_key.held.as_ref().map_or_else(
-                || own.collection(turn.now.wall_ms).is_some(),
+                || own.collection(state.now.wall_ms).is_some(),
                 |read| !read.covers(&own),
             )
         {
-            let lane = IdLane::of_substitute(NodeId(turn.own().0 ^ turn.next_op().0));
+            let lane = IdLane::of_substitute(NodeId(state.own().0 ^ state.next_op().0));
             self.keys = std::mem::take(&mut self.keys).with_id_lane(lane);
         }
     }

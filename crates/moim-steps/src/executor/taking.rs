@@ -9,7 +9,7 @@ use moim_protocol::message::fence::StepId;
 use moim_protocol::namespace::Conflict;
 use moim_protocol::program::Program;
 use moim_replication::quorums::{Lane, Origin, QueueId, Quorums};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::budget::Share;
 use super::kind::{Fenced, Phase, StepKind};
@@ -35,30 +35,30 @@ impl Step {
         (number, serial): (u32, u64),
         queue: &mut StepQueue,
         share: Share,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Self {
         let StepQueue { waiting, aside, syncing, round_ms, value_bytes, .. } = queue;
         let first = waiting.front().expect("a step starts with a request");
-        let mut step = Self::new(id, number, first.admitted.clone(), share, turn);
+        let mut step = Self::new(id, number, first.admitted.clone(), share, state);
         step.memory.is_exclusive = !first.wanted.is_empty() || first.needs_all_memory;
         if let Origin::Fenced(ticket) = &first.origin {
             let id = StepId { ballot: ticket.ballot, number: serial };
-            let fenced = Fenced::new(ticket.group, id, &first.admitted, turn);
-            step.set_kind(StepKind::Fenced(fenced), turn);
+            let fenced = Fenced::new(ticket.group, id, &first.admitted, state);
+            step.set_kind(StepKind::Fenced(fenced), state);
         }
         // A full disk rejects a whole step that adds data. The other requests of a group must still be able to free space.
         let is_of_group = step.kind.is_fenced();
         let is_alone =
-            step.memory.is_exclusive || (is_of_group && Quorums::lacks_room(&step.admitted, turn));
+            step.memory.is_exclusive || (is_of_group && Quorums::lacks_room(&step.admitted, state));
         // A group has one step for each round, so its steps grow with the time that a round takes.
         let keys_max = STEP_KEYS * usize::try_from(*round_ms / KEYS_MS + 1).unwrap_or(1);
-        step.until_mono_ms = turn.now.mono_ms + *round_ms / 2;
+        step.until_mono_ms = state.now.mono_ms + *round_ms / 2;
         let requests_max = if is_alone { 1 } else { keys_max };
         let fitting_keys = usize::try_from(READ_BYTES / (*value_bytes).max(1)).unwrap_or(keys_max);
         let keys_max = keys_max.min(fitting_keys.max(2));
         // A command that is rejected for lack of room must not make a lock request fail.
         let terms = |it: &Waiter| {
-            let is_spared = it.is_lock_request() && turn.is_any_full();
+            let is_spared = it.is_lock_request() && state.is_any_full();
             // The reads of a single voter must not wait for the sync of other keys.
             let syncs = is_of_group && it.admitted.sets.is_single() && it.may_write();
             (it.admitted.r, it.admitted.w, it.ballot(), is_spared, syncs)
@@ -82,41 +82,41 @@ impl Step {
             let Some(waiter) = wait_for_sync(syncing, waiter) else { continue };
             let deadline = &mut step.admitted.deadline_mono_ms;
             *deadline = waiter.admitted.deadline_mono_ms.max(*deadline);
-            step.add(waiter, turn);
+            step.add(waiter, state);
         }
         skipped.into_iter().rev().for_each(|waiter| waiting.push_front(waiter));
         step.memory.has_several = step.pending.len() > 1;
         if let Lane::Slot(slot) = id.1
-            && turn.store.locks.has_locks(id.0, slot)
+            && state.store.locks.has_locks(id.0, slot)
         {
-            step.want_locks(slot, turn);
+            step.want_locks(slot, state);
         }
         step
     }
 
     /// Starts the step again with the same requests. They keep their results until they run again.
-    pub(super) fn restart(&mut self, turn: &Turn) {
+    pub(super) fn restart(&mut self, state: &NodeState) {
         self.enter(Phase::Running);
         let fresh = Self::new(
             self.queue,
             self.number,
             self.admitted.clone(),
             self.memory.share.another(),
-            turn,
+            state,
         );
         let old = std::mem::replace(self, fresh);
         self.memory.has_several = old.memory.has_several;
-        self.set_kind(old.kind, turn);
-        old.ran.into_iter().for_each(|waiter| self.add(waiter, turn));
+        self.set_kind(old.kind, state);
+        old.ran.into_iter().for_each(|waiter| self.add(waiter, state));
         if let Some(key) = self.kind.written().map(|written| written.key.clone()) {
-            self.want(&key, turn);
+            self.want(&key, state);
         }
     }
 
-    fn add(&mut self, mut waiter: Waiter, turn: &Turn) {
+    fn add(&mut self, mut waiter: Waiter, state: &NodeState) {
         self.cut_at_other_slot(&mut waiter);
         if let Task::Update(_) = waiter.task {
-            self.want(&waiter.admitted.target.shared_key(), turn);
+            self.want(&waiter.admitted.target.shared_key(), state);
         }
         let needs_reads = self.kind.is_fenced()
             || self.admitted.conflict != Conflict::Lww
@@ -126,15 +126,15 @@ impl Step {
             self.expiries.removes_fields |= program.access() != Access::Read;
             if needs_reads || program.access() != Access::Overwrite {
                 for key in &program.keys {
-                    self.want(key, turn);
+                    self.want(key, state);
                 }
             }
         }
-        waiter.wanted.keys().for_each(|key| self.want(key, turn));
+        waiter.wanted.keys().for_each(|key| self.want(key, state));
         self.loads.may_write |= waiter.may_write();
         match waiter.task {
             Task::Part(..) => self.locks.has_parts = true,
-            Task::Lock(..) => self.want_locks(self.slot_of(waiter.admitted.target.key()), turn),
+            Task::Lock(..) => self.want_locks(self.slot_of(waiter.admitted.target.key()), state),
             _ => self.locks.has_commands = true,
         }
         self.pending.push_back(waiter);

@@ -14,7 +14,7 @@ use moim_replication::quorums::{Job, Origin};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::locks::LockRequest;
 use moim_state::locks::parts::PartRequest;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_state::wanted::Wanted;
 
 use crate::runner;
@@ -85,13 +85,13 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
-    pub(super) fn new(origin: Origin, admitted: AdmittedRequest, task: Task, turn: &Turn) -> Self {
+    pub(super) fn new(origin: Origin, admitted: AdmittedRequest, task: Task, state: &NodeState) -> Self {
         let (wanted, loads) = (Wanted::default(), WaiterLoads::default());
         Self {
             origin,
             had_no_group: !admitted.is_fenced && !admitted.has_fenced_steps(),
             admitted,
-            is_late: turn.is_stopping(),
+            is_late: state.is_stopping(),
             task,
             results: Vec::new(),
             wanted,
@@ -111,8 +111,8 @@ impl Waiter {
     }
 
     /// Whether this node's delivery counts the request already, because it waits for the answer.
-    pub(super) fn is_own_attempt(&self, turn: &Turn) -> bool {
-        matches!(&self.origin, Origin::Fenced(it) if it.id.origin.0 == turn.own())
+    pub(super) fn is_own_attempt(&self, state: &NodeState) -> bool {
+        matches!(&self.origin, Origin::Fenced(it) if it.id.origin.0 == state.own())
     }
 
     pub(super) fn is_lock_request(&self) -> bool {
@@ -135,13 +135,13 @@ impl Waiter {
     }
 
     /// The failure for a request whose time ran out while it waited.
-    pub(super) fn timeout(&self, turn: &mut Turn) -> Option<Failure> {
-        if self.admitted.deadline_mono_ms > turn.now.mono_ms {
+    pub(super) fn timeout(&self, state: &mut NodeState) -> Option<Failure> {
+        if self.admitted.deadline_mono_ms > state.now.mono_ms {
             return None;
         }
-        turn.stats.expired += 1;
-        let waited_ms = self.admitted.waited_ms(turn.now.mono_ms);
-        Some(Failure::Timeout { node: turn.own(), waited_ms })
+        state.stats.expired += 1;
+        let waited_ms = self.admitted.waited_ms(state.now.mono_ms);
+        Some(Failure::Timeout { node: state.own(), waited_ms })
     }
 
     /// The number of a pipeline's results without its last reads. The router can send those reads again.
@@ -213,16 +213,16 @@ impl Waiter {
     }
 
     /// Whether a ring change has replaced the request's group. A step would then not read all keys of its requests.
-    pub(super) fn has_lost_group(&self, turn: &Turn) -> bool {
-        matches!(&self.origin, Origin::Fenced(it) if it.ballot.record < turn.placement.version()
-            && it.group != turn.placement.group_of(self.admitted.target.place()))
+    pub(super) fn has_lost_group(&self, state: &NodeState) -> bool {
+        matches!(&self.origin, Origin::Fenced(it) if it.ballot.record < state.placement.version()
+            && it.group != state.placement.group_of(self.admitted.target.place()))
     }
 
     /// The id under which the entry keeps the request's reply. A request that has changed nothing
     /// needs that only if another attempt could still run it.
-    pub(super) fn kept_id(&self, has_edits: bool, turn: &Turn) -> Option<RequestKey> {
+    pub(super) fn kept_id(&self, has_edits: bool, state: &NodeState) -> Option<RequestKey> {
         let Origin::Fenced(ticket) = &self.origin else { return None };
-        let is_retry = ticket.is_retry && turn.keeps(FenceRule::KeepRetries);
+        let is_retry = ticket.is_retry && state.keeps(FenceRule::KeepRetries);
         (self.may_write() && ((has_edits && self.results_before_reads() > 0) || is_retry))
             .then_some(ticket.id)
     }
@@ -250,11 +250,11 @@ mod tests {
 
     #[test]
     fn a_request_loses_its_group_only_if_a_later_record_has_another() {
-        let mut turn = Turn::first_of_three();
+        let mut state = NodeState::first_of_three();
         let (namespace, key) = (NamespaceId(0), Bytes::from_static(b"k"));
         let request =
             Request { namespace, key, action: Action::Get, r: None, w: None, timeout_ms: None };
-        let admitted = Quorums::new(1).admit(&request, 0, 0, &mut turn).unwrap();
+        let admitted = Quorums::new(1).admit(&request, 0, 0, &mut state).unwrap();
         let has_lost = |group: GroupId, record: u64| {
             let ticket = Ticket {
                 group,
@@ -269,10 +269,10 @@ mod tests {
                 needs_more_time: false,
             };
             let (origin, task) = (Origin::Fenced(Box::new(ticket)), Task::Pipeline(Vec::new()));
-            Waiter::new(origin, admitted.clone(), task, &turn).has_lost_group(&turn)
+            Waiter::new(origin, admitted.clone(), task, &state).has_lost_group(&state)
         };
         let (current, version) =
-            (turn.placement.group_of(admitted.target.place()), turn.placement.version());
+            (state.placement.group_of(admitted.target.place()), state.placement.version());
         assert!(!has_lost(current, version));
         assert!(!has_lost(current, version - 1));
         assert!(has_lost(GroupId { scope: 7, ..current }, version - 1));

@@ -8,7 +8,7 @@ use moim_protocol::api::{BatchId, DiskRoom, ReplicaError};
 use moim_protocol::consensus::Ballot;
 use moim_protocol::message::fence::{Entry, GroupMessage, Promise, RoundId, StepId, StepWrite};
 use moim_protocol::rule::FenceRule;
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 use super::Context;
 use super::group::FencedGroup;
@@ -54,7 +54,7 @@ impl Vote {
             serial: cx.shared.last_serial,
             stage: Stage::Open(None),
             may_be_acknowledged: false,
-            since_mono_ms: cx.turn.now.mono_ms,
+            since_mono_ms: cx.state.now.mono_ms,
             settling: Settling::default(),
         }
     }
@@ -83,21 +83,21 @@ impl FencedGroup {
     /// An owner that has lost its disk votes again when it has its first partition back. Its sources have then settled the
     /// entries that it may have voted for (`barrier`). The replica refuses the entries with keys that it still lacks.
     pub(super) fn inability(&self, cx: &Context<'_>) -> Option<ReplicaError> {
-        let is_barred = || !cx.shared.ownership.may_vote(&self.voters, cx.turn);
-        self.replica_inability(cx.turn).or_else(|| is_barred().then_some(ReplicaError::NotReady))
+        let is_barred = || !cx.shared.ownership.may_vote(&self.voters, cx.state);
+        self.replica_inability(cx.state).or_else(|| is_barred().then_some(ReplicaError::NotReady))
     }
 
     /// The reason why this owner's replica cannot store the group's keys now.
-    pub(super) fn replica_inability(&self, turn: &Turn) -> Option<ReplicaError> {
-        if turn.disk_room == DiskRoom::Exhausted {
+    pub(super) fn replica_inability(&self, state: &NodeState) -> Option<ReplicaError> {
+        if state.disk_room == DiskRoom::Exhausted {
             return Some(ReplicaError::DiskFull);
         }
         let is_served = |place: Place| {
-            turn.completeness.serves(place.partition, place.namespace)
-                && (self.is_current || turn.placement.owns_place(place))
+            state.completeness.serves(place.partition, place.namespace)
+                && (self.is_current || state.placement.owns_place(place))
         };
         let is_ready =
-            !turn.completeness.is_rejoining() && self.scope.places(self.id.namespace).any(is_served);
+            !state.completeness.is_rejoining() && self.scope.places(self.id.namespace).any(is_served);
         (!is_ready).then_some(ReplicaError::NotReady)
     }
 
@@ -110,10 +110,10 @@ impl FencedGroup {
     pub(super) fn rejects_ballot(&mut self, round: RoundId, cx: &mut Context<'_>) -> bool {
         let (ballot, promised) = (round.ballot, self.highest_promise(cx));
         cx.shared.highest_round = cx.shared.highest_round.max(ballot.round);
-        let is_outranked = (ballot < promised && cx.turn.keeps(FenceRule::Promise))
-            || ballot.record < cx.turn.placement.version();
+        let is_outranked = (ballot < promised && cx.state.keeps(FenceRule::Promise))
+            || ballot.record < cx.state.placement.version();
         if is_outranked {
-            self.reply(round, NOTHING, GroupMessage::Outranked(promised), cx.turn);
+            self.reply(round, NOTHING, GroupMessage::Outranked(promised), cx.state);
         }
         is_outranked
     }
@@ -124,24 +124,24 @@ impl FencedGroup {
             return false;
         }
         if let Some(why) = self.inability(cx) {
-            self.refuse(round, why, cx.turn);
+            self.refuse(round, why, cx.state);
             return false;
         }
         if self.lead.as_ref().is_some_and(|lead| lead.ballot() < round.ballot) {
             self.resign(None, cx);
         }
-        round.ballot.record == cx.turn.placement.version()
+        round.ballot.record == cx.state.placement.version()
     }
 
-    pub(super) fn refuse(&self, round: RoundId, why: ReplicaError, turn: &mut Turn) {
-        self.reply(round, NOTHING, GroupMessage::Refused(why), turn);
+    pub(super) fn refuse(&self, round: RoundId, why: ReplicaError, state: &mut NodeState) {
+        self.reply(round, NOTHING, GroupMessage::Refused(why), state);
     }
 
     /// Promises to reject lower ballots, unless this owner has done so.
-    pub(super) fn promise(&mut self, ballot: Ballot, turn: &mut Turn) {
+    pub(super) fn promise(&mut self, ballot: Ballot, state: &mut NodeState) {
         if ballot > self.promised || self.scope_batch.is_none() {
             self.promised = self.promised.max(ballot);
-            self.store_promise(turn);
+            self.store_promise(state);
         }
     }
 
@@ -149,7 +149,7 @@ impl FencedGroup {
         // The leader gets no answer meanwhile, so it takes no higher ballot that would interrupt the settling.
         if self.is_current
             && cx.neighbours.is_unsettled
-            && round.ballot.record == cx.turn.placement.version()
+            && round.ballot.record == cx.state.placement.version()
         {
             self.waiting_prepare = self.waiting_prepare.max(Some(round));
             return;
@@ -157,14 +157,14 @@ impl FencedGroup {
         if !self.admits(round, cx) {
             return;
         }
-        self.promise(round.ballot, cx.turn);
+        self.promise(round.ballot, cx.state);
         if !self.is_current {
             // The successors' requests must still have time if that leader gives up.
-            let timeout_ms = u64::from(cx.turn.options.request_timeout_ms);
-            self.settled_by_mono_ms = Some(cx.turn.now.mono_ms + timeout_ms / 2);
+            let timeout_ms = u64::from(cx.state.options.request_timeout_ms);
+            self.settled_by_mono_ms = Some(cx.state.now.mono_ms + timeout_ms / 2);
         }
         assert!(
-            self.promised == round.ballot || !cx.turn.keeps(FenceRule::Promise),
+            self.promised == round.ballot || !cx.state.keeps(FenceRule::Promise),
             "an owner promises only the highest ballot that it has admitted"
         );
         let (voted, entry) = if cx.neighbours.served > self.voted.ballot {
@@ -174,22 +174,22 @@ impl FencedGroup {
         };
         let promise = Promise { voted, entry, lost_before: cx.shared.ownership.lost_before };
         self.publish_last_entries(cx);
-        if round.ballot.node != cx.turn.own() {
-            cx.turn.outbox.pass_on_positions(cx.turn.now.mono_ms);
+        if round.ballot.node != cx.state.own() {
+            cx.state.outbox.pass_on_positions(cx.state.now.mono_ms);
         }
         // The promise also reveals the end of the former groups' votes.
-        let after = if self.is_alone() { self.batch } else { cx.turn.store.last_batch() };
-        self.reply(round, after, GroupMessage::Promise(promise), cx.turn);
+        let after = if self.is_alone() { self.batch } else { cx.state.store.last_batch() };
+        self.reply(round, after, GroupMessage::Promise(promise), cx.state);
     }
 
     pub(super) fn on_confirm(&mut self, round: RoundId, cx: &mut Context<'_>) {
         if self.admits(round, cx) {
-            self.reply(round, NOTHING, GroupMessage::Accepted, cx.turn);
+            self.reply(round, NOTHING, GroupMessage::Accepted, cx.state);
         }
     }
 
     pub(super) fn cast_vote(&mut self, round: RoundId, vote: Option<Vote>, cx: &mut Context<'_>) {
-        if cx.turn.keeps(FenceRule::Promise) {
+        if cx.state.keeps(FenceRule::Promise) {
             assert!(round.ballot >= self.promised, "an owner never votes below its promise");
             assert!(
                 round > self.voted,
@@ -198,7 +198,7 @@ impl FencedGroup {
         }
         assert_eq!(
             round.ballot.record,
-            cx.turn.placement.version(),
+            cx.state.placement.version(),
             "an owner votes only under the record that it has adopted"
         );
         // The seal of a former group says nothing about the entries of its successors.
@@ -207,8 +207,8 @@ impl FencedGroup {
         if serves {
             (self.served, self.scope_batch) = (round.ballot, None);
         }
-        self.store_vote(cx.turn);
-        self.reply(round, self.batch, GroupMessage::Accepted, cx.turn);
+        self.store_vote(cx.state);
+        self.reply(round, self.batch, GroupMessage::Accepted, cx.state);
     }
 
     /// Replaces the vote in memory.
@@ -220,8 +220,8 @@ impl FencedGroup {
     ) {
         self.restart_reads(cx);
         if self.open_vote().is_some() {
-            self.release_parts(cx.turn);
-            cx.turn.store.ended_holds += 1;
+            self.release_parts(cx.state);
+            cx.state.store.ended_holds += 1;
         }
         if let Some(old) = self.vote.take().filter(|old| old.needs_repair()) {
             match vote.as_mut().filter(|new| new.entry == old.entry) {
@@ -230,14 +230,14 @@ impl FencedGroup {
             }
         }
         if let Some(vote) = &vote {
-            cx.turn.recall(self.id.namespace, vote.entry.writes.iter().map(|write| &write.key[..]));
-            self.guard_parts(&vote.entry, cx.turn);
+            cx.state.recall(self.id.namespace, vote.entry.writes.iter().map(|write| &write.key[..]));
+            self.guard_parts(&vote.entry, cx.state);
             cx.shared.open.insert(self.id);
         } else {
             cx.shared.open.remove(&self.id);
         }
         (self.promised, self.voted, self.vote) =
             (self.promised.max(round.ballot), round, vote.map(Box::new));
-        self.end_released_latches(cx.turn);
+        self.end_released_latches(cx.state);
     }
 }

@@ -14,7 +14,7 @@ use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody};
 use moim_protocol::rule::{FenceRule, Safeguard};
 use moim_state::fence_tasks::{Admitted, FenceTask, Ticket};
 use moim_state::placement::has_fenced_steps;
-use moim_state::node_state::{Deadline, Turn};
+use moim_state::node_state::{Deadline, NodeState};
 
 use super::group::FencedGroup;
 use super::{Context, Fence};
@@ -29,10 +29,10 @@ pub struct Caller {
 }
 
 impl Caller {
-    pub(super) fn answer(self, answer: Answer, turn: &mut Turn) {
-        let body = CallBody::Answer(turn.clock_reading(), answer);
-        let call = Call { from: turn.own(), to: self.node, op: self.op, body };
-        turn.send_call(self.via, call);
+    pub(super) fn answer(self, answer: Answer, state: &mut NodeState) {
+        let body = CallBody::Answer(state.clock_reading(), answer);
+        let call = Call { from: state.own(), to: self.node, op: self.op, body };
+        state.send_call(self.via, call);
     }
 }
 
@@ -48,44 +48,44 @@ pub(super) struct Pending {
 
 impl Fence {
     /// Handles an attempt.
-    pub fn on_attempt(&mut self, caller: Caller, attempt: Box<Attempt>, turn: &mut Turn) {
-        if attempt.record > turn.placement.version() {
+    pub fn on_attempt(&mut self, caller: Caller, attempt: Box<Attempt>, state: &mut NodeState) {
+        if attempt.record > state.placement.version() {
             // This node cannot adopt the record before its disk has stored it.
-            return caller.answer(turn.disk_stall().map_or(Answer::Again, Answer::Declined), turn);
+            return caller.answer(state.disk_stall().map_or(Answer::Again, Answer::Declined), state);
         }
         let namespace = attempt.request.namespace;
-        let is_outdated = attempt.record < turn.placement.version();
+        let is_outdated = attempt.record < state.placement.version();
         let taken =
-            turn.placement.partition_of(namespace, &attempt.request.key).and_then(|partition| {
-                let id = turn.placement.group_of(Place { partition, namespace });
-                self.open_group(id.into(), turn);
-                self.with_group(id, turn, |group, cx| group.on_attempt(caller, attempt, cx))
+            state.placement.partition_of(namespace, &attempt.request.key).and_then(|partition| {
+                let id = state.placement.group_of(Place { partition, namespace });
+                self.open_group(id.into(), state);
+                self.with_group(id, state, |group, cx| group.on_attempt(caller, attempt, cx))
             });
         if taken.is_none() {
             let failure = Failure::NotReady(NotReady::Stopping);
             let answer =
                 if is_outdated { Answer::Declined(failure) } else { Answer::NoMajority(failure) };
-            caller.answer(answer, turn);
+            caller.answer(answer, state);
         }
     }
 
     /// Tells the sender of an attempt if the attempt or its answer was lost.
-    pub fn on_poll(&self, caller: Caller, place: Place, id: RequestKey, turn: &mut Turn) {
-        let group = self.groups.get(turn.placement.group_of(place));
+    pub fn on_poll(&self, caller: Caller, place: Place, id: RequestKey, state: &mut NodeState) {
+        let group = self.groups.get(state.placement.group_of(place));
         let pending = group.and_then(|it| it.lead.as_ref()?.pending.get(&id));
         if pending.is_none_or(|pending| pending.caller.op != caller.op) {
-            caller.answer(Answer::Unknown, turn);
+            caller.answer(Answer::Unknown, state);
         }
     }
 
     /// Answers a request that has left its step.
-    pub fn on_ended(&mut self, ticket: Ticket, mut outcome: Outcome, turn: &mut Turn) {
+    pub fn on_ended(&mut self, ticket: Ticket, mut outcome: Outcome, state: &mut NodeState) {
         let Some(group) = self.groups.get_mut(ticket.group) else { return };
         let lead = group.lead.as_mut().filter(|lead| lead.ballot() == ticket.ballot);
         let Some(pending) = lead.and_then(|lead| lead.pending.remove(&ticket.id)) else { return };
         // A request whose reply is in no entry can run again, with other messages.
         if pending.is_proposed {
-            turn.publish_ticketed(&mut outcome);
+            state.publish_ticketed(&mut outcome);
         }
         let answer = match outcome {
             _ if ticket.needs_more_time => Answer::Locked,
@@ -95,12 +95,12 @@ impl Fence {
             Outcome::Failed(failure @ Failure::Unavailable { intent: Intent::Read, .. })
                 if !ticket.has_run
                     && ticket.may_pass_on
-                    && turn.has_slow_fetch(ticket.group.place()) =>
+                    && state.has_slow_fetch(ticket.group.place()) =>
             {
                 Answer::Declined(failure)
             }
             Outcome::Failed(failure) if !ticket.has_run => match rejection(group, failure) {
-                Answer::Failed(failure) if ticket.may_pass_on && is_own_fault(&failure, turn) => {
+                Answer::Failed(failure) if ticket.may_pass_on && is_own_fault(&failure, state) => {
                     Answer::Declined(failure)
                 }
                 answer => answer,
@@ -109,7 +109,7 @@ impl Fence {
             _ if pending.is_retry && !ticket.is_retry && !pending.is_proposed => Answer::Again,
             outcome => Answer::Done(outcome),
         };
-        pending.caller.answer(answer, turn);
+        pending.caller.answer(answer, state);
     }
 }
 
@@ -135,15 +135,15 @@ fn rejection(group: &FencedGroup, failure: Failure) -> Answer {
 
 /// Whether this node's disk has caused a failure, so that the next owner may succeed. A full queue or a slow load would
 /// hinder that owner too, and a takeover would add to the work.
-fn is_own_fault(failure: &Failure, turn: &Turn) -> bool {
+fn is_own_fault(failure: &Failure, state: &NodeState) -> bool {
     let is_own = match failure {
         Failure::Unavailable { intent: Intent::Read, missing, .. } => {
-            missing.iter().any(|(node, why)| *node == turn.own() && *why != ReplicaError::CatchUp)
+            missing.iter().any(|(node, why)| *node == state.own() && *why != ReplicaError::CatchUp)
         }
-        Failure::Timeout { .. } | Failure::Overloaded { .. } => turn.has_slow_disk(),
+        Failure::Timeout { .. } | Failure::Overloaded { .. } => state.has_slow_disk(),
         _ => false,
     };
-    is_own && turn.keeps(Safeguard::NextOwner)
+    is_own && state.keeps(Safeguard::NextOwner)
 }
 
 impl FencedGroup {
@@ -154,40 +154,40 @@ impl FencedGroup {
 
     /// The failure for a request, if this owner cannot lead.
     pub(super) fn lack_of_majority(&self, cx: &mut Context<'_>) -> Option<Failure> {
-        if cx.turn.disk_room == DiskRoom::Exhausted {
-            return Some(cx.turn.disk_full());
+        if cx.state.disk_room == DiskRoom::Exhausted {
+            return Some(cx.state.disk_full());
         }
-        let own = cx.turn.admission().err().map(|_| ReplicaError::NotReady);
-        let own = own.or_else(|| self.replica_inability(cx.turn));
-        if own.is_none() && !cx.shared.ownership.may_vote(&self.voters, cx.turn) {
+        let own = cx.state.admission().err().map(|_| ReplicaError::NotReady);
+        let own = own.or_else(|| self.replica_inability(cx.state));
+        if own.is_none() && !cx.shared.ownership.may_vote(&self.voters, cx.state) {
             return Some(Failure::NotReady(NotReady::CatchingUp { groups: 0 }));
         }
-        let turn = &*cx.turn;
+        let state = &*cx.state;
         let why_not = |owner| match () {
-            () if owner == turn.own() => own.clone(),
-            () => (!turn.is_linked(owner)).then(|| turn.why_not(owner)),
+            () if owner == state.own() => own.clone(),
+            () => (!state.is_linked(owner)).then(|| state.why_not(owner)),
         };
-        (own.is_some() || !self.voters.is_majority_linked(turn))
+        (own.is_some() || !self.voters.is_majority_linked(state))
             .then(|| self.voters.failure(Intent::Read, why_not))
     }
 
     /// Whether the other owners could run an attempt without this one, and have not declined it yet.
-    fn may_pass_on(&self, attempt: &Attempt, turn: &Turn) -> bool {
+    fn may_pass_on(&self, attempt: &Attempt, state: &NodeState) -> bool {
         !attempt.insists
             && !attempt.checks_expiry
-            && self.voters.is_majority(|owner| owner != turn.own() && turn.is_linked(owner))
+            && self.voters.is_majority(|owner| owner != state.own() && state.is_linked(owner))
     }
 
     /// The reason why an owner that has all keys of the group is a better leader.
-    fn lack_of_keys(&self, attempt: &Attempt, turn: &Turn) -> Option<ReplicaError> {
-        if turn.completeness.refill.is_some()
+    fn lack_of_keys(&self, attempt: &Attempt, state: &NodeState) -> Option<ReplicaError> {
+        if state.completeness.refill.is_some()
             && !self.id.is_single()
             && !self.has_single_voter()
             && !attempt.insists
         {
             return Some(ReplicaError::NotReady);
         }
-        (turn.has_slow_fetch(self.id.place()) && self.may_pass_on(attempt, turn))
+        (state.has_slow_fetch(self.id.place()) && self.may_pass_on(attempt, state))
             .then_some(ReplicaError::CatchUp)
     }
 
@@ -200,34 +200,34 @@ impl FencedGroup {
             return;
         }
         if let Some(failure) = self.lack_of_majority(cx) {
-            return caller.answer(self.no_majority(failure), cx.turn);
+            return caller.answer(self.no_majority(failure), cx.state);
         }
         let is_bypassed =
-            cx.turn.is_bypassed_in(self.id.namespace, &self.voters.owners, cx.turn.own());
-        let yields = is_bypassed && self.may_pass_on(&attempt, cx.turn);
+            cx.state.is_bypassed_in(self.id.namespace, &self.voters.owners, cx.state.own());
+        let yields = is_bypassed && self.may_pass_on(&attempt, cx.state);
         if is_bypassed && !yields {
-            cx.turn.remind_of_yield(caller.node);
+            cx.state.remind_of_yield(caller.node);
         }
         // The owners would reject this node's timestamps, or it has stalled.
-        if (cx.turn.is_ahead() && !attempt.insists) || yields {
-            return caller.answer(Answer::Declined(Failure::NotReady(NotReady::Stopping)), cx.turn);
+        if (cx.state.is_ahead() && !attempt.insists) || yields {
+            return caller.answer(Answer::Declined(Failure::NotReady(NotReady::Stopping)), cx.state);
         }
         if !attempt.insists
             && !self.has_single_voter()
-            && let Some(failure) = cx.turn.disk_stall()
+            && let Some(failure) = cx.state.disk_stall()
         {
-            return caller.answer(Answer::Declined(failure), cx.turn);
+            return caller.answer(Answer::Declined(failure), cx.state);
         }
-        if let Some(why) = self.lack_of_keys(&attempt, cx.turn) {
-            let why_not = |owner| (owner == cx.turn.own()).then(|| why.clone());
+        if let Some(why) = self.lack_of_keys(&attempt, cx.state) {
+            let why_not = |owner| (owner == cx.state.own()).then(|| why.clone());
             let failure = self.voters.failure(Intent::Read, why_not);
-            return caller.answer(Answer::Declined(failure), cx.turn);
+            return caller.answer(Answer::Declined(failure), cx.state);
         }
         let lead = self.lead_or_take_over(cx);
-        let limit = cx.turn.options.operations_max;
+        let limit = cx.state.options.operations_max;
         if lead.pending.len() >= limit {
             let failure = Failure::Overloaded { queue: Queue::Operations, limit: limit as u64 };
-            return caller.answer(Answer::Failed(failure), cx.turn);
+            return caller.answer(Answer::Failed(failure), cx.state);
         }
         let pending = Pending { caller, is_retry: attempt.doubt.is_some(), is_proposed: false };
         lead.pending.insert(attempt.id, pending);
@@ -241,56 +241,56 @@ impl FencedGroup {
         let writes = !attempt.request.action.is_read();
         let is_fresh = attempt.heard.mono_ms >= led_ms.max(lead.retries.forgotten_mono_ms)
             || !writes
-            || !cx.turn.keeps(FenceRule::FreshAttempts);
-        if !is_fresh || attempt.heard.run != cx.turn.run {
-            return self.answer(attempt.id, Answer::Again, cx.turn);
+            || !cx.state.keeps(FenceRule::FreshAttempts);
+        if !is_fresh || attempt.heard.run != cx.state.run {
+            return self.answer(attempt.id, Answer::Again, cx.state);
         }
         match attempt.doubt {
-            Some(doubt) if cx.turn.keeps(FenceRule::Recall) => {
+            Some(doubt) if cx.state.keeps(FenceRule::Recall) => {
                 self.recall(attempt, doubt, cx);
             }
             // A retry has overtaken this attempt.
             None if lead.retries.has(attempt.id) => {
-                self.answer(attempt.id, Answer::Unknown, cx.turn);
+                self.answer(attempt.id, Answer::Unknown, cx.state);
             }
-            _ => self.run(attempt, cx.turn),
+            _ => self.run(attempt, cx.state),
         }
     }
 
     /// Passes a request that has not run to its queue.
-    pub(super) fn run(&mut self, attempt: Attempt, turn: &mut Turn) {
+    pub(super) fn run(&mut self, attempt: Attempt, state: &mut NodeState) {
         let Some(lead) = &self.lead else { return };
         assert!(lead.since_mono_ms.is_some(), "no request runs before the takeover is complete");
-        if self.must_return(&attempt, turn) {
+        if self.must_return(&attempt, state) {
             // A sender with an older record would not know that the steps merge.
-            let is_current = attempt.record == turn.placement.version();
+            let is_current = attempt.record == state.placement.version();
             let answer = if is_current { Answer::SpansGroups } else { Answer::Again };
-            return self.answer(attempt.id, answer, turn);
+            return self.answer(attempt.id, answer, state);
         }
         // A ring change has come between an earlier attempt and this one.
-        if turn.placement.spans_slots(&attempt.request)
-            && !turn.placement.is_within_group(&attempt.request, self.id.place())
+        if state.placement.spans_slots(&attempt.request)
+            && !state.placement.is_within_group(&attempt.request, self.id.place())
         {
-            return self.answer(attempt.id, Answer::SpansGroups, turn);
+            return self.answer(attempt.id, Answer::SpansGroups, state);
         }
-        let may_pass_on = self.may_pass_on(&attempt, turn);
+        let may_pass_on = self.may_pass_on(&attempt, state);
         let Attempt { id, mut request, pair_bytes_max, checks_expiry, budget_ms, .. } = attempt;
-        let sent_mono_ms = if turn.keeps(FenceRule::Deadline) {
-            attempt.sent_mono_ms.min(turn.now.mono_ms)
+        let sent_mono_ms = if state.keeps(FenceRule::Deadline) {
+            attempt.sent_mono_ms.min(state.now.mono_ms)
         } else {
-            turn.now.mono_ms
+            state.now.mono_ms
         };
-        let left_ms = turn.budget_ms(sent_mono_ms + u64::from(budget_ms));
+        let left_ms = state.budget_ms(sent_mono_ms + u64::from(budget_ms));
         if left_ms == 0 {
-            turn.stats.expired += 1;
+            state.stats.expired += 1;
             // The sender may have used an outdated reading of this node's clock. The answer corrects that.
-            let timeout = Failure::Timeout { node: turn.own(), waited_ms: budget_ms };
+            let timeout = Failure::Timeout { node: state.own(), waited_ms: budget_ms };
             let answer = if budget_ms > 0 { Answer::Again } else { Answer::Failed(timeout) };
-            return self.answer(id, answer, turn);
+            return self.answer(id, answer, state);
         }
-        let overtime_ms = Deadline::overtime_ms(&request, turn);
-        let is_patient = request.is_patient(&turn.options) && !checks_expiry;
-        request.timeout_ms = Some(left_ms.saturating_add(turn.queued_ms));
+        let overtime_ms = Deadline::overtime_ms(&request, state);
+        let is_patient = request.is_patient(&state.options) && !checks_expiry;
+        request.timeout_ms = Some(left_ms.saturating_add(state.queued_ms));
         let (ballot, is_retry) = (lead.ballot(), attempt.doubt.is_some());
         let ticket = Ticket {
             group: self.id,
@@ -304,23 +304,23 @@ impl FencedGroup {
             is_patient,
             needs_more_time: false,
         };
-        turn.queue_fence(FenceTask::Run(Admitted { ticket, request, pair_bytes_max }));
+        state.queue_fence(FenceTask::Run(Admitted { ticket, request, pair_bytes_max }));
     }
 
     /// Whether a request must go back to its sender, because the steps of its namespace merge by
     /// now. They would not be isolated from this group's steps. Version 0.5.0 cannot take a request
     /// back.
-    fn must_return(&self, attempt: &Attempt, turn: &Turn) -> bool {
+    fn must_return(&self, attempt: &Attempt, state: &NodeState) -> bool {
         let (sender, _) = attempt.id.origin;
-        let policy = turn.placement.policy(self.id.namespace);
+        let policy = state.placement.policy(self.id.namespace);
         policy.is_some_and(|it| !has_fenced_steps(it, self.voters.sets.in_force))
-            && turn.peers.speaks(sender, FeatureLevel::FIVE.protocol())
-            && turn.keeps(FenceRule::ReturnRetries)
+            && state.peers.speaks(sender, FeatureLevel::FIVE.protocol())
+            && state.keeps(FenceRule::ReturnRetries)
     }
 
-    pub(super) fn answer(&mut self, id: RequestKey, answer: Answer, turn: &mut Turn) {
+    pub(super) fn answer(&mut self, id: RequestKey, answer: Answer, state: &mut NodeState) {
         if let Some(pending) = self.lead.as_mut().and_then(|lead| lead.pending.remove(&id)) {
-            pending.caller.answer(answer, turn);
+            pending.caller.answer(answer, state);
         }
     }
 }

@@ -19,7 +19,7 @@ use moim_protocol::rule::{FenceRule, WideRule};
 use moim_protocol::scope::GroupId;
 use moim_state::fence_tasks::FenceTask;
 use moim_state::locks::parts::{Outlook, PartId};
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 use super::Fence;
 use super::group::FencedGroup;
@@ -74,21 +74,21 @@ impl Extent {
         self.0.is_none_or(|namespace| namespace == id.namespace)
     }
 
-    fn meets(&self, id: GroupId, entry: &Entry, turn: &Turn) -> bool {
+    fn meets(&self, id: GroupId, entry: &Entry, state: &NodeState) -> bool {
         let mut partitions =
-            entry.writes.iter().filter_map(|it| turn.placement.partition_of(id.namespace, &it.key));
+            entry.writes.iter().filter_map(|it| state.placement.partition_of(id.namespace, &it.key));
         self.has_namespace(id)
             && (self.1.as_ref().is_none_or(|range| partitions.any(|it| range.contains(&it)))
                 || parts_in(entry).next().is_some())
     }
 
     /// The prepared parts that lock any of the keys.
-    fn parts(&self, turn: &Turn) -> Vec<PartId> {
-        let parts = turn.locking_parts().filter(|(id, part)| {
-            let mut partitions = part.partitions(turn.partitions_in_force());
+    fn parts(&self, state: &NodeState) -> Vec<PartId> {
+        let parts = state.locking_parts().filter(|(id, part)| {
+            let mut partitions = part.partitions(state.partitions_in_force());
             self.0.is_none_or(|namespace| namespace == id.0)
                 && self.1.as_ref().is_none_or(|range| partitions.any(|it| range.contains(&it)))
-                && turn.keeps(WideRule::ListingsWait)
+                && state.keeps(WideRule::ListingsWait)
         });
         parts.map(|(id, _)| id.clone()).collect()
     }
@@ -96,18 +96,18 @@ impl Extent {
 
 impl Question {
     /// Stops waiting for the parts that have ended or are overdue. Returns the same as [`Fence::review_votes`].
-    fn review_parts(&mut self, turn: &Turn) -> bool {
+    fn review_parts(&mut self, state: &NodeState) -> bool {
         if !self.votes.is_empty() {
             return false;
         }
-        let current = || Extent::of(&self.message).map(|it| it.parts(turn)).unwrap_or_default();
+        let current = || Extent::of(&self.message).map(|it| it.parts(state)).unwrap_or_default();
         let parts = self.parts.get_or_insert_with(current);
-        let outlook = |id: &PartId| turn.locking_part(id).map(|it| it.outlook);
+        let outlook = |id: &PartId| state.locking_part(id).map(|it| it.outlook);
         let is_incomplete = parts
             .iter()
-            .any(|id| outlook(id) == Some(Outlook::Stuck) || turn.store.locks.parts.has_missed(id));
+            .any(|id| outlook(id) == Some(Outlook::Stuck) || state.store.locks.parts.has_missed(id));
         if parts.extract_if(.., |id| outlook(id) != Some(Outlook::Soon)).count() > 0 {
-            self.batch = turn.store.last_batch();
+            self.batch = state.store.last_batch();
         }
         is_incomplete
     }
@@ -119,9 +119,9 @@ impl Barrier {
         id: GroupId,
         entry: &Arc<Entry>,
         batch: BatchId,
-        turn: &Turn,
+        state: &NodeState,
     ) {
-        if turn.holds_back(batch) {
+        if state.holds_back(batch) {
             self.unsynced.push_back((batch, id, Arc::clone(entry)));
         }
     }
@@ -133,16 +133,16 @@ impl Fence {
         &mut self,
         from: NodeId,
         message: Message,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Message> {
-        let Some(extent) = Extent::of(&message).filter(|_| turn.keeps(FenceRule::Barrier)) else {
+        let Some(extent) = Extent::of(&message).filter(|_| state.keeps(FenceRule::Barrier)) else {
             return Some(message);
         };
         let mut votes = Vec::new();
         for group in self.busy_groups().filter(|group| extent.has_namespace(group.id)) {
             let vote = group
                 .open_vote()
-                .filter(|it| it.may_be_acknowledged && extent.meets(group.id, &it.entry, turn));
+                .filter(|it| it.may_be_acknowledged && extent.meets(group.id, &it.entry, state));
             votes.extend(
                 vote.map(|it| it.serial)
                     .into_iter()
@@ -152,9 +152,9 @@ impl Fence {
         }
         let barrier = &mut self.shared.barrier;
         let unsynced =
-            barrier.unsynced.iter().filter(|(_, id, entry)| extent.meets(*id, entry, turn));
+            barrier.unsynced.iter().filter(|(_, id, entry)| extent.meets(*id, entry, state));
         let batch = unsynced.map(|it| it.0).max().unwrap_or(NOTHING);
-        if votes.is_empty() && !turn.holds_back(batch) && extent.parts(turn).is_empty() {
+        if votes.is_empty() && !state.holds_back(batch) && extent.parts(state).is_empty() {
             return Some(message);
         }
         if barrier.questions.len() < QUESTIONS_MAX {
@@ -164,22 +164,22 @@ impl Fence {
     }
 
     /// Continues the questions that need not wait any longer. Returns whether there were any.
-    pub(super) fn advance_barrier(&mut self, turn: &mut Turn) -> bool {
+    pub(super) fn advance_barrier(&mut self, state: &mut NodeState) -> bool {
         let barrier = &mut self.shared.barrier;
-        while barrier.unsynced.pop_front_if(|it| !turn.holds_back(it.0)).is_some() {}
+        while barrier.unsynced.pop_front_if(|it| !state.holds_back(it.0)).is_some() {}
         let mut has_ended = false;
         for mut question in std::mem::take(&mut barrier.questions) {
-            let is_refused = self.review_votes(&mut question, turn) | question.review_parts(turn);
+            let is_refused = self.review_votes(&mut question, state) | question.review_parts(state);
             if let Message::Overview(asked) = &question.message
                 && let Some(refusal) = asked.refusal(ReplicaError::NotReady).filter(|_| is_refused)
             {
-                turn.send_plain(question.from, Message::Overview(refusal));
+                state.send_plain(question.from, Message::Overview(refusal));
             } else if question.parts.as_ref().is_some_and(Vec::is_empty)
-                && !turn.holds_back(question.batch)
+                && !state.holds_back(question.batch)
             {
-                turn.queue_fence(FenceTask::Bulk(question.from, question.message));
+                state.queue_fence(FenceTask::Bulk(question.from, question.message));
             } else {
-                turn.store.hurry(question.batch);
+                state.store.hurry(question.batch);
                 self.shared.barrier.questions.push(question);
                 continue;
             }
@@ -192,20 +192,20 @@ impl Fence {
     /// incomplete, although a majority is reachable.
     ///
     /// A refill goes on even then. It may be the only way to get a majority that can settle the vote.
-    fn review_votes(&self, question: &mut Question, turn: &Turn) -> bool {
+    fn review_votes(&self, question: &mut Question, state: &NodeState) -> bool {
         let (before, mut is_incomplete) = (question.votes.len(), false);
         question.votes.retain(|&(id, serial)| {
             let Some(group) = self.groups.get(id).filter(|it| it.may_lack(serial)) else {
                 return false;
             };
-            let is_overdue = turn.read_latches.is_overdue(id);
+            let is_overdue = state.read_latches.is_overdue(id);
             is_incomplete |= is_overdue
-                && !turn.has_full_disk(group.voters.all())
-                && group.voters.is_majority(|it| turn.can_ask(it));
+                && !state.has_full_disk(group.voters.all())
+                && group.voters.is_majority(|it| state.can_ask(it));
             !is_overdue
         });
         if question.votes.len() < before {
-            question.batch = turn.store.last_batch();
+            question.batch = state.store.last_batch();
         }
         is_incomplete
     }

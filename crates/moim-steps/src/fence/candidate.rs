@@ -15,7 +15,7 @@ use moim_protocol::message::fence::{
 };
 use moim_protocol::rule::FenceRule;
 use moim_state::fence_tasks::{FenceTask, Latching, ReplicaJob, VoteRef};
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 use super::acceptor::{Stage, Vote};
 use super::group::FencedGroup;
@@ -76,14 +76,14 @@ impl Fence {
         &mut self,
         VoteRef { group, round }: VoteRef,
         result: Result<Vec<StepWrite>, ReplicaError>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        self.with_group(group, turn, |group, cx| {
+        self.with_group(group, state, |group, cx| {
             let Some(candidate) = group.candidate.take_if(|it| it.round == round) else { return };
             let chosen = candidate.entry.clone().filter(|_| candidate.state == State::Chosen);
             match result {
                 Ok(writes) => group.agree(*candidate, writes, NOTHING, cx),
-                Err(why) => group.refuse(round, why, cx.turn),
+                Err(why) => group.refuse(round, why, cx.state),
             }
             if chosen.is_some() {
                 group.store_chosen(round, chosen, Occasion::Commit, cx);
@@ -96,9 +96,9 @@ impl Fence {
         &mut self,
         VoteRef { group, round }: VoteRef,
         batch: BatchId,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        self.with_group(group, turn, |group, cx| {
+        self.with_group(group, state, |group, cx| {
             if let Some(candidate) = group.candidate.take_if(|it| it.round == round) {
                 group.agree(*candidate, Vec::new(), batch, cx);
             }
@@ -110,9 +110,9 @@ impl Fence {
         &mut self,
         VoteRef { group, round }: VoteRef,
         at: Vec<u32>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        self.with_group(group, turn, |group, cx| {
+        self.with_group(group, state, |group, cx| {
             if let Some(candidate) = group.candidate.as_mut().filter(|it| it.round == round) {
                 candidate.state = State::Differs(at);
                 group.advance_candidate(cx);
@@ -128,23 +128,23 @@ impl FencedGroup {
             return;
         }
         let Accept { entry, source, budget_ms, previous, check } = accept;
-        let source = source.unwrap_or_else(|| cx.turn.own());
+        let source = source.unwrap_or_else(|| cx.state.own());
         if round == self.voted {
             debug_assert!(
                 self.vote.as_ref().is_none_or(|vote| entry.as_ref() == Some(&vote.entry)),
                 "the entry of a round never changes"
             );
             self.vote.iter_mut().for_each(|vote| vote.source = source);
-            return self.reply(round, self.batch, GroupMessage::Accepted, cx.turn);
+            return self.reply(round, self.batch, GroupMessage::Accepted, cx.state);
         }
-        if !cx.turn.keeps(FenceRule::Promise) {
+        if !cx.state.keeps(FenceRule::Promise) {
             self.voted = RoundId::default();
         }
         self.store_previous(round, previous, false, cx);
-        let until = |it| cx.turn.asker(round.ballot.node, cx.turn.last_op(), it).until_mono_ms;
+        let until = |it| cx.state.asker(round.ballot.node, cx.state.last_op(), it).until_mono_ms;
         let deadline_mono_ms = budget_ms.filter(|_| entry.is_some()).map(until);
-        if deadline_mono_ms.is_some_and(|deadline_ms| deadline_ms <= cx.turn.now.mono_ms) {
-            cx.turn.stats.expired += 1;
+        if deadline_mono_ms.is_some_and(|deadline_ms| deadline_ms <= cx.state.now.mono_ms) {
+            cx.state.stats.expired += 1;
             return;
         }
         let (is_vote, state) = (true, State::Waiting);
@@ -165,7 +165,7 @@ impl FencedGroup {
             return;
         }
         // The leader's copy completes a majority only together with another owner's. Until then, a takeover must find its vote.
-        let is_finished = round.ballot.node != cx.turn.own() || !previous.is_unfinished;
+        let is_finished = round.ballot.node != cx.state.own() || !previous.is_unfinished;
         self.store_previous(round, previous, is_finished, cx);
         let candidate = Candidate {
             round,
@@ -197,48 +197,48 @@ impl FencedGroup {
             State::Waiting => {}
             State::Checking | State::Chosen => return,
             State::Differs(at) => {
-                return self.reply(round, NOTHING, GroupMessage::Differs(at.clone()), cx.turn);
+                return self.reply(round, NOTHING, GroupMessage::Differs(at.clone()), cx.state);
             }
         }
         let chosen = RoundId { number: previous.chosen, ..round };
         let is_needed =
-            candidate.is_vote && previous.is_unfinished && cx.turn.keeps(FenceRule::Previous);
+            candidate.is_vote && previous.is_unfinished && cx.state.keeps(FenceRule::Previous);
         match self.open_vote().filter(|_| self.voted == chosen).map(|vote| &vote.stage) {
             Some(Stage::Storing(_)) => return,
-            Some(_) if is_needed => return self.refuse(round, ReplicaError::NotReady, cx.turn),
+            Some(_) if is_needed => return self.refuse(round, ReplicaError::NotReady, cx.state),
             None if is_needed && self.voted < chosen => {
-                return self.reply(round, NOTHING, GroupMessage::LacksPrevious, cx.turn);
+                return self.reply(round, NOTHING, GroupMessage::LacksPrevious, cx.state);
             }
             _ => {}
         }
         // The writes that have waited for the last step go first. Otherwise a busy key would starve them.
-        self.release_previous(round, previous, cx.turn);
+        self.release_previous(round, previous, cx.state);
         self.check_candidate(cx);
     }
 
     fn check_candidate(&mut self, cx: &mut Context<'_>) {
         let Some(mut candidate) = self.candidate.take() else { return };
-        let (round, turn) = (candidate.round, &mut *cx.turn);
+        let (round, state) = (candidate.round, &mut *cx.state);
         // The leader has read and latched its own copies already.
-        let is_own_step = round.ballot.node == turn.own() && candidate.check.is_some();
+        let is_own_step = round.ballot.node == state.own() && candidate.check.is_some();
         let check = candidate.check.clone().filter(|it| !is_own_step && !it.reads.is_empty());
         let writes = match &candidate.entry {
             None if check.is_none() => return self.agree(*candidate, Vec::new(), NOTHING, cx),
             None => Ok(Vec::new()),
             Some(entry) => match self.lead.as_ref().and_then(|lead| lead.writes_of(round)) {
                 Some(writes) if self.is_current => Ok(writes.to_vec()),
-                _ => self.own_writes(entry, turn),
+                _ => self.own_writes(entry, state),
             },
         };
         let writes = match writes {
             Ok(writes) => writes,
-            Err(why) => return self.refuse(round, why, turn),
+            Err(why) => return self.refuse(round, why, state),
         };
         let step = candidate.entry.is_some().then(|| candidate.step());
         let latching = (!is_own_step).then_some(Latching { step, check });
         let (vote, source) = (VoteRef { group: self.id, round }, candidate.source);
         let job = ReplicaJob { vote, writes, source, deadline_mono_ms: candidate.deadline_mono_ms };
-        turn.queue_fence(FenceTask::Check(job, latching));
+        state.queue_fence(FenceTask::Check(job, latching));
         candidate.state = State::Checking;
         self.candidate = Some(candidate);
     }
@@ -256,7 +256,7 @@ impl FencedGroup {
             return;
         }
         if !candidate.is_vote {
-            return self.reply(round, reveals, GroupMessage::Accepted, cx.turn);
+            return self.reply(round, reveals, GroupMessage::Accepted, cx.state);
         }
         let is_given_up =
             self.voted.ballot == round.ballot && self.voted.number > candidate.previous.chosen;
@@ -267,9 +267,9 @@ impl FencedGroup {
         if let (Some(entry), Some(check)) = (&candidate.entry, &candidate.check)
             && !check.replies_early
             && !check.reads.is_empty()
-            && round.ballot.node != cx.turn.own()
+            && round.ballot.node != cx.state.own()
         {
-            self.note_overwrites(step, entry, cx.turn);
+            self.note_overwrites(step, entry, cx.state);
         }
         let may_be_acknowledged = candidate.check.is_some_and(|check| check.replies_early);
         let vote = candidate.entry.map(|entry| Vote {

@@ -8,7 +8,7 @@ use moim_protocol::consensus::Ballot;
 use moim_protocol::message::fence::{Answer, Entry, RoundId};
 use moim_protocol::rule::FenceRule;
 use moim_state::fence_tasks::{Decision, FenceTask};
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::Context;
 use super::group::FencedGroup;
@@ -25,9 +25,9 @@ pub(super) struct Renewal {
 }
 
 impl Renewal {
-    pub(super) fn advance(&mut self, turn: &mut Turn) {
-        if self.take(turn.now.mono_ms) {
-            turn.queue_fence(FenceTask::RenewWakeUps);
+    pub(super) fn advance(&mut self, state: &mut NodeState) {
+        if self.take(state.now.mono_ms) {
+            state.queue_fence(FenceTask::RenewWakeUps);
         }
     }
 
@@ -57,7 +57,7 @@ impl FencedGroup {
         match &mut self.lead {
             Some(lead) if lead.round.id == round && !matches!(lead.phase, Phase::Idle) => {
                 if let Phase::Voting(batch) = &mut lead.phase {
-                    batch.replies_early &= from != cx.turn.own();
+                    batch.replies_early &= from != cx.state.own();
                 }
                 lead.round.refused.push((from, why));
                 self.judge_round(cx);
@@ -76,8 +76,8 @@ impl FencedGroup {
         let Some(lead) = self.lead.as_mut().filter(|it| it.round.id == round) else { return };
         if let Phase::Confirming(_) | Phase::Voting(_) = lead.phase {
             let (positions, _) = lead.round.differing.get_or_insert_with(|| {
-                let until_ms = cx.turn.now.mono_ms + DIFFERS_MS;
-                cx.turn.timers.set(until_ms, Timer::Fence);
+                let until_ms = cx.state.now.mono_ms + DIFFERS_MS;
+                cx.state.timers.set(until_ms, Timer::Fence);
                 (Vec::new(), until_ms)
             });
             positions.extend(at);
@@ -96,13 +96,13 @@ impl FencedGroup {
     /// Ends a phase without a majority, unless an owner may still agree.
     pub(super) fn judge_refusals(&mut self, cx: &mut Context<'_>) {
         let Some(lead) = &self.lead else { return };
-        let (round, turn) = (&lead.round, &*cx.turn);
-        let awaited = || self.voters.all().filter(|&owner| round.awaits(owner, turn));
-        let is_unconfirmed = round.agreed.iter().all(|&owner| owner == turn.own());
+        let (round, state) = (&lead.round, &*cx.state);
+        let awaited = || self.voters.all().filter(|&owner| round.awaits(owner, state));
+        let is_unconfirmed = round.agreed.iter().all(|&owner| owner == state.own());
         match &round.differing {
             Some((_, until_ms)) if is_unconfirmed => {
-                let is_out = |owner| owner == turn.own() || turn.has_stalled(owner);
-                if *until_ms <= turn.now.mono_ms || awaited().all(is_out) {
+                let is_out = |owner| owner == state.own() || state.has_stalled(owner);
+                if *until_ms <= state.now.mono_ms || awaited().all(is_out) {
                     self.run_again(cx);
                 }
             }
@@ -125,10 +125,10 @@ impl FencedGroup {
             lead.round.differing.take().into_iter().flat_map(|(positions, _)| positions);
         let keys: Vec<Bytes> =
             positions.filter_map(|at| Some(reads.get(at as usize)?.key.clone())).collect();
-        cx.turn.stats.steps_repeated += 1;
-        if batch.entry.is_none() || !cx.turn.keeps(FenceRule::Replace) {
+        cx.state.stats.steps_repeated += 1;
+        if batch.entry.is_none() || !cx.state.keeps(FenceRule::Replace) {
             cx.shared.ready.push(self.id);
-            return decide(batch.step, Decision::Differs(keys), cx.turn);
+            return decide(batch.step, Decision::Differs(keys), cx.state);
         }
         lead.is_sealed = false;
         let Batch { step, deadline_mono_ms, .. } = batch;
@@ -140,7 +140,7 @@ impl FencedGroup {
     }
 
     /// Records that the requests and the writes of a replaced entry have had no effect.
-    pub(super) fn note_replaced(&mut self, batch: &Batch, turn: &mut Turn) {
+    pub(super) fn note_replaced(&mut self, batch: &Batch, state: &mut NodeState) {
         let (Some(lead), Some(entry)) = (&mut self.lead, &batch.entry) else { return };
         for (id, _) in Entry::decode_replies(entry.replies.clone()) {
             lead.pending.entry(id).and_modify(|pending| pending.is_proposed = false);
@@ -149,7 +149,7 @@ impl FencedGroup {
         for write in
             batch.writes.iter().filter(|it| matches!(it.stored.header, Header::Collection(_)))
         {
-            turn.epochs.discard_write(&write.target.data_key);
+            state.epochs.discard_write(&write.target.data_key);
         }
     }
 
@@ -165,11 +165,11 @@ impl FencedGroup {
     fn fail_round(&mut self, cx: &mut Context<'_>) {
         let is_chosen = self.is_past_recall();
         let Some(lead) = &mut self.lead else { return };
-        let (round, turn) = (&lead.round, &*cx.turn);
+        let (round, state) = (&lead.round, &*cx.state);
         let [unwritten, unread] = [Intent::Write, Intent::Read]
-            .map(|intent| self.voters.failure(intent, |owner| round.why_not(owner, turn)));
+            .map(|intent| self.voters.failure(intent, |owner| round.why_not(owner, state)));
         let is_able = |owner| {
-            turn.is_linked(owner) && round.refusal_of(owner) != Some(&ReplicaError::NotReady)
+            state.is_linked(owner) && round.refusal_of(owner) != Some(&ReplicaError::NotReady)
         };
         let lacks_elements = |owner| round.refusal_of(owner) == Some(&ReplicaError::CatchUp);
         match &lead.phase {
@@ -178,10 +178,10 @@ impl FencedGroup {
             Phase::Voting(_) if is_chosen => {}
             Phase::Voting(batch) if batch.step.is_some() && self.voters.is_majority(is_able) => {
                 let serial = batch.serial();
-                decide(batch.step, Decision::Failed(Outcome::Failed(unwritten)), cx.turn);
+                decide(batch.step, Decision::Failed(Outcome::Failed(unwritten)), cx.state);
                 let (ballot, phase) = (lead.ballot(), std::mem::take(&mut lead.phase));
                 (lead.is_sealed, lead.wants_seal) = (false, true);
-                self.note_given_up(ballot, phase.batch(), cx.turn);
+                self.note_given_up(ballot, phase.batch(), cx.state);
                 self.end_step(serial, true, cx);
                 cx.shared.ready.push(self.id);
             }
@@ -191,7 +191,7 @@ impl FencedGroup {
                 // The elements may have been only in memory. If all owners lack them, none has stored the entry.
                 let is_out = |owner| {
                     lacks_elements(owner)
-                        || turn.placement.is_gone(owner)
+                        || state.placement.is_gone(owner)
                         || !self.voters.has_everything(owner)
                 };
                 if self.voters.all().all(is_out) {
@@ -212,21 +212,21 @@ impl FencedGroup {
         if self.lead.as_ref().is_none_or(|lead| lead.is_idle()) {
             return;
         }
-        let is_held = self.lead.as_ref().is_some_and(|lead| cx.turn.holds_back(lead.round.reveals));
-        if !self.voters.is_majority_linked(cx.turn) || (is_held && cx.turn.disk_stall().is_some()) {
+        let is_held = self.lead.as_ref().is_some_and(|lead| cx.state.holds_back(lead.round.reveals));
+        if !self.voters.is_majority_linked(cx.state) || (is_held && cx.state.disk_stall().is_some()) {
             self.withdraw_entry(cx);
             return self.resign(None, cx);
         }
-        self.watch_recalls(cx.turn);
+        self.watch_recalls(cx.state);
         self.watch_unfinished(cx);
         self.judge_round(cx);
         let is_chosen = self.is_past_recall();
         let Some(lead) = self.lead.as_ref().filter(|it| !matches!(it.phase, Phase::Idle)) else {
             return;
         };
-        let (now_ms, round) = (cx.turn.now.mono_ms, &lead.round);
+        let (now_ms, round) = (cx.state.now.mono_ms, &lead.round);
         let deadline_ms = lead.phase.batch().and_then(|batch| batch.deadline_mono_ms);
-        let patience_ms = ROUND_TIMEOUTS_MAX * u64::from(cx.turn.options.request_timeout_ms);
+        let patience_ms = ROUND_TIMEOUTS_MAX * u64::from(cx.state.options.request_timeout_ms);
         let waiting = lead.waiting.iter().map(|it| it.sent_mono_ms + u64::from(it.budget_ms));
         let needed_ms = waiting.take(1).chain(deadline_ms).fold(round.since_mono_ms, u64::max);
         if now_ms >= needed_ms + patience_ms {
@@ -237,7 +237,7 @@ impl FencedGroup {
         {
             self.fail_round(cx);
         } else if now_ms >= round.resend_mono_ms {
-            self.ask(true, cx.turn);
+            self.ask(true, cx.state);
         }
     }
 
@@ -251,34 +251,34 @@ impl FencedGroup {
             && self.promised == lead.ballot()
             && lead.unfinished.is_none()
             && !self.is_past_recall()
-            && cx.turn.keeps(FenceRule::Withdraw)
+            && cx.state.keeps(FenceRule::Withdraw)
         {
             let next = RoundId { number: lead.round.id.number + 1, ..lead.round.id };
             self.replace_vote(next, None, cx);
-            self.store_vote(cx.turn);
+            self.store_vote(cx.state);
         }
     }
 
     /// Gives up the ballot. The clients' nodes retry, at another owner if there is a `failure`.
     pub(super) fn resign(&mut self, failure: Option<&Failure>, cx: &mut Context<'_>) {
-        self.announce_chosen_anyway(cx.turn);
+        self.announce_chosen_anyway(cx.state);
         let Some(lead) = self.lead.take() else { return };
-        self.note_given_up(lead.ballot(), lead.phase.batch(), cx.turn);
+        self.note_given_up(lead.ballot(), lead.phase.batch(), cx.state);
         for pending in lead.pending.values() {
             let answer = match failure {
                 _ if pending.is_proposed => Answer::Unknown,
                 Some(failure) => self.no_majority(failure.clone()),
                 None => Answer::Again,
             };
-            pending.caller.answer(answer, cx.turn);
+            pending.caller.answer(answer, cx.state);
         }
-        decide(lead.phase.batch().and_then(|batch| batch.step), deposed(), cx.turn);
+        decide(lead.phase.batch().and_then(|batch| batch.step), deposed(), cx.state);
         for step in &lead.proposals {
-            decide(Some(step.op), deposed(), cx.turn);
+            decide(Some(step.op), deposed(), cx.state);
         }
         if failure.is_none() && lead.since_mono_ms.is_some() {
             cx.shared.renewal.is_due = true;
-            cx.shared.renewal.advance(cx.turn);
+            cx.shared.renewal.advance(cx.state);
         }
     }
 }

@@ -12,7 +12,7 @@ use moim_protocol::message::fence::{
 };
 use moim_protocol::scope::{GroupId, Scope};
 use moim_protocol::target::Target;
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 use super::Shared;
 use super::acceptor::Vote;
@@ -73,12 +73,12 @@ pub(super) struct FencedGroup {
 }
 
 impl FencedGroup {
-    pub(super) fn new(id: GroupId, scope: Scope, turn: &Turn) -> Self {
+    pub(super) fn new(id: GroupId, scope: Scope, state: &NodeState) -> Self {
         Self {
             id,
-            is_current: turn.placement.group_of(id.place()) == id,
+            is_current: state.placement.group_of(id.place()) == id,
             overlaps: BTreeSet::new(),
-            voters: Voters::of(id, &scope, turn),
+            voters: Voters::of(id, &scope, state),
             scope,
             promised: Ballot::default(),
             served: Ballot::default(),
@@ -125,12 +125,12 @@ impl FencedGroup {
         self.is_current && self.overlaps.is_empty()
     }
 
-    pub(super) fn is_idle(&self, turn: &Turn) -> bool {
+    pub(super) fn is_idle(&self, state: &NodeState) -> bool {
         !self.is_unsettled()
             && self.notice_mono_ms.is_none()
             && self.stragglers.is_empty()
             && self.lead.as_ref().is_none_or(|lead| lead.is_idle())
-            && !turn.read_latches.has(self.id)
+            && !state.read_latches.has(self.id)
     }
 
     /// Whether this owner has a vote, or takes part in settling the votes of others.
@@ -153,8 +153,8 @@ impl FencedGroup {
     }
 
     /// Locates a key of this group.
-    pub(super) fn locate(&self, key: &[u8], turn: &Turn) -> Target {
-        let ring = turn.placement.ring().filter(|_| !self.id.is_single());
+    pub(super) fn locate(&self, key: &[u8], state: &NodeState) -> Target {
+        let ring = state.placement.ring().filter(|_| !self.id.is_single());
         Target::new(self.id.namespace, key, ring.map_or(self.id.first, |it| it.partition_of(key)))
     }
 
@@ -162,18 +162,18 @@ impl FencedGroup {
     pub(super) fn own_writes(
         &self,
         entry: &Entry,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Result<Vec<StepWrite>, ReplicaError> {
-        let mut writes = entry.decode_writes(|key| self.locate(key, turn))?;
+        let mut writes = entry.decode_writes(|key| self.locate(key, state))?;
         if !self.is_current {
-            writes.retain(|write| turn.placement.owns(&write.target));
+            writes.retain(|write| state.placement.owns(&write.target));
         }
         Ok(writes)
     }
 
     /// Answers the leader of a round once a batch is durable.
-    pub(super) fn reply(&self, round: RoundId, after: BatchId, it: GroupMessage, turn: &mut Turn) {
-        turn.send_about_group(self.id, round.ballot.node, after, self.envelope(round, it));
+    pub(super) fn reply(&self, round: RoundId, after: BatchId, it: GroupMessage, state: &mut NodeState) {
+        state.send_about_group(self.id, round.ballot.node, after, self.envelope(round, it));
     }
 
     /// Sends a message to an owner once a batch is durable.
@@ -182,9 +182,9 @@ impl FencedGroup {
         (to, after): (NodeId, BatchId),
         round: RoundId,
         message: GroupMessage,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        turn.send(to, after, self.envelope(round, message));
+        state.send(to, after, self.envelope(round, message));
     }
 
     fn envelope(&self, round: RoundId, message: GroupMessage) -> Message {

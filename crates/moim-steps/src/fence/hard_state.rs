@@ -13,7 +13,7 @@ use moim_protocol::message::fence::{Entry, GroupRef, RoundId};
 use moim_protocol::scope::{GroupId, Scope};
 use moim_protocol::stored_vote::{self, Values};
 use moim_protocol::wire::consensus;
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 use moim_storage::{Family, Write};
 
 use super::acceptor::Vote;
@@ -31,7 +31,7 @@ enum Stored {
 
 impl Fence {
     /// Restores the groups from the meta keys in [`keyspace::META_FENCES`], which must be in order.
-    pub fn restore(&mut self, stored: Vec<(Bytes, Bytes)>, turn: &mut Turn) {
+    pub fn restore(&mut self, stored: Vec<(Bytes, Bytes)>, state: &mut NodeState) {
         for (key, value) in stored {
             if let (META_FENCE_LOST, Ok(version)) = (&key[..], value[..].try_into()) {
                 let lost_before = &mut self.shared.ownership.lost_before;
@@ -39,15 +39,15 @@ impl Fence {
                 continue;
             }
             let decoded = decode(&key, Bytes::copy_from_slice(&value));
-            turn.stats.undecodable += u64::from(decoded.is_err());
+            state.stats.undecodable += u64::from(decoded.is_err());
             let restored = decoded.ok().and_then(|(group, stored)| {
                 let id = group.id;
-                self.open_group(group, turn);
-                self.with_group(id, turn, |group, cx| group.restore(stored, cx))
+                self.open_group(group, state);
+                self.with_group(id, state, |group, cx| group.restore(stored, cx))
             });
             // A crash can come between a record and the removal of the groups that it takes away.
             if restored.is_none() {
-                turn.store.write(Write::Delete { family: Family::Meta, key });
+                state.store.write(Write::Delete { family: Family::Meta, key });
             }
         }
     }
@@ -55,11 +55,11 @@ impl Fence {
 
 impl Ownership {
     /// Records that this node has lost the votes that it gave before this version of the record.
-    pub(super) fn lose_votes_before(&mut self, version: u64, turn: &mut Turn) {
+    pub(super) fn lose_votes_before(&mut self, version: u64, state: &mut NodeState) {
         if std::mem::replace(&mut self.lost_before, version) != version {
             self.settled_on.clear();
             let (key, value) = (META_FENCE_LOST.into(), version.to_be_bytes().to_vec().into());
-            turn.store.write(Write::Put { family: Family::Meta, key, value });
+            state.store.write(Write::Put { family: Family::Meta, key, value });
         }
     }
 }
@@ -97,11 +97,11 @@ impl FencedGroup {
             }
             // The vote still counts as a promise. A takeover waits for the other owners, as after a lost disk.
             Stored::Vote(round, _, Values::Lost) => {
-                cx.turn.stats.undecodable += 1;
-                cx.shared.ownership.lose_votes_before(cx.turn.placement.version() + 1, cx.turn);
+                cx.state.stats.undecodable += 1;
+                cx.shared.ownership.lose_votes_before(cx.state.placement.version() + 1, cx.state);
                 self.promised = self.promised.max(round.ballot);
-                self.store_promise(cx.turn);
-                cx.turn
+                self.store_promise(cx.state);
+                cx.state
                     .store
                     .write(Write::Delete { family: Family::Meta, key: self.key(META_FENCE_VOTE) });
             }
@@ -109,57 +109,57 @@ impl FencedGroup {
                 let has_latches = self.scope_batch.is_some();
                 let vote = entry.map(|entry| Vote {
                     may_be_acknowledged: has_latches,
-                    ..Vote::new(entry, cx.turn.own(), RoundId { number: 0, ..round }, cx)
+                    ..Vote::new(entry, cx.state.own(), RoundId { number: 0, ..round }, cx)
                 });
                 self.replace_vote(round, vote, cx);
                 if has_latches {
-                    self.latch_vote(cx.turn);
+                    self.latch_vote(cx.state);
                 } else {
                     self.served = round.ballot;
                 }
                 // The store does not know the loans of an earlier run.
                 if values == Values::Borrowed {
-                    self.store_vote(cx.turn);
+                    self.store_vote(cx.state);
                 }
             }
         }
     }
 
-    pub(super) fn store_promise(&mut self, turn: &mut Turn) {
+    pub(super) fn store_promise(&mut self, state: &mut NodeState) {
         let mut value = Vec::with_capacity(2 * ROUND_BYTES);
         consensus::put_ballot(&mut value, self.promised);
         consensus::put_ballot(&mut value, self.served);
         self.scope.put(&mut value);
         let (key, value) = (self.key(META_FENCE_PROMISE), value.into());
-        self.batch = turn.store.write(Write::Put { family: Family::Meta, key, value });
+        self.batch = state.store.write(Write::Put { family: Family::Meta, key, value });
         self.scope_batch = Some(self.batch);
     }
 
     /// Stores the last vote, which is also a promise for its ballot.
-    pub(super) fn store_vote(&mut self, turn: &mut Turn) {
+    pub(super) fn store_vote(&mut self, state: &mut NodeState) {
         if self.scope_batch.is_none() {
-            self.store_promise(turn);
+            self.store_promise(state);
         }
         let mut vote = (self.voted, self.vote.as_ref().map(|vote| &vote.entry));
-        if !self.decides_alone(turn) {
+        if !self.decides_alone(state) {
             self.blank_vote = None;
         } else if self.blank_vote.replace(self.voted.ballot) == Some(self.voted.ballot) {
             return;
         } else {
             vote.1 = None;
         }
-        let locate = |key: &[u8]| Some(turn.placement.locate(self.id.namespace, key)?.data_key);
+        let locate = |key: &[u8]| Some(state.placement.locate(self.id.namespace, key)?.data_key);
         self.batch =
-            turn.store.write_vote(self.key(META_FENCE_VOTE), vote, turn.now.wall_ms, locate);
+            state.store.write_vote(self.key(META_FENCE_VOTE), vote, state.now.wall_ms, locate);
     }
 
     fn key(&self, kind: &[u8]) -> Bytes {
         keyspace::fence_key(kind, (self.id.place(), self.id.scope))
     }
 
-    pub(super) fn delete_hard_state(&self, turn: &mut Turn) {
+    pub(super) fn delete_hard_state(&self, state: &mut NodeState) {
         for kind in [META_FENCE_PROMISE, META_FENCE_VOTE] {
-            turn.store.write(Write::Delete { family: Family::Meta, key: self.key(kind) });
+            state.store.write(Write::Delete { family: Family::Meta, key: self.key(kind) });
         }
     }
 }

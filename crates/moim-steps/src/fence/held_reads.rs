@@ -15,7 +15,7 @@ use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::GroupId;
 use moim_protocol::target::{Asker, Target};
 use moim_state::fence_tasks::FenceTask;
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 use super::group::FencedGroup;
 use super::{Context, Fence};
@@ -33,8 +33,8 @@ pub(super) struct HeldRead {
 
 impl Fence {
     /// Whether a step that this owner has not stored may write a partition.
-    pub fn has_open_step(&self, place: Place, turn: &Turn) -> bool {
-        self.shared.open.contains(&GroupId::of_one(place)) || turn.read_latches.has_any_in(place)
+    pub fn has_open_step(&self, place: Place, state: &NodeState) -> bool {
+        self.shared.open.contains(&GroupId::of_one(place)) || state.read_latches.has_any_in(place)
     }
 
     /// The group in which this owner has voted for a write of a key, and has not stored it.
@@ -71,42 +71,42 @@ impl Fence {
         asker: Asker,
         (namespace, key): (NamespaceId, &[u8]),
         want: (ReadPart, bool),
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> bool {
         if self.shared.open.is_empty() || !matches!(want.0, ReadPart::Object | ReadPart::Digest) {
             return false;
         }
-        let Some(partition) = turn.placement.partition_of(namespace, key) else { return false };
+        let Some(partition) = state.placement.partition_of(namespace, key) else { return false };
         // A vote that ends a part unlocks its keys, and the reply would still report the lock.
         let on_part = || {
-            let mut parts = turn.parts_locking(namespace, key);
+            let mut parts = state.parts_locking(namespace, key);
             parts.find_map(|((_, name), part)| self.open_vote_on(part.place, name))
         };
         let vote = self.open_vote_on(Place { partition, namespace }, key);
         let Some(id) = vote.or_else(on_part) else { return false };
         let read = HeldRead { asker, key: Bytes::copy_from_slice(key), want };
-        self.with_group(id, turn, |group, cx| group.holds(read, cx)).unwrap_or(false)
+        self.with_group(id, state, |group, cx| group.holds(read, cx)).unwrap_or(false)
     }
 }
 
 impl FencedGroup {
     fn holds(&mut self, read: HeldRead, cx: &mut Context<'_>) -> bool {
         if !self.will_settle_vote(cx) {
-            cx.turn.set_latches_overdue(self.id, true);
+            cx.state.set_latches_overdue(self.id, true);
             return false;
         }
-        if cx.shared.held_reads >= cx.turn.options.reads_waiting_max {
-            refuse(read.asker, ReplicaError::Overloaded, cx.turn);
+        if cx.shared.held_reads >= cx.state.options.reads_waiting_max {
+            refuse(read.asker, ReplicaError::Overloaded, cx.state);
             return true;
         }
         let is_early = self.vote.as_ref().is_some_and(|vote| vote.may_be_acknowledged);
         let leader = self.voted.ballot.node;
         if self.held_reads.is_empty()
             && is_early
-            && leader != cx.turn.own()
-            && cx.turn.can_ask(leader)
+            && leader != cx.state.own()
+            && cx.state.can_ask(leader)
         {
-            self.send((leader, NOTHING), self.voted, GroupMessage::Awaited, cx.turn);
+            self.send((leader, NOTHING), self.voted, GroupMessage::Awaited, cx.state);
         }
         cx.shared.held_reads += 1;
         self.held_reads.push(read);
@@ -115,24 +115,24 @@ impl FencedGroup {
 
     fn will_settle_vote(&self, cx: &Context<'_>) -> bool {
         self.vote.as_ref().is_some_and(|vote| self.will_settle(vote.since_mono_ms, cx))
-            && cx.turn.keeps(FenceRule::Hold)
+            && cx.state.keeps(FenceRule::Hold)
     }
 
     /// Whether a vote or a latch of this age will probably be settled soon.
     pub(super) fn will_settle(&self, since_mono_ms: u64, cx: &Context<'_>) -> bool {
-        let turn = &*cx.turn;
-        let timeout_ms = u64::from(turn.options.request_timeout_ms);
+        let state = &*cx.state;
+        let timeout_ms = u64::from(state.options.request_timeout_ms);
         // Reads must go on while disks are too full for votes.
-        let has_room = self.voters.is_majority(|it| turn.can_ask(it) && !turn.is_full(it));
+        let has_room = self.voters.is_majority(|it| state.can_ask(it) && !state.is_full(it));
         let wait_ms = if has_room { TIMEOUTS_MAX * timeout_ms } else { timeout_ms / 4 };
-        turn.now.mono_ms < since_mono_ms + wait_ms
-            && self.voters.is_majority(|owner| turn.can_ask(owner))
+        state.now.mono_ms < since_mono_ms + wait_ms
+            && self.voters.is_majority(|owner| state.can_ask(owner))
             && self.inability(cx).is_none()
     }
 
     pub(super) fn watch_reads(&mut self, cx: &mut Context<'_>) {
         if !self.held_reads.is_empty() && !self.will_settle_vote(cx) {
-            cx.turn.set_latches_overdue(self.id, true);
+            cx.state.set_latches_overdue(self.id, true);
             self.answer_reads(cx);
         }
     }
@@ -141,7 +141,7 @@ impl FencedGroup {
     pub(super) fn answer_reads(&mut self, cx: &mut Context<'_>) {
         cx.shared.held_reads -= self.held_reads.len();
         for HeldRead { asker, key, want } in std::mem::take(&mut self.held_reads) {
-            cx.turn.queue_fence(FenceTask::Read(asker, self.id.namespace, key, want));
+            cx.state.queue_fence(FenceTask::Read(asker, self.id.namespace, key, want));
         }
     }
 
@@ -150,14 +150,14 @@ impl FencedGroup {
     pub(super) fn restart_reads(&mut self, cx: &mut Context<'_>) {
         cx.shared.held_reads -= self.held_reads.len();
         for read in std::mem::take(&mut self.held_reads) {
-            refuse(read.asker, ReplicaError::ReadAgain, cx.turn);
+            refuse(read.asker, ReplicaError::ReadAgain, cx.state);
         }
     }
 }
 
 /// Rejects a read.
-pub(super) fn refuse(asker: Asker, why: ReplicaError, turn: &mut Turn) {
+pub(super) fn refuse(asker: Asker, why: ReplicaError, state: &mut NodeState) {
     let (op, result) = (asker.op, ReadResult::Refused(why));
     let reply = Message::ReadReply { op, result, from_disk: false, complete: Hlc::ZERO };
-    turn.send_plain(asker.node, reply);
+    state.send_plain(asker.node, reply);
 }

@@ -7,7 +7,7 @@ use moim_protocol::consensus::Ballot;
 use moim_protocol::message::fence::{Entry, Previous, RoundId, StepId};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::group::FencedGroup;
 use super::round::Batch;
@@ -50,33 +50,33 @@ impl LatchingReads {
 
 impl FencedGroup {
     /// Records the keys that an entry overwrites. Its other writes rank below every plain write that the step has missed.
-    pub(super) fn note_overwrites(&mut self, step: StepId, entry: &Entry, turn: &Turn) {
+    pub(super) fn note_overwrites(&mut self, step: StepId, entry: &Entry, state: &NodeState) {
         for write in entry.writes.iter().filter(|it| it.read.is_some()) {
-            let target = self.locate(&write.key, turn);
+            let target = self.locate(&write.key, state);
             self.latching_reads.add(step, &target);
         }
     }
 
     /// Records that this leader gives up a round. Another leader may still finish the round's entry.
-    pub(super) fn note_given_up(&mut self, ballot: Ballot, batch: Option<&Batch>, turn: &Turn) {
+    pub(super) fn note_given_up(&mut self, ballot: Ballot, batch: Option<&Batch>, state: &NodeState) {
         let Some(batch) = batch else { return };
         let batch = batch.refusal.as_ref().map_or(batch, |refusal| &refusal.batch);
         let step = batch.serial().map(|number| StepId { ballot, number });
         if let (Some(step), Some(entry)) = (step.filter(|&it| it > self.released), &batch.entry) {
-            self.note_overwrites(step, entry, turn);
+            self.note_overwrites(step, entry, state);
         }
     }
 
     /// Ends the latches of a step. The leader sends this unasked only for a step without an entry.
-    pub(super) fn on_release(&mut self, step: StepId, turn: &mut Turn) {
+    pub(super) fn on_release(&mut self, step: StepId, state: &mut NodeState) {
         if step > self.latching_reads.doubtful {
             self.latching_reads.settle(step);
         }
-        self.release(step, turn);
+        self.release(step, state);
     }
 
     /// Ends the latches that a round names.
-    pub(super) fn release_previous(&mut self, round: RoundId, previous: Previous, turn: &mut Turn) {
+    pub(super) fn release_previous(&mut self, round: RoundId, previous: Previous, state: &mut NodeState) {
         let Some(number) = previous.released else { return };
         let (step, chosen) =
             (StepId { number, ..round }, RoundId { number: previous.chosen, ..round });
@@ -84,19 +84,19 @@ impl FencedGroup {
             let LatchingReads { keys, doubtful, .. } = &mut self.latching_reads;
             keys.retain(|it| it.0.ballot != round.ballot || it.0 > step || it.0 <= *doubtful);
         }
-        self.release(step, turn);
+        self.release(step, state);
     }
 
     /// Holds and repairs the keys of the unsettled steps whose latches end.
-    pub(super) fn repair_skipped(&mut self, ends: impl Fn(StepId) -> bool, turn: &mut Turn) {
+    pub(super) fn repair_skipped(&mut self, ends: impl Fn(StepId) -> bool, state: &mut NodeState) {
         let reads = &mut self.latching_reads;
         let keys = reads.keys.extract_if(.., |it| ends(it.0)).map(|it| it.1);
-        let keys: Vec<Target> = keys.filter(|it| turn.placement.owns(it)).collect();
-        if !keys.is_empty() && turn.keeps(FenceRule::RepairFirst) {
+        let keys: Vec<Target> = keys.filter(|it| state.placement.owns(it)).collect();
+        if !keys.is_empty() && state.keeps(FenceRule::RepairFirst) {
             // These numbers count down, so that they differ from those of votes.
             reads.repairs += 1;
             let serial = u64::MAX - reads.repairs;
-            self.hold_for_repair(serial, keys, turn);
+            self.hold_for_repair(serial, keys, state);
         }
     }
 }

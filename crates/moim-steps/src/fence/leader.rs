@@ -15,7 +15,7 @@ use moim_protocol::message::fence::{
 use moim_protocol::rule::FenceRule;
 use moim_state::fence_tasks::{Decision, Proposal};
 use moim_state::owners::Owners;
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 use super::attempts::Pending;
 use super::failed_rounds::deposed;
@@ -60,8 +60,8 @@ pub(super) struct Lead {
 }
 
 /// When to repeat a question of this size that was first sent at `since_mono_ms`.
-pub(super) fn resend_mono_ms(since_mono_ms: u64, bytes: usize, turn: &Turn) -> u64 {
-    let now_ms = turn.now.mono_ms;
+pub(super) fn resend_mono_ms(since_mono_ms: u64, bytes: usize, state: &NodeState) -> u64 {
+    let now_ms = state.now.mono_ms;
     now_ms + RESEND_MS + (now_ms - since_mono_ms) / 8 + (bytes / RESEND_BYTES_PER_MS) as u64
 }
 
@@ -94,8 +94,8 @@ impl Lead {
     }
 
     /// Takes the step of the next round, and makes its entry.
-    fn take_batch(&mut self, turn: &Turn) -> Batch {
-        let source = Some(turn.own());
+    fn take_batch(&mut self, state: &NodeState) -> Batch {
+        let source = Some(state.own());
         let Some(step) = self.proposals.pop_front() else {
             return Batch { source, ..Batch::default() };
         };
@@ -103,10 +103,10 @@ impl Lead {
             self.pending.entry(*id).and_modify(|pending| pending.is_proposed = true);
         }
         let entry = (!step.writes.is_empty() || !step.replies.is_empty()).then(|| {
-            let begun = step.begun.min(turn.clock.last());
+            let begun = step.begun.min(state.clock.last());
             let mut entry = Entry::new(begun, &step.writes, &step.replies);
-            let bytes_min = turn.options.cached_value_large_bytes;
-            turn.store.note_same_values(&mut entry, &step.writes, bytes_min);
+            let bytes_min = state.options.cached_value_large_bytes;
+            state.store.note_same_values(&mut entry, &step.writes, bytes_min);
             Arc::new(entry)
         });
         Batch {
@@ -135,7 +135,7 @@ impl Lead {
     }
 
     /// The messages that ask the question of this phase.
-    fn question(&self, is_repeated: bool, turn: &Turn) -> [Option<GroupMessage>; 2] {
+    fn question(&self, is_repeated: bool, state: &NodeState) -> [Option<GroupMessage>; 2] {
         match &self.phase {
             Phase::Idle => [None, None],
             Phase::Preparing(_) => [Some(GroupMessage::Prepare), None],
@@ -144,7 +144,7 @@ impl Lead {
             }
             Phase::Confirming(_) => [Some(GroupMessage::Confirm), None],
             Phase::Voting(batch) => {
-                let budget_ms = batch.deadline_mono_ms.map(|it| turn.budget_ms(it));
+                let budget_ms = batch.deadline_mono_ms.map(|it| state.budget_ms(it));
                 [Some(self.accept(batch, budget_ms)), None]
             }
             Phase::Storing(batch) => {
@@ -156,15 +156,15 @@ impl Lead {
 
 impl Fence {
     /// Queues a step that has run for the next round.
-    pub fn on_proposal(&mut self, step: Proposal, turn: &mut Turn) {
+    pub fn on_proposal(&mut self, step: Proposal, state: &mut NodeState) {
         let (op, id, ballot) = (step.op, step.group, step.ballot);
         let serial = step.check.step;
-        let is_taken = self.with_group(id, turn, |group, cx| {
+        let is_taken = self.with_group(id, state, |group, cx| {
             let Some(lead) = group.lead.as_mut().filter(|lead| lead.ballot() == ballot) else {
                 return false;
             };
             // The quorum read of a single key is atomic by itself.
-            let needs_confirmation = (step.keys_read > 1 && cx.turn.keeps(FenceRule::Confirm))
+            let needs_confirmation = (step.keys_read > 1 && cx.state.keeps(FenceRule::Confirm))
                 || !step.check.reads.is_empty();
             if lead.is_sealed
                 && step.writes.is_empty()
@@ -172,7 +172,7 @@ impl Fence {
                 && !needs_confirmation
             {
                 group.end_step(Some(serial), step.has_remote_latches, cx);
-                decide(Some(op), Decision::Done(Owners::new()), cx.turn);
+                decide(Some(op), Decision::Done(Owners::new()), cx.state);
             } else {
                 cx.shared.ready.push(group.id);
                 lead.proposals.push_back(step);
@@ -180,8 +180,8 @@ impl Fence {
             true
         });
         if is_taken != Some(true) {
-            self.on_abandoned(id, RoundId { ballot, number: serial }, turn);
-            decide(Some(op), deposed(), turn);
+            self.on_abandoned(id, RoundId { ballot, number: serial }, state);
+            decide(Some(op), deposed(), state);
         }
     }
 }
@@ -190,8 +190,8 @@ impl FencedGroup {
     /// Starts the next round. If that does not carry the leader's news, they travel alone.
     pub(super) fn advance_lead(&mut self, cx: &mut Context<'_>) {
         self.start_round(cx);
-        self.announce_chosen(cx.turn);
-        self.announce_release(cx.turn);
+        self.announce_chosen(cx.state);
+        self.announce_release(cx.state);
     }
 
     /// Starts the next round, if the leader has work and no round.
@@ -204,16 +204,16 @@ impl FencedGroup {
         if lead.proposals.is_empty() && !wants_seal {
             return;
         }
-        let batch = lead.take_batch(cx.turn);
-        let seals = wants_seal || (!lead.is_sealed && cx.turn.keeps(FenceRule::Seal));
+        let batch = lead.take_batch(cx.state);
+        let seals = wants_seal || (!lead.is_sealed && cx.state.keeps(FenceRule::Seal));
         let is_vote = batch.entry.is_some() || seals;
         self.enter(if is_vote { Phase::Voting(batch) } else { Phase::Confirming(batch) }, cx);
     }
 
     /// Proposes the entry that an earlier leader has left.
     pub(super) fn propose_again(&mut self, entry: Arc<Entry>, cx: &mut Context<'_>) {
-        let Ok(writes) = entry.decode_writes(|key| self.locate(key, cx.turn)) else {
-            cx.turn.stats.undecodable += 1;
+        let Ok(writes) = entry.decode_writes(|key| self.locate(key, cx.state)) else {
+            cx.state.stats.undecodable += 1;
             return self.enter(Phase::Voting(Batch::default()), cx);
         };
         self.enter(Phase::Voting(Batch { entry: Some(entry), writes, ..Batch::default() }), cx);
@@ -221,7 +221,7 @@ impl FencedGroup {
 
     /// Begins a phase, and sends its question.
     pub(super) fn enter(&mut self, phase: Phase, cx: &mut Context<'_>) {
-        let (Some(lead), turn) = (&mut self.lead, &mut *cx.turn) else { return };
+        let (Some(lead), state) = (&mut self.lead, &mut *cx.state) else { return };
         assert!(
             lead.phase.batch().is_none_or(|batch| batch.step.is_none()),
             "a leader has one entry in flight, and decides its step before the next round"
@@ -241,23 +241,23 @@ impl FencedGroup {
             "one other owner confirms a read only if it makes a majority with the leader"
         );
         lead.round.id.number += u64::from(!matches!(phase, Phase::Storing(_)));
-        lead.round.begin_phase(turn);
+        lead.round.begin_phase(state);
         // The leader's own vote proves neither the step's reads, nor that the previous entry is finished.
         if let Phase::Voting(batch) = &phase {
             let is_checked =
                 batch.entry.is_some() && batch.check.is_some() && self.voters.are_few();
             let votes_last =
-                (is_checked && turn.keeps(FenceRule::LeaderLast)) || lead.unfinished.is_some();
-            lead.round.unasked = votes_last.then(|| turn.own());
+                (is_checked && state.keeps(FenceRule::LeaderLast)) || lead.unfinished.is_some();
+            lead.round.unasked = votes_last.then(|| state.own());
         }
         lead.releases.due = None;
-        lead.unfinished.iter_mut().for_each(|it| it.note_announced(turn));
+        lead.unfinished.iter_mut().for_each(|it| it.note_announced(state));
         lead.phase = phase;
-        self.ask(false, turn);
+        self.ask(false, state);
     }
 
     /// Sends the question of this phase to the owners that have not agreed.
-    pub(super) fn ask(&mut self, is_repeated: bool, turn: &mut Turn) {
+    pub(super) fn ask(&mut self, is_repeated: bool, state: &mut NodeState) {
         let is_single = self.has_single_voter();
         let Some(lead) = &mut self.lead else { return };
         let mut reveals = lead.unfinished.as_ref().map_or(NOTHING, |it| it.own_batch);
@@ -265,35 +265,35 @@ impl FencedGroup {
             && !is_single
         {
             reveals = reveals.max(batch.reveals);
-            if !turn.keeps(FenceRule::Durable) {
+            if !state.keeps(FenceRule::Durable) {
                 reveals = NOTHING;
             }
             let stamps = batch.writes.iter().map(|write| write.stored.header.written());
             if let Some(latest) = stamps.max().filter(|_| batch.step.is_some()) {
-                reveals = reveals.max(turn.clock_bound_batch(latest));
+                reveals = reveals.max(state.clock_bound_batch(latest));
             }
             // After a restart, the leader learns from its promise that it has lost latches.
             reveals =
                 reveals.max(self.scope_batch.filter(|_| batch.check.is_some()).unwrap_or(NOTHING));
         }
         let (round, bytes) = (&mut lead.round, lead.phase.batch().map_or(0, Batch::bytes_at_most));
-        round.resend_mono_ms = resend_mono_ms(round.since_mono_ms, bytes, turn);
+        round.resend_mono_ms = resend_mono_ms(round.since_mono_ms, bytes, state);
         round.refused.clear();
         round.reminded.clear();
         round.reveals = reveals;
         let is_asked =
             |owner: &NodeId| round.agreed.contains(owner) || round.unasked == Some(*owner);
         let owners: Owners = self.voters.all().filter(|owner| !is_asked(owner)).collect();
-        self.ask_owners(&owners, is_repeated, turn);
+        self.ask_owners(&owners, is_repeated, state);
     }
 
-    pub(super) fn ask_owners(&self, owners: &[NodeId], is_repeated: bool, turn: &mut Turn) {
+    pub(super) fn ask_owners(&self, owners: &[NodeId], is_repeated: bool, state: &mut NodeState) {
         let Some(lead) = &self.lead else { return };
-        let messages = lead.question(is_repeated, turn);
+        let messages = lead.question(is_repeated, state);
         for &owner in owners {
-            if turn.can_ask(owner) {
+            if state.can_ask(owner) {
                 for message in messages.iter().flatten() {
-                    self.send((owner, lead.round.reveals), lead.round.id, message.clone(), turn);
+                    self.send((owner, lead.round.reveals), lead.round.id, message.clone(), state);
                 }
             }
         }
@@ -305,26 +305,26 @@ impl FencedGroup {
         if self.voters.has_everything(from) {
             batch.source.get_or_insert(from);
         }
-        let own = cx.turn.own();
+        let own = cx.state.own();
         let is_first = from != own && lead.round.agreed.iter().all(|&owner| owner == own);
         lead.round.agree(from);
         let replies_early = batch.replies_early;
         if lead.round.unasked.take().is_some() || (is_first && replies_early) {
-            self.vote_last(replies_early, cx.turn);
+            self.vote_last(replies_early, cx.state);
         }
         self.judge_round(cx);
     }
 
     /// Casts the leader's own vote. With the other owner's vote it is a majority, so the leader can store the entry in the
     /// same batch.
-    fn vote_last(&self, stores: bool, turn: &mut Turn) {
+    fn vote_last(&self, stores: bool, state: &mut NodeState) {
         let Some(lead) = &self.lead else { return };
-        let (Phase::Voting(batch), own) = (&lead.phase, (turn.own(), NOTHING)) else { return };
+        let (Phase::Voting(batch), own) = (&lead.phase, (state.own(), NOTHING)) else { return };
         // The other owner has voted in time.
-        let budget_ms = batch.deadline_mono_ms.map(|_| turn.options.request_timeout_ms);
-        self.send(own, lead.round.id, lead.accept(batch, budget_ms), turn);
+        let budget_ms = batch.deadline_mono_ms.map(|_| state.options.request_timeout_ms);
+        self.send(own, lead.round.id, lead.accept(batch, budget_ms), state);
         if stores {
-            self.send(own, lead.round.id, GroupMessage::Commit, turn);
+            self.send(own, lead.round.id, GroupMessage::Commit, state);
         }
     }
 
@@ -384,27 +384,27 @@ impl FencedGroup {
         cx.shared.ready.push(self.id);
         if let Some(refusal) = &batch.refusal {
             self.end_step(None, true, cx);
-            self.note_replaced(&refusal.batch, cx.turn);
-            return decide(batch.step, Decision::Differs(refusal.keys.clone()), cx.turn);
+            self.note_replaced(&refusal.batch, cx.state);
+            return decide(batch.step, Decision::Differs(refusal.keys.clone()), cx.state);
         }
         let is_checked = batch.check.as_ref().is_some_and(|check| !check.reads.is_empty());
-        cx.turn.stats.checked_steps += u64::from(is_checked);
+        cx.state.stats.checked_steps += u64::from(is_checked);
         // The owners end the latches of an entry when they store it.
         let needs_message =
             batch.entry.is_none() && (batch.has_remote_latches || batch.check.is_none());
         self.end_step(batch.serial(), needs_message, cx);
-        let decision = if self.has_single_voter() && cx.turn.keeps(FenceRule::SyncedReplies) {
+        let decision = if self.has_single_voter() && cx.state.keeps(FenceRule::SyncedReplies) {
             Decision::Unsynced(batch.reveals)
         } else {
             Decision::Done(holders)
         };
-        decide(batch.step, decision, cx.turn);
+        decide(batch.step, decision, cx.state);
     }
 
     fn finish_entry(&mut self, mut batch: Batch, cx: &mut Context<'_>) {
         self.finish_unfinished(cx);
         let Some(lead) = &mut self.lead else { return };
-        let (now_ms, round) = (cx.turn.now.mono_ms, &lead.round);
+        let (now_ms, round) = (cx.state.now.mono_ms, &lead.round);
         debug_assert!(
             self.voters.is_majority(|owner| round.agreed.contains(&owner)),
             "a round is finished only after a majority has agreed"
@@ -413,7 +413,7 @@ impl FencedGroup {
         lead.is_sealed = true;
         (self.finished, self.notice_mono_ms) = (round.id, Some(now_ms + NOTICE_MS));
         let lacking = self.voters.all().filter(|owner| !round.agreed.contains(owner));
-        let (awaited, failed) = lacking.partition(|&owner| round.awaits(owner, cx.turn));
+        let (awaited, failed) = lacking.partition(|&owner| round.awaits(owner, cx.state));
         let (holders, is_takeover) = (round.agreed.clone(), lead.since_mono_ms.is_none());
         if batch.entry.is_some() {
             lead.last_chosen = round.id.number;
@@ -421,15 +421,15 @@ impl FencedGroup {
         self.end_round(&batch, holders, cx);
         if let Some(entry) = &batch.entry {
             if is_takeover {
-                publish_adopted(entry, cx.turn);
+                publish_adopted(entry, cx.state);
             }
             // These stubs name the earlier leader as their source, so anti-entropy must deliver them.
             batch.writes.retain(|write| !is_takeover || write.stored.header.large().is_none());
-            self.add_stragglers(entry.begun, batch.writes, awaited, &failed, cx.turn);
+            self.add_stragglers(entry.begun, batch.writes, awaited, &failed, cx.state);
         }
         if !self.is_current {
             self.announce_finished(cx);
-            cx.shared.send_notices(cx.turn);
+            cx.shared.send_notices(cx.state);
         }
         if is_takeover {
             self.begin_to_serve(now_ms, cx);

@@ -12,7 +12,7 @@ use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::Message;
 use moim_protocol::message::fence::{FenceMessage, VoteLoss};
 use moim_protocol::rule::FenceRule;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Fence;
 
@@ -21,61 +21,61 @@ use super::Fence;
 pub(super) const SETTLED: u64 = 1;
 
 /// Whether a node can find out that its lost votes no longer matter.
-pub(super) fn can_settle_loss(turn: &Turn) -> bool {
-    turn.feature_level() >= FeatureLevel::FIVE
+pub(super) fn can_settle_loss(state: &NodeState) -> bool {
+    state.feature_level() >= FeatureLevel::FIVE
 }
 
 impl Fence {
     /// Whether this node has lost its votes, and is about to count like any other again.
-    pub fn awaits_vote(&self, turn: &Turn) -> bool {
+    pub fn awaits_vote(&self, state: &NodeState) -> bool {
         let ownership = &self.shared.ownership;
-        let may_answer = |&owner: &NodeId| turn.can_ask(owner) || turn.placement.is_gone(owner);
+        let may_answer = |&owner: &NodeId| state.can_ask(owner) || state.placement.is_gone(owner);
         ownership.is_unnamed
             || (ownership.lost_before > SETTLED
-                && can_settle_loss(turn)
-                && turn.placement.co_owners().iter().all(may_answer))
+                && can_settle_loss(state)
+                && state.placement.co_owners().iter().all(may_answer))
     }
 
     /// Asks the co-owners about their earlier votes, if this node has lost its own. It is called
     /// periodically.
-    pub fn ask_for_earlier_votes(&mut self, turn: &mut Turn) {
+    pub fn ask_for_earlier_votes(&mut self, state: &mut NodeState) {
         let ownership = &mut self.shared.ownership;
         if ownership.lost_before <= SETTLED
             || ownership.is_unnamed
-            || !can_settle_loss(turn)
-            || !turn.keeps(FenceRule::LossEnds)
+            || !can_settle_loss(state)
+            || !state.keeps(FenceRule::LossEnds)
         {
             return;
         }
-        let mut awaited = turn.placement.co_owners().to_vec();
-        awaited.retain(|&it| !turn.placement.is_gone(it) && !ownership.settled_on.contains(&it));
+        let mut awaited = state.placement.co_owners().to_vec();
+        awaited.retain(|&it| !state.placement.is_gone(it) && !ownership.settled_on.contains(&it));
         if awaited.is_empty() {
-            return ownership.lose_votes_before(SETTLED, turn);
+            return ownership.lose_votes_before(SETTLED, state);
         }
-        let loss = VoteLoss { before: ownership.lost_before, record: turn.placement.version() };
+        let loss = VoteLoss { before: ownership.lost_before, record: state.placement.version() };
         for owner in awaited {
-            if turn.can_ask(owner) {
-                turn.send_fence(owner, FenceMessage::VotesLost(loss));
+            if state.can_ask(owner) {
+                state.send_fence(owner, FenceMessage::VotesLost(loss));
             }
         }
     }
 
     /// Answers a node that has lost its votes, if this node has none that are as old. Under an older
     /// record, it could still give one.
-    pub fn on_votes_lost(&self, from: NodeId, loss: VoteLoss, turn: &mut Turn) {
+    pub fn on_votes_lost(&self, from: NodeId, loss: VoteLoss, state: &mut NodeState) {
         let has_earlier_vote = self.busy_groups().any(|group| group.has_vote_before(loss.before))
-            && turn.keeps(FenceRule::EarlierVotes);
-        if !has_earlier_vote && turn.record().is_some_and(|it| it.version >= loss.record) {
+            && state.keeps(FenceRule::EarlierVotes);
+        if !has_earlier_vote && state.record().is_some_and(|it| it.version >= loss.record) {
             // The end of the last such vote must survive a crash.
             let message = Box::new(FenceMessage::NoEarlierVotes(loss));
-            turn.send(from, turn.store.last_batch(), Message::Fence(message));
+            state.send(from, state.store.last_batch(), Message::Fence(message));
         }
     }
 
     /// Records a co-owner's answer.
-    pub fn on_no_earlier_votes(&mut self, from: NodeId, loss: VoteLoss, turn: &Turn) {
+    pub fn on_no_earlier_votes(&mut self, from: NodeId, loss: VoteLoss, state: &NodeState) {
         let ownership = &mut self.shared.ownership;
-        if loss == (VoteLoss { before: ownership.lost_before, record: turn.placement.version() }) {
+        if loss == (VoteLoss { before: ownership.lost_before, record: state.placement.version() }) {
             ownership.settled_on.insert(from);
         }
     }

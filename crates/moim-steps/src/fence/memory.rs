@@ -8,7 +8,7 @@ use bytes::Bytes;
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::fence::{Entry, Recollection};
 use moim_protocol::wire::FRAME_BYTES_MAX;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// Replies are remembered for this many request timeouts.
 const MEMORY_TIMEOUTS: u64 = 4;
@@ -44,12 +44,12 @@ pub(super) struct Memory {
 
 impl Memory {
     /// Remembers an entry's replies, if it has any. Returns their position.
-    pub(super) fn remember(&mut self, entry: &Entry, turn: &Turn) -> Option<u64> {
+    pub(super) fn remember(&mut self, entry: &Entry, state: &NodeState) -> Option<u64> {
         if entry.replies.is_empty() {
             return None;
         }
         self.bytes += entry.replies.len() as u64 + ENTRY_BYTES;
-        self.entries.push_back((turn.now.mono_ms, entry.replies.clone()));
+        self.entries.push_back((state.now.mono_ms, entry.replies.clone()));
         let position = self.forgotten + self.entries.len() as u64 - 1;
         if entry.replies.len() as u64 > BURST_BYTES_MIN {
             self.last_large = Some(position);
@@ -68,11 +68,11 @@ impl Memory {
         &mut self,
         id: RequestKey,
         age_ms: Option<u64>,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Recollection {
-        let now_ms = turn.now.mono_ms;
+        let now_ms = state.now.mono_ms;
         let span_ms =
-            turn.uptime_ms().min(now_ms - self.forgotten_mono_ms).min(age_ms.unwrap_or(u64::MAX));
+            state.uptime_ms().min(now_ms - self.forgotten_mono_ms).min(age_ms.unwrap_or(u64::MAX));
         let first = self.entries.partition_point(|(stored_ms, _)| stored_ms + span_ms < now_ms);
         if self.indexed.is_empty() {
             self.indexed = first..first;
@@ -88,16 +88,16 @@ impl Memory {
     }
 
     /// Drops the oldest replies while they are too old or take too much memory.
-    pub(super) fn forget_old_replies(&mut self, turn: &Turn) {
-        while self.entries.front().is_some_and(|it| it.0 + self.keep_ms(turn) <= turn.now.mono_ms) {
+    pub(super) fn forget_old_replies(&mut self, state: &NodeState) {
+        while self.entries.front().is_some_and(|it| it.0 + self.keep_ms(state) <= state.now.mono_ms) {
             self.forget_oldest();
         }
     }
 
     /// Returns how long replies are kept at their current total size.
-    fn keep_ms(&self, turn: &Turn) -> u64 {
-        let timeout_ms = u64::from(turn.options.request_timeout_ms);
-        let cache_bytes = turn.options.cache_bytes;
+    fn keep_ms(&self, state: &NodeState) -> u64 {
+        let timeout_ms = u64::from(state.options.request_timeout_ms);
+        let cache_bytes = state.options.cache_bytes;
         let bytes_max = MEMORY_BYTES_MIN.max(cache_bytes / MEMORY_PART);
         if self.bytes <= bytes_max {
             return MEMORY_TIMEOUTS * timeout_ms;
@@ -145,35 +145,35 @@ mod tests {
     }
 
     /// Stores the reply of one request every second, and returns the time of the last.
-    fn three_entries() -> (Memory, Turn) {
-        let (mut memory, mut turn) = (Memory::default(), Turn::first_of_three());
+    fn three_entries() -> (Memory, NodeState) {
+        let (mut memory, mut state) = (Memory::default(), NodeState::first_of_three());
         for number in 0..3 {
-            turn.now.mono_ms += 1_000;
+            state.now.mono_ms += 1_000;
             memory
-                .remember(&Entry::new(Hlc::ZERO, &[], &vec![(id(number), "reply".into())]), &turn);
+                .remember(&Entry::new(Hlc::ZERO, &[], &vec![(id(number), "reply".into())]), &state);
         }
-        (memory, turn)
+        (memory, state)
     }
 
     #[test]
     fn a_recall_finds_every_reply_within_the_span_that_it_reports() {
-        let (mut memory, turn) = three_entries();
-        assert_eq!(memory.recall(id(0), Some(1_500), &turn), Recollection::NotWithin(1_500));
-        assert_eq!(memory.recall(id(1), Some(1_500), &turn), Recollection::Ran("reply".into()));
-        assert_eq!(memory.recall(id(0), None, &turn), Recollection::Ran("reply".into()));
-        assert_eq!(memory.recall(id(3), None, &turn), Recollection::NotWithin(3_000));
+        let (mut memory, state) = three_entries();
+        assert_eq!(memory.recall(id(0), Some(1_500), &state), Recollection::NotWithin(1_500));
+        assert_eq!(memory.recall(id(1), Some(1_500), &state), Recollection::Ran("reply".into()));
+        assert_eq!(memory.recall(id(0), None, &state), Recollection::Ran("reply".into()));
+        assert_eq!(memory.recall(id(3), None, &state), Recollection::NotWithin(3_000));
     }
 
     /// Returns the number of entries that a cache of `cache_mib` keeps, after three small replies and `count` large ones.
     fn kept_entries(cache_mib: u64, count: usize, reply_mib: usize) -> usize {
-        let (mut memory, mut turn) = three_entries();
-        turn.options.cache_bytes = cache_mib << 20;
-        turn.options.request_timeout_ms = 60_000;
+        let (mut memory, mut state) = three_entries();
+        state.options.cache_bytes = cache_mib << 20;
+        state.options.request_timeout_ms = 60_000;
         let replies = vec![0_u8; reply_mib << 20].into();
         let entry = Entry { begun: Hlc::ZERO, writes: Vec::new(), replies };
         for _ in 0..count {
-            memory.remember(&entry, &turn);
-            memory.forget_old_replies(&turn);
+            memory.remember(&entry, &state);
+            memory.forget_old_replies(&state);
         }
         memory.entries.len()
     }
@@ -191,10 +191,10 @@ mod tests {
 
     #[test]
     fn the_memory_does_not_reach_back_beyond_a_forgotten_reply() {
-        let (mut memory, mut turn) = three_entries();
-        memory.recall(id(2), Some(0), &turn);
-        turn.now.mono_ms += 10;
+        let (mut memory, mut state) = three_entries();
+        memory.recall(id(2), Some(0), &state);
+        state.now.mono_ms += 10;
         memory.forget_all();
-        assert_eq!(memory.recall(id(2), None, &turn), Recollection::NotWithin(10));
+        assert_eq!(memory.recall(id(2), None, &state), Recollection::NotWithin(10));
     }
 }

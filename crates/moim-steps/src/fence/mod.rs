@@ -79,7 +79,7 @@ use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
 use moim_protocol::message::fence::{GroupMessage, GroupRef, RoundId};
 use moim_protocol::scope::{GroupId, Scope};
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 pub use self::attempts::Caller;
 use self::barrier::Barrier;
@@ -126,23 +126,23 @@ struct Shared {
 /// Everything outside a group that the group works with.
 struct Context<'a> {
     shared: &'a mut Shared,
-    turn: &'a mut Turn,
+    state: &'a mut NodeState,
     neighbours: Neighbours,
 }
 
 impl Fence {
     /// Creates the state of a group, unless it exists or this node owns none of its partitions.
-    fn open_group(&mut self, GroupRef { id, scope }: GroupRef, turn: &Turn) {
+    fn open_group(&mut self, GroupRef { id, scope }: GroupRef, state: &NodeState) {
         if self.groups.get(id).is_some() {
             return;
         }
         let scope = match scope {
             Some(scope) => scope,
             None if id.is_single() => Scope::new(&[id.first]),
-            None => turn.placement.scope_of(id.place()),
+            None => state.placement.scope_of(id.place()),
         };
-        if scope.id(id.namespace) == id && ownership::owns_any(id, &scope, turn) {
-            self.groups.insert(FencedGroup::new(id, scope, turn));
+        if scope.id(id.namespace) == id && ownership::owns_any(id, &scope, state) {
+            self.groups.insert(FencedGroup::new(id, scope, state));
         }
     }
 
@@ -150,46 +150,46 @@ impl Fence {
     fn with_group<R>(
         &mut self,
         id: GroupId,
-        turn: &mut Turn,
+        state: &mut NodeState,
         work: impl FnOnce(&mut FencedGroup, &mut Context<'_>) -> R,
     ) -> Option<R> {
-        turn.halted.is_none().then_some(())?;
+        state.halted.is_none().then_some(())?;
         let Some(mut group) = self.groups.get_mut(id) else {
             // A step or a check can latch keys after its group was removed. Nothing else would end
             // those latches.
-            turn.end_latches(id, |_| true);
+            state.end_latches(id, |_| true);
             return None;
         };
         let (mut neighbours, is_alone) = (Neighbours::default(), group.is_alone());
         if !is_alone {
-            neighbours = self.groups.neighbours_of(id, turn);
+            neighbours = self.groups.neighbours_of(id, state);
             group = self.groups.get_mut(id)?;
         }
         let (promised, served, was_unsettled) =
             (group.promised, group.served, group.is_unsettled());
         let repairs = group.latching_reads.repairs;
-        let mut cx = Context { shared: &mut self.shared, turn, neighbours };
+        let mut cx = Context { shared: &mut self.shared, state, neighbours };
         let result = work(group, &mut cx);
         if group.latching_reads.repairs > repairs {
             group.watch_recoveries(&mut cx);
         }
         debug_assert!(group.promised >= promised, "a promise never falls");
         group.check_invariants(&self.shared);
-        if !group.is_watched && !group.is_idle(turn) {
+        if !group.is_watched && !group.is_idle(state) {
             group.is_watched = true;
-            self.watch(id, turn);
+            self.watch(id, state);
         }
         if !is_alone {
-            self.follow_overlaps(id, served, was_unsettled, turn);
+            self.follow_overlaps(id, served, was_unsettled, state);
         }
         Some(result)
     }
 
-    fn watch(&mut self, id: GroupId, turn: &mut Turn) {
+    fn watch(&mut self, id: GroupId, state: &mut NodeState) {
         self.watched.push(id);
         if self.tick_mono_ms.is_none() {
-            let at_ms = *self.tick_mono_ms.insert(turn.now.mono_ms + TICK_MS);
-            turn.timers.set(at_ms, Timer::Fence);
+            let at_ms = *self.tick_mono_ms.insert(state.now.mono_ms + TICK_MS);
+            state.timers.set(at_ms, Timer::Fence);
         }
     }
 
@@ -200,11 +200,11 @@ impl Fence {
         group: GroupRef,
         round: RoundId,
         message: GroupMessage,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let id = group.id;
-        self.open_group(group, turn);
-        self.with_group(id, turn, |group, cx| match message {
+        self.open_group(group, state);
+        self.with_group(id, state, |group, cx| match message {
             GroupMessage::Prepare => group.on_prepare(round, cx),
             GroupMessage::Promise(promise) => group.on_promise(from, round, promise, cx),
             GroupMessage::Confirm => group.on_confirm(round, cx),
@@ -215,13 +215,13 @@ impl Fence {
             GroupMessage::LacksPrevious => group.on_lacks_previous(from, round, cx),
             GroupMessage::Commit => group.on_commit(round, cx),
             GroupMessage::Chosen(entry) => group.on_chosen(round, entry, cx),
-            GroupMessage::Awaited => group.on_awaited(from, round, cx.turn),
+            GroupMessage::Awaited => group.on_awaited(from, round, cx.state),
             GroupMessage::Stored => group.on_stored_by(from, round, cx),
             GroupMessage::Refused(why) => group.on_refused(from, round, why, cx),
             GroupMessage::Outranked(promised) => group.on_outranked(round.ballot, promised, cx),
             GroupMessage::Settle => group.on_settle(from, round, cx),
             GroupMessage::CannotSettle => group.on_cannot_settle(round),
-            GroupMessage::Release => group.on_release(round, cx.turn),
+            GroupMessage::Release => group.on_release(round, cx.state),
             GroupMessage::Unmark => group.on_unmark(from, round, cx),
             GroupMessage::Recall(id, age_ms) => group.on_recall(round, id, age_ms, cx),
             GroupMessage::Recalled(id, known) => group.on_recalled(from, round, id, known, cx),
@@ -229,33 +229,33 @@ impl Fence {
     }
 
     /// Starts the rounds for the steps that have run. Returns whether it has done anything.
-    pub fn advance(&mut self, turn: &mut Turn) -> bool {
+    pub fn advance(&mut self, state: &mut NodeState) -> bool {
         let has_work = !self.shared.ready.is_empty();
         while let Some(id) = self.shared.ready.pop() {
-            self.with_group(id, turn, FencedGroup::advance_lead);
+            self.with_group(id, state, FencedGroup::advance_lead);
         }
-        self.shared.memory.forget_old_replies(turn);
-        self.advance_barrier(turn) || has_work
+        self.shared.memory.forget_old_replies(state);
+        self.advance_barrier(state) || has_work
     }
 
     /// Handles the periodic timer, or the timer of a round that an owner has refused.
-    pub fn on_tick(&mut self, turn: &mut Turn) {
-        self.tick_mono_ms.take_if(|at_ms| *at_ms <= turn.now.mono_ms);
-        self.watch_groups(turn);
+    pub fn on_tick(&mut self, state: &mut NodeState) {
+        self.tick_mono_ms.take_if(|at_ms| *at_ms <= state.now.mono_ms);
+        self.watch_groups(state);
     }
 
     /// Wakes the blocked clients if a deposed leader has had to put that off.
-    pub fn send_deferred_wake_ups(&mut self, turn: &mut Turn) {
-        self.shared.renewal.advance(turn);
+    pub fn send_deferred_wake_ups(&mut self, state: &mut NodeState) {
+        self.shared.renewal.advance(state);
     }
 
     /// Continues the groups that wait for an answer or for a time. Also called when a peer is lost.
-    pub fn watch_groups(&mut self, turn: &mut Turn) {
+    pub fn watch_groups(&mut self, state: &mut NodeState) {
         for id in std::mem::take(&mut self.watched) {
-            self.with_group(id, turn, |group, cx| {
+            self.with_group(id, state, |group, cx| {
                 group.is_watched = false;
                 group.watch_lead(cx);
-                group.watch_stragglers(cx.turn);
+                group.watch_stragglers(cx.state);
                 group.announce_finished(cx);
                 group.watch_vote(cx);
                 group.watch_recoveries(cx);
@@ -263,7 +263,7 @@ impl Fence {
                 group.watch_reads(cx);
             });
         }
-        self.shared.send_notices(turn);
+        self.shared.send_notices(state);
     }
 
     fn busy_groups(&self) -> impl Iterator<Item = &FencedGroup> {

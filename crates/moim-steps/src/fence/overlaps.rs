@@ -13,7 +13,7 @@ use moim_protocol::consensus::Ballot;
 use moim_protocol::message::fence::StepId;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::GroupId;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::group::FencedGroup;
 use super::table::Groups;
@@ -31,17 +31,17 @@ pub(super) struct Neighbours {
 }
 
 impl Groups {
-    pub(super) fn neighbours_of(&self, id: GroupId, turn: &Turn) -> Neighbours {
+    pub(super) fn neighbours_of(&self, id: GroupId, state: &NodeState) -> Neighbours {
         let mut all = Neighbours::default();
         for other in self.overlapping(id) {
-            if turn.keeps(FenceRule::Overlaps) {
+            if state.keeps(FenceRule::Overlaps) {
                 all.promised = all.promised.max(other.promised);
                 all.served = all.served.max(other.served);
             }
             if other.is_current {
                 all.released = all.released.max(other.released);
             } else {
-                all.is_unsettled |= other.is_unsettled() && turn.keeps(FenceRule::FormerVotes);
+                all.is_unsettled |= other.is_unsettled() && state.keeps(FenceRule::FormerVotes);
             }
         }
         all
@@ -53,11 +53,11 @@ impl Groups {
     }
 
     /// Whether other groups have the latest promise and vote for all partitions of a group that this node owns.
-    fn is_covered(&self, group: &FencedGroup, turn: &Turn) -> bool {
+    fn is_covered(&self, group: &FencedGroup, state: &NodeState) -> bool {
         let later: Vec<_> =
             self.overlapping(group.id).filter(|it| it.served > group.promised).collect();
         let mut owned =
-            group.scope.places(group.id.namespace).filter(|&it| ownership::owns(it, turn));
+            group.scope.places(group.id.namespace).filter(|&it| ownership::owns(it, state));
         !later.is_empty()
             && owned.all(|place| later.iter().any(|it| it.scope.contains(place.partition)))
     }
@@ -70,7 +70,7 @@ impl Fence {
         id: GroupId,
         served_before: Ballot,
         was_unsettled: bool,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(group) = self.groups.get(id) else { return };
         let (served, is_current) = (group.served, group.is_current);
@@ -82,14 +82,14 @@ impl Fence {
             let others: Vec<_> =
                 self.groups.overlapping(id).filter(is_concerned).map(|it| it.id).collect();
             for other in others {
-                self.with_group(other, turn, FencedGroup::follow_neighbours);
+                self.with_group(other, state, FencedGroup::follow_neighbours);
             }
         }
         let is_obsolete = |group: &FencedGroup| {
-            !is_current && group.is_idle(turn) && self.groups.is_covered(group, turn)
+            !is_current && group.is_idle(state) && self.groups.is_covered(group, state)
         };
         if self.groups.get(id).is_some_and(is_obsolete) {
-            self.delete_group(id, turn);
+            self.delete_group(id, state);
         }
     }
 }

@@ -8,7 +8,7 @@ use moim_core::ring::Slot;
 use moim_protocol::message::fence::{Entry, EntryWrite};
 use moim_protocol::rule::WideRule;
 use moim_state::locks::parts::{PartHead, PartState};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::group::FencedGroup;
 
@@ -23,21 +23,21 @@ fn head_of(write: &EntryWrite) -> Option<PartHead> {
 
 impl FencedGroup {
     /// Guards the keys of the parts that a new vote prepares, and recalls their leases.
-    pub(super) fn guard_parts(&self, entry: &Entry, turn: &mut Turn) {
+    pub(super) fn guard_parts(&self, entry: &Entry, state: &mut NodeState) {
         for write in parts_in(entry) {
             if let Some(head) = head_of(write)
                 && head.state == PartState::Prepared
-                && turn.keeps(WideRule::VotesGuard)
+                && state.keeps(WideRule::VotesGuard)
             {
-                turn.recall(self.id.namespace, head.keys.iter().map(|key| &key[..]));
-                turn.store.locks.parts.note_vote(&(self.id.namespace, write.key.clone()), &head);
+                state.recall(self.id.namespace, head.keys.iter().map(|key| &key[..]));
+                state.store.locks.parts.note_vote(&(self.id.namespace, write.key.clone()), &head);
             }
         }
     }
 
     /// Tells the index that this owner has stored the entry of its vote, or is about to drop the vote.
-    pub(super) fn release_parts(&self, turn: &mut Turn) {
-        if turn.store.locks.parts.is_empty() {
+    pub(super) fn release_parts(&self, state: &mut NodeState) {
+        if state.store.locks.parts.is_empty() {
             return;
         }
         let Some(vote) = &self.vote else { return };
@@ -50,7 +50,7 @@ impl FencedGroup {
             let has_writes = vote.is_stored()
                 && !slots.contains(&Slot::of_key(&write.key))
                 && head_of(write).is_none_or(|it| it.state != PartState::AbortRecord);
-            turn.store.locks.parts.end_vote(&(self.id.namespace, write.key.clone()), has_writes);
+            state.store.locks.parts.end_vote(&(self.id.namespace, write.key.clone()), has_writes);
         }
     }
 }

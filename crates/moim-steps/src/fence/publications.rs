@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use moim_protocol::message::fence::Entry;
 use moim_protocol::wire::submission::decode_outcome;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Context;
 use super::group::FencedGroup;
@@ -20,28 +20,28 @@ const SENT_MS: u64 = 250;
 pub(super) struct LastEntries([Option<u64>; 2]);
 
 impl LastEntries {
-    pub(super) fn push(&mut self, position: u64, entry: &Entry, turn: &Turn) {
-        self.0 = [self.0[1], is_of_this_run(entry, turn).then_some(position)];
+    pub(super) fn push(&mut self, position: u64, entry: &Entry, state: &NodeState) {
+        self.0 = [self.0[1], is_of_this_run(entry, state).then_some(position)];
     }
 }
 
 /// After a restart of all nodes, no receiver would recognise the messages of an older entry as duplicates.
-fn is_of_this_run(entry: &Entry, turn: &Turn) -> bool {
-    entry.begun.millis().saturating_add(turn.uptime_ms()) >= turn.now.wall_ms
+fn is_of_this_run(entry: &Entry, state: &NodeState) -> bool {
+    entry.begun.millis().saturating_add(state.uptime_ms()) >= state.now.wall_ms
 }
 
-fn publish(replies: &Bytes, turn: &mut Turn) {
+fn publish(replies: &Bytes, state: &mut NodeState) {
     for (_, reply) in Entry::decode_replies(replies.clone()) {
         if let Ok(mut outcome) = decode_outcome(reply) {
-            turn.publish_ticketed(&mut outcome);
+            state.publish_ticketed(&mut outcome);
         }
     }
 }
 
 /// Publishes the messages in the entry that a takeover has finished.
-pub(super) fn publish_adopted(entry: &Entry, turn: &mut Turn) {
-    if is_of_this_run(entry, turn) {
-        publish(&entry.replies, turn);
+pub(super) fn publish_adopted(entry: &Entry, state: &mut NodeState) {
+    if is_of_this_run(entry, state) {
+        publish(&entry.replies, state);
     }
 }
 
@@ -52,10 +52,10 @@ impl FencedGroup {
             let Some((stored_ms, replies)) = cx.shared.memory.entry_at(position) else { continue };
             // A receiver that has started since then would not recognise a duplicate.
             let sent_ms = stored_ms + SENT_MS;
-            if cx.turn.now.mono_ms <= sent_ms
-                || cx.turn.peers.is_silent_since(self.voted.ballot.node, sent_ms)
+            if cx.state.now.mono_ms <= sent_ms
+                || cx.state.peers.is_silent_since(self.voted.ballot.node, sent_ms)
             {
-                publish(replies, cx.turn);
+                publish(replies, cx.state);
             }
         }
     }
@@ -88,17 +88,17 @@ mod tests {
         vec![Publication { is_sharded: false, channel: "news".into(), payload: "text".into() }]
     }
 
-    fn round_of(leader: u64, number: u64, turn: &Turn) -> RoundId {
-        let record = turn.placement.version();
+    fn round_of(leader: u64, number: u64, state: &NodeState) -> RoundId {
+        let record = state.placement.version();
         RoundId { ballot: Ballot { record, round: leader, node: NodeId(leader), run: 1 }, number }
     }
 
     /// An owner that has stored three entries of node 2. They began this long before the owner's start.
-    fn with_entries(age_ms: u64) -> (Fence, GroupId, Turn) {
-        let (mut fence, mut turn) = (Fence::default(), Turn::first_of_three());
-        turn.completeness.rejoin_check = None;
-        let key = turn.placement.locate(NamespaceId(0), b"k").unwrap();
-        let group = turn.placement.group_of(key.place());
+    fn with_entries(age_ms: u64) -> (Fence, GroupId, NodeState) {
+        let (mut fence, mut state) = (Fence::default(), NodeState::first_of_three());
+        state.completeness.rejoin_check = None;
+        let key = state.placement.locate(NamespaceId(0), b"k").unwrap();
+        let group = state.placement.group_of(key.place());
         for number in 1..=3 {
             let outcome = Outcome::Ran(ProgramResult::Done {
                 reply: ":1\r\n".into(),
@@ -108,34 +108,34 @@ mod tests {
                 flushes_all: false,
             });
             let id = RequestKey { origin: (NodeId(2), 1), number };
-            let begun = Hlc::from_millis(turn.now.wall_ms - age_ms);
+            let begun = Hlc::from_millis(state.now.wall_ms - age_ms);
             let entry = Entry::new(begun, &[], &vec![(id, encode_outcome(&outcome))]);
             let (round, chosen) =
-                (round_of(2, number, &turn), GroupMessage::Chosen(Some(Arc::new(entry))));
-            fence.on_message(NodeId(2), group.into(), round, chosen, &mut turn);
-            fence.on_stored(VoteRef { group, round }, Ok(NOTHING), &mut turn);
+                (round_of(2, number, &state), GroupMessage::Chosen(Some(Arc::new(entry))));
+            fence.on_message(NodeId(2), group.into(), round, chosen, &mut state);
+            fence.on_stored(VoteRef { group, round }, Ok(NOTHING), &mut state);
         }
-        (fence, group, turn)
+        (fence, group, state)
     }
 
     /// Returns the items that the owner publishes with its promise to node 3.
-    fn promise(fence: &mut Fence, group: GroupId, turn: &mut Turn) -> Vec<Item> {
-        let round = round_of(3, 1, turn);
-        fence.on_message(NodeId(3), group.into(), round, GroupMessage::Prepare, turn);
-        turn.outbox.take(turn.now.mono_ms).0
+    fn promise(fence: &mut Fence, group: GroupId, state: &mut NodeState) -> Vec<Item> {
+        let round = round_of(3, 1, state);
+        fence.on_message(NodeId(3), group.into(), round, GroupMessage::Prepare, state);
+        state.outbox.take(state.now.mono_ms).0
     }
 
     #[test]
     fn a_promise_publishes_the_last_two_entries_once_and_in_order() {
-        let (mut fence, group, mut turn) = with_entries(0);
+        let (mut fence, group, mut state) = with_entries(0);
         let expected = [2, 3].map(|serial| Item::Program(ticket(serial), messages()));
-        assert_eq!(promise(&mut fence, group, &mut turn), expected);
-        assert_eq!(promise(&mut fence, group, &mut turn), []);
+        assert_eq!(promise(&mut fence, group, &mut state), expected);
+        assert_eq!(promise(&mut fence, group, &mut state), []);
     }
 
     #[test]
     fn a_promise_does_not_publish_the_entries_of_an_earlier_run() {
-        let (mut fence, group, mut turn) = with_entries(1_000);
-        assert_eq!(promise(&mut fence, group, &mut turn), []);
+        let (mut fence, group, mut state) = with_entries(1_000);
+        assert_eq!(promise(&mut fence, group, &mut state), []);
     }
 }

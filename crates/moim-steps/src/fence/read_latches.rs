@@ -12,7 +12,7 @@ use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::GroupId;
 use moim_protocol::target::{Asker, Target};
 use moim_state::read_latches::Reason;
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 use super::group::FencedGroup;
 use super::settling::Settling;
@@ -48,21 +48,21 @@ impl Fence {
         asker: Asker,
         (id, step): (GroupId, StepId),
         target: &Target,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> LatchingRead {
-        self.open_group(id.into(), turn);
-        let result = self.with_group(id, turn, |group, cx| group.latch_read(step, target, cx));
+        self.open_group(id.into(), state);
+        let result = self.with_group(id, state, |group, cx| group.latch_read(step, target, cx));
         let result = result.unwrap_or(LatchingRead::Refused);
         if let LatchingRead::Refused = result {
-            held_reads::refuse(asker, ReplicaError::NotReady, turn);
+            held_reads::refuse(asker, ReplicaError::NotReady, state);
         }
         result
     }
 
     /// Ends the latches of a step that has never been proposed.
-    pub fn on_abandoned(&mut self, id: GroupId, step: StepId, turn: &mut Turn) {
-        turn.end_latches(id, |reason| reason == Reason::Step(step));
-        self.with_group(id, turn, |group, cx| {
+    pub fn on_abandoned(&mut self, id: GroupId, step: StepId, state: &mut NodeState) {
+        state.end_latches(id, |reason| reason == Reason::Step(step));
+        self.with_group(id, state, |group, cx| {
             if group.lead.as_ref().is_some_and(|lead| lead.ballot() == step.ballot) {
                 group.end_step(Some(step.number), true, cx);
             }
@@ -74,22 +74,22 @@ impl FencedGroup {
     fn latch_read(&mut self, step: StepId, target: &Target, cx: &mut Context<'_>) -> LatchingRead {
         let needs_promise = step.ballot > self.promised || self.scope_batch.is_none();
         if self.rejects_ballot(step, cx)
-            || step.ballot.record > cx.turn.placement.version()
-            || (needs_promise && cx.turn.disk_room == DiskRoom::Exhausted)
+            || step.ballot.record > cx.state.placement.version()
+            || (needs_promise && cx.state.disk_room == DiskRoom::Exhausted)
         {
             return LatchingRead::Refused;
         }
         if self.lead.as_ref().is_some_and(|lead| lead.ballot() < step.ballot) {
             self.resign(None, cx);
         }
-        self.promise(step.ballot, cx.turn);
-        if let Some(batch) = self.scope_batch.filter(|&batch| cx.turn.holds_back(batch)) {
+        self.promise(step.ballot, cx.state);
+        if let Some(batch) = self.scope_batch.filter(|&batch| cx.state.holds_back(batch)) {
             return LatchingRead::After(batch);
         }
-        if step > self.released && cx.turn.keeps(FenceRule::ReadMarks) {
-            let now_ms = cx.turn.now.mono_ms;
-            cx.turn.read_latches.add((self.id, Reason::Step(step)), std::iter::once(target), now_ms);
-            if step.ballot.node != cx.turn.own() {
+        if step > self.released && cx.state.keeps(FenceRule::ReadMarks) {
+            let now_ms = cx.state.now.mono_ms;
+            cx.state.read_latches.add((self.id, Reason::Step(step)), std::iter::once(target), now_ms);
+            if step.ballot.node != cx.state.own() {
                 self.latching_reads.add(step, target);
             }
         }
@@ -97,30 +97,30 @@ impl FencedGroup {
     }
 
     /// Latches the keys that a restored vote writes.
-    pub(super) fn latch_vote(&self, turn: &mut Turn) {
+    pub(super) fn latch_vote(&self, state: &mut NodeState) {
         if let Some(vote) = &self.vote {
             let keys: Vec<_> =
-                vote.entry.writes.iter().map(|it| self.locate(&it.key, turn)).collect();
-            turn.read_latches.add((self.id, Reason::Step(vote.step)), keys.iter(), turn.now.mono_ms);
+                vote.entry.writes.iter().map(|it| self.locate(&it.key, state)).collect();
+            state.read_latches.add((self.id, Reason::Step(vote.step)), keys.iter(), state.now.mono_ms);
         }
     }
 
     /// Ends the latches of a step and of all earlier ones.
-    pub(super) fn release(&mut self, step: StepId, turn: &mut Turn) {
+    pub(super) fn release(&mut self, step: StepId, state: &mut NodeState) {
         if step > self.released {
             self.released = step;
-            self.end_released_latches(turn);
+            self.end_released_latches(state);
         }
     }
 
     /// Ends the latches up to [`Self::released`]. Those of an open vote stay, because a write must
     /// meet the vote's entry.
-    pub(super) fn end_released_latches(&mut self, turn: &mut Turn) {
+    pub(super) fn end_released_latches(&mut self, state: &mut NodeState) {
         let (released, open) = (self.released, self.open_vote().map(|vote| vote.step));
-        if turn.read_latches.has(self.id) {
+        if state.read_latches.has(self.id) {
             let ends = |step| step <= released && Some(step) != open;
-            self.repair_skipped(ends, turn);
-            turn.end_latches(self.id, |it| matches!(it, Reason::Step(step) if ends(step)));
+            self.repair_skipped(ends, state);
+            state.end_latches(self.id, |it| matches!(it, Reason::Step(step) if ends(step)));
             self.unlatching = Settling::default();
         }
     }
@@ -150,17 +150,17 @@ impl FencedGroup {
         };
         cx.shared.ready.push(self.id);
         self.latching_reads.settle_own(step.ballot);
-        self.release(step, cx.turn);
+        self.release(step, cx.state);
     }
 
     /// Tells the other owners that latches have ended, unless a round has done so.
-    pub(super) fn announce_release(&mut self, turn: &mut Turn) {
+    pub(super) fn announce_release(&mut self, state: &mut NodeState) {
         let Some(lead) = &mut self.lead else { return };
         if let Some(number) = lead.releases.due.take() {
-            let (step, own) = (StepId { ballot: lead.ballot(), number }, turn.own());
+            let (step, own) = (StepId { ballot: lead.ballot(), number }, state.own());
             for owner in self.voters.all().filter(|&owner| owner != own) {
-                if turn.can_ask(owner) {
-                    self.send((owner, NOTHING), step, GroupMessage::Release, turn);
+                if state.can_ask(owner) {
+                    self.send((owner, NOTHING), step, GroupMessage::Release, state);
                 }
             }
         }
@@ -168,13 +168,13 @@ impl FencedGroup {
 
     /// Asks about latches that have lasted long, and lets requests pass those that will not end.
     pub(super) fn watch_latches(&mut self, cx: &mut Context<'_>) {
-        self.release(cx.neighbours.released, cx.turn);
+        self.release(cx.neighbours.released, cx.state);
         // The step of a deposed leader can latch keys after its latches have ended.
         let is_released = |it| matches!(it, (Reason::Step(step), _) if step <= self.released);
-        if self.open_vote().is_none() && cx.turn.read_latches.reasons(self.id).any(is_released) {
-            self.end_released_latches(cx.turn);
+        if self.open_vote().is_none() && cx.state.read_latches.reasons(self.id).any(is_released) {
+            self.end_released_latches(cx.state);
         }
-        let latches = &cx.turn.read_latches;
+        let latches = &cx.state.read_latches;
         let since_ms = latches
             .reasons(self.id)
             .map(|(_, since_ms)| since_ms)
@@ -186,12 +186,12 @@ impl FencedGroup {
             Reason::Repair(_) | Reason::Restart => None,
         });
         let oldest = steps.min().filter(|_| self.open_vote().is_none());
-        cx.turn.set_latches_overdue(self.id, !self.will_settle(since_ms, cx));
+        cx.state.set_latches_overdue(self.id, !self.will_settle(since_ms, cx));
         if let Some((step, since_ms)) = oldest {
-            let (mut unlatching, is_urgent) = (self.unlatching, cx.turn.read_latches.waiting > 0);
-            if let Some(owner) = self.next_to_ask(&mut unlatching, since_ms, is_urgent, cx.turn) {
+            let (mut unlatching, is_urgent) = (self.unlatching, cx.state.read_latches.waiting > 0);
+            if let Some(owner) = self.next_to_ask(&mut unlatching, since_ms, is_urgent, cx.state) {
                 self.latching_reads.note_question(step);
-                self.send((owner, NOTHING), step, GroupMessage::Unmark, cx.turn);
+                self.send((owner, NOTHING), step, GroupMessage::Unmark, cx.state);
             }
             self.unlatching = unlatching;
         }
@@ -202,9 +202,9 @@ impl FencedGroup {
         let released = self.released.max(cx.neighbours.released);
         if released >= step {
             // The leader ends its own latches before its vote is durable.
-            let after = (from, cx.turn.store.last_batch());
+            let after = (from, cx.state.store.last_batch());
             // The answer names no later step, because the owner would conclude that the later step had no entry.
-            self.send(after, step, GroupMessage::Release, cx.turn);
+            self.send(after, step, GroupMessage::Release, cx.state);
         } else {
             self.seal_for(from, step, cx);
         }
@@ -223,11 +223,11 @@ mod tests {
 
     #[test]
     fn a_step_of_a_removed_group_leaves_no_latches() {
-        let (mut fence, mut turn) = (Fence::default(), Turn::first_of_three());
-        let key = turn.placement.locate(NamespaceId(0), b"k").unwrap();
+        let (mut fence, mut state) = (Fence::default(), NodeState::first_of_three());
+        let key = state.placement.locate(NamespaceId(0), b"k").unwrap();
         let (group, step) =
             (GroupId::of_one(key.place()), StepId { number: 7, ..StepId::default() });
-        turn.read_latches.add((group, Reason::Step(step)), std::iter::once(&key), 0);
+        state.read_latches.add((group, Reason::Step(step)), std::iter::once(&key), 0);
         let proposal = Proposal {
             op: OpId(1),
             group,
@@ -241,7 +241,7 @@ mod tests {
             reveals: NOTHING,
             has_remote_latches: false,
         };
-        fence.on_proposal(proposal, &mut turn);
-        assert!(turn.read_latches.is_empty());
+        fence.on_proposal(proposal, &mut state);
+        assert!(state.read_latches.is_empty());
     }
 }

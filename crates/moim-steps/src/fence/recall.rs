@@ -16,7 +16,7 @@ use moim_protocol::message::fence::{
 use moim_protocol::rule::FenceRule;
 use moim_protocol::wire::submission::decode_outcome;
 use moim_state::owners::Owners;
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 use super::Context;
 use super::group::FencedGroup;
@@ -67,8 +67,8 @@ impl FencedGroup {
     /// Asks the owners about a request.
     pub(super) fn recall(&mut self, attempt: Attempt, doubt: Doubt, cx: &mut Context<'_>) {
         let Some(lead) = &mut self.lead else { return };
-        let (id, now_ms) = (attempt.id, cx.turn.now.mono_ms);
-        let round = RoundId { ballot: lead.ballot(), number: cx.turn.next_op().0 };
+        let (id, now_ms) = (attempt.id, cx.state.now.mono_ms);
+        let round = RoundId { ballot: lead.ballot(), number: cx.state.next_op().0 };
         let retries = &mut lead.retries;
         if retries.seen.len()
             >= RETRIES_MAX.min(PARTITION_RETRIES_MAX * self.scope.partitions().len())
@@ -79,7 +79,7 @@ impl FencedGroup {
         let (answered, stored, unaware) = Default::default();
         let until_mono_ms = now_ms + ANSWER_MS;
         // The memory of a leader that has just restarted does not reach back far enough, so it searches the entry itself.
-        let has_restarted = cx.turn.uptime_ms() <= u64::from(doubt.age_ms) + 2 * ANSWER_MS;
+        let has_restarted = cx.state.uptime_ms() <= u64::from(doubt.age_ms) + 2 * ANSWER_MS;
         let had_unfinished = lead.unfinished.as_ref().is_some_and(|it| {
             !has_restarted || Entry::decode_replies(it.entry.replies.clone()).any(|it| it.0 == id)
         });
@@ -95,19 +95,19 @@ impl FencedGroup {
             unaware,
         };
         retries.asked.insert(id, question);
-        self.ask_about(id, cx.turn);
+        self.ask_about(id, cx.state);
     }
 
     /// Asks the owners that have not answered a question.
-    fn ask_about(&self, id: RequestKey, turn: &mut Turn) {
+    fn ask_about(&self, id: RequestKey, state: &mut NodeState) {
         let Some(question) = self.lead.as_ref().and_then(|it| it.retries.asked.get(&id)) else {
             return;
         };
         // An answer must still reach back far enough when it arrives.
-        let age_ms = Some(question.age_ms(turn) + 2 * ANSWER_MS);
+        let age_ms = Some(question.age_ms(state) + 2 * ANSWER_MS);
         for owner in self.voters.all().filter(|owner| !question.answered.contains(owner)) {
-            if turn.can_ask(owner) {
-                self.send((owner, NOTHING), question.round, GroupMessage::Recall(id, age_ms), turn);
+            if state.can_ask(owner) {
+                self.send((owner, NOTHING), question.round, GroupMessage::Recall(id, age_ms), state);
             }
         }
     }
@@ -122,15 +122,15 @@ impl FencedGroup {
         // The entries of a later leader may not be finished yet.
         let promised = self.highest_promise(cx);
         if round.ballot < promised {
-            return self.reply(round, NOTHING, GroupMessage::Outranked(promised), cx.turn);
+            return self.reply(round, NOTHING, GroupMessage::Outranked(promised), cx.state);
         }
-        let known = cx.shared.memory.recall(id, age_ms, cx.turn);
+        let known = cx.shared.memory.recall(id, age_ms, cx.state);
         let after = if matches!(known, Recollection::Ran(_)) {
-            cx.turn.store.last_batch()
+            cx.state.store.last_batch()
         } else {
             NOTHING
         };
-        self.reply(round, after, GroupMessage::Recalled(id, known), cx.turn);
+        self.reply(round, after, GroupMessage::Recalled(id, known), cx.state);
     }
 
     pub(super) fn on_recalled(
@@ -141,12 +141,12 @@ impl FencedGroup {
         known: Recollection,
         cx: &mut Context<'_>,
     ) {
-        let turn = &mut *cx.turn;
+        let state = &mut *cx.state;
         let Some(lead) = &mut self.lead else { return };
         let asked = &mut lead.retries.asked;
         let Some(question) = asked.get_mut(&id).filter(|it| it.round == round) else { return };
         question.answered.push(from);
-        let age_ms = question.age_ms(turn);
+        let age_ms = question.age_ms(state);
         match known {
             Recollection::Ran(outcome) => {
                 question.stored.0.push(from);
@@ -156,45 +156,45 @@ impl FencedGroup {
                 // The majorities of two consecutive records overlap, but those of others may not.
                 let record = question.doubt.record.saturating_add(1);
                 let partition =
-                    turn.placement.partition_of(self.id.namespace, &question.attempt.request.key);
+                    state.placement.partition_of(self.id.namespace, &question.attempt.request.key);
                 let reaches = span_ms > age_ms
-                    && partition.is_some_and(|it| turn.placement.is_known_at(record, it));
-                if reaches || !turn.keeps(FenceRule::Reach) {
+                    && partition.is_some_and(|it| state.placement.is_known_at(record, it));
+                if reaches || !state.keeps(FenceRule::Reach) {
                     question.unaware.push(from);
                 }
             }
         }
         let voters = &self.voters;
         let is_complete =
-            voters.all().all(|it| question.answered.contains(&it) || !turn.can_ask(it));
+            voters.all().all(|it| question.answered.contains(&it) || !state.can_ask(it));
         // Only the leader may have stored an entry whose clients have had their replies.
         let is_new = question.stored.0.is_empty()
             && voters.is_majority(|it| question.unaware.contains(&it))
-            && (question.unaware.contains(&turn.own()) || !question.had_unfinished);
-        let is_stored = question.is_stored_at_its_level(voters, turn);
+            && (question.unaware.contains(&state.own()) || !question.had_unfinished);
+        let is_stored = question.is_stored_at_its_level(voters, state);
         // No later question would learn more.
         let is_forgotten =
             question.stored.0.is_empty() && voters.all().all(|it| question.answered.contains(&it));
         let ended = (is_new || is_stored || is_complete).then(|| asked.remove(&id));
         let Some(question) = ended.flatten() else { return };
         if is_new {
-            return self.run(question.attempt, turn);
+            return self.run(question.attempt, state);
         }
         let answer = match decode_outcome(question.stored.1) {
             Ok(outcome) if is_stored => Answer::Done(outcome),
             Err(_) if is_stored || is_forgotten => {
                 let waited_ms = u32::try_from(age_ms).unwrap_or(u32::MAX);
-                Answer::Failed(Failure::Timeout { node: turn.own(), waited_ms })
+                Answer::Failed(Failure::Timeout { node: state.own(), waited_ms })
             }
             _ => Answer::Unknown,
         };
-        self.answer(id, answer, turn);
+        self.answer(id, answer, state);
     }
 
     /// Repeats the questions that have no answer, and gives up the old ones.
-    pub(super) fn watch_recalls(&mut self, turn: &mut Turn) {
+    pub(super) fn watch_recalls(&mut self, state: &mut NodeState) {
         let Some(lead) = &mut self.lead else { return };
-        let (now_ms, asked) = (turn.now.mono_ms, &mut lead.retries.asked);
+        let (now_ms, asked) = (state.now.mono_ms, &mut lead.retries.asked);
         let late: Vec<_> =
             asked.extract_if(.., |_, it| it.until_mono_ms <= now_ms).map(|(id, _)| id).collect();
         let mut due = Vec::new();
@@ -205,26 +205,26 @@ impl FencedGroup {
             due.push(id);
         }
         for id in due {
-            self.ask_about(id, turn);
+            self.ask_about(id, state);
         }
         for id in late {
-            self.answer(id, Answer::Again, turn);
+            self.answer(id, Answer::Again, state);
         }
     }
 }
 
 impl Question {
     /// An upper bound of the time since the first attempt that may have run.
-    fn age_ms(&self, turn: &Turn) -> u64 {
-        turn.now.mono_ms.saturating_sub(self.attempt.sent_mono_ms) + u64::from(self.doubt.age_ms)
+    fn age_ms(&self, state: &NodeState) -> u64 {
+        state.now.mono_ms.saturating_sub(self.attempt.sent_mono_ms) + u64::from(self.doubt.age_ms)
     }
 
     /// Whether the request has run, and as many owners have its writes as its client has asked for.
-    fn is_stored_at_its_level(&self, voters: &Voters, turn: &Turn) -> bool {
+    fn is_stored_at_its_level(&self, voters: &Voters, state: &NodeState) -> bool {
         let (request, holders) = (&self.attempt.request, &self.stored.0);
-        let Some(policy) = turn.placement.policy(request.namespace) else { return false };
+        let Some(policy) = state.placement.policy(request.namespace) else { return false };
         let (w, centres) =
-            (request.w.unwrap_or(policy.w), turn.placement.centres(&voters.owners, policy));
+            (request.w.unwrap_or(policy.w), state.placement.centres(&voters.owners, policy));
         // One holder proves that the entry is chosen, so a majority has it or has voted for it.
         !holders.is_empty()
             && (voters.sets.majority_reaches(w, &centres)

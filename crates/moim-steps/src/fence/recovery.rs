@@ -13,7 +13,7 @@ use moim_protocol::scope::GroupId;
 use moim_protocol::target::Target;
 use moim_state::fence_tasks::{FenceTask, RecoveryRef};
 use moim_state::read_latches::Reason;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::acceptor::Vote;
 use super::group::FencedGroup;
@@ -24,8 +24,8 @@ use super::{Context, Fence, ownership};
 const REPAIRED_MAX: usize = 1_024;
 
 /// The number of keys in one round of a repair. A round is repeated if any read fails, so it must not exceed the node's limit.
-fn round_keys(turn: &Turn) -> usize {
-    (turn.options.operations_max / 2).clamp(1, REPAIRED_MAX)
+fn round_keys(state: &NodeState) -> usize {
+    (state.options.operations_max / 2).clamp(1, REPAIRED_MAX)
 }
 
 /// The work that ends one set of latches.
@@ -43,8 +43,8 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    fn new(serial: u64, keys: Option<Vec<Target>>, turn: &Turn) -> Self {
-        let now_ms = turn.now.mono_ms;
+    fn new(serial: u64, keys: Option<Vec<Target>>, state: &NodeState) -> Self {
+        let now_ms = state.now.mono_ms;
         Self {
             serial,
             keys,
@@ -62,23 +62,23 @@ impl Recovery {
 
 impl Fence {
     /// Holds and repairs keys that this owner may have latched before its restart.
-    pub fn repair_early(&mut self, keys: Vec<Target>, turn: &mut Turn) {
+    pub fn repair_early(&mut self, keys: Vec<Target>, state: &mut NodeState) {
         for key in &keys {
-            turn.read_latches.woken.add(key.hash());
+            state.read_latches.woken.add(key.hash());
         }
         let mut by_group = BTreeMap::<GroupId, Vec<Target>>::new();
-        for key in keys.into_iter().filter(|it| turn.placement.owns(it)) {
-            by_group.entry(turn.placement.group_of(key.place())).or_default().push(key);
+        for key in keys.into_iter().filter(|it| state.placement.owns(it)) {
+            by_group.entry(state.placement.group_of(key.place())).or_default().push(key);
         }
         for (id, keys) in by_group {
-            self.with_group(id, turn, |group, cx| {
+            self.with_group(id, state, |group, cx| {
                 cx.shared.last_serial += 1;
-                group.hold_for_repair(cx.shared.last_serial, keys, cx.turn);
+                group.hold_for_repair(cx.shared.last_serial, keys, cx.state);
                 group.watch_recoveries(cx);
             });
         }
         // The keys of a group that has never had a step need no repair.
-        turn.queue_fence(FenceTask::Unlatched);
+        state.queue_fence(FenceTask::Unlatched);
     }
 
     /// Handles the end of one request of a recovery.
@@ -86,20 +86,20 @@ impl Fence {
         &mut self,
         RecoveryRef { group, serial }: RecoveryRef,
         is_done: bool,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        self.with_group(group, turn, |group, cx| {
+        self.with_group(group, state, |group, cx| {
             let Some(at) = group.recoveries.iter().position(|it| it.serial == serial) else {
                 return;
             };
             let recovery = &mut group.recoveries[at];
             recovery.awaited -= 1;
             recovery.has_failed |= !is_done;
-            recovery.retry_mono_ms = cx.turn.now.mono_ms + RESEND_MS;
+            recovery.retry_mono_ms = cx.state.now.mono_ms + RESEND_MS;
             if recovery.awaited > 0 || recovery.has_failed {
                 return;
             }
-            let repaired = round_keys(cx.turn);
+            let repaired = round_keys(cx.state);
             if let Some(keys) = recovery.keys.as_mut().filter(|it| it.len() > repaired) {
                 keys.truncate(keys.len() - repaired);
                 recovery.retry_mono_ms = 0;
@@ -107,10 +107,10 @@ impl Fence {
             }
             let reason = group.recoveries.remove(at).reason();
             if reason == Reason::Restart {
-                let after_now = Hlc::from_millis(cx.turn.now.wall_ms + 1);
-                cx.turn.read_latches.recovered = Some(cx.turn.clock.last().max(after_now));
+                let after_now = Hlc::from_millis(cx.state.now.wall_ms + 1);
+                cx.state.read_latches.recovered = Some(cx.state.clock.last().max(after_now));
             }
-            cx.turn.end_latches(group.id, |it| it == reason);
+            cx.state.end_latches(group.id, |it| it == reason);
             group.watch_recoveries(cx);
         });
     }
@@ -119,28 +119,28 @@ impl Fence {
 impl FencedGroup {
     pub(super) fn hold_after_restart(&mut self, cx: &mut Context<'_>) {
         // The steps that a single voter had latched have ended with its run.
-        if !self.has_single_voter() && cx.turn.keeps(FenceRule::Restart) {
+        if !self.has_single_voter() && cx.state.keeps(FenceRule::Restart) {
             cx.shared.last_serial += 1;
-            self.recoveries.push(Recovery::new(cx.shared.last_serial, None, cx.turn));
-            cx.turn.read_latches.add_all(self.id, self.scope.clone());
+            self.recoveries.push(Recovery::new(cx.shared.last_serial, None, cx.state));
+            cx.state.read_latches.add_all(self.id, self.scope.clone());
         }
     }
 
     /// Holds and repairs the keys of a vote that this owner is dropping.
     pub(super) fn repair_dropped(&mut self, vote: &Vote, cx: &mut Context<'_>) {
-        let turn = &mut *cx.turn;
-        let keys = vote.entry.writes.iter().map(|write| self.locate(&write.key, turn));
-        let keys: Vec<Target> = keys.filter(|target| turn.placement.owns(target)).collect();
-        if !keys.is_empty() && turn.keeps(FenceRule::RepairFirst) {
-            self.hold_for_repair(vote.serial, keys, turn);
+        let state = &mut *cx.state;
+        let keys = vote.entry.writes.iter().map(|write| self.locate(&write.key, state));
+        let keys: Vec<Target> = keys.filter(|target| state.placement.owns(target)).collect();
+        if !keys.is_empty() && state.keeps(FenceRule::RepairFirst) {
+            self.hold_for_repair(vote.serial, keys, state);
             self.watch_recoveries(cx);
         }
     }
 
     /// Holds keys until this owner has read them from a majority.
-    pub(super) fn hold_for_repair(&mut self, serial: u64, keys: Vec<Target>, turn: &mut Turn) {
-        turn.read_latches.add((self.id, Reason::Repair(serial)), keys.iter(), turn.now.mono_ms);
-        self.recoveries.push(Recovery::new(serial, Some(keys), turn));
+    pub(super) fn hold_for_repair(&mut self, serial: u64, keys: Vec<Target>, state: &mut NodeState) {
+        state.read_latches.add((self.id, Reason::Repair(serial)), keys.iter(), state.now.mono_ms);
+        self.recoveries.push(Recovery::new(serial, Some(keys), state));
     }
 
     /// The serial numbers of the dropped votes whose keys are not repaired yet.
@@ -158,42 +158,42 @@ impl FencedGroup {
         if self.recoveries.is_empty() {
             return;
         }
-        let can_read = self.replica_inability(cx.turn).is_none()
-            && self.voters.is_majority(|it| cx.turn.can_ask(it));
+        let can_read = self.replica_inability(cx.state).is_none()
+            && self.voters.is_majority(|it| cx.state.can_ask(it));
         let can_vote = self.inability(cx).is_none();
-        let turn = &mut *cx.turn;
+        let state = &mut *cx.state;
         let place =
-            self.scope.places(self.id.namespace).find(|&place| ownership::owns(place, turn));
+            self.scope.places(self.id.namespace).find(|&place| ownership::owns(place, state));
         let mut running: usize = self.recoveries.iter().map(|it| it.awaited).sum();
         for recovery in &mut self.recoveries {
             // An owner with a new disk serves reads before it may vote.
             if !can_read || (recovery.keys.is_none() && !can_vote) {
-                recovery.since_mono_ms = turn.now.mono_ms;
-            } else if recovery.awaited == 0 && recovery.retry_mono_ms <= turn.now.mono_ms {
+                recovery.since_mono_ms = state.now.mono_ms;
+            } else if recovery.awaited == 0 && recovery.retry_mono_ms <= state.now.mono_ms {
                 let it = RecoveryRef { group: self.id, serial: recovery.serial };
                 let (task, requests) = match (&recovery.keys, place) {
                     (Some(keys), _) => {
-                        let last = &keys[keys.len().saturating_sub(round_keys(turn))..];
+                        let last = &keys[keys.len().saturating_sub(round_keys(state))..];
                         (FenceTask::Repair(it, last.to_vec()), last.len())
                     }
                     (None, Some(place)) => (FenceTask::Probe(it, place), 1),
                     (None, None) => continue,
                 };
-                if recovery.keys.is_some() && running + requests > 2 * round_keys(turn) {
+                if recovery.keys.is_some() && running + requests > 2 * round_keys(state) {
                     continue;
                 }
                 running += requests;
                 (recovery.awaited, recovery.has_failed) = (requests, false);
-                turn.queue_fence(task);
+                state.queue_fence(task);
             }
         }
     }
 
     /// Ends all latches of the group, because no step of it can be settled here any more.
-    pub(super) fn drop_latches(&mut self, turn: &mut Turn) {
+    pub(super) fn drop_latches(&mut self, state: &mut NodeState) {
         self.recoveries.clear();
         self.latching_reads = super::latching_reads::LatchingReads::default();
-        turn.end_latches(self.id, |_| true);
+        state.end_latches(self.id, |_| true);
     }
 }
 
@@ -206,31 +206,31 @@ mod tests {
 
     #[test]
     fn the_repairs_of_a_group_read_all_keys_within_the_limit_of_operations() {
-        let (mut fence, mut turn) = (Fence::default(), Turn::first_of_three());
-        (turn.completeness.rejoin_check, turn.options.operations_max) = (None, 12);
-        let locate = |at: u8| turn.placement.locate(NamespaceId(0), &[b'{', b'k', b'}', at]);
+        let (mut fence, mut state) = (Fence::default(), NodeState::first_of_three());
+        (state.completeness.rejoin_check, state.options.operations_max) = (None, 12);
+        let locate = |at: u8| state.placement.locate(NamespaceId(0), &[b'{', b'k', b'}', at]);
         let keys: Vec<Target> = (0..20).filter_map(locate).collect();
-        let id = turn.placement.group_of(keys[0].place());
-        fence.open_group(id.into(), &turn);
-        fence.with_group(id, &mut turn, |group, cx| {
+        let id = state.placement.group_of(keys[0].place());
+        fence.open_group(id.into(), &state);
+        fence.with_group(id, &mut state, |group, cx| {
             for serial in 1..=3 {
-                group.hold_for_repair(serial, keys.clone(), cx.turn);
+                group.hold_for_repair(serial, keys.clone(), cx.state);
             }
             group.watch_recoveries(cx);
         });
         let (mut running, mut ended) = (Vec::new(), 0);
         loop {
-            for task in turn.tasks.drain(..) {
+            for task in state.tasks.drain(..) {
                 if let Task::Fence(FenceTask::Repair(recovery, read)) = task {
                     running.extend(std::iter::repeat_n(recovery, read.len()));
                 }
             }
             assert!(running.len() <= 12, "{} reads run at once", running.len());
             let Some(recovery) = running.pop() else { break };
-            fence.on_recovered(recovery, true, &mut turn);
+            fence.on_recovered(recovery, true, &mut state);
             ended += 1;
         }
         assert_eq!(ended, 60);
-        assert!(!turn.read_latches.has(id));
+        assert!(!state.read_latches.has(id));
     }
 }

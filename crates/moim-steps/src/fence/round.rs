@@ -9,7 +9,7 @@ use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Check, Entry, Promise, RoundId, StepWrite};
 use moim_state::fence_tasks::{Decision, FenceTask};
 use moim_state::owners::Owners;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// The answers in the current round.
 #[derive(Debug, Default)]
@@ -74,9 +74,9 @@ pub(super) struct Refusal {
 
 impl Round {
     /// Forgets the answers, because a new phase begins.
-    pub(super) fn begin_phase(&mut self, turn: &Turn) {
+    pub(super) fn begin_phase(&mut self, state: &NodeState) {
         let refused = std::mem::take(&mut self.refused);
-        *self = Self { id: self.id, since_mono_ms: turn.now.mono_ms, refused, ..Self::default() };
+        *self = Self { id: self.id, since_mono_ms: state.now.mono_ms, refused, ..Self::default() };
     }
 
     /// Counts an owner's consent. Returns whether it is new.
@@ -87,11 +87,11 @@ impl Round {
     }
 
     /// Whether an owner may still answer.
-    pub(super) fn awaits(&self, owner: NodeId, turn: &Turn) -> bool {
+    pub(super) fn awaits(&self, owner: NodeId, state: &NodeState) -> bool {
         !self.agreed.contains(&owner)
             && self.refusal_of(owner).is_none()
             && self.unasked != Some(owner)
-            && turn.is_linked(owner)
+            && state.is_linked(owner)
     }
 
     pub(super) fn refusal_of(&self, owner: NodeId) -> Option<&ReplicaError> {
@@ -99,13 +99,13 @@ impl Round {
     }
 
     /// The reason why an owner has not agreed, if it was asked and has not.
-    pub(super) fn why_not(&self, owner: NodeId, turn: &Turn) -> Option<ReplicaError> {
-        let waited_ms = u32::try_from(turn.now.mono_ms - self.since_mono_ms).unwrap_or(u32::MAX);
+    pub(super) fn why_not(&self, owner: NodeId, state: &NodeState) -> Option<ReplicaError> {
+        let waited_ms = u32::try_from(state.now.mono_ms - self.since_mono_ms).unwrap_or(u32::MAX);
         match self.refusal_of(owner) {
             _ if self.agreed.contains(&owner) || self.unasked == Some(owner) => None,
             Some(why) => Some(why.clone()),
-            None if turn.is_linked(owner) => Some(ReplicaError::NoAnswer(waited_ms)),
-            None => Some(turn.why_not(owner)),
+            None if state.is_linked(owner) => Some(ReplicaError::NoAnswer(waited_ms)),
+            None => Some(state.why_not(owner)),
         }
     }
 }
@@ -133,8 +133,8 @@ impl Batch {
 }
 
 /// Tells a round's step its fate.
-pub(super) fn decide(step: Option<OpId>, decision: Decision, turn: &mut Turn) {
+pub(super) fn decide(step: Option<OpId>, decision: Decision, state: &mut NodeState) {
     if let Some(step) = step {
-        turn.queue_fence(FenceTask::Decided(step, decision));
+        state.queue_fence(FenceTask::Decided(step, decision));
     }
 }

@@ -8,7 +8,7 @@ use moim_protocol::message::Message;
 use moim_protocol::message::fence::{FenceMessage, GroupMessage, RoundId};
 use moim_protocol::rule::{FenceRule, Safeguard};
 use moim_state::owners::Owners;
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 use super::group::FencedGroup;
 use super::{Context, Shared};
@@ -37,10 +37,10 @@ pub(super) struct Settling {
 impl FencedGroup {
     pub(super) fn announce_finished(&mut self, cx: &mut Context<'_>) {
         let is_due = |at_ms: &mut u64| {
-            *at_ms <= cx.turn.now.mono_ms || cx.turn.is_stopping() || !self.is_current
+            *at_ms <= cx.state.now.mono_ms || cx.state.is_stopping() || !self.is_current
         };
         if self.notice_mono_ms.take_if(is_due).is_some() {
-            for owner in self.voters.all().filter(|&owner| cx.turn.can_ask(owner)) {
+            for owner in self.voters.all().filter(|&owner| cx.state.can_ask(owner)) {
                 cx.shared.notices.entry(owner).or_default().push((self.id, self.finished));
             }
         }
@@ -48,14 +48,14 @@ impl FencedGroup {
 
     /// Asks an owner to settle this owner's vote, if the vote is overdue.
     pub(super) fn watch_vote(&mut self, cx: &mut Context<'_>) {
-        let (now_ms, has_leader) = (cx.turn.now.mono_ms, cx.turn.is_linked(self.promised.node));
+        let (now_ms, has_leader) = (cx.state.now.mono_ms, cx.state.is_linked(self.promised.node));
         self.settled_by_mono_ms.take_if(|until_ms| *until_ms <= now_ms || !has_leader);
         let Some(vote) = &self.vote else { return };
         let mut settling = vote.settling;
         if let Some(owner) =
-            self.next_to_ask(&mut settling, vote.since_mono_ms, !vote.is_stored(), cx.turn)
+            self.next_to_ask(&mut settling, vote.since_mono_ms, !vote.is_stored(), cx.state)
         {
-            self.send((owner, NOTHING), self.voted, GroupMessage::Settle, cx.turn);
+            self.send((owner, NOTHING), self.voted, GroupMessage::Settle, cx.state);
         }
         self.vote.iter_mut().for_each(|vote| vote.settling = settling);
     }
@@ -67,30 +67,30 @@ impl FencedGroup {
         settling: &mut Settling,
         since_mono_ms: u64,
         is_urgent: bool,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<NodeId> {
-        let is_bypassed = self.probe_leader(turn);
-        let (now_ms, leader) = (turn.now.mono_ms, self.promised.node);
+        let is_bypassed = self.probe_leader(state);
+        let (now_ms, leader) = (state.now.mono_ms, self.promised.node);
         let age_ms = now_ms - since_mono_ms;
         // The group may go on without this owner. A takeover by this owner would then only compete with the leader.
-        let is_cut_off = || self.voters.is_partly_cut_off(turn);
+        let is_cut_off = || self.voters.is_partly_cut_off(state);
         // The successors of a former group wait for its votes.
         let is_overdue = age_ms >= STORED_MS
             || (!self.is_current && self.vote.is_some())
             || (is_urgent
-                && (age_ms >= OPEN_MS || is_bypassed || !(turn.can_ask(leader) || is_cut_off())));
-        let is_awaited = |(asked, next_ms)| now_ms < next_ms && turn.is_linked(asked);
+                && (age_ms >= OPEN_MS || is_bypassed || !(state.can_ask(leader) || is_cut_off())));
+        let is_awaited = |(asked, next_ms)| now_ms < next_ms && state.is_linked(asked);
         if !is_overdue
             || settling.asked.is_some_and(is_awaited)
-            || turn.completeness.is_rejoining()
-            || !turn.keeps(FenceRule::Settle)
+            || state.completeness.is_rejoining()
+            || !state.keeps(FenceRule::Settle)
         {
             return None;
         }
-        let mut owners: Owners = self.voters.all().filter(|&it| turn.is_linked(it)).collect();
+        let mut owners: Owners = self.voters.all().filter(|&it| state.is_linked(it)).collect();
         // A leader whose round is only slow must not ask another owner to depose it.
-        let is_last = |owner| owner == turn.own() && self.lead.is_none() && is_cut_off();
-        let leaders = turn.placement.leaders_of(self.id.place()).unwrap_or_default();
+        let is_last = |owner| owner == state.own() && self.lead.is_none() && is_cut_off();
+        let leaders = state.placement.leaders_of(self.id.place()).unwrap_or_default();
         let rank = |owner| leaders.iter().position(|&it| it == owner).unwrap_or(leaders.len());
         owners
             .sort_by_key(|&owner| (is_last(owner), (owner == leader) == is_bypassed, rank(owner)));
@@ -101,23 +101,23 @@ impl FencedGroup {
 
     /// Probes the leader if requests wait for its step and it has gone quiet. Returns whether it is bypassed, so that
     /// another owner should settle the step.
-    fn probe_leader(&self, turn: &mut Turn) -> bool {
+    fn probe_leader(&self, state: &mut NodeState) -> bool {
         let (leader, namespace, owners) =
             (self.promised.node, self.id.namespace, &self.voters.owners);
-        let quiet_since_ms = turn.now.mono_ms.saturating_sub(turn.probe_after_ms());
-        let is_awaited = !self.held_reads.is_empty() || turn.read_latches.waiting > 0;
-        if !is_awaited || !turn.peers.is_silent_since(leader, quiet_since_ms) {
+        let quiet_since_ms = state.now.mono_ms.saturating_sub(state.probe_after_ms());
+        let is_awaited = !self.held_reads.is_empty() || state.read_latches.waiting > 0;
+        if !is_awaited || !state.peers.is_silent_since(leader, quiet_since_ms) {
             return false;
         }
-        if let Some(witness) = turn.witness_against(leader, namespace, owners, self.voters.sets) {
-            turn.probe(leader, Some(witness));
+        if let Some(witness) = state.witness_against(leader, namespace, owners, self.voters.sets) {
+            state.probe(leader, Some(witness));
         }
-        turn.is_bypassed_in(namespace, owners, leader)
+        state.is_bypassed_in(namespace, owners, leader)
     }
 
     /// Handles an owner's request to finish or replace the entry of a round.
     pub(super) fn on_settle(&mut self, from: NodeId, round: RoundId, cx: &mut Context<'_>) {
-        if self.repeat_chosen(from, round, cx.turn) {
+        if self.repeat_chosen(from, round, cx.state) {
             return;
         }
         // A leader starts a round only when it has finished or given up the last one. A takeover would only compete with
@@ -128,12 +128,12 @@ impl FencedGroup {
         let is_succeeded = cx.neighbours.served > round.ballot;
         if self.finished >= round
             || is_succeeded
-            || (is_replaced && cx.turn.keeps(Safeguard::QuietSettling))
+            || (is_replaced && cx.state.keeps(Safeguard::QuietSettling))
         {
             let finished = FenceMessage::Finished(vec![(self.id, self.finished.max(round))]);
             // This owner's later vote proves the entry finished only once that vote is durable.
-            let after = cx.turn.store.last_batch();
-            return cx.turn.send(from, after, Message::Fence(Box::new(finished)));
+            let after = cx.state.store.last_batch();
+            return cx.state.send(from, after, Message::Fence(Box::new(finished)));
         }
         self.seal_for(from, round, cx);
     }
@@ -144,9 +144,9 @@ impl FencedGroup {
         if self.lead.as_ref().is_some_and(|lead| lead.ballot() < round.ballot) {
             self.resign(None, cx);
         }
-        let is_stalled = self.lead.is_none() && cx.turn.disk_stall().is_some();
+        let is_stalled = self.lead.is_none() && cx.state.disk_stall().is_some();
         if is_stalled || self.lack_of_majority(cx).is_some() {
-            return self.send((from, NOTHING), round, GroupMessage::CannotSettle, cx.turn);
+            return self.send((from, NOTHING), round, GroupMessage::CannotSettle, cx.state);
         }
         self.lead_or_take_over(cx).wants_seal = true;
         cx.shared.ready.push(self.id);
@@ -161,9 +161,9 @@ impl FencedGroup {
 }
 
 impl Shared {
-    pub(super) fn send_notices(&mut self, turn: &mut Turn) {
+    pub(super) fn send_notices(&mut self, state: &mut NodeState) {
         for (owner, rounds) in std::mem::take(&mut self.notices) {
-            turn.send_fence(owner, FenceMessage::Finished(rounds));
+            state.send_fence(owner, FenceMessage::Finished(rounds));
         }
     }
 }

@@ -10,7 +10,7 @@
 
 use moim_protocol::api::BatchId;
 use moim_protocol::message::fence::RoundId;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Context;
 use super::group::FencedGroup;
@@ -24,9 +24,9 @@ impl FencedGroup {
 
     /// Whether this owner's vote is for a step that it decides alone. The entry of a takeover may
     /// be acknowledged already, so its vote must be logged.
-    pub(super) fn decides_alone(&self, turn: &Turn) -> bool {
+    pub(super) fn decides_alone(&self, state: &NodeState) -> bool {
         self.has_single_voter()
-            && self.voted.ballot.record == turn.placement.version()
+            && self.voted.ballot.record == state.placement.version()
             && self.vote.as_ref().is_none_or(|vote| vote.step.number > 0)
     }
 
@@ -38,13 +38,13 @@ impl FencedGroup {
         stored_in: BatchId,
         cx: &mut Context<'_>,
     ) -> bool {
-        if !self.decides_alone(cx.turn) {
+        if !self.decides_alone(cx.state) {
             return false;
         }
         let Some(lead) = self.lead.as_mut().filter(|it| it.round.id == round) else { return false };
         let Phase::Storing(batch) = &mut lead.phase else { return false };
         batch.reveals = batch.reveals.max(stored_in);
-        self.on_stored_by(cx.turn.own(), round, cx);
+        self.on_stored_by(cx.state.own(), round, cx);
         self.notice_mono_ms = None;
         self.replace_vote(round, None, cx);
         true

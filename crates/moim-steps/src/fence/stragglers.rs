@@ -4,7 +4,7 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_protocol::message::fence::{RoundId, StepWrite};
 use moim_state::owners::Owners;
-use moim_state::node_state::{Task, Turn};
+use moim_state::node_state::{Task, NodeState};
 
 use super::group::FencedGroup;
 
@@ -19,11 +19,11 @@ pub(super) struct Stragglers {
 }
 
 impl Stragglers {
-    fn retry(&self, owner: NodeId, turn: &mut Turn) {
+    fn retry(&self, owner: NodeId, state: &mut NodeState) {
         for StepWrite { target, stored, .. } in &self.writes {
-            if turn.placement.owners_to_have(target).contains(&owner) {
+            if state.placement.owners_to_have(target).contains(&owner) {
                 let write = (target.clone(), stored.clone(), self.begun);
-                turn.tasks.push_back(Task::RetryWrite(owner, Box::new(write)));
+                state.tasks.push_back(Task::RetryWrite(owner, Box::new(write)));
             }
         }
     }
@@ -37,12 +37,12 @@ impl FencedGroup {
         writes: Vec<StepWrite>,
         awaited: Owners,
         failed: &Owners,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let until_mono_ms = turn.now.mono_ms + u64::from(turn.options.request_timeout_ms);
+        let until_mono_ms = state.now.mono_ms + u64::from(state.options.request_timeout_ms);
         let stragglers = Stragglers { round: self.finished, begun, writes, awaited, until_mono_ms };
         for &owner in failed {
-            stragglers.retry(owner, turn);
+            stragglers.retry(owner, state);
         }
         if !stragglers.awaited.is_empty() && !stragglers.writes.is_empty() {
             self.stragglers.push(stragglers);
@@ -55,12 +55,12 @@ impl FencedGroup {
         from: NodeId,
         round: RoundId,
         has_stored: bool,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Ok(at) = self.stragglers.binary_search_by_key(&round, |it| it.round) else { return };
         let entry = &mut self.stragglers[at];
         if !has_stored && entry.awaited.contains(&from) {
-            entry.retry(from, turn);
+            entry.retry(from, state);
         }
         entry.awaited.retain(|owner| *owner != from);
         if entry.awaited.is_empty() {
@@ -68,12 +68,12 @@ impl FencedGroup {
         }
     }
 
-    pub(super) fn watch_stragglers(&mut self, turn: &mut Turn) {
+    pub(super) fn watch_stragglers(&mut self, state: &mut NodeState) {
         self.stragglers.retain(|entry| {
-            let is_awaited = turn.now.mono_ms < entry.until_mono_ms
-                && entry.awaited.iter().any(|&owner| turn.can_ask(owner));
+            let is_awaited = state.now.mono_ms < entry.until_mono_ms
+                && entry.awaited.iter().any(|&owner| state.can_ask(owner));
             if !is_awaited {
-                entry.awaited.iter().for_each(|&owner| entry.retry(owner, turn));
+                entry.awaited.iter().for_each(|&owner| entry.retry(owner, state));
             }
             is_awaited
         });

@@ -7,7 +7,7 @@ use moim_protocol::api::ReplicaError;
 use moim_protocol::consensus::Ballot;
 use moim_protocol::message::fence::{Entry, Promise, RoundId};
 use moim_protocol::rule::FenceRule;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Context;
 use super::group::FencedGroup;
@@ -25,7 +25,7 @@ impl FencedGroup {
         if self.lead.is_none() {
             let round = cx.shared.highest_round.max(self.highest_promise(cx).round) + 1;
             cx.shared.highest_round = round;
-            let (record, node, run) = (cx.turn.placement.version(), cx.turn.own(), cx.turn.run);
+            let (record, node, run) = (cx.state.placement.version(), cx.state.own(), cx.state.run);
             self.lead = Some(Lead::new(Ballot { record, round, node, run }));
             self.enter(Phase::Preparing(Vec::new()), cx);
         }
@@ -57,29 +57,29 @@ impl FencedGroup {
             self.voters.is_majority(|owner| promises.iter().any(|it| it.0 == owner)),
             "a takeover needs the promises of a majority"
         );
-        let turn = &mut *cx.turn;
-        let may_wait = turn.now.mono_ms < lead.round.since_mono_ms + ALL_PROMISES_MS
-            && self.voters.all().any(|it| lead.round.awaits(it, turn) && !turn.has_stalled(it));
+        let state = &mut *cx.state;
+        let may_wait = state.now.mono_ms < lead.round.since_mono_ms + ALL_PROMISES_MS
+            && self.voters.all().any(|it| lead.round.awaits(it, state) && !state.has_stalled(it));
         let is_unused =
             promises.iter().all(|(_, it)| it.voted == RoundId::default() && it.lost_before == 0);
-        let unfinished = match find_unfinished(promises, &self.voters, may_wait, turn) {
+        let unfinished = match find_unfinished(promises, &self.voters, may_wait, state) {
             Found::TooFewPromises => return,
-            Found::Entry(entry) => Some(entry).filter(|_| turn.keeps(FenceRule::Recover)),
-            Found::Nothing if may_be_forgotten(lead, promises, &self.voters, turn) => {
+            Found::Entry(entry) => Some(entry).filter(|_| state.keeps(FenceRule::Recover)),
+            Found::Nothing if may_be_forgotten(lead, promises, &self.voters, state) => {
                 // Without the unreachable owners, the group has no majority that remembers.
-                if !self.voters.all().any(|it| turn.is_linked(it) && may_promise(lead, it)) {
+                if !self.voters.all().any(|it| state.is_linked(it) && may_promise(lead, it)) {
                     self.judge_refusals(cx);
                 }
                 return;
             }
             Found::Nothing => None,
         };
-        turn.stats.fence_takeovers += 1;
+        state.stats.fence_takeovers += 1;
         match unfinished {
             Some(entry) => self.propose_again(entry, cx),
             // No request has run in this group, so an attempt of any age is fresh.
             None if is_unused => self.begin_to_serve(0, cx),
-            None => self.begin_to_serve(cx.turn.now.mono_ms, cx),
+            None => self.begin_to_serve(cx.state.now.mono_ms, cx),
         }
     }
 
@@ -92,7 +92,7 @@ impl FencedGroup {
         let (ballot, waiting) = (lead.ballot(), std::mem::take(&mut lead.waiting));
         // A majority may have promised without this owner. Its restart must still know that it has
         // lost latches.
-        self.promise(ballot, cx.turn);
+        self.promise(ballot, cx.state);
         for attempt in waiting {
             self.admit(attempt, cx);
         }
@@ -105,16 +105,16 @@ fn may_be_forgotten(
     lead: &Lead,
     promises: &[(NodeId, Promise)],
     voters: &Voters,
-    turn: &Turn,
+    state: &NodeState,
 ) -> bool {
     let record = promises.iter().map(|it| it.1.voted.ballot.record).fold(SETTLED, u64::max);
     let remembers = |owner| promises.iter().any(|it| it.0 == owner && it.1.lost_before <= record);
-    let awaits_absent = can_settle_loss(turn) && turn.keeps(FenceRule::AbsentVoters);
+    let awaits_absent = can_settle_loss(state) && state.keeps(FenceRule::AbsentVoters);
     let may_answer = |owner| {
         may_promise(lead, owner)
-            && (turn.is_linked(owner) || (awaits_absent && !turn.placement.is_gone(owner)))
+            && (state.is_linked(owner) || (awaits_absent && !state.placement.is_gone(owner)))
     };
-    turn.keeps(FenceRule::Forgetful)
+    state.keeps(FenceRule::Forgetful)
         && !voters.is_majority(remembers)
         && voters.all().any(may_answer)
 }
@@ -137,7 +137,7 @@ fn find_unfinished(
     promises: &[(NodeId, Promise)],
     voters: &Voters,
     may_wait: bool,
-    turn: &Turn,
+    state: &NodeState,
 ) -> Found {
     let mut left: Vec<&(NodeId, Promise)> = promises.iter().collect();
     loop {
@@ -148,7 +148,7 @@ fn find_unfinished(
             voters.is_majority(|owner| left.iter().any(|it| it.0 == owner && counts(&it.1)))
         };
         let remembers = |it: &Promise| it.lost_before <= voted.ballot.record || it.voted == *voted;
-        if turn.keeps(FenceRule::Unchosen) && is_majority(&|it| it.voted != *voted && remembers(it))
+        if state.keeps(FenceRule::Unchosen) && is_majority(&|it| it.voted != *voted && remembers(it))
         {
             left.retain(|it| it.1.voted != *voted);
             continue;
@@ -156,7 +156,7 @@ fn find_unfinished(
         // An owner with a new disk may have forgotten the vote that replaced this one.
         let has_promised = |owner| promises.iter().any(|it| it.0 == owner);
         let is_latest = is_majority(&remembers)
-            || voters.all().all(|owner| has_promised(owner) || turn.placement.is_gone(owner));
+            || voters.all().all(|owner| has_promised(owner) || state.placement.is_gone(owner));
         let waits = !is_latest || (may_wait && !is_majority(&|it| it.voted == *voted));
         return if waits { Found::TooFewPromises } else { Found::Entry(Arc::clone(entry)) };
     }

@@ -8,7 +8,7 @@ use moim_core::quorum::Level;
 use moim_protocol::api::{Failure, Intent, ReplicaError};
 use moim_protocol::scope::{GroupId, Scope};
 use moim_state::owners::{OwnerSets, Owners, majority};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// The owners of a group under the adopted record. A member that was removed still counts, because it may have voted.
 ///
@@ -24,8 +24,8 @@ pub(super) struct Voters {
 }
 
 impl Voters {
-    pub(super) fn of(id: GroupId, scope: &Scope, turn: &Turn) -> Self {
-        let placement = &turn.placement;
+    pub(super) fn of(id: GroupId, scope: &Scope, state: &NodeState) -> Self {
+        let placement = &state.placement;
         let (mut known, mut others, mut all) = (BTreeSet::new(), Vec::new(), Owners::new());
         let is_new = |&place: &Place| {
             !placement.is_abandoned(place) && known.insert(placement.group_of(place))
@@ -79,20 +79,20 @@ impl Voters {
     }
 
     /// Whether this node can exchange messages with a majority.
-    pub(super) fn is_majority_linked(&self, turn: &Turn) -> bool {
-        self.is_majority(|owner| turn.is_linked(owner))
+    pub(super) fn is_majority_linked(&self, state: &NodeState) -> bool {
+        self.is_majority(|owner| state.is_linked(owner))
     }
 
     /// Whether a forced recovery has removed so many owners that no round can succeed.
-    pub(super) fn is_majority_gone(&self, turn: &Turn) -> bool {
-        !self.is_majority(|owner| !turn.placement.is_gone(owner))
+    pub(super) fn is_majority_gone(&self, state: &NodeState) -> bool {
+        !self.is_majority(|owner| !state.placement.is_gone(owner))
     }
 
     /// Whether another owner reaches an owner that this node does not reach.
-    pub(super) fn is_partly_cut_off(&self, turn: &Turn) -> bool {
-        let linked = || self.all().filter(|&it| it != turn.own() && turn.is_linked(it));
+    pub(super) fn is_partly_cut_off(&self, state: &NodeState) -> bool {
+        let linked = || self.all().filter(|&it| it != state.own() && state.is_linked(it));
         self.all()
-            .any(|far| !turn.is_linked(far) && linked().any(|near| turn.are_linked(near, far)))
+            .any(|far| !state.is_linked(far) && linked().any(|near| state.are_linked(near, far)))
     }
 
     /// The failure of a request that has no majority. `why_not` returns the reason that an owner is missing.

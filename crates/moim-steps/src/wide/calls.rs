@@ -13,7 +13,7 @@ use moim_protocol::rule::WideRule;
 use moim_protocol::stored::StoredObject;
 use moim_replication::quorums::{Job, KeyRead, Origin, WideCall, WideEvent};
 use moim_state::locks::{Lock, LockReply, LockRequest, Values, Verb};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::requests::{Cx, Denial, denial_of, named_for_parts};
 use super::state::Wide;
@@ -30,7 +30,7 @@ impl Wide {
                 return Self::read_for(step, read.key.clone(), txn.origin(&call), cx);
             }
             WideCall::Elements(_) | WideCall::Pages(..) => {
-                return self.begin_transfer(step, call, cx.turn);
+                return self.begin_transfer(step, call, cx.state);
             }
             WideCall::Lock(slot, keys) => {
                 self.forget_in(txn.terms.namespace, *slot);
@@ -48,7 +48,7 @@ impl Wide {
             WideCall::Wait { key, .. } => {
                 let keys = KeySet::of(std::slice::from_ref(key));
                 let lock = Lock { keys, age_ms: u64::MAX, ..txn.lock.clone() };
-                (Slot::of_key(key), named_for_parts(txn.terms, key, cx.turn), lock, Verb::Wait)
+                (Slot::of_key(key), named_for_parts(txn.terms, key, cx.state), lock, Verb::Wait)
             }
             _ => return txn.send_call(&call, step.mode() == Mode::LockFirst, cx),
         };
@@ -56,54 +56,54 @@ impl Wide {
     }
 
     fn read_for(step: &Step, key: Bytes, origin: Origin, cx: &mut Cx<'_>) {
-        let admitted = match cx.turn.halted.clone() {
+        let admitted = match cx.state.halted.clone() {
             Some(reason) => Err(Failure::Stopped(reason)),
             None => cx.delivery.admit(
                 &step.txn.terms.request(key, Action::Get),
                 PAIR_BYTES_MAX,
-                cx.turn,
+                cx.state,
             ),
         };
         match admitted {
             Ok(mut admitted) => {
                 if matches!(step.mode(), Mode::Parts | Mode::LockFirst) {
-                    use_majority(&mut admitted, cx.turn);
+                    use_majority(&mut admitted, cx.state);
                 }
                 admitted.counts_misses = step.txn.awaited == 1;
-                cx.delivery.quorums_mut().begin_read(Job { origin, admitted }, cx.turn);
+                cx.delivery.quorums_mut().begin_read(Job { origin, admitted }, cx.state);
             }
             Err(failure) => {
-                cx.delivery.quorums_mut().finish(origin, Outcome::Failed(failure), cx.turn);
+                cx.delivery.quorums_mut().finish(origin, Outcome::Failed(failure), cx.state);
             }
         }
     }
 }
 
 impl Step {
-    pub(super) fn take_answer(&mut self, call: WideCall, event: WideEvent, turn: &mut Turn) {
+    pub(super) fn take_answer(&mut self, call: WideCall, event: WideEvent, state: &mut NodeState) {
         self.answered += 1;
         if !matches!(event, WideEvent::Ended(Outcome::Failed(_))) {
-            self.progress_mono_ms = turn.now.mono_ms;
+            self.progress_mono_ms = state.now.mono_ms;
         }
         match (call, event) {
             (WideCall::Lock(slot, keys), WideEvent::Ended(outcome)) => {
-                match self.txn.take_grant(slot, LockReply::of(outcome), turn) {
+                match self.txn.take_grant(slot, LockReply::of(outcome), state) {
                     Ok(is_first) => {
                         self.has_first_owners &= is_first;
-                        if turn.keeps(WideRule::LockThenRead) {
+                        if state.keeps(WideRule::LockThenRead) {
                             self.unread.extend(keys);
                         }
                     }
                     Err(denial) => keys.iter().for_each(|key| self.deny(key, denial.clone())),
                 }
             }
-            (WideCall::Read(read), WideEvent::Read(stored)) => self.take_read(read, stored, turn),
+            (WideCall::Read(read), WideEvent::Read(stored)) => self.take_read(read, stored, state),
             (WideCall::Read(read), WideEvent::Ended(failed)) => {
                 self.deny(&read.key, Denial::Failed(Box::new(failed)));
             }
             (WideCall::Values(slot, keys), WideEvent::Ended(outcome)) => {
                 match LockReply::of(outcome) {
-                    Ok(LockReply::Values(values)) => self.take_values(slot, &keys, values, turn),
+                    Ok(LockReply::Values(values)) => self.take_values(slot, &keys, values, state),
                     other => keys.iter().for_each(|key| self.deny(key, denial_of(other.clone()))),
                 }
             }
@@ -114,19 +114,19 @@ impl Step {
                 }
             }
             (WideCall::Elements(key), WideEvent::Fetched(whole)) => {
-                self.take_elements(&key, whole.ok(), turn);
+                self.take_elements(&key, whole.ok(), state);
             }
             (WideCall::Pages(key, names), WideEvent::Pages(rows)) => {
-                self.take_pages(&key, names, rows, turn);
+                self.take_pages(&key, names, rows, state);
             }
             (WideCall::Elements(key) | WideCall::Pages(key, _), _) => {
                 self.deny(&key, Denial::Changed);
             }
-            (call, event) => self.txn.take_answer(call, event, turn),
+            (call, event) => self.txn.take_answer(call, event, state),
         }
     }
 
-    fn take_read(&mut self, read: KeyRead, stored: Option<StoredObject>, turn: &mut Turn) {
+    fn take_read(&mut self, read: KeyRead, stored: Option<StoredObject>, state: &mut NodeState) {
         let KeyRead { key, complete, is_locked, is_guarded, .. } = read;
         let digest = stored.as_ref().map(|it| it.header.digest());
         let is_same =
@@ -141,16 +141,16 @@ impl Step {
         if self.mode() == Mode::LockFirst
             && !is_guarded
             && !is_hidden(&key)
-            && turn.keeps(WideRule::LockThenRead)
+            && state.keeps(WideRule::LockThenRead)
         {
             self.unread.insert(key.clone());
         }
         if is_same != Some(true) {
-            self.load(&key, stored, complete, Hlc::ZERO, turn);
+            self.load(&key, stored, complete, Hlc::ZERO, state);
         }
     }
 
-    fn take_values(&mut self, slot: Slot, keys: &[Bytes], values: Values, turn: &mut Turn) {
+    fn take_values(&mut self, slot: Slot, keys: &[Bytes], values: Values, state: &mut NodeState) {
         self.begun = self.begun.max(values.next_stamp);
         // The group has had no room for the other keys.
         let rest = keys.get(values.keys.len()..).unwrap_or_default();
@@ -169,7 +169,7 @@ impl Step {
             };
             match value.object.map(StoredObject::decode).transpose() {
                 Ok(stored) if !(is_optimistic && stored.as_ref().is_some_and(is_unstored)) => {
-                    self.load(key, stored, values.time, value.last_change, turn);
+                    self.load(key, stored, values.time, value.last_change, state);
                 }
                 _ => self.deny(key, Denial::Changed),
             }
@@ -182,22 +182,22 @@ impl Step {
         mut stored: Option<StoredObject>,
         complete: Hlc,
         last_change: Hlc,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         if let Some(StoredObject { header: Header::Collection(large), .. }) = &mut stored
             && let Some(location) = large.location()
         {
             *large = large.to_stub(location);
         }
-        let wall_ms = if self.is_consistent { 0 } else { turn.now.wall_ms };
+        let wall_ms = if self.is_consistent { 0 } else { state.now.wall_ms };
         self.kept_bytes -= self.keys.get(key).map_or(0, |it| it.bytes);
         self.window.note(stored.as_ref().map_or(0, |it| it.encoded.len()));
         let before = self.kept_bytes;
-        let held = turn.store.held(
+        let held = state.store.held(
             stored.as_ref(),
             wall_ms,
             &mut self.kept_bytes,
-            turn.options.kept_bytes_max_of(key),
+            state.options.kept_bytes_max_of(key),
         );
         let header = stored.map(|it| it.header);
         self.keys.insert(
@@ -211,7 +211,7 @@ impl Step {
                 elements: None,
             },
         );
-        self.use_cached_elements(key, turn);
+        self.use_cached_elements(key, state);
     }
 }
 
@@ -239,14 +239,14 @@ impl Transaction {
     }
 
     /// Handles the answer to a call of [`Self::send_call`].
-    pub(super) fn take_answer(&mut self, call: WideCall, event: WideEvent, turn: &Turn) {
+    pub(super) fn take_answer(&mut self, call: WideCall, event: WideEvent, state: &NodeState) {
         match (call, event) {
             (WideCall::Part(anchor, verb), WideEvent::Ended(outcome)) => {
-                self.take_part_reply(anchor, verb, outcome, turn);
+                self.take_part_reply(anchor, verb, outcome, state);
             }
             (WideCall::Lock(slot, _), WideEvent::Ended(outcome)) => {
                 // The adoption checks all its slots when the phase ends.
-                self.take_grant(slot, LockReply::of(outcome), turn).ok();
+                self.take_grant(slot, LockReply::of(outcome), state).ok();
             }
             (WideCall::Home(_), WideEvent::Ended(outcome)) => {
                 if let Phase::AskingHome(_, reply) = &mut self.phase {

@@ -13,7 +13,7 @@ use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::{Quorums, WideCall};
 use moim_state::locks::{CommitRecord, KeyWrite};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::requests::{Cx, RECORD_BYTES_MAX, SLOT_WRITES_MAX, record_too_large};
 use super::state::Wide;
@@ -26,10 +26,10 @@ use crate::runner::{adds_data, outcome_of_miss};
 const LOGGED_BYTES_MAX: u64 = 64 << 20;
 
 /// Estimates the pages that an edit changes, in bytes. A sorted set stores each name three times.
-fn page_bytes(edit: &Edit, turn: &Turn) -> u64 {
+fn page_bytes(edit: &Edit, state: &NodeState) -> u64 {
     match &edit.value {
         NewValue::Collection(it) if it.is_paged() && it.kind() < Kind::List => {
-            let scattered = it.changes() * turn.options.pages.page_bytes + 3 * it.written().bytes;
+            let scattered = it.changes() * state.options.pages.page_bytes + 3 * it.written().bytes;
             scattered.min(it.size().memory_bytes() + 2 * it.size().bytes)
         }
         _ => 0,
@@ -38,14 +38,14 @@ fn page_bytes(edit: &Edit, turn: &Turn) -> u64 {
 
 impl Step {
     /// Checks that the step has the locks that its commit needs.
-    fn check_locks(&self, edits: &[Edit], turn: &Turn) {
+    fn check_locks(&self, edits: &[Edit], state: &NodeState) {
         let is_granted = |slot| self.txn.slots.get(&slot).is_some_and(|it| it.grantor.is_some());
         assert_ne!(self.mode(), Mode::Optimistic, "an optimistic step commits nothing");
         debug_assert!(
             is_granted(self.txn.lock.home),
             "a step commits only after it has locked its home"
         );
-        if turn.keeps(WideRule::LockThenRead) && turn.keeps(WideRule::RunAgain) {
+        if state.keeps(WideRule::LockThenRead) && state.keeps(WideRule::RunAgain) {
             debug_assert!(
                 self.keys.keys().all(|key| is_granted(Slot::of_key(key))),
                 "a step has locks in every slot that it has read"
@@ -65,19 +65,19 @@ impl Wide {
         let logged = edits
             .iter()
             .filter(|it| step.is_consistent && Slot::of_key(&it.key) != step.txn.lock.home);
-        let pair_bytes = logged.map(|it| page_bytes(it, cx.turn)).sum();
+        let pair_bytes = logged.map(|it| page_bytes(it, cx.state)).sum();
         if pair_bytes > LOGGED_BYTES_MAX {
             return Some(Outcome::Failed(Failure::TooLarge {
                 pair_bytes,
                 limit_bytes: LOGGED_BYTES_MAX,
             }));
         }
-        let is_any_full = cx.turn.is_any_full();
+        let is_any_full = cx.state.is_any_full();
         edits.iter().filter(|it| is_any_full && adds_data(it) && !is_hidden(&it.key)).find_map(
             |edit| {
                 let request = step.txn.terms.request(edit.key.clone(), Action::Peek);
-                let admitted = cx.delivery.admit(&request, PAIR_BYTES_MAX, cx.turn).ok()?;
-                Quorums::lack_of_room(&admitted, cx.turn)
+                let admitted = cx.delivery.admit(&request, PAIR_BYTES_MAX, cx.state).ok()?;
+                Quorums::lack_of_room(&admitted, cx.state)
             },
         )
     }
@@ -92,7 +92,7 @@ impl Wide {
     ) {
         let edits: Vec<_> = keys.into_edits().collect();
         if step.mode() != Mode::Parts {
-            step.check_locks(&edits, cx.turn);
+            step.check_locks(&edits, cx.state);
         }
         let streams = Step::streams_in(&edits);
         if let Some(failed) = Self::lack_of_room_for(step, &edits, cx) {
@@ -107,14 +107,14 @@ impl Wide {
             .attempt(|| edits.into_iter().map(write).collect())
         {
             Ok(writes) => writes,
-            Err(Miss::Later) => return self.await_pages(step, cx.turn),
+            Err(Miss::Later) => return self.await_pages(step, cx.state),
             Err(miss) => {
-                let failed = outcome_of_miss(miss, cx.turn.own(), &cx.turn.options);
+                let failed = outcome_of_miss(miss, cx.state.own(), &cx.state.options);
                 return self.reject_step(step, failed, cx);
             }
         };
         if step.mode() == Mode::Parts {
-            if let Err(reason) = step.begin_preparing(writes, &streams, awaited, cx.turn) {
+            if let Err(reason) = step.begin_preparing(writes, &streams, awaited, cx.state) {
                 self.lock_instead(step, reason, cx);
                 self.cancel(step, cx);
             }
@@ -134,13 +134,13 @@ impl Wide {
     }
 
     pub(super) fn end_commit(&mut self, step: &mut Step, cx: &mut Cx<'_>) {
-        match step.txn.end_commit(cx.turn) {
+        match step.txn.end_commit(cx.state) {
             Ok(true) => {
-                step.count_commit(cx.turn);
+                step.count_commit(cx.state);
                 // The messages must leave before the next step gets the keys. A subscriber's read waits for the locks.
                 if step.mode() == Mode::LockFirst {
                     for outcome in step.works.iter_mut().filter_map(|it| it.outcome.as_mut()) {
-                        cx.turn.publish_ticketed(outcome);
+                        cx.state.publish_ticketed(outcome);
                     }
                 }
             }
@@ -155,12 +155,12 @@ impl Wide {
     }
 
     /// Removes the record if all slots have their writes. Returns whether they have them.
-    pub(super) fn end_delivery(&mut self, txn: &mut Transaction, turn: &Turn) -> bool {
+    pub(super) fn end_delivery(&mut self, txn: &mut Transaction, state: &NodeState) -> bool {
         let Phase::Finishing(sent) = txn.enter(Phase::Ending) else {
             unreachable!("this phase delivers no writes")
         };
         if let Some(forget) = sent.forget
-            && !(sent.is_incomplete && turn.keeps(WideRule::KeepRecord))
+            && !(sent.is_incomplete && state.keeps(WideRule::KeepRecord))
         {
             txn.delayed.push(WideCall::Home(forget));
             self.forget_in(txn.terms.namespace, txn.lock.home);

@@ -25,19 +25,19 @@ impl Wide {
         if !cx.delivery.is_new_forward(from, op) {
             return;
         }
-        let is_able = deadline.run == cx.turn.run
-            && cx.turn.admission().is_ok()
-            && self.queue.len() < cx.turn.options.updates_per_slot_max;
+        let is_able = deadline.run == cx.state.run
+            && cx.state.admission().is_ok()
+            && self.queue.len() < cx.state.options.updates_per_slot_max;
         let admitted =
-            cx.delivery.admit(&request, pair_bytes_max, cx.turn).ok().filter(|_| is_able);
+            cx.delivery.admit(&request, pair_bytes_max, cx.state).ok().filter(|_| is_able);
         let sender = Sender::Node(from, op);
         let work =
-            admitted.map(|it| Work::new(sender, request, &it, Some(Reason::Conflict), cx.turn));
+            admitted.map(|it| Work::new(sender, request, &it, Some(Reason::Conflict), cx.state));
         let Some(mut work) = work.filter(|it| matches!(it.route, Route::Parts | Route::Locks(_)))
         else {
-            return cx.turn.send_wide(from, WideMessage::Declined(op, None));
+            return cx.state.send_wide(from, WideMessage::Declined(op, None));
         };
-        if cx.turn.keeps(WideRule::Deadline) {
+        if cx.state.keeps(WideRule::Deadline) {
             work.deadline_mono_ms = work.deadline_mono_ms.min(deadline.mono_ms);
         }
         self.delegations.accepted.insert((from, op), deadline.mono_ms);
@@ -53,7 +53,7 @@ impl Wide {
     pub(super) fn on_declined(&mut self, op: OpId, better: Option<NodeId>, cx: &mut Cx<'_>) {
         let delegations = &mut self.delegations;
         let Some(Sent { mut work, coordinator, .. }) = delegations.sent.remove(&op) else { return };
-        if let Some(better) = better.filter(|&node| cx.turn.is_linked(node)) {
+        if let Some(better) = better.filter(|&node| cx.state.is_linked(node)) {
             for key in &work.keys {
                 delegations.hints.entry(work.key_hash(key)).and_modify(|hint| hint.0 = better);
             }
@@ -63,7 +63,7 @@ impl Wide {
         }
         // A long step gets more time only on the client's node.
         if work.request.timeout_ms.is_none() {
-            work.deadline_mono_ms = work.deadline(cx.turn).for_retry();
+            work.deadline_mono_ms = work.deadline(cx.state).for_retry();
         }
         self.queue_work(Work { receipt: None, ..work }, cx);
     }
@@ -76,18 +76,18 @@ impl Wide {
     }
 
     pub(super) fn watch_delegations(&mut self, cx: &mut Cx<'_>) {
-        let (now_ms, mut lost) = (cx.turn.now.mono_ms, Vec::new());
+        let (now_ms, mut lost) = (cx.state.now.mono_ms, Vec::new());
         for (&op, Sent { work, coordinator, poll_mono_ms }) in &mut self.delegations.sent {
             // A step that has run in time gets more time for its commit, unless the client has set the timeout.
-            let until_ms = work.deadline(cx.turn).for_wide_step(&work.request);
-            if now_ms >= until_ms || !cx.turn.is_linked(*coordinator) {
+            let until_ms = work.deadline(cx.state).for_wide_step(&work.request);
+            if now_ms >= until_ms || !cx.state.is_linked(*coordinator) {
                 lost.push(op);
             } else if now_ms >= *poll_mono_ms {
                 *poll_mono_ms = now_ms + POLL_MS;
-                work.extend(u64::MAX, cx.turn);
-                cx.turn.send_wide(
+                work.extend(u64::MAX, cx.state);
+                cx.state.send_wide(
                     *coordinator,
-                    WideMessage::Poll(op, deadline_at(*coordinator, work, cx.turn)),
+                    WideMessage::Poll(op, deadline_at(*coordinator, work, cx.state)),
                 );
             }
         }

@@ -17,7 +17,7 @@ use moim_protocol::message::OpId;
 use moim_protocol::message::fence::ClockReading;
 use moim_protocol::message::wide::WideMessage;
 use moim_protocol::rule::WideRule;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::work::{Sender, Work};
 
@@ -54,10 +54,10 @@ fn rank(node: NodeId, work: &Work) -> u64 {
 }
 
 /// The deadline of a request on the clock of its coordinator.
-pub(super) fn deadline_at(coordinator: NodeId, work: &Work, turn: &Turn) -> ClockReading {
-    let (heard, clock_ms) = turn.clock_of(coordinator);
+pub(super) fn deadline_at(coordinator: NodeId, work: &Work, state: &NodeState) -> ClockReading {
+    let (heard, clock_ms) = state.clock_of(coordinator);
     ClockReading {
-        mono_ms: (clock_ms + work.deadline_mono_ms).saturating_sub(turn.now.mono_ms),
+        mono_ms: (clock_ms + work.deadline_mono_ms).saturating_sub(state.now.mono_ms),
         ..heard
     }
 }
@@ -68,9 +68,9 @@ impl Delegations {
     }
 
     /// Records that another coordinator uses a key that this request needs.
-    pub(super) fn note_rival(&mut self, work: &Work, key: &Bytes, rival: NodeId, turn: &Turn) {
-        let best = self.coordinator_of(work, turn).unwrap_or_else(|| turn.own());
-        if rank(rival, work) >= rank(best, work) || !turn.keeps(WideRule::Delegate) {
+    pub(super) fn note_rival(&mut self, work: &Work, key: &Bytes, rival: NodeId, state: &NodeState) {
+        let best = self.coordinator_of(work, state).unwrap_or_else(|| state.own());
+        if rank(rival, work) >= rank(best, work) || !state.keeps(WideRule::Delegate) {
             return;
         }
         if self.hints.len() >= HINTS_MAX {
@@ -78,31 +78,31 @@ impl Delegations {
         }
         // Later requests are recognised only by the keys that they name.
         let key = if work.keys.contains(key) { key } else { &work.keys[0] };
-        self.hints.insert(work.key_hash(key), (rival, turn.now.mono_ms + HINT_MS));
+        self.hints.insert(work.key_hash(key), (rival, state.now.mono_ms + HINT_MS));
     }
 
     /// Gives the keys of a refused pipeline to the nearby node of the lowest rank. A refusal seldom names the rival, but the
     /// rival chooses the same node.
-    pub(super) fn note_competition(&mut self, work: &Work, turn: &Turn) {
-        let best = self.coordinator_of(work, turn).unwrap_or_else(|| turn.own());
-        let members = turn.placement.other_members().into_iter();
-        let near = members.filter(|&it| turn.is_linked(it) && turn.is_near(it));
+    pub(super) fn note_competition(&mut self, work: &Work, state: &NodeState) {
+        let best = self.coordinator_of(work, state).unwrap_or_else(|| state.own());
+        let members = state.placement.other_members().into_iter();
+        let near = members.filter(|&it| state.is_linked(it) && state.is_near(it));
         let Some(coordinator) = near.min_by_key(|&it| rank(it, work)) else { return };
-        if rank(coordinator, work) >= rank(best, work) || !turn.keeps(WideRule::Delegate) {
+        if rank(coordinator, work) >= rank(best, work) || !state.keeps(WideRule::Delegate) {
             return;
         }
         if self.hints.len() + work.keys.len() > HINTS_MAX {
             self.hints.clear();
         }
-        let hint = (coordinator, turn.now.mono_ms + HINT_MS);
+        let hint = (coordinator, state.now.mono_ms + HINT_MS);
         self.hints.extend(work.keys.iter().take(HINTS_MAX).map(|key| (work.key_hash(key), hint)));
     }
 
-    pub(super) fn coordinator_of(&self, work: &Work, turn: &Turn) -> Option<NodeId> {
+    pub(super) fn coordinator_of(&self, work: &Work, state: &NodeState) -> Option<NodeId> {
         let keys = work.keys.iter().take_while(|_| !self.hints.is_empty());
         let hints = keys.filter_map(|key| self.hints.get(&work.key_hash(key)));
         let usable =
-            hints.filter(|&&(node, until_ms)| turn.now.mono_ms < until_ms && turn.is_linked(node));
+            hints.filter(|&&(node, until_ms)| state.now.mono_ms < until_ms && state.is_linked(node));
         usable.map(|&(node, _)| node).min_by_key(|&node| rank(node, work))
     }
 
@@ -111,11 +111,11 @@ impl Delegations {
         from: NodeId,
         op: OpId,
         deadline: ClockReading,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         match self.accepted.get_mut(&(from, op)) {
-            Some(until_ms) if deadline.run == turn.run => *until_ms = deadline.mono_ms,
-            _ => turn.send_wide(from, WideMessage::Unknown(op)),
+            Some(until_ms) if deadline.run == state.run => *until_ms = deadline.mono_ms,
+            _ => state.send_wide(from, WideMessage::Unknown(op)),
         }
     }
 
@@ -127,8 +127,8 @@ impl Delegations {
         }
     }
 
-    pub(super) fn answer(&mut self, to: NodeId, op: OpId, answer: WideMessage, turn: &mut Turn) {
+    pub(super) fn answer(&mut self, to: NodeId, op: OpId, answer: WideMessage, state: &mut NodeState) {
         self.accepted.remove(&(to, op));
-        turn.send_wide(to, answer);
+        state.send_wide(to, answer);
     }
 }

@@ -20,19 +20,19 @@ impl Wide {
     pub(crate) fn advance_wide(&mut self, scripts: &mut dyn ScriptEngine, cx: &mut Cx<'_>) -> bool {
         if !self.is_busy()
             && !cx.delivery.quorums().has_wide_events()
-            && cx.turn.store.locks.is_empty()
+            && cx.state.store.locks.is_empty()
             && !cx.delivery.queues().has_parked()
         {
             return false;
         }
         if !std::mem::replace(&mut self.is_tick_set, true) {
-            cx.turn.timers.set(cx.turn.now.mono_ms + TICK_MS, Timer::Wide);
+            cx.state.timers.set(cx.state.now.mono_ms + TICK_MS, Timer::Wide);
         }
-        if self.paused.1 < cx.turn.now.mono_ms {
+        if self.paused.1 < cx.state.now.mono_ms {
             self.ready.extend(self.paused.0.drain(..));
         }
         let mut has_advanced = self.deliver_wide_events(cx);
-        self.start_wide_steps(cx.turn);
+        self.start_wide_steps(cx.state);
         while let Some(number) = self.ready.pop_first() {
             has_advanced = true;
             if let Some(mut step) = self.steps.remove(&number)
@@ -62,11 +62,11 @@ impl Wide {
             (WideReceiver::Step(number, call), event) => {
                 if let Some(step) = self.steps.get_mut(&number) {
                     step.txn.awaited -= 1;
-                    step.take_answer(call, event, cx.turn);
+                    step.take_answer(call, event, cx.state);
                     self.ready.insert(number);
                 } else if let Some(Recovery { txn, .. }) = self.recoveries.get_mut(&number) {
                     txn.awaited -= 1;
-                    txn.take_answer(call, event, cx.turn);
+                    txn.take_answer(call, event, cx.state);
                     self.ready.insert(number);
                 }
             }
@@ -87,45 +87,45 @@ impl Wide {
         self.is_tick_set = false;
         self.send_delayed_calls();
         let (queues, quorums) = cx.delivery.queues_mut();
-        queues.unpark_due(quorums, cx.turn);
+        queues.unpark_due(quorums, cx.state);
         self.watch_transfers(cx);
         self.watch_delegations(cx);
         self.watch_deadlines(cx);
         self.watch_locks(cx);
         self.forget_parts(cx);
         self.watch_parts(cx);
-        self.contested.expire(cx.turn);
+        self.contested.expire(cx.state);
     }
 
     pub(crate) fn on_wide_message(&mut self, from: NodeId, message: WideMessage, cx: &mut Cx<'_>) {
         match message {
             WideMessage::Probe(RequestKey { origin: (to, _), .. }, _)
             | WideMessage::Probed(_, to, _)
-                if to != cx.turn.own() =>
+                if to != cx.state.own() =>
             {
-                cx.turn.send_wide(to, message);
+                cx.state.send_wide(to, message);
             }
             WideMessage::Probe(id, asker) => {
                 let adoption = self.recoveries.get(&id.number).filter(|it| it.adopted().is_some());
                 let is_running = self.steps.get(&id.number).is_some_and(|it| it.txn.lock.id == id)
                     || adoption.is_some_and(|it| it.txn.lock.id == id);
-                cx.turn.send_wide(from, WideMessage::Probed(id, asker, is_running));
+                cx.state.send_wide(from, WideMessage::Probed(id, asker, is_running));
             }
             WideMessage::Probed(id, _, is_running) => {
-                self.watches.on_probed(id, is_running, cx.turn);
+                self.watches.on_probed(id, is_running, cx.state);
             }
             WideMessage::Delegate(op, delegation) => {
                 self.on_delegate(from, op, *delegation, cx);
             }
             WideMessage::Poll(op, deadline) => {
-                self.delegations.on_poll(from, op, deadline, cx.turn);
+                self.delegations.on_poll(from, op, deadline, cx.state);
             }
             WideMessage::Done(op, outcome) => self.on_delegation_done(op, *outcome, cx),
             WideMessage::Declined(op, better) => self.on_declined(op, better, cx),
             WideMessage::Unknown(op) => self.on_delegation_lost(op, cx),
             WideMessage::WantPages(op, keys) => {
-                let rows = supply(&keys, cx.turn);
-                cx.turn.send_wide(from, WideMessage::Pages(op, rows));
+                let rows = supply(&keys, cx.state);
+                cx.state.send_wide(from, WideMessage::Pages(op, rows));
             }
             WideMessage::Pages(op, rows) => {
                 self.note_transfer(op, WideEvent::Pages(rows), cx.delivery);

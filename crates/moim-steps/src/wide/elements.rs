@@ -16,7 +16,7 @@ use moim_protocol::keyspace;
 use moim_protocol::message::wide::WideMessage;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{WideCall, WideEvent};
-use moim_state::node_state::{Task, Turn};
+use moim_state::node_state::{Task, NodeState};
 
 use super::remote_pages::{Elements, RemotePages};
 use super::requests::{Cx, Denial};
@@ -33,33 +33,33 @@ const SUPPLIED_ROWS_MAX: usize = 128;
 const SUPPLIED_BYTES: usize = 1 << 20;
 
 /// Returns the first of the rows that a coordinator has asked for.
-pub(super) fn supply(keys: &[Bytes], turn: &mut Turn) -> Vec<Bytes> {
+pub(super) fn supply(keys: &[Bytes], state: &mut NodeState) -> Vec<Bytes> {
     if let [root, data_key] = keys
         && keyspace::place_of_row(data_key).is_none()
     {
-        turn.store.end_tail(data_key, root);
+        state.store.end_tail(data_key, root);
     }
     let mut bytes = 0;
     let row = |key: &Bytes| {
         (bytes < SUPPLIED_BYTES && keyspace::is_row_of_volume(key)).then_some(())?;
-        turn.store.pages.pager.row(key).inspect(|row| bytes += row.len())
+        state.store.pages.pager.row(key).inspect(|row| bytes += row.len())
     };
     keys.iter().take(SUPPLIED_ROWS_MAX).map_while(row).collect()
 }
 
 impl Step {
-    fn stub(&self, key: &[u8], turn: &Turn) -> Option<(Target, Collection)> {
+    fn stub(&self, key: &[u8], state: &NodeState) -> Option<(Target, Collection)> {
         let stub = self.keys.get(key)?.header.as_ref()?.large()?.clone();
-        Some((turn.placement.locate(self.txn.terms.namespace, key)?, stub))
+        Some((state.placement.locate(self.txn.terms.namespace, key)?, stub))
     }
 
     /// Gives a stub its elements if that costs nothing, which saves a run.
-    pub(super) fn use_cached_elements(&mut self, key: &Bytes, turn: &mut Turn) {
+    pub(super) fn use_cached_elements(&mut self, key: &Bytes, state: &mut NodeState) {
         if let Some(Held::Stub { collection, .. }) = self.keys.get(key).map(|it| &it.held)
-            && let Some(whole) = turn.store.large.find(collection.digest())
+            && let Some(whole) = state.store.large.find(collection.digest())
             && (whole.is_indexed() || whole.is_paged())
         {
-            self.take_elements(key, Some(whole), turn);
+            self.take_elements(key, Some(whole), state);
         }
     }
 
@@ -73,14 +73,14 @@ impl Step {
     }
 
     /// Starts to get the elements of a stub.
-    pub(super) fn want_elements(&mut self, key: &Bytes, turn: &Turn) {
-        let Some((target, stub)) = self.stub(key, turn) else {
+    pub(super) fn want_elements(&mut self, key: &Bytes, state: &NodeState) {
+        let Some((target, stub)) = self.stub(key, state) else {
             return self.deny(key, Denial::Changed);
         };
         let is_own =
-            turn.store.peek_header(&target.data_key).is_some_and(|it| it.digest() == stub.digest());
+            state.store.peek_header(&target.data_key).is_some_and(|it| it.digest() == stub.digest());
         // One fetch brings a small collection in fewer round trips than its pages would take.
-        let is_small = turn.store.pages.replaces_rows() && !turn.belongs_in_pages(&stub);
+        let is_small = state.store.pages.replaces_rows() && !state.belongs_in_pages(&stub);
         let is_remote = !is_own && !is_small && stub.location().is_some_and(|it| it.rows != 0);
         let prefix = moim_state::pages::prefix_of(&target.data_key, &stub).filter(|_| is_remote);
         let Some((prefix, entry)) = prefix.zip(self.keys.get_mut(key)) else {
@@ -88,7 +88,7 @@ impl Step {
         };
         let pages = Arc::new(RemotePages::default());
         let volume =
-            Volume::new(&Pager::new(Arc::<RemotePages>::clone(&pages), turn.options.pages), prefix);
+            Volume::new(&Pager::new(Arc::<RemotePages>::clone(&pages), state.options.pages), prefix);
         entry.elements = Some(Box::new(Elements { pages, volume, rounds: 0 }));
         self.open(key, &stub);
     }
@@ -127,11 +127,11 @@ impl Step {
         key: &Bytes,
         mut names: Vec<Bytes>,
         rows: Vec<Bytes>,
-        turn: &Turn,
+        state: &NodeState,
     ) {
         let remote =
             self.keys.get(key).and_then(|it| it.elements.as_ref()).filter(|_| !rows.is_empty());
-        let Some((remote, (_, stub))) = remote.zip(self.stub(key, turn)) else {
+        let Some((remote, (_, stub))) = remote.zip(self.stub(key, state)) else {
             return self.deny(key, Denial::Changed);
         };
         let rest = names.split_off(rows.len().min(names.len()));
@@ -147,13 +147,13 @@ impl Step {
         &mut self,
         key: &Bytes,
         whole: Option<Collection>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let found = whole
-            .zip(self.stub(key, turn))
+            .zip(self.stub(key, state))
             .filter(|(whole, (_, stub))| whole.digest() == stub.digest());
         let indexed = found.and_then(|(whole, (target, _))| {
-            turn.store.large.indexed(&target.data_key, &whole).ok()
+            state.store.large.indexed(&target.data_key, &whole).ok()
         });
         match indexed.zip(self.keys.get_mut(key)) {
             Some((whole, entry)) => {
@@ -166,23 +166,23 @@ impl Step {
 
 impl Wide {
     /// Asks for the elements or pages that a call names.
-    pub(super) fn begin_transfer(&mut self, step: &Step, call: WideCall, turn: &mut Turn) {
+    pub(super) fn begin_transfer(&mut self, step: &Step, call: WideCall, state: &mut NodeState) {
         let (WideCall::Elements(key) | WideCall::Pages(key, _)) = &call else { return };
         let timeout_ms =
-            u64::from(step.txn.terms.timeout_ms.unwrap_or(turn.options.request_timeout_ms));
-        let (op, mut until_ms) = (turn.next_op(), turn.now.mono_ms + timeout_ms / 2);
-        if let Some((target, stub)) = step.stub(key, turn) {
-            let stub = turn.with_reachable_source(&target, stub, step.txn.number);
-            let source = stub.location().map_or_else(|| turn.own(), |it| it.node);
+            u64::from(step.txn.terms.timeout_ms.unwrap_or(state.options.request_timeout_ms));
+        let (op, mut until_ms) = (state.next_op(), state.now.mono_ms + timeout_ms / 2);
+        if let Some((target, stub)) = step.stub(key, state) {
+            let stub = state.with_reachable_source(&target, stub, step.txn.number);
+            let source = stub.location().map_or_else(|| state.own(), |it| it.node);
             if let WideCall::Pages(_, names) = &call {
-                let may_have_tail = !turn.placement.is_consistent(target.namespace)
+                let may_have_tail = !state.placement.is_consistent(target.namespace)
                     && matches!(&names[..], [only] if Name::of_key(only) == Some(Name::Root));
                 let keys = names.iter().chain(may_have_tail.then_some(&target.data_key));
-                turn.send_wide(source, WideMessage::WantPages(op, keys.cloned().collect()));
+                state.send_wide(source, WideMessage::WantPages(op, keys.cloned().collect()));
             } else {
                 // A longer fetch goes on without the locks, and the next step finds its result.
                 until_ms += timeout_ms / 2;
-                turn.tasks.push_back(Task::Fetch(op, source, Box::new((target, stub, until_ms))));
+                state.tasks.push_back(Task::Fetch(op, source, Box::new((target, stub, until_ms))));
             }
         }
         self.transfers.insert(op, (step.txn.number, call, until_ms));
@@ -191,17 +191,17 @@ impl Wide {
     /// Gives up the transfers that have had no answer in time.
     pub(super) fn watch_transfers(&mut self, cx: &mut Cx<'_>) {
         let late =
-            self.transfers.iter().filter(|(_, (.., until_ms))| *until_ms <= cx.turn.now.mono_ms);
+            self.transfers.iter().filter(|(_, (.., until_ms))| *until_ms <= cx.state.now.mono_ms);
         for op in late.map(|(&op, _)| op).collect::<Vec<_>>() {
             self.note_transfer(op, WideEvent::Pages(Vec::new()), cx.delivery);
         }
     }
 
     /// Asks for the pages that a run has missed. If they are on this node's disk, the step pauses.
-    pub(super) fn await_pages(&mut self, step: &mut Step, turn: &mut Turn) {
+    pub(super) fn await_pages(&mut self, step: &mut Step, state: &mut NodeState) {
         step.want_missed_pages();
         if step.txn.calls.is_empty() && matches!(step.txn.phase, Phase::Reading) {
-            self.pause(step, turn);
+            self.pause(step, state);
         }
     }
 }

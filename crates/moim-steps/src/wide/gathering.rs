@@ -3,7 +3,7 @@
 //! A step costs each shard two syncs and a part, however few keys it has. So short pipelines wait until the previous step of
 //! such pipelines has ended. With several servers, that wait would include round trips over the network.
 
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::parts::state::PartsPhase;
 use super::step::{Protocol, Step};
@@ -18,19 +18,19 @@ const STEP_MS_MAX: u64 = 250;
 
 impl Work {
     /// Whether the request is a short pipeline that has not competed for a key. Others could take that key meanwhile.
-    pub(super) fn may_gather(&self, turn: &Turn) -> bool {
+    pub(super) fn may_gather(&self, state: &NodeState) -> bool {
         self.mode() == Mode::Parts
             && self.keys.len() < ENOUGH_KEYS
             && self.conflicts == 0
             && !self.was_blocked
             && self.step_works_max == usize::MAX
-            && turn.placement.has_one_server()
+            && state.placement.has_one_server()
     }
 }
 
 impl Step {
     /// Whether short pipelines should wait for this step. They do not if it waits for a lock or a large collection.
-    pub(super) fn delays_pipelines(&self, turn: &Turn) -> bool {
+    pub(super) fn delays_pipelines(&self, state: &NodeState) -> bool {
         let ends_soon = match (&self.txn.phase, &self.protocol) {
             (Phase::Reading, Protocol::Parts { awaited, .. }) if !awaited.is_empty() => false,
             (Phase::Reading, _) => self.runs == 0,
@@ -41,6 +41,6 @@ impl Step {
         };
         ends_soon
             && self.named.len() < ENOUGH_KEYS
-            && turn.now.mono_ms < self.txn.started_mono_ms + STEP_MS_MAX
+            && state.now.mono_ms < self.txn.started_mono_ms + STEP_MS_MAX
     }
 }

@@ -10,7 +10,7 @@ use moim_protocol::consensus::RequestKey;
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::WideCall;
 use moim_state::locks::{CommitRecord, Lock, LockReply, SlotWrites, Verb};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::probes::HOME_MS_MAX;
 use super::requests::{Denial, SlotReply, denial_of, failures_max, has_had_no_effect};
@@ -36,13 +36,13 @@ impl Transaction {
         &mut self,
         slot: Slot,
         reply: SlotReply,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Result<bool, Denial> {
         let locks = self.slots.entry(slot).or_default();
         // After that time, the home may have forgotten that the step was closed.
         let is_too_late = slot == self.lock.home
             && locks.grantor.is_none()
-            && turn.now.mono_ms > self.started_mono_ms + HOME_MS_MAX;
+            && state.now.mono_ms > self.started_mono_ms + HOME_MS_MAX;
         match reply {
             Ok(LockReply::Granted(grantor, is_first)) if !is_too_late => {
                 locks.grantor = Some(grantor);
@@ -80,7 +80,7 @@ impl Transaction {
 
     /// Starts the delivery that the home's reply requires. Returns whether the step is known to
     /// have committed, or the reason why the home has rejected it.
-    pub(super) fn end_commit(&mut self, turn: &Turn) -> Result<bool, Denial> {
+    pub(super) fn end_commit(&mut self, state: &NodeState) -> Result<bool, Denial> {
         let (sent, reply) = self.take_home_reply();
         match reply {
             Ok(LockReply::Done) => {
@@ -90,7 +90,7 @@ impl Transaction {
             }
             Err(failed) if !has_had_no_effect(&failed) => {
                 // Only the home knows whether the step has committed.
-                if turn.keeps(WideRule::Doubt) {
+                if state.keeps(WideRule::Doubt) {
                     self.slots.clear();
                 }
                 self.begin_delivery(SentWrites { is_incomplete: true, ..SentWrites::default() });

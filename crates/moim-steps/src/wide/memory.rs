@@ -25,14 +25,14 @@ impl Wide {
         {
             return usize::MAX;
         }
-        let keys = read_limits::keys_at_once(&step.window, self.running() + 1, cx.turn);
+        let keys = read_limits::keys_at_once(&step.window, self.running() + 1, cx.state);
         if step.kept_bytes <= SMALL_BYTES || matches!(step.txn.phase, Phase::Verifying) {
             return keys;
         }
         let held = |key: &Bytes| Some(&step.keys.get(key)?.held);
         if let [work] = &step.works[..]
             && let Some(rejection) =
-                read_limits::early_rejection(work.programs(), step.kept_bytes, held, cx.turn)
+                read_limits::early_rejection(work.programs(), step.kept_bytes, held, cx.state)
         {
             self.reject_work(step.works.remove(0), rejection, cx);
             step.txn.drop_unsent_calls();
@@ -46,12 +46,12 @@ impl Wide {
         if !matches!(step.mode(), Mode::Optimistic | Mode::Parts)
             || !step.txn.slots.is_empty()
             || older_bytes <= SMALL_BYTES
-            || older_bytes + step.kept_bytes <= cx.turn.options.step_bytes_max / 4
+            || older_bytes + step.kept_bytes <= cx.state.options.step_bytes_max / 4
         {
             return keys;
         }
         if !self.paused.0.contains(&step.txn.number) {
-            self.pause(step, cx.turn);
+            self.pause(step, cx.state);
         }
         0
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use moim_commands::Held;
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::WideCall;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::requests::{Cx, Denial};
 use super::state::Wide;
@@ -21,7 +21,7 @@ use super::transaction::Phase;
 const TRIES_MAX: u8 = 3;
 
 impl Step {
-    pub(super) fn begin_verification(&mut self, turn: &Turn) {
+    pub(super) fn begin_verification(&mut self, state: &NodeState) {
         assert!(self.txn.slots.is_empty(), "an optimistic step takes no locks");
         let last = std::mem::take(self.verification());
         self.verification().tries = last.tries + 1;
@@ -32,7 +32,7 @@ impl Step {
         let is_hot = |key: &Bytes| {
             last.keys == self.keys.len() && matches!(&last.changed[..], [it] if it == key)
         };
-        if turn.keeps(WideRule::ReadTwice) {
+        if state.keeps(WideRule::ReadTwice) {
             let keys = self.keys.keys().filter(|key| !is_hot(key)).cloned().collect();
             self.read(keys);
         }
@@ -87,11 +87,11 @@ impl Wide {
                 self.on_denied(work, &key, denial.clone(), cx);
             }
         }
-        cx.turn.stats.wide_reads += step.works.len() as u64;
+        cx.state.stats.wide_reads += step.works.len() as u64;
         if !step.works.is_empty() {
             for key in step.keys.values() {
                 let is_hit = !matches!(key.held, Held::Missing);
-                cx.turn.limits.count_reads(step.txn.terms.namespace, is_hit, 1);
+                cx.state.limits.count_reads(step.txn.terms.namespace, is_hit, 1);
             }
         }
         step.txn.enter(Phase::Ending);

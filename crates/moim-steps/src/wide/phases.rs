@@ -8,7 +8,7 @@ use moim_core::hidden::is_hidden;
 use moim_protocol::route::{Reason, Refusal};
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::WideCall;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::parts::state::PartsPhase;
 use super::recovery::{Goal, Recovery};
@@ -60,9 +60,9 @@ impl Wide {
             match &step.txn.phase {
                 _ if is_cancelled => self.cancel(step, cx),
                 Phase::Starting => {
-                    self.choose_spare_home(step, cx.turn);
+                    self.choose_spare_home(step, cx.state);
                     self.contested.lock_hot_keys(step);
-                    step.begin_locking(cx.turn);
+                    step.begin_locking(cx.state);
                 }
                 Phase::Locking => {
                     step.txn.enter(Phase::Reading);
@@ -76,12 +76,12 @@ impl Wide {
                     PartsPhase::Preparing | PartsPhase::Asking => self.decide(step, cx),
                     PartsPhase::Concluding => {
                         self.end_step(step, true, cx);
-                        self.end_concluding(&mut step.txn, true, cx.turn);
+                        self.end_concluding(&mut step.txn, true, cx.state);
                     }
                 },
                 Phase::AskingHome(..) => self.end_commit(step, cx),
                 Phase::Finishing(_) => {
-                    let is_done = self.end_delivery(&mut step.txn, cx.turn);
+                    let is_done = self.end_delivery(&mut step.txn, cx.state);
                     self.end_step(step, is_done, cx);
                 }
                 Phase::Ending => return false,
@@ -91,7 +91,7 @@ impl Wide {
 
     /// Removes the requests that are late or cannot get a key that they name. Returns whether the step can go on.
     fn keeps_works(&mut self, step: &mut Step, cx: &mut Cx<'_>) -> bool {
-        for work in step.take_late(cx.turn) {
+        for work in step.take_late(cx.state) {
             self.queue_work(work, cx);
         }
         if !step.denied.is_empty() {
@@ -119,12 +119,12 @@ impl Wide {
                 return true;
             }
             match (&mut *goal, &txn.phase) {
-                (Goal::Locks, Phase::AskingHome(..)) => txn.end_closing(cx.turn),
+                (Goal::Locks, Phase::AskingHome(..)) => txn.end_closing(cx.state),
                 (Goal::Parts { may_forget, may_suspend }, Phase::Parts(parts)) => {
                     if parts.phase == PartsPhase::Asking {
-                        txn.end_asking(*may_suspend, cx.turn);
+                        txn.end_asking(*may_suspend, cx.state);
                     } else {
-                        self.end_concluding(txn, *may_forget, cx.turn);
+                        self.end_concluding(txn, *may_forget, cx.state);
                     }
                 }
                 (Goal::Adoption(of, writes), Phase::Locking) => {
@@ -132,10 +132,10 @@ impl Wide {
                 }
                 (Goal::Adoption(..), Phase::AskingHome(..)) => {
                     // After a failure, the owners of the part start another recovery.
-                    txn.end_commit(cx.turn).ok();
+                    txn.end_commit(cx.state).ok();
                 }
                 (Goal::Locks | Goal::Adoption(..), Phase::Finishing(_)) => {
-                    self.end_delivery(txn, cx.turn);
+                    self.end_delivery(txn, cx.state);
                 }
                 (_, Phase::Ending) => return false,
                 _ => unreachable!("a recovery has only the phases of its goal"),
@@ -149,7 +149,7 @@ impl Wide {
 }
 
 impl Step {
-    fn begin_locking(&mut self, turn: &mut Turn) {
+    fn begin_locking(&mut self, state: &mut NodeState) {
         self.txn.enter(Phase::Locking);
         self.rounds += 1;
         let mode = self.mode();
@@ -157,21 +157,21 @@ impl Step {
         if mode == Mode::Parts
             && self.rounds == 1
             && self.txn.slots.is_empty()
-            && self.only_overwrites(turn)
+            && self.only_overwrites(state)
         {
             self.protocol = Protocol::Parts { awaited: BTreeSet::new(), is_blind: true };
             for key in keys.extract_if(.., |key| !is_hidden(key)) {
-                self.load(&key, None, Hlc::ZERO, Hlc::ZERO, turn);
+                self.load(&key, None, Hlc::ZERO, Hlc::ZERO, state);
             }
         }
         // A request locks first if it shares a hot key and a step with another that does.
         for work in self.works.iter_mut().filter(|it| it.mode() != mode) {
-            work.reroute(Refusal::NeedsLocks(Reason::Conflict), turn);
+            work.reroute(Refusal::NeedsLocks(Reason::Conflict), state);
         }
         if matches!(mode, Mode::Optimistic | Mode::Parts) {
             return self.unread.append(&mut keys);
         }
-        if !turn.keeps(WideRule::LockThenRead) {
+        if !state.keeps(WideRule::LockThenRead) {
             self.read(keys.clone());
         }
         for (slot, keys) in by_slot(keys) {

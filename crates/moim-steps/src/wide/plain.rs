@@ -14,7 +14,7 @@ use moim_protocol::stored::StoredObject;
 use moim_replication::quorums::{Job, LockedWrite, Origin, WideEvent, WideReceiver};
 use moim_state::admitted::{AdmittedRequest, LockState};
 use moim_state::locks::overwrite;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::requests::{Cx, Terms};
 use super::state::Wide;
@@ -26,12 +26,12 @@ impl Wide {
 
     pub(super) fn resume_read(mut job: Job, waited: Outcome, cx: &mut Cx<'_>) {
         if let Outcome::Failed(_) = waited {
-            return cx.delivery.quorums_mut().finish(job.origin, waited, cx.turn);
+            return cx.delivery.quorums_mut().finish(job.origin, waited, cx.state);
         }
         let admitted = &mut job.admitted;
-        admitted.deadline_mono_ms = admitted.deadline(cx.turn).for_second_read();
-        (admitted.lock, admitted.begun) = (LockState::Passed, cx.turn.clock.last());
-        cx.delivery.quorums_mut().begin_read(job, cx.turn);
+        admitted.deadline_mono_ms = admitted.deadline(cx.state).for_second_read();
+        (admitted.lock, admitted.begun) = (LockState::Passed, cx.state.clock.last());
+        cx.delivery.quorums_mut().begin_read(job, cx.state);
     }
 
     /// Continues a write that has met a lock. It waits for the lock, and then reads its key.
@@ -42,32 +42,32 @@ impl Wide {
     ) {
         // The write's level decides how many owners must be reachable.
         let first = &write.job.admitted;
-        let admitted = AdmittedRequest { r: first.w, is_use: false, ..restarted(first, cx.turn) };
+        let admitted = AdmittedRequest { r: first.w, is_use: false, ..restarted(first, cx.state) };
         match event {
             // Other failures would claim that nothing was written.
             WideEvent::Ended(Outcome::Failed(_)) => {
                 let failure = Failure::Timeout {
-                    node: cx.turn.own(),
-                    waited_ms: first.waited_ms(cx.turn.now.mono_ms),
+                    node: cx.state.own(),
+                    waited_ms: first.waited_ms(cx.state.now.mono_ms),
                 };
                 cx.delivery.quorums_mut().finish(
                     write.job.origin,
                     Outcome::Failed(failure),
-                    cx.turn,
+                    cx.state,
                 );
             }
             WideEvent::Ended(_) if write.has_waited => {
                 let origin = Origin::Wide(Box::new(WideReceiver::Write(write)));
-                cx.delivery.quorums_mut().begin_read(Job { origin, admitted }, cx.turn);
+                cx.delivery.quorums_mut().begin_read(Job { origin, admitted }, cx.state);
             }
-            WideEvent::Ended(_) if cx.turn.keeps(WideRule::SetWaits) => {
+            WideEvent::Ended(_) if cx.state.keeps(WideRule::SetWaits) => {
                 write.has_waited = true;
                 Self::await_key(&admitted, WideReceiver::Write(write), cx);
             }
             WideEvent::Read(Some(current)) => {
                 Self::repeat_if_hidden(*write, &current, cx);
             }
-            _ => cx.delivery.quorums_mut().finish(write.job.origin, write.outcome, cx.turn),
+            _ => cx.delivery.quorums_mut().finish(write.job.origin, write.outcome, cx.state),
         }
     }
 
@@ -75,17 +75,17 @@ impl Wide {
         let LockedWrite { job: Job { origin, admitted }, stored, outcome, .. } = write;
         if let (Object::Lww(version), Some(base)) = (stored.whole(), current.header.base())
             && overwrite::hides(base, version.stamp())
-            && cx.turn.is_plausible(base.written)
-            && cx.turn.keeps(WideRule::SetAgain)
+            && cx.state.is_plausible(base.written)
+            && cx.state.keeps(WideRule::SetAgain)
         {
-            cx.turn.clock.observe(base.written);
-            cx.turn.stats.restamped += 1;
-            let job = Job { origin, admitted: restarted(&admitted, cx.turn) };
-            let again = Object::Lww(Version { written: cx.turn.stamp(), ..version });
+            cx.state.clock.observe(base.written);
+            cx.state.stats.restamped += 1;
+            let job = Job { origin, admitted: restarted(&admitted, cx.state) };
+            let again = Object::Lww(Version { written: cx.state.stamp(), ..version });
             let again = StoredObject::new(again);
-            return cx.delivery.quorums_mut().begin_write(job, again, None, cx.turn);
+            return cx.delivery.quorums_mut().begin_write(job, again, None, cx.state);
         }
-        cx.delivery.quorums_mut().finish(origin, outcome, cx.turn);
+        cx.delivery.quorums_mut().finish(origin, outcome, cx.state);
     }
 
     /// Waits until a key is unlocked. That may take a recovery and a takeover, so the wait has two timeouts of its own.
@@ -104,12 +104,12 @@ impl Wide {
 }
 
 /// Returns the same request with its whole timeout, as if it had just arrived.
-fn restarted(admitted: &AdmittedRequest, turn: &Turn) -> AdmittedRequest {
+fn restarted(admitted: &AdmittedRequest, state: &NodeState) -> AdmittedRequest {
     AdmittedRequest {
-        started_mono_ms: turn.now.mono_ms,
-        deadline_mono_ms: turn.now.mono_ms
+        started_mono_ms: state.now.mono_ms,
+        deadline_mono_ms: state.now.mono_ms
             + u64::from(admitted.waited_ms(admitted.deadline_mono_ms)),
-        begun: turn.clock.last(),
+        begun: state.clock.last(),
         lock: LockState::Unseen,
         ..admitted.clone()
     }

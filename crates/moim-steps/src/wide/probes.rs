@@ -7,7 +7,7 @@ use moim_core::ring::Slot;
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::wide::WideMessage;
 use moim_state::owners::{Owners, majority};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// A coordinator must lock its home within this many milliseconds. The home remembers a closed step
 /// for twice as long.
@@ -48,29 +48,29 @@ pub(super) struct Watch {
 }
 
 impl Watches {
-    pub(super) fn on_probed(&mut self, id: RequestKey, is_running: bool, turn: &Turn) {
+    pub(super) fn on_probed(&mut self, id: RequestKey, is_running: bool, state: &NodeState) {
         let watches = self.locks.get_mut(&id).into_iter().chain(self.parts.get_mut(&id));
         for watch in watches.filter(|it| it.ended.is_none()) {
             if is_running {
                 (watch.probes, watch.abandoned_mono_ms) = (0, None);
             } else {
                 (watch.ended, watch.next_mono_ms) =
-                    (Some(turn.clock.last().max(Hlc::from_millis(turn.now.wall_ms))), 0);
+                    (Some(state.clock.last().max(Hlc::from_millis(state.now.wall_ms))), 0);
             }
         }
     }
 }
 
 impl Watch {
-    pub(super) fn new(turn: &Turn) -> Self {
-        let now_ms = turn.now.mono_ms;
+    pub(super) fn new(state: &NodeState) -> Self {
+        let now_ms = state.now.mono_ms;
         Self { since_mono_ms: now_ms, next_mono_ms: now_ms + PROBE_MS, ..Self::default() }
     }
 
     /// Whether the step has had no coordinator for a whole timeout.
-    pub(super) fn is_overdue(&self, turn: &Turn) -> bool {
-        let timeout_ms = u64::from(turn.options.request_timeout_ms);
-        self.abandoned_mono_ms.is_some_and(|it| it + timeout_ms <= turn.now.mono_ms)
+    pub(super) fn is_overdue(&self, state: &NodeState) -> bool {
+        let timeout_ms = u64::from(state.options.request_timeout_ms);
+        self.abandoned_mono_ms.is_some_and(|it| it + timeout_ms <= state.now.mono_ms)
     }
 
     /// Calls [`Self::probe`] at intervals that grow. They stay short if other requests wait for the step.
@@ -78,13 +78,13 @@ impl Watch {
         &mut self,
         id: RequestKey,
         is_blocking: bool,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<u64> {
-        if turn.now.mono_ms < self.next_mono_ms {
+        if state.now.mono_ms < self.next_mono_ms {
             return None;
         }
-        self.next_mono_ms = turn.now.mono_ms + PROBE_MS;
-        let abandoned_ms = self.probe(id, turn)?;
+        self.next_mono_ms = state.now.mono_ms + PROBE_MS;
+        let abandoned_ms = self.probe(id, state)?;
         self.next_mono_ms +=
             (abandoned_ms / 4).min(if is_blocking { SECOND_MS } else { RETRY_MS_MAX });
         Some(abandoned_ms)
@@ -92,55 +92,55 @@ impl Watch {
 
     /// Asks the coordinator about the step. Returns for how many milliseconds the step has been
     /// without one.
-    fn probe(&mut self, id: RequestKey, turn: &mut Turn) -> Option<u64> {
-        let (coordinator, now_ms) = (id.origin.0, turn.now.mono_ms);
-        let is_removed = turn.record().is_some_and(|it| it.is_outsider(coordinator))
-            && !turn.can_ask(coordinator);
+    fn probe(&mut self, id: RequestKey, state: &mut NodeState) -> Option<u64> {
+        let (coordinator, now_ms) = (id.origin.0, state.now.mono_ms);
+        let is_removed = state.record().is_some_and(|it| it.is_outsider(coordinator))
+            && !state.can_ask(coordinator);
         if is_removed {
-            self.ended.get_or_insert_with(|| turn.clock.last());
+            self.ended.get_or_insert_with(|| state.clock.last());
         }
         if self.ended.is_some() {
             self.ended_mono_ms.get_or_insert(now_ms);
         } else {
             self.probes += 1;
-            turn.send_wide(
-                turn.next_hop(coordinator).unwrap_or(coordinator),
-                WideMessage::Probe(id, turn.own()),
+            state.send_wide(
+                state.next_hop(coordinator).unwrap_or(coordinator),
+                WideMessage::Probe(id, state.own()),
             );
         }
-        let is_silent = self.probes * PROBE_MS > u64::from(turn.options.request_timeout_ms);
-        let is_lost = turn.is_lost_with_witness(coordinator) || turn.is_cut_off(coordinator);
+        let is_silent = self.probes * PROBE_MS > u64::from(state.options.request_timeout_ms);
+        let is_lost = state.is_lost_with_witness(coordinator) || state.is_cut_off(coordinator);
         let is_abandoned = self.ended.is_some() || is_silent || is_lost;
         is_abandoned.then(|| now_ms - *self.abandoned_mono_ms.get_or_insert(now_ms))
     }
 
     /// Whether every write of a merging step has reached its owners, and all of them can be asked.
-    pub(super) fn is_settled(&self, owned: &[Slot], turn: &Turn) -> bool {
-        let margin_ms = u64::from(turn.options.request_timeout_ms) + turn.options.max_clock_skew_ms;
+    pub(super) fn is_settled(&self, owned: &[Slot], state: &NodeState) -> bool {
+        let margin_ms = u64::from(state.options.request_timeout_ms) + state.options.max_clock_skew_ms;
         let is_complete = |ended: Hlc| {
-            let partitions = owned.iter().map(|&slot| turn.partitions_in_force().of(slot));
+            let partitions = owned.iter().map(|&slot| state.partitions_in_force().of(slot));
             { partitions }
-                .all(|it| turn.completeness.complete_until(it).millis() > ended.millis() + margin_ms)
+                .all(|it| state.completeness.complete_until(it).millis() > ended.millis() + margin_ms)
         };
         self.ended.is_some_and(is_complete)
-            && turn.placement.other_members().into_iter().all(|it| turn.is_linked(it))
+            && state.placement.other_members().into_iter().all(|it| state.is_linked(it))
     }
 }
 
-pub(super) fn owners_of(namespace: NamespaceId, slot: Slot, turn: &Turn) -> Owners {
-    let Some(policy) = turn.placement.policy(namespace) else { return Owners::new() };
-    let (mut owners, sets) = turn.placement.owners_for(turn.partitions_in_force().of(slot), policy);
+pub(super) fn owners_of(namespace: NamespaceId, slot: Slot, state: &NodeState) -> Owners {
+    let Some(policy) = state.placement.policy(namespace) else { return Owners::new() };
+    let (mut owners, sets) = state.placement.owners_for(state.partitions_in_force().of(slot), policy);
     owners.truncate(sets.in_force.into());
     owners
 }
 
-pub(super) fn is_first_linked_owner(namespace: NamespaceId, slot: Slot, turn: &Turn) -> bool {
-    owners_of(namespace, slot, turn).into_iter().find(|&it| turn.is_linked(it)) == Some(turn.own())
+pub(super) fn is_first_linked_owner(namespace: NamespaceId, slot: Slot, state: &NodeState) -> bool {
+    owners_of(namespace, slot, state).into_iter().find(|&it| state.is_linked(it)) == Some(state.own())
 }
 
 /// Whether most owners of a slot are on this side of a split, or can be reached through a peer.
-pub(super) fn has_majority(namespace: NamespaceId, slot: Slot, turn: &Turn) -> bool {
-    let owners = owners_of(namespace, slot, turn);
-    let reached = owners.iter().filter(|&&owner| !turn.is_cut_off(owner)).count();
+pub(super) fn has_majority(namespace: NamespaceId, slot: Slot, state: &NodeState) -> bool {
+    let owners = owners_of(namespace, slot, state);
+    let reached = owners.iter().filter(|&&owner| !state.is_cut_off(owner)).count();
     reached >= majority(u8::try_from(owners.len()).unwrap_or(u8::MAX)).into()
 }

@@ -6,7 +6,7 @@ use moim_protocol::api::Effect;
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::membership::recoveries;
 use moim_state::locks::{CommitRecord, Lock, LockReply, SlotWrites, State, Verb};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::transaction::{SlotLocks, Transaction};
 
@@ -50,35 +50,35 @@ pub(super) fn lost_outcome(namespace: &str, slot: Slot, lock: &Lock) -> String {
 
 impl Transaction {
     /// Whether a slot may have lost its owners since the step began.
-    pub(super) fn may_have_lost(&self, slot: Slot, turn: &Turn) -> bool {
+    pub(super) fn may_have_lost(&self, slot: Slot, state: &NodeState) -> bool {
         let place = Place {
-            partition: turn.partitions_in_force().of(slot),
+            partition: state.partitions_in_force().of(slot),
             namespace: self.terms.namespace,
         };
-        turn.record()
+        state.record()
             .is_some_and(|it| recoveries(it.version) > self.lock.recoveries || it.is_lost(place))
     }
 
     /// Lists the keys of a step that is cancelled although lost owners may have had its commit record.
-    fn warn_if_record_is_lost(&self, turn: &mut Turn) {
-        let Some(policy) = turn.placement.policy(self.terms.namespace) else { return };
-        if !self.may_have_lost(self.lock.home, turn) {
+    fn warn_if_record_is_lost(&self, state: &mut NodeState) {
+        let Some(policy) = state.placement.policy(self.terms.namespace) else { return };
+        if !self.may_have_lost(self.lock.home, state) {
             return;
         }
         for (_, slot, table) in
-            turn.store.locks.tables().filter(|it| self.slots.contains_key(&it.1))
+            state.store.locks.tables().filter(|it| self.slots.contains_key(&it.1))
         {
             if let Some(lock) = table.find(self.lock.id, State::Held) {
-                turn.effects.push(Effect::Warning(lost_outcome(&policy.name, slot, lock)));
+                state.effects.push(Effect::Warning(lost_outcome(&policy.name, slot, lock)));
             }
         }
     }
 
     /// Continues a recovery with the answer of the home.
-    pub(super) fn end_closing(&mut self, turn: &mut Turn) {
+    pub(super) fn end_closing(&mut self, state: &mut NodeState) {
         let (mut sent, reply) = self.take_home_reply();
         match reply {
-            Ok(LockReply::Closed) => self.warn_if_record_is_lost(turn),
+            Ok(LockReply::Closed) => self.warn_if_record_is_lost(state),
             Ok(LockReply::Record(encoded))
                 if let Ok(record) = CommitRecord::decode(encoded.clone()) =>
             {
@@ -88,7 +88,7 @@ impl Transaction {
             }
             _ => self.slots.clear(),
         }
-        turn.stats.wide_recoveries += u64::from(!self.slots.is_empty());
+        state.stats.wide_recoveries += u64::from(!self.slots.is_empty());
         self.begin_delivery(sent);
     }
 }

@@ -14,7 +14,7 @@ use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::outcome::outcome_of;
 use moim_replication::quorums::{Origin, WideReceiver};
 use moim_state::locks::{Lock, LockReply, LockRequest, Verb};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use crate::delivery::Delivery;
 
@@ -33,7 +33,7 @@ const OVERLOADS_MAX: u8 = 40;
 /// The lower parts of the node, through which wide steps send their requests.
 pub(crate) struct Cx<'a> {
     pub(crate) delivery: &'a mut Delivery,
-    pub(crate) turn: &'a mut Turn,
+    pub(crate) state: &'a mut NodeState,
 }
 
 /// The namespace, levels and timeout of a step's requests.
@@ -61,7 +61,7 @@ impl Terms {
     ) {
         let program = Box::new(request.to_program(slot, named));
         let request = self.request(program.keys[0].clone(), Action::Run(program));
-        cx.delivery.coordinate(origin, request, PAIR_BYTES_MAX, cx.turn);
+        cx.delivery.coordinate(origin, request, PAIR_BYTES_MAX, cx.state);
     }
 
     /// Tells `receiver` when no step that began at or before `age_ms` holds any of `keys` in the slot of `key`, and no
@@ -75,18 +75,18 @@ impl Terms {
         cx: &mut Cx<'_>,
     ) {
         let slot = Slot::of_key(key);
-        let id = RequestKey { origin: (cx.turn.own(), cx.turn.run), number: 0 };
+        let id = RequestKey { origin: (cx.state.own(), cx.state.run), number: 0 };
         let lock = Lock { keys, ..Lock::new(id, slot, age_ms, true) };
         let request = LockRequest { lock, verb: Verb::Wait };
         let origin = Origin::Wide(Box::new(receiver));
-        self.send(slot, named_for_parts(self, key, cx.turn), &request, origin, cx);
+        self.send(slot, named_for_parts(self, key, cx.state), &request, origin, cx);
     }
 }
 
 /// The keys that a wait must name. A step finds the parts of only those keys that it reads. The leader may have adopted
 /// feature level 4 before this node.
-pub(super) fn named_for_parts<'key>(terms: Terms, key: &'key Bytes, turn: &Turn) -> &'key [Bytes] {
-    if turn.placement.is_consistent(terms.namespace) { &[] } else { std::slice::from_ref(key) }
+pub(super) fn named_for_parts<'key>(terms: Terms, key: &'key Bytes, state: &NodeState) -> &'key [Bytes] {
+    if state.placement.is_consistent(terms.namespace) { &[] } else { std::slice::from_ref(key) }
 }
 
 /// The reason why a step cannot use a key.

@@ -11,7 +11,7 @@ use moim_protocol::message::wide::{Delegation, WideMessage};
 use moim_protocol::route::{Reason, Refusal, Route};
 use moim_replication::quorums::{Job, WideReceiver};
 use moim_state::locks::key_with_id;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::delegation::{POLL_MS, Sent, deadline_at};
 use super::queue::Queue;
@@ -35,7 +35,7 @@ impl Wide {
         refused: Option<Reason>,
         cx: &mut Cx<'_>,
     ) {
-        let (programs, limit) = (request.action.programs(), cx.turn.options.updates_per_slot_max);
+        let (programs, limit) = (request.action.programs(), cx.state.options.updates_per_slot_max);
         let longest =
             programs.iter().flat_map(|it| &it.keys).map(Bytes::len).max().unwrap_or(0) as u64;
         let failure = match () {
@@ -48,42 +48,42 @@ impl Wide {
             }
             () => {
                 let sender = Sender::Client(job.origin);
-                let work = Work::new(sender, request, &job.admitted, refused, cx.turn);
-                work.count_route(cx.turn);
+                let work = Work::new(sender, request, &job.admitted, refused, cx.state);
+                work.count_route(cx.state);
                 return self.queue_work(work, cx);
             }
         };
-        cx.delivery.quorums_mut().finish(job.origin, Outcome::Failed(failure), cx.turn);
+        cx.delivery.quorums_mut().finish(job.origin, Outcome::Failed(failure), cx.state);
     }
 
     /// Queues a request for a step, here or on a better coordinator.
     pub(super) fn queue_work(&mut self, mut work: Work, cx: &mut Cx<'_>) {
         work.outcome = None;
-        let is_late = work.deadline_mono_ms <= cx.turn.now.mono_ms;
+        let is_late = work.deadline_mono_ms <= cx.state.now.mono_ms;
         // The router can still divide a bulk command that has used up its time or its conflicts.
         if work.facts.exceeds_locks() && (is_late || self.contested.needs_locks(&work, &[])) {
-            work.reroute(Refusal::NeedsLocks(Reason::Conflict), cx.turn);
+            work.reroute(Refusal::NeedsLocks(Reason::Conflict), cx.state);
         }
         if let Route::Divided(_) = work.route {
             self.reject_work(work, record_too_large(), cx);
         } else if is_late {
-            let timeout = work.timeout(cx.turn);
+            let timeout = work.timeout(cx.state);
             self.reject_work(work, timeout, cx);
-        } else if let Some(work) = self.delegate(work, cx.turn) {
+        } else if let Some(work) = self.delegate(work, cx.state) {
             self.queue.new.push_back(work);
         }
     }
 
     /// Queues a request for its next route.
     pub(super) fn queue_refused(&mut self, mut work: Work, refusal: Refusal, cx: &mut Cx<'_>) {
-        work.reroute(refusal, cx.turn);
+        work.reroute(refusal, cx.state);
         self.queue_work(work, cx);
     }
 
-    pub(super) fn start_wide_steps(&mut self, turn: &mut Turn) {
+    pub(super) fn start_wide_steps(&mut self, state: &mut NodeState) {
         let mut steps = Vec::<Step>::new();
         let previous = self.steps.get(&self.queue.pipeline_step);
-        let is_gathering = previous.is_some_and(|step| step.delays_pipelines(turn));
+        let is_gathering = previous.is_some_and(|step| step.delays_pipelines(state));
         if !is_gathering {
             self.queue.release_gathered();
         }
@@ -91,21 +91,21 @@ impl Wide {
             && let Some(mut work) = self.queue.new.pop_front()
         {
             if work.mode() == Mode::Optimistic {
-                let mut step = Step::for_work(self.next_id(turn), &work, turn);
+                let mut step = Step::for_work(self.next_id(state), &work, state);
                 step.add(work, &[]);
                 self.add_step(step);
                 continue;
             }
-            let may_gather = work.may_gather(turn);
+            let may_gather = work.may_gather(state);
             if may_gather && is_gathering {
                 self.queue.gathered.push(work);
                 continue;
             }
             let hashes: Vec<u64> = work.keys.iter().map(|key| work.key_hash(key)).collect();
             if work.mode() == Mode::Parts && self.contested.needs_locks(&work, &hashes) {
-                work.reroute(Refusal::NeedsLocks(Reason::Conflict), turn);
+                work.reroute(Refusal::NeedsLocks(Reason::Conflict), state);
             }
-            let open = steps.iter().rposition(|step| step.has_room_for(&work, &hashes, turn));
+            let open = steps.iter().rposition(|step| step.has_room_for(&work, &hashes, state));
             let Queue { running_keys, blocked_keys, .. } = &mut self.queue;
             let is_shared = |hash| open.is_some_and(|at| steps[at].named.contains(hash));
             if hashes.iter().any(|it| {
@@ -117,7 +117,7 @@ impl Wide {
             }
             running_keys.extend(&hashes);
             let at = open.unwrap_or_else(|| {
-                steps.push(Step::for_work(self.next_id(turn), &work, turn));
+                steps.push(Step::for_work(self.next_id(state), &work, state));
                 steps.len() - 1
             });
             steps[at].add(work, &hashes);
@@ -140,16 +140,16 @@ impl Wide {
     ) {
         match denial {
             Denial::Busy(coordinator, keys) => {
-                cx.turn.stats.wide_conflicts += 1;
-                self.delegations.note_rival(&work, key, coordinator, cx.turn);
+                cx.state.stats.wide_conflicts += 1;
+                self.delegations.note_rival(&work, key, coordinator, cx.state);
                 if !work.keys.contains(key) && !is_hidden(key) {
                     work.keys.push(key.clone());
                 }
-                let Some(work) = self.delegate(work, cx.turn) else { return };
-                let number = self.next_id(cx.turn).number;
+                let Some(work) = self.delegate(work, cx.state) else { return };
+                let number = self.next_id(cx.state).number;
                 let age_ms = if work.mode() == Mode::Parts { u64::MAX } else { work.age_ms };
                 let receiver = WideReceiver::Work(number);
-                work.terms(cx.turn).await_unlocked(key, keys, age_ms, receiver, cx);
+                work.terms(cx.state).await_unlocked(key, keys, age_ms, receiver, cx);
                 self.queue.waiting.insert(number, work);
             }
             Denial::Changed if matches!(work.route, Route::Reread | Route::Parts) => {
@@ -160,7 +160,7 @@ impl Wide {
             }
             // A merging step may not see the receipt.
             Denial::NoMajority if work.receipt.is_some() => {
-                let timeout = work.timeout(cx.turn);
+                let timeout = work.timeout(cx.state);
                 self.reject_work(work, timeout, cx);
             }
             Denial::NoMajority => self.queue_refused(work, Refusal::NoMajority, cx),
@@ -202,11 +202,11 @@ impl Wide {
     /// Ends a request that has had no effect on this coordinator.
     pub(super) fn reject_work(&mut self, work: Work, failed: Outcome, cx: &mut Cx<'_>) {
         // The other coordinator may run the request until its deadline.
-        if work.is_in_doubt() && cx.turn.now.mono_ms < work.deadline_mono_ms {
+        if work.is_in_doubt() && cx.state.now.mono_ms < work.deadline_mono_ms {
             return self.queue.failed.push(work);
         }
         let failed = match failed {
-            _ if work.is_in_doubt() => work.timeout(cx.turn),
+            _ if work.is_in_doubt() => work.timeout(cx.state),
             Outcome::Failed(_) if !work.is_alone => failed,
             error => work.outcome_of(vec![error]).expect("there is one outcome"),
         };
@@ -222,9 +222,9 @@ impl Wide {
         cx: &mut Cx<'_>,
     ) {
         match work.sender {
-            Sender::Client(origin) => cx.delivery.quorums_mut().finish(origin, outcome, cx.turn),
+            Sender::Client(origin) => cx.delivery.quorums_mut().finish(origin, outcome, cx.state),
             Sender::Node(node, op) => {
-                self.delegations.answer(node, op, answer(op, Box::new(outcome)), cx.turn);
+                self.delegations.answer(node, op, answer(op, Box::new(outcome)), cx.state);
             }
         }
     }
@@ -236,9 +236,9 @@ impl Wide {
         let queued =
             queue.new.iter_mut().chain(&mut queue.blocked).chain(queue.waiting.values_mut());
         for work in queued.chain(self.steps.values_mut().flat_map(|it| &mut it.works)) {
-            work.extend(self.delegations.latest_deadline(work), cx.turn);
+            work.extend(self.delegations.latest_deadline(work), cx.state);
         }
-        let is_late = |work: &Work| work.deadline_mono_ms <= cx.turn.now.mono_ms;
+        let is_late = |work: &Work| work.deadline_mono_ms <= cx.state.now.mono_ms;
         if queue.blocked.iter().any(is_late) {
             queue.unblock();
         }
@@ -248,13 +248,13 @@ impl Wide {
         due.extend(queue.waiting.extract_if(.., |_, work| is_late(work)).map(|(_, work)| work));
         for step in self.steps.values_mut() {
             let list = if step.may_have_committed() { &mut unknown } else { &mut due };
-            list.append(&mut step.take_late(cx.turn));
+            list.append(&mut step.take_late(cx.state));
         }
         for work in late.into_iter().chain(due) {
             self.queue_work(work, cx);
         }
         for work in unknown {
-            let timeout = work.timeout(cx.turn);
+            let timeout = work.timeout(cx.state);
             self.end_work(work, timeout, |op, _| WideMessage::Unknown(op), cx);
         }
     }
@@ -263,10 +263,10 @@ impl Wide {
     pub(super) fn answer_works(&mut self, step: &mut Step, is_done: bool, cx: &mut Cx<'_>) {
         for mut work in std::mem::take(&mut step.works) {
             if is_done && let Some(mut outcome) = work.outcome.take() {
-                cx.turn.publish_ticketed(&mut outcome);
+                cx.state.publish_ticketed(&mut outcome);
                 self.end_work(work, outcome, WideMessage::Done, cx);
             } else {
-                let timeout = work.timeout(cx.turn);
+                let timeout = work.timeout(cx.state);
                 self.end_work(work, timeout, |op, _| WideMessage::Unknown(op), cx);
             }
         }
@@ -279,35 +279,35 @@ impl Wide {
     }
 
     /// Passes a request on if a better coordinator is known. Otherwise returns it.
-    fn delegate(&mut self, mut work: Work, turn: &mut Turn) -> Option<Work> {
+    fn delegate(&mut self, mut work: Work, state: &mut NodeState) -> Option<Work> {
         let may_leave = matches!(work.mode(), Mode::Parts | Mode::LockFirst)
             && work.delegations_left > 0
             && !work.is_alone;
-        let coordinator = self.delegations.coordinator_of(&work, turn);
+        let coordinator = self.delegations.coordinator_of(&work, state);
         let Some(coordinator) =
             coordinator.filter(|_| may_leave && work.weight() <= DELEGATED_BYTES_MAX)
         else {
             return Some(work);
         };
         if let Sender::Node(node, op) = work.sender {
-            self.delegations.answer(node, op, WideMessage::Declined(op, Some(coordinator)), turn);
+            self.delegations.answer(node, op, WideMessage::Declined(op, Some(coordinator)), state);
             return None;
         }
-        let receipt = key_with_id(Hidden::Receipt, Slot::of_key(&work.keys[0]), self.next_id(turn));
-        let op = turn.next_op();
+        let receipt = key_with_id(Hidden::Receipt, Slot::of_key(&work.keys[0]), self.next_id(state));
+        let op = state.next_op();
         let delegation = Delegation {
             request: work.request.clone(),
             receipt: work.receipt.insert(receipt).clone(),
             pair_bytes_max: work.pair_bytes_max,
             age_ms: work.age_ms,
-            deadline: deadline_at(coordinator, &work, turn),
+            deadline: deadline_at(coordinator, &work, state),
         };
         work.delegations_left -= 1;
-        turn.stats.wide_delegations += 1;
-        turn.send_wide(coordinator, WideMessage::Delegate(op, Box::new(delegation)));
+        state.stats.wide_delegations += 1;
+        state.send_wide(coordinator, WideMessage::Delegate(op, Box::new(delegation)));
         self.delegations
             .sent
-            .insert(op, Sent { work, coordinator, poll_mono_ms: turn.now.mono_ms + POLL_MS });
+            .insert(op, Sent { work, coordinator, poll_mono_ms: state.now.mono_ms + POLL_MS });
         None
     }
 }

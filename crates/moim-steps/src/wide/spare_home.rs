@@ -11,7 +11,7 @@ use moim_core::hidden::Hidden;
 use moim_core::ring::Slot;
 use moim_protocol::outcome::each_result;
 use moim_state::locks::key_with_id;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::state::Wide;
 use super::step::{Protocol, Step};
@@ -25,16 +25,16 @@ const CANDIDATES: u16 = 64;
 
 impl Wide {
     /// Moves the home of a step that has not locked anything yet, if the step may publish.
-    pub(super) fn choose_spare_home(&self, step: &mut Step, turn: &Turn) {
+    pub(super) fn choose_spare_home(&self, step: &mut Step, state: &NodeState) {
         if step.rounds > 0
-            || turn.now.mono_ms >= self.publishes_until_mono_ms
+            || state.now.mono_ms >= self.publishes_until_mono_ms
             || !may_move_home(step)
         {
             return;
         }
         step.protocol = Protocol::LockFirst { has_sought_spare_home: true };
         let used: BTreeSet<Slot> = step.unlocked.iter().map(|key| Slot::of_key(key)).collect();
-        let partitions = turn.partitions_in_force();
+        let partitions = state.partitions_in_force();
         let home = step.txn.lock.home;
         // A slot of the same partition needs no further owners.
         let mut neighbours = (1..CANDIDATES).filter_map(|it| Slot::new(home.get() ^ it));
@@ -47,7 +47,7 @@ impl Wide {
     }
 
     /// Whether a step whose programs have run must start again with a spare home.
-    pub(super) fn needs_spare_home(&mut self, step: &mut Step, turn: &Turn) -> bool {
+    pub(super) fn needs_spare_home(&mut self, step: &mut Step, state: &NodeState) -> bool {
         let mut publishes = false;
         for outcome in step.works.iter_mut().filter_map(|it| it.outcome.as_mut()) {
             each_result(outcome, &mut |result| {
@@ -55,7 +55,7 @@ impl Wide {
             });
         }
         if publishes {
-            self.publishes_until_mono_ms = turn.now.mono_ms + EXPECTED_MS;
+            self.publishes_until_mono_ms = state.now.mono_ms + EXPECTED_MS;
         }
         publishes && may_move_home(step)
     }

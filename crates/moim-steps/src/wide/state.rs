@@ -9,7 +9,7 @@ use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::OpId;
 use moim_replication::quorums::{WideCall, WideEvent, WideReceiver};
 use moim_state::locks::parts::PartId;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::delegation::Delegations;
 use super::parts::hot_keys::Contested;
@@ -65,9 +65,9 @@ impl Wide {
     }
 
     /// Issues the id of a step or a receipt.
-    pub(super) fn next_id(&mut self, turn: &Turn) -> RequestKey {
+    pub(super) fn next_id(&mut self, state: &NodeState) -> RequestKey {
         self.last_number += 1;
-        RequestKey { origin: (turn.own(), turn.run), number: self.last_number }
+        RequestKey { origin: (state.own(), state.run), number: self.last_number }
     }
 
     /// Removes the record that this node's last step has left in a slot.
@@ -97,10 +97,10 @@ impl Wide {
     }
 
     /// Continues a step in the next millisecond.
-    pub(super) fn pause(&mut self, step: &Step, turn: &mut Turn) {
+    pub(super) fn pause(&mut self, step: &Step, state: &mut NodeState) {
         self.paused.0.push(step.txn.number);
-        self.paused.1 = turn.now.mono_ms;
-        turn.timers.set(turn.now.mono_ms + 1, Timer::Updates);
+        self.paused.1 = state.now.mono_ms;
+        state.timers.set(state.now.mono_ms + 1, Timer::Updates);
     }
 
     pub(super) fn add_recovery(&mut self, txn: Transaction, goal: Goal) {

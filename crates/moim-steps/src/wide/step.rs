@@ -12,7 +12,7 @@ use moim_protocol::membership::recoveries;
 use moim_protocol::read_window::ReadWindow;
 use moim_replication::quorums::{KeyRead, WideCall};
 use moim_state::locks::Lock;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::parts::state::PartsPhase;
 use super::remote_pages::Elements;
@@ -116,15 +116,15 @@ pub(super) struct Step {
 
 impl Step {
     /// Returns an empty step whose home is the slot of this request's first key.
-    pub(super) fn for_work(id: RequestKey, work: &Work, turn: &Turn) -> Self {
+    pub(super) fn for_work(id: RequestKey, work: &Work, state: &NodeState) -> Self {
         let home = Slot::of_key(&work.keys[0]);
         let mut lock = Lock::new(id, home, work.age_ms, work.mode() == Mode::Merging);
-        lock.recoveries = recoveries(turn.placement.version());
-        let terms = work.terms(turn);
-        let is_consistent = turn.placement.is_consistent(terms.namespace);
-        let own_time = turn.clock.last().max(Hlc::from_millis(turn.now.wall_ms)).next();
+        lock.recoveries = recoveries(state.placement.version());
+        let terms = work.terms(state);
+        let is_consistent = state.placement.is_consistent(terms.namespace);
+        let own_time = state.clock.last().max(Hlc::from_millis(state.now.wall_ms)).next();
         Self {
-            txn: Transaction::new(id.number, lock, terms, turn),
+            txn: Transaction::new(id.number, lock, terms, state),
             protocol: match work.mode() {
                 Mode::Optimistic => Protocol::Optimistic(Verification::default()),
                 Mode::Parts => Protocol::Parts { awaited: BTreeSet::new(), is_blind: false },
@@ -150,7 +150,7 @@ impl Step {
             runs: 0,
             begun: if is_consistent { Hlc::ZERO } else { own_time },
             now_ms: None,
-            progress_mono_ms: turn.now.mono_ms,
+            progress_mono_ms: state.now.mono_ms,
             freed_keys: 0,
         }
     }
@@ -160,7 +160,7 @@ impl Step {
         self.programs == 1
     }
 
-    pub(super) fn has_room_for(&self, work: &Work, hashes: &[u64], turn: &Turn) -> bool {
+    pub(super) fn has_room_for(&self, work: &Work, hashes: &[u64], state: &NodeState) -> bool {
         let has_room_for_keys = || {
             let new = hashes.iter().filter(|it| !self.named.contains(it)).count();
             self.named.len() + new
@@ -173,7 +173,7 @@ impl Step {
                 (Mode::Parts, Mode::LockFirst) | (Mode::LockFirst, Mode::Parts)
             ) && hashes.iter().any(|it| self.named.contains(it))
         };
-        self.txn.terms == work.terms(turn)
+        self.txn.terms == work.terms(state)
             && (self.mode() == work.mode() || may_mix())
             && !work.is_alone
             && !self.works[0].is_alone
@@ -210,8 +210,8 @@ impl Step {
     }
 
     /// Removes the requests whose time is over.
-    pub(super) fn take_late(&mut self, turn: &Turn) -> Vec<Work> {
-        let (now_ms, timeout_ms) = (turn.now.mono_ms, u64::from(turn.options.request_timeout_ms));
+    pub(super) fn take_late(&mut self, state: &NodeState) -> Vec<Work> {
+        let (now_ms, timeout_ms) = (state.now.mono_ms, u64::from(state.options.request_timeout_ms));
         let is_long = self.answered + self.txn.awaited + self.txn.calls.len() > SHORT_CALLS
             || self.runs > SHORT_RUNS;
         // A call may take as long as its own timeout allows.
@@ -255,11 +255,11 @@ impl Step {
         self.txn.begin_delivery(SentWrites::default());
     }
 
-    pub(super) fn count_commit(&self, turn: &mut Turn) {
-        turn.stats.wide_steps += 1;
-        turn.stats.wide_requests += self.works.len() as u64;
-        turn.stats.wide_keys += (self.keys.len() + self.freed_keys) as u64;
-        turn.stats.wide_rounds += u64::from(self.rounds);
+    pub(super) fn count_commit(&self, state: &mut NodeState) {
+        state.stats.wide_steps += 1;
+        state.stats.wide_requests += self.works.len() as u64;
+        state.stats.wide_keys += (self.keys.len() + self.freed_keys) as u64;
+        state.stats.wide_rounds += u64::from(self.rounds);
     }
 
     /// Queues the reads of these keys.

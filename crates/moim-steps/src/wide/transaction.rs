@@ -9,7 +9,7 @@ use moim_core::NodeId;
 use moim_core::ring::Slot;
 use moim_replication::quorums::{Origin, WideCall, WideReceiver};
 use moim_state::locks::{CommitRecord, Lock, Verb};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::parts::state::{Parts, PartsPhase};
 use super::requests::{Denial, SlotReply, Terms};
@@ -80,7 +80,7 @@ pub(super) struct Transaction {
 }
 
 impl Transaction {
-    pub(super) fn new(number: u64, lock: Lock, terms: Terms, turn: &Turn) -> Self {
+    pub(super) fn new(number: u64, lock: Lock, terms: Terms, state: &NodeState) -> Self {
         Self {
             number,
             lock,
@@ -90,7 +90,7 @@ impl Transaction {
             calls: VecDeque::new(),
             awaited: 0,
             delayed: Vec::new(),
-            started_mono_ms: turn.now.mono_ms,
+            started_mono_ms: state.now.mono_ms,
         }
     }
 

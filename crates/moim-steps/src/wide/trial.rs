@@ -18,7 +18,7 @@ use moim_protocol::program::{Program, Watched};
 use moim_protocol::rule::WideRule;
 use moim_protocol::wire::submission::{decode_outcome, encode_outcome};
 use moim_state::locks::hidden_edit;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_state::node_state::wake_ups::has_elements;
 use moim_state::wanted::{self, Wanted};
 
@@ -76,21 +76,21 @@ impl Trial {
 }
 
 impl Step {
-    fn has_time_for_rounds(&self, turn: &Turn) -> bool {
-        turn.now.mono_ms < self.txn.started_mono_ms + DISCOVERY_MS
+    fn has_time_for_rounds(&self, state: &NodeState) -> bool {
+        state.now.mono_ms < self.txn.started_mono_ms + DISCOVERY_MS
     }
 
-    fn new_trial(&mut self, limit: usize, turn: &Turn) -> Trial {
+    fn new_trial(&mut self, limit: usize, state: &NodeState) -> Trial {
         let across_slots =
             |rules| Rules { slot: None, reads_before_writes: true, renames_pages: false, ..rules };
         let mut keys = runner::new_keys(
             (self.txn.terms.namespace, &[]),
             self.has_first_owners,
             across_slots,
-            turn,
+            state,
         );
         // In the last round the runner rejects a program that meets unread keys, so its writes must be undone.
-        if self.rounds <= ROUNDS_FACTOR * runner::ROUNDS_MAX || self.has_time_for_rounds(turn) {
+        if self.rounds <= ROUNDS_FACTOR * runner::ROUNDS_MAX || self.has_time_for_rounds(state) {
             keys = keys.for_trial();
         }
         preview::offer(
@@ -99,14 +99,14 @@ impl Step {
             self.txn.terms.namespace,
             Stored::SomeKeys,
             Unstored::default,
-            turn,
+            state,
         );
         for (key, read) in &self.keys {
             keys.load(key.clone(), read.held.clone());
         }
         self.runs += 1;
         let now_ms = *self.now_ms.get_or_insert_with(|| {
-            if self.is_consistent { self.begun.millis() } else { turn.now.wall_ms }
+            if self.is_consistent { self.begun.millis() } else { state.now.wall_ms }
         });
         Trial { keys, now_ms, limit, ..Trial::default() }
     }
@@ -117,13 +117,13 @@ impl Step {
         work: &Work,
         trial: &mut Trial,
         scripts: &mut dyn ScriptEngine,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Outcome> {
         if let Some(Held::Value(receipt)) =
             work.receipt.as_ref().and_then(|key| trial.keys.stored(key))
         {
             return Some(
-                decode_outcome(receipt.bytes.clone()).unwrap_or_else(|_| work.timeout(turn)),
+                decode_outcome(receipt.bytes.clone()).unwrap_or_else(|_| work.timeout(state)),
             );
         }
         trial.keys.limit_pairs(work.pair_bytes_max);
@@ -131,14 +131,14 @@ impl Step {
         while let Some(program) =
             runner::next_program(work.programs(), &results).filter(|_| !trial.is_full())
         {
-            let outcome = self.run_program(program, trial, scripts, turn).unwrap_or_else(|| {
+            let outcome = self.run_program(program, trial, scripts, state).unwrap_or_else(|| {
                 trial.complete.get_or_insert(trial.programs);
                 Outcome::Ran(ProgramResult::WatchedKeyChanged)
             });
             if program.code.wants_wake_up && !has_elements(&outcome) {
                 trial
                     .awaited
-                    .extend(program.keys.iter().map(|key| (key.clone(), work.client_node(turn))));
+                    .extend(program.keys.iter().map(|key| (key.clone(), work.client_node(state))));
             }
             trial.programs += 1;
             trial.reply_bytes += runner::reply_bytes(&outcome);
@@ -146,7 +146,7 @@ impl Step {
         }
         let outcome = work.outcome_of(results)?;
         if let Some(key) =
-            work.receipt.clone().filter(|_| trial.complete.is_none() && turn.keeps(WideRule::Once))
+            work.receipt.clone().filter(|_| trial.complete.is_none() && state.keeps(WideRule::Once))
         {
             let expires_ms = trial.now_ms
                 + work.deadline_mono_ms.saturating_sub(self.txn.started_mono_ms)
@@ -167,28 +167,28 @@ impl Step {
         program: &Program,
         trial: &mut Trial,
         scripts: &mut dyn ScriptEngine,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Outcome> {
         if self.is_consistent {
             trial.keys.set_fencing_number(fencing_number(self.begun) + trial.programs as u64);
         }
         let runner = Runner {
             rounds: (self.rounds - 1) / ROUNDS_FACTOR,
-            has_time: self.has_time_for_rounds(turn),
+            has_time: self.has_time_for_rounds(state),
             ..Runner::new(trial.now_ms, Edits::Joined)
         };
         let run = runner.run(
             runner::Work::Program(program),
             (&mut trial.keys, &mut Wanted::default()),
-            &|watched, key, turn| self.is_unchanged(watched, key, turn),
+            &|watched, key, state| self.is_unchanged(watched, key, state),
             scripts,
-            turn,
+            state,
         );
         trial.spent_ns += trial.keys.spent_ns();
         trial.stubs.extend(trial.keys.wanted().keys().cloned());
         match run {
             Run::Done(outcome) | Run::Rejected(outcome) => return Some(outcome),
-            Run::Load(_) if self.rounds > 1 && !turn.keeps(WideRule::RunAgain) => {
+            Run::Load(_) if self.rounds > 1 && !state.keeps(WideRule::RunAgain) => {
                 return Some(Outcome::Ran(ProgramResult::of("$-1\r\n")));
             }
             Run::Load(unread) => {
@@ -206,12 +206,12 @@ impl Step {
         None
     }
 
-    fn is_unchanged(&self, watched: &Watched, key: &[u8], turn: &Turn) -> bool {
+    fn is_unchanged(&self, watched: &Watched, key: &[u8], state: &NodeState) -> bool {
         let Some(read) = self.keys.get(key) else { return false };
         if self.is_consistent {
             matches!(watched.context, Some(Context::Lww(seen)) if read.last_change <= seen)
         } else {
-            is_unchanged(watched, read.header.as_ref(), read.complete, turn)
+            is_unchanged(watched, read.header.as_ref(), read.complete, state)
         }
     }
 }
@@ -235,7 +235,7 @@ impl Wide {
             };
             trial = shorter;
         }
-        let limit_bytes = cx.turn.options.step_bytes_max;
+        let limit_bytes = cx.state.options.step_bytes_max;
         if !trial.stubs.is_empty() && step.large_bytes(&trial.stubs) > limit_bytes {
             trial.rejection = Some(outcome_of(wanted::too_large(limit_bytes)));
         }
@@ -243,23 +243,23 @@ impl Wide {
             return self.reject_step(step, rejection, cx);
         }
         if trial.complete.is_some() {
-            trial.stubs.iter().for_each(|key| step.want_elements(key, cx.turn));
+            trial.stubs.iter().for_each(|key| step.want_elements(key, cx.state));
             if !trial.unread.is_empty() {
                 step.unlocked = trial.unread;
                 step.txn.enter(Phase::Starting);
             }
-            return self.await_pages(step, cx.turn);
+            return self.await_pages(step, cx.state);
         }
         for work in step.works.extract_if(.., |work| work.outcome.is_none()).collect::<Vec<_>>() {
             self.queue_work(work, cx);
         }
-        if self.needs_spare_home(step, cx.turn) {
+        if self.needs_spare_home(step, cx.state) {
             return self.cancel(step, cx);
         }
         if step.mode() != Mode::Optimistic {
             return self.begin_commit(step, trial.keys, trial.awaited, trial.programs, cx);
         }
-        step.begin_verification(cx.turn);
+        step.begin_verification(cx.state);
     }
 
     /// Runs at most `limit` programs. Returns `None` if a request has had to leave the step.
@@ -270,9 +270,9 @@ impl Wide {
         scripts: &mut dyn ScriptEngine,
         cx: &mut Cx<'_>,
     ) -> Option<Trial> {
-        let (mut trial, mut is_valid) = (step.new_trial(limit, cx.turn), true);
+        let (mut trial, mut is_valid) = (step.new_trial(limit, cx.state), true);
         for mut work in std::mem::take(&mut step.works) {
-            work.outcome = step.run_work(&work, &mut trial, scripts, cx.turn);
+            work.outcome = step.run_work(&work, &mut trial, scripts, cx.state);
             if let Some(key) = trial.denied.take() {
                 is_valid = false;
                 self.on_denied(work, &key, step.denied[&key].clone(), cx);

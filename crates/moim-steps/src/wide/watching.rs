@@ -16,7 +16,7 @@ use moim_protocol::consensus::RequestKey;
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::{Origin, WideCall};
 use moim_state::locks::{Lock, LockRequest, State, Verb, table_key};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::probes::{HOME_MS_MAX, SECOND_MS, Watch, has_majority, is_first_linked_owner};
 use super::recovery::Goal;
@@ -42,9 +42,9 @@ struct Entries {
     blocking: Vec<Slot>,
 }
 
-fn entries_by_step(turn: &Turn) -> SlabMap<RequestKey, Entries> {
+fn entries_by_step(state: &NodeState) -> SlabMap<RequestKey, Entries> {
     let mut steps = SlabMap::new();
-    for (place, slot, table) in turn.store.locks.tables() {
+    for (place, slot, table) in state.store.locks.tables() {
         for lock in &table.0 {
             let entries = steps.entry(lock.id).or_insert_with(|| Entries {
                 namespace: place.namespace,
@@ -53,7 +53,7 @@ fn entries_by_step(turn: &Turn) -> SlabMap<RequestKey, Entries> {
                 blocking: Vec::new(),
             });
             // A suspended lock has two entries in its table.
-            if turn.placement.owns_place(place) && entries.owned.last() != Some(&slot) {
+            if state.placement.owns_place(place) && entries.owned.last() != Some(&slot) {
                 entries.owned.push(slot);
             }
             if table.blocking(false).any(|it| std::ptr::eq(it, lock)) {
@@ -66,14 +66,14 @@ fn entries_by_step(turn: &Turn) -> SlabMap<RequestKey, Entries> {
 
 impl Wide {
     /// For how long this node has held its oldest entry of a lock table or open part, in milliseconds.
-    pub fn oldest_lock_ms(&self, turn: &Turn) -> u64 {
+    pub fn oldest_lock_ms(&self, state: &NodeState) -> u64 {
         let parts =
-            turn.store.locks.parts.open().filter_map(|it| self.watches.parts.get(&it.head.id));
+            state.store.locks.parts.open().filter_map(|it| self.watches.parts.get(&it.head.id));
         self.watches
             .locks
             .values()
             .chain(parts)
-            .map(|it| turn.now.mono_ms - it.since_mono_ms)
+            .map(|it| state.now.mono_ms - it.since_mono_ms)
             .max()
             .unwrap_or(0)
     }
@@ -83,26 +83,26 @@ impl Wide {
             self.watches.skipped_ticks -= 1;
             return;
         }
-        let steps = entries_by_step(cx.turn);
+        let steps = entries_by_step(cx.state);
         let entries: usize = steps.values().map(|it| it.owned.len()).sum();
         self.watches.skipped_ticks = SKIPPED_TICKS_MAX.min(entries / ENTRIES_PER_TICK);
         let mut known = std::mem::take(&mut self.watches.locks);
-        let may_recover = cx.turn.admission().is_ok() && cx.turn.keeps(WideRule::Resolve);
+        let may_recover = cx.state.admission().is_ok() && cx.state.keeps(WideRule::Resolve);
         // Repairs must leave room for the requests of the recoveries, which would otherwise be rejected every time.
-        let mut repairs_left = cx.turn.options.operations_max / 2;
-        cx.turn.store.locks.stuck.clear();
+        let mut repairs_left = cx.state.options.operations_max / 2;
+        cx.state.store.locks.stuck.clear();
         for (id, entries) in steps {
-            let mut watch = known.remove(&id).unwrap_or_else(|| Watch::new(cx.turn));
+            let mut watch = known.remove(&id).unwrap_or_else(|| Watch::new(cx.state));
             if may_recover
                 && let Some(abandoned_ms) =
-                    watch.probe_if_due(id, !entries.blocking.is_empty(), cx.turn)
+                    watch.probe_if_due(id, !entries.blocking.is_empty(), cx.state)
             {
                 self.recover(&entries, &mut watch, abandoned_ms, &mut repairs_left, cx);
             }
             let phase = self.recoveries.get(&watch.step).map(|it| &it.txn.phase);
-            if watch.is_overdue(cx.turn) && !matches!(phase, Some(Phase::Finishing(_))) {
+            if watch.is_overdue(cx.state) && !matches!(phase, Some(Phase::Finishing(_))) {
                 let slots = entries.blocking.iter().map(|&it| (entries.namespace, it));
-                cx.turn.store.locks.stuck.extend(slots);
+                cx.state.store.locks.stuck.extend(slots);
             }
             self.watches.locks.insert(id, watch);
         }
@@ -110,13 +110,13 @@ impl Wide {
 
     /// Reads the tables that a recovery has not changed here. This owner may be cut off from their leaders.
     fn repair_tables(entries: &Entries, repairs_left: &mut usize, cx: &mut Cx<'_>) {
-        if cx.turn.placement.is_consistent(entries.namespace) {
+        if cx.state.placement.is_consistent(entries.namespace) {
             return;
         }
         for &slot in entries.owned.iter().take(REPAIRS_MAX.min(*repairs_left)) {
             *repairs_left -= 1;
-            if let Some(target) = cx.turn.placement.locate(entries.namespace, &table_key(slot)) {
-                cx.delivery.repair_orphan(&target, cx.turn);
+            if let Some(target) = cx.state.placement.locate(entries.namespace, &table_key(slot)) {
+                cx.delivery.repair_orphan(&target, cx.state);
             }
         }
     }
@@ -130,25 +130,25 @@ impl Wide {
         cx: &mut Cx<'_>,
     ) {
         let Entries { namespace, ref lock, .. } = *entries;
-        let is_first = |&slot: &Slot| is_first_linked_owner(namespace, slot, cx.turn);
+        let is_first = |&slot: &Slot| is_first_linked_owner(namespace, slot, cx.state);
         if abandoned_ms < SECOND_MS && !entries.owned.iter().any(is_first) {
             return;
         }
         let level = (!lock.is_merging).then_some(Level::Quorum);
         let mut terms = Terms { namespace, r: level, w: level, timeout_ms: None };
-        let is_sloppy = cx.turn.placement.policy(namespace).is_some_and(|it| it.sloppy);
+        let is_sloppy = cx.state.placement.policy(namespace).is_some_and(|it| it.sloppy);
         let must_wait = if lock.is_merging {
-            !watch.is_settled(&entries.owned, cx.turn) && cx.turn.keeps(WideRule::Settle)
+            !watch.is_settled(&entries.owned, cx.state) && cx.state.keeps(WideRule::Settle)
         } else {
-            !has_majority(namespace, lock.home, cx.turn)
+            !has_majority(namespace, lock.home, cx.state)
         };
         if must_wait || entries.owned.is_empty() {
             let is_split = must_wait
                 && is_sloppy
                 && abandoned_ms >= SECOND_MS
-                && cx.turn.keeps(WideRule::Suspend);
+                && cx.state.keeps(WideRule::Suspend);
             for &slot in &entries.blocking {
-                if lock.is_merging || (is_split && has_majority(namespace, slot, cx.turn)) {
+                if lock.is_merging || (is_split && has_majority(namespace, slot, cx.state)) {
                     let request = LockRequest { lock: lock.clone(), verb: Verb::Suspend };
                     terms.send(slot, &[], &request, Origin::Nobody, cx);
                 }
@@ -161,16 +161,16 @@ impl Wide {
         if watch.step > 0 {
             Self::repair_tables(entries, repairs_left, cx);
         }
-        if lock.is_merging && cx.turn.keeps(WideRule::Settle) {
+        if lock.is_merging && cx.state.keeps(WideRule::Settle) {
             (terms.r, terms.w) = (Some(Level::All), Some(Level::All));
         }
-        watch.step = self.next_id(cx.turn).number;
-        let mut txn = Transaction::new(watch.step, lock.clone(), terms, cx.turn);
+        watch.step = self.next_id(cx.state).number;
+        let mut txn = Transaction::new(watch.step, lock.clone(), terms, cx.state);
         let others = entries.owned.iter().filter(|&&it| it != lock.home);
         txn.slots.extend(others.map(|&it| (it, SlotLocks::default())));
-        if cx.turn.keeps(WideRule::AskHome) || txn.slots.is_empty() {
+        if cx.state.keeps(WideRule::AskHome) || txn.slots.is_empty() {
             let has_ended = watch.ended.is_some()
-                || cx.turn.now.mono_ms > watch.since_mono_ms + 2 * HOME_MS_MAX;
+                || cx.state.now.mono_ms > watch.since_mono_ms + 2 * HOME_MS_MAX;
             txn.enter(Phase::AskingHome(SentWrites::default(), None));
             txn.calls.push_back(WideCall::Home(Verb::Close { has_ended }));
         } else {

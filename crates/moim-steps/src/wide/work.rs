@@ -13,7 +13,7 @@ use moim_protocol::route::{Facts, Kind, Reason, Refusal, Route, choose};
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::Origin;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::{Deadline, Turn};
+use moim_state::node_state::{Deadline, NodeState};
 
 use super::parts::bulk::shares_steps;
 use super::probes::owners_of;
@@ -94,7 +94,7 @@ impl Work {
         request: Request,
         admitted: &AdmittedRequest,
         refused: Option<Reason>,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Self {
         let programs = request.action.programs();
         let mut known = BTreeSet::new();
@@ -104,19 +104,19 @@ impl Work {
             .filter(|&key| known.insert(key))
             .cloned()
             .collect();
-        let mut facts = route_facts::across_slots(&request, admitted, turn);
+        let mut facts = route_facts::across_slots(&request, admitted, state);
         facts.is_bulk = matches!(programs, [only] if only.is_bulk());
         facts.prefers_shared_step = facts.is_bulk && shares_steps(&programs[0]);
         // A blocking command usually writes nothing.
         facts.has_unfit_owner = facts.kind == Kind::Update
             && !facts.is_consistent
             && !programs.iter().any(|it| it.code.wants_wake_up)
-            && !are_groups_fit(&request, facts.total.keys, turn);
+            && !are_groups_fit(&request, facts.total.keys, state);
         facts.refusal = Some(match (&sender, facts.kind) {
             // A read is delegated only when it needs locks.
             (Sender::Node(..), Kind::Read) => Refusal::NeedsLocks(Reason::Conflict),
             (_, Kind::Update | Kind::BlockingRead)
-                if turn.options.locks_at_set_levels && request.w.is_some() =>
+                if state.options.locks_at_set_levels && request.w.is_some() =>
             {
                 Refusal::NeedsLocks(Reason::Level)
             }
@@ -124,11 +124,11 @@ impl Work {
             _ => Refusal::Group(refused.unwrap_or(Reason::Owners)),
         });
         let is_bulk = facts.needs_bulk_step();
-        let deadline_mono_ms = admitted.deadline(turn).for_wide_step(&request);
+        let deadline_mono_ms = admitted.deadline(state).for_wide_step(&request);
         Self {
             sender,
             was_blocked: false,
-            patience: if request.timeout_ms.is_none() && turn.keeps(WideRule::Patience) {
+            patience: if request.timeout_ms.is_none() && state.keeps(WideRule::Patience) {
                 FAILURES_MAX
             } else {
                 0
@@ -137,7 +137,7 @@ impl Work {
             pair_bytes_max: admitted.pair_bytes_max,
             keys,
             receipt: None,
-            age_ms: turn.clock.last().millis().max(turn.now.wall_ms),
+            age_ms: state.clock.last().millis().max(state.now.wall_ms),
             started_mono_ms: admitted.started_mono_ms,
             deadline_mono_ms,
             facts,
@@ -166,30 +166,30 @@ impl Work {
     }
 
     /// Adds a refusal to the facts, and chooses the route again.
-    pub(super) fn reroute(&mut self, refusal: Refusal, turn: &Turn) {
+    pub(super) fn reroute(&mut self, refusal: Refusal, state: &NodeState) {
         self.facts.refusal = Some(refusal);
         let previous = std::mem::replace(&mut self.route, choose(&self.facts));
         if self.route != previous {
-            self.count_route(turn);
+            self.count_route(state);
         }
     }
 
     /// Counts the request on its route. The router counts the commands that it divides.
-    pub(super) fn count_route(&self, turn: &Turn) {
+    pub(super) fn count_route(&self, state: &NodeState) {
         if !matches!(self.route, Route::Divided(_)) {
-            turn.routes.add(self.route, 1);
+            state.routes.add(self.route, 1);
         }
     }
 
     /// Moves the deadline of a patient request, at most to `limit_mono_ms`. Each call of its step has a timeout of its own.
-    pub(super) fn extend(&mut self, limit_mono_ms: u64, turn: &Turn) {
+    pub(super) fn extend(&mut self, limit_mono_ms: u64, state: &NodeState) {
         if self.patience > 0 {
-            self.deadline_mono_ms = self.deadline(turn).with_patience(limit_mono_ms);
+            self.deadline_mono_ms = self.deadline(state).with_patience(limit_mono_ms);
         }
     }
 
-    pub(super) fn deadline(&self, turn: &Turn) -> Deadline {
-        Deadline::new(self.started_mono_ms, self.deadline_mono_ms, turn)
+    pub(super) fn deadline(&self, state: &NodeState) -> Deadline {
+        Deadline::new(self.started_mono_ms, self.deadline_mono_ms, state)
     }
 
     pub(super) fn programs(&self) -> &[Program] {
@@ -208,13 +208,13 @@ impl Work {
     }
 
     /// The terms of its step's requests. A short timeout must not keep the step from unlocking its keys.
-    pub(super) fn terms(&self, turn: &Turn) -> Terms {
+    pub(super) fn terms(&self, state: &NodeState) -> Terms {
         let Request { namespace, r, w, timeout_ms, .. } = self.request;
         Terms {
             namespace,
             r,
             w,
-            timeout_ms: timeout_ms.filter(|&it| it > turn.options.request_timeout_ms),
+            timeout_ms: timeout_ms.filter(|&it| it > state.options.request_timeout_ms),
         }
     }
 
@@ -222,8 +222,8 @@ impl Work {
         moim_core::fingerprint(key) ^ u64::from(self.request.namespace.0)
     }
 
-    pub(super) fn client_node(&self, turn: &Turn) -> NodeId {
-        if let Sender::Node(node, _) = self.sender { node } else { turn.own() }
+    pub(super) fn client_node(&self, state: &NodeState) -> NodeId {
+        if let Sender::Node(node, _) = self.sender { node } else { state.own() }
     }
 
     /// Whether this is a client's request that another coordinator may have run.
@@ -231,9 +231,9 @@ impl Work {
         matches!(self.sender, Sender::Client(_)) && self.receipt.is_some()
     }
 
-    pub(super) fn timeout(&self, turn: &Turn) -> Outcome {
-        let waited_ms = u32::try_from(turn.now.mono_ms - self.started_mono_ms).unwrap_or(u32::MAX);
-        Outcome::Failed(Failure::Timeout { node: turn.own(), waited_ms })
+    pub(super) fn timeout(&self, state: &NodeState) -> Outcome {
+        let waited_ms = u32::try_from(state.now.mono_ms - self.started_mono_ms).unwrap_or(u32::MAX);
+        Outcome::Failed(Failure::Timeout { node: state.own(), waited_ms })
     }
 
     /// Combines the outcomes of its first programs.
@@ -246,19 +246,19 @@ impl Work {
 }
 
 /// Whether the groups of a request with this many keys should get parts now.
-fn are_groups_fit(request: &Request, keys: usize, turn: &Turn) -> bool {
+fn are_groups_fit(request: &Request, keys: usize, state: &NodeState) -> bool {
     let is_down = |&owner: &NodeId| {
-        !turn.is_linked(owner)
-            && turn.link_changed_mono_ms(owner).unwrap_or(0) + DOWN_MS <= turn.now.mono_ms
+        !state.is_linked(owner)
+            && state.link_changed_mono_ms(owner).unwrap_or(0) + DOWN_MS <= state.now.mono_ms
     };
     let is_fit = |slot: Slot| {
-        !turn.placement.is_moving(turn.partitions_in_force().of(slot))
-            && (keys > FEW_KEYS || !owners_of(request.namespace, slot, turn).iter().any(is_down))
+        !state.placement.is_moving(state.partitions_in_force().of(slot))
+            && (keys > FEW_KEYS || !owners_of(request.namespace, slot, state).iter().any(is_down))
     };
     let mut named = request.action.programs().iter().flat_map(|it| &it.keys);
     // Only its owner can store the abort record of a single copy, so a lost shard would keep the
     // other parts locked.
-    let lacks_shard = turn.placement.has_one_server()
-        && !turn.placement.other_shards().iter().all(|&it| turn.can_ask(it));
-    !turn.is_any_full() && !lacks_shard && named.all(|key| is_fit(Slot::of_key(key)))
+    let lacks_shard = state.placement.has_one_server()
+        && !state.placement.other_shards().iter().all(|&it| state.can_ask(it));
+    !state.is_any_full() && !lacks_shard && named.all(|key| is_fit(Slot::of_key(key)))
 }

@@ -1,8 +1,8 @@
 //! Checks that the parts of a node are independent.
 //!
 //! Each part owns its state and can be tested alone. Parts communicate only through the node or the
-//! shared turn, so a reader of one part need not know the others. The exception is the coordinator,
-//! which is a stack of parts.
+//! shared state, so a reader of one part need not know the others. The exception is the
+//! coordinator, which is a stack of parts.
 
 use super::Findings;
 use super::code::{identifier, without_comment};
@@ -57,7 +57,7 @@ pub(super) fn parts_of_a_node_stand_alone(tree: &Tree) -> Findings {
                 let named = roots.flat_map(|root| code.split(root).skip(1)).map(identifier);
                 for to in named.filter(|to| to.is_empty() || !may_see(from, to)) {
                     findings.push(format!(
-                        "{path}:{line}: `{from}` names `{to}` or a list of modules: return the work to the caller, or leave it as a task of the turn"
+                        "{path}:{line}: `{from}` names `{to}` or a list of modules: return the work to the caller, or queue a task in `NodeState`"
                     ));
                 }
             }
@@ -97,9 +97,9 @@ mod tests {
     }
 
     #[test]
-    fn parts_see_the_turn_and_not_each_other() {
+    fn parts_see_the_shared_state_and_not_each_other() {
         let of_replica = |text| found("replication", "replica/mod.rs", text);
-        assert_eq!(of_replica("use moim_state::node_state::Turn;"), 0);
+        assert_eq!(of_replica("use moim_state::node_state::NodeState;"), 0);
         assert_eq!(of_replica("use crate::quorums::Quorums;"), 1);
         assert_eq!(of_replica("use crate::{quorums, leases};"), 1);
         assert_eq!(of_replica("// as crate::quorums does"), 0);

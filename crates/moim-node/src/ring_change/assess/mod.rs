@@ -31,7 +31,7 @@ use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_protocol::status::MoveProgress;
 use moim_protocol::status::changes::{self, Assessment, Obstacle, Survey};
 use moim_protocol::status::heat::HeatReport;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{RingChange, plan, waiting};
 
@@ -71,11 +71,11 @@ impl RingChange {
         &self,
         changes: &[Change],
         survey: &Survey,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Result<Assessment, String> {
-        changes.iter().try_for_each(|change| Self::check(change, turn))?;
-        let record = turn.record().ok_or("this node belongs to no cluster yet")?;
-        let configured = turn.placement.configured();
+        changes.iter().try_for_each(|change| Self::check(change, state))?;
+        let record = state.record().ok_or("this node belongs to no cluster yet")?;
+        let configured = state.placement.configured();
         // Queued changes of members are decided together with these, unless these cancel them.
         let joins_queue = changes.iter().all(super::moves_members);
         let queued =

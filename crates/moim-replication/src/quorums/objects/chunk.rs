@@ -13,7 +13,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::objects::{Chunk, Listed, Listing, Objects, Part, Span, found};
 use moim_protocol::target::Target;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{NextAction, Silence, members};
 
@@ -63,12 +63,12 @@ pub(super) struct ChunkRead {
 }
 
 impl ChunkRead {
-    pub(super) fn new(from_hash: u32, limit: u16, turn: &Turn) -> Self {
-        let rounds_left: &[Round] = if turn.has_bug(Mutation::BackupSkipsHints) {
+    pub(super) fn new(from_hash: u32, limit: u16, state: &NodeState) -> Self {
+        let rounds_left: &[Round] = if state.has_bug(Mutation::BackupSkipsHints) {
             &[Round::Owners, Round::Differences]
-        } else if turn.has_bug(Mutation::BackupReadsHintsLast) {
+        } else if state.has_bug(Mutation::BackupReadsHintsLast) {
             &[Round::Owners, Round::Differences, Round::Hints]
-        } else if turn.has_bug(Mutation::BackupTrustsOneOwner) {
+        } else if state.has_bug(Mutation::BackupTrustsOneOwner) {
             &[Round::Hints, Round::Owners]
         } else {
             &[Round::Hints, Round::Owners, Round::Differences]
@@ -88,8 +88,8 @@ impl ChunkRead {
     }
 
     /// Discards all answers.
-    pub(super) fn restart(&mut self, turn: &Turn) {
-        *self = Self::new(self.from_hash, self.limit, turn);
+    pub(super) fn restart(&mut self, state: &NodeState) {
+        *self = Self::new(self.from_hash, self.limit, state);
     }
 
     /// Records a node's answer to the current round. Keys without the prefix are ignored.
@@ -98,7 +98,7 @@ impl ChunkRead {
         from: NodeId,
         listing: Listing,
         prefix: &[u8],
-        turn: &Turn,
+        state: &NodeState,
     ) -> Result<(), ReplicaError> {
         if listing.complete_below.is_some_and(|end| end <= self.from_hash) {
             return Err(ReplicaError::Unsupported);
@@ -113,16 +113,16 @@ impl ChunkRead {
                 Listed::Digest(digest) => self.digests.push((from, key, digest)),
                 Listed::Object(encoded) => {
                     let object = Object::decode(encoded).or(Err(ReplicaError::Unsupported))?;
-                    self.add_copy(from, key, object, turn);
+                    self.add_copy(from, key, object, state);
                 }
             }
         }
         Ok(())
     }
 
-    fn add_copy(&mut self, holder: NodeId, key: (u32, Bytes), object: Object, turn: &Turn) {
-        let is_careless = turn.has_bug(Mutation::BackupIgnoresDeletions);
-        if is_careless && object.created_ms(turn.now.wall_ms).is_none() {
+    fn add_copy(&mut self, holder: NodeId, key: (u32, Bytes), object: Object, state: &NodeState) {
+        let is_careless = state.has_bug(Mutation::BackupIgnoresDeletions);
+        if is_careless && object.created_ms(state.now.wall_ms).is_none() {
             return;
         }
         let (digest, is_owned) = (object.digest(), self.round != Some(Round::Hints));
@@ -132,7 +132,7 @@ impl ChunkRead {
             return;
         }
         // The elements are taken now, because the next write may replace this state in memory.
-        let whole = object.stub().and_then(|_| turn.store.large.find(digest));
+        let whole = object.stub().and_then(|_| state.store.large.find(digest));
         let object = whole.map_or(object, Object::Collection);
         copies.push(KeyCopy { holder, object, digest, is_owned });
     }
@@ -149,26 +149,26 @@ impl ChunkRead {
         &mut self,
         admitted: &AdmittedRequest,
         silence: &Silence,
-        turn: &Turn,
+        state: &NodeState,
     ) -> NextAction {
         let owners = &admitted.owners[..usize::from(admitted.sets.in_force)];
-        let coverage = match silence.coverage(admitted, owners, &[], turn) {
+        let coverage = match silence.coverage(admitted, owners, &[], state) {
             Ok(coverage) => coverage,
             Err(failure) => return NextAction::Finish(failure),
         };
         if let Some((&round, rest)) = self.rounds_left.split_first() {
             (self.round, self.rounds_left) = (Some(round), rest);
-            return NextAction::Ask(self.questions(round, owners, silence, turn));
+            return NextAction::Ask(self.questions(round, owners, silence, state));
         }
         let answered = self.complete.iter().filter(|(owner, _)| !silence.has(*owner));
-        let complete = if turn.has_bug(Mutation::BackupKeepsForgottenHints) {
+        let complete = if state.has_bug(Mutation::BackupKeepsForgottenHints) {
             None
         } else {
             answered.map(|(_, complete)| *complete).max()
         };
-        if let Some((key, copy)) = self.join_keys(complete.unwrap_or(Hlc::ZERO), turn.now.wall_ms) {
+        if let Some((key, copy)) = self.join_keys(complete.unwrap_or(Hlc::ZERO), state.now.wall_ms) {
             let Some(copy) = copy else {
-                let missing = std::iter::once((turn.own(), ReplicaError::CatchUp));
+                let missing = std::iter::once((state.own(), ReplicaError::CatchUp));
                 return NextAction::Finish(moim_state::admitted::unavailable(
                     moim_protocol::api::Intent::Read,
                     admitted.w,
@@ -189,18 +189,18 @@ impl ChunkRead {
         round: Round,
         owners: &[NodeId],
         silence: &Silence,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Vec<(NodeId, Part)> {
         let limit = self.limit;
         let span = Span { from_hash: self.from_hash, limit, only: Vec::new() };
         match round {
             Round::Hints => {
-                let others = members(turn).filter(|node| !owners.contains(node));
+                let others = members(state).filter(|node| !owners.contains(node));
                 others.map(|node| (node, Part::Hints(span.clone()))).collect()
             }
             Round::Owners => {
-                let usable = owners.iter().filter(|&&it| turn.can_ask(it) && !silence.has(it));
-                let sender = usable.min_by_key(|&&owner| owner != turn.own());
+                let usable = owners.iter().filter(|&&it| state.can_ask(it) && !silence.has(it));
+                let sender = usable.min_by_key(|&&owner| owner != state.own());
                 let part =
                     |owner| if Some(owner) == sender { Part::Objects } else { Part::Digests };
                 owners.iter().map(|owner| (*owner, part(owner)(span.clone()))).collect()

@@ -32,7 +32,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::objects::{Answer, Part, Query, Question};
 use moim_protocol::target::Target;
 use moim_state::admitted::unavailable;
-use moim_state::node_state::{Task, Timer, Turn};
+use moim_state::node_state::{Task, Timer, NodeState};
 
 use self::chunk::ChunkRead;
 use self::silence::Silence;
@@ -82,16 +82,16 @@ impl ObjectsOp {
         self.holds_watermark.then_some(self.job.admitted.begun)
     }
 
-    fn step(&mut self, turn: &Turn) -> NextAction {
+    fn step(&mut self, state: &NodeState) -> NextAction {
         let (admitted, (first, last)) = (&self.job.admitted, self.query.partitions());
-        let mut partitions = turn.partitions_in_force().all().skip(first.get().into());
-        let has_moved = |at| at <= last && !turn.placement.is_known_at(admitted.record, at);
-        if turn.halted.is_some() || partitions.any(has_moved) {
-            return NextAction::Finish(self.failure(vec![(turn.own(), ReplicaError::NotReady)]));
+        let mut partitions = state.partitions_in_force().all().skip(first.get().into());
+        let has_moved = |at| at <= last && !state.placement.is_known_at(admitted.record, at);
+        if state.halted.is_some() || partitions.any(has_moved) {
+            return NextAction::Finish(self.failure(vec![(state.own(), ReplicaError::NotReady)]));
         }
         match &mut self.reading {
-            Reading::Chunk(chunk) => chunk.step(admitted, &self.silence, turn),
-            Reading::Survey(survey) => survey.step(admitted, &self.silence, turn),
+            Reading::Chunk(chunk) => chunk.step(admitted, &self.silence, state),
+            Reading::Survey(survey) => survey.step(admitted, &self.silence, state),
         }
     }
 
@@ -109,59 +109,59 @@ impl Quorums {
         job: Job,
         query: Query,
         allow_incomplete: bool,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let reading = match query {
             Query::Chunk { from_hash, limit, .. } => {
-                Reading::Chunk(ChunkRead::new(from_hash, limit, turn))
+                Reading::Chunk(ChunkRead::new(from_hash, limit, state))
             }
             Query::Survey { first, last } => Reading::Survey(SurveyRead::new(first..=last)),
         };
         let op = ObjectsOp {
-            silence: Silence::new(&job.admitted, allow_incomplete, turn),
+            silence: Silence::new(&job.admitted, allow_incomplete, state),
             job,
             query,
             reading,
             pending: Vec::new(),
-            asked_mono_ms: turn.now.mono_ms,
+            asked_mono_ms: state.now.mono_ms,
             restarts: 0,
-            holds_watermark: !turn.has_bug(Mutation::BackupHoldsNoWatermark),
+            holds_watermark: !state.has_bug(Mutation::BackupHoldsNoWatermark),
         };
-        self.advance_objects(Box::new(op), turn);
+        self.advance_objects(Box::new(op), state);
     }
 
     /// Starts the next round, or ends the operation.
-    fn advance_objects(&mut self, mut op: Box<ObjectsOp>, turn: &mut Turn) {
+    fn advance_objects(&mut self, mut op: Box<ObjectsOp>, state: &mut NodeState) {
         let deadline = op.job.admitted.deadline_mono_ms;
         loop {
-            let mut questions = match op.step(turn) {
+            let mut questions = match op.step(state) {
                 NextAction::Ask(questions) => questions,
                 NextAction::Fetch(holder, wanted) => {
-                    let id = self.register(deadline, Operation::Objects(op), turn);
+                    let id = self.register(deadline, Operation::Objects(op), state);
                     let wanted = Box::new((wanted.0, wanted.1, deadline));
-                    return turn.tasks.push_back(Task::Fetch(id, holder, wanted));
+                    return state.tasks.push_back(Task::Fetch(id, holder, wanted));
                 }
-                NextAction::Finish(outcome) => return self.finish(op.job.origin, outcome, turn),
+                NextAction::Finish(outcome) => return self.finish(op.job.origin, outcome, state),
             };
-            for (node, _) in questions.iter().filter(|(node, _)| !turn.can_ask(*node)) {
-                op.silence.add(*node, turn.why_not(*node));
+            for (node, _) in questions.iter().filter(|(node, _)| !state.can_ask(*node)) {
+                op.silence.add(*node, state.why_not(*node));
             }
             questions.retain(|(node, _)| !op.silence.has(*node));
             if questions.is_empty() {
                 continue;
             }
             op.pending = questions.iter().map(|(node, _)| *node).collect();
-            op.asked_mono_ms = turn.now.mono_ms;
+            op.asked_mono_ms = state.now.mono_ms;
             let (namespace, (first, last)) =
                 (op.job.admitted.target.namespace, op.query.partitions());
-            let id = self.register(deadline, Operation::Objects(op), turn);
-            let budget_ms = turn.budget_ms(deadline);
+            let id = self.register(deadline, Operation::Objects(op), state);
+            let budget_ms = state.budget_ms(deadline);
             for (node, part) in questions {
                 let question = Box::new(Question { namespace, first, last, part, budget_ms });
                 let message = OverviewMessage::Objects { op: id, question };
-                turn.send_plain(node, Message::Overview(message));
+                state.send_plain(node, Message::Overview(message));
             }
-            return watch_late(id, turn);
+            return watch_late(id, state);
         }
     }
 
@@ -170,14 +170,14 @@ impl Quorums {
         from: NodeId,
         id: OpId,
         result: Result<Answer, ReplicaError>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(Operation::Objects(op)) = self.operations.get_mut(id) else { return };
         let Some(at) = op.pending.iter().position(|node| *node == from) else { return };
         op.pending.remove(at);
         let taken = result.and_then(|answer| match (&mut op.reading, answer) {
             (Reading::Chunk(chunk), Answer::Listing(listing)) => {
-                chunk.add_listing(from, listing, op.job.admitted.target.key(), turn)
+                chunk.add_listing(from, listing, op.job.admitted.target.key(), state)
             }
             (Reading::Survey(survey), Answer::Partitions(partitions)) => {
                 survey.add(from, partitions);
@@ -191,24 +191,24 @@ impl Quorums {
         if op.pending.is_empty()
             && let Some(Operation::Objects(op)) = self.operations.remove(id)
         {
-            self.advance_objects(op, turn);
+            self.advance_objects(op, state);
         }
     }
 
     /// Stops waiting for slow nodes if the operation can do without them.
-    pub(super) fn on_objects_late(&mut self, id: OpId, turn: &mut Turn) {
+    pub(super) fn on_objects_late(&mut self, id: OpId, state: &mut NodeState) {
         let Some(Operation::Objects(op)) = self.operations.get(id) else { return };
         let admitted = &op.job.admitted;
-        let waited_ms = turn.now.mono_ms - op.asked_mono_ms;
+        let waited_ms = state.now.mono_ms - op.asked_mono_ms;
         let has_waited_long = 4 * waited_ms >= admitted.deadline_mono_ms - admitted.started_mono_ms;
         let is_chunk = matches!(op.reading, Reading::Chunk(_));
         let owners = is_chunk.then(|| &admitted.owners[..usize::from(admitted.sets.in_force)]);
-        if !op.silence.may_give_up(&op.pending, owners, has_waited_long, turn) {
-            return watch_late(id, turn);
+        if !op.silence.may_give_up(&op.pending, owners, has_waited_long, state) {
+            return watch_late(id, state);
         }
         let why = ReplicaError::NoAnswer(u32::try_from(waited_ms).unwrap_or(u32::MAX));
         for node in op.pending.clone() {
-            self.on_objects_reply(node, id, Err(why.clone()), turn);
+            self.on_objects_reply(node, id, Err(why.clone()), state);
         }
     }
 
@@ -218,7 +218,7 @@ impl Quorums {
         id: OpId,
         holder: NodeId,
         result: Result<Collection, ReplicaError>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(Operation::Objects(mut op)) = self.operations.remove(id) else { return };
         let Reading::Chunk(chunk) = &mut op.reading else {
@@ -228,39 +228,39 @@ impl Quorums {
             Ok(whole) => chunk.add_elements(holder, whole),
             Err(why) if op.restarts >= RESTARTS_MAX => {
                 let outcome = op.failure(vec![(holder, why)]);
-                return self.finish(op.job.origin, outcome, turn);
+                return self.finish(op.job.origin, outcome, state);
             }
             // The copy has been replaced or handed over, or its holder has failed. Other nodes may have received it
             // after they were asked, so all rounds are repeated.
             Err(why) => {
-                chunk.restart(turn);
+                chunk.restart(state);
                 op.restarts += 1;
                 if why != ReplicaError::CatchUp {
                     op.silence.add(holder, why);
                 }
             }
         }
-        self.advance_objects(op, turn);
+        self.advance_objects(op, state);
     }
 
-    pub(super) fn objects_deadline(&mut self, op: ObjectsOp, turn: &mut Turn) {
-        let late = ReplicaError::NoAnswer(op.job.admitted.waited_ms(turn.now.mono_ms));
+    pub(super) fn objects_deadline(&mut self, op: ObjectsOp, state: &mut NodeState) {
+        let late = ReplicaError::NoAnswer(op.job.admitted.waited_ms(state.now.mono_ms));
         let outcome = op.failure(match &op.pending[..] {
-            [] => vec![(turn.own(), ReplicaError::CatchUp)],
+            [] => vec![(state.own(), ReplicaError::CatchUp)],
             pending => pending.iter().map(|node| (*node, late.clone())).collect(),
         });
-        self.finish(op.job.origin, outcome, turn);
+        self.finish(op.job.origin, outcome, state);
     }
 }
 
 /// Sets the timer after which the nodes that have not answered a round count as slow.
-fn watch_late(id: OpId, turn: &mut Turn) {
-    let at = turn.now.mono_ms + u64::from(turn.options.request_timeout_ms);
-    turn.timers.set(at, Timer::OwnersLate(id));
+fn watch_late(id: OpId, state: &mut NodeState) {
+    let at = state.now.mono_ms + u64::from(state.options.request_timeout_ms);
+    state.timers.set(at, Timer::OwnersLate(id));
 }
 
 /// All members of the cluster.
-fn members(turn: &Turn) -> impl Iterator<Item = NodeId> {
-    let record = turn.placement.record().into_iter();
+fn members(state: &NodeState) -> impl Iterator<Item = NodeId> {
+    let record = state.placement.record().into_iter();
     record.flat_map(|record| &record.members).map(|info| info.member.node)
 }

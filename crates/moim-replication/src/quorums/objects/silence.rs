@@ -9,7 +9,7 @@ use moim_protocol::api::{Intent, Outcome, ReplicaError};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::objects::Coverage;
 use moim_state::admitted::{AdmittedRequest, unavailable};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// The nodes that have failed in an operation, and the number that it tolerates.
 #[derive(Debug)]
@@ -22,8 +22,8 @@ pub(super) struct Silence {
 }
 
 impl Silence {
-    pub(super) fn new(admitted: &AdmittedRequest, allow_incomplete: bool, turn: &Turn) -> Self {
-        let is_careless = turn.has_bug(Mutation::BackupToleratesSilence);
+    pub(super) fn new(admitted: &AdmittedRequest, allow_incomplete: bool, state: &NodeState) -> Self {
+        let is_careless = state.has_bug(Mutation::BackupToleratesSilence);
         Self {
             failed: Vec::new(),
             acknowledgements: acknowledgements(admitted) + u8::from(is_careless),
@@ -48,11 +48,11 @@ impl Silence {
         slow: &[NodeId],
         owners: Option<&[NodeId]>,
         has_waited_long: bool,
-        turn: &Turn,
+        state: &NodeState,
     ) -> bool {
         let all = self.failed.iter().map(|(node, _)| *node).chain(slow.iter().copied());
         let holders = all.filter(|&node| owners.is_none_or(|owners| self.may_hold(node, owners)));
-        machines(holders, turn) < self.acknowledgements
+        machines(holders, state) < self.acknowledgements
             || (self.allow_incomplete && has_waited_long)
     }
 
@@ -63,17 +63,17 @@ impl Silence {
         admitted: &AdmittedRequest,
         owners: &[NodeId],
         unready: &[NodeId],
-        turn: &Turn,
+        state: &NodeState,
     ) -> Result<Coverage, Outcome> {
         let failed = self.failed.iter().filter(|(node, _)| self.may_hold(*node, owners)).cloned();
         let unready = unready.iter().filter(|node| !self.has(**node));
         let missing = failed.chain(unready.map(|node| (*node, ReplicaError::NotReady)));
-        let silent = machines(missing.clone().map(|(node, _)| node), turn);
+        let silent = machines(missing.clone().map(|(node, _)| node), state);
         let is_incomplete = silent >= self.acknowledgements;
         if !is_incomplete || self.allow_incomplete {
             return Ok(Coverage { silent, is_incomplete });
         }
-        let all = machines(super::members(turn).filter(|&node| self.may_hold(node, owners)), turn);
+        let all = machines(super::members(state).filter(|&node| self.may_hold(node, owners)), state);
         let counts = (all.saturating_sub(self.acknowledgements - 1), all.saturating_sub(silent));
         Err(unavailable(Intent::Read, admitted.w, counts, missing))
     }
@@ -96,8 +96,8 @@ fn acknowledgements(admitted: &AdmittedRequest) -> u8 {
 }
 
 /// The number of machines that these nodes run on.
-fn machines(nodes: impl Iterator<Item = NodeId>, turn: &Turn) -> u8 {
-    let machine = |node| Some(turn.placement.record()?.member(node)?.member.machine);
+fn machines(nodes: impl Iterator<Item = NodeId>, state: &NodeState) -> u8 {
+    let machine = |node| Some(state.placement.record()?.member(node)?.member.machine);
     let machines: VecSet<_> = nodes.map(machine).collect();
     u8::try_from(machines.len()).unwrap_or(u8::MAX)
 }

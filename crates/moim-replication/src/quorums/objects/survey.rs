@@ -10,7 +10,7 @@ use moim_core::ring::Partition;
 use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::objects::{Objects, Part, Summary};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::{NextAction, Silence, members};
 
@@ -42,15 +42,15 @@ impl SurveyRead {
         &mut self,
         admitted: &AdmittedRequest,
         silence: &Silence,
-        turn: &Turn,
+        state: &NodeState,
     ) -> NextAction {
         let part = match self.asked {
             None => Part::HintedPartitions,
             Some(Part::HintedPartitions) => Part::Roots,
             Some(_) => {
-                let all = turn.partitions_in_force().all();
+                let all = state.partitions_in_force().all();
                 let range = all.filter(|partition| self.partitions.contains(partition));
-                let summaries = range.map(|at| self.summary(at, admitted, silence, turn));
+                let summaries = range.map(|at| self.summary(at, admitted, silence, state));
                 return NextAction::Finish(match summaries.collect() {
                     Ok(summaries) => Outcome::Objects(Box::new(Objects::Survey(summaries))),
                     Err(failure) => failure,
@@ -58,7 +58,7 @@ impl SurveyRead {
             }
         };
         self.asked = Some(part.clone());
-        NextAction::Ask(members(turn).map(|node| (node, part.clone())).collect())
+        NextAction::Ask(members(state).map(|node| (node, part.clone())).collect())
     }
 
     fn summary(
@@ -66,11 +66,11 @@ impl SurveyRead {
         partition: Partition,
         admitted: &AdmittedRequest,
         silence: &Silence,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Result<Summary, Outcome> {
-        let policy = turn.placement.policy(admitted.target.namespace);
+        let policy = state.placement.policy(admitted.target.namespace);
         let policy = policy.ok_or(Outcome::Failed(Failure::NoSuchNamespace))?;
-        let (owners, sets) = turn.placement.owners_for(partition, policy);
+        let (owners, sets) = state.placement.owners_for(partition, policy);
         let owners = &owners[..usize::from(sets.in_force)];
         let (mut roots, mut unready) = (Vec::new(), Vec::new());
         for &owner in owners {
@@ -80,7 +80,7 @@ impl SurveyRead {
                 Err(_) => unready.push(owner),
             }
         }
-        let coverage = silence.coverage(admitted, owners, &unready, turn)?;
+        let coverage = silence.coverage(admitted, owners, &unready, state)?;
         let is_agreed =
             !self.hinted.contains(&partition) && roots.windows(2).all(|pair| pair[0] == pair[1]);
         let root = roots.first().copied().unwrap_or_default();

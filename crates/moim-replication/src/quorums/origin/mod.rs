@@ -17,7 +17,7 @@ use moim_protocol::rule::WideRule;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::fence_tasks::{FenceTask, RecoveryRef, Ticket};
-use moim_state::node_state::{Task, Turn};
+use moim_state::node_state::{Task, NodeState};
 
 use super::Quorums;
 use super::notifying::Notifying;
@@ -80,8 +80,8 @@ impl Origin {
     }
 
     /// Whether the origin's read must wait if its key is locked.
-    pub(crate) fn waits_for_locks(&self, rule: WideRule, turn: &Turn) -> bool {
-        self.is_plain() && turn.keeps(rule)
+    pub(crate) fn waits_for_locks(&self, rule: WideRule, state: &NodeState) -> bool {
+        self.is_plain() && state.keeps(rule)
     }
 }
 
@@ -107,43 +107,43 @@ pub enum Referral {
 
 impl Quorums {
     /// Delivers an outcome to its origin.
-    pub fn finish(&mut self, origin: Origin, outcome: Outcome, turn: &mut Turn) {
+    pub fn finish(&mut self, origin: Origin, outcome: Outcome, state: &mut NodeState) {
         if let Origin::Readers(readers) = origin {
-            return self.finish_readers(readers, &outcome, turn);
+            return self.finish_readers(readers, &outcome, state);
         }
         match &outcome {
             // The client's node counts the failure.
             _ if matches!(origin, Origin::Fenced(_) | Origin::Recovery(_) | Origin::Wide(_)) => {}
-            Outcome::Failed(Failure::Unavailable { .. }) => turn.stats.unavailable += 1,
+            Outcome::Failed(Failure::Unavailable { .. }) => state.stats.unavailable += 1,
             Outcome::Failed(
                 Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. },
             ) => {
-                turn.stats.timeouts += 1;
+                state.stats.timeouts += 1;
             }
-            Outcome::Failed(Failure::NoQuorum { .. }) => turn.stats.no_quorum += 1,
-            Outcome::Failed(Failure::Overloaded { .. }) => turn.stats.overloaded += 1,
+            Outcome::Failed(Failure::NoQuorum { .. }) => state.stats.no_quorum += 1,
+            Outcome::Failed(Failure::Overloaded { .. }) => state.stats.overloaded += 1,
             _ => {}
         }
         if origin.is_of_client() {
-            turn.limits.count_rejections(&outcome);
+            state.limits.count_rejections(&outcome);
         }
         match origin {
             Origin::Client(id) => {
                 let mut outcome = outcome;
-                turn.publish_for_client(&mut outcome);
-                turn.effects.push(Effect::Reply(id, outcome));
+                state.publish_for_client(&mut outcome);
+                state.effects.push(Effect::Reply(id, outcome));
             }
             Origin::Forwarded(node, op) => {
-                turn.send_plain(node, Message::ForwardReply { op, outcome });
+                state.send_plain(node, Message::ForwardReply { op, outcome });
             }
-            Origin::Fenced(ticket) => turn.queue_fence(FenceTask::Ended(*ticket, outcome)),
+            Origin::Fenced(ticket) => state.queue_fence(FenceTask::Ended(*ticket, outcome)),
             Origin::Recovery(recovery) => {
                 let is_done = !matches!(outcome, Outcome::Failed(_));
-                turn.queue_fence(FenceTask::Recovered(recovery, is_done));
+                state.queue_fence(FenceTask::Recovered(recovery, is_done));
             }
             Origin::Step(key_id) => self.note_step(key_id, StepEvent::Ended(outcome)),
-            Origin::DeleteOfRead(job) => self.finish(job.origin, outcome, turn),
-            Origin::Notifying(notifying) => self.finish_notifying(*notifying, outcome, turn),
+            Origin::DeleteOfRead(job) => self.finish(job.origin, outcome, state),
+            Origin::Notifying(notifying) => self.finish_notifying(*notifying, outcome, state),
             Origin::Wide(receiver) => self.note_wide(*receiver, WideEvent::Ended(outcome)),
             Origin::Readers(_) | Origin::Nobody => {}
         }
@@ -157,13 +157,13 @@ impl Quorums {
         (origin, wall_ms): (Origin, u64),
         object: Option<&StoredObject>,
         from_disk: bool,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         match origin {
             Origin::Step(key_id) => {
                 self.note_step(key_id, StepEvent::Read(object.cloned(), key_id.complete));
             }
-            Origin::DeleteOfRead(job) => self.delete_what_was_read(*job, object, turn),
+            Origin::DeleteOfRead(job) => self.delete_what_was_read(*job, object, state),
             Origin::Wide(receiver) => self.note_wide(*receiver, WideEvent::Read(object.cloned())),
             Origin::Readers(readers) => {
                 self.sharing.answered(readers.len());
@@ -172,7 +172,7 @@ impl Quorums {
                         (reader.origin, reader.admitted_wall_ms),
                         object,
                         from_disk,
-                        turn,
+                        state,
                     );
                 }
             }
@@ -180,18 +180,18 @@ impl Quorums {
                 let has_deadlines = object
                     .is_some_and(|it| moim_state::node_state::field_deadline_ms(&it.header).is_some());
                 let begun_ms = if has_deadlines { wall_ms } else { 0 };
-                let found = Found { from_disk, begun_ms, ..turn.store.found(object, wall_ms) };
-                self.finish(origin, Outcome::Found(found), turn);
+                let found = Found { from_disk, begun_ms, ..state.store.found(object, wall_ms) };
+                self.finish(origin, Outcome::Found(found), state);
             }
         }
     }
 
     /// Reports the latency of a finished request to the rate limiter for background work. Read
     /// repairs are not reported, because no client waits for them.
-    pub(crate) fn observe_latency(origin: &Origin, started_mono_ms: u64, turn: &mut Turn) {
+    pub(crate) fn observe_latency(origin: &Origin, started_mono_ms: u64, state: &mut NodeState) {
         let mut observe = |started_mono_ms| {
-            let latency_ms = turn.now.mono_ms.saturating_sub(started_mono_ms);
-            turn.rate_limiter.observe(turn.now.mono_ms, latency_ms);
+            let latency_ms = state.now.mono_ms.saturating_sub(started_mono_ms);
+            state.rate_limiter.observe(state.now.mono_ms, latency_ms);
         };
         match origin {
             Origin::Nobody | Origin::Recovery(_) => {}
@@ -205,9 +205,9 @@ impl Quorums {
     }
 
     /// Passes a request to a higher part. That part continues it before the turn's next input.
-    pub fn refer(&mut self, referral: Referral, turn: &mut Turn) {
+    pub fn refer(&mut self, referral: Referral, state: &mut NodeState) {
         self.referrals.push_back(referral);
-        turn.tasks.push_back(Task::Referral);
+        state.tasks.push_back(Task::Referral);
     }
 
     /// Returns the request of the oldest [`Task::Referral`].

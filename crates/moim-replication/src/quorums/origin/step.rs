@@ -11,7 +11,7 @@ use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::fence_tasks::OwnCopy;
 use moim_state::owners::Owners;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Origin;
 use crate::quorums::Quorums;
@@ -31,18 +31,18 @@ pub enum Lane {
 
 impl QueueId {
     /// The queue of a key's slot.
-    pub fn of_slot(target: &Target, turn: &Turn) -> Self {
-        let policy = turn.placement.policy(target.namespace);
+    pub fn of_slot(target: &Target, state: &NodeState) -> Self {
+        let policy = state.placement.policy(target.namespace);
         let slot = policy.map_or_else(|| Slot::of_key(target.key()), |it| it.slot_of(target.key()));
         Self(target.namespace, Lane::Slot(slot))
     }
 
     /// The queue in which a request runs.
     #[inline]
-    pub fn of(origin: &Origin, target: &Target, turn: &Turn) -> Self {
+    pub fn of(origin: &Origin, target: &Target, state: &NodeState) -> Self {
         match origin {
             Origin::Fenced(ticket) => Self(target.namespace, Lane::Group(ticket.group.first)),
-            _ => Self::of_slot(target, turn),
+            _ => Self::of_slot(target, state),
         }
     }
 }

@@ -9,7 +9,7 @@ use moim_core::object::paged::{Allowance, Mirror, Miss, PagedDraft, PagedVersion
 use moim_core::object::{Collection, Header};
 use moim_protocol::api::ReplicaError;
 use moim_protocol::keyspace;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::mirror::Mirroring;
 use super::progress::Source;
@@ -82,25 +82,25 @@ impl Build {
     }
 
     /// Writes the draft and frees its memory. Returns false if a write of the key has outdated it.
-    fn spill(&mut self, key: &Bytes, turn: &mut Turn) -> Result<bool, ReplicaError> {
+    fn spill(&mut self, key: &Bytes, state: &mut NodeState) -> Result<bool, ReplicaError> {
         let bytes = std::mem::take(&mut self.unspilled_bytes);
         if let Goal::Join(it, _) = &mut self.goal {
             it.unload_inputs();
         }
-        let (draft, held, now_ms) = (self.draft(), turn.store.peek_header(key), turn.now.mono_ms);
+        let (draft, held, now_ms) = (self.draft(), state.store.peek_header(key), state.now.mono_ms);
         if draft.is_changed() {
-            if !turn.store.pages.can_follow(
+            if !state.store.pages.can_follow(
                 key,
                 held.as_ref().and_then(Header::large),
                 draft.base(),
             ) {
                 return Ok(false);
             }
-            turn.check_room_for_pages(bytes)?;
-            turn.store.write_pages(|pages, writes| pages.spill(key, draft, now_ms, writes));
-            turn.store.pages.locked.insert(key.clone());
+            state.check_room_for_pages(bytes)?;
+            state.store.write_pages(|pages, writes| pages.spill(key, draft, now_ms, writes));
+            state.store.pages.locked.insert(key.clone());
         }
-        if !turn.store.large.has_room_for_pages() {
+        if !state.store.large.has_room_for_pages() {
             draft.unload();
         }
         Ok(true)
@@ -111,17 +111,17 @@ pub(super) fn start_for(
     key: &Bytes,
     held: Option<&Header>,
     wanted: &Collection,
-    turn: &mut Turn,
+    state: &mut NodeState,
 ) -> Option<PagedVersion> {
-    let staged = turn.store.pages.staged(key).cloned();
-    if keyspace::place_of(key).is_some_and(|(it, ..)| turn.placement.is_consistent(it.namespace)) {
+    let staged = state.store.pages.staged(key).cloned();
+    if keyspace::place_of(key).is_some_and(|(it, ..)| state.placement.is_consistent(it.namespace)) {
         // Only the entries of a group may change its volumes.
         return Some(
-            staged.map_or_else(|| turn.store.create_local_volume(key), |it| it.unloaded()),
+            staged.map_or_else(|| state.store.create_local_volume(key), |it| it.unloaded()),
         );
     }
     staged
-        .or_else(|| turn.store.start_for(key, held.and_then(Header::large), wanted).ok())
+        .or_else(|| state.store.start_for(key, held.and_then(Header::large), wanted).ok())
         .map(|it| it.unloaded())
 }
 
@@ -134,14 +134,14 @@ impl Replica {
         held: Option<&Header>,
         source: NodeId,
         stub: &Collection,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<JobResult> {
-        let Some(start) = start_for(key, held, stub, turn) else {
+        let Some(start) = start_for(key, held, stub, state) else {
             return Some(Err(ReplicaError::Disk));
         };
         let own_bytes = held.and_then(Header::large).map_or(0, |own| own.size().memory_bytes());
         let (bytes, turn_bytes) =
-            (stub.size().memory_bytes().saturating_sub(own_bytes), turn.options.pages.turn_bytes);
+            (stub.size().memory_bytes().saturating_sub(own_bytes), state.options.pages.turn_bytes);
         // A short catch-up must not wait for a refill, which can take minutes.
         let bytes = if bytes < turn_bytes.min(own_bytes) {
             0
@@ -149,16 +149,16 @@ impl Replica {
             bytes.min(UNSPILLED_TURNS * LOAD_PART * turn_bytes)
         };
         let (memory, catch_up) = (
-            Reservation::for_fetch(bytes, turn.options.cache_bytes),
+            Reservation::for_fetch(bytes, state.options.cache_bytes),
             self.collection_transfers.keys.get(key)?,
         );
-        self.collection_transfers.room.reserve(key, memory, false, turn.now.mono_ms).then_some(())?;
-        let own = held.and_then(Header::large).and_then(|it| turn.store.large.find(it.digest()));
+        self.collection_transfers.room.reserve(key, memory, false, state.now.mono_ms).then_some(())?;
+        let own = held.and_then(Header::large).and_then(|it| state.store.large.find(it.digest()));
         let mut mirroring =
             Mirroring::new(source, Mirror::new(start, stub), own.filter(|it| !it.is_paged()));
-        mirroring.ask_next(&catch_up.target, turn);
-        turn.store.pages.locked.extend(catch_up.was_outdated.then(|| key.clone()));
-        self.begin_build(key, Goal::Fetch(mirroring), memory, turn);
+        mirroring.ask_next(&catch_up.target, state);
+        state.store.pages.locked.extend(catch_up.was_outdated.then(|| key.clone()));
+        self.begin_build(key, Goal::Fetch(mirroring), memory, state);
         None
     }
 
@@ -168,22 +168,22 @@ impl Replica {
         key: &Bytes,
         held: Option<&Header>,
         incoming: &Header,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<JobResult> {
         let base = incoming.large().and_then(Collection::base_version);
-        match turn.join_paged(key, held, incoming) {
+        match state.join_paged(key, held, incoming) {
             Err(Miss::Later) => {
-                self.collection_transfers.defer(key, turn);
+                self.collection_transfers.defer(key, state);
                 return None;
             }
             Err(_) if !base.is_some_and(PagedVersion::is_revoked) => {}
             _ => return Some(Ok(None)),
         }
         let is_staged =
-            base.zip(turn.store.pages.staged(key)).is_some_and(|(base, last)| base.is_same(last));
+            base.zip(state.store.pages.staged(key)).is_some_and(|(base, last)| base.is_same(last));
         let own = held
             .filter(|held| !incoming.covers(held))
-            .map(|it| turn.store.large.filled(it).unwrap_or_else(|| it.clone()));
+            .map(|it| state.store.large.filled(it).unwrap_or_else(|| it.clone()));
         let (first, second) = match (&own, incoming) {
             (Some(own), _) if own.stub().is_some() => return Some(Ok(None)),
             (Some(Header::Collection(own)), _) if own.is_large() && !is_staged => {
@@ -192,7 +192,7 @@ impl Replica {
             (_, Header::Collection(new)) => (new, own.as_ref()),
             _ => return Some(Err(ReplicaError::CatchUp)),
         };
-        let Some(start) = start_for(key, held, first, turn) else {
+        let Some(start) = start_for(key, held, first, state) else {
             return Some(Err(ReplicaError::Disk));
         };
         let mut rebuild = second.into_iter().fold(Rebuild::copy(start, first), Rebuild::merging);
@@ -201,49 +201,49 @@ impl Replica {
             key,
             Goal::Join(rebuild, (held.map(Header::digest), incoming.digest())),
             Reservation::NONE,
-            turn,
+            state,
         );
         None
     }
 
-    fn begin_build(&mut self, key: &Bytes, goal: Goal, memory: Reservation, turn: &mut Turn) {
+    fn begin_build(&mut self, key: &Bytes, goal: Goal, memory: Reservation, state: &mut NodeState) {
         if !matches!(goal, Goal::Fetch(_)) {
-            turn.store.pages.locked.insert(key.clone());
-            self.collection_transfers.tick_within(1, turn);
+            state.store.pages.locked.insert(key.clone());
+            self.collection_transfers.tick_within(1, state);
         }
-        self.collection_transfers.progress.note(key, Source::Peer, 0, turn.now.mono_ms);
+        self.collection_transfers.progress.note(key, Source::Peer, 0, state.now.mono_ms);
         self.collection_transfers.begin(
             key,
             Transfer::Build(Box::new(Build { goal, unspilled_bytes: 0 })),
             memory,
-            turn,
+            state,
         );
-        self.look_for_left_over_rows(turn);
+        self.look_for_left_over_rows(state);
     }
 
     /// Does the work of one turn, if the disk keeps up.
-    pub(super) fn advance_build(&mut self, key: &Bytes, turn: &mut Turn) {
-        match self.try_build(key, turn) {
+    pub(super) fn advance_build(&mut self, key: &Bytes, state: &mut NodeState) {
+        match self.try_build(key, state) {
             Ok(None) => {}
-            Ok(Some(built)) => self.finish_build(key, built, turn),
-            Err(why) => self.fail_transfer(key, why, turn),
+            Ok(Some(built)) => self.finish_build(key, built, state),
+            Err(why) => self.fail_transfer(key, why, state),
         }
     }
 
     fn try_build(
         &mut self,
         key: &Bytes,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<Option<Collection>, ReplicaError> {
         let Some(catch_up) = self.collection_transfers.keys.get_mut(key) else { return Ok(None) };
         let Some((Transfer::Build(build), _)) = &mut catch_up.transfer else { return Ok(None) };
         if let Goal::Fetch(it) = &mut build.goal
             && it.is_waiting()
         {
-            return it.watch(&catch_up.target, turn).map(|()| None);
+            return it.watch(&catch_up.target, state).map(|()| None);
         }
-        let (now_ms, turn_bytes) = (turn.now.mono_ms, turn.options.pages.turn_bytes);
-        let stand = if is_disk_behind(turn) { Stand::Deferred } else { build.work(turn_bytes)? };
+        let (now_ms, turn_bytes) = (state.now.mono_ms, state.options.pages.turn_bytes);
+        let stand = if is_disk_behind(state) { Stand::Deferred } else { build.work(turn_bytes)? };
         let is_fetched = matches!((&stand, &build.goal), (Stand::Answered, Goal::Fetch(it)) if it.mirror.request().is_none());
         // The next job would otherwise have to repeat the work of one that has expired.
         let is_late =
@@ -251,15 +251,15 @@ impl Replica {
         let is_full = build.unspilled_bytes >= UNSPILLED_TURNS * turn_bytes;
         if matches!(stand, Stand::Working | Stand::Answered)
             && (is_late || is_full)
-            && !build.spill(key, turn)?
+            && !build.spill(key, state)?
         {
             catch_up.was_outdated = true;
-            self.collection_transfers.end(key, turn);
+            self.collection_transfers.end(key, state);
             self.collection_transfers.progress.fail(key, Source::Peer, now_ms);
             return Ok(None);
         }
         let position = if let Goal::Fetch(it) = &build.goal {
-            it.report_progress(&catch_up.target, self.collection_transfers.progress.furthest(key), turn);
+            it.report_progress(&catch_up.target, self.collection_transfers.progress.furthest(key), state);
             it.mirror.confirmed()
         } else {
             build.draft().work_bytes
@@ -268,27 +268,27 @@ impl Replica {
         match (stand, &mut build.goal) {
             (Stand::Built(built), _) => return Ok(Some(built)),
             (Stand::Answered, Goal::Fetch(it)) if is_fetched => return it.finish().map(Some),
-            (Stand::Answered, Goal::Fetch(it)) => it.ask_next(&catch_up.target, turn),
-            _ => self.collection_transfers.tick_within(1, turn),
+            (Stand::Answered, Goal::Fetch(it)) => it.ask_next(&catch_up.target, state),
+            _ => self.collection_transfers.tick_within(1, state),
         }
         Ok(None)
     }
 
-    fn finish_build(&mut self, key: &Bytes, built: Collection, turn: &mut Turn) {
-        let Some(Transfer::Build(build)) = self.collection_transfers.end(key, turn) else { return };
+    fn finish_build(&mut self, key: &Bytes, built: Collection, state: &mut NodeState) {
+        let Some(Transfer::Build(build)) = self.collection_transfers.end(key, state) else { return };
         self.collection_transfers.progress.succeed(key, Source::Peer);
         match build.goal {
             Goal::Fetch(_) => {
-                let whole = built.to_large(turn.own());
-                turn.stats.collections_fetched += 1;
-                turn.store.large.keep_unstored(key, &whole);
-                self.end_job(key, Ok(Some(whole)), turn);
+                let whole = built.to_large(state.own());
+                state.stats.collections_fetched += 1;
+                state.store.large.keep_unstored(key, &whole);
+                self.end_job(key, Ok(Some(whole)), state);
             }
             Goal::Join(_, inputs) => {
-                turn.store.keep_joined(key, inputs, built);
-                self.end_job(key, Ok(None), turn);
+                state.store.keep_joined(key, inputs, built);
+                self.end_job(key, Ok(None), state);
             }
         }
-        self.continue_catch_up(key, turn);
+        self.continue_catch_up(key, state);
     }
 }

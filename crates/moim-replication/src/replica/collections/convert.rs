@@ -10,7 +10,7 @@ use moim_core::object::paged::{Allowance, Miss, Rebuild};
 use moim_core::object::{Collection, Header};
 use moim_protocol::mutations::{Mutation, PageMutation};
 use moim_protocol::stored::StoredObject;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::build::start_for;
 use super::stage::is_disk_behind;
@@ -28,29 +28,29 @@ pub(super) struct Conversion {
 
 impl Conversion {
     /// Does the work of one turn. Returns whether the conversion goes on.
-    fn advance(&mut self, turn: &mut Turn) -> bool {
-        let (key, held) = (self.key.clone(), turn.store.peek_header(&self.key));
+    fn advance(&mut self, state: &mut NodeState) -> bool {
+        let (key, held) = (self.key.clone(), state.store.peek_header(&self.key));
         let own = held.as_ref().and_then(Header::large);
         if !own
-            .is_some_and(|own| own.digest() == self.latest.digest() && turn.needs_conversion(own))
-            || !turn.store.pages.can_follow(&key, own, self.rebuild.draft.base())
+            .is_some_and(|own| own.digest() == self.latest.digest() && state.needs_conversion(own))
+            || !state.store.pages.can_follow(&key, own, self.rebuild.draft.base())
         {
             return false;
         }
-        if turn.has_bug(Mutation::Pages(PageMutation::ConversionMissesWrites)) {
+        if state.has_bug(Mutation::Pages(PageMutation::ConversionMissesWrites)) {
             self.snapshot = self.latest.clone();
         }
-        let turn_bytes = turn.options.pages.turn_bytes;
+        let turn_bytes = state.options.pages.turn_bytes;
         match Allowance::deferring(u64::MAX).attempt(|| self.copy(turn_bytes)) {
             Ok(Some(paged)) => {
-                let header = Header::Collection(paged.to_large(turn.own()));
-                turn.store.put(key, StoredObject { header, encoded: Bytes::new() });
+                let header = Header::Collection(paged.to_large(state.own()));
+                state.store.put(key, StoredObject { header, encoded: Bytes::new() });
                 false
             }
             Ok(None) => {
-                let (draft, now_ms) = (&mut self.rebuild.draft, turn.now.mono_ms);
-                turn.store.write_pages(|pages, writes| pages.spill(&key, draft, now_ms, writes));
-                if !turn.store.large.has_room_for_pages() {
+                let (draft, now_ms) = (&mut self.rebuild.draft, state.now.mono_ms);
+                state.store.write_pages(|pages, writes| pages.spill(&key, draft, now_ms, writes));
+                if !state.store.large.has_room_for_pages() {
                     draft.unload();
                 }
                 true
@@ -78,34 +78,34 @@ impl Conversion {
 
 impl Replica {
     /// Notes the state that this node stores as rows, and starts its conversion if it belongs in pages.
-    pub(super) fn begin_conversion(&mut self, key: &Bytes, rows: &Collection, turn: &mut Turn) {
+    pub(super) fn begin_conversion(&mut self, key: &Bytes, rows: &Collection, state: &mut NodeState) {
         if let Some(conversion) = &mut self.collection_transfers.conversion {
             if conversion.key == key {
                 conversion.latest = rows.clone();
             }
-        } else if turn.may_convert()
-            && turn.belongs_in_pages(rows)
-            && let Some(start) = start_for(key, None, rows, turn)
+        } else if state.may_convert()
+            && state.belongs_in_pages(rows)
+            && let Some(start) = start_for(key, None, rows, state)
         {
             let (key, rebuild) = (Bytes::copy_from_slice(key), Rebuild::copy(start, rows));
-            turn.store.pin(&key);
+            state.store.pin(&key);
             let conversion =
                 Conversion { key, rebuild, snapshot: rows.clone(), latest: rows.clone() };
             self.collection_transfers.conversion = Some(Box::new(conversion));
-            self.collection_transfers.tick_within(1, turn);
-            self.look_for_left_over_rows(turn);
+            self.collection_transfers.tick_within(1, state);
+            self.look_for_left_over_rows(state);
         }
     }
 
-    pub(super) fn advance_conversion(&mut self, turn: &mut Turn) {
+    pub(super) fn advance_conversion(&mut self, state: &mut NodeState) {
         let Some(conversion) = &mut self.collection_transfers.conversion else { return };
         // A transfer of the same key uses its staged versions too.
         if self.collection_transfers.keys.contains_key(&conversion.key) || self.loads.has(&conversion.key) {
-            self.collection_transfers.tick_within(super::TICK_MS, turn);
-        } else if is_disk_behind(turn) || conversion.advance(turn) {
-            self.collection_transfers.tick_within(1, turn);
+            self.collection_transfers.tick_within(super::TICK_MS, state);
+        } else if is_disk_behind(state) || conversion.advance(state) {
+            self.collection_transfers.tick_within(1, state);
         } else {
-            turn.store.unpin(&conversion.key);
+            state.store.unpin(&conversion.key);
             self.collection_transfers.conversion = None;
         }
     }

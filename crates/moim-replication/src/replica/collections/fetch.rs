@@ -12,7 +12,7 @@ use moim_protocol::api::ReplicaError;
 use moim_protocol::message::{CatchUpMessage, ChunkRequest, ElementChunk, Message, OpId};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::target::Target;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::progress::Source;
 use super::room::Reservation;
@@ -57,15 +57,15 @@ pub(super) struct Request {
 }
 
 impl Request {
-    pub(super) fn new(turn: &mut Turn) -> Self {
-        Self { op: turn.next_op(), first_mono_ms: turn.now.mono_ms, last_mono_ms: turn.now.mono_ms }
+    pub(super) fn new(state: &mut NodeState) -> Self {
+        Self { op: state.next_op(), first_mono_ms: state.now.mono_ms, last_mono_ms: state.now.mono_ms }
     }
 
     /// Returns whether the caller must send it again now. Fails if the source has been silent for too long.
-    pub(super) fn is_due(&mut self, source: NodeId, turn: &Turn) -> Result<bool, ReplicaError> {
-        let now_ms = turn.now.mono_ms;
+    pub(super) fn is_due(&mut self, source: NodeId, state: &NodeState) -> Result<bool, ReplicaError> {
+        let now_ms = state.now.mono_ms;
         if now_ms
-            >= self.first_mono_ms + if turn.can_supply(source) { CHUNK_MS } else { UNREACHABLE_MS }
+            >= self.first_mono_ms + if state.can_supply(source) { CHUNK_MS } else { UNREACHABLE_MS }
         {
             return Err(ReplicaError::CatchUp);
         }
@@ -92,14 +92,14 @@ impl Interrupted {
     }
 
     /// Keeps a fetch. Older ones are dropped while all of them take more than half of the cache.
-    fn keep(&mut self, key: &Bytes, fetch: Box<Fetch>, turn: &Turn) {
+    fn keep(&mut self, key: &Bytes, fetch: Box<Fetch>, state: &NodeState) {
         let bytes = fetch.added_memory_bytes();
-        while self.bytes() + bytes > turn.options.cache_bytes / 2
+        while self.bytes() + bytes > state.options.cache_bytes / 2
             && let Some((oldest, _)) = self.0.iter().min_by_key(|(_, (_, until_ms))| *until_ms)
         {
             self.0.remove(&oldest.clone());
         }
-        self.0.insert(key.clone(), (fetch, turn.now.mono_ms + INTERRUPTED_MS));
+        self.0.insert(key.clone(), (fetch, state.now.mono_ms + INTERRUPTED_MS));
     }
 
     /// Returns whether any fetch was dropped.
@@ -141,13 +141,13 @@ impl Fetch {
         self.wants_all = false;
     }
 
-    fn ask_next(&mut self, target: &Target, turn: &mut Turn) {
-        turn.fetches.begin(target, turn.now.mono_ms);
-        self.request = Request::new(turn);
-        self.ask(target, turn);
+    fn ask_next(&mut self, target: &Target, state: &mut NodeState) {
+        state.fetches.begin(target, state.now.mono_ms);
+        self.request = Request::new(state);
+        self.ask(target, state);
     }
 
-    fn ask(&self, target: &Target, turn: &mut Turn) {
+    fn ask(&self, target: &Target, state: &mut NodeState) {
         let known = self.earlier.as_ref().or(self.start.as_ref());
         let request = ChunkRequest {
             namespace: target.namespace,
@@ -158,7 +158,7 @@ impl Fetch {
             spans: None,
         };
         let message = CatchUpMessage::Request(self.request.op, request);
-        turn.send_plain(self.source, Message::CatchUp(Box::new(message)));
+        state.send_plain(self.source, Message::CatchUp(Box::new(message)));
     }
 
     /// Handles the source's answer that it no longer has the state. It supplies its current one from the first chunk on.
@@ -192,16 +192,16 @@ impl Replica {
         key: &Bytes,
         source: NodeId,
         stub: &Collection,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let start = turn.store.large.latest(key).filter(Collection::is_resident);
+        let start = state.store.large.latest(key).filter(Collection::is_resident);
         let shared_bytes = start.as_ref().map_or(0, |start| start.size().memory_bytes());
         let memory = Reservation::for_fetch(
             stub.size().memory_bytes().saturating_sub(shared_bytes),
-            turn.options.cache_bytes,
+            state.options.cache_bytes,
         );
         let Some(catch_up) = self.collection_transfers.keys.get(key) else { return };
-        if !self.collection_transfers.room.reserve(key, memory, false, turn.now.mono_ms) {
+        if !self.collection_transfers.room.reserve(key, memory, false, state.now.mono_ms) {
             return;
         }
         let is_ahead =
@@ -213,10 +213,10 @@ impl Replica {
             }
             _ => Box::new(Fetch::new(source, stub, start)),
         };
-        fetch.ask_next(&catch_up.target, turn);
-        self.collection_transfers.progress.note(key, Source::Peer, 0, turn.now.mono_ms);
-        self.collection_transfers.begin(key, Transfer::Fetch(fetch), memory, turn);
-        self.look_for_left_over_rows(turn);
+        fetch.ask_next(&catch_up.target, state);
+        self.collection_transfers.progress.note(key, Source::Peer, 0, state.now.mono_ms);
+        self.collection_transfers.begin(key, Transfer::Fetch(fetch), memory, state);
+        self.look_for_left_over_rows(state);
     }
 
     fn fetch_of(&mut self, key: &Bytes) -> Option<(&mut Fetch, &Target)> {
@@ -226,31 +226,31 @@ impl Replica {
     }
 
     /// Repeats a request that may have been lost, or gives up.
-    pub(super) fn watch_fetch(&mut self, key: &Bytes, turn: &mut Turn) {
+    pub(super) fn watch_fetch(&mut self, key: &Bytes, state: &mut NodeState) {
         let Some((fetch, target)) = self.fetch_of(key) else { return };
-        match fetch.request.is_due(fetch.source, turn) {
-            Ok(true) => fetch.ask(target, turn),
+        match fetch.request.is_due(fetch.source, state) {
+            Ok(true) => fetch.ask(target, state),
             Ok(false) => {}
-            Err(_) => self.interrupt_fetch(key, turn),
+            Err(_) => self.interrupt_fetch(key, state),
         }
     }
 
     /// Fails a fetch, and keeps its elements for the next one.
-    fn interrupt_fetch(&mut self, key: &Bytes, turn: &mut Turn) {
-        if let Some(Transfer::Fetch(fetch)) = self.collection_transfers.end(key, turn)
+    fn interrupt_fetch(&mut self, key: &Bytes, state: &mut NodeState) {
+        if let Some(Transfer::Fetch(fetch)) = self.collection_transfers.end(key, state)
             && fetch.assembly.added_bytes() > 0
         {
-            self.collection_transfers.interrupted.keep(key, fetch, turn);
-            self.collection_transfers.make_room(key, turn);
+            self.collection_transfers.interrupted.keep(key, fetch, state);
+            self.collection_transfers.make_room(key, state);
         }
-        self.fail_transfer(key, ReplicaError::CatchUp, turn);
+        self.fail_transfer(key, ReplicaError::CatchUp, state);
     }
 
-    pub(super) fn fail_transfer(&mut self, key: &Bytes, why: ReplicaError, turn: &mut Turn) {
-        self.collection_transfers.end(key, turn);
-        self.collection_transfers.progress.fail(key, Source::Peer, turn.now.mono_ms);
-        self.end_job(key, Err(why), turn);
-        self.continue_catch_up(key, turn);
+    pub(super) fn fail_transfer(&mut self, key: &Bytes, why: ReplicaError, state: &mut NodeState) {
+        self.collection_transfers.end(key, state);
+        self.collection_transfers.progress.fail(key, Source::Peer, state.now.mono_ms);
+        self.end_job(key, Err(why), state);
+        self.continue_catch_up(key, state);
     }
 
     /// Handles the answer to a request for a chunk.
@@ -259,39 +259,39 @@ impl Replica {
         from: NodeId,
         op: OpId,
         chunk: Option<ElementChunk>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let asked = self.collection_transfers.keys.iter().find(|(_, it)| {
             matches!(&it.transfer, Some((Transfer::Fetch(it), _)) if (it.source, it.request.op) == (from, op))
         });
         let Some(key) = &asked.map(|(key, _)| key.clone()) else {
-            return self.on_spans(from, op, chunk, turn);
+            return self.on_spans(from, op, chunk, state);
         };
         let Some((fetch, target)) = self.fetch_of(key) else { return };
         let Some(chunk) = chunk else {
             if fetch.follow_source() {
-                return fetch.ask_next(target, turn);
+                return fetch.ask_next(target, state);
             }
-            return self.interrupt_fetch(key, turn);
+            return self.interrupt_fetch(key, state);
         };
-        let stops_early = turn.has_bug(Mutation::ChunksUnaccounted);
+        let stops_early = state.has_bug(Mutation::ChunksUnaccounted);
         match fetch.add(chunk) {
-            None => return self.fail_transfer(key, ReplicaError::CatchUp, turn),
+            None => return self.fail_transfer(key, ReplicaError::CatchUp, state),
             Some(PageResult::More) if stops_early => {}
             Some(PageResult::More | PageResult::Unaccounted) => {
-                fetch.ask_next(target, turn);
+                fetch.ask_next(target, state);
                 let rank = fetch.assembly.next_rank() as u64;
-                return self.collection_transfers.progress.note(key, Source::Peer, rank, turn.now.mono_ms);
+                return self.collection_transfers.progress.note(key, Source::Peer, rank, state.now.mono_ms);
             }
             Some(PageResult::Complete) => {}
         }
-        let Some(Transfer::Fetch(fetch)) = self.collection_transfers.end(key, turn) else { return };
+        let Some(Transfer::Fetch(fetch)) = self.collection_transfers.end(key, state) else { return };
         let added_bytes = fetch.assembly.added_bytes();
-        let Some(whole) = turn.store.large.finish(fetch.assembly) else {
-            return self.fail_transfer(key, ReplicaError::CatchUp, turn);
+        let Some(whole) = state.store.large.finish(fetch.assembly) else {
+            return self.fail_transfer(key, ReplicaError::CatchUp, state);
         };
-        turn.stats.collections_fetched += 1;
+        state.stats.collections_fetched += 1;
         self.collection_transfers.progress.succeed(key, Source::Peer);
-        self.take_fetched(key, whole, added_bytes, turn);
+        self.take_fetched(key, whole, added_bytes, state);
     }
 }

@@ -14,7 +14,7 @@ use moim_core::object::{AddedRow, Assembly, Collection, Header, RowName};
 use moim_protocol::api::{Effect, ListedPage, ReadId};
 use moim_protocol::keyspace;
 use moim_state::store::ChangedRows;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_storage::Family;
 
 use super::Transfer;
@@ -55,11 +55,11 @@ enum Added {
 }
 
 impl Load {
-    fn read_page(&self, turn: &mut Turn) -> ReadId {
+    fn read_page(&self, state: &mut NodeState) -> ReadId {
         let (from, to) = (self.from.clone(), keyspace::rows_range(&self.prefix).1);
-        let limit = usize::try_from(turn.options.catch_up_chunk_bytes.div_ceil(ROW_BYTES));
-        let (id, limit) = (turn.store.next_read(), limit.unwrap_or(usize::MAX));
-        turn.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
+        let limit = usize::try_from(state.options.catch_up_chunk_bytes.div_ceil(ROW_BYTES));
+        let (id, limit) = (state.store.next_read(), limit.unwrap_or(usize::MAX));
+        state.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
         id
     }
 
@@ -68,9 +68,9 @@ impl Load {
         &mut self,
         page: Option<ListedPage>,
         own: Option<&Collection>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Added {
-        let (stub, changed) = (self.assembly.stub(), turn.store.changed_rows(&self.prefix));
+        let (stub, changed) = (self.assembly.stub(), state.store.changed_rows(&self.prefix));
         let is_followed = |own: &Collection| match self.added {
             Some(_) => changed.is_some(),
             None => own.digest() == stub.digest(),
@@ -95,7 +95,7 @@ impl Load {
         };
         match (added, next) {
             (None, _) => {
-                turn.stats.undecodable += 1;
+                state.stats.undecodable += 1;
                 Added::Unreadable
             }
             (Some(()), None) => Added::Complete,
@@ -149,44 +149,44 @@ impl Replica {
         &mut self,
         key: &Bytes,
         held: Option<&Header>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<(), Miss> {
         let Some(stub) =
             held.and_then(Header::stub).filter(|it| it.location().is_some_and(|it| it.is_paged))
         else {
             return Ok(());
         };
-        self.look_for_left_over_rows(turn);
-        let mut allowance = Allowance::deferring(turn.options.pages.turn_bytes.max(1));
-        match allowance.attempt(|| turn.store.open(key, stub))? {
+        self.look_for_left_over_rows(state);
+        let mut allowance = Allowance::deferring(state.options.pages.turn_bytes.max(1));
+        match allowance.attempt(|| state.store.open(key, stub))? {
             Ok(_) => Ok(()),
             Err(Miss::Later | Miss::TooLarge) => Err(Miss::Later),
             Err(Miss::Unreadable) => {
-                turn.stats.disk_reads_failed += 1;
+                state.stats.disk_reads_failed += 1;
                 Err(Miss::Unreadable)
             }
         }
     }
 
     /// Starts to read the rows of `stub`, which is this node's copy, if there is memory for them.
-    pub(super) fn begin_row_load(&mut self, key: &Bytes, stub: &Collection, turn: &mut Turn) {
-        let memory = Reservation::for_load(stub.size().memory_bytes(), turn.options.cache_bytes);
+    pub(super) fn begin_row_load(&mut self, key: &Bytes, stub: &Collection, state: &mut NodeState) {
+        let memory = Reservation::for_load(stub.size().memory_bytes(), state.options.cache_bytes);
         if !self.collection_transfers.room.reserve(
             key,
             memory,
-            self.collection_transfers.holds.is_full(stub.size().memory_bytes(), turn),
-            turn.now.mono_ms,
+            self.collection_transfers.holds.is_full(stub.size().memory_bytes(), state),
+            state.now.mono_ms,
         ) {
             return;
         }
         // A read sees only the batches that were committed before it.
-        turn.end_batch();
-        turn.stats.cache_misses += 1;
+        state.end_batch();
+        state.stats.cache_misses += 1;
         let prefix = keyspace::rows_prefix(key, stub.location().map_or(0, |it| it.rows));
         let is_logged = keyspace::place_of(key)
-            .is_some_and(|(place, ..)| turn.placement.is_consistent(place.namespace));
+            .is_some_and(|(place, ..)| state.placement.is_consistent(place.namespace));
         if is_logged {
-            turn.store.watch_rows(prefix.clone());
+            state.store.watch_rows(prefix.clone());
         }
         let load = Load {
             assembly: Assembly::new(stub, None),
@@ -197,10 +197,10 @@ impl Replica {
             added: is_logged.then(BTreeMap::new),
             deleted: Vec::new(),
         };
-        self.collection_transfers.reads.insert(load.read_page(turn), key.clone());
-        self.collection_transfers.progress.note(key, Source::Disk, 0, turn.now.mono_ms);
-        self.collection_transfers.begin(key, Transfer::Load(Box::new(load)), memory, turn);
-        self.look_for_left_over_rows(turn);
+        self.collection_transfers.reads.insert(load.read_page(state), key.clone());
+        self.collection_transfers.progress.note(key, Source::Disk, 0, state.now.mono_ms);
+        self.collection_transfers.begin(key, Transfer::Load(Box::new(load)), memory, state);
+        self.look_for_left_over_rows(state);
     }
 
     /// Whether this read is a page of rows or of their markers.
@@ -209,48 +209,48 @@ impl Replica {
             || self.collection_transfers.left_over == LeftOverRows::Reading(id)
     }
 
-    pub fn on_rows(&mut self, id: ReadId, page: Result<ListedPage, String>, turn: &mut Turn) {
-        turn.stats.disk_reads_failed += u64::from(page.is_err());
-        if turn.halted.is_some() {
+    pub fn on_rows(&mut self, id: ReadId, page: Result<ListedPage, String>, state: &mut NodeState) {
+        state.stats.disk_reads_failed += u64::from(page.is_err());
+        if state.halted.is_some() {
             return;
         }
         match self.collection_transfers.reads.remove(&id) {
-            Some(key) => self.add_rows(&key, page.ok(), turn),
-            None => self.on_markers(page, turn),
+            Some(key) => self.add_rows(&key, page.ok(), state),
+            None => self.on_markers(page, state),
         }
     }
 
-    fn add_rows(&mut self, key: &Bytes, page: Option<ListedPage>, turn: &mut Turn) {
+    fn add_rows(&mut self, key: &Bytes, page: Option<ListedPage>, state: &mut NodeState) {
         let Some(Transfer::Load(load)) = self.collection_transfers.transfer(key) else { return };
-        let (held, now_ms) = (turn.store.peek_header(key), turn.now.mono_ms);
-        let added = load.add(page, held.as_ref().and_then(Header::large), turn);
+        let (held, now_ms) = (state.store.peek_header(key), state.now.mono_ms);
+        let added = load.add(page, held.as_ref().and_then(Header::large), state);
         if let Added::More = added {
-            let (id, rows_read) = (load.read_page(turn), load.rows_read);
+            let (id, rows_read) = (load.read_page(state), load.rows_read);
             self.collection_transfers.reads.insert(id, key.clone());
             return self.collection_transfers.progress.note(key, Source::Disk, rows_read, now_ms);
         }
-        let Some(Transfer::Load(load)) = self.collection_transfers.end(key, turn) else { return };
-        turn.store.unwatch_rows(&load.prefix);
+        let Some(Transfer::Load(load)) = self.collection_transfers.end(key, state) else { return };
+        state.store.unwatch_rows(&load.prefix);
         let is_complete = matches!(added, Added::Complete);
-        if let Some(whole) = is_complete.then(|| turn.store.large.finish(load.assembly)).flatten() {
-            return self.keep_loaded(key, whole, turn);
+        if let Some(whole) = is_complete.then(|| state.store.large.finish(load.assembly)).flatten() {
+            return self.keep_loaded(key, whole, state);
         }
-        turn.stats.undecodable += u64::from(is_complete);
+        state.stats.undecodable += u64::from(is_complete);
         self.collection_transfers.progress.fail(key, Source::Disk, now_ms);
         if let Some(catch_up) = self.collection_transfers.keys.get_mut(key) {
             catch_up.is_unreadable = !matches!(added, Added::Replaced);
         }
-        self.continue_catch_up(key, turn);
+        self.continue_catch_up(key, state);
     }
 
-    fn keep_loaded(&mut self, key: &Bytes, whole: Collection, turn: &mut Turn) {
-        turn.stats.collections_loaded += 1;
-        turn.store.large.keep_stored(key, &whole);
+    fn keep_loaded(&mut self, key: &Bytes, whole: Collection, state: &mut NodeState) {
+        state.stats.collections_loaded += 1;
+        state.store.large.keep_stored(key, &whole);
         self.collection_transfers.progress.succeed(key, Source::Disk);
         let first = self.collection_transfers.keys.get(key).and_then(|catch_up| catch_up.jobs.front());
-        if first.is_some_and(|job| job.until_mono_ms <= turn.now.mono_ms) {
-            self.collection_transfers.holds.hold_for_retry(key, whole, turn.now.mono_ms);
+        if first.is_some_and(|job| job.until_mono_ms <= state.now.mono_ms) {
+            self.collection_transfers.holds.hold_for_retry(key, whole, state.now.mono_ms);
         }
-        self.continue_catch_up(key, turn);
+        self.continue_catch_up(key, state);
     }
 }

@@ -6,7 +6,7 @@ use moim_core::object::paged::{Mirror, attempt};
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::{CatchUpMessage, ChunkRequest, ElementChunk, Message, OpId};
 use moim_protocol::target::Target;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::build::Goal;
 use super::fetch::Request;
@@ -34,13 +34,13 @@ impl Mirroring {
         self.request.is_some()
     }
 
-    pub(super) fn ask_next(&mut self, target: &Target, turn: &mut Turn) {
-        turn.fetches.begin(target, turn.now.mono_ms);
-        let op = self.request.insert(Request::new(turn)).op;
-        self.ask(op, target, turn);
+    pub(super) fn ask_next(&mut self, target: &Target, state: &mut NodeState) {
+        state.fetches.begin(target, state.now.mono_ms);
+        let op = self.request.insert(Request::new(state)).op;
+        self.ask(op, target, state);
     }
 
-    fn ask(&self, op: OpId, target: &Target, turn: &mut Turn) {
+    fn ask(&self, op: OpId, target: &Target, state: &mut NodeState) {
         let request = ChunkRequest {
             namespace: target.namespace,
             key: target.shared_key(),
@@ -49,19 +49,19 @@ impl Mirroring {
             from: self.mirror.has_begun().into(),
             spans: self.mirror.request(),
         };
-        turn.send_plain(
+        state.send_plain(
             self.source,
             Message::CatchUp(Box::new(CatchUpMessage::Request(op, request))),
         );
     }
 
     /// Repeats a request that may have been lost, or gives up.
-    pub(super) fn watch(&mut self, target: &Target, turn: &mut Turn) -> Result<(), ReplicaError> {
+    pub(super) fn watch(&mut self, target: &Target, state: &mut NodeState) -> Result<(), ReplicaError> {
         if let Some(request) = &mut self.request
-            && request.is_due(self.source, turn)?
+            && request.is_due(self.source, state)?
         {
             let op = request.op;
-            self.ask(op, target, turn);
+            self.ask(op, target, state);
         }
         Ok(())
     }
@@ -84,8 +84,8 @@ impl Mirroring {
     }
 
     /// Counts the elements beyond the rank `furthest` as progress of the refill or move that waits for this key.
-    pub(super) fn report_progress(&self, target: &Target, furthest: u64, turn: &mut Turn) {
-        let (size, completeness) = (self.mirror.stub().size(), &mut turn.completeness);
+    pub(super) fn report_progress(&self, target: &Target, furthest: u64, state: &mut NodeState) {
+        let (size, completeness) = (self.mirror.stub().size(), &mut state.completeness);
         let bytes =
             self.mirror.confirmed().saturating_sub(furthest) * (size.bytes / size.elements.max(1));
         if completeness.is_receiving(target.partition) {
@@ -105,7 +105,7 @@ impl Replica {
         from: NodeId,
         op: OpId,
         answer: Option<ElementChunk>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let asked = self.collection_transfers.keys.iter_mut().find_map(|(key, catch_up)| {
             let Some((Transfer::Build(build), _)) = &mut catch_up.transfer else { return None };
@@ -114,8 +114,8 @@ impl Replica {
         });
         let Some((key, mirroring)) = asked else { return };
         match mirroring.add(answer) {
-            Some(()) => self.advance_build(&key, turn),
-            None => self.fail_transfer(&key, ReplicaError::CatchUp, turn),
+            Some(()) => self.advance_build(&key, state),
+            None => self.fail_transfer(&key, ReplicaError::CatchUp, state),
         }
     }
 }

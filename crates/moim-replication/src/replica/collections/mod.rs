@@ -44,7 +44,7 @@ use moim_protocol::api::{ReadId, ReplicaError};
 use moim_protocol::message::{CatchUpMessage, OpId};
 use moim_protocol::status::TransferView;
 use moim_protocol::target::{Asker, Target};
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 
 use super::{Replica, Work};
 use fetch::{Fetch, Interrupted};
@@ -142,70 +142,70 @@ impl CollectionTransfers {
         self.keys.values().filter_map(|it| Some(it.jobs.front()?.arrived)).min()
     }
 
-    fn tick_within(&mut self, wait_ms: u64, turn: &mut Turn) {
-        let at = turn.now.mono_ms + wait_ms;
+    fn tick_within(&mut self, wait_ms: u64, state: &mut NodeState) {
+        let at = state.now.mono_ms + wait_ms;
         if self.tick_mono_ms.is_none_or(|set| at < set) {
             self.tick_mono_ms = Some(at);
-            turn.timers.set(at, Timer::CatchUp);
+            state.timers.set(at, Timer::CatchUp);
         }
     }
 
     /// Lets the first job of a key try again soon. The job outlasts a background computation, so that a retry of its
     /// write finds the result.
-    fn defer(&mut self, key: &Bytes, turn: &mut Turn) {
-        if turn.store.pages.pager.is_computing()
+    fn defer(&mut self, key: &Bytes, state: &mut NodeState) {
+        if state.store.pages.pager.is_computing()
             && let Some(job) = self.keys.get_mut(key).and_then(|it| it.jobs.front_mut())
         {
-            job.until_mono_ms = job.until_mono_ms.max(turn.now.mono_ms + COMPUTED_MS);
+            job.until_mono_ms = job.until_mono_ms.max(state.now.mono_ms + COMPUTED_MS);
         }
-        self.tick_within(1, turn);
+        self.tick_within(1, state);
     }
 
     /// Starts a transfer whose memory has been reserved.
-    fn begin(&mut self, key: &Bytes, transfer: Transfer, memory: Reservation, turn: &mut Turn) {
+    fn begin(&mut self, key: &Bytes, transfer: Transfer, memory: Reservation, state: &mut NodeState) {
         let catch_up = self.keys.get_mut(key).expect("a job has asked for the transfer");
         catch_up.transfer = Some((transfer, memory));
-        self.make_room(key, turn);
+        self.make_room(key, state);
     }
 
     /// Evicts other collections than `key` from the cache to make room for the transfers.
-    fn make_room(&self, key: &Bytes, turn: &mut Turn) {
-        turn.store.large.reserve(key, self.room.reserved_bytes() + self.interrupted.bytes());
+    fn make_room(&self, key: &Bytes, state: &mut NodeState) {
+        state.store.large.reserve(key, self.room.reserved_bytes() + self.interrupted.bytes());
     }
 
     fn transfer(&mut self, key: &Bytes) -> Option<&mut Transfer> {
         self.keys.get_mut(key)?.transfer.as_mut().map(|(transfer, _)| transfer)
     }
 
-    fn end(&mut self, key: &Bytes, turn: &mut Turn) -> Option<Transfer> {
+    fn end(&mut self, key: &Bytes, state: &mut NodeState) -> Option<Transfer> {
         let (transfer, memory) = self.keys.get_mut(key)?.transfer.take()?;
         self.room.release(memory);
-        turn.store.pages.locked.remove(key);
-        self.make_room(key, turn);
+        state.store.pages.locked.remove(key);
+        self.make_room(key, state);
         // Another key may wait for the memory.
-        self.tick_within(1, turn);
+        self.tick_within(1, state);
         Some(transfer)
     }
 }
 
 /// Whether a state is fetched as pages. A node that only reads a collection fetches it into memory if it fits.
-fn is_mirrored(target: &Target, stub: &Collection, is_read: bool, turn: &Turn) -> bool {
-    if turn.placement.is_consistent(target.namespace) {
-        return exceeds_memory(stub, turn);
+fn is_mirrored(target: &Target, stub: &Collection, is_read: bool, state: &NodeState) -> bool {
+    if state.placement.is_consistent(target.namespace) {
+        return exceeds_memory(stub, state);
     }
-    let fits = stub.size().memory_bytes() <= turn.options.cache_bytes / 4;
-    turn.belongs_in_pages(stub) && (!is_read || !fits || turn.placement.owns(target))
+    let fits = stub.size().memory_bytes() <= state.options.cache_bytes / 4;
+    state.belongs_in_pages(stub) && (!is_read || !fits || state.placement.owns(target))
 }
 
 /// Whether a collection of a consistent group is too large to be fetched into memory.
-fn exceeds_memory(stub: &Collection, turn: &Turn) -> bool {
+fn exceeds_memory(stub: &Collection, state: &NodeState) -> bool {
     stub.location().is_some_and(|it| it.is_paged)
-        && stub.size().memory_bytes() > turn.options.page_bytes_min()
+        && stub.size().memory_bytes() > state.options.page_bytes_min()
 }
 
 /// Whether only the log of a consistent group may bring this state. An owner does not fetch a second copy of a very large key.
-fn arrives_by_log(target: &Target, stub: &Collection, turn: &Turn) -> bool {
-    turn.placement.owns_group(target.place()) && exceeds_memory(stub, turn)
+fn arrives_by_log(target: &Target, stub: &Collection, state: &NodeState) -> bool {
+    state.placement.owns_group(target.place()) && exceeds_memory(stub, state)
 }
 
 fn encode(large: &Collection) -> Bytes {
@@ -218,20 +218,20 @@ fn stub_of(encoded: Bytes) -> Option<Collection> {
 
 impl Replica {
     /// Handles a message about the elements of a large collection.
-    pub fn on_catch_up(&mut self, from: NodeId, message: CatchUpMessage, turn: &mut Turn) {
+    pub fn on_catch_up(&mut self, from: NodeId, message: CatchUpMessage, state: &mut NodeState) {
         match message {
             CatchUpMessage::Load(op, request) => {
-                self.on_load_request(turn.asker(from, op, request.budget_ms), &request, turn);
+                self.on_load_request(state.asker(from, op, request.budget_ms), &request, state);
             }
-            _ if turn.halted.is_some() => {}
+            _ if state.halted.is_some() => {}
             CatchUpMessage::Release(op, namespace, key) => {
-                self.on_release(op, (namespace, &key), turn);
+                self.on_release(op, (namespace, &key), state);
             }
             CatchUpMessage::Request(op, request) => {
-                let asker = turn.asker(from, op, turn.options.exchange_answer_ms);
-                self.on_chunk_request(asker, request, turn);
+                let asker = state.asker(from, op, state.options.exchange_answer_ms);
+                self.on_chunk_request(asker, request, state);
             }
-            CatchUpMessage::Chunk(op, chunk) => self.on_chunk(from, op, chunk, turn),
+            CatchUpMessage::Chunk(op, chunk) => self.on_chunk(from, op, chunk, state),
         }
     }
 
@@ -246,17 +246,17 @@ impl Replica {
         target: &Target,
         (need, waiter): (Need, Waiter),
         (until_mono_ms, bytes): (u64, usize),
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let (arrived, record) = (turn.clock.last(), turn.placement.version());
+        let (arrived, record) = (state.clock.last(), state.placement.version());
         let bytes = (bytes + size_of::<Job>() + size_of::<Work>()) as u64;
         let job = Job { need, waiter, until_mono_ms, arrived, record, bytes, base: None };
-        if self.collection_transfers.waiting_bytes >= turn.options.catch_up_waiting_bytes_max {
-            return self.resume_job(target, job, Err(ReplicaError::Overloaded), turn);
+        if self.collection_transfers.waiting_bytes >= state.options.catch_up_waiting_bytes_max {
+            return self.resume_job(target, job, Err(ReplicaError::Overloaded), state);
         }
         self.collection_transfers.waiting_bytes += bytes;
         let catch_up = self.collection_transfers.keys.entry(target.data_key.clone()).or_insert_with(|| {
-            turn.store.pin(&target.data_key);
+            state.store.pin(&target.data_key);
             CatchUp {
                 target: target.clone(),
                 jobs: VecDeque::new(),
@@ -268,38 +268,38 @@ impl Replica {
         });
         catch_up.jobs.push_back(job);
         let is_first = catch_up.jobs.len() == 1;
-        self.collection_transfers.tick_within(TICK_MS, turn);
+        self.collection_transfers.tick_within(TICK_MS, state);
         if is_first {
-            self.continue_catch_up(&target.data_key, turn);
+            self.continue_catch_up(&target.data_key, state);
         }
     }
 
     /// Runs the jobs of a key as soon as its header is in memory, unless a transfer is in progress.
-    fn continue_catch_up(&mut self, key: &Bytes, turn: &mut Turn) {
+    fn continue_catch_up(&mut self, key: &Bytes, state: &mut NodeState) {
         let is_idle = |it: &&CatchUp| it.transfer.is_none() && !it.is_advancing;
         if let Some(catch_up) = self.collection_transfers.keys.get(key).filter(is_idle) {
-            self.work(Work::CatchUp { target: catch_up.target.clone() }, turn);
+            self.work(Work::CatchUp { target: catch_up.target.clone() }, state);
         }
     }
 
     /// Runs the jobs of a key whose header is in memory, until one has to wait.
-    pub(super) fn advance_catch_up(&mut self, key: &Bytes, turn: &mut Turn) {
+    pub(super) fn advance_catch_up(&mut self, key: &Bytes, state: &mut NodeState) {
         while let Some(catch_up) = self.collection_transfers.keys.get(key)
             && catch_up.transfer.is_none()
             && !catch_up.is_advancing
         {
             if catch_up.jobs.is_empty() {
-                turn.fetches.end(&catch_up.target);
+                state.fetches.end(&catch_up.target);
                 self.collection_transfers.keys.remove(key);
-                return turn.store.unpin(key);
+                return state.store.unpin(key);
             }
             // The header is gone if its partition has been dropped. The next tick reads it again.
-            if !turn.store.knows(key) {
+            if !state.store.knows(key) {
                 return;
             }
-            let held = self.current_header(key, turn);
-            let Some(result) = self.try_job(key, held.as_ref(), turn) else { return };
-            self.end_job(key, result, turn);
+            let held = self.current_header(key, state);
+            let Some(result) = self.try_job(key, held.as_ref(), state) else { return };
+            self.end_job(key, result, state);
         }
     }
 
@@ -308,17 +308,17 @@ impl Replica {
         &mut self,
         key: &Bytes,
         held: Option<&Header>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<JobResult> {
-        let opened = self.open_own(key, held, turn);
+        let opened = self.open_own(key, held, state);
         if opened == Err(Miss::Later) {
-            self.collection_transfers.defer(key, turn);
+            self.collection_transfers.defer(key, state);
             return None;
         }
         let mut base = self.collection_transfers.keys.get_mut(key)?.jobs.front_mut()?.base.take();
         let catch_up = self.collection_transfers.keys.get(key)?;
         let job = catch_up.jobs.front()?;
-        let (is_read, own) = (matches!(job.waiter, Waiter::Read(..)), turn.own());
+        let (is_read, own) = (matches!(job.waiter, Waiter::Read(..)), state.own());
         let wanted = if let Need::Incoming(stub) = &job.need { Some(stub.clone()) } else { None };
         let location = wanted.as_ref().and_then(Collection::location);
         let named = location.map_or(own, |it| it.node);
@@ -326,9 +326,9 @@ impl Replica {
             Waiter::Atomic(number, _) => self.atomic_writes.source_of(number).unwrap_or(named),
             _ => named,
         };
-        let is_expired = job.until_mono_ms <= turn.now.mono_ms;
+        let is_expired = job.until_mono_ms <= state.now.mono_ms;
         let own_stub = held.and_then(Header::stub);
-        let loaded = own_stub.and_then(|it| turn.store.large.find(it.digest()));
+        let loaded = own_stub.and_then(|it| state.store.large.find(it.digest()));
         let unloaded = own_stub.filter(|_| loaded.is_none());
         let is_unreadable = catch_up.is_unreadable || opened.is_err();
         // Comparing sums later takes less memory than keeping the pages of many late deltas.
@@ -338,11 +338,11 @@ impl Replica {
         // A later write needs this node's elements, even if the wanted state does not.
         let needs_own = matches!(job.waiter, Waiter::Load(_)) && unloaded.is_some();
         if let Some(stub) = wanted.as_ref().filter(|_| !needs_own) {
-            match turn.store.large.complete(key, stub, &mut base) {
+            match state.store.large.complete(key, stub, &mut base) {
                 Ok(Some(whole)) => return Some(Ok(Some(whole))),
                 Err(Miss::Later) => {
                     self.collection_transfers.keys.get_mut(key)?.jobs.front_mut()?.base = base;
-                    self.collection_transfers.defer(key, turn);
+                    self.collection_transfers.defer(key, state);
                     return None;
                 }
                 Err(_) | Ok(None) => {}
@@ -351,63 +351,63 @@ impl Replica {
                 return Some(Ok(None));
             }
             // Like any source, this node may supply a later state.
-            let is_logged = is_read && arrives_by_log(&catch_up.target, stub, turn);
+            let is_logged = is_read && arrives_by_log(&catch_up.target, stub, state);
             let may_supply = is_logged || (is_read && source == own);
             if may_supply && loaded.as_ref().is_some_and(|it| it.has_seen(stub)) {
                 return Some(Ok(loaded));
             } else if is_logged && source != own {
-                let is_late = turn.now.wall_ms >= job.arrived.millis() + LOG_WAIT_MS;
+                let is_late = state.now.wall_ms >= job.arrived.millis() + LOG_WAIT_MS;
                 return is_late.then_some(Err(ReplicaError::CatchUp));
             }
         }
         match (unloaded, wanted) {
             (Some(_), _) if is_expired => return Some(Ok(None)),
-            (Some(stub), _) if !is_unreadable => self.begin_row_load(key, stub, turn),
+            (Some(stub), _) if !is_unreadable => self.begin_row_load(key, stub, state),
             (Some(_), _) if !is_read || source == own => return Some(Err(ReplicaError::Disk)),
             (_, None) if !is_expired && let Need::Join(incoming) = &job.need => {
-                return self.begin_join(key, held, &incoming.clone(), turn);
+                return self.begin_join(key, held, &incoming.clone(), state);
             }
             (_, None) => return Some(Ok(None)),
             (_, Some(_)) if is_expired => return Some(Ok(None)),
-            (_, Some(_)) if source == own || !turn.can_supply(source) => {
+            (_, Some(_)) if source == own || !state.can_supply(source) => {
                 return Some(Err(ReplicaError::CatchUp));
             }
-            (_, Some(stub)) if is_mirrored(&catch_up.target, &stub, is_read, turn) => {
-                return self.begin_mirror(key, held, source, &stub, turn);
+            (_, Some(stub)) if is_mirrored(&catch_up.target, &stub, is_read, state) => {
+                return self.begin_mirror(key, held, source, &stub, state);
             }
-            (_, Some(stub)) => self.begin_fetch(key, source, &stub, turn),
+            (_, Some(stub)) => self.begin_fetch(key, source, &stub, state),
         }
         None
     }
 
     /// Ends the first job of a key, and runs the work that has waited for it.
-    fn end_job(&mut self, key: &Bytes, result: JobResult, turn: &mut Turn) {
+    fn end_job(&mut self, key: &Bytes, result: JobResult, state: &mut NodeState) {
         let Some(catch_up) = self.collection_transfers.keys.get_mut(key) else { return };
         let Some(job) = catch_up.jobs.pop_front() else { return };
         self.collection_transfers.waiting_bytes -= job.bytes;
         catch_up.is_advancing = true;
         let target = catch_up.target.clone();
-        self.resume_job(&target, job, result, turn);
+        self.resume_job(&target, job, result, state);
         if let Some(catch_up) = self.collection_transfers.keys.get_mut(key) {
             catch_up.is_advancing = false;
         }
     }
 
     /// Fails all jobs of a key whose header could not be read.
-    pub(super) fn refuse_catch_up(&mut self, key: &Bytes, why: &ReplicaError, turn: &mut Turn) {
+    pub(super) fn refuse_catch_up(&mut self, key: &Bytes, why: &ReplicaError, state: &mut NodeState) {
         let is_idle = |it: &&CatchUp| it.transfer.is_none() && !it.is_advancing;
         let Some(catch_up) = self.collection_transfers.keys.get(key).filter(is_idle) else { return };
         for _ in 0..catch_up.jobs.len() {
-            self.end_job(key, Err(why.clone()), turn);
+            self.end_job(key, Err(why.clone()), state);
         }
-        self.advance_catch_up(key, turn);
+        self.advance_catch_up(key, state);
     }
 
     /// Repeats lost requests, stages rows, and starts the transfers that have waited for memory.
-    pub fn on_catch_up_tick(&mut self, turn: &mut Turn) {
-        let now_ms = turn.now.mono_ms;
+    pub fn on_catch_up_tick(&mut self, state: &mut NodeState) {
+        let now_ms = state.now.mono_ms;
         if self.collection_transfers.tick_mono_ms.take_if(|at| *at <= now_ms).is_none()
-            || turn.halted.is_some()
+            || state.halted.is_some()
         {
             return;
         }
@@ -415,26 +415,26 @@ impl Replica {
         self.collection_transfers.holds.release_expired(now_ms);
         self.collection_transfers.progress.forget_abandoned(now_ms);
         if self.collection_transfers.interrupted.drop_expired(now_ms) {
-            self.collection_transfers.make_room(&Bytes::new(), turn);
+            self.collection_transfers.make_room(&Bytes::new(), state);
         }
         let mut keys: Vec<Bytes> = self.collection_transfers.keys.keys().cloned().collect();
         self.collection_transfers.room.reopen(&mut keys, now_ms);
         for key in keys {
             match self.collection_transfers.transfer(&key) {
-                Some(Transfer::Fetch(_)) => self.watch_fetch(&key, turn),
-                Some(Transfer::Staging(_)) => self.stage(&key, turn),
-                Some(Transfer::Build(_)) => self.advance_build(&key, turn),
-                None if !self.loads.has(&key) => self.continue_catch_up(&key, turn),
+                Some(Transfer::Fetch(_)) => self.watch_fetch(&key, state),
+                Some(Transfer::Staging(_)) => self.stage(&key, state),
+                Some(Transfer::Build(_)) => self.advance_build(&key, state),
+                None if !self.loads.has(&key) => self.continue_catch_up(&key, state),
                 Some(Transfer::Load(_)) | None => {}
             }
         }
-        self.advance_conversion(turn);
+        self.advance_conversion(state);
         let CollectionTransfers { keys, lent, room, holds, interrupted, progress, .. } = &self.collection_transfers;
         let is_empty = holds.is_empty() && interrupted.is_empty() && progress.is_empty();
         if !keys.is_empty() || !lent.is_empty() {
-            self.collection_transfers.tick_within(TICK_MS, turn);
+            self.collection_transfers.tick_within(TICK_MS, state);
         } else if !is_empty || room.has_tickets() {
-            self.collection_transfers.tick_within(IDLE_TICK_MS, turn);
+            self.collection_transfers.tick_within(IDLE_TICK_MS, state);
         }
     }
 }

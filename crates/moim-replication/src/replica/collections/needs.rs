@@ -8,7 +8,7 @@ use moim_protocol::api::ReplicaError;
 use moim_protocol::message::OpId;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::node_state::{Task, Turn};
+use moim_state::node_state::{Task, NodeState};
 
 use super::{Job, JobResult, Waiter};
 use crate::replica::{Replica, Work};
@@ -34,7 +34,7 @@ impl Need {
         key: &Bytes,
         held: Option<&Header>,
         incoming: &mut StoredObject,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Self> {
         if incoming
             .header
@@ -49,7 +49,7 @@ impl Need {
             if held.is_some_and(|held| held.covers(&incoming.header)) {
                 return None;
             }
-            let Ok(Some(whole)) = turn.store.large.complete(key, stub, &mut None) else {
+            let Ok(Some(whole)) = state.store.large.complete(key, stub, &mut None) else {
                 return Some(Self::Incoming(stub.clone()));
             };
             incoming.header = Header::Collection(whole);
@@ -59,17 +59,17 @@ impl Need {
             && incoming
                 .header
                 .large()
-                .is_some_and(|it| it.is_resident() && turn.belongs_in_pages(it))
+                .is_some_and(|it| it.is_resident() && state.belongs_in_pages(it))
         {
-            turn.store.apply_to_pages(key, own, incoming);
+            state.store.apply_to_pages(key, own, incoming);
         }
         let unloaded =
-            held.filter(|held| held.stub().is_some() && turn.store.large.filled(held).is_none());
+            held.filter(|held| held.stub().is_some() && state.store.large.filled(held).is_none());
         match unloaded.map(|held| held.join(&incoming.header)) {
             Some(Err(JoinError::NeedsElements)) => Some(Self::Own),
             // With the old elements in memory, only the rows that differ are written.
             Some(Ok(JoinResult::Incoming)) if incoming.header.large().is_some() => Some(Self::Own),
-            _ => turn
+            _ => state
                 .join_paged(key, held, &incoming.header)
                 .is_err()
                 .then(|| Self::Join(incoming.header.clone())),
@@ -83,16 +83,16 @@ impl Replica {
         &mut self,
         mut work: Work,
         held: Option<&Header>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Option<Work> {
         // A step at a low level reads only this copy, and must not miss the write of the last step.
         if let Work::Read { asker, target, .. } = &work
-            && asker.node == turn.own()
+            && asker.node == state.own()
             && held.and_then(Header::large).is_none_or(|it| !it.is_paged())
             && let Some(target) = self.target_of_waiting_write(asker.node, target)
         {
             let (target, limits) = (target.apart(), (asker.until_mono_ms, 0));
-            self.await_elements(&target, (Need::Own, Waiter::Work(Box::new(work))), limits, turn);
+            self.await_elements(&target, (Need::Own, Waiter::Work(Box::new(work))), limits, state);
             return None;
         }
         let is_repair = matches!(work, Work::Merge { .. });
@@ -101,7 +101,7 @@ impl Replica {
         else {
             return Some(work);
         };
-        let Some(need) = Need::of_join(&target.data_key, held, incoming, turn) else {
+        let Some(need) = Need::of_join(&target.data_key, held, incoming, state) else {
             return Some(work);
         };
         if is_repair
@@ -109,12 +109,12 @@ impl Replica {
                 .into_iter()
                 .chain([&incoming.header])
                 .filter_map(Header::large)
-                .any(|it| turn.belongs_in_pages(it))
+                .any(|it| state.belongs_in_pages(it))
         {
-            asker.until_mono_ms = turn.now.mono_ms + REPAIR_MS;
+            asker.until_mono_ms = state.now.mono_ms + REPAIR_MS;
         }
         let (target, limits) = (target.apart(), (asker.until_mono_ms, incoming.encoded.len()));
-        self.await_elements(&target, (need, Waiter::Work(Box::new(work))), limits, turn);
+        self.await_elements(&target, (need, Waiter::Work(Box::new(work))), limits, state);
         None
     }
 
@@ -145,10 +145,10 @@ impl Replica {
         op: OpId,
         holder: NodeId,
         (target, stub, until_mono_ms): (Target, Collection, u64),
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let job = (Need::Incoming(stub), Waiter::Read(op, holder));
-        self.await_elements(&target, job, (until_mono_ms, 0), turn);
+        self.await_elements(&target, job, (until_mono_ms, 0), state);
     }
 
     pub(super) fn resume_job(
@@ -156,47 +156,47 @@ impl Replica {
         target: &Target,
         job: Job,
         result: JobResult,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let checked = |result: JobResult, turn: &mut Turn| {
+        let checked = |result: JobResult, state: &mut NodeState| {
             // The sender has chosen this node by a ring that has changed since.
-            if !turn.placement.is_known_at(job.record, target.partition) {
+            if !state.placement.is_known_at(job.record, target.partition) {
                 return Err(ReplicaError::NotReady);
             }
             // The source may have supplied a later state than the one that was admitted.
             let whole = result?;
-            whole.iter().try_for_each(|whole| Self::check_skew(whole.written(), turn))?;
+            whole.iter().try_for_each(|whole| Self::check_skew(whole.written(), state))?;
             Ok(whole)
         };
         match job.waiter {
             Waiter::Read(op, holder) => {
                 let whole = result.and_then(|whole| whole.ok_or(ReplicaError::CatchUp));
-                turn.tasks.push_back(Task::Fetched(op, holder, whole));
+                state.tasks.push_back(Task::Fetched(op, holder, whole));
             }
-            Waiter::Load(asker) => match (checked(result, turn), job.need) {
-                _ if asker.until_mono_ms <= turn.now.mono_ms => {}
+            Waiter::Load(asker) => match (checked(result, state), job.need) {
+                _ if asker.until_mono_ms <= state.now.mono_ms => {}
                 (Ok(whole), Need::Incoming(stub)) => {
-                    self.hold(asker, &target.data_key, whole.unwrap_or(stub), turn);
+                    self.hold(asker, &target.data_key, whole.unwrap_or(stub), state);
                 }
                 (Ok(_), Need::Own | Need::Join(_)) => {
                     unreachable!("a request to load names a state")
                 }
-                (Err(why), _) => Self::refuse_write(asker, why, turn),
+                (Err(why), _) => Self::refuse_write(asker, why, state),
             },
-            Waiter::Atomic(number, at) => match checked(result, turn) {
-                Ok(whole) => self.resume_atomic(number, whole.map(|whole| (at, whole)), turn),
-                Err(why) => self.refuse_atomic(number, &why, turn),
+            Waiter::Atomic(number, at) => match checked(result, state) {
+                Ok(whole) => self.resume_atomic(number, whole.map(|whole| (at, whole)), state),
+                Err(why) => self.refuse_atomic(number, &why, state),
             },
-            Waiter::Work(mut work) => match checked(result, turn) {
+            Waiter::Work(mut work) => match checked(result, state) {
                 Ok(whole) => {
                     if let Work::Join { incoming, .. } | Work::Merge { incoming, .. } = &mut *work
                         && let Some(whole) = whole
                     {
                         incoming.header = Header::Collection(whole);
                     }
-                    self.work(*work, turn);
+                    self.work(*work, state);
                 }
-                Err(why) => self.refuse(*work, why, turn),
+                Err(why) => self.refuse(*work, why, state),
             },
         }
     }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use moim_core::object::{Collection, Header};
 use moim_protocol::api::{DiskRoom, Effect, ListedPage, ReadId, ReplicaError};
 use moim_protocol::keyspace;
-use moim_state::node_state::{Purpose, Turn};
+use moim_state::node_state::{Purpose, NodeState};
 use moim_storage::Family;
 
 use super::progress::Source;
@@ -32,17 +32,17 @@ pub(super) enum LeftOverRows {
 }
 
 /// Whether a transfer should pause until more of its writes are synced. On a full disk it goes on, and fails if it must write.
-pub(super) fn is_disk_behind(turn: &Turn) -> bool {
-    turn.disk_room != DiskRoom::Exhausted
-        && turn.store.unsynced_bytes() > turn.options.unsynced_bytes_max / UNSYNCED_PART
+pub(super) fn is_disk_behind(state: &NodeState) -> bool {
+    state.disk_room != DiskRoom::Exhausted
+        && state.store.unsynced_bytes() > state.options.unsynced_bytes_max / UNSYNCED_PART
 }
 
 impl Replica {
-    pub(super) fn look_for_left_over_rows(&mut self, turn: &mut Turn) {
+    pub(super) fn look_for_left_over_rows(&mut self, state: &mut NodeState) {
         if self.collection_transfers.left_over == LeftOverRows::Unknown {
-            let (id, (from, to)) = (turn.store.next_read(), keyspace::staged_range());
+            let (id, (from, to)) = (state.store.next_read(), keyspace::staged_range());
             self.collection_transfers.left_over = LeftOverRows::Reading(id);
-            turn.effects.push(Effect::List {
+            state.effects.push(Effect::List {
                 id,
                 family: Family::Meta,
                 from,
@@ -53,12 +53,12 @@ impl Replica {
     }
 
     /// Deletes the rows of the markers that an earlier run has left.
-    pub(super) fn on_markers(&mut self, page: Result<ListedPage, String>, turn: &mut Turn) {
+    pub(super) fn on_markers(&mut self, page: Result<ListedPage, String>, state: &mut NodeState) {
         let is_all = page.as_ref().is_ok_and(|page| !page.more);
         self.collection_transfers.left_over =
             if is_all { LeftOverRows::Deleted } else { LeftOverRows::Unknown };
         for (marker, _) in page.unwrap_or_default().entries {
-            turn.store.write_rows(|rows, writes| rows.discard_left_over(&marker, writes));
+            state.store.write_rows(|rows, writes| rows.discard_left_over(&marker, writes));
         }
     }
 
@@ -69,51 +69,51 @@ impl Replica {
         key: &Bytes,
         whole: Collection,
         added_bytes: u64,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let Some(catch_up) = self.collection_transfers.keys.get(key) else { return };
         let is_read = catch_up.jobs.front().is_some_and(|it| matches!(it.waiter, Waiter::Read(..)));
-        let gets_pages = turn.store.pages.replaces_rows() && turn.may_convert();
+        let gets_pages = state.store.pages.replaces_rows() && state.may_convert();
         let gets_rows =
-            !gets_pages && (!is_read || turn.placement.repairs(catch_up.target.place()));
-        turn.store.large.keep_unstored(key, &whole);
+            !gets_pages && (!is_read || state.placement.repairs(catch_up.target.place()));
+        state.store.large.keep_unstored(key, &whole);
         let mut result = Ok(Some(whole.clone()));
-        if gets_rows && added_bytes > UNSTAGED_CHUNKS_MAX * turn.options.catch_up_chunk_bytes {
+        if gets_rows && added_bytes > UNSTAGED_CHUNKS_MAX * state.options.catch_up_chunk_bytes {
             let bytes = usize::try_from(whole.size().bytes).unwrap_or(usize::MAX);
-            match turn.check_room(&Header::Collection(whole.clone()), bytes, Purpose::WriteBack) {
+            match state.check_room(&Header::Collection(whole.clone()), bytes, Purpose::WriteBack) {
                 Ok(()) => {
-                    turn.store.write_rows(|rows, out| rows.begin_staging(key, whole.clone(), out));
-                    self.collection_transfers.begin(key, Transfer::Staging(whole), Reservation::NONE, turn);
-                    self.collection_transfers.progress.note(key, Source::Peer, 0, turn.now.mono_ms);
-                    return self.stage(key, turn);
+                    state.store.write_rows(|rows, out| rows.begin_staging(key, whole.clone(), out));
+                    self.collection_transfers.begin(key, Transfer::Staging(whole), Reservation::NONE, state);
+                    self.collection_transfers.progress.note(key, Source::Peer, 0, state.now.mono_ms);
+                    return self.stage(key, state);
                 }
                 Err(_) if is_read => {}
                 Err(why) => result = Err(why),
             }
         }
-        self.end_job(key, result, turn);
-        self.continue_catch_up(key, turn);
+        self.end_job(key, result, state);
+        self.continue_catch_up(key, state);
     }
 
     /// Stages the next chunk of rows, if the disk keeps up.
-    pub(super) fn stage(&mut self, key: &Bytes, turn: &mut Turn) {
-        let is_full = turn.disk_room == DiskRoom::Exhausted;
+    pub(super) fn stage(&mut self, key: &Bytes, state: &mut NodeState) {
+        let is_full = state.disk_room == DiskRoom::Exhausted;
 
-        let limits = (turn.options.catch_up_chunk_bytes, turn.now.mono_ms);
+        let limits = (state.options.catch_up_chunk_bytes, state.now.mono_ms);
         if is_full {
-            turn.store.write_rows(|rows, writes| rows.discard(|staged, _| staged == key, writes));
-        } else if is_disk_behind(turn) {
-            return self.collection_transfers.tick_within(1, turn);
-        } else if !turn.store.write_rows(|rows, writes| rows.stage(key, limits, writes)) {
+            state.store.write_rows(|rows, writes| rows.discard(|staged, _| staged == key, writes));
+        } else if is_disk_behind(state) {
+            return self.collection_transfers.tick_within(1, state);
+        } else if !state.store.write_rows(|rows, writes| rows.stage(key, limits, writes)) {
             // Staging never repeats a chunk, so the time can stand for its position.
-            self.collection_transfers.progress.note(key, Source::Peer, turn.now.mono_ms, turn.now.mono_ms);
-            return self.collection_transfers.tick_within(1, turn);
+            self.collection_transfers.progress.note(key, Source::Peer, state.now.mono_ms, state.now.mono_ms);
+            return self.collection_transfers.tick_within(1, state);
         }
         self.collection_transfers.progress.succeed(key, Source::Peer);
-        if let Some(Transfer::Staging(whole)) = self.collection_transfers.end(key, turn) {
+        if let Some(Transfer::Staging(whole)) = self.collection_transfers.end(key, state) {
             let result = if is_full { Err(ReplicaError::DiskFull) } else { Ok(Some(whole)) };
-            self.end_job(key, result, turn);
-            self.continue_catch_up(key, turn);
+            self.end_job(key, result, state);
+            self.continue_catch_up(key, state);
         }
     }
 }

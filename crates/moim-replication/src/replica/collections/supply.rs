@@ -8,7 +8,7 @@ use moim_core::object::{Collection, Header};
 use moim_protocol::api::BatchId;
 use moim_protocol::message::{CatchUpMessage, ChunkRequest, ElementChunk, Message};
 use moim_protocol::target::{Asker, Target};
-use moim_state::node_state::{NOTHING, Turn};
+use moim_state::node_state::{NOTHING, NodeState};
 
 use super::build::Goal;
 use super::{Need, TICK_MS, Transfer, Waiter, encode, stub_of};
@@ -19,18 +19,18 @@ impl Replica {
         &mut self,
         asker: Asker,
         request: ChunkRequest,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let digest = stub_of(request.wanted.clone()).map(|wanted| wanted.digest());
-        let lent = |digest| self.collection_transfers.lent.get(&digest).map(|(state, _)| state.clone());
-        if let Some(state) = digest.and_then(|it| lent(it).or_else(|| turn.store.large.find(it))) {
-            return self.supply(asker, &request, (state, NOTHING), turn);
+        let lent = |digest| self.collection_transfers.lent.get(&digest).map(|(collection, _)| collection.clone());
+        if let Some(collection) = digest.and_then(|it| lent(it).or_else(|| state.store.large.find(it))) {
+            return self.supply(asker, &request, (collection, NOTHING), state);
         }
-        match turn.placement.locate(request.namespace, &request.key) {
+        match state.placement.locate(request.namespace, &request.key) {
             Some(target) if request.from == 0 => {
-                self.work(Work::Supply { asker, target, request: Box::new(request) }, turn);
+                self.work(Work::Supply { asker, target, request: Box::new(request) }, state);
             }
-            _ => Self::send_chunk(asker, None, NOTHING, turn),
+            _ => Self::send_chunk(asker, None, NOTHING, state),
         }
     }
 
@@ -39,60 +39,60 @@ impl Replica {
         &mut self,
         (asker, target, request): (Asker, Target, Box<ChunkRequest>),
         (held, batch): (Option<&Header>, BatchId),
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let own = held.and_then(Header::large).zip(stub_of(request.wanted.clone()));
         let Some((own, _)) = own.filter(|(own, wanted)| own.has_seen(wanted)) else {
-            return Self::send_chunk(asker, None, NOTHING, turn);
+            return Self::send_chunk(asker, None, NOTHING, state);
         };
-        let opened = self.open_own(&target.data_key, held, turn);
-        if let Some(state) = turn.store.large.find(own.digest()) {
-            return self.supply(asker, &request, (state, batch), turn);
+        let opened = self.open_own(&target.data_key, held, state);
+        if let Some(collection) = state.store.large.find(own.digest()) {
+            return self.supply(asker, &request, (collection, batch), state);
         }
         // A load would wait for this node's own fetch, which may wait for the asker.
         let transfer = self.collection_transfers.transfer(&target.data_key);
         let is_mirroring =
             matches!(transfer, Some(Transfer::Build(it)) if matches!(it.goal, Goal::Fetch(_)));
         if opened == Err(Miss::Unreadable) || is_mirroring {
-            return Self::send_chunk(asker, None, NOTHING, turn);
+            return Self::send_chunk(asker, None, NOTHING, state);
         }
         let limits = (asker.until_mono_ms, request.wanted.len());
         let work = Box::new(Work::Supply { asker, target: target.clone(), request });
-        self.await_elements(&target, (Need::Own, Waiter::Work(work)), limits, turn);
+        self.await_elements(&target, (Need::Own, Waiter::Work(work)), limits, state);
     }
 
     fn supply(
         &mut self,
         asker: Asker,
         request: &ChunkRequest,
-        (state, reveals): (Collection, BatchId),
-        turn: &mut Turn,
+        (collection, reveals): (Collection, BatchId),
+        state: &mut NodeState,
     ) {
         let to_usize = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         let (known, bytes) =
-            (request.known.clone().and_then(stub_of), turn.options.catch_up_chunk_bytes);
+            (request.known.clone().and_then(stub_of), state.options.catch_up_chunk_bytes);
         // The pages that a transfer reads must not fill the cache.
-        let state = state.unloaded();
+        let collection = collection.unloaded();
         let elements = match request.spans.clone() {
-            Some(spans) => state.answer_spans(spans, bytes),
+            Some(spans) => collection.answer_spans(spans, bytes),
             None => attempt(|| {
-                state.unloaded().page(to_usize(request.from), known.as_ref(), to_usize(bytes))
+                collection.unloaded().page(to_usize(request.from), known.as_ref(), to_usize(bytes))
             })
             .ok(),
         };
         let Some(elements) = elements else {
-            self.collection_transfers.lent.remove(&state.digest());
-            return Self::send_chunk(asker, None, NOTHING, turn);
+            self.collection_transfers.lent.remove(&collection.digest());
+            return Self::send_chunk(asker, None, NOTHING, state);
         };
         Self::send_chunk(
             asker,
-            Some(ElementChunk { stub: encode(&state), elements }),
+            Some(ElementChunk { stub: encode(&collection), elements }),
             reveals,
-            turn,
+            state,
         );
-        let until_mono_ms = turn.now.mono_ms + u64::from(turn.options.exchange_answer_ms);
-        self.collection_transfers.lent.insert(state.digest(), (state, until_mono_ms));
-        self.collection_transfers.tick_within(TICK_MS, turn);
+        let until_mono_ms = state.now.mono_ms + u64::from(state.options.exchange_answer_ms);
+        self.collection_transfers.lent.insert(collection.digest(), (collection, until_mono_ms));
+        self.collection_transfers.tick_within(TICK_MS, state);
     }
 
     /// Sends a chunk, or `None` if this node cannot supply the state.
@@ -100,9 +100,9 @@ impl Replica {
         asker: Asker,
         chunk: Option<ElementChunk>,
         reveals: BatchId,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let message = Message::CatchUp(Box::new(CatchUpMessage::Chunk(asker.op, chunk)));
-        turn.send(asker.node, reveals, message);
+        state.send(asker.node, reveals, message);
     }
 }

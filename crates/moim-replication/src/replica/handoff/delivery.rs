@@ -12,7 +12,7 @@ use moim_protocol::status::background::Reason;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::rate_limiter::Grant;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 use moim_storage::{Family, Write};
 
 use super::Delivery;
@@ -27,48 +27,48 @@ pub struct HintTransfer {
 }
 
 impl Replica {
-    pub(crate) fn hand_off_later(&mut self, owner: NodeId, wait_ms: u32, turn: &mut Turn) {
-        let at = turn.now.mono_ms + u64::from(wait_ms);
+    pub(crate) fn hand_off_later(&mut self, owner: NodeId, wait_ms: u32, state: &mut NodeState) {
+        let at = state.now.mono_ms + u64::from(wait_ms);
         if self.hints.arm(owner, at) {
-            turn.timers.set(at, Timer::HandOff(owner));
+            state.timers.set(at, Timer::HandOff(owner));
         }
     }
 
     /// Handles the timer for delivering the hints of `owner`.
-    pub fn on_handoff_due(&mut self, owner: NodeId, turn: &mut Turn) {
-        self.hints.disarm(owner, turn.now.mono_ms);
-        self.hand_off(owner, turn);
+    pub fn on_handoff_due(&mut self, owner: NodeId, state: &mut NodeState) {
+        self.hints.disarm(owner, state.now.mono_ms);
+        self.hand_off(owner, state);
     }
 
     /// Sends the next hints for `owner`, if it is reachable.
-    pub(crate) fn hand_off(&mut self, owner: NodeId, turn: &mut Turn) {
-        debug_assert_ne!(owner, turn.own(), "a node cannot hand off to itself");
+    pub(crate) fn hand_off(&mut self, owner: NodeId, state: &mut NodeState) {
+        debug_assert_ne!(owner, state.own(), "a node cannot hand off to itself");
         if self.hints.count_for(owner) == 0 {
             return;
         }
-        if !turn.can_ask(owner) {
-            return self.hand_off_later(owner, turn.options.task_retry_max_ms, turn);
+        if !state.can_ask(owner) {
+            return self.hand_off_later(owner, state.options.task_retry_max_ms, state);
         }
         loop {
-            let Some(next) = self.hints.next(owner, turn.options.hints_in_flight_max) else {
+            let Some(next) = self.hints.next(owner, state.options.hints_in_flight_max) else {
                 return;
             };
-            let Some(target) = turn.placement.target_of(&next.key) else { return };
+            let Some(target) = state.placement.target_of(&next.key) else { return };
             // A large collection may be offered several times, while its owner fetches it only once.
             let bytes = next.bytes.min(PAIR_BYTES_MAX);
-            let granted = turn.rate_limiter.grant(turn.now.mono_ms, Reason::Hint, bytes);
+            let granted = state.rate_limiter.grant(state.now.mono_ms, Reason::Hint, bytes);
             if let Grant::Wait(wait_ms) = granted {
-                return self.hand_off_later(owner, wait_ms, turn);
+                return self.hand_off_later(owner, wait_ms, state);
             }
             self.hints.take_off(owner);
             let handoff = HintTransfer { owner, target, generation: next.generation };
-            if turn.has_bug(Mutation::DropHints) {
+            if state.has_bug(Mutation::DropHints) {
                 // The deliberate bug drops the hint without sending it.
                 self.hints.land(owner);
-                self.work(Work::Release { target: handoff.target }, turn);
+                self.work(Work::Release { target: handoff.target }, state);
                 continue;
             }
-            self.work(Work::HandOff(handoff), turn);
+            self.work(Work::HandOff(handoff), state);
         }
     }
 
@@ -78,20 +78,20 @@ impl Replica {
         mut handoff: HintTransfer,
         stored: Option<StoredObject>,
         batch: BatchId,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         let key = handoff.target.data_key.clone();
         let (Some(stored), Some(generation)) = (stored, self.hints.generation(&key)) else {
             // The hint has ended in the meantime.
-            return self.handed_over(&handoff, turn);
+            return self.handed_over(&handoff, state);
         };
         handoff.generation = generation;
-        let (owner, budget_ms) = (handoff.owner, turn.options.request_timeout_ms);
+        let (owner, budget_ms) = (handoff.owner, state.options.request_timeout_ms);
         let (namespace, user_key) = (handoff.target.namespace, handoff.target.shared_key());
-        let op = self.register(Delivery::Hint(handoff), turn);
+        let op = self.register(Delivery::Hint(handoff), state);
         let object = stored.encoded;
         let message = Message::Write { op, namespace, key: user_key, object, budget_ms };
-        turn.send(owner, batch, message);
+        state.send(owner, batch, message);
     }
 
     /// Handles an owner's reply to a hint.
@@ -99,72 +99,72 @@ impl Replica {
         &mut self,
         handoff: &HintTransfer,
         result: &WriteResult,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         match result {
             // An owner that rejects the version as forgotten knows that it was replaced.
             WriteResult::Stored
             | WriteResult::Superseded { .. }
-            | WriteResult::Refused(ReplicaError::Forgotten) => self.handed_over(handoff, turn),
-            WriteResult::Refused(_) => self.handoff_failed(handoff, turn),
+            | WriteResult::Refused(ReplicaError::Forgotten) => self.handed_over(handoff, state),
+            WriteResult::Refused(_) => self.handoff_failed(handoff, state),
         }
     }
 
-    fn handed_over(&mut self, handoff: &HintTransfer, turn: &mut Turn) {
+    fn handed_over(&mut self, handoff: &HintTransfer, state: &mut NodeState) {
         let HintTransfer { owner, target, generation } = handoff;
-        let owners = turn.placement.handoff_targets(target);
+        let owners = state.placement.handoff_targets(target);
         let next = self.hints.acknowledge(*owner, &target.data_key, *generation, &owners);
         if next.is_empty() {
-            self.work(Work::Release { target: target.clone() }, turn);
+            self.work(Work::Release { target: target.clone() }, state);
         }
         for owner in next {
-            self.hand_off(owner, turn);
+            self.hand_off(owner, state);
         }
-        self.hand_off(*owner, turn);
+        self.hand_off(*owner, state);
     }
 
     /// Schedules a retry after the owner rejected a hint or did not answer.
-    pub(crate) fn handoff_failed(&mut self, handoff: &HintTransfer, turn: &mut Turn) {
-        let wall_ms = turn.now.wall_ms;
+    pub(crate) fn handoff_failed(&mut self, handoff: &HintTransfer, state: &mut NodeState) {
+        let wall_ms = state.now.wall_ms;
         let failures = self.hints.fail(handoff.owner, &handoff.target.data_key, wall_ms);
         let doublings = failures.clamp(1, 10) - 1;
-        let wait_ms = turn.options.task_retry_ms.saturating_mul(1 << doublings);
-        self.hand_off_later(handoff.owner, wait_ms.min(turn.options.task_retry_max_ms), turn);
+        let wait_ms = state.options.task_retry_ms.saturating_mul(1 << doublings);
+        self.hand_off_later(handoff.owner, wait_ms.min(state.options.task_retry_max_ms), state);
     }
 
     /// Offers an object to all owners again, because the read that precedes its removal failed.
-    pub(crate) fn release_failed(&mut self, target: &Target, turn: &mut Turn) {
-        let owners = turn.placement.handoff_targets(target);
+    pub(crate) fn release_failed(&mut self, target: &Target, state: &mut NodeState) {
+        let owners = state.placement.handoff_targets(target);
         self.hints.reopen(&target.data_key, &owners);
         for owner in owners {
-            self.hand_off_later(owner, turn.options.task_retry_max_ms, turn);
+            self.hand_off_later(owner, state.options.task_retry_max_ms, state);
         }
     }
 
     /// Removes a hint and leaves its object untouched.
-    pub(super) fn forget_hint(&mut self, key: &Bytes, turn: &mut Turn) {
+    pub(super) fn forget_hint(&mut self, key: &Bytes, state: &mut NodeState) {
         self.hints.forget(key);
-        turn.store.write(Write::Delete { family: Family::Hints, key: key.clone() });
+        state.store.write(Write::Delete { family: Family::Hints, key: key.clone() });
     }
 
     /// Removes a hint if every current owner has the latest state of the object. The object is
     /// removed too, unless this node is an owner.
-    pub(crate) fn release(&mut self, target: &Target, turn: &mut Turn) {
+    pub(crate) fn release(&mut self, target: &Target, state: &mut NodeState) {
         let (key, owners, handoff_targets) = (
             &target.data_key,
-            turn.placement.owners_of(target),
-            turn.placement.handoff_targets(target),
+            state.placement.owners_of(target),
+            state.placement.handoff_targets(target),
         );
-        let dropped = turn.has_bug(Mutation::DropHints);
+        let dropped = state.has_bug(Mutation::DropHints);
         // A namespace that is no longer defined has no owners. Keep its data.
         if owners.is_empty() || !(dropped || self.hints.is_discharged(key, &handoff_targets)) {
             return;
         }
-        self.forget_hint(key, turn);
-        turn.stats.hints_delivered += 1;
-        if !owners.contains(&turn.own()) {
-            turn.epochs.forget(key);
-            turn.store.remove(key);
+        self.forget_hint(key, state);
+        state.stats.hints_delivered += 1;
+        if !owners.contains(&state.own()) {
+            state.epochs.forget(key);
+            state.store.remove(key);
         }
     }
 }

@@ -46,7 +46,7 @@ use moim_protocol::mutations::{Mutation, PageMutation};
 use moim_protocol::status::{NodeStats, WriteRetryView};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
-use moim_state::node_state::{NOTHING, Purpose, Timer, Turn};
+use moim_state::node_state::{NOTHING, Purpose, Timer, NodeState};
 use moim_storage::{Family, Write};
 
 use super::{Replica, Work};
@@ -111,9 +111,9 @@ impl Replica {
     pub fn owed_among(
         &self,
         namespaces: &BTreeSet<NamespaceId>,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Option<BTreeSet<NamespaceId>> {
-        let partitions = turn.placement.ring().filter(|_| self.hints.is_read())?.partitions();
+        let partitions = state.placement.ring().filter(|_| self.hints.is_read())?.partitions();
         let is_owed = |&namespace: &NamespaceId| {
             self.write_retries.has_any_of(namespace)
                 || partitions
@@ -125,50 +125,50 @@ impl Replica {
 
     /// Reacts to a ring change since record version `before`. The `dropped` trees now belong to
     /// other nodes, and hints and write retries are redirected to the new owners.
-    pub fn ring_changed(&mut self, before: u64, dropped: BTreeSet<Place>, turn: &mut Turn) {
-        self.leave(dropped, turn);
+    pub fn ring_changed(&mut self, before: u64, dropped: BTreeSet<Place>, state: &mut NodeState) {
+        self.leave(dropped, state);
         // The writes that the old members accepted among themselves must not reach a recovered
         // cluster.
-        let is_excluded = self.removal(turn).is_some_and(|removal| removal.is_excluded);
+        let is_excluded = self.removal(state).is_some_and(|removal| removal.is_excluded);
         self.write_retries.keep_for(|target, owner| {
-            !is_excluded && turn.placement.owners_to_have(target).contains(&owner)
+            !is_excluded && state.placement.owners_to_have(target).contains(&owner)
         });
-        let members = turn.placement.other_members();
+        let members = state.placement.other_members();
         self.hints.wait_only_for(&members);
         let mut deserted = BTreeSet::new();
-        for key in self.hints_moved(before, turn) {
-            let Some(target) = turn.placement.target_of(&key) else { continue };
-            if turn.placement.is_abandoned(target.place()) {
-                self.forget_hint(&key, turn);
+        for key in self.hints_moved(before, state) {
+            let Some(target) = state.placement.target_of(&key) else { continue };
+            if state.placement.is_abandoned(target.place()) {
+                self.forget_hint(&key, state);
                 deserted.insert(target.place());
                 continue;
             }
-            let others = turn.placement.handoff_targets(&target);
+            let others = state.placement.handoff_targets(&target);
             self.hints.reopen(&key, &others);
-            self.release_if_alone(&target, &others, turn);
+            self.release_if_alone(&target, &others, state);
         }
         // Hinted objects lie outside the trees that this node owned, so `dropped` does not cover
         // them.
         if !deserted.is_empty() {
-            self.leave(deserted, turn);
+            self.leave(deserted, state);
         }
         for owner in self.hints.awaited() {
-            self.hand_off_later(owner, turn.options.task_retry_ms, turn);
+            self.hand_off_later(owner, state.options.task_retry_ms, state);
         }
     }
 
     /// The hinted keys whose owners have changed since version `before`, or whose namespace was
     /// deleted. It avoids scanning the other hints, of which there may be a million.
-    fn hints_moved(&self, before: u64, turn: &Turn) -> Vec<Bytes> {
-        let deleted = turn.placement.deleted().filter(|(_, since)| *since > before);
+    fn hints_moved(&self, before: u64, state: &NodeState) -> Vec<Bytes> {
+        let deleted = state.placement.deleted().filter(|(_, since)| *since > before);
         let deleted: Vec<_> = deleted.map(|(namespace, _)| namespace).collect();
-        let partitions = turn.placement.ring().into_iter().flat_map(|ring| ring.partitions().all());
+        let partitions = state.placement.ring().into_iter().flat_map(|ring| ring.partitions().all());
         let mut keys = Vec::new();
         for partition in partitions {
             // Giving up on a member may change no owners, but hints must stop waiting for it.
-            let owners = turn.placement.owners_in_any(partition);
-            let is_given_up = owners.iter().any(|&owner| turn.placement.is_gone(owner));
-            if is_given_up || !turn.placement.is_known_at(before, partition) {
+            let owners = state.placement.owners_in_any(partition);
+            let is_given_up = owners.iter().any(|&owner| state.placement.is_gone(owner));
+            if is_given_up || !state.placement.is_known_at(before, partition) {
                 keys.extend(self.hints.keys_of(partition));
                 continue;
             }
@@ -181,9 +181,9 @@ impl Replica {
 
     /// Ends a hint if no other node needs its key. That must wait while the partition moves,
     /// because it may get other owners and this may be the only copy.
-    fn release_if_alone(&mut self, target: &Target, others: &[NodeId], turn: &mut Turn) {
-        if others.is_empty() && !turn.placement.is_moving(target.partition) {
-            self.release(target, turn);
+    fn release_if_alone(&mut self, target: &Target, others: &[NodeId], state: &mut NodeState) {
+        if others.is_empty() && !state.placement.is_moving(target.partition) {
+            self.release(target, state);
         }
     }
 
@@ -203,74 +203,74 @@ impl Replica {
 
 impl Replica {
     /// Registers a write to an owner, with the default request timeout. Returns its id.
-    fn register(&mut self, sent: Delivery, turn: &mut Turn) -> OpId {
-        let id = turn.next_op();
+    fn register(&mut self, sent: Delivery, state: &mut NodeState) -> OpId {
+        let id = state.next_op();
         let replaced = self.sent.insert(id, sent);
         assert!(replaced.is_none(), "an operation id was used twice");
-        let deadline_mono_ms = turn.now.mono_ms + u64::from(turn.options.request_timeout_ms);
-        turn.timers.set(deadline_mono_ms, Timer::Deadline(id));
+        let deadline_mono_ms = state.now.mono_ms + u64::from(state.options.request_timeout_ms);
+        state.timers.set(deadline_mono_ms, Timer::Deadline(id));
         id
     }
 
     /// Handles an owner's reply to a hint or write retry.
-    pub fn on_delivery(&mut self, from: NodeId, id: OpId, result: &WriteResult, turn: &mut Turn) {
+    pub fn on_delivery(&mut self, from: NodeId, id: OpId, result: &WriteResult, state: &mut NodeState) {
         if self.sent.get(&id).is_none_or(|sent| sent.owner() != from) {
-            return self.on_removal_reply(id, result, turn);
+            return self.on_removal_reply(id, result, state);
         }
         match self.sent.remove(&id) {
-            Some(Delivery::Hint(hint)) => self.on_hint_reply(&hint, result, turn),
-            Some(Delivery::Retry(node, retry)) => self.on_retry_reply(node, retry, result, turn),
+            Some(Delivery::Hint(hint)) => self.on_hint_reply(&hint, result, state),
+            Some(Delivery::Retry(node, retry)) => self.on_retry_reply(node, retry, result, state),
             None => {}
         }
     }
 
     /// Handles a hint or write retry that will get no reply. Returns whether the id belongs to one.
-    pub fn delivery_failed(&mut self, id: OpId, turn: &mut Turn) -> bool {
+    pub fn delivery_failed(&mut self, id: OpId, state: &mut NodeState) -> bool {
         match self.sent.remove(&id) {
-            Some(Delivery::Hint(hint)) => self.handoff_failed(&hint, turn),
-            Some(Delivery::Retry(node, retry)) => self.write_retry_failed(node, retry, turn),
+            Some(Delivery::Hint(hint)) => self.handoff_failed(&hint, state),
+            Some(Delivery::Retry(node, retry)) => self.write_retry_failed(node, retry, state),
             None => return false,
         }
         true
     }
 
     /// Fails everything in flight, because the node has halted.
-    pub fn end_all(&mut self, turn: &mut Turn) {
+    pub fn end_all(&mut self, state: &mut NodeState) {
         for id in self.sent.keys().copied().collect::<Vec<_>>() {
-            self.delivery_failed(id, turn);
+            self.delivery_failed(id, state);
         }
     }
 
     /// Fails everything in flight to `node`, which will send no more replies.
-    pub fn give_up_on(&mut self, node: NodeId, turn: &mut Turn) {
+    pub fn give_up_on(&mut self, node: NodeId, state: &mut NodeState) {
         let given_up = self.sent.iter().filter(|(_, sent)| sent.owner() == node);
         for id in given_up.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.delivery_failed(id, turn);
+            self.delivery_failed(id, state);
         }
     }
 
     /// Sends a reachable owner its write retries and hints.
-    pub fn deliver(&mut self, owner: NodeId, turn: &mut Turn) {
-        self.offer_write_retries(owner, turn);
-        self.hand_off(owner, turn);
+    pub fn deliver(&mut self, owner: NodeId, state: &mut NodeState) {
+        self.offer_write_retries(owner, state);
+        self.hand_off(owner, state);
     }
 
     /// Handles a coordinator's request to act as a fallback.
-    pub fn on_hint(&mut self, asker: Asker, request: HintRequest, turn: &mut Turn) {
+    pub fn on_hint(&mut self, asker: Asker, request: HintRequest, state: &mut NodeState) {
         let (owner, bytes) = (request.owner, request.object.len());
         let (target, incoming) =
-            match self.admit_fallback(asker.until_mono_ms, request, bytes, turn) {
+            match self.admit_fallback(asker.until_mono_ms, request, bytes, state) {
                 Ok(admitted) => admitted,
                 Err(result) => {
-                    let reveals = Self::revealed_by(&result, turn);
-                    return turn.send(
+                    let reveals = Self::revealed_by(&result, state);
+                    return state.send(
                         asker.node,
                         reveals,
                         Message::WriteReply { op: asker.op, result },
                     );
                 }
             };
-        self.work(Work::Join { asker, target, incoming, fallback_for: Some(owner) }, turn);
+        self.work(Work::Join { asker, target, incoming, fallback_for: Some(owner) }, state);
     }
 
     /// The reply to a write that is too old for a fallback to accept. This node's low watermark has
@@ -280,11 +280,11 @@ impl Replica {
     /// An `lww` write is reported as superseded, so that it gets a new timestamp. A sibling or a
     /// collection cannot be restamped. It is rejected only after twice the time, which is the margin
     /// that watermarks leave.
-    fn too_late(target: &Target, header: &Header, turn: &Turn) -> Option<WriteResult> {
-        let (now, margin_ms) = (turn.clock.last(), turn.options.max_clock_skew_ms);
+    fn too_late(target: &Target, header: &Header, state: &NodeState) -> Option<WriteResult> {
+        let (now, margin_ms) = (state.clock.last(), state.options.max_clock_skew_ms);
         let age_ms = now.millis().saturating_sub(header.written().millis());
         match header {
-            _ if turn.placement.owns(target) => None,
+            _ if state.placement.owns(target) => None,
             Header::Lww(_) if age_ms > margin_ms => {
                 Some(WriteResult::Superseded { by: now, held_ms: LONG_HELD })
             }
@@ -300,38 +300,38 @@ impl Replica {
         until_mono_ms: u64,
         request: HintRequest,
         room_bytes: usize,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<(Target, StoredObject), WriteResult> {
         let HintRequest { namespace, key, object, .. } = request;
-        let target = Self::hinted_target(namespace, &key, turn).map_err(WriteResult::Refused)?;
-        if !turn.placement.owns(&target) {
-            self.hint_room(&target, room_bytes, turn).map_err(WriteResult::Refused)?;
+        let target = Self::hinted_target(namespace, &key, state).map_err(WriteResult::Refused)?;
+        if !state.placement.owns(&target) {
+            self.hint_room(&target, room_bytes, state).map_err(WriteResult::Refused)?;
         }
         let incoming =
-            Self::admit_object(until_mono_ms, namespace, object, Purpose::Ordinary, turn)
+            Self::admit_object(until_mono_ms, namespace, object, Purpose::Ordinary, state)
                 .map_err(WriteResult::Refused)?;
         if let Some(stub) = incoming.header.large() {
-            Self::check_hinted_size(&target, stub, turn).map_err(WriteResult::Refused)?;
+            Self::check_hinted_size(&target, stub, state).map_err(WriteResult::Refused)?;
         }
-        if turn.placement.version() > 1 && turn.placement.owns(&target) {
+        if state.placement.version() > 1 && state.placement.owns(&target) {
             // The coordinator knows a later ring. This node would drop the copy as soon as it hears
             // of that ring.
             return Err(WriteResult::Refused(ReplicaError::NotReady));
         }
-        Self::too_late(&target, &incoming.header, turn).map_or(Ok((target, incoming)), Err)
+        Self::too_late(&target, &incoming.header, state).map_or(Ok((target, incoming)), Err)
     }
 
     /// Rejects a hint for a paged collection that is too large to copy within a request. Its writes need W real owners.
     pub(super) fn check_hinted_size(
         target: &Target,
         stub: &moim_core::object::Collection,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Result<(), ReplicaError> {
         let is_too_large = stub.size().bytes > moim_protocol::found::COPIED_BYTES_MAX
-            && turn.belongs_in_pages(stub);
+            && state.belongs_in_pages(stub);
         if is_too_large
-            && !turn.placement.owns(target)
-            && !turn.has_bug(Mutation::Pages(PageMutation::HintsUnlimited))
+            && !state.placement.owns(target)
+            && !state.has_bug(Mutation::Pages(PageMutation::HintsUnlimited))
         {
             Err(ReplicaError::HintsFull(moim_protocol::found::COPIED_BYTES_MAX))
         } else {
@@ -341,9 +341,9 @@ impl Replica {
 
     /// The batch that must be durable before a fallback's rejection is sent. *Superseded* carries a
     /// timestamp from the fallback's clock.
-    pub(super) fn revealed_by(result: &WriteResult, turn: &Turn) -> BatchId {
+    pub(super) fn revealed_by(result: &WriteResult, state: &NodeState) -> BatchId {
         match result {
-            WriteResult::Superseded { by, .. } => turn.clock_bound_batch(*by),
+            WriteResult::Superseded { by, .. } => state.clock_bound_batch(*by),
             WriteResult::Stored | WriteResult::Refused(_) => NOTHING,
         }
     }
@@ -353,16 +353,16 @@ impl Replica {
         &mut self,
         target: &Target,
         object_bytes: usize,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Result<(), ReplicaError> {
         if !self.hints.is_read() {
             return Err(ReplicaError::NotReady);
         }
-        let limit_bytes = turn.options.hints_bytes_max;
+        let limit_bytes = state.options.hints_bytes_max;
         if self.hints.has_room(&target.data_key, object_bytes, limit_bytes) {
             return Ok(());
         }
-        turn.stats.hints_refused += 1;
+        state.stats.hints_refused += 1;
         Err(ReplicaError::HintsFull(limit_bytes))
     }
 
@@ -372,15 +372,15 @@ impl Replica {
         target: &Target,
         stored: &StoredObject,
         fallback_for: Option<NodeId>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
-        let (key, owners) = (&target.data_key, turn.placement.handoff_targets(target));
+        let (key, owners) = (&target.data_key, state.placement.handoff_targets(target));
         let mut record = if let Some(known) = self.hints.record(key) {
             known.clone()
         } else {
-            turn.stats.hints_stored += 1;
+            state.stats.hints_stored += 1;
             HintRecord {
-                created_ms: turn.now.wall_ms,
+                created_ms: state.now.wall_ms,
                 oldest: oldest_stamp(&stored.header),
                 object_bytes: 0,
                 targets: Vec::new(),
@@ -391,24 +391,24 @@ impl Replica {
         if let Some(owner) = fallback_for.or_else(|| owners.first().copied()) {
             record.add_target(owner);
         }
-        turn.store.write(Write::Put {
+        state.store.write(Write::Put {
             family: Family::Hints,
             key: key.clone(),
             value: record.encode(),
         });
         self.hints.note(key, record, &owners);
         for owner in owners {
-            self.hand_off_later(owner, turn.options.task_retry_ms, turn);
+            self.hand_off_later(owner, state.options.task_retry_ms, state);
         }
     }
 
     /// Reads the next page of hints from an earlier run, unless a read is in progress.
-    pub fn read_hints(&mut self, turn: &mut Turn) {
+    pub fn read_hints(&mut self, state: &mut NodeState) {
         let Some(from) = self.hints.unread() else { return };
-        let id = turn.store.next_read();
+        let id = state.store.next_read();
         self.hints.begin_page(id, from.clone());
         let to = keyspace::data_end();
-        turn.effects.push(Effect::List { id, family: Family::Hints, from, to, limit: PAGE_HINTS });
+        state.effects.push(Effect::List { id, family: Family::Hints, from, to, limit: PAGE_HINTS });
     }
 
     /// The number of hints, once all have been read from disk.
@@ -423,39 +423,39 @@ impl Replica {
 
     /// Handles a page of hints from disk. A page that could not be read is requested again at the
     /// next tick.
-    pub fn on_hints_listed(&mut self, page: Result<ListedPage, String>, turn: &mut Turn) {
+    pub fn on_hints_listed(&mut self, page: Result<ListedPage, String>, state: &mut NodeState) {
         let Ok(page) = page else { return self.hints.fail_page() };
         let last = page.entries.last().map(|(key, _)| key.clone());
         for (key, value) in page.entries {
             match HintRecord::decode(value) {
-                Ok(record) => self.resume(&key, record, turn),
-                Err(_) => turn.stats.undecodable += 1,
+                Ok(record) => self.resume(&key, record, state),
+                Err(_) => state.stats.undecodable += 1,
             }
         }
         let next = last.filter(|_| page.more).map(|key| keyspace::after(&key));
         self.hints.end_page(next);
-        self.read_hints(turn);
+        self.read_hints(state);
         for owner in self.hints.awaited() {
-            self.hand_off(owner, turn);
+            self.hand_off(owner, state);
         }
     }
 
     /// Restores a hint from an earlier run.
-    fn resume(&mut self, key: &Bytes, record: HintRecord, turn: &mut Turn) {
-        match turn.placement.target_of(key) {
-            Some(target) if turn.placement.is_abandoned(target.place()) => {
-                self.forget_hint(key, turn);
+    fn resume(&mut self, key: &Bytes, record: HintRecord, state: &mut NodeState) {
+        match state.placement.target_of(key) {
+            Some(target) if state.placement.is_abandoned(target.place()) => {
+                self.forget_hint(key, state);
             }
             // A namespace that the configuration no longer defines has no owners. Its hint stays on
             // disk in case the namespace returns, but must not hold back the stable time until
             // then.
-            Some(target) if turn.placement.policy(target.namespace).is_none() => {}
+            Some(target) if state.placement.policy(target.namespace).is_none() => {}
             Some(target) => {
-                let others = turn.placement.handoff_targets(&target);
+                let others = state.placement.handoff_targets(&target);
                 self.hints.note(key, record, &others);
-                self.release_if_alone(&target, &others, turn);
+                self.release_if_alone(&target, &others, state);
             }
-            None => turn.stats.undecodable += 1,
+            None => state.stats.undecodable += 1,
         }
     }
 }

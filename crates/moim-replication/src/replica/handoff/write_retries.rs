@@ -29,7 +29,7 @@ use moim_protocol::options::Options;
 use moim_protocol::status::{NodeStats, WriteRetryView};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::node_state::{Timer, Turn};
+use moim_state::node_state::{Timer, NodeState};
 use moim_storage::Reclaim;
 
 use super::Delivery;
@@ -394,56 +394,56 @@ impl Replica {
         &mut self,
         node: NodeId,
         (target, mut stored, begun): (Target, StoredObject, Hlc),
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         // The retries of a cache would displace those of other namespaces, and flood the owner with evicted keys.
-        if turn.evicts(target.namespace) {
+        if state.evicts(target.namespace) {
             return;
         }
         // The retry need not keep the elements of a large collection in memory if this node's copy can supply them.
         if let Some((large, location)) =
             stored.header.large().and_then(|it| Some((it, it.location()?)))
-            && turn
+            && state
                 .store
                 .peek_header(&target.data_key)
                 .is_some_and(|own| own.covers(&stored.header))
         {
             stored.header = Header::Collection(large.to_stub(location));
         }
-        self.write_retries.add(node, &target, stored, turn.now.wall_ms, begun);
-        self.write_retries.trim(&turn.options, &mut turn.stats);
-        self.offer_later(node, turn.options.task_retry_ms, turn);
+        self.write_retries.add(node, &target, stored, state.now.wall_ms, begun);
+        self.write_retries.trim(&state.options, &mut state.stats);
+        self.offer_later(node, state.options.task_retry_ms, state);
     }
 
-    fn offer_later(&mut self, node: NodeId, wait_ms: u32, turn: &mut Turn) {
-        let at = turn.now.mono_ms + u64::from(wait_ms);
+    fn offer_later(&mut self, node: NodeId, wait_ms: u32, state: &mut NodeState) {
+        let at = state.now.mono_ms + u64::from(wait_ms);
         if self.write_retries.arm(node, at) {
-            turn.timers.set(at, Timer::WriteRetry(node));
+            state.timers.set(at, Timer::WriteRetry(node));
         }
     }
 
     /// Sends the next retries to `node`, if it is reachable.
-    pub(crate) fn offer_write_retries(&mut self, node: NodeId, turn: &mut Turn) {
+    pub(crate) fn offer_write_retries(&mut self, node: NodeId, state: &mut NodeState) {
         if !self.write_retries.has_any_for(node) {
             return;
         }
-        if !turn.can_ask(node) {
-            return self.offer_later(node, turn.options.task_retry_max_ms, turn);
+        if !state.can_ask(node) {
+            return self.offer_later(node, state.options.task_retry_max_ms, state);
         }
-        let budget_ms = turn.options.request_timeout_ms;
-        for offer in self.offers_that_matter(node, turn) {
-            let id = self.register(Delivery::Retry(node, offer.id), turn);
+        let budget_ms = state.options.request_timeout_ms;
+        for offer in self.offers_that_matter(node, state) {
+            let id = self.register(Delivery::Retry(node, offer.id), state);
             let (namespace, key) = (offer.target.namespace, offer.target.shared_key());
-            let object = Self::without_given_back(offer.encoded, turn);
+            let object = Self::without_given_back(offer.encoded, state);
             let message = Message::Write { op: id, namespace, key, object, budget_ms };
-            turn.send_plain(node, message);
+            state.send_plain(node, message);
         }
     }
 
     /// Strips the expired values that compaction would reclaim anyway.
-    fn without_given_back(encoded: Bytes, turn: &Turn) -> Bytes {
-        let grace_ms = turn.options.max_clock_skew_ms.saturating_mul(RETRY_GRACES);
-        match keyspace::reclaim(&encoded, turn.passed_ms(), grace_ms) {
+    fn without_given_back(encoded: Bytes, state: &NodeState) -> Bytes {
+        let grace_ms = state.options.max_clock_skew_ms.saturating_mul(RETRY_GRACES);
+        match keyspace::reclaim(&encoded, state.passed_ms(), grace_ms) {
             Reclaim::Replace(header) => header.into(),
             Reclaim::Keep | Reclaim::Remove => encoded,
         }
@@ -452,30 +452,30 @@ impl Replica {
     /// The next retries to send. Retries that are in no Merkle tree any more, or older than their
     /// namespace's maximum TTL, are dropped. After a long outage that applies to most of them, and
     /// sending them would cost a message for every expired value.
-    fn offers_that_matter(&mut self, node: NodeId, turn: &mut Turn) -> Vec<Offer> {
+    fn offers_that_matter(&mut self, node: NodeId, state: &mut NodeState) -> Vec<Offer> {
         let mut offers = Vec::new();
         for _ in 0..OUTLIVED_ROUNDS_MAX {
-            let next = self.write_retries.offers(node, &turn.options);
+            let next = self.write_retries.offers(node, &state.options);
             let (outlived, kept): (Vec<_>, Vec<_>) = next.into_iter().partition(|offer| {
                 let written = moim_core::object::hlc_of(&offer.encoded);
-                Self::is_outlived(offer.target.namespace, written, turn)
-                    || Self::is_in_no_tree(&offer.encoded, turn)
+                Self::is_outlived(offer.target.namespace, written, state)
+                    || Self::is_in_no_tree(&offer.encoded, state)
             });
             offers.extend(kept);
             if outlived.is_empty() {
                 return offers;
             }
             for offer in outlived {
-                self.write_retries.delivered(node, offer.id, &mut turn.stats);
+                self.write_retries.delivered(node, offer.id, &mut state.stats);
             }
         }
-        self.offer_later(node, 1, turn);
+        self.offer_later(node, 1, state);
         offers
     }
 
     /// Whether the object is an expired string or collection whose slice has passed on every clock.
-    fn is_in_no_tree(encoded: &Bytes, turn: &Turn) -> bool {
-        let passed_ms = turn.passed_ms().saturating_sub(turn.options.max_clock_skew_ms);
+    fn is_in_no_tree(encoded: &Bytes, state: &NodeState) -> bool {
+        let passed_ms = state.passed_ms().saturating_sub(state.options.max_clock_skew_ms);
         match Object::decode(encoded.clone()) {
             Ok(Object::Lww(version)) => Slice::of(&version).has_passed(passed_ms),
             Ok(Object::Collection(it)) => Slice::of(&it.summary()).has_passed(passed_ms),
@@ -489,10 +489,10 @@ impl Replica {
         node: NodeId,
         retry: RetryId,
         result: &WriteResult,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         // The state of a large collection may be gone, so its retry is left to anti-entropy.
-        turn.stats.tasks_dropped +=
+        state.stats.tasks_dropped +=
             u64::from(*result == WriteResult::Refused(ReplicaError::CatchUp));
         match result {
             // Siblings that are too large together stay so until a client resolves them, and that
@@ -502,22 +502,22 @@ impl Replica {
             | WriteResult::Refused(
                 ReplicaError::Forgotten | ReplicaError::TooLarge | ReplicaError::CatchUp,
             ) => {
-                self.write_retries.delivered(node, retry, &mut turn.stats);
-                self.offer_write_retries(node, turn);
+                self.write_retries.delivered(node, retry, &mut state.stats);
+                self.offer_write_retries(node, state);
             }
-            WriteResult::Refused(_) => self.write_retry_failed(node, retry, turn),
+            WriteResult::Refused(_) => self.write_retry_failed(node, retry, state),
         }
     }
 
     /// Handles the retry timer of `node`.
-    pub fn on_retry_due(&mut self, node: NodeId, turn: &mut Turn) {
-        self.write_retries.disarm(node, turn.now.mono_ms);
-        self.offer_write_retries(node, turn);
+    pub fn on_retry_due(&mut self, node: NodeId, state: &mut NodeState) {
+        self.write_retries.disarm(node, state.now.mono_ms);
+        self.offer_write_retries(node, state);
     }
 
-    pub(crate) fn write_retry_failed(&mut self, node: NodeId, retry: RetryId, turn: &mut Turn) {
-        let wait_ms = self.write_retries.failed(node, retry, &turn.options);
-        self.offer_later(node, wait_ms, turn);
+    pub(crate) fn write_retry_failed(&mut self, node: NodeId, retry: RetryId, state: &mut NodeState) {
+        let wait_ms = self.write_retries.failed(node, retry, &state.options);
+        self.offer_later(node, wait_ms, state);
     }
 }
 

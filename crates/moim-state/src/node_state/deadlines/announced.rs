@@ -25,7 +25,7 @@ use moim_protocol::pubsub::{ChannelMessage, ExpiryReport};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::target::Target;
 
-use super::{Turn, announces_expiry};
+use super::{NodeState, announces_expiry};
 
 /// The interval at which handled and overdue rows are reported, in milliseconds.
 const SHARE_MS: u64 = 100;
@@ -145,7 +145,7 @@ impl Announced {
     }
 }
 
-impl Turn {
+impl NodeState {
     /// Whether the owners of a namespace report its handled rows to each other.
     pub(super) fn shares_expiries(&self, namespace: NamespaceId) -> bool {
         self.announces_expiry_in(namespace)

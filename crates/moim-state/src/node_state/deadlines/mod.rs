@@ -30,7 +30,7 @@ use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_storage::{Family, Write};
 
-use super::{Timer, Turn};
+use super::{Timer, NodeState};
 use announced::{Announced, RECENT_MS};
 use window::Window;
 
@@ -178,7 +178,7 @@ fn announces_expiry(classes: Classes) -> bool {
 }
 
 /// Keyspace notifications.
-impl Turn {
+impl NodeState {
     #[inline]
     pub(super) fn events_of(&self, namespace: NamespaceId) -> Classes {
         self.placement.record().map(|record| record.events_of(namespace)).unwrap_or_default()
@@ -258,7 +258,7 @@ impl Turn {
 }
 
 /// Keeping the rows.
-impl Turn {
+impl NodeState {
     /// Updates the rows of a key whose copy is about to be replaced by `new`.
     #[inline]
     pub fn note_deadlines(&mut self, target: &Target, new: &Header) {
@@ -320,7 +320,7 @@ impl Turn {
 }
 
 /// Working through the rows.
-impl Turn {
+impl NodeState {
     /// Returns the rows whose keys this node must examine now. Each must be passed to
     /// [`Self::end_check`].
     pub fn take_due_rows(&mut self) -> Vec<(Bytes, Target)> {

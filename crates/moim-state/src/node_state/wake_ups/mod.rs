@@ -22,7 +22,7 @@ use moim_protocol::pubsub::{ChannelMessage, WaitedKeyHash};
 use moim_protocol::pushes;
 use moim_protocol::rule::Safeguard;
 
-use super::Turn;
+use super::NodeState;
 
 /// The most notes in one generation. Two generations take about 5 MB.
 const GENERATION_NOTES_MAX: usize = 100_000;
@@ -46,9 +46,9 @@ impl WakeUps {
         (node, namespace): (NodeId, NamespaceId),
         program: &Program,
         outcome: &Outcome,
-        turn: &Turn,
+        state: &NodeState,
     ) {
-        let is_dropped = turn.has_bug(Mutation::WakeUpsDropped);
+        let is_dropped = state.has_bug(Mutation::WakeUpsDropped);
         if !program.code.wants_wake_up || has_elements(outcome) || is_dropped {
             return;
         }
@@ -56,23 +56,23 @@ impl WakeUps {
         let commands = program.code.commands.iter().filter(|_| program.code.may_span);
         let named = program.keys.iter().map(|key| &key[..]);
         for key in named.chain(commands.flat_map(|command| keys_of(command.borrow()))) {
-            self.age(turn.now.mono_ms);
+            self.age(state.now.mono_ms);
             self.current.insert((WaitedKeyHash::of(namespace, key), node));
         }
     }
 
     /// Notes the keys in which the blocking commands of a wide step have found nothing.
-    pub fn note_keys(&mut self, namespace: NamespaceId, keys: &[(Bytes, NodeId)], turn: &Turn) {
+    pub fn note_keys(&mut self, namespace: NamespaceId, keys: &[(Bytes, NodeId)], state: &NodeState) {
         for (key, node) in keys {
-            self.age(turn.now.mono_ms);
+            self.age(state.now.mono_ms);
             self.current.insert((WaitedKeyHash::of(namespace, key), *node));
         }
     }
 
     /// How many programs of a pipeline may run before blocked clients must get a turn.
-    pub fn runnable(&self, namespace: NamespaceId, programs: &[Program], turn: &Turn) -> usize {
+    pub fn runnable(&self, namespace: NamespaceId, programs: &[Program], state: &NodeState) -> usize {
         if (self.current.is_empty() && self.previous.is_empty())
-            || !turn.keeps(Safeguard::WaitersFirst)
+            || !state.keeps(Safeguard::WaitersFirst)
         {
             return programs.len();
         }
@@ -99,12 +99,12 @@ impl WakeUps {
         &mut self,
         namespace: NamespaceId,
         keys: impl Iterator<Item = &'a Bytes>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         if self.current.is_empty() && self.previous.is_empty() {
             return;
         }
-        self.age(turn.now.mono_ms);
+        self.age(state.now.mono_ms);
         let mut by_node = VecMap::<NodeId, Vec<WaitedKeyHash>>::new();
         for hash in keys.map(|key| WaitedKeyHash::of(namespace, key)) {
             for notes in [&mut self.current, &mut self.previous] {
@@ -114,24 +114,24 @@ impl WakeUps {
                 }
             }
         }
-        send(by_node, turn);
+        send(by_node, state);
     }
 
     /// Wakes all waiting nodes, so that they renew their notes at the current leaders.
-    pub fn wake_all(&mut self, turn: &mut Turn) {
+    pub fn wake_all(&mut self, state: &mut NodeState) {
         let mut by_node = VecMap::<NodeId, Vec<WaitedKeyHash>>::new();
         self.current.append(&mut self.previous);
         for (hash, node) in std::mem::take(&mut self.current) {
             by_node.entry(node).or_default().push(hash);
         }
-        send(by_node, turn);
+        send(by_node, state);
     }
 }
 
-fn send(by_node: VecMap<NodeId, Vec<WaitedKeyHash>>, turn: &mut Turn) {
+fn send(by_node: VecMap<NodeId, Vec<WaitedKeyHash>>, state: &mut NodeState) {
     for (node, mut keys) in by_node {
         keys.dedup();
-        turn.send_plain(node, Message::Channels(Box::new(ChannelMessage::WakeUp(keys))));
+        state.send_plain(node, Message::Channels(Box::new(ChannelMessage::WakeUp(keys))));
     }
 }
 

@@ -15,7 +15,7 @@ use moim_protocol::keyspace;
 use moim_protocol::mutations::{Mutation, PageMutation};
 use moim_protocol::stored::StoredObject;
 use moim_state::pages;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::keys::Key;
 use super::{BYTES_MAX, Batch};
@@ -78,12 +78,12 @@ impl Running {
 
 impl Key {
     /// The key's current collection, if it is stored as rows and belongs in pages.
-    fn convertible(&self, turn: &Turn) -> Option<&Collection> {
+    fn convertible(&self, state: &NodeState) -> Option<&Collection> {
         let (stored, current) = (self.stored.as_ref()?.large()?, self.header()?.large()?);
         let stays = !current.is_paged()
-            && turn.belongs_in_pages(current)
+            && state.belongs_in_pages(current)
             && current.shares_writer_with(stored);
-        (stays && turn.needs_conversion(stored)).then_some(current)
+        (stays && state.needs_conversion(stored)).then_some(current)
     }
 }
 
@@ -99,18 +99,18 @@ impl Batch {
         }
         let is_large = |slot: &Key| slot.stored.as_ref().and_then(Header::large).is_some();
         *conversion = match std::mem::take(conversion) {
-            Conversion::Running(running) => self.continue_conversion(running, cx.turn),
+            Conversion::Running(running) => self.continue_conversion(running, cx.state),
             unchanged if !self.keys.values().any(is_large) => unchanged,
-            Conversion::Unknown if !self.delete_unfinished(cx.turn) => Conversion::Unknown,
+            Conversion::Unknown if !self.delete_unfinished(cx.state) => Conversion::Unknown,
             _ => self.begin_conversion(cx).map_or(Conversion::Idle, Conversion::Running),
         };
     }
 
     /// Deletes the volume that an earlier ballot has left. Returns false if a read has failed.
-    fn delete_unfinished(&mut self, turn: &mut Turn) -> bool {
-        let is_kept = turn.has_bug(Mutation::Pages(PageMutation::UnfinishedConversionKept));
+    fn delete_unfinished(&mut self, state: &mut NodeState) -> bool {
+        let is_kept = state.has_bug(Mutation::Pages(PageMutation::UnfinishedConversionKept));
         let mut root_of = |id: u128| {
-            turn.store
+            state.store
                 .pages
                 .volume(&keyspace::group_row(self.place, &id.to_be_bytes()))
                 .read(Name::Root)
@@ -127,12 +127,12 @@ impl Batch {
     }
 
     fn begin_conversion(&mut self, cx: &mut Context<'_>) -> Option<Box<Running>> {
-        let (permit, turn) = (&cx.shared.conversion_permit, &mut *cx.turn);
+        let (permit, state) = (&cx.shared.conversion_permit, &mut *cx.state);
         (Arc::strong_count(permit) == 1).then_some(())?;
         let (target, rows) = self.keys.values().find_map(|slot| {
-            Some((&slot.target, slot.convertible(turn).filter(|it| it.is_resident())?))
+            Some((&slot.target, slot.convertible(state).filter(|it| it.is_resident())?))
         })?;
-        let start = turn.store.start_for(&target.data_key, None, rows).ok()?;
+        let start = state.store.start_for(&target.data_key, None, rows).ok()?;
         // The first byte tells compaction that the row is not an object.
         let row = [&[0], &pages::id_of(&start).to_be_bytes()[..]].concat();
         self.rows.push(RowWrite::Put(UNFINISHED, row.into()));
@@ -146,15 +146,15 @@ impl Batch {
         }))
     }
 
-    fn continue_conversion(&mut self, mut running: Box<Running>, turn: &mut Turn) -> Conversion {
+    fn continue_conversion(&mut self, mut running: Box<Running>, state: &mut NodeState) -> Conversion {
         let Some(slot) = self.keys.get_mut(&running.key) else { return self.abandon(&running) };
-        match slot.convertible(turn) {
+        match slot.convertible(state) {
             Some(current) if current.digest() == running.latest.digest() => {}
             Some(current) if current.is_resident() => running.latest = current.clone(),
             _ => return self.abandon(&running),
         }
         // The upkeep asks for a step at each tick. Heavy writes cause further steps, so that the copy overtakes them.
-        let turn_bytes = turn.options.pages.turn_bytes;
+        let turn_bytes = state.options.pages.turn_bytes;
         running.written_bytes += self.bytes;
         if self.bytes > SHARED_BYTES_MAX
             || !(self.needs_entry || running.written_bytes >= turn_bytes / 2)
@@ -165,7 +165,7 @@ impl Batch {
             (2 * std::mem::take(&mut running.written_bytes)).clamp(turn_bytes, 2 * turn_bytes);
         match attempt(|| running.copy(bytes)) {
             Ok(Some(paged)) if paged.writable_base().is_some() => {
-                let header = Header::Collection(paged.to_large(turn.own()));
+                let header = Header::Collection(paged.to_large(state.own()));
                 (slot.current, slot.is_changed) =
                     (Some(StoredObject { header, encoded: Bytes::new() }), true);
                 self.rows.push(RowWrite::Delete(UNFINISHED));
@@ -174,7 +174,7 @@ impl Batch {
             Ok(None) => {
                 let (draft, mut rows) = (&mut running.rebuild.draft, PageWrites::new());
                 draft.spill(&mut rows);
-                if !turn.store.large.has_room_for_pages() {
+                if !state.store.large.has_room_for_pages() {
                     draft.unload();
                 }
                 self.rows.extend(rows.into_iter().map(RowWrite::of_volume));

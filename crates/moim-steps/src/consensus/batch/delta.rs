@@ -52,12 +52,12 @@ impl Batch {
         if self.awaited > 0 {
             return None;
         }
-        let mut memory_bytes = cx.turn.options.step_bytes_max;
+        let mut memory_bytes = cx.state.options.step_bytes_max;
         let values_bytes_max = VALUES_BYTES_MAX.min(memory_bytes / VALUES_PART);
         let mut room_bytes = values_bytes_max;
         let mut included = Vec::new();
         let digests = if is_for_owner {
-            self.digests(&keys, cx.turn.options.pages.turn_bytes)
+            self.digests(&keys, cx.state.options.pages.turn_bytes)
         } else {
             BTreeMap::new()
         };
@@ -71,12 +71,12 @@ impl Batch {
             let bytes = self.value_bytes(key).filter(|bytes| *bytes <= room_bytes);
             if let Some(bytes) = bytes.filter(|_| large_bytes <= memory_bytes) {
                 (room_bytes, memory_bytes) = (room_bytes - bytes, memory_bytes - large_bytes);
-                self.want_elements(key, cx.turn);
+                self.want_elements(key, cx.state);
                 included.push(key.clone());
             }
         }
         if self.lacks_elements() {
-            self.keep_elements(&included, cx.turn);
+            self.keep_elements(&included, cx.state);
             return None;
         }
         // An entry stores only the last state of a collection, so the batch must end after a digest.

@@ -48,7 +48,7 @@ impl Batch {
         }
         let (from, to) = keyspace::group_deadlines(self.place, self.base.next_deadline_ms);
         let read = Read::Deadlines(self.place, self.number);
-        cx.shared.list(read, Family::Data, from, to, SWEPT_KEYS_MAX, cx.turn);
+        cx.shared.list(read, Family::Data, from, to, SWEPT_KEYS_MAX, cx.state);
         self.awaited += 1;
     }
 
@@ -80,7 +80,7 @@ impl Batch {
         while let Some(key) = self.sweep.due.get(self.sweep.examined).cloned() {
             if !self.expire(&key, cx) {
                 self.lack.is_for_sweep = true;
-                self.leave_to_load(None, cx.turn);
+                self.leave_to_load(None, cx.state);
             }
             self.sweep.examined += 1;
         }
@@ -88,7 +88,7 @@ impl Batch {
 
     /// Prepares a loaded key for a command. Returns false if the command must wait for its elements.
     pub(super) fn expire_for_command(&mut self, key: &Bytes, cx: &mut Context<'_>) -> bool {
-        !cx.turn.keeps(Rule::ExpiryIsWritten) || self.expire(key, cx)
+        !cx.state.keeps(Rule::ExpiryIsWritten) || self.expire(key, cx)
     }
 
     /// Deletes a key or its fields if they have expired. Returns false if its elements have to be loaded first.
@@ -97,22 +97,22 @@ impl Batch {
         let Some(header) = self.keys.get(key).and_then(|slot| slot.header()) else { return true };
         // A wide step may still move the deadline of a locked key.
         if deadline_ms(header).is_none_or(|it| it > now_ms)
-            || self.locked_near(key, cx.turn).contains(key)
+            || self.locked_near(key, cx.state).contains(key)
         {
             return true;
         }
         if key_deadline_ms(header).is_some_and(|deadline_ms| deadline_ms <= now_ms) {
-            let stamp = self.stamp(cx.turn);
+            let stamp = self.stamp(cx.state);
             self.change(key, stamp, None, LoggedKind::Expired);
-            if let Some(notifier) = cx.turn.notifier(self.place.namespace) {
+            if let Some(notifier) = cx.state.notifier(self.place.namespace) {
                 self.messages.extend(notifier.messages(Class::Expired, "expired", key));
             }
         } else if field_deadline_ms(header).is_some_and(|deadline_ms| deadline_ms <= now_ms) {
-            if self.want_elements(key, cx.turn) {
+            if self.want_elements(key, cx.state) {
                 return false;
             }
-            let held = self.held(key, &mut 0, cx.turn);
-            let mut keys: Keys = self.new_keys(key, u64::MAX, cx.turn);
+            let held = self.held(key, &mut 0, cx.state);
+            let mut keys: Keys = self.new_keys(key, u64::MAX, cx.state);
             keys.load(key.clone(), held);
             keys.begin(now_ms);
             keys.remove_expired_fields(key);
@@ -120,7 +120,7 @@ impl Batch {
             if keys.end().is_ok() {
                 cx.shared.spend(keys.spent_ns());
                 self.messages.extend(messages);
-                self.record(keys.into_edits().collect(), cx.turn);
+                self.record(keys.into_edits().collect(), cx.state);
             }
         }
         true

@@ -14,7 +14,7 @@ use moim_protocol::keyspace::LOGGED_SERIAL;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::store::CacheLookup;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_storage::Family;
 
 use super::Batch;
@@ -56,12 +56,12 @@ impl Key {
     }
 
     /// Gives the stored large collection its elements.
-    fn fill(&mut self, whole: &Collection, turn: &mut Turn) -> Result<(), Miss> {
+    fn fill(&mut self, whole: &Collection, state: &mut NodeState) -> Result<(), Miss> {
         let (key, stub) = (&self.target.data_key, self.stored.as_ref().and_then(Header::large));
         // An equal state may come from before a conversion, or from another node. A write must start from the stored pages.
         let paged = stub.filter(|it| it.location().is_some_and(|it| it.is_paged));
-        let opened = paged.map(|stub| turn.store.open(key, stub)).transpose()?;
-        let whole = turn.store.large.indexed(key, opened.as_ref().unwrap_or(whole))?;
+        let opened = paged.map(|stub| state.store.open(key, stub)).transpose()?;
+        let whole = state.store.large.indexed(key, opened.as_ref().unwrap_or(whole))?;
         debug_assert!(!self.is_changed, "a changed collection has its elements");
         if let Some(current) = &mut self.current {
             current.header = Header::Collection(whole.clone());
@@ -71,30 +71,30 @@ impl Key {
     }
 
     /// Whether `new` continues stored rows that are too many to convert in one turn.
-    fn keeps_many_rows(&self, new: &Collection, turn: &Turn) -> bool {
+    fn keeps_many_rows(&self, new: &Collection, state: &NodeState) -> bool {
         self.stored.as_ref().and_then(Header::large).is_some_and(|old| {
             let bytes = old.size().memory_bytes().min(new.size().memory_bytes());
-            bytes > 2 * turn.options.pages.turn_bytes
-                && turn.needs_conversion(old)
+            bytes > 2 * state.options.pages.turn_bytes
+                && state.needs_conversion(old)
                 && old.shares_writer_with(new)
         })
     }
 
     /// Returns a large collection in the form in which the entry writes it, and with its contents.
-    fn writable(&self, new: Collection, turn: &mut Turn) -> Result<Collection, Miss> {
+    fn writable(&self, new: Collection, state: &mut NodeState) -> Result<Collection, Miss> {
         let fits = new.size().elements <= CONVERTED_MAX.elements
             && new.size().bytes <= CONVERTED_MAX.bytes
-            && !self.keeps_many_rows(&new, turn);
-        if !(new.is_paged() || (fits && turn.may_convert() && turn.belongs_in_pages(&new))) {
+            && !self.keeps_many_rows(&new, state);
+        if !(new.is_paged() || (fits && state.may_convert() && state.belongs_in_pages(&new))) {
             return Ok(new);
         }
-        let paged = turn.store.writable(
+        let paged = state.store.writable(
             &self.target.data_key,
             self.stored.as_ref().and_then(Header::large),
             &new,
             2 * ENTRY_BYTES_MAX as u64,
         )?;
-        attempt(|| paged.to_large(turn.own()).indexed())
+        attempt(|| paged.to_large(state.own()).indexed())
     }
 }
 
@@ -102,9 +102,9 @@ impl Batch {
     /// Starts to load a key, unless the batch has it or it belongs to another group.
     pub(in crate::consensus) fn want(&mut self, key: &[u8], cx: &mut Context<'_>) {
         self.want_locks(key, cx);
-        let (place, turn) = (self.place, &mut *cx.turn);
+        let (place, state) = (self.place, &mut *cx.state);
         if self.keys.contains_key(key)
-            || turn.placement.partition_of(place.namespace, key) != Some(place.partition)
+            || state.placement.partition_of(place.namespace, key) != Some(place.partition)
         {
             return;
         }
@@ -117,14 +117,14 @@ impl Batch {
         if self.base.keys == 0 {
             return;
         }
-        if let CacheLookup::Ready(stored, _) = turn.store.look(&data_key, &mut turn.stats) {
-            return self.set_loaded(&key, stored, turn);
+        if let CacheLookup::Ready(stored, _) = state.store.look(&data_key, &mut state.stats) {
+            return self.set_loaded(&key, stored, state);
         }
-        turn.stats.cache_misses += 1;
+        state.stats.cache_misses += 1;
         self.awaited += 1;
-        let id = turn.store.next_read();
+        let id = state.store.next_read();
         cx.shared.reads.insert(id, Read::Key(place, self.number, key));
-        turn.effects.push(Effect::Load(id, Family::Data, data_key));
+        state.effects.push(Effect::Load(id, Family::Data, data_key));
     }
 
     /// Takes a key that was read from disk.
@@ -132,25 +132,25 @@ impl Batch {
         &mut self,
         key: &Bytes,
         result: Result<Option<Bytes>, String>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) {
         self.awaited -= 1;
         let decoded = result.ok().map(|found| found.map(StoredObject::decode).transpose());
-        turn.stats.undecodable += u64::from(matches!(decoded, Some(Err(_))));
+        state.stats.undecodable += u64::from(matches!(decoded, Some(Err(_))));
         let (Some(Ok(stored)), Some(Key { target, .. })) = (decoded, self.keys.get(key)) else {
             self.has_failed = true;
             return;
         };
         // A batch ends when an entry is applied, so the key has not changed since the read began.
-        turn.store.keep_loaded(&target.data_key, stored.clone());
-        self.set_loaded(key, stored, turn);
+        state.store.keep_loaded(&target.data_key, stored.clone());
+        self.set_loaded(key, stored, state);
     }
 
-    fn set_loaded(&mut self, key: &[u8], mut stored: Option<StoredObject>, turn: &Turn) {
+    fn set_loaded(&mut self, key: &[u8], mut stored: Option<StoredObject>, state: &NodeState) {
         let Some(slot) = self.keys.get_mut(key) else { return };
         if let Some(StoredObject { header: Header::Lww(_), encoded }) = &mut stored {
             self.loaded_bytes += encoded.len() as u64;
-            if self.loaded_bytes > turn.options.kept_bytes_max_of(key) {
+            if self.loaded_bytes > state.options.kept_bytes_max_of(key) {
                 // `clear` would keep the allocation.
                 *encoded = Bytes::new();
             }
@@ -159,11 +159,11 @@ impl Batch {
     }
 
     /// Gives a stub its elements from memory, or notes that the current request lacks them. Returns whether it does.
-    pub(super) fn want_elements(&mut self, key: &Bytes, turn: &mut Turn) -> bool {
+    pub(super) fn want_elements(&mut self, key: &Bytes, state: &mut NodeState) -> bool {
         let Some(slot) = self.keys.get_mut(key) else { return false };
         let Some(stub) = slot.header().and_then(Header::stub) else { return false };
-        if let Some(whole) = turn.store.large.find(stub.digest()) {
-            self.has_failed |= slot.fill(&whole, turn).is_err();
+        if let Some(whole) = state.store.large.find(stub.digest()) {
+            self.has_failed |= slot.fill(&whole, state).is_err();
             return false;
         }
         self.lack.stubs.insert(slot.target.shared_key(), (slot.target.clone(), stub.clone()));
@@ -171,10 +171,10 @@ impl Batch {
     }
 
     /// Keeps the large collections among these keys in memory while the lacking ones are loaded.
-    pub(super) fn keep_elements(&mut self, keys: &[Bytes], turn: &Turn) {
+    pub(super) fn keep_elements(&mut self, keys: &[Bytes], state: &NodeState) {
         for slot in keys.iter().filter_map(|key| self.keys.get(key)) {
             let large = slot.header().and_then(Header::large);
-            let whole = large.and_then(|it| turn.store.large.find(it.digest()));
+            let whole = large.and_then(|it| state.store.large.find(it.digest()));
             self.lack.kept.extend(whole.map(|whole| (slot.target.shared_key(), whole)));
         }
     }
@@ -197,8 +197,8 @@ impl Batch {
     }
 
     /// Leaves the lacking elements to the group, with the request that waits for them.
-    pub(super) fn leave_to_load(&mut self, waiter: Option<Waiter>, turn: &Turn) {
-        self.limit_undeclared(turn);
+    pub(super) fn leave_to_load(&mut self, waiter: Option<Waiter>, state: &NodeState) {
+        self.limit_undeclared(state);
         let wanted = std::mem::take(&mut self.wanted);
         let waiter = waiter.map(|waiter| Waiter { wanted, ..waiter });
         self.lacks.push(Lack { waiter, ..std::mem::take(&mut self.lack) });
@@ -206,17 +206,17 @@ impl Batch {
     }
 
     /// The state that a command sees. `kept_bytes` counts the memory of the keys that the command has got so far.
-    pub(super) fn held(&mut self, key: &[u8], kept_bytes: &mut u64, turn: &mut Turn) -> Held {
+    pub(super) fn held(&mut self, key: &[u8], kept_bytes: &mut u64, state: &mut NodeState) -> Held {
         let Some(slot) = self.keys.get_mut(key) else { return Held::Missing };
-        turn.store.note_read(&slot.target.data_key, turn.uptime_ms());
+        state.store.note_read(&slot.target.data_key, state.uptime_ms());
         if let Some(large) = slot.header().and_then(Header::large).filter(|it| !it.is_indexed()) {
             let whole = if large.has_elements() {
                 Some(large.clone())
             } else {
-                turn.store.large.find(large.digest()).filter(|it| it.is_indexed() || it.is_paged())
+                state.store.large.find(large.digest()).filter(|it| it.is_indexed() || it.is_paged())
             };
             if let Some(whole) = whole {
-                self.has_failed |= slot.fill(&whole, turn).is_err();
+                self.has_failed |= slot.fill(&whole, state).is_err();
             }
         }
         match slot.header() {
@@ -224,11 +224,11 @@ impl Batch {
                 Held::Omitted { expires_ms: version.expires_ms }
             }
             // Commands judge expiry themselves, so nothing is hidden here.
-            _ => turn.store.held(
+            _ => state.store.held(
                 slot.current.as_ref(),
                 0,
                 kept_bytes,
-                turn.options.kept_bytes_max_of(key),
+                state.options.kept_bytes_max_of(key),
             ),
         }
     }
@@ -246,7 +246,7 @@ impl Batch {
     }
 
     /// Records the edits of one command. They all get the same stamp.
-    pub(super) fn record(&mut self, edits: Vec<Edit>, turn: &mut Turn) {
+    pub(super) fn record(&mut self, edits: Vec<Edit>, state: &mut NodeState) {
         let mut stamp = None;
         for Edit { key, value, author, .. } in edits {
             // An entry stores only the last state of a collection, which then includes earlier writes.
@@ -259,17 +259,17 @@ impl Batch {
             if value == NewValue::Deleted && !is_stored {
                 continue;
             }
-            let stamp = *stamp.get_or_insert_with(|| self.stamp(turn));
+            let stamp = *stamp.get_or_insert_with(|| self.stamp(state));
             match value {
                 NewValue::Deleted => self.change(&key, stamp, None, LoggedKind::Deleted),
                 NewValue::String(value) => self.set_string(&key, stamp, value),
-                NewValue::Collection(contents) => self.set_collection(&key, stamp, contents, turn),
+                NewValue::Collection(contents) => self.set_collection(&key, stamp, contents, state),
             }
             if let Some(author) = author
                 && let Some(slot) = self.keys.get(&key)
             {
                 let digest = slot.header().map_or_else(|| stamp.as_u64().into(), Header::digest);
-                turn.store.observed.note_author(author, &slot.target.data_key, digest);
+                state.store.observed.note_author(author, &slot.target.data_key, digest);
             }
         }
     }
@@ -292,7 +292,7 @@ impl Batch {
     }
 
     /// Stores a collection as the work of one writer, which is named after the key and the stamp that created it.
-    fn set_collection(&mut self, key: &[u8], stamp: Hlc, contents: Contents, turn: &mut Turn) {
+    fn set_collection(&mut self, key: &[u8], stamp: Hlc, contents: Contents, state: &mut NodeState) {
         let Some(slot) = self.keys.get(key) else { return };
         let held = slot.header().filter(|_| !contents.is_new());
         let kept = match held {
@@ -310,11 +310,11 @@ impl Batch {
             writers_max: None,
         };
         let is_large =
-            turn.is_large(&contents, contents.bytes(), held) && !moim_core::hidden::is_hidden(key);
+            state.is_large(&contents, contents.bytes(), held) && !moim_core::hidden::is_hidden(key);
         self.bytes += contents.written().memory_bytes() + contents.changes() * CHANGE_BYTES;
         self.bytes += if is_large || slot.is_changed { 0 } else { contents.bytes() };
         if contents.is_paged() && contents.kind() < moim_core::object::Kind::List {
-            self.bytes += contents.changes() * turn.options.pages.page_bytes;
+            self.bytes += contents.changes() * state.options.pages.page_bytes;
         }
         let mut is_prepared = true;
         let revise = || {
@@ -322,14 +322,14 @@ impl Batch {
             if !(revised.can_be_large() && (is_large || revised.is_paged())) {
                 return Ok(revised);
             }
-            let large = revised.large_after(held.and_then(Header::large), turn.own(), 0).0;
+            let large = revised.large_after(held.and_then(Header::large), state.own(), 0).0;
             if large.is_renamed() && self.has_old_key_of(&large) {
                 Allowance::blocking(u64::MAX).attempt(|| large.update_indexes())?;
                 if large.writable_base().is_some() {
                     return Ok(large.indexed());
                 }
             }
-            let writable = slot.writable(large.clone(), turn);
+            let writable = slot.writable(large.clone(), state);
             is_prepared = !matches!(writable, Err(Miss::Later));
             if is_prepared { writable } else { Ok(large) }
         };
@@ -343,13 +343,13 @@ impl Batch {
     }
 
     /// Takes the pages that another thread has computed for changed keys.
-    pub(super) fn prepare_pages(&mut self, turn: &mut Turn) {
+    pub(super) fn prepare_pages(&mut self, state: &mut NodeState) {
         for key in std::mem::take(&mut self.unprepared) {
             let Some(slot) = self.keys.get_mut(&key) else { continue };
             let Some(new) = slot.header().and_then(Header::large).cloned() else { continue };
             match Allowance::blocking(u64::MAX)
                 .with_background()
-                .attempt(|| slot.writable(new, turn))
+                .attempt(|| slot.writable(new, state))
             {
                 Ok(Ok(new)) => {
                     slot.current = Some(StoredObject {

@@ -15,7 +15,7 @@ use moim_protocol::consensus::Answer;
 use moim_protocol::consistent::STAMP_STEP;
 use moim_protocol::rule::WideRule;
 use moim_state::locks::{self, Host, KeyValue, LockRequest, Table, Values};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Batch;
 use super::keys::Key;
@@ -57,7 +57,7 @@ impl Batch {
     /// Starts to load the lock table of a key's slot, if there is one.
     #[inline]
     pub(super) fn want_locks(&mut self, key: &[u8], cx: &mut Context<'_>) {
-        let index = &cx.turn.store.locks;
+        let index = &cx.state.store.locks;
         if Hidden::Locks.matches(key) {
             self.locks.has_tables = true;
         } else if !index.is_empty() && index.has_locks(self.place.namespace, Slot::of_key(key)) {
@@ -67,8 +67,8 @@ impl Batch {
 
     /// The locked keys in the slot of a loaded key.
     #[inline]
-    pub(super) fn locked_near(&self, key: &[u8], turn: &Turn) -> KeySet {
-        if !self.locks.has_tables || !turn.keeps(WideRule::StepsWait) {
+    pub(super) fn locked_near(&self, key: &[u8], state: &NodeState) -> KeySet {
+        if !self.locks.has_tables || !state.keeps(WideRule::StepsWait) {
             return KeySet::default();
         }
         let table = self.keys.get(&locks::table_key(Slot::of_key(key)));
@@ -76,8 +76,8 @@ impl Batch {
     }
 
     /// Returns whether the current request must wait because this key is locked.
-    pub(super) fn meets_lock(&mut self, key: &[u8], turn: &Turn) -> bool {
-        self.locks.is_met = self.locked_near(key, turn).contains(key);
+    pub(super) fn meets_lock(&mut self, key: &[u8], state: &NodeState) -> bool {
+        self.locks.is_met = self.locked_near(key, state).contains(key);
         self.locks.is_met
     }
 
@@ -89,8 +89,8 @@ impl Batch {
         may_defer: bool,
         cx: &mut Context<'_>,
     ) -> Run {
-        let (turn, has_waiters) =
-            (&*cx.turn, self.locks.has_parked || !self.locks.parked.is_empty());
+        let (state, has_waiters) =
+            (&*cx.state, self.locks.has_parked || !self.locks.parked.is_empty());
         let host = Host {
             table,
             lacks_majority: false,
@@ -100,19 +100,19 @@ impl Batch {
             is_first_owner: true,
             headers: None,
             eviction_end: None,
-            own: turn.own(),
-            options: &turn.options,
+            own: state.own(),
+            options: &state.options,
         };
         let runner = Runner { may_defer, ..Runner::new(self.now_ms(), Edits::Replacing) };
         let run =
-            runner.run_unlimited(|keys| request.run(keys, &host), (keys, &mut self.wanted), turn);
+            runner.run_unlimited(|keys| request.run(keys, &host), (keys, &mut self.wanted), state);
         if let Run::Done(_) = run {
             self.locks.has_released |= request.releases();
             if let Some(slot) = request.writes() {
                 // The step's programs have used that time for expiry and for fencing numbers.
                 self.clock =
                     self.clock.max(Hlc::from_u64(slot.begun.as_u64().next_multiple_of(STAMP_STEP)));
-                cx.shared.wake_ups.note_keys(self.place.namespace, &slot.awaited, turn);
+                cx.shared.wake_ups.note_keys(self.place.namespace, &slot.awaited, state);
             }
         }
         run
@@ -124,7 +124,7 @@ impl Batch {
         keys: &[Bytes],
         since: Option<Hlc>,
         log: &Log,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Values {
         // A deletion leaves no trace outside the log.
         let logged =
@@ -134,7 +134,7 @@ impl Batch {
             .filter(|it| keys.contains(&it.key))
             .map(|it| (&it.key, it.stamp))
             .collect();
-        let locked = keys.first().map(|key| self.locked_near(key, turn)).unwrap_or_default();
+        let locked = keys.first().map(|key| self.locked_near(key, state)).unwrap_or_default();
         let (mut values, mut bytes) = (Vec::new(), 0);
         for key in keys {
             let Some(slot) =
@@ -142,20 +142,20 @@ impl Batch {
             else {
                 break;
             };
-            let object = slot.encoded_for_peer(turn);
+            let object = slot.encoded_for_peer(state);
             bytes += object.as_ref().map_or(0, Bytes::len);
             let deleted = || changes.get(key).copied().unwrap_or_else(|| log.start());
             let last_change = slot.header().map_or_else(deleted, Header::written);
             values.push(KeyValue { object, last_change, is_locked: locked.contains(key) });
         }
         self.bytes += bytes as u64 / 4;
-        Values { time: self.time, next_stamp: self.next_stamp(turn), keys: values }
+        Values { time: self.time, next_stamp: self.next_stamp(state), keys: values }
     }
 }
 
 impl Key {
     /// The key's object. A stub names this node as its source.
-    fn encoded_for_peer(&self, turn: &Turn) -> Option<Bytes> {
+    fn encoded_for_peer(&self, state: &NodeState) -> Option<Bytes> {
         let current = self.current.as_ref()?;
         let location = self.stored.as_ref().and_then(|it| it.large()?.location());
         Some(match (&current.header, location) {
@@ -163,7 +163,7 @@ impl Key {
                 Object::Collection(it.clone()).encode()
             }
             (Header::Collection(it), Some(location)) => {
-                Object::Collection(it.to_stub(Location { node: turn.own(), ..location })).encode()
+                Object::Collection(it.to_stub(Location { node: state.own(), ..location })).encode()
             }
             _ => current.encoded.clone(),
         })
@@ -197,7 +197,7 @@ impl Group {
             if self.lead.is_some() {
                 self.queue.push_front(waiter);
             } else {
-                waiter.refuse(Answer::Refused, cx.turn);
+                waiter.refuse(Answer::Refused, cx.state);
             }
         }
         cx.shared.wake(self.place);

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use moim_commands::{Keys, Refusal, Want};
 use moim_core::object::Header;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_state::wanted::{self, PREFETCHED_BYTES_MAX};
 
 use super::Batch;
@@ -42,8 +42,8 @@ impl Key {
 impl Batch {
     /// Limits the undeclared keys of a request that leaves the batch. After other clients' writes, its program may use different
     /// keys, so the old ones must leave room.
-    pub(super) fn limit_undeclared(&mut self, turn: &Turn) {
-        let mut room_bytes = turn.options.kept_bytes_max() / u64::from(CARRIED_PART);
+    pub(super) fn limit_undeclared(&mut self, state: &NodeState) {
+        let mut room_bytes = state.options.kept_bytes_max() / u64::from(CARRIED_PART);
         self.wanted.undeclared.retain(|key| {
             let Some(slot) = self.keys.get(key).filter(|it| !it.is_omitted()) else { return false };
             let encoded_bytes = slot.current.as_ref().map_or(0, |it| it.encoded.len() as u64);
@@ -62,7 +62,7 @@ impl Batch {
         kept_bytes: u64,
         cx: &mut Context<'_>,
     ) -> Option<Refusal> {
-        let limit_bytes = cx.turn.options.step_bytes_max;
+        let limit_bytes = cx.state.options.step_bytes_max;
         let room_bytes = limit_bytes.saturating_sub(kept_bytes);
         let bytes_of = |key: &[u8]| self.keys.get(key).map_or(0, Key::large_bytes);
         let Some(needed) = self.wanted.next(keys, room_bytes, bytes_of) else {
@@ -93,7 +93,7 @@ impl Batch {
         };
         let prefetched = self.keys.iter().filter(is_prefetched).map(|(key, _)| key.clone());
         for key in prefetched.collect::<Vec<_>>().iter().chain(&needed) {
-            self.want_elements(key, cx.turn);
+            self.want_elements(key, cx.state);
         }
         None
     }

@@ -39,7 +39,7 @@ use moim_protocol::consensus::{Answer, LoggedChange, RequestKey, RowWrite, State
 use moim_protocol::consistent::STAMP_STEP;
 use moim_protocol::pubsub::Publication;
 use moim_protocol::rule::Rule;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_state::wanted::Wanted;
 
 use super::group::Wants;
@@ -190,7 +190,7 @@ impl Batch {
     pub(super) fn serve(&mut self, wants: Wants, cx: &mut Context<'_>) {
         self.needs_entry = wants.entry;
         if wants.sweep {
-            self.clock = Hlc::from_millis(cx.turn.leader_time_ms());
+            self.clock = Hlc::from_millis(cx.state.leader_time_ms());
             self.begin_sweep(cx);
         }
     }
@@ -205,7 +205,7 @@ impl Batch {
     ) -> Progress {
         self.clock = self.clock.max(Hlc::from_millis(now_ms));
         loop {
-            self.prepare_pages(cx.turn);
+            self.prepare_pages(cx.state);
             if self.has_failed {
                 return Progress::Failed;
             }
@@ -251,13 +251,13 @@ impl Batch {
     }
 
     /// The stamp that the next write gets.
-    fn next_stamp(&self, turn: &Turn) -> Hlc {
+    fn next_stamp(&self, state: &NodeState) -> Hlc {
         let after_last = Hlc::from_u64(self.time.as_u64() + STAMP_STEP);
-        if turn.keeps(Rule::IncreasingVersions) { after_last.max(self.clock) } else { self.clock }
+        if state.keeps(Rule::IncreasingVersions) { after_last.max(self.clock) } else { self.clock }
     }
 
-    fn stamp(&mut self, turn: &Turn) -> Hlc {
-        let stamp = self.next_stamp(turn);
+    fn stamp(&mut self, state: &NodeState) -> Hlc {
+        let stamp = self.next_stamp(state);
         self.time = Hlc::from_u64(self.time.as_u64() + STAMP_STEP).max(self.clock);
         stamp
     }

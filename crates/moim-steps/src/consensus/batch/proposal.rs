@@ -14,7 +14,7 @@ use moim_protocol::pubsub::Publication;
 use moim_protocol::rule::Safeguard;
 use moim_protocol::wire::FRAME_BYTES_MAX;
 use moim_state::pages;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::Batch;
 use super::expiry::deadline_ms;
@@ -45,7 +45,7 @@ pub(in crate::consensus) struct Proposal {
 
 impl Batch {
     /// Adds the deletion of some garbage, if the batch makes an entry in any case.
-    pub(in crate::consensus) fn collect_garbage(&mut self, garbage: &mut Garbage, turn: &mut Turn) {
+    pub(in crate::consensus) fn collect_garbage(&mut self, garbage: &mut Garbage, state: &mut NodeState) {
         if self.needs_entry {
             let volumes = self.written_volumes();
             let changed = self.keys.values().filter(|slot| slot.is_changed);
@@ -53,7 +53,7 @@ impl Batch {
             let is_converted =
                 |id| self.rows.contains(&RowWrite::DeleteAll(id)) || volumes.contains(&id);
             let is_written = |id| written.clone().any(|it| it.rows == id) || is_converted(id);
-            let rows = garbage.collect(self.place, is_written, turn);
+            let rows = garbage.collect(self.place, is_written, state);
             self.rows.extend(rows);
         }
     }
@@ -65,14 +65,14 @@ impl Batch {
         cx: &mut Context<'_>,
     ) -> Option<Proposal> {
         if self.needs_entry && self.time == self.base.time {
-            self.stamp(cx.turn);
+            self.stamp(cx.state);
         }
         if self.time == self.base.time {
             // The votes bring new readings of the owners' clocks, which may show that the sweep is due after all.
             return (!self.answers.is_empty() || self.sweep.is_early)
                 .then(|| Proposal { answers: self.answers, ..Proposal::default() });
         }
-        let (mut contents, large) = self.contents(record, cx.turn);
+        let (mut contents, large) = self.contents(record, cx.state);
         let mut encoded = contents.encode();
         // A command is not refused for the size of its reply, which only a repeated request needs.
         if encoded.len() > ENTRY_BYTES_MAX
@@ -87,10 +87,10 @@ impl Batch {
             if let Some((last, _)) = self.answers.pop() {
                 last.refuse(
                     Answer::Rejected(Failure::TooLarge { pair_bytes, limit_bytes }),
-                    cx.turn,
+                    cx.state,
                 );
             }
-            self.into_waiters().for_each(|waiter| waiter.refuse(Answer::Refused, cx.turn));
+            self.into_waiters().for_each(|waiter| waiter.refuse(Answer::Refused, cx.state));
             return None;
         }
         let entry = Entry::decode(encoded).expect("a batch encodes only valid objects");
@@ -115,7 +115,7 @@ impl Batch {
     }
 
     /// Returns the entry's contents, and the large collections that it changes.
-    fn contents(&mut self, record: u64, turn: &Turn) -> (Contents, Vec<(Bytes, Collection)>) {
+    fn contents(&mut self, record: u64, state: &NodeState) -> (Contents, Vec<(Bytes, Collection)>) {
         let index = self.base.index + 1;
         let mut contents = Contents {
             state: State { index, time: self.time, record, ..self.base },
@@ -141,10 +141,10 @@ impl Batch {
             }
             let paged = write_pages(slot, &mut contents.rows);
             let volume = paged.as_ref().and_then(Collection::base_version).map(pages::id_of);
-            let rows = replace_rows(slot, &volumes, &mut contents.rows, turn).or(volume);
+            let rows = replace_rows(slot, &volumes, &mut contents.rows, state).or(volume);
             let Some(Header::Collection(collection)) = slot.header() else { continue };
             let stored = rows.map(|rows| {
-                collection.to_stub(Location { node: turn.own(), rows, is_paged: paged.is_some() })
+                collection.to_stub(Location { node: state.own(), rows, is_paged: paged.is_some() })
             });
             large.extend(rows.map(|_| {
                 (slot.target.data_key.clone(), paged.unwrap_or_else(|| collection.clone()))
@@ -181,7 +181,7 @@ fn replace_rows(
     slot: &Key,
     volumes: &BTreeSet<u128>,
     writes: &mut Vec<RowWrite>,
-    turn: &Turn,
+    state: &NodeState,
 ) -> Option<u128> {
     let name = |id: u128, name: &[u8]| Bytes::from([&id.to_be_bytes(), name].concat());
     let old = slot.stored.as_ref().and_then(Header::large);
@@ -189,7 +189,7 @@ fn replace_rows(
         .and_then(Collection::location)
         .map(|location| location.rows)
         .filter(|id| !volumes.contains(id));
-    let elements = slot.elements.clone().or_else(|| turn.store.large.find(old?.digest()));
+    let elements = slot.elements.clone().or_else(|| state.store.large.find(old?.digest()));
     let elements = elements.filter(|it| {
         it.is_resident() && old.and_then(Collection::location).is_some_and(|it| !it.is_paged)
     });
@@ -225,11 +225,11 @@ impl Proposal {
     pub(in crate::consensus) fn recovered(
         entry: Arc<Entry>,
         namespace: NamespaceId,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Self {
         let mut messages = Vec::new();
-        if let Some(notifier) = turn.notifier(namespace)
-            && turn.keeps(Safeguard::RecoveredExpiries)
+        if let Some(notifier) = state.notifier(namespace)
+            && state.keeps(Safeguard::RecoveredExpiries)
         {
             for change in entry.changes.iter().filter(|it| it.kind == LoggedKind::Expired) {
                 messages.extend(notifier.messages(Class::Expired, "expired", &change.key));
@@ -240,27 +240,27 @@ impl Proposal {
 
     /// Answers the requests, because the entry has been chosen and applied or the ballot has been confirmed.
     pub(in crate::consensus) fn finish(self, cx: &mut Context<'_>) {
-        let turn = &mut *cx.turn;
+        let state = &mut *cx.state;
         for (data_key, whole) in &self.large {
-            turn.store.large.keep_stored(data_key, whole);
+            state.store.large.keep_stored(data_key, whole);
         }
         if let Some((entry, namespace)) = self.entry.as_ref().zip(self.namespace) {
             let is_filled =
                 |kind: &LoggedKind| !matches!(kind, LoggedKind::Deleted | LoggedKind::Expired);
             let filled = entry.changes.iter().filter(|change| is_filled(&change.kind));
-            cx.shared.wake_ups.wake(namespace, filled.map(|change| &change.key), turn);
+            cx.shared.wake_ups.wake(namespace, filled.map(|change| &change.key), state);
         }
-        turn.outbox.publish(self.messages);
+        state.outbox.publish(self.messages);
         for (waiter, mut answer) in self.answers {
             if let Answer::Done(_, Reply::Outcome(outcome)) = &mut answer {
-                turn.publish_ticketed(outcome);
+                state.publish_ticketed(outcome);
             }
             if let Answer::Done(_, Reply::Current(_)) = answer {
                 // A listing follows, and reads only the disk.
                 let asker = (waiter.asker.node, waiter.asker.op);
-                answer_after(turn.store.last_batch(), asker, answer, turn);
+                answer_after(state.store.last_batch(), asker, answer, state);
             } else {
-                waiter.answer(answer, turn);
+                waiter.answer(answer, state);
             }
         }
     }

@@ -22,7 +22,7 @@ use moim_protocol::program::{Program, Watched};
 use moim_protocol::rule::Rule;
 use moim_protocol::wire::submission::{decode_outcome, encode_outcome};
 use moim_state::locks::{LockReply, LockRequest, Verb};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 use moim_state::wanted::Wanted;
 
 use super::Batch;
@@ -62,16 +62,16 @@ impl Batch {
         let Some(request) = waiter.submission.request.as_ref().map(Arc::clone) else {
             return self
                 .answers
-                .push((waiter, Answer::Done(self.time, Reply::Current(cx.turn.own()))));
+                .push((waiter, Answer::Done(self.time, Reply::Current(cx.state.own()))));
         };
         if let Some(watch) = request.action.watch() {
-            return self.run_watch(waiter, &request.key, watch, log, cx.turn);
+            return self.run_watch(waiter, &request.key, watch, log, cx.state);
         }
         if !waiter.wanted.is_empty() || waiter.wanted.deferrals > 0 {
             self.wanted = std::mem::take(&mut waiter.wanted);
         }
         if self.results.is_empty() {
-            let earlier = self.earlier_answer(&waiter, log, cx.turn);
+            let earlier = self.earlier_answer(&waiter, log, cx.state);
             if earlier.is_some() {
                 self.wanted = Wanted::default();
             }
@@ -80,91 +80,91 @@ impl Batch {
                 Some(answer @ Answer::Done(..)) => {
                     return self.answers.push((Waiter { was_proposed: true, ..waiter }, answer));
                 }
-                Some(answer) => return waiter.refuse(answer, cx.turn),
+                Some(answer) => return waiter.refuse(answer, cx.state),
             }
         }
         let (scope, changes) =
             (Scope { waiter: &waiter, request: &request, log, voters }, self.changes.len());
         let Some(reply) = self.reply_to(&scope, scripts, cx) else {
             if std::mem::take(&mut self.locks.is_met) {
-                return self.park(waiter, cx.turn);
+                return self.park(waiter, cx.state);
             }
             if self.lacks_elements() {
-                return self.leave_to_load(Some(waiter), cx.turn);
+                return self.leave_to_load(Some(waiter), cx.state);
             }
             return self.pending.push_front(waiter);
         };
         (self.rounds, self.wanted) = (0, Wanted::default());
         if let (Reply::Outcome(outcome), false) = (&reply, waiter.is_read())
-            && (self.changes.len() > changes || cx.turn.keeps(Rule::AllOutcomesLogged))
+            && (self.changes.len() > changes || cx.state.keeps(Rule::AllOutcomesLogged))
         {
             let encoded = Some(encode_outcome(outcome))
                 .filter(|it| it.len() <= LOGGED_OUTCOME_BYTES_MAX || self.changes.len() > changes);
             self.replies.insert(waiter.submission.id, encoded.unwrap_or_default());
             if self.time == self.base.time || self.time < waiter.submission.stamp {
-                self.stamp(cx.turn);
+                self.stamp(cx.state);
             }
         }
         self.answers.push((waiter, Answer::Done(self.time, reply)));
     }
 
     /// Sets a request aside that has met a lock. A read with a token goes to the leader.
-    fn park(&mut self, waiter: Waiter, turn: &mut Turn) {
+    fn park(&mut self, waiter: Waiter, state: &mut NodeState) {
         (self.rounds, self.wanted) = (0, Wanted::default());
         let waited_ms =
-            waiter.submission.budget_ms.saturating_sub(turn.budget_ms(waiter.asker.until_mono_ms));
+            waiter.submission.budget_ms.saturating_sub(state.budget_ms(waiter.asker.until_mono_ms));
         let needs_more_time = |it: &Request| {
-            it.is_patient(&turn.options)
-                && turn.needs_more_time(it.namespace, Slot::of_key(&it.key), waited_ms)
+            it.is_patient(&state.options)
+                && state.needs_more_time(it.namespace, Slot::of_key(&it.key), waited_ms)
         };
         if self.is_local {
-            waiter.refuse(Answer::Refused, turn);
+            waiter.refuse(Answer::Refused, state);
         } else if waiter.submission.request.as_deref().is_some_and(needs_more_time) {
-            waiter.refuse(Answer::Locked, turn);
+            waiter.refuse(Answer::Locked, state);
         } else {
             self.locks.parked.push(waiter);
         }
     }
 
     /// The answer to a request that must not run, because it has run already or might have.
-    fn earlier_answer(&self, waiter: &Waiter, log: &Log, turn: &Turn) -> Option<Answer> {
+    fn earlier_answer(&self, waiter: &Waiter, log: &Log, state: &NodeState) -> Option<Answer> {
         let (id, stamp) = (waiter.submission.id, waiter.submission.stamp);
-        if waiter.asker.until_mono_ms <= turn.now.mono_ms {
+        if waiter.asker.until_mono_ms <= state.now.mono_ms {
             return Some(Answer::Refused);
         }
         if waiter.is_read() {
             return None;
         }
         let logged = self.replies.get(&id).or_else(|| log.outcome_of(id, stamp));
-        if let Some(logged) = logged.filter(|_| turn.keeps(Rule::RunOnce)) {
-            let waited_ms = turn.options.request_timeout_ms;
+        if let Some(logged) = logged.filter(|_| state.keeps(Rule::RunOnce)) {
+            let waited_ms = state.options.request_timeout_ms;
             let outcome = decode_outcome(logged.clone());
             let outcome = outcome.unwrap_or(Outcome::Failed(Failure::Undecided { waited_ms }));
             return Some(Answer::Done(self.time, Reply::Outcome(outcome)));
         }
-        if waiter.is_late_after_load(turn) {
-            return Some(crate::consensus::loading::still_loading(turn));
+        if waiter.is_late_after_load(state) {
+            return Some(crate::consensus::loading::still_loading(state));
         }
-        if waiter.has_waited_too_long(turn) {
+        if waiter.has_waited_too_long(state) {
             // The write could take effect after its client has been told of a timeout.
             return Some(Answer::Refused);
         }
-        let is_too_old = stamp <= log.start() && turn.keeps(Rule::HistoryReaches);
+        let is_too_old = stamp <= log.start() && state.keeps(Rule::HistoryReaches);
         let is_too_new =
-            stamp > self.clock.max(self.time.next()) && turn.keeps(Rule::EntryAfterStamps);
+            stamp > self.clock.max(self.time.next()) && state.keeps(Rule::EntryAfterStamps);
         if is_too_old || is_too_new {
             return Some(Answer::Restamp(self.clock.max(self.base.time.next())));
         }
-        let is_switching = turn.placement.is_switching(self.place.namespace);
+        let is_switching = state.placement.is_switching(self.place.namespace);
         is_switching.then_some(Answer::Rejected(Failure::NotReady(NotReady::Switching)))
     }
 
-    fn run_watch(&mut self, waiter: Waiter, key: &[u8], mut watch: Watch, log: &Log, turn: &Turn) {
+    fn run_watch(&mut self, waiter: Waiter, key: &[u8], mut watch: Watch, log: &Log, state: &NodeState) {
         let has_waited = waiter.has_waited && !self.is_local;
         if has_waited {
             watch.after = watch.after.max(Some(waiter.submission.stamp));
         }
-        let answer = watch::read(log, self.base.time, key, watch, turn);
+        let answer = watch::read(log, self.base.time, key, watch, state);
         let has_nothing = matches!(&answer, Answer::Done(position, Reply::Outcome(Outcome::Changes(it)))
             if it.changes.is_empty() && *position >= self.base.time);
         if has_nothing
@@ -192,14 +192,14 @@ impl Batch {
             Action::Run(program) => self.run_program(program, scope, scripts, cx)?,
             Action::Pipeline(programs) => {
                 let runnable =
-                    cx.shared.wake_ups.runnable(scope.request.namespace, programs, cx.turn);
+                    cx.shared.wake_ups.runnable(scope.request.namespace, programs, cx.state);
                 let programs = &programs[..runnable];
                 while let Some(program) = runner::next_program(programs, &self.results) {
                     let outcome = self.run_program(program, scope, scripts, cx);
                     if outcome.is_none() && !self.results.is_empty() {
                         // The client's node sends the other programs again.
                         if self.lacks_elements() {
-                            self.leave_to_load(None, cx.turn);
+                            self.leave_to_load(None, cx.state);
                             break;
                         } else if std::mem::take(&mut self.locks.is_met) || self.is_out_of_memory {
                             break;
@@ -220,13 +220,13 @@ impl Batch {
                 scripts,
                 cx,
             )?,
-            _ if self.meets_lock(key, cx.turn) || !self.expire_for_command(key, cx) => return None,
-            Action::Put { value, expiry, .. } => self.write(Some((value, *expiry)), scope, cx.turn),
-            Action::Delete { .. } => self.write(None, scope, cx.turn),
+            _ if self.meets_lock(key, cx.state) || !self.expire_for_command(key, cx) => return None,
+            Action::Put { value, expiry, .. } => self.write(Some((value, *expiry)), scope, cx.state),
+            Action::Delete { .. } => self.write(None, scope, cx.state),
             Action::Consistent(operation) => match &**operation {
                 Operation::WriteIf { value, condition } => {
                     let value = value.as_ref().map(|(value, expiry)| (value, *expiry));
-                    self.write_if(value, condition, scope, cx.turn)
+                    self.write_if(value, condition, scope, cx.state)
                 }
                 Operation::Delta(after) => {
                     let is_for_owner =
@@ -235,21 +235,21 @@ impl Batch {
                 }
                 Operation::Changes(_) => unreachable!("watches do not run as commands"),
             },
-            _ => return Some(self.read(key, cx.turn)),
+            _ => return Some(self.read(key, cx.state)),
         };
         Some(Reply::Outcome(outcome))
     }
 
-    fn read(&mut self, key: &[u8], turn: &mut Turn) -> Reply {
+    fn read(&mut self, key: &[u8], state: &mut NodeState) -> Reply {
         let Some(slot) = self.keys.get(key) else { return Reply::Object(None, self.now_ms()) };
         if slot.is_omitted() {
-            let limit = turn.options.kept_bytes_max();
+            let limit = state.options.kept_bytes_max();
             let failure =
                 Failure::Overloaded { queue: moim_protocol::api::Queue::UpdatesPerSlot, limit };
             return Reply::Outcome(Outcome::Failed(failure));
         }
-        turn.store.note_read(&slot.target.data_key, turn.uptime_ms());
-        turn.limits.count_reads(self.place.namespace, slot.current.is_some(), 1);
+        state.store.note_read(&slot.target.data_key, state.uptime_ms());
+        state.limits.count_reads(self.place.namespace, slot.current.is_some(), 1);
         let encoded = slot.current.as_ref().map(|current| match &current.header {
             Header::Collection(it) if slot.is_changed => Object::Collection(it.clone()).encode(),
             _ => current.encoded.clone(),
@@ -263,10 +263,10 @@ impl Batch {
         &mut self,
         value: Option<(&Draft, Expiry)>,
         scope: &Scope<'_>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Outcome {
         let ttl =
-            turn.placement.policy(self.place.namespace).map(Namespace::ttl).unwrap_or_default();
+            state.placement.policy(self.place.namespace).map(Namespace::ttl).unwrap_or_default();
         let now_ms = self.now_ms();
         let value = value.map(|(draft, expiry)| {
             let bytes = Bytes::copy_from_slice(draft.value());
@@ -283,14 +283,14 @@ impl Batch {
             changed: true,
             increments: None,
         }];
-        if let Some(failure) = lack_of_room(&edits, scope.voters, turn) {
+        if let Some(failure) = lack_of_room(&edits, scope.voters, state) {
             return Outcome::Failed(failure);
         }
         let changes = self.changes.len();
-        self.record(edits, turn);
+        self.record(edits, state);
         let version = match self.changes.get(changes) {
             Some(change) => change.stamp,
-            None => self.stamp(turn),
+            None => self.stamp(state),
         };
         Outcome::Written { context: VersionContext::Lww(version), version }
     }
@@ -300,7 +300,7 @@ impl Batch {
         value: Option<(&Draft, Expiry)>,
         condition: &Precondition,
         scope: &Scope<'_>,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Outcome {
         let key = &scope.request.key;
         let header = |batch: &Self| batch.keys.get(key).and_then(|slot| slot.header().cloned());
@@ -315,9 +315,9 @@ impl Batch {
         if !holds {
             return Outcome::Failed(Failure::ConditionFailed);
         }
-        let outcome = self.write(value, scope, turn);
+        let outcome = self.write(value, scope, state);
         if let (Outcome::Written { .. }, Some(notifier)) =
-            (&outcome, turn.notifier(self.place.namespace))
+            (&outcome, state.notifier(self.place.namespace))
         {
             let events: Vec<_> = match (value, header(self)) {
                 (Some((_, expiry)), after) => {
@@ -347,7 +347,7 @@ impl Batch {
             && let Some(LockRequest { verb: Verb::Read { since }, .. }) = LockRequest::of(program)
         {
             return Some(
-                LockReply::Values(self.values(&program.keys[1..], since, scope.log, cx.turn))
+                LockReply::Values(self.values(&program.keys[1..], since, scope.log, cx.state))
                     .to_outcome(),
             );
         }
@@ -355,7 +355,7 @@ impl Batch {
             self.run_command(Work::Program(program), &program.keys, scope, scripts, cx)?;
         if let (Action::Run(_), false) = (&scope.request.action, self.is_local) {
             let waiter = (scope.waiter.client_node(), self.place.namespace);
-            cx.shared.wake_ups.note(waiter, program, &outcome, cx.turn);
+            cx.shared.wake_ups.note(waiter, program, &outcome, cx.state);
         }
         Some(outcome)
     }
@@ -373,13 +373,13 @@ impl Batch {
         }
         let is_ready = keys.iter().all(|key| self.expire_for_command(key, cx));
         if !is_ready {
-            self.keep_elements(keys, cx.turn);
+            self.keep_elements(keys, cx.state);
         }
         is_ready
     }
 
     /// Whether a watched key has not been written since the client read it.
-    fn is_unchanged(&self, watched: &Watched, key: &Bytes, log: &Log, turn: &Turn) -> bool {
+    fn is_unchanged(&self, watched: &Watched, key: &Bytes, log: &Log, state: &NodeState) -> bool {
         let Some(VersionContext::Lww(since)) = watched.context else { return false };
         if let Some(header) = self.keys.get(key).and_then(|slot| slot.header()) {
             return header.written() <= since;
@@ -387,12 +387,12 @@ impl Batch {
         // The key may have come and gone, and a deletion leaves no trace outside the log.
         let logged = log.later_than(since).flat_map(|entry| &entry.changes);
         let is_written = logged.chain(&self.changes).any(|it| it.stamp > since && it.key == *key);
-        !turn.keeps(Rule::WatchSeesDeletions) || (since >= log.start() && !is_written)
+        !state.keeps(Rule::WatchSeesDeletions) || (since >= log.start() && !is_written)
     }
 
-    pub(super) fn new_keys(&self, key: &[u8], pair_bytes_max: u64, turn: &Turn) -> Keys {
+    pub(super) fn new_keys(&self, key: &[u8], pair_bytes_max: u64, state: &NodeState) -> Keys {
         let limited = |rules| Rules { pair_bytes_max: pair_bytes_max.min(PAIR_BYTES_MAX), ..rules };
-        runner::new_keys((self.place.namespace, key), true, limited, turn)
+        runner::new_keys((self.place.namespace, key), true, limited, state)
     }
 
     /// Runs one command on the keys that it names, and on those that it turns out to use. Returns `None` if it has to
@@ -411,11 +411,11 @@ impl Batch {
                 return None;
             }
             let mut keys =
-                self.new_keys(&scope.request.key, scope.waiter.submission.pair_bytes_max, cx.turn);
+                self.new_keys(&scope.request.key, scope.waiter.submission.pair_bytes_max, cx.state);
             let mut kept_bytes = 0;
             for key in &used {
                 if keys.allows(key) {
-                    keys.load(key.clone(), self.held(key, &mut kept_bytes, cx.turn));
+                    keys.load(key.clone(), self.held(key, &mut kept_bytes, cx.state));
                 }
             }
             match self.run_once(work, &mut keys, scope, scripts, cx) {
@@ -425,11 +425,11 @@ impl Batch {
                 }
                 // The transaction coordinator of a wide step has checked the room for its writes.
                 Run::Done(outcome) if matches!(work, Work::Program(it) if it.is_lock_request()) => {
-                    self.record(keys.into_edits().collect(), cx.turn);
+                    self.record(keys.into_edits().collect(), cx.state);
                     return Some(outcome);
                 }
                 // The result is of use only if no other write changes the collection meanwhile.
-                Run::Deferred if !self.is_local && cx.turn.store.pages.pager.is_computing() => {
+                Run::Deferred if !self.is_local && cx.state.store.pages.pager.is_computing() => {
                     self.is_computing = true;
                     return None;
                 }
@@ -440,9 +440,9 @@ impl Batch {
                 Run::Done(outcome) => {
                     cx.shared.spend(keys.spent_ns());
                     if let Work::Program(program) = work {
-                        cx.turn.limits.count_program(self.place.namespace, program, &keys);
+                        cx.state.limits.count_program(self.place.namespace, program, &keys);
                     }
-                    return Some(self.finish_command(keys, outcome, scope.voters, cx.turn));
+                    return Some(self.finish_command(keys, outcome, scope.voters, cx.state));
                 }
                 Run::Load(unread) => {
                     cx.shared.spend(keys.spent_ns());
@@ -456,7 +456,7 @@ impl Batch {
                         used.retain(|key| {
                             self.keys.get(key).is_some_and(|it| it.elements.is_some())
                         });
-                        self.keep_elements(&used, cx.turn);
+                        self.keep_elements(&used, cx.state);
                     }
                     return refusal.map(outcome_of);
                 }
@@ -482,17 +482,17 @@ impl Batch {
         {
             return self.run_lock_request(&request, key, keys, may_defer, cx);
         }
-        let turn = &*cx.turn;
+        let state = &*cx.state;
         preview::offer(
             keys,
             self.rounds,
             self.place.namespace,
             Stored::AllKeys,
             || self.unstored(),
-            turn,
+            state,
         );
-        keys.set_locked(self.locked_near(key, turn));
-        keys.set_fencing_number(fencing_number(self.next_stamp(turn)));
+        keys.set_locked(self.locked_near(key, state));
+        keys.set_fencing_number(fencing_number(self.next_stamp(state)));
         let runner = Runner {
             rounds: self.rounds,
             may_defer,
@@ -501,8 +501,8 @@ impl Batch {
         };
         let mut wanted = std::mem::take(&mut self.wanted);
         let is_unchanged =
-            |it: &Watched, key: &Bytes, turn: &Turn| self.is_unchanged(it, key, scope.log, turn);
-        let run = runner.run(work, (keys, &mut wanted), &is_unchanged, scripts, cx.turn);
+            |it: &Watched, key: &Bytes, state: &NodeState| self.is_unchanged(it, key, scope.log, state);
+        let run = runner.run(work, (keys, &mut wanted), &is_unchanged, scripts, cx.state);
         self.wanted = wanted;
         run
     }
@@ -512,14 +512,14 @@ impl Batch {
         keys: Keys,
         outcome: Outcome,
         voters: &Voters,
-        turn: &mut Turn,
+        state: &mut NodeState,
     ) -> Outcome {
         let edits: Vec<Edit> = keys.into_edits().collect();
-        if let Some(failure) = lack_of_room(&edits, voters, turn) {
+        if let Some(failure) = lack_of_room(&edits, voters, state) {
             return Outcome::Failed(failure);
         }
         let mut pages = Allowance::blocking(u64::MAX).with_background();
-        let recorded = pages.attempt(|| self.record(edits, turn));
+        let recorded = pages.attempt(|| self.record(edits, state));
         self.has_failed |= recorded.is_err();
         self.bytes += runner::reply_bytes(&outcome) / 4;
         outcome
@@ -527,11 +527,11 @@ impl Batch {
 }
 
 /// The failure for edits that add data while no majority of the owners has room for it.
-fn lack_of_room(edits: &[Edit], voters: &Voters, turn: &Turn) -> Option<Failure> {
-    if !turn.is_any_full() || !edits.iter().any(runner::adds_data) {
+fn lack_of_room(edits: &[Edit], voters: &Voters, state: &NodeState) -> Option<Failure> {
+    if !state.is_any_full() || !edits.iter().any(runner::adds_data) {
         return None;
     }
-    let has_room = voters.is_quorum(|owner| turn.can_ask(owner) && !turn.is_full(owner));
-    let node = voters.all().find(|&owner| turn.is_full(owner) && !has_room)?;
-    Some(Failure::DiskFull { node, limit_percent: turn.options.disk_used_percent_max })
+    let has_room = voters.is_quorum(|owner| state.can_ask(owner) && !state.is_full(owner));
+    let node = voters.all().find(|&owner| state.is_full(owner) && !has_room)?;
+    Some(Failure::DiskFull { node, limit_percent: state.options.disk_used_percent_max })
 }

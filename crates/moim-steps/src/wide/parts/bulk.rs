@@ -14,7 +14,7 @@ use moim_core::ring::Slot;
 use moim_protocol::program::Program;
 use moim_protocol::scope::GroupId;
 use moim_state::locks::KeyWrite;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 /// A part takes no further slot if its writes would exceed this many bytes. Each write counts at least [`WRITE_BYTES_MIN`].
 const PART_BYTES: u64 = 512 << 10;
@@ -78,7 +78,7 @@ pub(in crate::wide) fn shares_steps(program: &Program) -> bool {
 }
 
 /// How often a part with these conflicts is sent again.
-pub(super) fn retries_max(conflicts: &[(Bytes, Option<NodeId>)], turn: &Turn) -> u8 {
-    let yields = conflicts.iter().any(|(_, holder)| holder.is_some_and(|it| it < turn.own()));
+pub(super) fn retries_max(conflicts: &[(Bytes, Option<NodeId>)], state: &NodeState) -> u8 {
+    let yields = conflicts.iter().any(|(_, holder)| holder.is_some_and(|it| it < state.own()));
     if yields { YIELDING_RETRIES_MAX } else { RETRIES_MAX }
 }

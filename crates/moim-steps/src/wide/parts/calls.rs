@@ -5,7 +5,7 @@ use moim_protocol::api::{Action, Outcome};
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_replication::quorums::{Origin, WideCall};
 use moim_state::locks::parts::{PartHead, PartReply, PartRequest, PartState, PartVerb};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::bulk::retries_max;
 use super::state::{PartsPhase, Verdict, is_prepared, may_be_prepared};
@@ -44,7 +44,7 @@ impl Transaction {
         };
         let program = Box::new(PartRequest { head, verb: verb.clone() }.into_program(anchor));
         let request = self.terms.request(program.keys[0].clone(), Action::Run(program));
-        cx.delivery.coordinate(origin, request, PAIR_BYTES_MAX, cx.turn);
+        cx.delivery.coordinate(origin, request, PAIR_BYTES_MAX, cx.state);
     }
 
     pub(in crate::wide) fn take_part_reply(
@@ -52,13 +52,13 @@ impl Transaction {
         anchor: Slot,
         verb: PartVerb,
         outcome: Outcome,
-        turn: &Turn,
+        state: &NodeState,
     ) {
         let parts = self.phase.parts_mut();
         // After that time, the owners may have forgotten that they have finished a part or recorded
         // its abort.
         if parts.phase != PartsPhase::Concluding
-            && turn.now.mono_ms > self.started_mono_ms + HOME_MS_MAX
+            && state.now.mono_ms > self.started_mono_ms + HOME_MS_MAX
         {
             return self.calls.clear();
         }
@@ -72,7 +72,7 @@ impl Transaction {
             }
             Ok(PartReply::Conflicts(keys))
                 if parts.bulk.as_ref().is_some_and(|it| it.is_blind)
-                    && part.refusals < retries_max(&keys, turn) =>
+                    && part.refusals < retries_max(&keys, state) =>
             {
                 part.refusals += 1;
                 self.delayed.push(WideCall::Part(anchor, verb));
@@ -110,13 +110,13 @@ impl Transaction {
     }
 
     /// Finishes or aborts the parts. Returns `None` if the silent groups must be asked first.
-    pub(in crate::wide) fn decide(&mut self, turn: &Turn) -> Option<Verdict> {
+    pub(in crate::wide) fn decide(&mut self, state: &NodeState) -> Option<Verdict> {
         let parts = self.phase.parts_mut();
         assert!(
             matches!(parts.phase, PartsPhase::Preparing | PartsPhase::Asking),
             "only a step that writes is decided, and only once"
         );
-        let verdict = parts.verdict(turn);
+        let verdict = parts.verdict(state);
         if verdict == Verdict::Unknown && parts.phase == PartsPhase::Preparing {
             parts.phase = PartsPhase::Asking;
             self.call_parts(&PartVerb::Ask { records_abort: true }, |it| it.is_none());

@@ -14,7 +14,7 @@ use moim_core::NodeId;
 use moim_core::ring::Slot;
 use moim_protocol::route::{Reason, Refusal};
 use moim_state::locks::parts::PartReply;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::hot_keys::CONFLICTS_MAX;
 use crate::wide::requests::{Cx, Denial};
@@ -57,7 +57,7 @@ impl Wide {
             if is_unfit {
                 step.works
                     .iter()
-                    .for_each(|it| self.contested.add(it.key_hash(&it.keys[0]), cx.turn));
+                    .for_each(|it| self.contested.add(it.key_hash(&it.keys[0]), cx.state));
             }
             let reason = if can_retry { Reason::Conflict } else { Reason::Owners };
             return self.lock_instead(step, reason, cx);
@@ -73,23 +73,23 @@ impl Wide {
                 continue;
             };
             work.conflicts += match holder {
-                Some(_) if awaits_its_turn(&work, cx.turn) => 0,
+                Some(_) if awaits_its_turn(&work, cx.state) => 0,
                 // The router must still have time to divide the command.
                 Some(_) if work.facts.exceeds_locks() => CONFLICTS_MAX,
                 _ => 1,
             };
             if work.is_long_pipeline() {
-                self.avoid_conflicts(&mut work, &conflicts, cx.turn);
+                self.avoid_conflicts(&mut work, &conflicts, cx.state);
             }
             if let Some(holder) = holder {
                 let busy = Denial::Busy(holder, KeySet::of(std::slice::from_ref(key)));
                 self.on_denied(work, key, busy, cx);
                 continue;
             }
-            cx.turn.stats.wide_conflicts += 1;
+            cx.state.stats.wide_conflicts += 1;
             if work.conflicts >= CONFLICTS_MAX {
                 self.contested
-                    .add(work.key_hash(if is_named { key } else { &work.keys[0] }), cx.turn);
+                    .add(work.key_hash(if is_named { key } else { &work.keys[0] }), cx.state);
             }
             self.queue_work(work, cx);
         }
@@ -100,12 +100,12 @@ impl Wide {
         &mut self,
         work: &mut Work,
         conflicts: &BTreeMap<Bytes, Option<NodeId>>,
-        turn: &Turn,
+        state: &NodeState,
     ) {
-        self.delegations.note_competition(work, turn);
+        self.delegations.note_competition(work, state);
         if work.conflicts >= HOT_CONFLICTS {
             for (key, _) in conflicts.iter().filter(|(_, holder)| holder.is_none()) {
-                self.contested.add(work.key_hash(key), turn);
+                self.contested.add(work.key_hash(key), state);
             }
         }
         if work.conflicts >= CONFLICTS_MAX {
@@ -127,7 +127,7 @@ impl Wide {
 }
 
 /// Whether a bulk command that has met a lock waits for it, without counting a conflict. Too many conflicts would divide it.
-fn awaits_its_turn(work: &Work, turn: &Turn) -> bool {
-    let wait_ms = TURN_TIMEOUTS * u64::from(turn.options.request_timeout_ms);
-    work.is_bulk && turn.now.mono_ms < work.started_mono_ms + wait_ms
+fn awaits_its_turn(work: &Work, state: &NodeState) -> bool {
+    let wait_ms = TURN_TIMEOUTS * u64::from(state.options.request_timeout_ms);
+    work.is_bulk && state.now.mono_ms < work.started_mono_ms + wait_ms
 }

@@ -6,7 +6,7 @@ use moim_protocol::api::{Action, Outcome};
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_replication::quorums::Origin;
 use moim_state::locks::parts::{PartReply, part_key};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::state::Verdict;
 use crate::wide::requests::{Cx, Terms};
@@ -17,8 +17,8 @@ use crate::wide::transaction::{Phase, Transaction};
 impl Wide {
     /// Ends a step that writes nothing. If all keys are unchanged, they were all current between its two rounds.
     pub(in crate::wide) fn end_confirming(&mut self, step: &mut Step, cx: &mut Cx<'_>) {
-        if step.txn.parts().verdict(cx.turn) == Verdict::Committed {
-            cx.turn.stats.wide_reads += step.works.len() as u64;
+        if step.txn.parts().verdict(cx.state) == Verdict::Committed {
+            cx.state.stats.wide_reads += step.works.len() as u64;
         } else {
             self.retry_refused(step, cx);
         }
@@ -27,9 +27,9 @@ impl Wide {
 
     /// Continues a step whose groups have answered or failed.
     pub(in crate::wide) fn decide(&mut self, step: &mut Step, cx: &mut Cx<'_>) {
-        let Some(verdict) = step.txn.decide(cx.turn) else { return };
+        let Some(verdict) = step.txn.decide(cx.state) else { return };
         match verdict {
-            Verdict::Committed => step.count_commit(cx.turn),
+            Verdict::Committed => step.count_commit(cx.state),
             Verdict::Aborted => self.retry_refused(step, cx),
             Verdict::Unknown => {}
         }
@@ -46,7 +46,7 @@ impl Wide {
             }
             // The messages must leave before the next step gets the keys.
             for outcome in step.works.iter_mut().filter_map(|it| it.outcome.as_mut()) {
-                cx.turn.publish_ticketed(outcome);
+                cx.state.publish_ticketed(outcome);
             }
         } else {
             self.answer_works(step, verdict == Verdict::Committed, cx);
@@ -58,7 +58,7 @@ impl Wide {
         &mut self,
         txn: &mut Transaction,
         may_forget: bool,
-        turn: &Turn,
+        state: &NodeState,
     ) {
         let parts = std::mem::take(&mut txn.phase.parts_mut().by_anchor);
         let may_forget = may_forget
@@ -67,7 +67,7 @@ impl Wide {
                 .all(|it| matches!(it.reply, Some(PartReply::Finished | PartReply::Absent)));
         for (anchor, part) in parts {
             if let Some(PartReply::Divided(writes)) = part.reply {
-                self.adopt(txn, anchor, writes, turn);
+                self.adopt(txn, anchor, writes, state);
             } else if may_forget && (part.is_held || part.reply == Some(PartReply::Finished)) {
                 self.ended_parts.push((txn.terms.namespace, part_key(anchor, txn.lock.id)));
             }
@@ -80,7 +80,7 @@ impl Wide {
         for (namespace, key) in std::mem::take(&mut self.ended_parts) {
             let terms = Terms { namespace, r: None, w: Some(Level::Quorum), timeout_ms: None };
             let request = terms.request(key, Action::Delete { context: None });
-            cx.delivery.coordinate(Origin::Nobody, request, PAIR_BYTES_MAX, cx.turn);
+            cx.delivery.coordinate(Origin::Nobody, request, PAIR_BYTES_MAX, cx.state);
         }
     }
 }

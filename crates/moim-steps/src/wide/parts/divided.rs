@@ -6,7 +6,7 @@
 use moim_core::ring::Slot;
 use moim_protocol::consensus::RequestKey;
 use moim_state::locks::{CommitRecord, Lock, SlotWrites};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use crate::wide::recovery::{Goal, Recovery};
 use crate::wide::requests::by_slot;
@@ -19,15 +19,15 @@ impl Wide {
         of: &Transaction,
         anchor: Slot,
         writes: SlotWrites,
-        turn: &Turn,
+        state: &NodeState,
     ) {
         let adopts = |it: &Recovery| it.adopted() == Some(of.lock.id) && it.txn.lock.home == anchor;
         if self.recoveries.values().any(adopts) {
             return;
         }
-        let id = self.next_id(turn);
+        let id = self.next_id(state);
         let lock = Lock { recoveries: of.lock.recoveries, ..Lock::new(id, anchor, 0, false) };
-        let mut txn = Transaction::new(id.number, lock, of.terms, turn);
+        let mut txn = Transaction::new(id.number, lock, of.terms, state);
         let keys =
             writes.writes.iter().map(|it| &it.key).chain(writes.awaited.iter().map(|it| &it.0));
         let mut slots = by_slot(keys.cloned().collect());

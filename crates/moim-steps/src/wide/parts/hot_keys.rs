@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::ring::Slot;
 use moim_protocol::api::Action;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use crate::wide::requests::by_slot;
 use crate::wide::step::Step;
@@ -64,13 +64,13 @@ impl Contested {
         !self.0.is_empty() && hashes.iter().any(|hash| self.0.contains_key(hash))
     }
 
-    pub(in crate::wide) fn expire(&mut self, turn: &Turn) {
-        self.0.retain(|_, until_ms| turn.now.mono_ms < *until_ms);
+    pub(in crate::wide) fn expire(&mut self, state: &NodeState) {
+        self.0.retain(|_, until_ms| state.now.mono_ms < *until_ms);
     }
 
-    pub(in crate::wide) fn add(&mut self, hash: u64, turn: &Turn) {
+    pub(in crate::wide) fn add(&mut self, hash: u64, state: &NodeState) {
         if self.0.len() < CONTESTED_MAX {
-            self.0.insert(hash, turn.now.mono_ms + CONTESTED_MS);
+            self.0.insert(hash, state.now.mono_ms + CONTESTED_MS);
         }
     }
 

@@ -15,7 +15,7 @@ use moim_protocol::scope::GroupId;
 use moim_replication::quorums::WideCall;
 use moim_state::locks::KeyWrite;
 use moim_state::locks::parts::{Conditions, Expected, PartVerb};
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::bulk::Bulk;
 use super::state::{Parts, PartsPhase, SentPart};
@@ -25,13 +25,13 @@ use crate::wide::work::{Mode, Work};
 
 impl Step {
     /// Whether the step's programs need not read their keys.
-    pub(in crate::wide) fn only_overwrites(&self, turn: &Turn) -> bool {
+    pub(in crate::wide) fn only_overwrites(&self, state: &NodeState) -> bool {
         let mut programs = self.works.iter().flat_map(Work::programs);
         // Notifications and the report for a caching client name the keys that a deletion has found.
-        let needs_only_count = self.is_bulk() && turn.notifier(self.txn.terms.namespace).is_none();
+        let needs_only_count = self.is_bulk() && state.notifier(self.txn.terms.namespace).is_none();
         programs.all(|it| {
             it.access() == Access::Overwrite || (needs_only_count && it.code.caller.is_none())
-        }) && !turn.notifier(self.txn.terms.namespace).is_some_and(|it| it.classes.need_reads())
+        }) && !state.notifier(self.txn.terms.namespace).is_some_and(|it| it.classes.need_reads())
     }
 
     /// The keys of the streams among some edits.
@@ -47,7 +47,7 @@ impl Step {
         writes: Vec<KeyWrite>,
         streams: &[Bytes],
         awaited: Vec<(Bytes, NodeId)>,
-        turn: &Turn,
+        state: &NodeState,
     ) -> Result<(), Reason> {
         assert_eq!(self.mode(), Mode::Parts, "the other modes prepare no parts");
         let (namespace, has_writes) = (self.txn.terms.namespace, !writes.is_empty());
@@ -57,7 +57,7 @@ impl Step {
         if !size.fits_group() && !self.is_bulk() {
             return Err(Reason::Size);
         }
-        if has_writes && turn.is_any_full() {
+        if has_writes && state.is_any_full() {
             return Err(Reason::Owners);
         }
         // Such a command was rejected, whatever its keys hold.
@@ -65,8 +65,8 @@ impl Step {
             self.keys.clear();
         }
         let group_of = |slot: Slot| {
-            let partition = turn.partitions_in_force().of(slot);
-            turn.placement.group_of(Place { partition, namespace })
+            let partition = state.partitions_in_force().of(slot);
+            state.placement.group_of(Place { partition, namespace })
         };
         let bulk = self.is_bulk().then(|| Bulk::new(&writes, self.is_blind(), group_of));
         let part_of = |key: &[u8]| {
@@ -89,7 +89,7 @@ impl Step {
         for (key, node) in awaited {
             groups.entry(part_of(&key)).or_default().1.writes.awaited.push((key, node));
         }
-        if has_writes && groups.keys().any(|(_, group)| turn.placement.is_moving(group.first)) {
+        if has_writes && groups.keys().any(|(_, group)| state.placement.is_moving(group.first)) {
             return Err(Reason::Owners);
         }
         let mut by_anchor = VecMap::new();

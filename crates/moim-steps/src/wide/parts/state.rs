@@ -8,7 +8,7 @@ use moim_core::maps::VecMap;
 use moim_core::ring::Slot;
 use moim_protocol::rule::WideRule;
 use moim_state::locks::parts::PartReply;
-use moim_state::node_state::Turn;
+use moim_state::node_state::NodeState;
 
 use super::bulk::Bulk;
 
@@ -54,16 +54,16 @@ pub(in crate::wide) enum Verdict {
 }
 
 impl Parts {
-    pub(super) fn verdict(&self, turn: &Turn) -> Verdict {
+    pub(super) fn verdict(&self, state: &NodeState) -> Verdict {
         let replies = || self.by_anchor.values().map(|it| it.reply.as_ref());
-        let has_all = if turn.keeps(WideRule::AllParts) {
+        let has_all = if state.keeps(WideRule::AllParts) {
             replies().all(is_prepared)
         } else {
             replies().any(is_prepared)
         };
         if has_all || replies().any(|it| it == Some(&PartReply::Finished)) {
             Verdict::Committed
-        } else if replies().all(may_be_prepared) && turn.keeps(WideRule::NoTimeout) {
+        } else if replies().all(may_be_prepared) && state.keeps(WideRule::NoTimeout) {
             Verdict::Unknown
         } else {
             Verdict::Aborted
