@@ -113,7 +113,10 @@ mod tests {
     fn the_innermost_module_decides_the_stage() {
         assert_eq!(stage_of("moim_state::store::Store::put"), Some("store and cache"));
         assert_eq!(stage_of("moim_state::store::sizes::add"), Some("Merkle trees and sizes"));
-        assert_eq!(stage_of("<moim_steps::executor::Step as core::ops::Drop>::drop"), Some("executor"));
+        assert_eq!(
+            stage_of("<moim_steps::executor::Step as core::ops::Drop>::drop"),
+            Some("executor")
+        );
         assert_eq!(stage_of("moim_state::stored::StoredObject::new"), None);
         assert_eq!(stage_of("moim_core::ring::slot::hash_tag"), None);
         assert_eq!(stage_of("core::ptr::drop_in_place<moim_steps::executor::Step>"), None);

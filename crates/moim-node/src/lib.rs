@@ -19,8 +19,8 @@
 
 mod channels;
 mod invalidation;
-mod salvage_merge;
 mod node;
 mod ring_change;
+mod salvage_merge;
 
 pub use node::{Node, salvage};

@@ -20,10 +20,10 @@
 pub mod consensus;
 pub mod coordinator;
 mod delivery;
+mod executor;
 pub mod fence;
 mod preview;
 mod read_limits;
 mod route_facts;
 mod runner;
-mod executor;
 mod wide;

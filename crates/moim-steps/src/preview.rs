@@ -15,8 +15,8 @@ use moim_protocol::api::Found;
 use moim_protocol::keyspace::data_key;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::stored::StoredObject;
-use moim_state::store::{CacheLookup, SharedCache};
 use moim_state::node_state::NodeState;
+use moim_state::store::{CacheLookup, SharedCache};
 
 /// A script gets a preview after this many rounds of reading. A preview can wait for the disk within a turn.
 const ROUNDS_MIN: u32 = 8;

@@ -9,7 +9,11 @@ use moim_state::node_state::NodeState;
 
 /// The facts about a request in one slot. Every request needs them, so they must stay cheap.
 #[inline]
-pub(crate) fn within_slot(request: &Request, admitted: &AdmittedRequest, state: &NodeState) -> Facts {
+pub(crate) fn within_slot(
+    request: &Request,
+    admitted: &AdmittedRequest,
+    state: &NodeState,
+) -> Facts {
     let kind = if !request.action.is_serialised() {
         Kind::Plain
     } else if request.action.is_read() {
@@ -27,7 +31,11 @@ pub(crate) fn within_slot(request: &Request, admitted: &AdmittedRequest, state: 
 }
 
 /// The facts that decide whether one group can run a request across slots. A wide step adds more.
-pub(crate) fn across_slots(request: &Request, admitted: &AdmittedRequest, state: &NodeState) -> Facts {
+pub(crate) fn across_slots(
+    request: &Request,
+    admitted: &AdmittedRequest,
+    state: &NodeState,
+) -> Facts {
     let mut facts = within_slot(request, admitted, state);
     facts.spread = state.placement.spread_of(request, admitted.target.place());
     facts.is_one_server = state.placement.has_one_server();

@@ -84,7 +84,8 @@ pub(crate) fn new_keys(
         fullness: state.fullness(namespace),
         ..policy.map_or_else(Rules::default, |it| it.rules(it.slot_of(key)))
     };
-    let lane = if is_first_owner { IdLane::FIRST_OWNER } else { IdLane::of_substitute(state.own()) };
+    let lane =
+        if is_first_owner { IdLane::FIRST_OWNER } else { IdLane::of_substitute(state.own()) };
     let mut keys = Keys::new(adapt(rules)).with_id_lane(lane);
     keys.set_notifier(state.notifier(namespace));
     keys

@@ -11,7 +11,7 @@ use moim_core::maps::VecMap;
 use moim_protocol::pubsub::{
     ChannelMessage, Kind, SURVEY_ENTRY_BYTES, Selection, Subscriptions, Survey, Topic,
 };
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::routes::Route;
 use super::{Awaited, send};

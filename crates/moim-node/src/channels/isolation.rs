@@ -30,5 +30,6 @@ fn is_cut_off(state: &NodeState) -> bool {
         members().any(|it| it != state.own() && state.is_linked(it) && state.peer_reaches(it, node))
     };
     // In a large cluster, a peer can take seconds to report a lost member.
-    2 * lost.len() > record.members.len() || (!state.peers.is_large() && lost.iter().any(is_reached))
+    2 * lost.len() > record.members.len()
+        || (!state.peers.is_large() && lost.iter().any(is_reached))
 }

@@ -109,7 +109,12 @@ impl Channels {
         false
     }
 
-    pub(crate) fn on_message(&mut self, from: NodeId, message: ChannelMessage, state: &mut NodeState) {
+    pub(crate) fn on_message(
+        &mut self,
+        from: NodeId,
+        message: ChannelMessage,
+        state: &mut NodeState,
+    ) {
         if state.halted.is_some() {
             return;
         }
@@ -177,7 +182,13 @@ impl Channels {
             }
             ChannelMessage::Position { run, next, quiet_ms } => {
                 let subscriptions = &mut self.subscriptions;
-                self.receiver.on_relayed_position(back, (run, next), quiet_ms, subscriptions, state);
+                self.receiver.on_relayed_position(
+                    back,
+                    (run, next),
+                    quiet_ms,
+                    subscriptions,
+                    state,
+                );
             }
             _ => {
                 if let Some(batch) = message.into_batch() {

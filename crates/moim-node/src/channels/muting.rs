@@ -35,7 +35,12 @@ pub(super) struct Mutes {
 
 impl Mutes {
     /// Mutes a publisher whose message has arrived, if this node has no use for messages.
-    pub(super) fn on_published(&mut self, from: NodeId, all: &Subscriptions, state: &mut NodeState) {
+    pub(super) fn on_published(
+        &mut self,
+        from: NodeId,
+        all: &Subscriptions,
+        state: &mut NodeState,
+    ) {
         let now_ms = state.now.mono_ms;
         let is_unwanted = state.peers.is_large()
             && all.subscribers() == 0

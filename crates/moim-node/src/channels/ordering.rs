@@ -86,7 +86,8 @@ impl Held {
     pub(super) fn overdue(&self, streams: &Streams, state: &NodeState) -> Option<Publisher> {
         self.find(|batch, waited_ms| {
             let is_lost = |(node, _): Publisher| Route::find(node, state).is_none();
-            waited_ms > 2 * u64::from(state.options.request_timeout_ms.max(state.options.silence_ms))
+            waited_ms
+                > 2 * u64::from(state.options.request_timeout_ms.max(state.options.silence_ms))
                 || (waited_ms > 2 * u64::from(state.options.silence_ms)
                     && self.awaited(batch, streams, state).any(is_lost))
         })

@@ -12,7 +12,7 @@ use moim_protocol::pubsub::{
     Batch, ChannelEvent, ChannelMessage, Item, MessageTicket, Publication, Publisher,
     SURVEY_ENTRY_BYTES, Selection, Subscriptions, Survey,
 };
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::ordering::{Arrival, Held};
 use super::routes::{Route, is_heard};
@@ -156,7 +156,12 @@ impl Receiver {
     }
 
     /// Queues the first held batch of a publisher, without the messages that another node has sent too.
-    fn release(&mut self, from: Publisher, subscriptions: &mut Subscriptions, state: &mut NodeState) {
+    fn release(
+        &mut self,
+        from: Publisher,
+        subscriptions: &mut Subscriptions,
+        state: &mut NodeState,
+    ) {
         let Some(arrival) = self.held.pop(from) else { return };
         if arrival.has_messages() {
             self.sequence.note_released(from, arrival.batch.end());
@@ -222,7 +227,13 @@ impl Receiver {
         send(from.0, ChannelMessage::Delivered { run: from.1, first: next, counts: vec![] }, state);
     }
 
-    pub(super) fn on_survey(&mut self, from: Route, id: u64, survey: Survey, state: &mut NodeState) {
+    pub(super) fn on_survey(
+        &mut self,
+        from: Route,
+        id: u64,
+        survey: Survey,
+        state: &mut NodeState,
+    ) {
         // Surveys leave half of the queue to messages, whose loss would disconnect subscribers.
         if self.queued_bytes > QUEUE_BYTES_MAX / 2 {
             return from.send(ChannelMessage::Surveyed { id, result: None }, state);

@@ -53,8 +53,10 @@ impl Sender {
             let listens = |peer| !self.is_muted_by(peer, state);
             let channel =
                 Channel { is_sharded: publication.is_sharded, name: publication.channel.clone() };
-            self.pending
-                .insert(state.outbox.position(), (Awaited::new(request, listens, state), 0, channel));
+            self.pending.insert(
+                state.outbox.position(),
+                (Awaited::new(request, listens, state), 0, channel),
+            );
         }
         state.outbox.publish([publication]);
     }

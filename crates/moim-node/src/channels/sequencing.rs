@@ -10,7 +10,7 @@ use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::message::fence::ClockReading;
 use moim_protocol::pubsub::{ChannelMessage, Publisher};
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::census::PATIENCE;
 use super::ordering::{Arrival, Held};
@@ -156,7 +156,12 @@ impl Sequence {
     }
 
     /// Whether a batch that arrived at this time should still wait for its place in the order.
-    fn keeps_waiting(&mut self, arrived_mono_ms: u64, streams: &Streams, state: &mut NodeState) -> bool {
+    fn keeps_waiting(
+        &mut self,
+        arrived_mono_ms: u64,
+        streams: &Streams,
+        state: &mut NodeState,
+    ) -> bool {
         let now_ms = state.now.mono_ms;
         let Role::Follower(sequencer) = self.role else { return false };
         if now_ms < self.ignored_until_mono_ms {

@@ -62,7 +62,12 @@ impl Invalidation {
         }
     }
 
-    pub(crate) fn on_message(&mut self, from: NodeId, message: TrackingMessage, state: &mut NodeState) {
+    pub(crate) fn on_message(
+        &mut self,
+        from: NodeId,
+        message: TrackingMessage,
+        state: &mut NodeState,
+    ) {
         match message {
             TrackingMessage::Subscribe => self.publisher.on_subscribe(from, state),
             TrackingMessage::Unsubscribe => self.publisher.on_unsubscribe(from),

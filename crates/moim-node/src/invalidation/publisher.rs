@@ -5,8 +5,8 @@ use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::keyspace;
 use moim_protocol::tracking::{Notice, TrackingMessage, VersionHash};
-use moim_state::store::{Observation, Observed};
 use moim_state::node_state::NodeState;
+use moim_state::store::{Observation, Observed};
 
 use super::expiries::Expiries;
 use super::{is_linked, patience_ms, send};

@@ -127,7 +127,8 @@ impl Subscriber {
 }
 
 fn send_to(is_chosen: impl Fn(NodeId) -> bool, message: &TrackingMessage, state: &mut NodeState) {
-    for node in state.peers.connected().into_iter().chain([state.own()]).filter(|&it| is_chosen(it)) {
+    for node in state.peers.connected().into_iter().chain([state.own()]).filter(|&it| is_chosen(it))
+    {
         send(node, message.clone(), state);
     }
 }

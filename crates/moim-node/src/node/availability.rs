@@ -184,7 +184,8 @@ fn wrong_clock(record: &ClusterRecord, state: &NodeState) -> Option<Outage> {
     let (co_owners, mut unconfirmed) = (state.placement.co_owners(), 0);
     let members = record.members.iter().map(|info| info.member.node);
     // A peer does not advance its timestamps while it refills.
-    for peer in members.filter(|&node| state.peers.is_up(node) && !state.gossip.is_refilling(node)) {
+    for peer in members.filter(|&node| state.peers.is_up(node) && !state.gossip.is_refilling(node))
+    {
         let watermark = state.gossip.low_watermark([peer]);
         if !state.is_plausible(watermark) {
             behind_ms.push(watermark.millis().saturating_sub(state.now.wall_ms));

@@ -156,7 +156,8 @@ fn is_free_for_snapshot(
     leases: &mut Leases,
 ) -> impl FnMut(&Target, Option<&Header>, BatchId, &mut NodeState) -> bool {
     move |target, copy, batch, state| {
-        is_free(target, copy, batch, fence, leases, state) || !state.keeps(FenceRule::SnapshotOwnFree)
+        is_free(target, copy, batch, fence, leases, state)
+            || !state.keeps(FenceRule::SnapshotOwnFree)
     }
 }
 

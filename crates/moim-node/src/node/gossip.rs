@@ -10,7 +10,7 @@ use moim_protocol::message::Message;
 use moim_protocol::message::gossip::GossipEntry;
 use moim_protocol::status::{MemberState, MemberView, PeerState};
 use moim_state::gossip::{GossipMessage, OwnState, Reach};
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 use moim_storage::{Family, Write};
 
 use super::Node;

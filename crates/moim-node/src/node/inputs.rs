@@ -13,8 +13,8 @@ use moim_protocol::target::Asker;
 use moim_replication::anti_entropy::check_terms;
 use moim_replication::replica::{HintRequest, LoadResult, Replica, Work};
 use moim_replication::stability::to_forget;
-use moim_state::overload::prefers_waiting;
 use moim_state::node_state::{NOTHING, Task, Timer};
+use moim_state::overload::prefers_waiting;
 
 use super::Node;
 
@@ -255,7 +255,9 @@ impl Node {
             Message::Lease(id, message) => self.on_lease((from, id), *message),
             Message::Gossip(entries) => self.on_gossip(from, entries),
             Message::Unsupported { op } => self.on_unsupported(from, op),
-            Message::Unknown { op: Some(op) } => state.send_plain(from, Message::Unsupported { op }),
+            Message::Unknown { op: Some(op) } => {
+                state.send_plain(from, Message::Unsupported { op })
+            }
             Message::Complete { until } => self.stability.on_complete(from, until, state),
             Message::Pong | Message::Unknown { op: None } => {}
         }

@@ -10,7 +10,7 @@ use moim_protocol::api::{ListedPage, ReadId};
 use moim_protocol::limits::{EvictedPage, LimitMessage, NamespaceUsage};
 use moim_protocol::rule::EvictionRule;
 use moim_replication::eviction::{self, Steps};
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 use moim_steps::coordinator::Coordinator;
 use moim_steps::fence::Fence;
 
@@ -80,7 +80,8 @@ impl Node {
         let state = &mut self.state;
         let is_active = state.store.is_recounting()
             || state.placement.namespaces().all().any(|it| it.max_bytes.is_some());
-        state.timers
+        state
+            .timers
             .set(state.now.mono_ms + if is_active { TICK_MS } else { IDLE_TICK_MS }, Timer::Limits);
     }
 

@@ -11,8 +11,8 @@ use moim_protocol::route::Route;
 use moim_protocol::rule::LeaseRule;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::owners::{Owners, majority};
 use moim_state::node_state::expires_between;
+use moim_state::owners::{Owners, majority};
 
 use super::Node;
 
@@ -139,7 +139,8 @@ impl Node {
     /// Returns this node's copy if a quorum read could return it now. Asks for missing promises.
     fn local_copy(&mut self, target: &Target, r: Level, now: Now) -> Option<LocalCopy> {
         let (owners, needed) = self.promises_needed(target, r)?;
-        let (stored, batch) = self.state.store.cached_in(&mut self.read_buffer, &target.data_key)?;
+        let (stored, batch) =
+            self.state.store.cached_in(&mut self.read_buffer, &target.data_key)?;
         let header = stored.as_ref().map(|stored| &stored.header);
         // An evicted key reads as a tombstone whose time rises without a recall.
         let is_evicted = self.state.implied(&target.data_key, header).is_some();

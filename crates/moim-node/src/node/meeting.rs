@@ -12,7 +12,7 @@ use moim_protocol::rule::Safeguard;
 use moim_protocol::{keyspace, wire};
 use moim_state::completeness::RejoinCheck;
 use moim_state::founding::FoundingStep;
-use moim_state::node_state::{KeptRecord, NOTHING, Timer, NodeState};
+use moim_state::node_state::{KeptRecord, NOTHING, NodeState, Timer};
 use moim_storage::{Family, Write};
 
 use super::Node;
@@ -248,7 +248,8 @@ impl Node {
             self.keep_later_record(record);
         } else if self.state.record().is_some() {
             // The peer may have missed this node's announcement of its version.
-            self.state.send_plain(from, Message::Membership(MembershipMessage::Adopted { version }));
+            self.state
+                .send_plain(from, Message::Membership(MembershipMessage::Adopted { version }));
         }
     }
 

@@ -76,15 +76,15 @@ use moim_replication::replica::Replica;
 use moim_replication::stability::Stability;
 use moim_state::completeness::Refill;
 use moim_state::founding::AnnouncedDigests;
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 use moim_steps::consensus::Consensus;
 use moim_steps::coordinator::Coordinator;
 use moim_steps::fence::Fence;
 
 use crate::channels::Channels;
 use crate::invalidation::Invalidation;
-use crate::salvage_merge::SalvageMerge;
 use crate::ring_change::{Recovery, RingChange};
+use crate::salvage_merge::SalvageMerge;
 use settings::PeerSettings;
 use transfers::Transfers;
 

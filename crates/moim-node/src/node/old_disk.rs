@@ -83,7 +83,8 @@ impl Node {
         }
         let Some(record) = self.state.placement.record() else { return };
         let has_lost_disk = !self.ring_change.is_disk_named(record, self.state.own());
-        if has_lost_disk && self.state.completeness.refill_from_later_owners(&self.state.placement) {
+        if has_lost_disk && self.state.completeness.refill_from_later_owners(&self.state.placement)
+        {
             self.stability = Stability::default();
             self.state.stats.fillings += 1;
         }
@@ -127,7 +128,8 @@ impl Node {
         if completeness.has_begun_refill {
             completeness.history.note_refill(None);
         }
-        if let Some(write) = completeness.history.take_write(self.kept_level >= FeatureLevel::FIVE) {
+        if let Some(write) = completeness.history.take_write(self.kept_level >= FeatureLevel::FIVE)
+        {
             store.write(write);
         }
         let has_batch = store.batch_len() > 0 && !store.is_delayed(now.mono_ms);

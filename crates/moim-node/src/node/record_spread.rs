@@ -30,7 +30,8 @@ impl Node {
         let version = self.state.placement.version();
         self.record_fetch.behind.clear();
         for peer in self.state.peers.connected() {
-            self.state.send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
+            self.state
+                .send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
         }
     }
 
@@ -54,7 +55,8 @@ impl Node {
         let version = self.own_record();
         // This node may have adopted a record since it sent its hello.
         if self.waits_for_fetches() && version >= self.state.peers.record_of(peer).max(1) {
-            self.state.send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
+            self.state
+                .send_plain(peer, Message::Membership(MembershipMessage::Adopted { version }));
         }
         self.compare_records(peer);
     }

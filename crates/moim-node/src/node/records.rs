@@ -14,8 +14,8 @@ use moim_protocol::message::fence::{FenceMessage, Pass};
 use moim_protocol::message::{Message, OverviewMessage, Vote};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::{keyspace, wire};
-use moim_state::placement::OwnershipChange;
 use moim_state::node_state::KeptRecord;
+use moim_state::placement::OwnershipChange;
 use moim_storage::{Family, Write};
 
 use super::Node;
@@ -106,7 +106,8 @@ impl Node {
         // A new user or library must not restart a transfer that has run for hours.
         let alike = previous.as_ref().filter(|previous| has_same_owners(previous, &record));
         let is_replacement = alike.is_some_and(|it| it.replacements != record.replacements);
-        if alike.is_none() || self.state.completeness.lost.iter().any(|it| record.is_deleted(it.namespace))
+        if alike.is_none()
+            || self.state.completeness.lost.iter().any(|it| record.is_deleted(it.namespace))
         {
             self.state.completeness.ring_changed(&self.state.placement);
         }
@@ -270,7 +271,9 @@ impl Node {
     }
 
     fn check_switches(&mut self) {
-        let Some(record) = self.state.record().filter(|it| !it.switching.is_empty()) else { return };
+        let Some(record) = self.state.record().filter(|it| !it.switching.is_empty()) else {
+            return;
+        };
         let owed = self.replica.owed_among(&record.switching, &self.state);
         let oldest = [self.coordinator.quorums().oldest(), self.replica.oldest_load()];
         let queued = record.switching.iter().filter(|&&id| {

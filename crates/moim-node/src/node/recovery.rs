@@ -51,7 +51,9 @@ impl Node {
                     self.salvage_merge.supplier().on_read(from, op, read, state);
                 }
             }
-            RecoveryMessage::Chunk(op, chunk) => self.salvage_merge.on_chunk(from, op, chunk, state),
+            RecoveryMessage::Chunk(op, chunk) => {
+                self.salvage_merge.on_chunk(from, op, chunk, state)
+            }
         }
     }
 
@@ -72,7 +74,9 @@ impl Node {
             Some(Action::Replace(place, source)) => {
                 consensus.replace_damaged_keys(place, source, state);
             }
-            Some(Action::Adopt(place, group_state)) => consensus.adopt_merged_keys(place, group_state, state),
+            Some(Action::Adopt(place, group_state)) => {
+                consensus.adopt_merged_keys(place, group_state, state)
+            }
             None => {}
         }
         self.run_local();

@@ -9,8 +9,8 @@ use moim_core::NodeId;
 use moim_core::ring::Partition;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::status::CopyCounts;
-use moim_state::placement::Placement;
 use moim_state::node_state::NodeState;
+use moim_state::placement::Placement;
 
 /// Counts the copies for which `is_live` holds. The result is empty before there is a ring.
 /// Otherwise its first element includes namespace 0.

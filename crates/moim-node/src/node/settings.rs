@@ -81,7 +81,10 @@ impl Node {
         let Some(record) = self.record().cloned() else { return };
         // A refilling node may have had no record when it greeted the peer. A founder that has lost
         // its disk too would then assume that the cluster is new, and serve without a refill.
-        if record.version == 1 && record.is_in_force(peer) && self.state.completeness.refill.is_some() {
+        if record.version == 1
+            && record.is_in_force(peer)
+            && self.state.completeness.refill.is_some()
+        {
             return;
         }
         let theirs = self.peer_settings.joiners.remove(&peer);

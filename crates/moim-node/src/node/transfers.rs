@@ -93,7 +93,8 @@ impl Node {
     /// The periodic comparisons that this node starts, with the peers that it can reach. There are
     /// none while the node receives partitions, because that transfer goes first.
     pub fn comparisons(&self) -> Vec<ComparisonView> {
-        let is_receiving = self.state.completeness.moving.as_ref().is_some_and(Refill::is_receiving);
+        let is_receiving =
+            self.state.completeness.moving.as_ref().is_some_and(Refill::is_receiving);
         if self.state.readiness().is_err() || is_receiving {
             return Vec::new();
         }

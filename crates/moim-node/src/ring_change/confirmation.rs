@@ -66,7 +66,13 @@ impl Confirmations {
     }
 
     /// Handles a voter's answer about the version after the current one.
-    pub(super) fn on_answer(&mut self, from: NodeId, ballot: Ballot, vote: &Vote, state: &mut NodeState) {
+    pub(super) fn on_answer(
+        &mut self,
+        from: NodeId,
+        ballot: Ballot,
+        vote: &Vote,
+        state: &mut NodeState,
+    ) {
         let Some(at) = self.open.iter().position(|it| it.ballot == ballot) else { return };
         let confirmation = &mut self.open[at];
         let has_accepted_nothing = match vote {

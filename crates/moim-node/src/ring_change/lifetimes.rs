@@ -63,7 +63,12 @@ impl Lifetimes {
 
     /// Checks this node's values and sends its report, if that is due. `is_unchanged` says that the
     /// node has a vote and has accepted no next version.
-    pub(super) fn report(&mut self, record: &ClusterRecord, is_unchanged: bool, state: &mut NodeState) {
+    pub(super) fn report(
+        &mut self,
+        record: &ClusterRecord,
+        is_unchanged: bool,
+        state: &mut NodeState,
+    ) {
         let is_due = state.now.mono_ms >= self.next_mono_ms;
         if !is_due || record.level < FeatureLevel::FIVE || state.avoids_stamps() {
             return;
@@ -107,7 +112,12 @@ impl Lifetimes {
     }
 
     /// Records a member's report, and advances the time at which the record was the latest.
-    pub(super) fn on_report(&mut self, from: NodeId, report: LifetimeReport, state: &mut NodeState) {
+    pub(super) fn on_report(
+        &mut self,
+        from: NodeId,
+        report: LifetimeReport,
+        state: &mut NodeState,
+    ) {
         let is_current = |it: &&ClusterRecord| it.version == report.version;
         let Some(record) = state.record().filter(is_current) else { return };
         self.reports.insert(from, report);
@@ -123,7 +133,11 @@ impl Lifetimes {
     }
 
     /// Returns the next record if a limit is confirmed, or if a new configuration has raised one.
-    pub(super) fn decided(&self, record: &ClusterRecord, state: &NodeState) -> Option<ClusterRecord> {
+    pub(super) fn decided(
+        &self,
+        record: &ClusterRecord,
+        state: &NodeState,
+    ) -> Option<ClusterRecord> {
         let all = state.placement.namespaces();
         let is_raised = |(&id, lifetime): (&NamespaceId, &Lifetime)| {
             all.get(id).is_some_and(|it| it.max_ttl_ms.unwrap_or(u64::MAX) > lifetime.longest_ms)
@@ -167,7 +181,10 @@ impl Lifetimes {
 
 /// Returns the limit and the latest deadline of each generation whose limit is unconfirmed, unless
 /// this node may store a value that outlives the limit.
-fn latest_deadlines(record: &ClusterRecord, state: &NodeState) -> BTreeMap<NamespaceId, (u64, u64)> {
+fn latest_deadlines(
+    record: &ClusterRecord,
+    state: &NodeState,
+) -> BTreeMap<NamespaceId, (u64, u64)> {
     // A value may be on its way to a new owner, or on a removed node that can still return.
     if record.next.is_some() || !state.completeness.has_all() {
         return BTreeMap::new();
@@ -212,7 +229,8 @@ fn open_steps(id: NamespaceId, state: &NodeState) -> Vec<RequestKey> {
 /// Returns the time up to which all partitions of this node are stable.
 fn least_stable(record: &ClusterRecord, state: &NodeState) -> Hlc {
     let owned = record.ring.partitions().all().filter(|&it| state.placement.is_in_force_in_any(it));
-    let stable = |partition| state.completeness.progress.get(&partition).map_or(Hlc::ZERO, |it| it.stable);
+    let stable =
+        |partition| state.completeness.progress.get(&partition).map_or(Hlc::ZERO, |it| it.stable);
     let least = owned.map(stable).min();
     least.unwrap_or_else(|| state.clock.last())
 }

@@ -35,7 +35,12 @@ pub(super) fn listed(
         let partitions: BTreeSet<_> = before.ring.partitions().all().filter(is_lost).collect();
         if !partitions.is_empty() {
             let holders = partitions.iter().flat_map(|&at| owners(at)).collect();
-            ended.losses.push(Loss { since_ms: state.now.wall_ms, holders, namespaces, partitions });
+            ended.losses.push(Loss {
+                since_ms: state.now.wall_ms,
+                holders,
+                namespaces,
+                partitions,
+            });
         }
     }
     let excess = ended.losses.len().saturating_sub(LOSSES_MAX);

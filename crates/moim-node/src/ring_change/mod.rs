@@ -59,8 +59,8 @@ use moim_protocol::rule::Safeguard;
 use moim_protocol::status::{MemberState, MoveProgress, RingChangeView};
 use moim_protocol::wire::StoredVotes;
 use moim_state::completeness::Refill;
+use moim_state::node_state::{NodeState, Timer};
 use moim_state::peers::Rotation;
-use moim_state::node_state::{Timer, NodeState};
 
 use confirmation::Confirmations;
 use join::JoinState;
@@ -250,7 +250,12 @@ impl RingChange {
     }
 
     /// Handles a member's report on how long its values can live.
-    pub(crate) fn on_lifetimes(&mut self, from: NodeId, report: LifetimeReport, state: &mut NodeState) {
+    pub(crate) fn on_lifetimes(
+        &mut self,
+        from: NodeId,
+        report: LifetimeReport,
+        state: &mut NodeState,
+    ) {
         self.lifetimes.on_report(from, report, state);
     }
 
@@ -267,7 +272,12 @@ impl RingChange {
     }
 
     /// Handles a page that was read for this node's check of a namespace.
-    pub(crate) fn on_page(&mut self, id: ReadId, page: &Result<ListedPage, String>, state: &NodeState) {
+    pub(crate) fn on_page(
+        &mut self,
+        id: ReadId,
+        page: &Result<ListedPage, String>,
+        state: &NodeState,
+    ) {
         self.switches.on_page(id, page, state);
         self.is_urgent = true;
     }
@@ -329,7 +339,8 @@ impl RingChange {
     /// Proposes the next record, if there is one and it is this node's turn.
     pub(crate) fn propose_next(&mut self, state: &mut NodeState) {
         let serves = state.halted.is_none() && !state.is_stopping();
-        let Some(record) = state.placement.shared_record().filter(|_| serves && state.adopted) else {
+        let Some(record) = state.placement.shared_record().filter(|_| serves && state.adopted)
+        else {
             return;
         };
         self.drop_what_is_done(&record, state);
@@ -413,7 +424,13 @@ impl RingChange {
 
     /// Sends this node's progress to its peers. It is repeated every tick, because messages can be
     /// lost.
-    fn tell_progress(&mut self, record: &ClusterRecord, owed: u64, bytes: u64, state: &mut NodeState) {
+    fn tell_progress(
+        &mut self,
+        record: &ClusterRecord,
+        owed: u64,
+        bytes: u64,
+        state: &mut NodeState,
+    ) {
         let Some(next) = &record.next else { return };
         let moving = state.completeness.moving.as_ref().map(Refill::view);
         let (left, total) = match next.member(state.own()) {
@@ -426,10 +443,12 @@ impl RingChange {
         let (left, total) = (left + state.limits.ending.left, total + state.limits.ending.total);
         let is_disk_full = state.disk_room != DiskRoom::Enough;
         // A new owner would answer "not found" for a lost place, so its move waits for a recovery.
-        let moves_lost = state.completeness.lost.iter().any(|it| state.placement.is_moving(it.partition));
+        let moves_lost =
+            state.completeness.lost.iter().any(|it| state.placement.is_moving(it.partition));
         let is_refilling = state.completeness.refill.is_some() || moves_lost;
         let mut progress = MoveProgress { left, total, bytes, is_disk_full, is_refilling };
-        let will_vote = next.member(state.own()).is_none() || self.is_disk_named(record, state.own());
+        let will_vote =
+            next.member(state.own()).is_none() || self.is_disk_named(record, state.own());
         if !state.completeness.has_all() || moves_lost || !will_vote {
             // The node's data does not count until its refill is done. It must also have its vote
             // back, or the loss of one more disk could leave the new ring without a majority.
@@ -489,7 +508,8 @@ impl RingChange {
         // An invalid change is dropped, so that it cannot take effect by surprise later.
         let can_be = |change: &Change| plan::check(record, configured, change).is_ok();
         let queued_mono_ms = self.asked_mono_ms;
-        self.asked.retain(|it| is_wanted(it) && can_be(it) && still_asks(it, queued_mono_ms, state));
+        self.asked
+            .retain(|it| is_wanted(it) && can_be(it) && still_asks(it, queued_mono_ms, state));
         // A definition that has lost a race must not replace the winner's settings.
         let asked = &mut self.asked;
         self.definitions.retain(|definition| {

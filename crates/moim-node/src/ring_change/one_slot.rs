@@ -142,7 +142,12 @@ impl Switches {
     }
 
     /// Handles a page that was read for a check.
-    pub(super) fn on_page(&mut self, id: ReadId, page: &Result<ListedPage, String>, state: &NodeState) {
+    pub(super) fn on_page(
+        &mut self,
+        id: ReadId,
+        page: &Result<ListedPage, String>,
+        state: &NodeState,
+    ) {
         let mut checks = self.0.values_mut().map(|switch| &mut switch.check);
         let Some(check) = checks.find(|check| check.awaits_page(id)) else { return };
         let Check::Reading(ranges, read) = check else { return };
@@ -162,7 +167,11 @@ impl Switches {
     }
 
     /// The record that completes or cancels the switches that are decided, if any is.
-    pub(super) fn decided(&self, record: &ClusterRecord, state: &NodeState) -> Option<ClusterRecord> {
+    pub(super) fn decided(
+        &self,
+        record: &ClusterRecord,
+        state: &NodeState,
+    ) -> Option<ClusterRecord> {
         if self.0.is_empty() {
             return None;
         }
@@ -195,7 +204,10 @@ impl Check {
     }
 
     fn advance(&mut self, namespace: NamespaceId, unfinished: &PendingWork, state: &mut NodeState) {
-        debug_assert!(state.placement.is_switching(namespace), "the namespace still accepts writes");
+        debug_assert!(
+            state.placement.is_switching(namespace),
+            "the namespace still accepts writes"
+        );
         if let Self::Draining(since) = *self
             && unfinished.oldest.is_none_or(|oldest| oldest >= since)
             && !unfinished.queued.contains(&namespace)
@@ -216,7 +228,9 @@ impl Check {
         if let Self::Reading(ranges, read @ None) = self {
             match ranges.last() {
                 None => *self = Self::Done(true),
-                Some(range) if state.may_list() => *read = Some(state.list(range.clone(), PAGE_KEYS)),
+                Some(range) if state.may_list() => {
+                    *read = Some(state.list(range.clone(), PAGE_KEYS))
+                }
                 Some(_) => {}
             }
         }

@@ -120,7 +120,8 @@ impl Recovery {
     fn start(&mut self, request: RecoveryRequest, is_merge: bool, state: &mut NodeState) {
         let members = state.record().into_iter().flat_map(|record| &record.members);
         let members = members.map(|info| info.member.node);
-        let connected = members.filter(|&node| node == state.own() || state.peers.is_connected(node));
+        let connected =
+            members.filter(|&node| node == state.own() || state.peers.is_connected(node));
         let survey = Survey { awaited: connected.collect(), ..Survey::default() };
         let until_mono_ms = state.now.mono_ms + ATTEMPT_MS;
         self.attempt =
@@ -190,7 +191,13 @@ impl Recovery {
     }
 
     /// Records a member's answer.
-    pub(crate) fn on_answer(&mut self, from: NodeId, op: OpId, standing: Standing, state: &NodeState) {
+    pub(crate) fn on_answer(
+        &mut self,
+        from: NodeId,
+        op: OpId,
+        standing: Standing,
+        state: &NodeState,
+    ) {
         // After the timeout, the holds of the members that answered first may be over.
         let is_current = |it: &&mut Attempt| it.op == op && state.now.mono_ms < it.until_mono_ms;
         if let Some(Attempt { survey, .. }) = self.attempt.as_mut().filter(is_current)
@@ -203,8 +210,9 @@ impl Recovery {
     /// Ends the attempt if all members have answered or its time is over. Returns the forced record
     /// if the node is to store it.
     pub(crate) fn decide(&mut self, state: &mut NodeState) -> Option<ClusterRecord> {
-        let is_over =
-            |it: &mut Attempt| it.survey.awaited.is_empty() || it.until_mono_ms <= state.now.mono_ms;
+        let is_over = |it: &mut Attempt| {
+            it.survey.awaited.is_empty() || it.until_mono_ms <= state.now.mono_ms
+        };
         let Attempt { request, is_merge, op, survey, .. } = self.attempt.take_if(is_over)?;
         let (record, namespaces) = (state.record()?, state.placement.namespaces());
         let objector = survey.standings.iter().find(|(_, standing)| !standing.may_merge);
@@ -278,14 +286,15 @@ fn random_of(op: OpId, state: &NodeState) -> u64 {
 fn may_merge(has_places: bool, state: &NodeState) -> bool {
     let terms = state.completeness.refill.as_ref().map(|refill| refill.terms);
     let is_current = has_places && terms.is_none_or(|it| it.accepts_loss);
-    let is_intact =
-        terms.is_none_or(|it| !it.is_salvaged) && (is_current || state.completeness.history.is_restored());
+    let is_intact = terms.is_none_or(|it| !it.is_salvaged)
+        && (is_current || state.completeness.history.is_restored());
     state.feature_level() >= FeatureLevel::FIVE
         && (is_intact || !state.keeps(Safeguard::MergeOnlyCopies))
 }
 
 fn blocked_refill(state: &NodeState) -> Option<BlockedRefill> {
-    let refill = state.completeness.refill.as_ref().filter(|_| !state.blocked_partitions().is_empty())?;
+    let refill =
+        state.completeness.refill.as_ref().filter(|_| !state.blocked_partitions().is_empty())?;
     Some(BlockedRefill {
         partitions: refill.pending().collect(),
         is_salvaged: refill.terms.is_salvaged,

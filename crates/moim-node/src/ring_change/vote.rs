@@ -90,7 +90,8 @@ impl RingChange {
         self.free_mono_ms = until_mono_ms + back_off_ms(ballot);
         let version = next.version;
         say_to_all(&proposer, version, &Vote::Prepare, state);
-        let is_late = |&it: &NodeId| it != state.own() && state.peers.record_of(it) < current.version;
+        let is_late =
+            |&it: &NodeId| it != state.own() && state.peers.record_of(it) < current.version;
         let late = proposer.acceptors().filter(is_late).collect();
         self.attempt = Some(Attempt {
             late,
@@ -121,8 +122,9 @@ impl RingChange {
                 if version == state.placement.version() + 1 {
                     self.voting_until_mono_ms = state.now.mono_ms + attempt_ms(state);
                 }
-                let answer = self
-                    .vote_on(version, state, |acceptor| acceptor.prepare(ballot).map(Vote::Promise));
+                let answer = self.vote_on(version, state, |acceptor| {
+                    acceptor.prepare(ballot).map(Vote::Promise)
+                });
                 self.answer(from, version, ballot, answer, state);
             }
             Vote::Accept(record) => {
@@ -201,8 +203,8 @@ impl RingChange {
 
     /// Whether this member has a vote, and has not used it to accept a next version.
     pub(super) fn blocks_next_version(&self, state: &NodeState) -> bool {
-        let has_accepted =
-            self.votes.version > state.placement.version() && self.votes.acceptor.accepted.is_some();
+        let has_accepted = self.votes.version > state.placement.version()
+            && self.votes.acceptor.accepted.is_some();
         self.has_vote(state) && !state.completeness.is_rejoining() && !has_accepted
     }
 
@@ -296,7 +298,8 @@ fn level_of(record: &Bytes) -> FeatureLevel {
 }
 
 fn attempt_ms(state: &NodeState) -> u64 {
-    let members = state.record().filter(|_| state.peers.is_large()).map_or(0, |it| it.members.len());
+    let members =
+        state.record().filter(|_| state.peers.is_large()).map_or(0, |it| it.members.len());
     ATTEMPT_MS + MEMBER_MS * members as u64
 }
 

@@ -106,7 +106,9 @@ impl Merge {
             }
             Ok(MergeProgress::Paused) => {
                 if let Some(draft) = self.copies.draft().filter(|it| it.is_changed()) {
-                    state.store.write_pages(|pages, writes| pages.spill(key, draft, now_ms, writes));
+                    state
+                        .store
+                        .write_pages(|pages, writes| pages.spill(key, draft, now_ms, writes));
                     if !state.store.large.has_room_for_pages() {
                         draft.unload();
                     }

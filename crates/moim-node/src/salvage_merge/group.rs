@@ -21,9 +21,9 @@ use moim_protocol::keyspace;
 use moim_protocol::recovery::{GroupCopy, RawChunk, RawRead, RawRecords};
 use moim_protocol::stored::StoredObject;
 use moim_state::lost_writes::{self, LostWrites};
+use moim_state::node_state::{NodeState, field_deadline_ms, key_deadline_ms};
 use moim_state::owners::Owners;
 use moim_state::rows::StoredRows;
-use moim_state::node_state::{NodeState, field_deadline_ms, key_deadline_ms};
 use moim_storage::{Family, Write};
 
 use super::collection::{Merge, Outdated, Source};

@@ -26,8 +26,8 @@ use moim_protocol::api::DiskRoom;
 use moim_protocol::consensus::State;
 use moim_protocol::message::OpId;
 use moim_protocol::recovery::{GroupCopy, RawChunk, RawRead};
+use moim_state::node_state::{NodeState, Timer};
 use moim_state::owners::Owners;
-use moim_state::node_state::{Timer, NodeState};
 
 use self::group::GroupJob;
 use self::progress::Progress;
@@ -102,7 +102,11 @@ impl SalvageMerge {
     }
 
     /// Looks for work, unless earlier work is left.
-    pub(crate) fn search(&mut self, groups: impl FnOnce() -> Vec<(Place, Owners)>, state: &NodeState) {
+    pub(crate) fn search(
+        &mut self,
+        groups: impl FnOnce() -> Vec<(Place, Owners)>,
+        state: &NodeState,
+    ) {
         if self.is_idle() && state.now.mono_ms >= self.next_search_mono_ms {
             self.next_search_mono_ms = state.now.mono_ms + SEARCH_MS;
             self.groups = groups();

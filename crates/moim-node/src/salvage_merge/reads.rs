@@ -99,7 +99,13 @@ pub(crate) struct Supplier {
 }
 
 impl Supplier {
-    pub(crate) fn on_read(&mut self, asker: NodeId, op: OpId, read: RawRead, state: &mut NodeState) {
+    pub(crate) fn on_read(
+        &mut self,
+        asker: NodeId,
+        op: OpId,
+        read: RawRead,
+        state: &mut NodeState,
+    ) {
         let is_busy = self.listings.values().any(|(other, ..)| *other == asker);
         if is_busy || read.from >= read.to || state.halted.is_some() {
             return;

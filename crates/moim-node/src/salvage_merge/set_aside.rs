@@ -17,8 +17,8 @@ use moim_protocol::keyspace;
 use moim_protocol::recovery::{RawChunk, RawRead, RawRecords};
 use moim_protocol::stored::StoredObject;
 use moim_state::lost_writes;
-use moim_state::owners::Owners;
 use moim_state::node_state::NodeState;
+use moim_state::owners::Owners;
 use moim_storage::{Family, Write};
 
 use super::Next;

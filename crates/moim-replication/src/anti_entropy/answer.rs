@@ -77,7 +77,12 @@ impl AntiEntropy {
         state.send(to.node, reveals, Message::ExchangeReply { op: to.op, result });
     }
 
-    fn differing_spans(from: NodeId, terms: &Terms, spans: &[Span], state: &mut NodeState) -> Answer {
+    fn differing_spans(
+        from: NodeId,
+        terms: &Terms,
+        spans: &[Span],
+        state: &mut NodeState,
+    ) -> Answer {
         let mut differ = Vec::new();
         for (at, span) in (0_u16..).zip(spans.iter().take(SPANS_MAX)) {
             let (first, last) = (span.first, span.last);
@@ -91,11 +96,13 @@ impl AntiEntropy {
                 }
             }
         }
-        let wanted = if terms.inherits && !state.completeness.is_rejoining() { SPANS_MAX } else { 0 };
-        let complete = spans.iter().take(wanted).map(|span| state.completeness.seen_until(span.first));
+        let wanted =
+            if terms.inherits && !state.completeness.is_rejoining() { SPANS_MAX } else { 0 };
+        let complete =
+            spans.iter().take(wanted).map(|span| state.completeness.seen_until(span.first));
         // Only a refill inherits, and it stays within one run. Losses in other runs do not matter to it.
-        let has_run =
-            terms.inherits && spans.first().is_some_and(|it| state.completeness.has_run_of(it.first));
+        let has_run = terms.inherits
+            && spans.first().is_some_and(|it| state.completeness.has_run_of(it.first));
         Answer::Spans(differ, state.completeness.has_all() || has_run, complete.collect())
     }
 
@@ -111,8 +118,12 @@ impl AntiEntropy {
             sums.entry((own.namespace, own.slice)).or_default()[0] = Some(own.sum);
         }
         for known in theirs.iter().filter(|known| !known.slice.has_passed(terms.horizon_ms)) {
-            if Self::is_compared(from, terms, Place { partition, namespace: known.namespace }, state)
-            {
+            if Self::is_compared(
+                from,
+                terms,
+                Place { partition, namespace: known.namespace },
+                state,
+            ) {
                 sums.entry((known.namespace, known.slice)).or_default()[1] = Some(known.sum);
             }
         }
@@ -196,13 +207,19 @@ impl AntiEntropy {
             return 0;
         }
         let trees = state.store.trees();
-        let places =
-            trees.places(first..=last).filter(|&place| Self::is_compared(peer, terms, place, state));
+        let places = trees
+            .places(first..=last)
+            .filter(|&place| Self::is_compared(peer, terms, place, state));
         places.fold(0, |sum, place| u64::wrapping_add(sum, trees.root(place, terms.horizon_ms).sum))
     }
 
     /// Whether a tree is part of the comparison: both nodes own it, and the terms do not exclude its namespace.
-    pub(super) fn is_compared(peer: NodeId, terms: &Terms, place: Place, state: &NodeState) -> bool {
+    pub(super) fn is_compared(
+        peer: NodeId,
+        terms: &Terms,
+        place: Place,
+        state: &NodeState,
+    ) -> bool {
         if terms.namespace.is_some_and(|only| only != place.namespace) {
             return false;
         }
@@ -211,7 +228,12 @@ impl AntiEntropy {
 
     /// Records that both nodes had the same data in a partition as of `since`, a time on this node's clock. Comparisons
     /// of a single namespace are not recorded.
-    pub(super) fn note_equal(with: &Comparison, partition: Partition, since: Hlc, state: &mut NodeState) {
+    pub(super) fn note_equal(
+        with: &Comparison,
+        partition: Partition,
+        since: Hlc,
+        state: &mut NodeState,
+    ) {
         let Comparison { peer, is_filled, terms } = with;
         if terms.namespace.is_none() {
             state.completeness.comparisons.note(*peer, partition, since, terms.horizon_ms);

@@ -29,8 +29,8 @@ use moim_protocol::keyspace;
 use moim_protocol::status::background::Reason;
 use moim_protocol::target::Asker;
 use moim_state::completeness::ScanNeed;
+use moim_state::node_state::{NOTHING, NodeState, Timer};
 use moim_state::rate_limiter::Grant;
-use moim_state::node_state::{NOTHING, Timer, NodeState};
 
 use super::entries::ObjectTransfer;
 use super::{
@@ -92,8 +92,9 @@ impl AntiEntropy {
         };
         bulk.is_prepared = true;
         let shared = (first..=last).filter(|&at| state.placement.shares(peer, at));
-        let wanted =
-            shared.filter_map(keyspace::partition).filter(|&at| state.completeness.is_receiving(at));
+        let wanted = shared
+            .filter_map(keyspace::partition)
+            .filter(|&at| state.completeness.is_receiving(at));
         let is_empty = |at| state.store.trees().places(at..=at).next().is_none();
         let need = ScanNeed {
             peer,
@@ -111,7 +112,8 @@ impl AntiEntropy {
     pub(super) fn ask_bulk(&mut self, peer: NodeId, state: &mut NodeState) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let first = keyspace::partition(exchange.span.0);
-        let Some((chunk, horizon_ms)) = first.and_then(|at| state.completeness.bulk.next_chunk(peer, at))
+        let Some((chunk, horizon_ms)) =
+            first.and_then(|at| state.completeness.bulk.next_chunk(peer, at))
         else {
             exchange.bulk = None;
             return self.go_on(peer, state);
@@ -198,7 +200,8 @@ impl AntiEntropy {
         let bulk_answers = &self.exchanges.bulk_answers;
         let bytes =
             bulk_answers.unpaid_bytes.min(Self::payment_max(bulk_answers.deferred.len(), state));
-        let Grant::Wait(wait_ms) = state.rate_limiter.grant(state.now.mono_ms, Reason::Refill, bytes)
+        let Grant::Wait(wait_ms) =
+            state.rate_limiter.grant(state.now.mono_ms, Reason::Refill, bytes)
         else {
             self.exchanges.bulk_answers.unpaid_bytes -= bytes;
             return self.read_asked_bulk(asker, terms, chunk, state);
@@ -231,7 +234,13 @@ impl AntiEntropy {
         }
     }
 
-    fn read_asked_bulk(&mut self, asker: Asker, terms: &Terms, chunk: BulkChunk, state: &mut NodeState) {
+    fn read_asked_bulk(
+        &mut self,
+        asker: Asker,
+        terms: &Terms,
+        chunk: BulkChunk,
+        state: &mut NodeState,
+    ) {
         let (_, to) = keyspace::partitions_range(chunk.last, chunk.last);
         let from = chunk.from.clone();
         // Whole objects fill an answer quickly, so read fewer entries to avoid wasted reads.

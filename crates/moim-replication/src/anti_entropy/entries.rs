@@ -15,8 +15,8 @@ use moim_protocol::api::ListedPage;
 use moim_protocol::exchange::{ChunkOfEntries, ExchangeQuestion, last_whole_hash};
 use moim_protocol::keyspace;
 use moim_protocol::status::background::Reason;
+use moim_state::node_state::{NodeState, Timer};
 use moim_state::rate_limiter::Grant;
-use moim_state::node_state::{Timer, NodeState};
 
 use super::{
     AntiEntropy, CHUNK_ENTRIES_MAX, ChunkRead, OBJECTS_IN_FLIGHT_FILL_MAX, OBJECTS_IN_FLIGHT_MAX,

@@ -63,7 +63,7 @@ use moim_protocol::api::{ListedPage, ReadId};
 use moim_protocol::exchange::{BulkChunk, ChunkOfEntries, QuestionKind, Terms};
 use moim_protocol::message::OpId;
 use moim_protocol::target::Asker;
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use demands::Demands;
 use descent::Exchange;
@@ -205,7 +205,12 @@ impl AntiEntropy {
     }
 
     /// Handles a chunk read from disk, if anti-entropy requested it.
-    pub fn on_listed(&mut self, id: ReadId, chunk: Result<ListedPage, String>, state: &mut NodeState) {
+    pub fn on_listed(
+        &mut self,
+        id: ReadId,
+        chunk: Result<ListedPage, String>,
+        state: &mut NodeState,
+    ) {
         match self.chunks.remove(&id) {
             Some(ChunkRead::Own(peer, exchange)) => self.on_own_chunk(peer, exchange, chunk, state),
             Some(ChunkRead::Asked(asker, question)) => {

@@ -21,7 +21,8 @@ impl AntiEntropy {
     /// Refill goes run by run instead of peer by peer, so that finished runs can serve clients while the rest is still
     /// filling. Two peers are used at a time, but for different runs, so that the same data is not fetched from both.
     pub(super) fn next_to_fill(&self, state: &NodeState) -> Option<(NodeId, (u16, u16))> {
-        let lost = state.completeness.refill.as_ref().and_then(|refill| self.next_of(refill, state));
+        let lost =
+            state.completeness.refill.as_ref().and_then(|refill| self.next_of(refill, state));
         lost.or_else(|| self.next_of(state.completeness.moving.as_ref()?, state))
     }
 

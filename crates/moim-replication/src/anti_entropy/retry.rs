@@ -7,7 +7,7 @@
 use moim_core::NodeId;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::exchange::QuestionKind;
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::AntiEntropy;
 
@@ -24,7 +24,13 @@ pub(super) fn is_passing(why: &ReplicaError) -> bool {
 
 impl AntiEntropy {
     /// Schedules the failed `step` again, or ends the exchange because of `why`.
-    pub(super) fn retry(&mut self, peer: NodeId, step: QuestionKind, why: &str, state: &mut NodeState) {
+    pub(super) fn retry(
+        &mut self,
+        peer: NodeId,
+        step: QuestionKind,
+        why: &str,
+        state: &mut NodeState,
+    ) {
         let id = self.exchanges.draw();
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         if step == QuestionKind::Begin || exchange.retries >= RETRIES_MAX {

@@ -18,7 +18,7 @@ use moim_protocol::exchange::{ExchangeQuestion, RUN_PARTITIONS, Repair, Terms};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::status::{ComparisonView, ExchangeReason, ExchangeView};
 use moim_state::completeness::Refill;
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::bulk::BulkAnswers;
 use super::{AntiEntropy, EXCHANGES_MAX, Exchange, FILLS_MAX, Question};
@@ -124,7 +124,9 @@ impl AntiEntropy {
         if state.completeness.moving.is_some() && state.is_any_full() {
             let own = Some(state.own()).filter(|&own| state.is_full(own));
             let full: BTreeSet<NodeId> = state.full_peers().chain(own).collect();
-            state.completeness.skip_blocked_comparisons(&state.placement, |node| full.contains(&node));
+            state
+                .completeness
+                .skip_blocked_comparisons(&state.placement, |node| full.contains(&node));
         }
     }
 
@@ -302,7 +304,12 @@ impl AntiEntropy {
 
     /// Ends an exchange, successful or not, and schedules the next one with that peer, which picks up any remaining
     /// work.
-    pub(super) fn end_exchange(&mut self, peer: NodeId, failed: Option<&str>, state: &mut NodeState) {
+    pub(super) fn end_exchange(
+        &mut self,
+        peer: NodeId,
+        failed: Option<&str>,
+        state: &mut NodeState,
+    ) {
         let Some(exchange) = self.exchanges.running.remove(&peer) else { return };
         let interval_ms = u64::from(state.options.exchange_interval_ms);
         let wait_ms = if failed.is_none() {

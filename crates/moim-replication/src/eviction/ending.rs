@@ -62,7 +62,8 @@ fn ending_places(state: &NodeState) -> Vec<Place> {
 fn is_compared(Place { partition, namespace }: Place, state: &NodeState) -> bool {
     let Some(policy) = state.placement.policy(namespace) else { return true };
     state.placement.other_owners(partition, policy).into_iter().all(|owner| {
-        state.placement.is_gone(owner) || state.completeness.ending_compared.contains(&(partition, owner))
+        state.placement.is_gone(owner)
+            || state.completeness.ending_compared.contains(&(partition, owner))
     })
 }
 

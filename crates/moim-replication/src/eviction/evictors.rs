@@ -48,14 +48,20 @@ impl Evictors {
     }
 
     fn has_compared(&self, partition: Partition, state: &NodeState) -> bool {
-        self.behind_since
-            .is_none_or(|since| state.completeness.comparisons.has_any_since(partition, since, |_| true))
+        self.behind_since.is_none_or(|since| {
+            state.completeness.comparisons.has_any_since(partition, since, |_| true)
+        })
     }
 
     /// Updates this node's state, and reports it if that is due. Returns whether any evictor may have changed.
     pub(super) fn update(&mut self, is_report_due: bool, state: &mut NodeState) -> bool {
-        let peers: Vec<_> =
-            state.placement.co_owners().iter().copied().filter(|&it| state.peers.is_up(it)).collect();
+        let peers: Vec<_> = state
+            .placement
+            .co_owners()
+            .iter()
+            .copied()
+            .filter(|&it| state.peers.is_up(it))
+            .collect();
         if peers.is_empty() {
             self.fall_behind(state);
         } else if is_report_due && self.behind_since.is_some() {

@@ -51,7 +51,12 @@ impl Following {
     }
 
     /// Applies the pages that have arrived. This owner may still have to store a step that the evictor has finished.
-    pub(super) fn advance(&mut self, evictors: &Evictors, steps: &impl Steps, state: &mut NodeState) {
+    pub(super) fn advance(
+        &mut self,
+        evictors: &Evictors,
+        steps: &impl Steps,
+        state: &mut NodeState,
+    ) {
         let is_due = |&place: &Place, it: &mut Waiting| {
             it.pages.len() > WAITING_PAGES_MAX
                 || it.until_mono_ms <= state.now.mono_ms
@@ -75,7 +80,13 @@ impl Following {
     }
 
     /// Records that a peer has this eviction time.
-    pub(super) fn note_gap(&mut self, peer: NodeId, place: Place, until: Hlc, state: &mut NodeState) {
+    pub(super) fn note_gap(
+        &mut self,
+        peer: NodeId,
+        place: Place,
+        until: Hlc,
+        state: &mut NodeState,
+    ) {
         if until > state.store.evicted.of(place).until
             && state.is_plausible(until)
             && may_evict(place, state)
@@ -142,7 +153,11 @@ pub(super) fn on_digest(peer: NodeId, namespace: NamespaceId, theirs: u64, state
     }
 }
 
-fn shared_times(peer: NodeId, namespace: NamespaceId, state: &NodeState) -> Vec<(Place, EvictionTime)> {
+fn shared_times(
+    peer: NodeId,
+    namespace: NamespaceId,
+    state: &NodeState,
+) -> Vec<(Place, EvictionTime)> {
     let is_shared =
         |place: Place| place.namespace == namespace && state.placement.both_own(peer, place);
     state.store.evicted.all().filter(|&(place, _)| is_shared(place)).collect()

@@ -8,7 +8,7 @@ use moim_protocol::api::{BatchId, ListedPage, ReadId};
 use moim_protocol::keyspace;
 use moim_protocol::limits::EvictedPage;
 use moim_protocol::stored::StoredObject;
-use moim_state::node_state::{Task, NodeState, Victim};
+use moim_state::node_state::{NodeState, Task, Victim};
 
 use super::hand::Visit;
 use super::{Steps, evict};
@@ -63,7 +63,8 @@ impl Collector {
         if self.places.is_empty() {
             self.places = std::mem::take(&mut state.limits.hidden_garbage);
             self.places.extend(
-                state.store
+                state
+                    .store
                     .evicted
                     .all()
                     .map(|(place, _)| place)

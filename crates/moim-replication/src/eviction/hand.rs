@@ -17,8 +17,8 @@ use moim_protocol::api::{BatchId, Effect, ListedPage, ReadId};
 use moim_protocol::keyspace;
 use moim_protocol::limits::{EvictedPage, latest_time, scaled};
 use moim_protocol::stored::StoredObject;
-use moim_state::store::Footprint;
 use moim_state::node_state::NodeState;
+use moim_state::store::Footprint;
 use moim_storage::Family;
 
 use super::share::Excess;

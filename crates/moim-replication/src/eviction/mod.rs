@@ -31,7 +31,7 @@ use moim_protocol::api::{ListedPage, ReadId};
 use moim_protocol::limits::{EvictedPage, EvictionTime, LimitMessage};
 use moim_protocol::namespace::Namespace;
 use moim_protocol::target::Target;
-use moim_state::node_state::{Task, NodeState, Victim};
+use moim_state::node_state::{NodeState, Task, Victim};
 
 use self::evictors::Evictors;
 use self::following::Following;
@@ -83,7 +83,8 @@ impl Eviction {
     pub fn on_tick(&mut self, steps: &impl Steps, state: &mut NodeState) {
         let is_new_record = self.follow_record(state);
         let is_upkeep_due = state.now.mono_ms >= self.upkeep_mono_ms;
-        if !self.caches.is_empty() && (self.evictors.update(is_upkeep_due, state) || is_new_record) {
+        if !self.caches.is_empty() && (self.evictors.update(is_upkeep_due, state) || is_new_record)
+        {
             for (&namespace, cache) in &mut self.caches {
                 cache.share.assign(namespace, &self.evictors, state);
             }
@@ -146,7 +147,8 @@ impl Eviction {
                 cache.share.owned_bytes,
                 state.clock.last(),
             );
-            if let Some(excess) = cache.share.excess(state.store.sizes.of(namespace), &state.options)
+            if let Some(excess) =
+                cache.share.excess(state.store.sizes.of(namespace), &state.options)
             {
                 cache.hand.start_wave(namespace, excess, &mut self.pages, state);
             }
@@ -191,7 +193,9 @@ impl Eviction {
         steps: &impl Steps,
         state: &mut NodeState,
     ) {
-        let Some(visit) = self.pages.remove(&id) else { return self.collector.on_page(page, state) };
+        let Some(visit) = self.pages.remove(&id) else {
+            return self.collector.on_page(page, state);
+        };
         if let Some(cache) = self.caches.get_mut(&visit.place.namespace) {
             cache.on_page(visit, page, steps, state);
         }

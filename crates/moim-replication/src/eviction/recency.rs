@@ -8,9 +8,9 @@ use moim_core::maps::VecMap;
 use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::limits::LimitMessage;
+use moim_state::node_state::NodeState;
 use moim_state::placement::Placement;
 use moim_state::store::NamespaceSizes;
-use moim_state::node_state::NodeState;
 
 /// A coordinator reports its hits at each tick, and earlier if it has the larger of these numbers. Each report wakes the
 /// owners, so the smaller number applies only while writes move the hand.

@@ -11,8 +11,8 @@ use moim_core::NamespaceId;
 use moim_core::merkle::Place;
 use moim_protocol::limits::scaled;
 use moim_protocol::options::Options;
-use moim_state::store::NamespaceSizes;
 use moim_state::node_state::NodeState;
+use moim_state::store::NamespaceSizes;
 
 use super::evictors::Evictors;
 
@@ -48,7 +48,12 @@ impl Share {
         Self { assigned_bytes: u64::MAX, owned_bytes: u64::MAX, lowest_bytes: 0 };
 
     /// Computes the shares after a change of the record or of the evictors.
-    pub(super) fn assign(&mut self, namespace: NamespaceId, evictors: &Evictors, state: &mut NodeState) {
+    pub(super) fn assign(
+        &mut self,
+        namespace: NamespaceId,
+        evictors: &Evictors,
+        state: &mut NodeState,
+    ) {
         let Some(policy) = state.placement.policy(namespace) else { return };
         let (mut assigned, mut owned) = (Vec::new(), 0);
         for partition in state.partitions_in_force().all() {

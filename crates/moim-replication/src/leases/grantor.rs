@@ -57,7 +57,12 @@ impl Granted {
     }
 
     /// Promises the wanted keys whose copies a quorum read would get at once.
-    fn promise(&mut self, recalls: &Recalls, is_reserved: impl Fn(&Target) -> bool, state: &NodeState) {
+    fn promise(
+        &mut self,
+        recalls: &Recalls,
+        is_reserved: impl Fn(&Target) -> bool,
+        state: &NodeState,
+    ) {
         assert!(!self.is_revoked || self.wanted.is_empty(), "a revoked lease gets no promises");
         self.wanted.retain(|(target, until_mono_ms)| {
             match state.store.cached_header(&target.data_key) {
@@ -217,7 +222,8 @@ impl Leases {
                 lease.wanted.clear();
                 send(id, LeaseMessage::Revoke, state);
             }
-            let unused_ms = if lease.is_revoked || !state.can_ask(id.0) { 0 } else { UNUSED_MS_MAX };
+            let unused_ms =
+                if lease.is_revoked || !state.can_ask(id.0) { 0 } else { UNUSED_MS_MAX };
             let stays = now_ms < lease.until_mono_ms + unused_ms;
             debug_assert!(stays || lease.recalls.is_empty(), "no recall outlasts its lease");
             stays

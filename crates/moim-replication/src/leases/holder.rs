@@ -10,8 +10,8 @@ use moim_protocol::api::Now;
 use moim_protocol::lease::{Ask, Grant, LEASE_MS, LeaseMessage};
 use moim_protocol::rule::{LeaseRule, Safeguard};
 use moim_protocol::target::Target;
-use moim_state::owners::Owners;
 use moim_state::node_state::NodeState;
+use moim_state::owners::Owners;
 
 use super::{
     ByKeyHash, KEY_BYTES_MAX, Leases, UNUSED_MS_MAX, WANTED_MAX, copy_hash, hash_in, key_hash,
@@ -171,7 +171,12 @@ impl Leases {
         }
     }
 
-    pub(super) fn on_grant(&mut self, (grantor, id): (NodeId, u64), grant: Grant, state: &mut NodeState) {
+    pub(super) fn on_grant(
+        &mut self,
+        (grantor, id): (NodeId, u64),
+        grant: Grant,
+        state: &mut NodeState,
+    ) {
         let follows = |lease: &&mut Lease| {
             (lease.id == id || !state.keeps(LeaseRule::SameLease))
                 && (lease.applied == grant.previous || !state.keeps(LeaseRule::NoGaps))
@@ -196,7 +201,8 @@ impl Leases {
                 asked.mono_ms <= state.now.mono_ms || !state.keeps(LeaseRule::SameLease),
                 "a renewal quotes a past time of the holder"
             );
-            lease.renewed = Some(if state.keeps(LeaseRule::FromAsking) { asked } else { state.now });
+            lease.renewed =
+                Some(if state.keeps(LeaseRule::FromAsking) { asked } else { state.now });
         }
     }
 

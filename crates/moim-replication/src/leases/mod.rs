@@ -30,7 +30,7 @@ use moim_protocol::membership::ClusterRecord;
 use moim_protocol::message::Message;
 use moim_protocol::rule::LeaseRule;
 use moim_protocol::target::Target;
-use moim_state::node_state::{QuorumReply, Timer, NodeState};
+use moim_state::node_state::{NodeState, QuorumReply, Timer};
 
 use self::grantor::Granted;
 use self::holder::Lease;
@@ -123,7 +123,11 @@ impl Leases {
     }
 
     /// Returns a later record if the node may store it now. Otherwise [`Self::take_records`] returns it later.
-    pub fn admit_record(&mut self, record: ClusterRecord, state: &NodeState) -> Option<ClusterRecord> {
+    pub fn admit_record(
+        &mut self,
+        record: ClusterRecord,
+        state: &NodeState,
+    ) -> Option<ClusterRecord> {
         if self.records.is_empty() && !self.has_holders(state) {
             return Some(record);
         }

@@ -7,7 +7,7 @@ use moim_protocol::api::BatchId;
 use moim_protocol::message::Message;
 use moim_protocol::rule::LeaseRule;
 use moim_protocol::target::Target;
-use moim_state::node_state::{QuorumReply, NodeState};
+use moim_state::node_state::{NodeState, QuorumReply};
 
 use super::{ALL_KEYS, has_just_started, key_hash};
 

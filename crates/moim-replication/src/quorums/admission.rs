@@ -12,8 +12,8 @@ use moim_protocol::namespace::{Namespace, PAIR_BYTES_MAX};
 use moim_protocol::program::Program;
 use moim_protocol::target::Target;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::owners::{OwnerSets, Owners, Voters, majority};
 use moim_state::node_state::NodeState;
+use moim_state::owners::{OwnerSets, Owners, Voters, majority};
 use smallvec::SmallVec;
 
 use super::{Operation, Quorums};
@@ -164,8 +164,9 @@ impl Quorums {
     /// Reacts to a ring change since record version `before`. Operations on partitions whose owners
     /// changed start again, and their earlier votes are discarded.
     pub fn ring_changed(&mut self, before: u64, state: &mut NodeState) {
-        let has_moved =
-            |target: &Target, state: &NodeState| !state.placement.is_known_at(before, target.partition);
+        let has_moved = |target: &Target, state: &NodeState| {
+            !state.placement.is_known_at(before, target.partition)
+        };
         for id in self.operations.ids() {
             let target = self.operations.get(id).and_then(Operation::target);
             if target.is_none_or(|target| !has_moved(target, state)) {

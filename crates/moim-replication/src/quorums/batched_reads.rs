@@ -14,7 +14,7 @@ use moim_protocol::message::{Message, OpId, ReadPart, ReadResult};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::{AdmittedRequest, LockState};
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::hedge::Pace;
 use super::holders::{DigestedObject, HolderReply, ReadOp};
@@ -184,7 +184,12 @@ impl Quorums {
     }
 
     /// Returns the peer that a read would ask beside this node. The batches from `first` on are not sent yet.
-    fn choose_peer(&self, admitted: &AdmittedRequest, first: usize, state: &NodeState) -> Option<NodeId> {
+    fn choose_peer(
+        &self,
+        admitted: &AdmittedRequest,
+        first: usize,
+        state: &NodeState,
+    ) -> Option<NodeId> {
         if let Some(last) = self.batched.batches[first..].last()
             && have_same_owners(&last.reads[0].job.admitted, admitted)
         {
@@ -225,7 +230,13 @@ impl Quorums {
     }
 
     /// Returns the position of an unsent batch for this peer that is not full.
-    fn batch_for(&mut self, peer: NodeId, first: usize, room: usize, state: &mut NodeState) -> usize {
+    fn batch_for(
+        &mut self,
+        peer: NodeId,
+        first: usize,
+        room: usize,
+        state: &mut NodeState,
+    ) -> usize {
         let batches = &mut self.batched.batches;
         let is_open = |batch: &Batch| batch.peer == peer && batch.reads.len() < READS_MAX;
         if let Some(at) = batches[first..].iter().position(is_open) {

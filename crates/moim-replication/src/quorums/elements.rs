@@ -14,7 +14,7 @@ use moim_protocol::found::COPIED_BYTES_MAX;
 use moim_protocol::message::{OpId, ReadPart};
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::{Task, Timer, NodeState};
+use moim_state::node_state::{NodeState, Task, Timer};
 
 use super::holders::{DigestedObject, Holder, HolderReply, ReadOp};
 use super::write::WriteOp;

@@ -18,7 +18,7 @@ use moim_protocol::message::{Message, OpId, ReadPart};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::{FenceRule, LeaseRule};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::failed_writes::OwnCopy;
 use super::holders::{CopyState, Holder, HolderReply, ReadOp};
@@ -74,7 +74,8 @@ impl ReadOp {
 impl Quorums {
     /// Lets a read that does not trust its fallbacks start again, unless an owner answers first.
     pub(super) fn read_again_soon(id: OpId, state: &mut NodeState) {
-        state.timers
+        state
+            .timers
             .set(state.now.mono_ms + u64::from(state.options.read_retry_ms), Timer::ReadAgain(id));
     }
 
@@ -154,8 +155,9 @@ impl Quorums {
     /// A fallback for this owner that the write has not asked yet.
     fn write_fallback(op: &WriteOp, owner: NodeId, state: &NodeState) -> Option<NodeId> {
         let target = &op.admitted.target;
-        let asked =
-            |node| op.votes.has_asked(node) || !state.placement.may_be_fallback(node, owner, target);
+        let asked = |node| {
+            op.votes.has_asked(node) || !state.placement.may_be_fallback(node, owner, target)
+        };
         Self::next_fallback(&op.admitted, asked, state)
     }
 
@@ -187,7 +189,8 @@ impl Quorums {
     fn replace_silent_fallbacks(&mut self, id: OpId, state: &mut NodeState) {
         while let Some(Operation::Write(op)) = self.operations.get_mut(id) {
             let replacement = op.votes.awaited_fallbacks().find_map(|(node, owner)| {
-                let next = Self::write_fallback(op, owner, state).filter(|_| !state.can_ask(node))?;
+                let next =
+                    Self::write_fallback(op, owner, state).filter(|_| !state.can_ask(node))?;
                 Some((node, next, owner))
             });
             let Some((silent, next, owner)) = replacement else { return };

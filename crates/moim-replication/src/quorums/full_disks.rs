@@ -41,7 +41,8 @@ impl Quorums {
     }
 
     fn too_few_have_room(admitted: &AdmittedRequest, state: &NodeState) -> Option<Outcome> {
-        let has_fallback = Self::next_fallback(admitted, |node| state.is_full(node), state).is_some();
+        let has_fallback =
+            Self::next_fallback(admitted, |node| state.is_full(node), state).is_some();
         let groups = admitted.sets.voters_for(admitted.w, &admitted.centres).into_iter();
         let sets = groups.flat_map(|voters| [voters.in_force, voters.next]);
         sets.filter(|&set| set != 0).find_map(|set| {

@@ -60,7 +60,13 @@ impl Quorums {
     }
 
     /// Records a member's load report, or the reason why there is none.
-    pub fn on_heat_reply(&mut self, from: NodeId, id: OpId, result: HeatAnswer, state: &mut NodeState) {
+    pub fn on_heat_reply(
+        &mut self,
+        from: NodeId,
+        id: OpId,
+        result: HeatAnswer,
+        state: &mut NodeState,
+    ) {
         let Some(Operation::Heat(op)) = self.operations.get_mut(id) else { return };
         let open =
             |(member, answer): &&mut (NodeId, Option<_>)| *member == from && answer.is_none();

@@ -258,7 +258,11 @@ impl ReadOp {
 
     /// The reply for a result that shares its bytes with this node's cache, which has decoded them already. The header of a
     /// string is cheaper to read than to look up.
-    pub(super) fn cached_reply(&self, result: &ReadResult, state: &NodeState) -> Option<HolderReply> {
+    pub(super) fn cached_reply(
+        &self,
+        result: &ReadResult,
+        state: &NodeState,
+    ) -> Option<HolderReply> {
         let ReadResult::Object(Some(encoded)) = result else { return None };
         if moim_core::object::Header::front(encoded).is_some() {
             return None;

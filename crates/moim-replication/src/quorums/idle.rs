@@ -7,8 +7,8 @@
 use moim_core::NodeId;
 use moim_protocol::api::Outcome;
 use moim_protocol::message::{Message, OpId, ReadPart, ReadResult};
-use moim_state::owners::Owners;
 use moim_state::node_state::NodeState;
+use moim_state::owners::Owners;
 
 use super::{Job, Operation, Quorums};
 

@@ -20,8 +20,8 @@ use moim_protocol::namespace::Namespace;
 use moim_protocol::stored::without_bytes;
 use moim_protocol::target::Target;
 use moim_state::admitted::unavailable;
-use moim_state::owners::Owners;
 use moim_state::node_state::NodeState;
+use moim_state::owners::Owners;
 
 use super::{Job, Operation, Quorums};
 
@@ -59,8 +59,11 @@ impl Quorums {
         let deadline = job.admitted.deadline_mono_ms;
         let Target { namespace, partition, .. } = job.admitted.target;
         let answers = owners.iter().map(|&owner| (owner, None)).collect();
-        let id =
-            self.register(deadline, Operation::Listing(Box::new(ListingOp { job, answers })), state);
+        let id = self.register(
+            deadline,
+            Operation::Listing(Box::new(ListingOp { job, answers })),
+            state,
+        );
         let limit = clamp_limit(limit);
         let budget_ms = state.budget_ms(deadline);
         for owner in owners {

@@ -96,8 +96,8 @@ use moim_protocol::message::{OpId, ReadResult, WriteResult};
 use moim_protocol::status::StalenessView;
 use moim_protocol::target::Target;
 use moim_state::admitted::OwnWrite;
+use moim_state::node_state::{NodeState, Timer};
 use moim_state::overload::Shedding;
-use moim_state::node_state::{Timer, NodeState};
 
 use admission::seen_by;
 use atomic_write::Outbox;
@@ -210,7 +210,8 @@ impl Quorums {
         match self.operations.remove(id) {
             // The deadline has moved since the timer was set.
             Some(Operation::Write(write))
-                if state.now.mono_ms < write.admitted.deadline_mono_ms && state.halted.is_none() =>
+                if state.now.mono_ms < write.admitted.deadline_mono_ms
+                    && state.halted.is_none() =>
             {
                 state.timers.set(write.admitted.deadline_mono_ms, Timer::Deadline(id));
                 self.operations.insert(id, Operation::Write(write));
@@ -259,7 +260,13 @@ impl Quorums {
 
     /// Records that `node` failed its part of an operation. Returns whether the operation belongs
     /// to this part.
-    pub fn refused(&mut self, id: OpId, node: NodeId, why: ReplicaError, state: &mut NodeState) -> bool {
+    pub fn refused(
+        &mut self,
+        id: OpId,
+        node: NodeId,
+        why: ReplicaError,
+        state: &mut NodeState,
+    ) -> bool {
         match self.operations.get(id) {
             Some(Operation::Write(_)) => self.write_refused(id, node, why, state),
             Some(Operation::Read(_)) => self.read_refused(id, node, why, state),

@@ -49,7 +49,8 @@ impl Quorums {
             // If the probe has failed, the write goes ahead as if the key existed.
             Notifying::Probe(id, write, notifier) => {
                 let existed = outcome.reply().and_then(EncodedReply::integer) != Some(0);
-                let messages = messages_of(&write, notifier.as_ref().map(|it| (it, existed)), state);
+                let messages =
+                    messages_of(&write, notifier.as_ref().map(|it| (it, existed)), state);
                 self.refer(Referral::Probed(id, write, messages), state);
             }
             Notifying::Reply(id, messages) => {

@@ -12,7 +12,7 @@ use moim_core::quorum::Verdict;
 use moim_protocol::api::{Intent, ReplicaError};
 use moim_protocol::message::{CatchUpMessage, LoadRequest, Message, OpId, WriteResult};
 use moim_state::admitted::{AdmittedRequest, unavailable};
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::ring_retries::is_repeated;
 use super::votes::{Vote, Votes};

@@ -8,8 +8,8 @@ use moim_core::NodeId;
 use moim_core::quorum::Level;
 use moim_protocol::message::OpId;
 use moim_protocol::rule::FenceRule;
+use moim_state::node_state::{NodeState, Timer};
 use moim_state::owners::{Owners, majority};
-use moim_state::node_state::{Timer, NodeState};
 
 use super::fallback::is_settled;
 use super::votes::Vote;

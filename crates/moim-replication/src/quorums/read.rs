@@ -19,9 +19,9 @@ use moim_protocol::rule::{EvictionRule, Safeguard};
 use moim_protocol::status::PeerState;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::{LockState, passing, unavailable};
+use moim_state::node_state::{NodeState, Timer};
 use moim_state::owners::{Owners, Voters};
 use moim_state::peers::Peer;
-use moim_state::node_state::{Timer, NodeState};
 use smallvec::SmallVec;
 
 use super::elements::Unreadable;
@@ -51,7 +51,12 @@ pub(super) fn repeat_mono_ms(first_mono_ms: u64, state: &NodeState) -> u64 {
 
 impl Quorums {
     /// Starts a read that asks the `preferred` owner first.
-    pub fn begin_read_at(&mut self, mut job: Job, preferred: Option<NodeId>, state: &mut NodeState) {
+    pub fn begin_read_at(
+        &mut self,
+        mut job: Job,
+        preferred: Option<NodeId>,
+        state: &mut NodeState,
+    ) {
         Self::follow_ring(&mut job.admitted, state);
         // A wide step must not miss the last write of the node that has locked the key.
         let grantor = job.origin.grantor();
@@ -287,7 +292,8 @@ impl Quorums {
             (read.job.admitted.started_mono_ms, read.job.admitted.deadline_mono_ms);
         let (retry_at, last_at) =
             (started + u64::from(state.options.read_retry_ms), started.midpoint(deadline));
-        let silent = read.late().any(|(node, asked_ms)| state.peers.is_silent_since(node, asked_ms));
+        let silent =
+            read.late().any(|(node, asked_ms)| state.peers.is_silent_since(node, asked_ms));
         let is_stalled = Self::probe_quiet_replicas(read, state);
         let (allowed, next_at) = match () {
             () if now_ms < retry_at => (is_stalled || self.hedging.take_hedge(), retry_at),
@@ -525,7 +531,12 @@ impl Quorums {
 
     /// Counts the result of a read as a hit or a miss.
     #[inline]
-    pub(super) fn note_use(&mut self, job: &Job, found: Option<&StoredObject>, state: &mut NodeState) {
+    pub(super) fn note_use(
+        &mut self,
+        job: &Job,
+        found: Option<&StoredObject>,
+        state: &mut NodeState,
+    ) {
         let readers = match &job.origin {
             _ if !job.admitted.is_use => return,
             Origin::Nobody => return,

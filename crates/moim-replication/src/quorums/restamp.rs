@@ -30,7 +30,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::rule::Safeguard;
 use moim_protocol::stored::StoredObject;
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::votes::Vote;
 use super::write::{WriteOp, votes_of};
@@ -141,7 +141,9 @@ impl Quorums {
             return self.send_round(op, None, state);
         }
         match op.origin.take() {
-            Some(origin) if op.intent == Intent::Read => return self.read_again(origin, *op, state),
+            Some(origin) if op.intent == Intent::Read => {
+                return self.read_again(origin, *op, state);
+            }
             Some(Origin::Step(key_id)) if key_id.runs_again => {
                 let may_be_read = op.votes.may_hold() >= Self::least_read(&op.admitted);
                 return self.note_step(key_id, StepEvent::Outranked { may_be_read });

@@ -6,7 +6,7 @@ use moim_protocol::api::ReplicaError;
 use moim_protocol::message::OpId;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::ring_waits::RETRY_MS;
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::holders::{HolderReply, ReadOp};
 use super::write::WriteOp;

@@ -7,7 +7,7 @@ use moim_protocol::api::Outcome;
 use moim_protocol::namespace::Conflict;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::NewVersion;
-use moim_state::node_state::{CreatedSibling, NewSibling, Task, NodeState};
+use moim_state::node_state::{CreatedSibling, NewSibling, NodeState, Task};
 
 use super::{Job, Origin, Quorums, seen_by};
 

@@ -7,8 +7,8 @@ use moim_core::quorum::Level;
 use moim_protocol::api::Intent;
 use moim_protocol::message::OpId;
 use moim_protocol::rule::FenceRule;
-use moim_state::owners::majority;
 use moim_state::node_state::NodeState;
+use moim_state::owners::majority;
 
 use super::{Operation, Quorums};
 

@@ -20,8 +20,8 @@ use moim_protocol::rule::Safeguard;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::admitted::{AdmittedRequest, NewVersion, passing, unavailable};
+use moim_state::node_state::{NOTHING, NodeState, Task, Timer};
 use moim_state::owners::{Centres, Owners, Voters};
-use moim_state::node_state::{NOTHING, Task, Timer, NodeState};
 use smallvec::SmallVec;
 
 use super::failed_writes::OwnCopy;
@@ -415,7 +415,8 @@ impl Quorums {
         if let Some(batch) = local_batch.filter(|_| !owners.contains(&own)) {
             Self::vote(id, WriteResult::Stored, batch, state);
         }
-        if asks_too_much || (is_own_last && !owners.iter().any(|&it| it != own && state.can_ask(it)))
+        if asks_too_much
+            || (is_own_last && !owners.iter().any(|&it| it != own && state.can_ask(it)))
         {
             self.judge_write(id, state);
         }

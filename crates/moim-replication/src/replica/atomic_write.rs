@@ -19,7 +19,7 @@ use moim_protocol::message::{AtomicWrite, KeyWrite, Message, OpId, WriteResult};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
 use moim_state::fence_tasks::{FenceTask, VoteRef};
-use moim_state::node_state::{NOTHING, NewSibling, Purpose, NodeState};
+use moim_state::node_state::{NOTHING, NewSibling, NodeState, Purpose};
 
 use super::collections::{Need, Waiter};
 use super::entries::entry_refusal;
@@ -131,7 +131,12 @@ impl Replica {
         self.begin_atomic(Writes::Wanted(wanted), until_mono_ms, state);
     }
 
-    pub(super) fn begin_atomic(&mut self, writes: Writes, until_mono_ms: u64, state: &mut NodeState) {
+    pub(super) fn begin_atomic(
+        &mut self,
+        writes: Writes,
+        until_mono_ms: u64,
+        state: &mut NodeState,
+    ) {
         writes.targets().for_each(|target| state.store.pin(&target.data_key));
         self.atomic_writes.last += 1;
         let (number, arrived) = (self.atomic_writes.last, state.clock.last());

@@ -9,7 +9,7 @@ use moim_protocol::namespace::Conflict;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
 use moim_state::admitted::OwnWrite;
-use moim_state::node_state::{Purpose, NodeState};
+use moim_state::node_state::{NodeState, Purpose};
 
 use super::Replica;
 
@@ -132,8 +132,11 @@ impl Replica {
         header: &Header,
         state: &NodeState,
     ) -> Result<(), ReplicaError> {
-        let conflict =
-            state.placement.policy(namespace).filter(|it| !it.is_consistent()).map(|it| it.conflict);
+        let conflict = state
+            .placement
+            .policy(namespace)
+            .filter(|it| !it.is_consistent())
+            .map(|it| it.conflict);
         match (conflict, header) {
             (Some(Conflict::Lww), Header::Lww(_) | Header::Collection(_))
             | (Some(Conflict::Siblings), Header::Siblings(_)) => Ok(()),

@@ -94,7 +94,12 @@ impl Replica {
         }
     }
 
-    pub(super) fn refuse_comparison(&mut self, number: u64, why: ReplicaError, state: &mut NodeState) {
+    pub(super) fn refuse_comparison(
+        &mut self,
+        number: u64,
+        why: ReplicaError,
+        state: &mut NodeState,
+    ) {
         if let Some((_, it)) = self.comparisons.waiting.remove(&number) {
             it.unpin(state);
             state.queue_fence(FenceTask::Checked(it.job.vote, Err(why)));

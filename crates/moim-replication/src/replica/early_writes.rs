@@ -12,8 +12,8 @@ use moim_core::object::Header;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::{Passage, Target};
 use moim_state::fence_tasks::FenceTask;
-use moim_state::read_latches::Hold;
 use moim_state::node_state::NodeState;
+use moim_state::read_latches::Hold;
 
 use super::{Replica, Work};
 

@@ -6,8 +6,8 @@ use moim_protocol::message::{OpId, WriteResult};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_state::fence_tasks::{FenceTask, Latching, ReplicaJob, Storing};
+use moim_state::node_state::{NOTHING, NodeState, Purpose};
 use moim_state::read_latches::Reason;
-use moim_state::node_state::{NOTHING, Purpose, NodeState};
 
 use super::Replica;
 use super::atomic_write::{Sender, Writes};
@@ -25,12 +25,19 @@ pub(super) fn entry_refusal(result: WriteResult) -> Option<ReplicaError> {
 impl Replica {
     /// Finds out whether this replica confirms a step's reads and could store its entry, and
     /// latches the keys.
-    pub fn check_entry(&mut self, job: ReplicaJob, latching: Option<Latching>, state: &mut NodeState) {
+    pub fn check_entry(
+        &mut self,
+        job: ReplicaJob,
+        latching: Option<Latching>,
+        state: &mut NodeState,
+    ) {
         state.stats.replica_requests += job.writes.len() as u64;
         if let Err(why) = Self::admit_entry(&job, state) {
             return state.queue_fence(FenceTask::Checked(job.vote, Err(why)));
         }
-        let Some(Latching { step, check }) = latching else { return self.check_elements(job, state) };
+        let Some(Latching { step, check }) = latching else {
+            return self.check_elements(job, state);
+        };
         let (group, reads) = (job.vote.group, check.as_ref().map_or(&[][..], |it| &it.reads));
         let locate = |key: &[u8]| match job.writes.binary_search_by(|it| it.target.key().cmp(key)) {
             Ok(at) => Some(job.writes[at].target.clone()),

@@ -26,7 +26,11 @@ pub(super) fn stored_tombstone(until: Hlc) -> StoredObject {
 impl Work {
     /// Like [`NodeState::implied`], but the work that removes objects sees them as they are stored.
     #[inline]
-    pub(super) fn implied(&self, held: Option<&Header>, state: &NodeState) -> Option<(Hlc, BatchId)> {
+    pub(super) fn implied(
+        &self,
+        held: Option<&Header>,
+        state: &NodeState,
+    ) -> Option<(Hlc, BatchId)> {
         let (until, batch) = state.implied(self.data_key(), held)?;
         let applies = match self {
             Self::Forget { .. } | Self::Evict(_) => false,
@@ -69,7 +73,11 @@ impl Replica {
     /// That includes every older object while the tree is being filled. The source may have evicted its successor, and the
     /// comparison with the source may have passed its key already.
     #[inline]
-    pub(super) fn is_evicted_on_arrival(target: &Target, object: &Header, state: &NodeState) -> bool {
+    pub(super) fn is_evicted_on_arrival(
+        target: &Target,
+        object: &Header,
+        state: &NodeState,
+    ) -> bool {
         let key = &target.data_key;
         !state.store.evicted.is_empty()
             && (state.implied(key, Some(object)).is_some()

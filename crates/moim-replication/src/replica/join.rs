@@ -12,8 +12,8 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::{EvictionRule, Safeguard};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::read_latches::{Hold, Reason};
 use moim_state::node_state::{NOTHING, NodeState};
+use moim_state::read_latches::{Hold, Reason};
 
 use super::Replica;
 use super::refusal::Admission;
@@ -87,7 +87,8 @@ impl Replica {
     ) -> BatchId {
         if !state.placement.owns(&target) {
             // The namespace was deleted while the write waited. No owner would ever take the hint.
-            if state.placement.is_abandoned(target.place()) && state.keeps(Safeguard::NoAbandonedHint)
+            if state.placement.is_abandoned(target.place())
+                && state.keeps(Safeguard::NoAbandonedHint)
             {
                 return state.store.last_batch();
             }
@@ -165,7 +166,13 @@ impl Replica {
 
     /// Remembers an accepted version, because its coordinator may still be counting votes after it
     /// has been replaced.
-    fn remember(&mut self, target: &Target, incoming: &Header, held: Option<&Header>, state: &NodeState) {
+    fn remember(
+        &mut self,
+        target: &Target,
+        incoming: &Header,
+        held: Option<&Header>,
+        state: &NodeState,
+    ) {
         let Some((stamp, base)) = stamps(incoming) else { return };
         let (patience_ms, now) = (u64::from(state.options.request_timeout_ms), state.now);
         let age_ms = now.wall_ms.saturating_sub(stamp.written.millis());

@@ -10,8 +10,8 @@ use moim_protocol::message::Message;
 use moim_protocol::message::fence::FenceMessage;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Passage;
-use moim_state::read_latches::Hold;
 use moim_state::node_state::NodeState;
+use moim_state::read_latches::Hold;
 
 use super::{Replica, Work};
 
@@ -52,8 +52,8 @@ impl Replica {
             Work::Read { asker, target, .. } => state.read_hold(target, held, asker.passage),
             _ => Hold::None,
         };
-        let is_early =
-            state.read_latches.follows_restart() && self.early_writes.delays(&work, held, hold, state);
+        let is_early = state.read_latches.follows_restart()
+            && self.early_writes.delays(&work, held, hold, state);
         if hold != Hold::Waits && !is_early {
             if !state.read_latches.is_empty() {
                 self.note_passing_write(&work, held, state);
@@ -72,11 +72,13 @@ impl Replica {
         else {
             return;
         };
-        let Some(base) = incoming.header.base().filter(|_| state.read_latches.may_have(target)) else {
+        let Some(base) = incoming.header.base().filter(|_| state.read_latches.may_have(target))
+        else {
             return;
         };
         let author = base.dot.actor.node;
-        let steps = state.read_latches.steps_of(target).filter(|it| it.ballot.node == author).count();
+        let steps =
+            state.read_latches.steps_of(target).filter(|it| it.ballot.node == author).count();
         // A step's write-back never carries that step's own write.
         let may_be_of_step = if asker.node == author {
             asker.passage == Passage::Step && steps > 1

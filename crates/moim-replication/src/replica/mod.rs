@@ -38,10 +38,10 @@ mod evicted;
 mod forget;
 mod handoff;
 mod join;
+mod latched;
 mod leftovers;
 mod listing;
 mod loads;
-mod latched;
 mod objects;
 mod orphans;
 mod recent;
@@ -65,16 +65,16 @@ use moim_protocol::message::{Message, OpId, ReadPart, ReadResult, WriteBack, Wri
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
 use moim_state::admitted::OwnWrite;
-use moim_state::node_state::{NOTHING, Purpose, NodeState};
+use moim_state::node_state::{NOTHING, NodeState, Purpose};
 
 use atomic_write::AtomicWrites;
 use collections::CollectionTransfers;
 use comparisons::Comparisons;
 use early_writes::EarlyWrites;
 use handoff::{Delivery, Ledger, WriteRetries};
+use latched::Latched;
 use leftovers::Leftovers;
 use loads::Loads;
-use latched::Latched;
 use objects::ObjectListing;
 use orphans::LastWrites;
 use recent::RecentVersions;
@@ -226,7 +226,8 @@ impl Replica {
         object: Bytes,
         state: &mut NodeState,
     ) {
-        let moving = state.completeness.moving.as_ref().zip(state.placement.partition_of(at.0, at.1));
+        let moving =
+            state.completeness.moving.as_ref().zip(state.placement.partition_of(at.0, at.1));
         let is_rescue = moving.is_some_and(|(moving, partition)| moving.is_rescue(partition));
         let purpose = if is_rescue { Purpose::Rescue } else { Purpose::Ordinary };
         match Self::admit(asker, at, object, purpose, state) {

@@ -98,7 +98,11 @@ impl Replica {
             place,
             part,
             record: state.placement.version(),
-            complete_until: if is_complete { state.completeness.complete_until(first) } else { Hlc::ZERO },
+            complete_until: if is_complete {
+                state.completeness.complete_until(first)
+            } else {
+                Hlc::ZERO
+            },
             entries: Vec::new(),
             complete_below: None,
         };
@@ -149,7 +153,11 @@ impl Replica {
         reply(asker, result.map(Answer::Listing), state);
     }
 
-    fn answer_of(&self, listing: ObjectListing, state: &mut NodeState) -> Result<Listing, ReplicaError> {
+    fn answer_of(
+        &self,
+        listing: ObjectListing,
+        state: &mut NodeState,
+    ) -> Result<Listing, ReplicaError> {
         let ObjectListing { part, complete_until, complete_below, .. } = listing;
         let mut entries = Vec::with_capacity(listing.entries.len());
         for (persisted, encoded) in listing.entries {

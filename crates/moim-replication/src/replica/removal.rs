@@ -283,7 +283,12 @@ impl Replica {
     }
 
     /// Handles an owner's answer, if it is for a write of the hand-over.
-    pub(super) fn on_removal_reply(&mut self, op: OpId, result: &WriteResult, state: &mut NodeState) {
+    pub(super) fn on_removal_reply(
+        &mut self,
+        op: OpId,
+        result: &WriteResult,
+        state: &mut NodeState,
+    ) {
         let Some(removal) = &mut self.removal else { return };
         let Stage::Sending(chunk) = &mut removal.stage else { return };
         let Some(owner) = chunk.awaited.remove(&op) else { return };

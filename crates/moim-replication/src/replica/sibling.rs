@@ -15,7 +15,7 @@ use moim_protocol::api::{Failure, Intent, NotReady, Outcome, Queue, ReplicaError
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::{AdmittedRequest, NewVersion, unavailable};
-use moim_state::node_state::{CreatedSibling, NewSibling, Task, NodeState};
+use moim_state::node_state::{CreatedSibling, NewSibling, NodeState, Task};
 
 use super::Replica;
 
@@ -162,7 +162,11 @@ impl Replica {
     /// Rejects a put that would make the vector clock too long. A put adds its own pair if its
     /// writer has not seen all versions. It also adds every unknown pair in its context, and a
     /// client can invent any number of those.
-    fn check_clock(siblings: &Siblings, seen: &VersionVector, state: &NodeState) -> Result<(), Failure> {
+    fn check_clock(
+        siblings: &Siblings,
+        seen: &VersionVector,
+        state: &NodeState,
+    ) -> Result<(), Failure> {
         let (known, pairs_max) = (siblings.context(), state.options.clock_pairs_refused);
         let unknown = seen.entries().iter().filter(|(actor, _)| known.get(*actor) == 0).count();
         let adds = unknown > 0 || !seen.descends(known);

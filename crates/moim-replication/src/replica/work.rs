@@ -12,13 +12,13 @@ use moim_protocol::message::{ChunkRequest, Message, OpId, ReadPart, ReadResult, 
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
 use moim_state::fence_tasks::{FenceTask, OwnCopy};
-use moim_state::store::CacheLookup;
 use moim_state::node_state::{NOTHING, NewSibling, NodeState, Victim};
+use moim_state::store::CacheLookup;
 use moim_storage::Family;
 
 use super::handoff::HintTransfer;
-use super::loads::WaitingWork;
 use super::latched::unsettled;
+use super::loads::WaitingWork;
 use super::{Replica, evicted};
 
 /// The result of a disk read.
@@ -243,8 +243,9 @@ impl Replica {
         state: &mut NodeState,
     ) {
         let held = self.unless_left_over(held, work.data_key(), state);
-        let implied =
-            work.implied(held, state).map(|(until, raised)| (Header::Lww(tombstone(until)), raised));
+        let implied = work
+            .implied(held, state)
+            .map(|(until, raised)| (Header::Lww(tombstone(until)), raised));
         let (held, batch) =
             implied.as_ref().map_or((held, batch), |(it, raised)| (Some(it), batch.max(*raised)));
         let Some((work, is_unsettled)) = self.unless_latched(work, held, state) else { return };
@@ -265,7 +266,8 @@ impl Replica {
                 let (result, complete) =
                     (ReadResult::Digest(held.map(Header::digest)), state.seen_until(&target, held));
                 let reply = Message::ReadReply { op: asker.op, result, from_disk, complete };
-                let reply = unsettled(state.with_locks(reply, &target, asker.passage), is_unsettled);
+                let reply =
+                    unsettled(state.with_locks(reply, &target, asker.passage), is_unsettled);
                 state.send_about(target.place(), asker.node, batch, reply);
             }
             Work::Confirm { asker, target, digest } if held.map(Header::digest) == Some(digest) => {
@@ -314,7 +316,13 @@ impl Replica {
         }
     }
 
-    fn run(&mut self, work: Work, stored: Option<StoredObject>, batch: BatchId, state: &mut NodeState) {
+    fn run(
+        &mut self,
+        work: Work,
+        stored: Option<StoredObject>,
+        batch: BatchId,
+        state: &mut NodeState,
+    ) {
         let stored = self.unless_left_over(stored, work.data_key(), state);
         let (stored, batch) = match work.implied(stored.as_ref().map(|it| &it.header), state) {
             Some((until, raised)) => (Some(evicted::stored_tombstone(until)), batch.max(raised)),
@@ -362,7 +370,8 @@ impl Replica {
                 let complete = state.seen_until(&target, held);
                 let result = ReadResult::Object(stored.map(|stored| stored.encoded));
                 let reply = Message::ReadReply { op: asker.op, result, from_disk, complete };
-                let reply = unsettled(state.with_locks(reply, &target, asker.passage), is_unsettled);
+                let reply =
+                    unsettled(state.with_locks(reply, &target, asker.passage), is_unsettled);
                 state.send_about(target.place(), asker.node, batch, reply);
             }
             Work::Load { op, .. } => {

@@ -136,7 +136,12 @@ impl Stability {
 
     /// Restarts the calculation after ownership has changed from the record with version `before`. This node has no
     /// completeness in the partitions that it has `gained`, because other nodes may hold versions that it has not seen.
-    pub fn ring_changed(&mut self, before: u64, gained: &BTreeSet<Partition>, state: &mut NodeState) {
+    pub fn ring_changed(
+        &mut self,
+        before: u64,
+        gained: &BTreeSet<Partition>,
+        state: &mut NodeState,
+    ) {
         self.complete.clear();
         (self.next, self.least, self.own_complete) = (0, None, Hlc::ZERO);
         let NodeState { completeness, placement, .. } = state;
@@ -263,7 +268,11 @@ impl Stability {
     /// Reports up to what time deletions, expired values and old version vector pairs can be forgotten.
     pub fn view(&self, state: &NodeState) -> StabilityView {
         let until_ms = Some(self.stable.millis()).filter(|&ms| ms > 0);
-        StabilityView { until_ms, lag_ms: self.lag_ms(state), held_back_by: self.held_back_by(state) }
+        StabilityView {
+            until_ms,
+            lag_ms: self.lag_ms(state),
+            held_back_by: self.held_back_by(state),
+        }
     }
 
     /// How far the stable time is behind the clock, in milliseconds.

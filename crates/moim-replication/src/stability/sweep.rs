@@ -181,7 +181,8 @@ pub fn to_forget(page: &Result<ListedPage, String>, state: &NodeState) -> Vec<Ta
     // Reads and anti-entropy report and repair damage, so skip the page.
     let Ok(page) = page else { return Vec::new() };
     let is_hidden = |key, encoded| {
-        !state.store.evicted.is_empty() && state.implied(key, Header::of(encoded).as_ref()).is_some()
+        !state.store.evicted.is_empty()
+            && state.implied(key, Header::of(encoded).as_ref()).is_some()
     };
     let candidates = page
         .entries

@@ -60,7 +60,8 @@ impl NodeState {
         }
         let Bookmarks { sweep, removal, is_on_disk, .. } = &mut self.bookmarks;
         let (family, key) = (Family::Meta, Bytes::from_static(keyspace::META_BOOKMARKS));
-        let has_any = !sweep.is_empty() || !removal.is_empty() || self.completeness.has_transferred();
+        let has_any =
+            !sweep.is_empty() || !removal.is_empty() || self.completeness.has_transferred();
         if has_any {
             let mut value = BytesMut::new();
             value.put_u64(self.gossip.heartbeat().generation);

@@ -47,7 +47,9 @@ impl NodeState {
     /// Whether new timestamps are above those of all earlier runs. A lost or old disk lacks the last bound, so the clock must
     /// then first pass every timestamp that peers may have accepted.
     pub fn is_clock_above_earlier_runs(&self) -> bool {
-        (self.had_clock_bound && self.stats.fillings == 0 && self.completeness.rejoin_check.is_none())
+        (self.had_clock_bound
+            && self.stats.fillings == 0
+            && self.completeness.rejoin_check.is_none())
             || self.uptime_ms() / 2 > self.options.max_clock_skew_ms
     }
 

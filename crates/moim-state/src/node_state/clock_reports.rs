@@ -107,7 +107,8 @@ impl NodeState {
     /// concerned hear of a change at once. Otherwise the failure of a server would make every node
     /// send to every other, once for each shard.
     fn next_few_receivers(&mut self, lost: &[NodeId]) -> Vec<NodeId> {
-        let (own, connected, reports) = (self.own(), self.peers.connected(), &mut self.clock_reports);
+        let (own, connected, reports) =
+            (self.own(), self.peers.connected(), &mut self.clock_reports);
         let mut receivers = Vec::new();
         if lost != reports.told_lost {
             reports.told = 0;
@@ -140,11 +141,18 @@ impl NodeState {
     }
 
     /// Handles a peer's clock report. Returns whether the peer has lost or found a member.
-    pub fn on_clock_report(&mut self, from: NodeId, clock: ClockReading, lost: Vec<NodeId>) -> bool {
+    pub fn on_clock_report(
+        &mut self,
+        from: NodeId,
+        clock: ClockReading,
+        lost: Vec<NodeId>,
+    ) -> bool {
         self.hear_clock(from, clock);
         let own = self.own();
         let is_news = |known: &&mut PeerReport| known.lost_mono_ms <= clock.mono_ms;
-        let Some(known) = self.clock_reports.peers.get_mut(&from).filter(is_news) else { return false };
+        let Some(known) = self.clock_reports.peers.get_mut(&from).filter(is_news) else {
+            return false;
+        };
         known.lost_mono_ms = clock.mono_ms;
         if known.lost.contains(&own) != lost.contains(&own) {
             known.link_mono_ms = self.now.mono_ms;

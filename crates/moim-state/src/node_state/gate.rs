@@ -17,7 +17,7 @@ use moim_protocol::membership::ClusterRecord;
 use moim_protocol::message::fence::{FenceMessage, GroupMessage};
 use moim_protocol::message::{MembershipMessage, Message, ReadResult, WriteResult};
 
-use super::{Task, NodeState};
+use super::{NodeState, Task};
 
 /// A cluster record that must be durable before the node adopts it.
 #[derive(Debug)]

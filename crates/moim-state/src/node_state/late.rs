@@ -17,7 +17,7 @@ use moim_protocol::message::Message;
 use moim_protocol::message::fence::{FenceMessage, LateMessage};
 use moim_protocol::rule::Safeguard;
 
-use super::{Timer, NodeState};
+use super::{NodeState, Timer};
 use crate::owners::OwnerSets;
 use crate::peers::{LongestDelay, Probe, Witness};
 

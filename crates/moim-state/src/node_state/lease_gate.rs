@@ -9,7 +9,7 @@ use moim_protocol::rule::LeaseRule;
 use moim_protocol::scope::GroupId;
 use moim_protocol::target::{Passage, Target};
 
-use super::{Task, NodeState};
+use super::{NodeState, Task};
 use crate::read_latches::Hold;
 
 /// A reply that counts towards a quorum.

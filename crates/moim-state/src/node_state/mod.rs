@@ -37,6 +37,7 @@
 mod bookmarks;
 mod calls;
 mod clock_bound;
+mod clock_reports;
 mod deadlines;
 mod disk_room;
 mod fetches;
@@ -47,13 +48,12 @@ mod late;
 mod lease_gate;
 mod limits;
 mod locks;
-mod read_latches;
 mod outbox;
 mod paging;
 mod patience;
 mod peer_clocks;
 mod prefetch;
-mod clock_reports;
+mod read_latches;
 mod request_deadline;
 pub mod ring_waits;
 mod slow_disk;
@@ -79,8 +79,8 @@ pub use disk_room::Purpose;
 pub use gate::{KeptRecord, NOTHING};
 pub use lease_gate::QuorumReply;
 pub use limits::Victim;
-pub use read_latches::expires_between;
 use peer_clocks::PeerClocks;
+pub use read_latches::expires_between;
 pub use request_deadline::Deadline;
 pub use task::{CreatedSibling, NewSibling, Task};
 pub use timer::Timer;
@@ -105,18 +105,18 @@ use crate::fence_tasks::FenceTask;
 use crate::founding::Founding;
 use crate::gossip::{Gossip, first_generation};
 use crate::heat::Heat;
-use crate::read_latches::ReadLatches;
 use crate::overload::held_while_stalled_max;
 use crate::peers::{Peers, Recipients};
 use crate::placement::Placement;
 use crate::rate_limiter::RateLimiter;
+use crate::read_latches::ReadLatches;
 use crate::store::Store;
 use crate::time::NodeTime;
 use bookmarks::Bookmarks;
 use clock_bound::ClockBound;
+use clock_reports::ClockReports;
 use gate::Gate;
 use prefetch::Prefetcher;
-use clock_reports::ClockReports;
 use timer::Timers;
 
 /// The state that all parts of a node share.
@@ -245,10 +245,15 @@ impl NodeState {
         history.begin_run(gossip.own_mark());
         completeness.history = history;
         completeness.peer_disks = peer_disks;
-        completeness.lost = moim_protocol::keyspace::decode_lost_places(boot.stored_refill.as_deref());
+        completeness.lost =
+            moim_protocol::keyspace::decode_lost_places(boot.stored_refill.as_deref());
         completeness.resume(boot.stored_complete.as_ref(), &placement);
-        let bookmarks =
-            Bookmarks::resume(boot.stored_bookmarks, last_generation, &placement, &mut completeness);
+        let bookmarks = Bookmarks::resume(
+            boot.stored_bookmarks,
+            last_generation,
+            &placement,
+            &mut completeness,
+        );
         Ok(Self {
             clock: HlcClock::starting_above(Hlc::from_millis(bound_ms)),
             latest_wall_ms: bound_ms,
@@ -641,11 +646,16 @@ impl NodeState {
             }
             None => return,
         };
-        let terms = self.completeness.refill.as_ref().map(|refill| refill.terms).unwrap_or_default();
+        let terms =
+            self.completeness.refill.as_ref().map(|refill| refill.terms).unwrap_or_default();
         if pending.is_empty() {
             self.completeness.refill = None;
         }
-        self.store.write(moim_protocol::keyspace::refill_write(pending, terms, &self.completeness.lost));
+        self.store.write(moim_protocol::keyspace::refill_write(
+            pending,
+            terms,
+            &self.completeness.lost,
+        ));
     }
 
     /// The partitions that wait for a forced recovery in some namespace, because too few other copies are intact.

@@ -10,7 +10,7 @@ use moim_protocol::scope::GroupId;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Passage, Target};
 
-use super::{Timer, NodeState, field_deadline_ms, key_deadline_ms};
+use super::{NodeState, Timer, field_deadline_ms, key_deadline_ms};
 use crate::fence_tasks::{FenceTask, OwnCopy};
 use crate::read_latches::{Hold, Reason};
 
@@ -113,7 +113,8 @@ impl NodeState {
         // The step's write ranks just above `complete`. It must outrank every deletion that this owner has forgotten.
         let is_below_forgotten = |complete: Hlc| {
             self.stable_until(target.place()) > complete
-                || (complete == Hlc::ZERO && self.completeness.seen_until(target.partition) > complete)
+                || (complete == Hlc::ZERO
+                    && self.completeness.seen_until(target.partition) > complete)
         };
         held.map(Header::digest) == read.digest
             && self.completeness.serves(target.partition, target.namespace)

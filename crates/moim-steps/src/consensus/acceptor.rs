@@ -11,7 +11,7 @@ use moim_protocol::consensus::{Ballot, Entry, GroupMessage, LoggedKind, Promise,
 use moim_protocol::keyspace;
 use moim_protocol::rule::Rule;
 use moim_protocol::stored::StoredObject;
-use moim_state::node_state::{NOTHING, Timer, NodeState};
+use moim_state::node_state::{NOTHING, NodeState, Timer};
 use moim_storage::{Family, Write};
 
 use super::group::Group;

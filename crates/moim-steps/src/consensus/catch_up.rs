@@ -7,8 +7,8 @@ use moim_core::NodeId;
 use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_protocol::consensus::{Entry, GroupMessage};
-use moim_state::owners::Owners;
 use moim_state::node_state::NodeState;
+use moim_state::owners::Owners;
 
 use super::Consensus;
 use super::group::Group;
@@ -263,7 +263,8 @@ impl Group {
             && self.waits_for_archive(cx.state)
             && let Some(lag) = &mut self.lag
         {
-            (lag.tried, lag.until_mono_ms) = (Owners::new(), Some(cx.state.now.mono_ms + ANSWER_MS));
+            (lag.tried, lag.until_mono_ms) =
+                (Owners::new(), Some(cx.state.now.mono_ms + ANSWER_MS));
             self.resign(cx);
             return cx.tick(self.place);
         }

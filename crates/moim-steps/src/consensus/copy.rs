@@ -302,8 +302,8 @@ impl Group {
                 cx.tick(self.place);
             }
             _ => {
-                let have_all_answered =
-                    !copy.has_timed_out && self.voters(cx.state).all().all(|it| cx.state.can_ask(it));
+                let have_all_answered = !copy.has_timed_out
+                    && self.voters(cx.state).all().all(|it| cx.state.can_ask(it));
                 self.end_copy(cx);
                 if have_all_answered && self.hard.copied.is_none() && self.hard.damaged.is_none() {
                     self.abandon_copy(cx);

@@ -9,8 +9,8 @@ use moim_core::merkle::Place;
 use moim_core::object::paged::{Name, Volume};
 use moim_protocol::consensus::RowWrite;
 use moim_protocol::keyspace;
-use moim_state::pages::COLLECTED_ROWS;
 use moim_state::node_state::NodeState;
+use moim_state::pages::COLLECTED_ROWS;
 
 /// A list with up to this many pages waits for the next write of its collection.
 const SHORT_LIST_PAGES: usize = 32;

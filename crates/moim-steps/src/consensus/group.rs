@@ -8,8 +8,8 @@ use moim_core::merkle::Place;
 use moim_protocol::api::{BatchId, DiskRoom};
 use moim_protocol::consensus::{Entry, Round};
 use moim_protocol::rule::Safeguard;
-use moim_state::owners::Owners;
 use moim_state::node_state::NodeState;
+use moim_state::owners::Owners;
 
 use super::archive::Archive;
 use super::batch::Batch;

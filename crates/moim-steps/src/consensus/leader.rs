@@ -7,8 +7,8 @@ use moim_core::NodeId;
 use moim_protocol::consensus::{Answer, Ballot, Entry, GroupMessage, Promise, Round};
 use moim_protocol::membership::recoveries;
 use moim_protocol::rule::Rule;
+use moim_state::node_state::{NodeState, Timer};
 use moim_state::owners::Owners;
-use moim_state::node_state::{Timer, NodeState};
 
 use super::batch::{Batch, Conversion, Progress, Proposal};
 use super::group::{Group, Wants};
@@ -137,7 +137,9 @@ impl Group {
         };
         cx.shared.wake(self.place);
         if progress == Progress::Failed {
-            return batch.into_waiters().for_each(|waiter| waiter.refuse(Answer::Refused, cx.state));
+            return batch
+                .into_waiters()
+                .for_each(|waiter| waiter.refuse(Answer::Refused, cx.state));
         }
         batch.take_postponed().rev().for_each(|waiter| self.queue.push_front(waiter));
         self.take_parked(&mut batch, cx);
@@ -191,7 +193,8 @@ impl Group {
 
     fn enter(&mut self, phase: Phase, cx: &mut Context<'_>) {
         let Some(lead) = &mut self.lead else { return };
-        (lead.phase, lead.round, lead.since_mono_ms) = (phase, lead.round + 1, cx.state.now.mono_ms);
+        (lead.phase, lead.round, lead.since_mono_ms) =
+            (phase, lead.round + 1, cx.state.now.mono_ms);
         lead.votes.clear();
         if let Phase::Voting(proposal) = &lead.phase
             && let Some(entry) = &proposal.entry

@@ -18,7 +18,7 @@ use moim_protocol::api::{Failure, Intent, ReplicaError};
 use moim_protocol::consensus::{Answer, Route};
 use moim_protocol::message::OpId;
 use moim_protocol::target::Target;
-use moim_state::node_state::{Task, NodeState};
+use moim_state::node_state::{NodeState, Task};
 
 use super::group::Group;
 use super::requests::{RETURN_MS, Waiter};

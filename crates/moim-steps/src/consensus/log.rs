@@ -87,7 +87,8 @@ impl Log {
 impl Consensus {
     /// Drops the oldest entries of all groups while they are too old or take too much memory.
     pub(super) fn trim_logs(&mut self, state: &mut NodeState) {
-        let (bytes_max, keep_ms) = (state.options.log_bytes(), u64::from(state.options.log_keep_ms));
+        let (bytes_max, keep_ms) =
+            (state.options.log_bytes(), u64::from(state.options.log_keep_ms));
         while let Some(&(applied_ms, place, index)) = self.shared.logged.front()
             && (state.store.log_bytes > bytes_max || applied_ms + keep_ms <= state.now.mono_ms)
         {

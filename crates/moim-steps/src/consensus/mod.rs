@@ -90,7 +90,9 @@ impl Consensus {
         state: &mut NodeState,
         work: impl FnOnce(&mut Group, &mut Context<'_>) -> R,
     ) -> Option<R> {
-        if !self.ownership.is_loaded() || state.halted.is_some() || !state.placement.owns_group(place)
+        if !self.ownership.is_loaded()
+            || state.halted.is_some()
+            || !state.placement.owns_group(place)
         {
             return None;
         }

@@ -28,7 +28,8 @@ impl Group {
 
     /// Whether the group is large, and more than this part of `unsynced_bytes_max` waits for the disk.
     pub(super) fn is_disk_behind(&self, part: u64, state: &NodeState) -> bool {
-        state.store.unsynced_bytes() > state.options.unsynced_bytes_max / part && self.is_large(state)
+        state.store.unsynced_bytes() > state.options.unsynced_bytes_max / part
+            && self.is_large(state)
     }
 
     /// Like [`Self::is_disk_behind`], and lets the group continue after the next sync.

@@ -86,7 +86,13 @@ impl Relays {
 
 impl Consensus {
     /// Handles an attempt.
-    pub fn on_submit(&mut self, from: NodeId, op: OpId, submission: Submission, state: &mut NodeState) {
+    pub fn on_submit(
+        &mut self,
+        from: NodeId,
+        op: OpId,
+        submission: Submission,
+        state: &mut NodeState,
+    ) {
         state.stats.replica_requests += 1;
         let (asker, place) = (state.asker(from, op, submission.budget_ms), submission.place);
         let waiter = Waiter {

@@ -25,8 +25,8 @@ use moim_protocol::message::Message;
 use moim_protocol::recovery::GroupCopy;
 use moim_protocol::stored::StoredObject;
 use moim_state::lost_writes;
-use moim_state::owners::Owners;
 use moim_state::node_state::NodeState;
+use moim_state::owners::Owners;
 use moim_storage::{Batch, Family, Write};
 
 use super::Consensus;
@@ -228,7 +228,8 @@ impl Consensus {
 
     /// Returns the partitions in which a group still has damaged keys after a forced recovery.
     pub fn unmerged_partitions(&self, state: &NodeState) -> BTreeSet<Partition> {
-        let groups = self.groups.values().filter(|it| it.awaits_salvage_merge(state.placement.version()));
+        let groups =
+            self.groups.values().filter(|it| it.awaits_salvage_merge(state.placement.version()));
         groups.map(|group| group.place.partition).collect()
     }
 

@@ -12,7 +12,7 @@ use moim_protocol::consensus::{Answer, ConsensusMessage, GroupMessage};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::target::Target;
 use moim_state::node_state::wake_ups::WakeUps;
-use moim_state::node_state::{NOTHING, Timer, NodeState};
+use moim_state::node_state::{NOTHING, NodeState, Timer};
 use moim_storage::Family;
 
 use super::catch_up::Slots;

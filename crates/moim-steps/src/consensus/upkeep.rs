@@ -9,7 +9,7 @@ use moim_core::merkle::Place;
 use moim_protocol::consensus::{ConsensusMessage, GroupMessage};
 use moim_protocol::membership::recoveries;
 use moim_protocol::message::Message;
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::Consensus;
 use super::group::Group;

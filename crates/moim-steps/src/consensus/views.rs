@@ -85,7 +85,8 @@ impl Consensus {
     ) -> Vec<(Partition, Cell)> {
         let range = state.partitions_in_force().all().filter(|at| (first..=last).contains(at));
         let policy = state.placement.policy(namespace).filter(|_| self.may_count(state));
-        let owned = range.filter(|&at| policy.is_some_and(|it| state.placement.is_in_force(at, it)));
+        let owned =
+            range.filter(|&at| policy.is_some_and(|it| state.placement.is_in_force(at, it)));
         let root = |partition| match self.groups.get(&Place { partition, namespace }) {
             Some(group) => group.is_witness().then(|| (partition, group.cell(state))),
             None => Some((partition, Cell::default())),

@@ -7,8 +7,8 @@
 use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::rule::{Rule, Safeguard};
-use moim_state::owners::{OwnerSets, Owners};
 use moim_state::node_state::NodeState;
+use moim_state::owners::{OwnerSets, Owners};
 
 /// The owners of a group under the adopted record. The masks select from `owners`.
 #[derive(Debug)]

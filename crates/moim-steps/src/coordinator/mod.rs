@@ -83,7 +83,11 @@ impl Coordinator {
     }
 
     /// Starts, runs and ends the steps of all queues. Returns whether anything happened.
-    pub fn advance_queues(&mut self, scripts: &mut dyn ScriptEngine, state: &mut NodeState) -> bool {
+    pub fn advance_queues(
+        &mut self,
+        scripts: &mut dyn ScriptEngine,
+        state: &mut NodeState,
+    ) -> bool {
         let (queues, quorums) = self.queues_mut();
         queues.advance_steps(scripts, quorums, state)
     }

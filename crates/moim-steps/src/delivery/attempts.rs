@@ -16,8 +16,8 @@ use moim_protocol::route::{Reason, Refusal, choose};
 use moim_protocol::rule::FenceRule;
 use moim_replication::quorums::{Job, Origin, Quorums, Referral, is_witness};
 use moim_state::admitted::{AdmittedRequest, unavailable};
+use moim_state::node_state::{NodeState, Timer};
 use moim_state::owners::{Owners, majority};
-use moim_state::node_state::{Timer, NodeState};
 
 use super::leaders;
 use super::{Delivery, Operation};
@@ -271,7 +271,8 @@ impl AttemptOp {
             return Outcome::Failed(failure);
         }
         let AdmittedRequest { owners, sets, .. } = &self.job.admitted;
-        let why_not = |it| if state.can_ask(it) { ReplicaError::NotReady } else { state.why_not(it) };
+        let why_not =
+            |it| if state.can_ask(it) { ReplicaError::NotReady } else { state.why_not(it) };
         let missing = owners.iter().map(|&owner| (owner, why_not(owner)));
         unavailable(Intent::Read, Level::Quorum, (majority(sets.in_force), 0), missing)
     }
@@ -351,13 +352,21 @@ impl Delivery {
             // while to say so.
             sent.call(id, CallBody::Poll(op.job.admitted.target.place(), op.id), state);
         }
-        state.timers
+        state
+            .timers
             .set(now_ms + leaders::next_probe_ms(sent.mono_ms, state), Timer::SlowAttempt(id));
     }
 
-    fn wait_for_attempt(&mut self, op: Box<AttemptOp>, wait_ms: u64, state: &mut NodeState) -> OpId {
+    fn wait_for_attempt(
+        &mut self,
+        op: Box<AttemptOp>,
+        wait_ms: u64,
+        state: &mut NodeState,
+    ) -> OpId {
         let id = state.next_op();
-        state.timers.set(op.until_mono_ms(state).min(state.now.mono_ms + wait_ms), Timer::Attempt(id));
+        state
+            .timers
+            .set(op.until_mono_ms(state).min(state.now.mono_ms + wait_ms), Timer::Attempt(id));
         self.operations.insert(id, Operation::Attempt(op));
         id
     }
@@ -495,7 +504,12 @@ impl Delivery {
     }
 
     /// Handles a request that has failed in a step without running.
-    fn on_attempt_failed(&mut self, mut op: Box<AttemptOp>, failure: Failure, state: &mut NodeState) {
+    fn on_attempt_failed(
+        &mut self,
+        mut op: Box<AttemptOp>,
+        failure: Failure,
+        state: &mut NodeState,
+    ) {
         if !op.waits_for_ring(Some(&failure), state) {
             return self.fail_attempts(*op, Outcome::Failed(failure), state);
         }

@@ -15,8 +15,8 @@ use moim_state::node_state::NodeState;
 
 use super::Delivery;
 use super::forward::ForwardOp;
-use crate::route_facts;
 use crate::executor::{Task, use_majority};
+use crate::route_facts;
 
 impl Delivery {
     /// Handles a client's request.
@@ -271,7 +271,8 @@ fn route_for_client(
             return None;
         }
     } else if state.placement.spans_slots(request) {
-        let route = |request: &Request| choose(&route_facts::across_slots(request, admitted, state));
+        let route =
+            |request: &Request| choose(&route_facts::across_slots(request, admitted, state));
         if route(request) == Route::Group {
             return Some(Route::Group);
         }

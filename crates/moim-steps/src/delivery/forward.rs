@@ -127,7 +127,13 @@ impl Delivery {
         self.coordinate(Origin::Forwarded(from, id), request, pair_bytes_max, state);
     }
 
-    pub fn on_forward_reply(&mut self, from: NodeId, id: OpId, outcome: Outcome, state: &mut NodeState) {
+    pub fn on_forward_reply(
+        &mut self,
+        from: NodeId,
+        id: OpId,
+        outcome: Outcome,
+        state: &mut NodeState,
+    ) {
         let awaited =
             matches!(self.operations.get_mut(id), Some(Operation::Forward(op)) if op.node == from);
         if !awaited {

@@ -41,7 +41,7 @@ use moim_protocol::message::OpId;
 use moim_protocol::message::fence::Answer;
 use moim_replication::quorums::Quorums;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use self::forward::RecentForwards;
 use self::handover::Handover;
@@ -143,7 +143,13 @@ impl Delivery {
 
     /// Records that `node` failed its part of an operation. Returns whether the operation belongs to this part or to the
     /// quorums.
-    pub fn refused(&mut self, id: OpId, node: NodeId, why: ReplicaError, state: &mut NodeState) -> bool {
+    pub fn refused(
+        &mut self,
+        id: OpId,
+        node: NodeId,
+        why: ReplicaError,
+        state: &mut NodeState,
+    ) -> bool {
         self.on_lost(id, state) || self.quorums.refused(id, node, why, state)
     }
 
@@ -192,7 +198,12 @@ impl Delivery {
     }
 
     /// Registers an operation and sets the timer for its deadline.
-    fn register(&mut self, deadline_mono_ms: u64, operation: Operation, state: &mut NodeState) -> OpId {
+    fn register(
+        &mut self,
+        deadline_mono_ms: u64,
+        operation: Operation,
+        state: &mut NodeState,
+    ) -> OpId {
         let id = state.next_op();
         self.operations.insert(id, operation);
         state.timers.set(deadline_mono_ms, Timer::Deadline(id));

@@ -16,7 +16,11 @@ const STEPS_MAX: usize = 3;
 const NEIGHBOURS_MIN: usize = 64;
 
 /// Shortens a request that needs a wide step. Returns whether it has changed.
-pub(super) fn shorten(request: &mut Request, admitted: &AdmittedRequest, state: &NodeState) -> bool {
+pub(super) fn shorten(
+    request: &mut Request,
+    admitted: &AdmittedRequest,
+    state: &NodeState,
+) -> bool {
     let namespace = request.namespace;
     let Action::Pipeline(programs) = &mut request.action else { return false };
     // A bulk command needs a step of its own.
@@ -26,7 +30,9 @@ pub(super) fn shorten(request: &mut Request, admitted: &AdmittedRequest, state: 
     }
     let has_groups = admitted.has_fenced_steps();
     let group_of = |slot| {
-        state.placement.group_of(Place { partition: state.partitions_in_force().of(slot), namespace })
+        state
+            .placement
+            .group_of(Place { partition: state.partitions_in_force().of(slot), namespace })
     };
     let share_step = |one: &Program, other: &Program| {
         if one.spans_slots() || other.spans_slots() {

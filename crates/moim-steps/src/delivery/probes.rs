@@ -28,7 +28,12 @@ fn probe_of(key: &[u8]) -> Action {
 impl Delivery {
     /// Coordinates a request of this node's client.
     #[inline]
-    pub fn coordinate_for_client(&mut self, id: RequestId, mut request: Request, state: &mut NodeState) {
+    pub fn coordinate_for_client(
+        &mut self,
+        id: RequestId,
+        mut request: Request,
+        state: &mut NodeState,
+    ) {
         if matches!(request.action, Action::Put { .. } | Action::Delete { .. })
             && let Some(notifier) = state.notifier(request.namespace)
         {
@@ -99,7 +104,8 @@ impl Delivery {
         };
         let origin = Origin::Notifying(Box::new(Notifying::Deadline(row)));
         let job = Job { origin, admitted: AdmittedRequest { is_use: false, ..admitted } };
-        if super::entry::route_in_slot(&job.origin, &request, &job.admitted, state) == Route::Group {
+        if super::entry::route_in_slot(&job.origin, &request, &job.admitted, state) == Route::Group
+        {
             self.begin_attempts(job, request, state);
         } else {
             self.examine_here(job, request.action, state);

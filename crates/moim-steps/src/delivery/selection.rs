@@ -104,7 +104,12 @@ impl Delivery {
 
     /// Whether a peer can coordinate this request. A request with a local level
     /// must stay in this data centre, because a remote coordinator would count its own.
-    fn can_take(node: NodeId, admitted: &AdmittedRequest, action: &Action, state: &NodeState) -> bool {
+    fn can_take(
+        node: NodeId,
+        admitted: &AdmittedRequest,
+        action: &Action,
+        state: &NodeState,
+    ) -> bool {
         let is_local = admitted.w.is_local() || (action.is_serialised() && admitted.r.is_local());
         let is_near = || state.placement.may_be_fallback(node, state.own(), &admitted.target);
         state.can_ask(node) && (!(is_local && admitted.has_near_owners()) || is_near())
@@ -120,7 +125,11 @@ impl Delivery {
     /// An owner serialises no updates until its rejoin check has finished. Its own copies do not
     /// count yet, so its decisions would depend on which peers it has reached. Peers that have not
     /// reached it would meanwhile serialise the key elsewhere.
-    pub(super) fn may_serve(admitted: &AdmittedRequest, action: &Action, state: &NodeState) -> bool {
+    pub(super) fn may_serve(
+        admitted: &AdmittedRequest,
+        action: &Action,
+        state: &NodeState,
+    ) -> bool {
         let is_owner = admitted.owners.contains(&state.own());
         match admitted.conflict {
             _ if !is_owner || (action.is_read() && !action.is_serialised()) => true,

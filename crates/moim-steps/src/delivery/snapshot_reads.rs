@@ -26,8 +26,8 @@ use moim_protocol::route::Route;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin};
+use moim_state::node_state::{NodeState, Task, Timer, expires_between};
 use moim_state::store::{CacheEntry, CacheHints};
-use moim_state::node_state::{Task, Timer, NodeState, expires_between};
 
 use super::{Delivery, Operation};
 
@@ -367,7 +367,12 @@ impl Delivery {
     }
 
     /// Stops waiting for a silent peer after the delay of a hedge, and for a busy one after `read_retry_ms`.
-    pub(super) fn on_late_snapshot(&mut self, id: OpId, op: Box<SnapshotOp>, state: &mut NodeState) {
+    pub(super) fn on_late_snapshot(
+        &mut self,
+        id: OpId,
+        op: Box<SnapshotOp>,
+        state: &mut NodeState,
+    ) {
         if let Some(reason) = state.halted.clone() {
             return self.quorums.finish(
                 op.job.origin,

@@ -21,8 +21,8 @@ use moim_protocol::rule::{Rule, Safeguard};
 use moim_protocol::stored::StoredObject;
 use moim_replication::quorums::{Job, Quorums};
 use moim_state::admitted::unavailable;
+use moim_state::node_state::{Deadline, NodeState, Task, Timer};
 use moim_state::owners::{OwnerSets, Owners, majority};
-use moim_state::node_state::{Deadline, Task, Timer, NodeState};
 
 use super::leaders;
 use super::{Delivery, Operation};
@@ -239,7 +239,8 @@ impl Delivery {
         Quorums::follow_ring(&mut op.job.admitted, state);
         let target = &op.job.admitted.target;
         if op.submission.request.is_some()
-            && state.placement.partition_of(target.namespace, target.key()) != Some(target.partition)
+            && state.placement.partition_of(target.namespace, target.key())
+                != Some(target.partition)
         {
             return self.fail(*op, Failure::NotReady(NotReady::Switching), state);
         }
@@ -285,7 +286,9 @@ impl Delivery {
             _ if now_ms >= op.job.admitted.deadline_mono_ms => return,
             State::Fetching(..) => return,
             State::Paused => {}
-            State::Sent(owner, _) if !state.can_ask(owner) => return self.submission_lost(id, state),
+            State::Sent(owner, _) if !state.can_ask(owner) => {
+                return self.submission_lost(id, state);
+            }
             State::Sent(_, resend_ms) if now_ms < resend_ms => {
                 if let Some(leader) = op.replaceable_leader(state) {
                     leaders::probe_if_quiet(leader, &op.job.admitted, state);
@@ -362,7 +365,13 @@ impl Delivery {
         self.attempt(op, state);
     }
 
-    fn conclude(&mut self, mut op: Box<SubmissionOp>, time: Hlc, reply: Reply, state: &mut NodeState) {
+    fn conclude(
+        &mut self,
+        mut op: Box<SubmissionOp>,
+        time: Hlc,
+        reply: Reply,
+        state: &mut NodeState,
+    ) {
         let outcome = match (reply, std::mem::replace(&mut op.purpose, Purpose::Reply)) {
             (Reply::Current(leader), Purpose::Listing(action)) => {
                 let admitted = &mut op.job.admitted;

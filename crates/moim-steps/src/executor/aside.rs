@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use moim_core::object::Collection;
 use moim_replication::quorums::{QueueId, Quorums, SLOW_MS, StepEvent, StepKeyId};
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::kind::Phase;
 use super::queues::{Aside, Queues, wake};
@@ -98,7 +98,12 @@ impl Queues {
 
     /// Returns the requests that were set aside for pages to their queue, unless the pages are still being computed.
     /// They run after the step that has started meanwhile.
-    pub(super) fn resume_deferred(&mut self, id: QueueId, quorums: &mut Quorums, state: &mut NodeState) {
+    pub(super) fn resume_deferred(
+        &mut self,
+        id: QueueId,
+        quorums: &mut Quorums,
+        state: &mut NodeState,
+    ) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
         let pager = &state.store.pages.pager;
         let is_deferred = |aside: &Aside| aside.step.loads.deferred_mono_ms.is_some();
@@ -117,7 +122,12 @@ impl Queues {
     }
 
     /// Rejects the requests of a queue that cannot wait any longer for their loads, and sets the timer for the next one.
-    pub(super) fn watch_aside(&mut self, id: QueueId, quorums: &mut Quorums, state: &mut NodeState) {
+    pub(super) fn watch_aside(
+        &mut self,
+        id: QueueId,
+        quorums: &mut Quorums,
+        state: &mut NodeState,
+    ) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
         let (now_ms, mut late) = (state.now.mono_ms, Vec::new());
         for aside in queue.aside.iter_mut().filter(|aside| aside.until_mono_ms <= now_ms) {
@@ -166,7 +176,13 @@ impl Queues {
     }
 
     /// Returns the requests of a step to its queue. If the step has failed, so do those that it began with.
-    fn end_aside(&mut self, id: QueueId, mut step: Step, quorums: &mut Quorums, state: &mut NodeState) {
+    fn end_aside(
+        &mut self,
+        id: QueueId,
+        mut step: Step,
+        quorums: &mut Quorums,
+        state: &mut NodeState,
+    ) {
         if step.phase().is_writing() {
             return self.answer_written(&mut step, quorums, state);
         }

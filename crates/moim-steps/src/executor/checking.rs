@@ -9,8 +9,8 @@ use moim_protocol::message::fence::CheckedRead;
 use moim_protocol::rule::FenceRule;
 use moim_replication::quorums::{Quorums, StepEvent};
 use moim_state::fence_tasks::{FenceTask, OwnCopy};
+use moim_state::node_state::{NodeState, Timer};
 use moim_state::read_latches::Reason;
-use moim_state::node_state::{Timer, NodeState};
 
 use super::budget::Budget;
 use super::kind::{Phase, Reads, StepKind};
@@ -74,7 +74,12 @@ impl Step {
 
 impl Queues {
     /// Reads a key from this node's replica, if the step may. Returns whether it does.
-    pub(super) fn read_own_copy(&mut self, step: &mut Step, at: usize, state: &mut NodeState) -> bool {
+    pub(super) fn read_own_copy(
+        &mut self,
+        step: &mut Step,
+        at: usize,
+        state: &mut NodeState,
+    ) -> bool {
         let Some(fenced) = step.kind.fenced_mut().filter(|it| it.reading != Reads::Majority) else {
             return false;
         };
@@ -111,7 +116,12 @@ impl Queues {
     }
 
     /// Lets a step read its keys from a majority if this node's disk is too slow. Such a read has a deadline.
-    pub(super) fn watch_own_loads(&mut self, step: &mut Step, quorums: &mut Quorums, state: &NodeState) {
+    pub(super) fn watch_own_loads(
+        &mut self,
+        step: &mut Step,
+        quorums: &mut Quorums,
+        state: &NodeState,
+    ) {
         if step.phase().is_writing() {
             return;
         }

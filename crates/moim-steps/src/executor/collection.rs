@@ -52,7 +52,11 @@ pub(super) fn increment<'a>(
 }
 
 /// Returns the next state of a key's counter, if the edit is an [`increment`].
-pub(super) fn incremented(step_key: &StepKey, edit: &Edit, state: &mut NodeState) -> Option<StoredObject> {
+pub(super) fn incremented(
+    step_key: &StepKey,
+    edit: &Edit,
+    state: &mut NodeState,
+) -> Option<StoredObject> {
     let NewValue::String(value) = &edit.value else { return None };
     let increment = increment(step_key.held.as_ref(), edit, state)?;
     let (counter, encoded) =

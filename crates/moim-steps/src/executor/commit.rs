@@ -13,12 +13,12 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::Conflict;
 use moim_replication::quorums::{Job, Origin, Quorums, seen_in};
 use moim_state::admitted::{AdmittedRequest, NewVersion, unavailable};
-use moim_state::node_state::{Task, NodeState};
+use moim_state::node_state::{NodeState, Task};
 
 use super::kind::{Phase, SingleWrite, StepKind};
 use super::queues::Queues;
 use super::stamping::{is_collection, observe, version_of};
-use super::step::{StepKey, Step};
+use super::step::{Step, StepKey};
 
 impl Step {
     /// The failure for a revision of a version that is stamped too far ahead. The revision would
@@ -29,8 +29,9 @@ impl Step {
             admitted.conflict == Conflict::Lww
                 && (admitted.is_fenced || !edit.independent || is_collection(edit))
         });
-        let is_ahead =
-            |step_key: &StepKey| step_key.held.as_ref().is_some_and(|it| !state.is_plausible(it.written()));
+        let is_ahead = |step_key: &StepKey| {
+            step_key.held.as_ref().is_some_and(|it| !state.is_plausible(it.written()))
+        };
         if !self.step_keys.iter().any(is_ahead) {
             return None;
         }
@@ -87,7 +88,12 @@ impl Queues {
     }
 
     /// Sends the edits of a merging step to the replicas.
-    fn write_edits(step: &mut Step, edits: Vec<Edit>, quorums: &mut Quorums, state: &mut NodeState) {
+    fn write_edits(
+        step: &mut Step,
+        edits: Vec<Edit>,
+        quorums: &mut Quorums,
+        state: &mut NodeState,
+    ) {
         step.enter(Phase::Writing);
         let is_atomic = edits.len() > 1 && !state.has_bug(Mutation::StepsKeyByKey);
         let atomic = is_atomic.then(|| quorums.next_atomic_write());

@@ -24,7 +24,11 @@ impl Contested {
             .is_some_and(|&until_ms| state.now.mono_ms < until_ms)
     }
 
-    pub(super) fn add<'key>(&mut self, targets: impl Iterator<Item = &'key Target>, state: &NodeState) {
+    pub(super) fn add<'key>(
+        &mut self,
+        targets: impl Iterator<Item = &'key Target>,
+        state: &NodeState,
+    ) {
         self.0.retain(|_, until_ms| state.now.mono_ms < *until_ms);
         let new = targets.take(CONTESTED_MAX.saturating_sub(self.0.len()));
         self.0.extend(new.map(|it| ((it.namespace, it.hash()), state.now.mono_ms + CONTESTED_MS)));

@@ -26,7 +26,9 @@ impl Step {
         for step_key in self.culprits.iter().map(|&at| &self.step_keys[at]) {
             keys.push(step_key.target.key());
             // A lock table concerns every key of its slot.
-            slots.extend(is_hidden(step_key.target.key()).then(|| Slot::of_key(step_key.target.key())));
+            slots.extend(
+                is_hidden(step_key.target.key()).then(|| Slot::of_key(step_key.target.key())),
+            );
         }
         keys.sort_unstable();
         let is_culprit = |key: &[u8]| {

@@ -9,7 +9,7 @@ use moim_state::node_state::NodeState;
 use super::budget::Budget;
 use super::kind::Phase;
 use super::progress::Progress;
-use super::queues::{Aside, StepQueue, Queues, wake};
+use super::queues::{Aside, Queues, StepQueue, wake};
 use super::step::Step;
 use super::waiter::{Task, Waiter};
 

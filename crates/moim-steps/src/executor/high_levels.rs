@@ -29,7 +29,12 @@ impl Step {
     }
 
     /// Raises the level of the read for the key at this position.
-    pub(super) fn begin_high_read(&mut self, at: usize, read: &mut AdmittedRequest, state: &NodeState) {
+    pub(super) fn begin_high_read(
+        &mut self,
+        at: usize,
+        read: &mut AdmittedRequest,
+        state: &NodeState,
+    ) {
         let left_ms = state.budget_ms(read.deadline_mono_ms).min(state.options.request_timeout_ms);
         read.deadline_mono_ms = state.now.mono_ms + u64::from(left_ms.div_ceil(READ_TIME_PART));
         (read.r, read.counts_misses) = (read.w, false);

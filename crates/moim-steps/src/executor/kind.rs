@@ -10,8 +10,8 @@ use moim_protocol::message::fence::{CheckedRead, Pass, StepId, StepWrite};
 use moim_protocol::scope::{GroupId, Scope};
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::AdmittedRequest;
-use moim_state::owners::Owners;
 use moim_state::node_state::{NOTHING, NodeState};
+use moim_state::owners::Owners;
 
 /// How a step is kept apart from the steps of other nodes.
 #[derive(Debug)]

@@ -99,7 +99,12 @@ impl Step {
 impl Queues {
     /// Asks the owners to load this node's copy of a large collection whose elements the step is about to get. The read
     /// usually finds that state, so the step need not ask afterwards.
-    pub(super) fn load_ahead(step: &mut Step, at: usize, quorums: &mut Quorums, state: &mut NodeState) {
+    pub(super) fn load_ahead(
+        step: &mut Step,
+        at: usize,
+        quorums: &mut Quorums,
+        state: &mut NodeState,
+    ) {
         if !step.loads.may_write {
             return;
         }

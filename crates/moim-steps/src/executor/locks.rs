@@ -196,13 +196,15 @@ impl Step {
     ///
     /// A fenced step reads that part too, which tells the other owners that it knows the lock.
     pub(super) fn want_parts(&mut self, at: usize, first: usize, state: &NodeState) {
-        for ((_, name), part) in state.parts_locking(self.queue.0, self.step_keys[at].target.key()) {
+        for ((_, name), part) in state.parts_locking(self.queue.0, self.step_keys[at].target.key())
+        {
             self.note_prepared(at);
             let position = self.step_keys.len();
             self.want(name, state);
             // A repair has brought the part during this step, so the owners must not confirm the earlier keys.
             let is_earlier = |key| self.positions.get(key).is_some_and(|&it| it < first);
-            if position < self.step_keys.len() && first > 0 && part.head.keys.iter().any(is_earlier) {
+            if position < self.step_keys.len() && first > 0 && part.head.keys.iter().any(is_earlier)
+            {
                 self.step_keys[position].needs_quorum = true;
             }
         }

@@ -15,7 +15,7 @@ use moim_state::node_state::{NodeState, field_deadline_ms};
 use moim_state::wanted::PREFETCHED_BYTES_MAX;
 
 use super::budget::Budget;
-use super::step::{StepKey, Step, Stop};
+use super::step::{Step, StepKey, Stop};
 use super::waiter::{Task, Waiter};
 use crate::read_limits;
 use crate::runner::outcome_of_miss;
@@ -65,8 +65,9 @@ impl Step {
         {
             step_key.is_reserved = self.memory.reserve(collection.memory_bytes(), budget, state);
         }
-        let indexed =
-            step_key.is_reserved.then(|| state.store.large.indexed(&step_key.target.data_key, collection));
+        let indexed = step_key
+            .is_reserved
+            .then(|| state.store.large.indexed(&step_key.target.data_key, collection));
         if let Some(Err(miss)) = indexed {
             self.culprits.push(at);
             self.failed.get_or_insert_with(|| outcome_of_miss(miss, state.own(), &state.options));

@@ -11,8 +11,8 @@ use moim_protocol::wire::submission::encode_outcome;
 use moim_replication::quorums::{Job, Origin, Quorums};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::fence_tasks::{FenceTask, Proposal};
-use moim_state::owners::majority;
 use moim_state::node_state::NodeState;
+use moim_state::owners::majority;
 
 use super::kind::{Fenced, Phase, StepKind};
 use super::queues::Queues;
@@ -169,7 +169,11 @@ impl Queues {
     }
 
     /// Writes the objects of a finished step again if its level needs more copies. Returns whether the step must wait.
-    pub(super) fn complete_level(step: &mut Step, quorums: &mut Quorums, state: &mut NodeState) -> bool {
+    pub(super) fn complete_level(
+        step: &mut Step,
+        quorums: &mut Quorums,
+        state: &mut NodeState,
+    ) -> bool {
         let StepKind::Fenced(fenced) = &mut step.kind else { return false };
         let writes = std::mem::take(&mut fenced.writes);
         let Phase::Decided(holders) = step.phase() else { return false };

@@ -11,7 +11,7 @@ use moim_protocol::message::OpId;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Lane, Origin, QueueId, Quorums, StepEvent, StepKeyId};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::budget::{Budget, Share};
 use super::contested::Contested;

@@ -37,7 +37,12 @@ pub(super) fn base_of(
 
 /// The base for a write to a missing key, whose read was `complete` up to this time. Returns `None`
 /// if the write must be independent.
-pub(super) fn floor_of(place: Place, key: &[u8], complete: Hlc, state: &NodeState) -> Option<Stamp> {
+pub(super) fn floor_of(
+    place: Place,
+    key: &[u8],
+    complete: Hlc,
+    state: &NodeState,
+) -> Option<Stamp> {
     // An evicting namespace forgets no deletion after its eviction time, and a read of a missing key returns that time.
     if state.evicts(place.namespace) && !moim_core::hidden::is_hidden(key) {
         return Some(Stamp { written: Hlc::ZERO, dot: Dot::LAST });

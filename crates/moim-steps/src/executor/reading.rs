@@ -11,7 +11,12 @@ use super::taking::STEP_KEYS;
 use crate::read_limits::keys_at_once;
 
 impl Queues {
-    pub(super) fn read_keys(&mut self, step: &mut Step, quorums: &mut Quorums, state: &mut NodeState) {
+    pub(super) fn read_keys(
+        &mut self,
+        step: &mut Step,
+        quorums: &mut Quorums,
+        state: &mut NodeState,
+    ) {
         if let Some(rejection) = step.early_rejection(state) {
             step.failed = Some(rejection);
             return;

@@ -16,7 +16,7 @@ use moim_state::node_state::NodeState;
 use super::collection;
 use super::queues::Queues;
 use super::ranks::base_of;
-use super::step::{StepKey, Step};
+use super::step::{Step, StepKey};
 use crate::runner::{adds_data, outcome_of_miss};
 
 impl Step {
@@ -57,7 +57,11 @@ impl Step {
     }
 
     /// Makes the next states of the paged collections. Returns the failure if a page cannot be read.
-    pub(super) fn revise_paged(&mut self, edits: &[Edit], state: &mut NodeState) -> Option<Outcome> {
+    pub(super) fn revise_paged(
+        &mut self,
+        edits: &[Edit],
+        state: &mut NodeState,
+    ) -> Option<Outcome> {
         for edit in edits {
             let NewValue::Collection(contents) = &edit.value else { continue };
             if self.is_replaced_by_wide_step(edit, contents) {
@@ -129,10 +133,9 @@ impl Queues {
                 let step_key = StepKey { target: target.clone(), held, revised: None, ..*step_key };
                 return collection::revised(&step_key, contents, false, state);
             }
-            return step_key
-                .revised
-                .clone()
-                .unwrap_or_else(|| collection::revised(step_key, contents, edit.independent, state));
+            return step_key.revised.clone().unwrap_or_else(|| {
+                collection::revised(step_key, contents, edit.independent, state)
+            });
         }
         let complete = step_key.map_or(Hlc::ZERO, |it| it.complete);
         state.clock.observe(complete);

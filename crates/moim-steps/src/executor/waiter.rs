@@ -85,7 +85,12 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
-    pub(super) fn new(origin: Origin, admitted: AdmittedRequest, task: Task, state: &NodeState) -> Self {
+    pub(super) fn new(
+        origin: Origin,
+        admitted: AdmittedRequest,
+        task: Task,
+        state: &NodeState,
+    ) -> Self {
         let (wanted, loads) = (Wanted::default(), WaiterLoads::default());
         Self {
             origin,

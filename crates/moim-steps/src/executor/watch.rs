@@ -22,8 +22,9 @@ pub(crate) fn is_unchanged(
     }
     // The key may have been written, deleted and forgotten since the watch. That is impossible only
     // if the time up to which deletions can be forgotten is earlier than the watch.
-    let is_before_watch =
-        |time: Hlc| time.millis().saturating_add(state.options.max_clock_skew_ms) < watched.since_ms;
+    let is_before_watch = |time: Hlc| {
+        time.millis().saturating_add(state.options.max_clock_skew_ms) < watched.since_ms
+    };
     let is_remembered = is_before_watch(complete);
     let Some(held) = held else { return is_remembered };
     if watched.context == Some(held.context()) {

@@ -96,8 +96,8 @@ impl FencedGroup {
             state.completeness.serves(place.partition, place.namespace)
                 && (self.is_current || state.placement.owns_place(place))
         };
-        let is_ready =
-            !state.completeness.is_rejoining() && self.scope.places(self.id.namespace).any(is_served);
+        let is_ready = !state.completeness.is_rejoining()
+            && self.scope.places(self.id.namespace).any(is_served);
         (!is_ready).then_some(ReplicaError::NotReady)
     }
 
@@ -230,7 +230,8 @@ impl FencedGroup {
             }
         }
         if let Some(vote) = &vote {
-            cx.state.recall(self.id.namespace, vote.entry.writes.iter().map(|write| &write.key[..]));
+            cx.state
+                .recall(self.id.namespace, vote.entry.writes.iter().map(|write| &write.key[..]));
             self.guard_parts(&vote.entry, cx.state);
             cx.shared.open.insert(self.id);
         } else {

@@ -13,8 +13,8 @@ use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody};
 use moim_protocol::rule::{FenceRule, Safeguard};
 use moim_state::fence_tasks::{Admitted, FenceTask, Ticket};
-use moim_state::placement::has_fenced_steps;
 use moim_state::node_state::{Deadline, NodeState};
+use moim_state::placement::has_fenced_steps;
 
 use super::group::FencedGroup;
 use super::{Context, Fence};
@@ -51,7 +51,8 @@ impl Fence {
     pub fn on_attempt(&mut self, caller: Caller, attempt: Box<Attempt>, state: &mut NodeState) {
         if attempt.record > state.placement.version() {
             // This node cannot adopt the record before its disk has stored it.
-            return caller.answer(state.disk_stall().map_or(Answer::Again, Answer::Declined), state);
+            return caller
+                .answer(state.disk_stall().map_or(Answer::Again, Answer::Declined), state);
         }
         let namespace = attempt.request.namespace;
         let is_outdated = attempt.record < state.placement.version();
@@ -210,7 +211,8 @@ impl FencedGroup {
         }
         // The owners would reject this node's timestamps, or it has stalled.
         if (cx.state.is_ahead() && !attempt.insists) || yields {
-            return caller.answer(Answer::Declined(Failure::NotReady(NotReady::Stopping)), cx.state);
+            return caller
+                .answer(Answer::Declined(Failure::NotReady(NotReady::Stopping)), cx.state);
         }
         if !attempt.insists
             && !self.has_single_voter()

@@ -75,8 +75,10 @@ impl Extent {
     }
 
     fn meets(&self, id: GroupId, entry: &Entry, state: &NodeState) -> bool {
-        let mut partitions =
-            entry.writes.iter().filter_map(|it| state.placement.partition_of(id.namespace, &it.key));
+        let mut partitions = entry
+            .writes
+            .iter()
+            .filter_map(|it| state.placement.partition_of(id.namespace, &it.key));
         self.has_namespace(id)
             && (self.1.as_ref().is_none_or(|range| partitions.any(|it| range.contains(&it)))
                 || parts_in(entry).next().is_some())
@@ -103,9 +105,9 @@ impl Question {
         let current = || Extent::of(&self.message).map(|it| it.parts(state)).unwrap_or_default();
         let parts = self.parts.get_or_insert_with(current);
         let outlook = |id: &PartId| state.locking_part(id).map(|it| it.outlook);
-        let is_incomplete = parts
-            .iter()
-            .any(|id| outlook(id) == Some(Outlook::Stuck) || state.store.locks.parts.has_missed(id));
+        let is_incomplete = parts.iter().any(|id| {
+            outlook(id) == Some(Outlook::Stuck) || state.store.locks.parts.has_missed(id)
+        });
         if parts.extract_if(.., |id| outlook(id) != Some(Outlook::Soon)).count() > 0 {
             self.batch = state.store.last_batch();
         }

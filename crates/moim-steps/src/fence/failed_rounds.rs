@@ -8,7 +8,7 @@ use moim_protocol::consensus::Ballot;
 use moim_protocol::message::fence::{Answer, Entry, RoundId};
 use moim_protocol::rule::FenceRule;
 use moim_state::fence_tasks::{Decision, FenceTask};
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::Context;
 use super::group::FencedGroup;
@@ -212,8 +212,10 @@ impl FencedGroup {
         if self.lead.as_ref().is_none_or(|lead| lead.is_idle()) {
             return;
         }
-        let is_held = self.lead.as_ref().is_some_and(|lead| cx.state.holds_back(lead.round.reveals));
-        if !self.voters.is_majority_linked(cx.state) || (is_held && cx.state.disk_stall().is_some()) {
+        let is_held =
+            self.lead.as_ref().is_some_and(|lead| cx.state.holds_back(lead.round.reveals));
+        if !self.voters.is_majority_linked(cx.state) || (is_held && cx.state.disk_stall().is_some())
+        {
             self.withdraw_entry(cx);
             return self.resign(None, cx);
         }

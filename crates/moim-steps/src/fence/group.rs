@@ -18,8 +18,8 @@ use super::Shared;
 use super::acceptor::Vote;
 use super::candidate::Candidate;
 use super::held_reads::HeldRead;
-use super::leader::Lead;
 use super::latching_reads::LatchingReads;
+use super::leader::Lead;
 use super::publications::LastEntries;
 use super::recovery::Recovery;
 use super::settling::Settling;
@@ -172,7 +172,13 @@ impl FencedGroup {
     }
 
     /// Answers the leader of a round once a batch is durable.
-    pub(super) fn reply(&self, round: RoundId, after: BatchId, it: GroupMessage, state: &mut NodeState) {
+    pub(super) fn reply(
+        &self,
+        round: RoundId,
+        after: BatchId,
+        it: GroupMessage,
+        state: &mut NodeState,
+    ) {
         state.send_about_group(self.id, round.ballot.node, after, self.envelope(round, it));
     }
 

@@ -58,7 +58,12 @@ impl FencedGroup {
     }
 
     /// Records that this leader gives up a round. Another leader may still finish the round's entry.
-    pub(super) fn note_given_up(&mut self, ballot: Ballot, batch: Option<&Batch>, state: &NodeState) {
+    pub(super) fn note_given_up(
+        &mut self,
+        ballot: Ballot,
+        batch: Option<&Batch>,
+        state: &NodeState,
+    ) {
         let Some(batch) = batch else { return };
         let batch = batch.refusal.as_ref().map_or(batch, |refusal| &refusal.batch);
         let step = batch.serial().map(|number| StepId { ballot, number });
@@ -76,7 +81,12 @@ impl FencedGroup {
     }
 
     /// Ends the latches that a round names.
-    pub(super) fn release_previous(&mut self, round: RoundId, previous: Previous, state: &mut NodeState) {
+    pub(super) fn release_previous(
+        &mut self,
+        round: RoundId,
+        previous: Previous,
+        state: &mut NodeState,
+    ) {
         let Some(number) = previous.released else { return };
         let (step, chosen) =
             (StepId { number, ..round }, RoundId { number: previous.chosen, ..round });

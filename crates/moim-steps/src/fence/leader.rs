@@ -14,14 +14,14 @@ use moim_protocol::message::fence::{
 };
 use moim_protocol::rule::FenceRule;
 use moim_state::fence_tasks::{Decision, Proposal};
-use moim_state::owners::Owners;
 use moim_state::node_state::{NOTHING, NodeState};
+use moim_state::owners::Owners;
 
 use super::attempts::Pending;
 use super::failed_rounds::deposed;
 use super::group::FencedGroup;
-use super::read_latches::Releases;
 use super::publications::publish_adopted;
+use super::read_latches::Releases;
 use super::recall::Retries;
 use super::round::{Batch, Phase, Round, decide};
 use super::settling::NOTICE_MS;

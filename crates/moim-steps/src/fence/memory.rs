@@ -89,7 +89,8 @@ impl Memory {
 
     /// Drops the oldest replies while they are too old or take too much memory.
     pub(super) fn forget_old_replies(&mut self, state: &NodeState) {
-        while self.entries.front().is_some_and(|it| it.0 + self.keep_ms(state) <= state.now.mono_ms) {
+        while self.entries.front().is_some_and(|it| it.0 + self.keep_ms(state) <= state.now.mono_ms)
+        {
             self.forget_oldest();
         }
     }

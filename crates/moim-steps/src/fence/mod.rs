@@ -51,15 +51,15 @@ mod failed_rounds;
 mod group;
 mod hard_state;
 mod held_reads;
+mod latching_reads;
 mod leader;
 mod lost_votes;
-mod latching_reads;
-mod read_latches;
 mod memory;
 mod overlaps;
 mod ownership;
 mod parts;
 mod publications;
+mod read_latches;
 mod recall;
 mod recovery;
 mod round;
@@ -79,15 +79,15 @@ use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
 use moim_protocol::message::fence::{GroupMessage, GroupRef, RoundId};
 use moim_protocol::scope::{GroupId, Scope};
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 pub use self::attempts::Caller;
 use self::barrier::Barrier;
 use self::group::FencedGroup;
-pub use self::read_latches::LatchingRead;
 use self::memory::Memory;
 use self::overlaps::Neighbours;
 use self::ownership::Ownership;
+pub use self::read_latches::LatchingRead;
 
 /// The interval at which groups that wait for something are looked at, in milliseconds.
 const TICK_MS: u64 = 50;

@@ -57,7 +57,8 @@ impl Fence {
     /// there is none of them.
     pub fn follow(&mut self, disk: u64, state: &mut NodeState) {
         let Some(version) = state.record().map(|record| record.version) else { return };
-        let (ownership, is_rejoining) = (&mut self.shared.ownership, state.completeness.is_rejoining());
+        let (ownership, is_rejoining) =
+            (&mut self.shared.ownership, state.completeness.is_rejoining());
         let has_rejoined =
             std::mem::replace(&mut ownership.was_rejoining, is_rejoining) && !is_rejoining;
         let is_new = ownership.followed.replace((version, disk)) != Some((version, disk));
@@ -71,7 +72,9 @@ impl Fence {
     }
 
     fn follow_record(&mut self, disk: u64, state: &mut NodeState) {
-        let (Some(record), ownership) = (state.record(), &mut self.shared.ownership) else { return };
+        let (Some(record), ownership) = (state.record(), &mut self.shared.ownership) else {
+            return;
+        };
         let is_named = record.disks.get(&state.own()).copied().unwrap_or(0) == disk;
         let was_unnamed = std::mem::replace(&mut ownership.is_unnamed, !is_named);
         let has_lost_votes = !is_named && !was_unnamed;
@@ -83,7 +86,8 @@ impl Fence {
         if has_lost_votes {
             self.shared.memory.forget_all();
         }
-        let cx = &mut Context { shared: &mut self.shared, state, neighbours: Neighbours::default() };
+        let cx =
+            &mut Context { shared: &mut self.shared, state, neighbours: Neighbours::default() };
         let mut dropped = Vec::new();
         for group in self.groups.values_mut() {
             group.resign(None, cx);
@@ -102,7 +106,8 @@ impl Fence {
     /// Removes a group from memory and from the disk.
     pub(super) fn delete_group(&mut self, id: GroupId, state: &mut NodeState) {
         let Some(mut group) = self.groups.remove(id) else { return };
-        let cx = &mut Context { shared: &mut self.shared, state, neighbours: Neighbours::default() };
+        let cx =
+            &mut Context { shared: &mut self.shared, state, neighbours: Neighbours::default() };
         group.restart_reads(cx);
         group.release_parts(state);
         group.drop_latches(state);
@@ -116,7 +121,8 @@ impl Fence {
 
     /// Ends all steps, because the node has halted.
     pub fn end_all(&mut self, state: &mut NodeState) {
-        let cx = &mut Context { shared: &mut self.shared, state, neighbours: Neighbours::default() };
+        let cx =
+            &mut Context { shared: &mut self.shared, state, neighbours: Neighbours::default() };
         self.groups.values_mut().for_each(|group| group.resign(None, cx));
     }
 

@@ -11,8 +11,8 @@ use moim_protocol::message::fence::{GroupMessage, StepId};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::GroupId;
 use moim_protocol::target::{Asker, Target};
-use moim_state::read_latches::Reason;
 use moim_state::node_state::{NOTHING, NodeState};
+use moim_state::read_latches::Reason;
 
 use super::group::FencedGroup;
 use super::settling::Settling;
@@ -88,7 +88,11 @@ impl FencedGroup {
         }
         if step > self.released && cx.state.keeps(FenceRule::ReadMarks) {
             let now_ms = cx.state.now.mono_ms;
-            cx.state.read_latches.add((self.id, Reason::Step(step)), std::iter::once(target), now_ms);
+            cx.state.read_latches.add(
+                (self.id, Reason::Step(step)),
+                std::iter::once(target),
+                now_ms,
+            );
             if step.ballot.node != cx.state.own() {
                 self.latching_reads.add(step, target);
             }
@@ -101,7 +105,11 @@ impl FencedGroup {
         if let Some(vote) = &self.vote {
             let keys: Vec<_> =
                 vote.entry.writes.iter().map(|it| self.locate(&it.key, state)).collect();
-            state.read_latches.add((self.id, Reason::Step(vote.step)), keys.iter(), state.now.mono_ms);
+            state.read_latches.add(
+                (self.id, Reason::Step(vote.step)),
+                keys.iter(),
+                state.now.mono_ms,
+            );
         }
     }
 

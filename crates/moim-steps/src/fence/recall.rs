@@ -15,8 +15,8 @@ use moim_protocol::message::fence::{
 };
 use moim_protocol::rule::FenceRule;
 use moim_protocol::wire::submission::decode_outcome;
-use moim_state::owners::Owners;
 use moim_state::node_state::{NOTHING, NodeState};
+use moim_state::owners::Owners;
 
 use super::Context;
 use super::group::FencedGroup;
@@ -107,7 +107,12 @@ impl FencedGroup {
         let age_ms = Some(question.age_ms(state) + 2 * ANSWER_MS);
         for owner in self.voters.all().filter(|owner| !question.answered.contains(owner)) {
             if state.can_ask(owner) {
-                self.send((owner, NOTHING), question.round, GroupMessage::Recall(id, age_ms), state);
+                self.send(
+                    (owner, NOTHING),
+                    question.round,
+                    GroupMessage::Recall(id, age_ms),
+                    state,
+                );
             }
         }
     }

@@ -12,8 +12,8 @@ use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::GroupId;
 use moim_protocol::target::Target;
 use moim_state::fence_tasks::{FenceTask, RecoveryRef};
-use moim_state::read_latches::Reason;
 use moim_state::node_state::NodeState;
+use moim_state::read_latches::Reason;
 
 use super::acceptor::Vote;
 use super::group::FencedGroup;
@@ -138,7 +138,12 @@ impl FencedGroup {
     }
 
     /// Holds keys until this owner has read them from a majority.
-    pub(super) fn hold_for_repair(&mut self, serial: u64, keys: Vec<Target>, state: &mut NodeState) {
+    pub(super) fn hold_for_repair(
+        &mut self,
+        serial: u64,
+        keys: Vec<Target>,
+        state: &mut NodeState,
+    ) {
         state.read_latches.add((self.id, Reason::Repair(serial)), keys.iter(), state.now.mono_ms);
         self.recoveries.push(Recovery::new(serial, Some(keys), state));
     }

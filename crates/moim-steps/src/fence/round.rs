@@ -8,8 +8,8 @@ use moim_protocol::api::{BatchId, ReplicaError};
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Check, Entry, Promise, RoundId, StepWrite};
 use moim_state::fence_tasks::{Decision, FenceTask};
-use moim_state::owners::Owners;
 use moim_state::node_state::NodeState;
+use moim_state::owners::Owners;
 
 /// The answers in the current round.
 #[derive(Debug, Default)]

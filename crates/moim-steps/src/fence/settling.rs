@@ -7,8 +7,8 @@ use moim_core::NodeId;
 use moim_protocol::message::Message;
 use moim_protocol::message::fence::{FenceMessage, GroupMessage, RoundId};
 use moim_protocol::rule::{FenceRule, Safeguard};
-use moim_state::owners::Owners;
 use moim_state::node_state::{NOTHING, NodeState};
+use moim_state::owners::Owners;
 
 use super::group::FencedGroup;
 use super::{Context, Shared};

@@ -3,8 +3,8 @@
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_protocol::message::fence::{RoundId, StepWrite};
+use moim_state::node_state::{NodeState, Task};
 use moim_state::owners::Owners;
-use moim_state::node_state::{Task, NodeState};
 
 use super::group::FencedGroup;
 

@@ -148,7 +148,8 @@ fn find_unfinished(
             voters.is_majority(|owner| left.iter().any(|it| it.0 == owner && counts(&it.1)))
         };
         let remembers = |it: &Promise| it.lost_before <= voted.ballot.record || it.voted == *voted;
-        if state.keeps(FenceRule::Unchosen) && is_majority(&|it| it.voted != *voted && remembers(it))
+        if state.keeps(FenceRule::Unchosen)
+            && is_majority(&|it| it.voted != *voted && remembers(it))
         {
             left.retain(|it| it.1.voted != *voted);
             continue;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use moim_core::NodeId;
 use moim_protocol::api::{BatchId, ReplicaError};
 use moim_protocol::message::fence::{Entry, GroupMessage, RoundId, StepWrite};
-use moim_state::owners::Owners;
 use moim_state::node_state::{NOTHING, NodeState};
+use moim_state::owners::Owners;
 
 use super::Context;
 use super::failed_rounds::ROUND_TIMEOUTS_MAX;
@@ -102,7 +102,12 @@ impl FencedGroup {
     }
 
     /// Repeats the notice for an owner that asks about the last chosen entry. Returns whether it has done so.
-    pub(super) fn repeat_chosen(&self, owner: NodeId, round: RoundId, state: &mut NodeState) -> bool {
+    pub(super) fn repeat_chosen(
+        &self,
+        owner: NodeId,
+        round: RoundId,
+        state: &mut NodeState,
+    ) -> bool {
         let Some(lead) = &self.lead else { return false };
         let is_last = round == RoundId { number: lead.last_chosen, ..lead.round.id };
         // The leader's own vote ends only when another owner has stored the entry.

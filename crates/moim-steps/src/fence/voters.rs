@@ -7,8 +7,8 @@ use moim_core::merkle::Place;
 use moim_core::quorum::Level;
 use moim_protocol::api::{Failure, Intent, ReplicaError};
 use moim_protocol::scope::{GroupId, Scope};
-use moim_state::owners::{OwnerSets, Owners, majority};
 use moim_state::node_state::NodeState;
+use moim_state::owners::{OwnerSets, Owners, majority};
 
 /// The owners of a group under the adopted record. A member that was removed still counts, because it may have voted.
 ///

@@ -68,7 +68,13 @@ impl Delegations {
     }
 
     /// Records that another coordinator uses a key that this request needs.
-    pub(super) fn note_rival(&mut self, work: &Work, key: &Bytes, rival: NodeId, state: &NodeState) {
+    pub(super) fn note_rival(
+        &mut self,
+        work: &Work,
+        key: &Bytes,
+        rival: NodeId,
+        state: &NodeState,
+    ) {
         let best = self.coordinator_of(work, state).unwrap_or_else(|| state.own());
         if rank(rival, work) >= rank(best, work) || !state.keeps(WideRule::Delegate) {
             return;
@@ -101,8 +107,8 @@ impl Delegations {
     pub(super) fn coordinator_of(&self, work: &Work, state: &NodeState) -> Option<NodeId> {
         let keys = work.keys.iter().take_while(|_| !self.hints.is_empty());
         let hints = keys.filter_map(|key| self.hints.get(&work.key_hash(key)));
-        let usable =
-            hints.filter(|&&(node, until_ms)| state.now.mono_ms < until_ms && state.is_linked(node));
+        let usable = hints
+            .filter(|&&(node, until_ms)| state.now.mono_ms < until_ms && state.is_linked(node));
         usable.map(|&(node, _)| node).min_by_key(|&node| rank(node, work))
     }
 
@@ -127,7 +133,13 @@ impl Delegations {
         }
     }
 
-    pub(super) fn answer(&mut self, to: NodeId, op: OpId, answer: WideMessage, state: &mut NodeState) {
+    pub(super) fn answer(
+        &mut self,
+        to: NodeId,
+        op: OpId,
+        answer: WideMessage,
+        state: &mut NodeState,
+    ) {
         self.accepted.remove(&(to, op));
         state.send_wide(to, answer);
     }

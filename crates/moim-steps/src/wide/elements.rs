@@ -16,7 +16,7 @@ use moim_protocol::keyspace;
 use moim_protocol::message::wide::WideMessage;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{WideCall, WideEvent};
-use moim_state::node_state::{Task, NodeState};
+use moim_state::node_state::{NodeState, Task};
 
 use super::remote_pages::{Elements, RemotePages};
 use super::requests::{Cx, Denial};
@@ -77,8 +77,10 @@ impl Step {
         let Some((target, stub)) = self.stub(key, state) else {
             return self.deny(key, Denial::Changed);
         };
-        let is_own =
-            state.store.peek_header(&target.data_key).is_some_and(|it| it.digest() == stub.digest());
+        let is_own = state
+            .store
+            .peek_header(&target.data_key)
+            .is_some_and(|it| it.digest() == stub.digest());
         // One fetch brings a small collection in fewer round trips than its pages would take.
         let is_small = state.store.pages.replaces_rows() && !state.belongs_in_pages(&stub);
         let is_remote = !is_own && !is_small && stub.location().is_some_and(|it| it.rows != 0);
@@ -87,8 +89,10 @@ impl Step {
             return self.txn.calls.push_back(WideCall::Elements(key.clone()));
         };
         let pages = Arc::new(RemotePages::default());
-        let volume =
-            Volume::new(&Pager::new(Arc::<RemotePages>::clone(&pages), state.options.pages), prefix);
+        let volume = Volume::new(
+            &Pager::new(Arc::<RemotePages>::clone(&pages), state.options.pages),
+            prefix,
+        );
         entry.elements = Some(Box::new(Elements { pages, volume, rounds: 0 }));
         self.open(key, &stub);
     }

@@ -6,8 +6,8 @@ use moim_core::maps::SlabMap;
 use moim_core::ring::Slot;
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::wide::WideMessage;
-use moim_state::owners::{Owners, majority};
 use moim_state::node_state::NodeState;
+use moim_state::owners::{Owners, majority};
 
 /// A coordinator must lock its home within this many milliseconds. The home remembers a closed step
 /// for twice as long.
@@ -116,11 +116,13 @@ impl Watch {
 
     /// Whether every write of a merging step has reached its owners, and all of them can be asked.
     pub(super) fn is_settled(&self, owned: &[Slot], state: &NodeState) -> bool {
-        let margin_ms = u64::from(state.options.request_timeout_ms) + state.options.max_clock_skew_ms;
+        let margin_ms =
+            u64::from(state.options.request_timeout_ms) + state.options.max_clock_skew_ms;
         let is_complete = |ended: Hlc| {
             let partitions = owned.iter().map(|&slot| state.partitions_in_force().of(slot));
-            { partitions }
-                .all(|it| state.completeness.complete_until(it).millis() > ended.millis() + margin_ms)
+            { partitions }.all(|it| {
+                state.completeness.complete_until(it).millis() > ended.millis() + margin_ms
+            })
         };
         self.ended.is_some_and(is_complete)
             && state.placement.other_members().into_iter().all(|it| state.is_linked(it))
@@ -129,13 +131,15 @@ impl Watch {
 
 pub(super) fn owners_of(namespace: NamespaceId, slot: Slot, state: &NodeState) -> Owners {
     let Some(policy) = state.placement.policy(namespace) else { return Owners::new() };
-    let (mut owners, sets) = state.placement.owners_for(state.partitions_in_force().of(slot), policy);
+    let (mut owners, sets) =
+        state.placement.owners_for(state.partitions_in_force().of(slot), policy);
     owners.truncate(sets.in_force.into());
     owners
 }
 
 pub(super) fn is_first_linked_owner(namespace: NamespaceId, slot: Slot, state: &NodeState) -> bool {
-    owners_of(namespace, slot, state).into_iter().find(|&it| state.is_linked(it)) == Some(state.own())
+    owners_of(namespace, slot, state).into_iter().find(|&it| state.is_linked(it))
+        == Some(state.own())
 }
 
 /// Whether most owners of a slot are on this side of a split, or can be reached through a peer.

@@ -55,7 +55,8 @@ impl Transaction {
             partition: state.partitions_in_force().of(slot),
             namespace: self.terms.namespace,
         };
-        state.record()
+        state
+            .record()
             .is_some_and(|it| recoveries(it.version) > self.lock.recoveries || it.is_lost(place))
     }
 

@@ -85,7 +85,11 @@ impl Terms {
 
 /// The keys that a wait must name. A step finds the parts of only those keys that it reads. The leader may have adopted
 /// feature level 4 before this node.
-pub(super) fn named_for_parts<'key>(terms: Terms, key: &'key Bytes, state: &NodeState) -> &'key [Bytes] {
+pub(super) fn named_for_parts<'key>(
+    terms: Terms,
+    key: &'key Bytes,
+    state: &NodeState,
+) -> &'key [Bytes] {
     if state.placement.is_consistent(terms.namespace) { &[] } else { std::slice::from_ref(key) }
 }
 

@@ -9,7 +9,7 @@ use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::OpId;
 use moim_replication::quorums::{WideCall, WideEvent, WideReceiver};
 use moim_state::locks::parts::PartId;
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::delegation::Delegations;
 use super::parts::hot_keys::Contested;

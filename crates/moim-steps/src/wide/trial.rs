@@ -27,9 +27,9 @@ use super::state::Wide;
 use super::step::{STEP_BYTES, Step};
 use super::transaction::Phase;
 use super::work::{Mode, Work};
+use crate::executor::is_unchanged;
 use crate::preview::{self, Stored, Unstored};
 use crate::runner::{self, Edits, Run, Runner};
-use crate::executor::is_unchanged;
 
 /// After this many rounds of locks, a step commits its first programs if they lack nothing.
 const BATCH_ROUNDS_MAX: u32 = 6;

@@ -104,7 +104,10 @@ mod tests {
         assert_eq!(of_replica("use crate::{quorums, leases};"), 1);
         assert_eq!(of_replica("// as crate::quorums does"), 0);
         assert_eq!(found("steps", "fence/mod.rs", "use moim_replication::replica::Work;"), 1);
-        assert_eq!(found("node", "salvage_merge/mod.rs", "crate::salvage_merge::f(crate::node::Node);"), 1);
+        assert_eq!(
+            found("node", "salvage_merge/mod.rs", "crate::salvage_merge::f(crate::node::Node);"),
+            1
+        );
         assert_eq!(found("node", "node/inputs.rs", "use moim_steps::fence::Fence;"), 0);
     }
 

@@ -166,7 +166,8 @@ impl ChunkRead {
         } else {
             answered.map(|(_, complete)| *complete).max()
         };
-        if let Some((key, copy)) = self.join_keys(complete.unwrap_or(Hlc::ZERO), state.now.wall_ms) {
+        if let Some((key, copy)) = self.join_keys(complete.unwrap_or(Hlc::ZERO), state.now.wall_ms)
+        {
             let Some(copy) = copy else {
                 let missing = std::iter::once((state.own(), ReplicaError::CatchUp));
                 return NextAction::Finish(moim_state::admitted::unavailable(

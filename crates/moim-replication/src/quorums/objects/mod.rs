@@ -32,7 +32,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::objects::{Answer, Part, Query, Question};
 use moim_protocol::target::Target;
 use moim_state::admitted::unavailable;
-use moim_state::node_state::{Task, Timer, NodeState};
+use moim_state::node_state::{NodeState, Task, Timer};
 
 use self::chunk::ChunkRead;
 use self::silence::Silence;

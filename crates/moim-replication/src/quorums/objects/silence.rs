@@ -22,7 +22,11 @@ pub(super) struct Silence {
 }
 
 impl Silence {
-    pub(super) fn new(admitted: &AdmittedRequest, allow_incomplete: bool, state: &NodeState) -> Self {
+    pub(super) fn new(
+        admitted: &AdmittedRequest,
+        allow_incomplete: bool,
+        state: &NodeState,
+    ) -> Self {
         let is_careless = state.has_bug(Mutation::BackupToleratesSilence);
         Self {
             failed: Vec::new(),
@@ -73,7 +77,8 @@ impl Silence {
         if !is_incomplete || self.allow_incomplete {
             return Ok(Coverage { silent, is_incomplete });
         }
-        let all = machines(super::members(state).filter(|&node| self.may_hold(node, owners)), state);
+        let all =
+            machines(super::members(state).filter(|&node| self.may_hold(node, owners)), state);
         let counts = (all.saturating_sub(self.acknowledgements - 1), all.saturating_sub(silent));
         Err(unavailable(Intent::Read, admitted.w, counts, missing))
     }

@@ -17,7 +17,7 @@ use moim_protocol::rule::WideRule;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::fence_tasks::{FenceTask, RecoveryRef, Ticket};
-use moim_state::node_state::{Task, NodeState};
+use moim_state::node_state::{NodeState, Task};
 
 use super::Quorums;
 use super::notifying::Notifying;
@@ -177,8 +177,9 @@ impl Quorums {
                 }
             }
             origin => {
-                let has_deadlines = object
-                    .is_some_and(|it| moim_state::node_state::field_deadline_ms(&it.header).is_some());
+                let has_deadlines = object.is_some_and(|it| {
+                    moim_state::node_state::field_deadline_ms(&it.header).is_some()
+                });
                 let begun_ms = if has_deadlines { wall_ms } else { 0 };
                 let found = Found { from_disk, begun_ms, ..state.store.found(object, wall_ms) };
                 self.finish(origin, Outcome::Found(found), state);

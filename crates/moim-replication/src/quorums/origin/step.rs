@@ -10,8 +10,8 @@ use moim_protocol::api::{BatchId, Outcome};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::fence_tasks::OwnCopy;
-use moim_state::owners::Owners;
 use moim_state::node_state::NodeState;
+use moim_state::owners::Owners;
 
 use super::Origin;
 use crate::quorums::Quorums;

@@ -152,7 +152,10 @@ impl Replica {
             Reservation::for_fetch(bytes, state.options.cache_bytes),
             self.collection_transfers.keys.get(key)?,
         );
-        self.collection_transfers.room.reserve(key, memory, false, state.now.mono_ms).then_some(())?;
+        self.collection_transfers
+            .room
+            .reserve(key, memory, false, state.now.mono_ms)
+            .then_some(())?;
         let own = held.and_then(Header::large).and_then(|it| state.store.large.find(it.digest()));
         let mut mirroring =
             Mirroring::new(source, Mirror::new(start, stub), own.filter(|it| !it.is_paged()));
@@ -259,7 +262,11 @@ impl Replica {
             return Ok(None);
         }
         let position = if let Goal::Fetch(it) = &build.goal {
-            it.report_progress(&catch_up.target, self.collection_transfers.progress.furthest(key), state);
+            it.report_progress(
+                &catch_up.target,
+                self.collection_transfers.progress.furthest(key),
+                state,
+            );
             it.mirror.confirmed()
         } else {
             build.draft().work_bytes
@@ -275,7 +282,9 @@ impl Replica {
     }
 
     fn finish_build(&mut self, key: &Bytes, built: Collection, state: &mut NodeState) {
-        let Some(Transfer::Build(build)) = self.collection_transfers.end(key, state) else { return };
+        let Some(Transfer::Build(build)) = self.collection_transfers.end(key, state) else {
+            return;
+        };
         self.collection_transfers.progress.succeed(key, Source::Peer);
         match build.goal {
             Goal::Fetch(_) => {

@@ -78,7 +78,12 @@ impl Conversion {
 
 impl Replica {
     /// Notes the state that this node stores as rows, and starts its conversion if it belongs in pages.
-    pub(super) fn begin_conversion(&mut self, key: &Bytes, rows: &Collection, state: &mut NodeState) {
+    pub(super) fn begin_conversion(
+        &mut self,
+        key: &Bytes,
+        rows: &Collection,
+        state: &mut NodeState,
+    ) {
         if let Some(conversion) = &mut self.collection_transfers.conversion {
             if conversion.key == key {
                 conversion.latest = rows.clone();
@@ -100,7 +105,9 @@ impl Replica {
     pub(super) fn advance_conversion(&mut self, state: &mut NodeState) {
         let Some(conversion) = &mut self.collection_transfers.conversion else { return };
         // A transfer of the same key uses its staged versions too.
-        if self.collection_transfers.keys.contains_key(&conversion.key) || self.loads.has(&conversion.key) {
+        if self.collection_transfers.keys.contains_key(&conversion.key)
+            || self.loads.has(&conversion.key)
+        {
             self.collection_transfers.tick_within(super::TICK_MS, state);
         } else if is_disk_behind(state) || conversion.advance(state) {
             self.collection_transfers.tick_within(1, state);

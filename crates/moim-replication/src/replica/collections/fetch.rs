@@ -58,11 +58,19 @@ pub(super) struct Request {
 
 impl Request {
     pub(super) fn new(state: &mut NodeState) -> Self {
-        Self { op: state.next_op(), first_mono_ms: state.now.mono_ms, last_mono_ms: state.now.mono_ms }
+        Self {
+            op: state.next_op(),
+            first_mono_ms: state.now.mono_ms,
+            last_mono_ms: state.now.mono_ms,
+        }
     }
 
     /// Returns whether the caller must send it again now. Fails if the source has been silent for too long.
-    pub(super) fn is_due(&mut self, source: NodeId, state: &NodeState) -> Result<bool, ReplicaError> {
+    pub(super) fn is_due(
+        &mut self,
+        source: NodeId,
+        state: &NodeState,
+    ) -> Result<bool, ReplicaError> {
         let now_ms = state.now.mono_ms;
         if now_ms
             >= self.first_mono_ms + if state.can_supply(source) { CHUNK_MS } else { UNREACHABLE_MS }
@@ -281,11 +289,18 @@ impl Replica {
             Some(PageResult::More | PageResult::Unaccounted) => {
                 fetch.ask_next(target, state);
                 let rank = fetch.assembly.next_rank() as u64;
-                return self.collection_transfers.progress.note(key, Source::Peer, rank, state.now.mono_ms);
+                return self.collection_transfers.progress.note(
+                    key,
+                    Source::Peer,
+                    rank,
+                    state.now.mono_ms,
+                );
             }
             Some(PageResult::Complete) => {}
         }
-        let Some(Transfer::Fetch(fetch)) = self.collection_transfers.end(key, state) else { return };
+        let Some(Transfer::Fetch(fetch)) = self.collection_transfers.end(key, state) else {
+            return;
+        };
         let added_bytes = fetch.assembly.added_bytes();
         let Some(whole) = state.store.large.finish(fetch.assembly) else {
             return self.fail_transfer(key, ReplicaError::CatchUp, state);

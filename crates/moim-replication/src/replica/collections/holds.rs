@@ -80,7 +80,12 @@ impl Holds {
 
 impl Replica {
     /// Handles a coordinator's request to get a collection into memory.
-    pub(super) fn on_load_request(&mut self, asker: Asker, request: &LoadRequest, state: &mut NodeState) {
+    pub(super) fn on_load_request(
+        &mut self,
+        asker: Asker,
+        request: &LoadRequest,
+        state: &mut NodeState,
+    ) {
         let (target, wanted) = match Self::admit_load(request, state) {
             Ok(admitted) => admitted,
             Err(why) => return Self::refuse_write(asker, why, state),
@@ -117,7 +122,13 @@ impl Replica {
     }
 
     /// Holds the states that a write of `wanted` needs, which are in memory, and tells the coordinator.
-    pub(super) fn hold(&mut self, asker: Asker, key: &Bytes, wanted: Collection, state: &mut NodeState) {
+    pub(super) fn hold(
+        &mut self,
+        asker: Asker,
+        key: &Bytes,
+        wanted: Collection,
+        state: &mut NodeState,
+    ) {
         let large = &state.store.large;
         let own = state.store.peek_header(key).and_then(|held| large.find(held.large()?.digest()));
         let wanted = large.find(wanted.digest()).unwrap_or(wanted);
@@ -126,7 +137,9 @@ impl Replica {
             self.begin_conversion(key, rows, state);
         }
         let until_mono_ms = (asker.until_mono_ms + RETRY_MS).min(state.now.mono_ms + HOLD_MS_MAX);
-        self.collection_transfers.holds.insert(key, Hold { op: Some(asker.op), wanted, own, until_mono_ms });
+        self.collection_transfers
+            .holds
+            .insert(key, Hold { op: Some(asker.op), wanted, own, until_mono_ms });
         self.collection_transfers.tick_within(RETRY_MS, state);
         let reply = Message::WriteReply { op: asker.op, result: WriteResult::Stored };
         state.send(asker.node, NOTHING, reply);
@@ -135,14 +148,25 @@ impl Replica {
     /// Releases a collection whose step has not written it.
     pub(super) fn on_release(&mut self, op: OpId, at: (NamespaceId, &[u8]), state: &mut NodeState) {
         let Some(Target { data_key, .. }) = state.placement.locate(at.0, at.1) else { return };
-        if self.collection_transfers.holds.by_key.get(&data_key).is_some_and(|hold| hold.op == Some(op)) {
+        if self
+            .collection_transfers
+            .holds
+            .by_key
+            .get(&data_key)
+            .is_some_and(|hold| hold.op == Some(op))
+        {
             self.release_hold(&data_key, state);
         }
     }
 
     /// Releases a collection when its write is stored. A repair that only brings the copy up to date does not release it.
     /// A write of too many rows also starts their conversion.
-    pub(in crate::replica) fn note_stored(&mut self, key: &Bytes, new: &Header, state: &mut NodeState) {
+    pub(in crate::replica) fn note_stored(
+        &mut self,
+        key: &Bytes,
+        new: &Header,
+        state: &mut NodeState,
+    ) {
         if let Some(rows) = new.large().filter(|it| it.is_resident()) {
             self.begin_conversion(key, rows, state);
         }

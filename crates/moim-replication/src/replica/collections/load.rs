@@ -13,8 +13,8 @@ use moim_core::object::paged::{Allowance, Miss};
 use moim_core::object::{AddedRow, Assembly, Collection, Header, RowName};
 use moim_protocol::api::{Effect, ListedPage, ReadId};
 use moim_protocol::keyspace;
-use moim_state::store::ChangedRows;
 use moim_state::node_state::NodeState;
+use moim_state::store::ChangedRows;
 use moim_storage::Family;
 
 use super::Transfer;
@@ -232,7 +232,8 @@ impl Replica {
         let Some(Transfer::Load(load)) = self.collection_transfers.end(key, state) else { return };
         state.store.unwatch_rows(&load.prefix);
         let is_complete = matches!(added, Added::Complete);
-        if let Some(whole) = is_complete.then(|| state.store.large.finish(load.assembly)).flatten() {
+        if let Some(whole) = is_complete.then(|| state.store.large.finish(load.assembly)).flatten()
+        {
             return self.keep_loaded(key, whole, state);
         }
         state.stats.undecodable += u64::from(is_complete);
@@ -247,7 +248,8 @@ impl Replica {
         state.stats.collections_loaded += 1;
         state.store.large.keep_stored(key, &whole);
         self.collection_transfers.progress.succeed(key, Source::Disk);
-        let first = self.collection_transfers.keys.get(key).and_then(|catch_up| catch_up.jobs.front());
+        let first =
+            self.collection_transfers.keys.get(key).and_then(|catch_up| catch_up.jobs.front());
         if first.is_some_and(|job| job.until_mono_ms <= state.now.mono_ms) {
             self.collection_transfers.holds.hold_for_retry(key, whole, state.now.mono_ms);
         }

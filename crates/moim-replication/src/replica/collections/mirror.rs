@@ -56,7 +56,11 @@ impl Mirroring {
     }
 
     /// Repeats a request that may have been lost, or gives up.
-    pub(super) fn watch(&mut self, target: &Target, state: &mut NodeState) -> Result<(), ReplicaError> {
+    pub(super) fn watch(
+        &mut self,
+        target: &Target,
+        state: &mut NodeState,
+    ) -> Result<(), ReplicaError> {
         if let Some(request) = &mut self.request
             && request.is_due(self.source, state)?
         {
@@ -89,7 +93,11 @@ impl Mirroring {
         let bytes =
             self.mirror.confirmed().saturating_sub(furthest) * (size.bytes / size.elements.max(1));
         if completeness.is_receiving(target.partition) {
-            completeness.refill.iter_mut().chain(&mut completeness.moving).for_each(|it| it.add_bytes(bytes));
+            completeness
+                .refill
+                .iter_mut()
+                .chain(&mut completeness.moving)
+                .for_each(|it| it.add_bytes(bytes));
         }
     }
 

@@ -44,7 +44,7 @@ use moim_protocol::api::{ReadId, ReplicaError};
 use moim_protocol::message::{CatchUpMessage, OpId};
 use moim_protocol::status::TransferView;
 use moim_protocol::target::{Asker, Target};
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 
 use super::{Replica, Work};
 use fetch::{Fetch, Interrupted};
@@ -162,7 +162,13 @@ impl CollectionTransfers {
     }
 
     /// Starts a transfer whose memory has been reserved.
-    fn begin(&mut self, key: &Bytes, transfer: Transfer, memory: Reservation, state: &mut NodeState) {
+    fn begin(
+        &mut self,
+        key: &Bytes,
+        transfer: Transfer,
+        memory: Reservation,
+        state: &mut NodeState,
+    ) {
         let catch_up = self.keys.get_mut(key).expect("a job has asked for the transfer");
         catch_up.transfer = Some((transfer, memory));
         self.make_room(key, state);
@@ -255,17 +261,18 @@ impl Replica {
             return self.resume_job(target, job, Err(ReplicaError::Overloaded), state);
         }
         self.collection_transfers.waiting_bytes += bytes;
-        let catch_up = self.collection_transfers.keys.entry(target.data_key.clone()).or_insert_with(|| {
-            state.store.pin(&target.data_key);
-            CatchUp {
-                target: target.clone(),
-                jobs: VecDeque::new(),
-                transfer: None,
-                is_advancing: false,
-                is_unreadable: false,
-                was_outdated: false,
-            }
-        });
+        let catch_up =
+            self.collection_transfers.keys.entry(target.data_key.clone()).or_insert_with(|| {
+                state.store.pin(&target.data_key);
+                CatchUp {
+                    target: target.clone(),
+                    jobs: VecDeque::new(),
+                    transfer: None,
+                    is_advancing: false,
+                    is_unreadable: false,
+                    was_outdated: false,
+                }
+            });
         catch_up.jobs.push_back(job);
         let is_first = catch_up.jobs.len() == 1;
         self.collection_transfers.tick_within(TICK_MS, state);
@@ -394,9 +401,16 @@ impl Replica {
     }
 
     /// Fails all jobs of a key whose header could not be read.
-    pub(super) fn refuse_catch_up(&mut self, key: &Bytes, why: &ReplicaError, state: &mut NodeState) {
+    pub(super) fn refuse_catch_up(
+        &mut self,
+        key: &Bytes,
+        why: &ReplicaError,
+        state: &mut NodeState,
+    ) {
         let is_idle = |it: &&CatchUp| it.transfer.is_none() && !it.is_advancing;
-        let Some(catch_up) = self.collection_transfers.keys.get(key).filter(is_idle) else { return };
+        let Some(catch_up) = self.collection_transfers.keys.get(key).filter(is_idle) else {
+            return;
+        };
         for _ in 0..catch_up.jobs.len() {
             self.end_job(key, Err(why.clone()), state);
         }
@@ -429,7 +443,8 @@ impl Replica {
             }
         }
         self.advance_conversion(state);
-        let CollectionTransfers { keys, lent, room, holds, interrupted, progress, .. } = &self.collection_transfers;
+        let CollectionTransfers { keys, lent, room, holds, interrupted, progress, .. } =
+            &self.collection_transfers;
         let is_empty = holds.is_empty() && interrupted.is_empty() && progress.is_empty();
         if !keys.is_empty() || !lent.is_empty() {
             self.collection_transfers.tick_within(TICK_MS, state);

@@ -8,7 +8,7 @@ use moim_protocol::api::ReplicaError;
 use moim_protocol::message::OpId;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::node_state::{Task, NodeState};
+use moim_state::node_state::{NodeState, Task};
 
 use super::{Job, JobResult, Waiter};
 use crate::replica::{Replica, Work};
@@ -124,8 +124,12 @@ impl Replica {
             return None;
         }
         let waiters = |target: &Target| {
-            let jobs =
-                self.collection_transfers.keys.get(&target.data_key).into_iter().flat_map(|it| &it.jobs);
+            let jobs = self
+                .collection_transfers
+                .keys
+                .get(&target.data_key)
+                .into_iter()
+                .flat_map(|it| &it.jobs);
             jobs.filter(|job| matches!(job.need, Need::Join(_))).map(|job| &job.waiter)
         };
         let is_own_write = |waiter: &Waiter| matches!(waiter, Waiter::Work(work) if matches!(**work, Work::Join { asker, .. } if asker.node == node));

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use moim_core::object::{Collection, Header};
 use moim_protocol::api::{DiskRoom, Effect, ListedPage, ReadId, ReplicaError};
 use moim_protocol::keyspace;
-use moim_state::node_state::{Purpose, NodeState};
+use moim_state::node_state::{NodeState, Purpose};
 use moim_storage::Family;
 
 use super::progress::Source;
@@ -83,8 +83,18 @@ impl Replica {
             match state.check_room(&Header::Collection(whole.clone()), bytes, Purpose::WriteBack) {
                 Ok(()) => {
                     state.store.write_rows(|rows, out| rows.begin_staging(key, whole.clone(), out));
-                    self.collection_transfers.begin(key, Transfer::Staging(whole), Reservation::NONE, state);
-                    self.collection_transfers.progress.note(key, Source::Peer, 0, state.now.mono_ms);
+                    self.collection_transfers.begin(
+                        key,
+                        Transfer::Staging(whole),
+                        Reservation::NONE,
+                        state,
+                    );
+                    self.collection_transfers.progress.note(
+                        key,
+                        Source::Peer,
+                        0,
+                        state.now.mono_ms,
+                    );
                     return self.stage(key, state);
                 }
                 Err(_) if is_read => {}
@@ -106,7 +116,12 @@ impl Replica {
             return self.collection_transfers.tick_within(1, state);
         } else if !state.store.write_rows(|rows, writes| rows.stage(key, limits, writes)) {
             // Staging never repeats a chunk, so the time can stand for its position.
-            self.collection_transfers.progress.note(key, Source::Peer, state.now.mono_ms, state.now.mono_ms);
+            self.collection_transfers.progress.note(
+                key,
+                Source::Peer,
+                state.now.mono_ms,
+                state.now.mono_ms,
+            );
             return self.collection_transfers.tick_within(1, state);
         }
         self.collection_transfers.progress.succeed(key, Source::Peer);

@@ -22,8 +22,12 @@ impl Replica {
         state: &mut NodeState,
     ) {
         let digest = stub_of(request.wanted.clone()).map(|wanted| wanted.digest());
-        let lent = |digest| self.collection_transfers.lent.get(&digest).map(|(collection, _)| collection.clone());
-        if let Some(collection) = digest.and_then(|it| lent(it).or_else(|| state.store.large.find(it))) {
+        let lent = |digest| {
+            self.collection_transfers.lent.get(&digest).map(|(collection, _)| collection.clone())
+        };
+        if let Some(collection) =
+            digest.and_then(|it| lent(it).or_else(|| state.store.large.find(it)))
+        {
             return self.supply(asker, &request, (collection, NOTHING), state);
         }
         match state.placement.locate(request.namespace, &request.key) {

@@ -11,8 +11,8 @@ use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::status::background::Reason;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
+use moim_state::node_state::{NodeState, Timer};
 use moim_state::rate_limiter::Grant;
-use moim_state::node_state::{Timer, NodeState};
 use moim_storage::{Family, Write};
 
 use super::Delivery;

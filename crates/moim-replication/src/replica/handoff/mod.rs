@@ -46,7 +46,7 @@ use moim_protocol::mutations::{Mutation, PageMutation};
 use moim_protocol::status::{NodeStats, WriteRetryView};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::{Asker, Target};
-use moim_state::node_state::{NOTHING, Purpose, Timer, NodeState};
+use moim_state::node_state::{NOTHING, NodeState, Purpose, Timer};
 use moim_storage::{Family, Write};
 
 use super::{Replica, Work};
@@ -162,7 +162,8 @@ impl Replica {
     fn hints_moved(&self, before: u64, state: &NodeState) -> Vec<Bytes> {
         let deleted = state.placement.deleted().filter(|(_, since)| *since > before);
         let deleted: Vec<_> = deleted.map(|(namespace, _)| namespace).collect();
-        let partitions = state.placement.ring().into_iter().flat_map(|ring| ring.partitions().all());
+        let partitions =
+            state.placement.ring().into_iter().flat_map(|ring| ring.partitions().all());
         let mut keys = Vec::new();
         for partition in partitions {
             // Giving up on a member may change no owners, but hints must stop waiting for it.
@@ -213,7 +214,13 @@ impl Replica {
     }
 
     /// Handles an owner's reply to a hint or write retry.
-    pub fn on_delivery(&mut self, from: NodeId, id: OpId, result: &WriteResult, state: &mut NodeState) {
+    pub fn on_delivery(
+        &mut self,
+        from: NodeId,
+        id: OpId,
+        result: &WriteResult,
+        state: &mut NodeState,
+    ) {
         if self.sent.get(&id).is_none_or(|sent| sent.owner() != from) {
             return self.on_removal_reply(id, result, state);
         }

@@ -29,7 +29,7 @@ use moim_protocol::options::Options;
 use moim_protocol::status::{NodeStats, WriteRetryView};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::node_state::{Timer, NodeState};
+use moim_state::node_state::{NodeState, Timer};
 use moim_storage::Reclaim;
 
 use super::Delivery;
@@ -515,7 +515,12 @@ impl Replica {
         self.offer_write_retries(node, state);
     }
 
-    pub(crate) fn write_retry_failed(&mut self, node: NodeId, retry: RetryId, state: &mut NodeState) {
+    pub(crate) fn write_retry_failed(
+        &mut self,
+        node: NodeId,
+        retry: RetryId,
+        state: &mut NodeState,
+    ) {
         let wait_ms = self.write_retries.failed(node, retry, &state.options);
         self.offer_later(node, wait_ms, state);
     }

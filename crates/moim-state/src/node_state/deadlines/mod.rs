@@ -30,7 +30,7 @@ use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_storage::{Family, Write};
 
-use super::{Timer, NodeState};
+use super::{NodeState, Timer};
 use announced::{Announced, RECENT_MS};
 use window::Window;
 

@@ -62,7 +62,12 @@ impl WakeUps {
     }
 
     /// Notes the keys in which the blocking commands of a wide step have found nothing.
-    pub fn note_keys(&mut self, namespace: NamespaceId, keys: &[(Bytes, NodeId)], state: &NodeState) {
+    pub fn note_keys(
+        &mut self,
+        namespace: NamespaceId,
+        keys: &[(Bytes, NodeId)],
+        state: &NodeState,
+    ) {
         for (key, node) in keys {
             self.age(state.now.mono_ms);
             self.current.insert((WaitedKeyHash::of(namespace, key), *node));
@@ -70,7 +75,12 @@ impl WakeUps {
     }
 
     /// How many programs of a pipeline may run before blocked clients must get a turn.
-    pub fn runnable(&self, namespace: NamespaceId, programs: &[Program], state: &NodeState) -> usize {
+    pub fn runnable(
+        &self,
+        namespace: NamespaceId,
+        programs: &[Program],
+        state: &NodeState,
+    ) -> usize {
         if (self.current.is_empty() && self.previous.is_empty())
             || !state.keeps(Safeguard::WaitersFirst)
         {

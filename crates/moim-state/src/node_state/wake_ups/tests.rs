@@ -21,7 +21,12 @@ fn note(wake_ups: &mut WakeUps, node: u64, reply: &'static str, state: &NodeStat
     );
 }
 
-fn woken(wake_ups: &mut WakeUps, namespace: u32, key: &'static str, state: &mut NodeState) -> Vec<u64> {
+fn woken(
+    wake_ups: &mut WakeUps,
+    namespace: u32,
+    key: &'static str,
+    state: &mut NodeState,
+) -> Vec<u64> {
     wake_ups.wake(NamespaceId(namespace), [Bytes::from(key)].iter(), state);
     let receiver = |effect| if let Effect::Send(node, _) = effect { Some(node.0) } else { None };
     state.effects.drain(..).filter_map(receiver).collect()

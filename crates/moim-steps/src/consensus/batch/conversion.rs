@@ -14,8 +14,8 @@ use moim_protocol::consensus::RowWrite;
 use moim_protocol::keyspace;
 use moim_protocol::mutations::{Mutation, PageMutation};
 use moim_protocol::stored::StoredObject;
-use moim_state::pages;
 use moim_state::node_state::NodeState;
+use moim_state::pages;
 
 use super::keys::Key;
 use super::{BYTES_MAX, Batch};
@@ -110,7 +110,8 @@ impl Batch {
     fn delete_unfinished(&mut self, state: &mut NodeState) -> bool {
         let is_kept = state.has_bug(Mutation::Pages(PageMutation::UnfinishedConversionKept));
         let mut root_of = |id: u128| {
-            state.store
+            state
+                .store
                 .pages
                 .volume(&keyspace::group_row(self.place, &id.to_be_bytes()))
                 .read(Name::Root)
@@ -146,7 +147,11 @@ impl Batch {
         }))
     }
 
-    fn continue_conversion(&mut self, mut running: Box<Running>, state: &mut NodeState) -> Conversion {
+    fn continue_conversion(
+        &mut self,
+        mut running: Box<Running>,
+        state: &mut NodeState,
+    ) -> Conversion {
         let Some(slot) = self.keys.get_mut(&running.key) else { return self.abandon(&running) };
         match slot.convertible(state) {
             Some(current) if current.digest() == running.latest.digest() => {}

@@ -13,8 +13,8 @@ use moim_protocol::consensus::{LoggedChange, LoggedKind};
 use moim_protocol::keyspace::LOGGED_SERIAL;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::store::CacheLookup;
 use moim_state::node_state::NodeState;
+use moim_state::store::CacheLookup;
 use moim_storage::Family;
 
 use super::Batch;
@@ -292,7 +292,13 @@ impl Batch {
     }
 
     /// Stores a collection as the work of one writer, which is named after the key and the stamp that created it.
-    fn set_collection(&mut self, key: &[u8], stamp: Hlc, contents: Contents, state: &mut NodeState) {
+    fn set_collection(
+        &mut self,
+        key: &[u8],
+        stamp: Hlc,
+        contents: Contents,
+        state: &mut NodeState,
+    ) {
         let Some(slot) = self.keys.get(key) else { return };
         let held = slot.header().filter(|_| !contents.is_new());
         let kept = match held {

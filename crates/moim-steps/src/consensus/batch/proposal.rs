@@ -13,8 +13,8 @@ use moim_protocol::keyspace;
 use moim_protocol::pubsub::Publication;
 use moim_protocol::rule::Safeguard;
 use moim_protocol::wire::FRAME_BYTES_MAX;
-use moim_state::pages;
 use moim_state::node_state::NodeState;
+use moim_state::pages;
 
 use super::Batch;
 use super::expiry::deadline_ms;
@@ -45,7 +45,11 @@ pub(in crate::consensus) struct Proposal {
 
 impl Batch {
     /// Adds the deletion of some garbage, if the batch makes an entry in any case.
-    pub(in crate::consensus) fn collect_garbage(&mut self, garbage: &mut Garbage, state: &mut NodeState) {
+    pub(in crate::consensus) fn collect_garbage(
+        &mut self,
+        garbage: &mut Garbage,
+        state: &mut NodeState,
+    ) {
         if self.needs_entry {
             let volumes = self.written_volumes();
             let changed = self.keys.values().filter(|slot| slot.is_changed);

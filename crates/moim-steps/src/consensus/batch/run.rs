@@ -159,7 +159,14 @@ impl Batch {
         is_switching.then_some(Answer::Rejected(Failure::NotReady(NotReady::Switching)))
     }
 
-    fn run_watch(&mut self, waiter: Waiter, key: &[u8], mut watch: Watch, log: &Log, state: &NodeState) {
+    fn run_watch(
+        &mut self,
+        waiter: Waiter,
+        key: &[u8],
+        mut watch: Watch,
+        log: &Log,
+        state: &NodeState,
+    ) {
         let has_waited = waiter.has_waited && !self.is_local;
         if has_waited {
             watch.after = watch.after.max(Some(waiter.submission.stamp));
@@ -220,8 +227,12 @@ impl Batch {
                 scripts,
                 cx,
             )?,
-            _ if self.meets_lock(key, cx.state) || !self.expire_for_command(key, cx) => return None,
-            Action::Put { value, expiry, .. } => self.write(Some((value, *expiry)), scope, cx.state),
+            _ if self.meets_lock(key, cx.state) || !self.expire_for_command(key, cx) => {
+                return None;
+            }
+            Action::Put { value, expiry, .. } => {
+                self.write(Some((value, *expiry)), scope, cx.state)
+            }
             Action::Delete { .. } => self.write(None, scope, cx.state),
             Action::Consistent(operation) => match &**operation {
                 Operation::WriteIf { value, condition } => {
@@ -500,8 +511,9 @@ impl Batch {
             ..Runner::new(self.now_ms(), Edits::Replacing)
         };
         let mut wanted = std::mem::take(&mut self.wanted);
-        let is_unchanged =
-            |it: &Watched, key: &Bytes, state: &NodeState| self.is_unchanged(it, key, scope.log, state);
+        let is_unchanged = |it: &Watched, key: &Bytes, state: &NodeState| {
+            self.is_unchanged(it, key, scope.log, state)
+        };
         let run = runner.run(work, (keys, &mut wanted), &is_unchanged, scripts, cx.state);
         self.wanted = wanted;
         run

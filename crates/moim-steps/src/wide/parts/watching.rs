@@ -43,7 +43,8 @@ fn update_outlook(id: &PartId, watch: &Watch, state: &mut NodeState) {
     let (namespace, anchor) = (id.0, Slot::of_key(&id.1));
     // A coordinator that cannot reach the part's leader may keep trying for a minute.
     let oldest_ms = GUARD_TIMEOUTS * u64::from(state.options.request_timeout_ms);
-    let is_overdue = watch.is_overdue(state) || watch.since_mono_ms + oldest_ms <= state.now.mono_ms;
+    let is_overdue =
+        watch.is_overdue(state) || watch.since_mono_ms + oldest_ms <= state.now.mono_ms;
     let is_full = || state.has_full_disk(owners_of(namespace, anchor, state).into_iter());
     let outlook = match () {
         () if !has_majority(namespace, anchor, state) || (is_overdue && is_full()) => {

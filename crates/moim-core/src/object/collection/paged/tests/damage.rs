@@ -5,7 +5,10 @@ use super::super::super::{DamagedCopies, MergeProgress};
 use super::*;
 
 /// Merges copies of one state that have these rows. Returns the stored result, and the most pages of one spill.
-pub(super) fn salvage_merge(stub: &Collection, sources: &[BTreeMap<Bytes, Bytes>]) -> (Collection, usize) {
+pub(super) fn salvage_merge(
+    stub: &Collection,
+    sources: &[BTreeMap<Bytes, Bytes>],
+) -> (Collection, usize) {
     let (rows, mut copies, mut spilled_max) = (Arc::<Rows>::default(), DamagedCopies::default(), 0);
     let volume = Volume::new(&Pager::new(Arc::<Rows>::clone(&rows), Shape::TINY), Bytes::new());
     copies.write_to(PagedVersion::empty(Arc::clone(&volume)));
