@@ -256,7 +256,7 @@ impl Node {
             Message::Gossip(entries) => self.on_gossip(from, entries),
             Message::Unsupported { op } => self.on_unsupported(from, op),
             Message::Unknown { op: Some(op) } => {
-                state.send_plain(from, Message::Unsupported { op })
+                state.send_plain(from, Message::Unsupported { op });
             }
             Message::Complete { until } => self.stability.on_complete(from, until, state),
             Message::Pong | Message::Unknown { op: None } => {}

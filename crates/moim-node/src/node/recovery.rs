@@ -52,7 +52,7 @@ impl Node {
                 }
             }
             RecoveryMessage::Chunk(op, chunk) => {
-                self.salvage_merge.on_chunk(from, op, chunk, state)
+                self.salvage_merge.on_chunk(from, op, chunk, state);
             }
         }
     }
@@ -75,7 +75,7 @@ impl Node {
                 consensus.replace_damaged_keys(place, source, state);
             }
             Some(Action::Adopt(place, group_state)) => {
-                consensus.adopt_merged_keys(place, group_state, state)
+                consensus.adopt_merged_keys(place, group_state, state);
             }
             None => {}
         }

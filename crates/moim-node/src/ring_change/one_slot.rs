@@ -229,7 +229,7 @@ impl Check {
             match ranges.last() {
                 None => *self = Self::Done(true),
                 Some(range) if state.may_list() => {
-                    *read = Some(state.list(range.clone(), PAGE_KEYS))
+                    *read = Some(state.list(range.clone(), PAGE_KEYS));
                 }
                 Some(_) => {}
             }

@@ -45,7 +45,7 @@ impl Delivery {
             Request { namespace: place.namespace, key, action, r, w: r, timeout_ms: None };
         match self.admit_recovery(recovery, &request, state) {
             Some(job) if job.admitted.has_fenced_steps() => {
-                self.begin_attempts(job, request, state)
+                self.begin_attempts(job, request, state);
             }
             // The namespace's steps merge now, so they latch nothing.
             Some(_) => state.queue_fence(FenceTask::Recovered(recovery, true)),

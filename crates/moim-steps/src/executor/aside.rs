@@ -63,7 +63,7 @@ impl Queues {
         state: &mut NodeState,
     ) -> Option<Box<Step>> {
         let is_slow = |since_ms| since_ms + DEFERRED_MS <= state.now.mono_ms;
-        let has_others = || step.pending.len() > 1 || !self.queues[&step.queue].waiting.is_empty();
+        let has_others = || step.pending.len() > 1 || !self.by_id[&step.queue].waiting.is_empty();
         if !step.kind.is_fenced()
             || step.has_results
             || !step.loads.deferred_mono_ms.is_some_and(is_slow)
@@ -72,7 +72,7 @@ impl Queues {
             return Some(step);
         }
         let is_needed = |&&at: &&usize| {
-            step.pending.front().is_some_and(|it| it.names(step.step_keys[at].target.key()))
+            step.pending.front().is_some_and(|it| it.names(step.key_reads[at].target.key()))
         };
         let large = &step.loads.large;
         let at = large.iter().find(is_needed).or_else(|| large.last()).copied().unwrap_or(0);
@@ -82,7 +82,7 @@ impl Queues {
 
     fn put_aside(&mut self, mut step: Box<Step>, at: usize, state: &mut NodeState) {
         let key = step.target_at(at).shared_key();
-        let queue = self.queues.get_mut(&step.queue).expect("a step has a queue");
+        let queue = self.by_id.get_mut(&step.queue).expect("a step has a queue");
         let has_begun = step.rounds > 0 || step.loads.deferred_mono_ms.is_some();
         let finder = step.pending.pop_front_if(|it| has_begun || !it.wanted.is_empty());
         let (mut staying, others): (VecDeque<_>, VecDeque<_>) =
@@ -104,7 +104,7 @@ impl Queues {
         quorums: &mut Quorums,
         state: &mut NodeState,
     ) {
-        let Some(queue) = self.queues.get_mut(&id) else { return };
+        let Some(queue) = self.by_id.get_mut(&id) else { return };
         let pager = &state.store.pages.pager;
         let is_deferred = |aside: &Aside| aside.step.loads.deferred_mono_ms.is_some();
         let is_ready = |aside: &mut Aside| {
@@ -128,7 +128,7 @@ impl Queues {
         quorums: &mut Quorums,
         state: &mut NodeState,
     ) {
-        let Some(queue) = self.queues.get_mut(&id) else { return };
+        let Some(queue) = self.by_id.get_mut(&id) else { return };
         let (now_ms, mut late) = (state.now.mono_ms, Vec::new());
         for aside in queue.aside.iter_mut().filter(|aside| aside.until_mono_ms <= now_ms) {
             let is_slow = state.has_slow_fetch(aside.step.admitted.target.place());
@@ -164,7 +164,7 @@ impl Queues {
         quorums: &mut Quorums,
         state: &mut NodeState,
     ) {
-        let Some(queue) = self.queues.get_mut(&key_id.queue) else { return };
+        let Some(queue) = self.by_id.get_mut(&key_id.queue) else { return };
         let Some(at) = queue.aside.iter().position(|it| it.step.number == key_id.step) else {
             return;
         };
@@ -196,7 +196,7 @@ impl Queues {
             }
             waiter.loads.times_set_aside = waiter.loads.times_set_aside.saturating_add(1);
             waiter.loads.kept = Some(Arc::clone(&kept));
-            let queue = self.queues.get_mut(&id).expect("a step has a queue");
+            let queue = self.by_id.get_mut(&id).expect("a step has a queue");
             queue.waiting.push_front(waiter);
         }
     }

@@ -40,7 +40,7 @@ impl Step {
             return;
         }
         let StepKind::Fenced(fenced) = &mut self.kind else { return };
-        let step_key = &mut self.step_keys[at];
+        let step_key = &mut self.key_reads[at];
         let is_confirmable = |copy: &OwnCopy| {
             copy.stored.as_ref().is_none_or(|it| {
                 it.header.large().is_none()
@@ -83,7 +83,7 @@ impl Queues {
         let Some(fenced) = step.kind.fenced_mut().filter(|it| it.reading != Reads::Majority) else {
             return false;
         };
-        let step_key = &step.step_keys[at];
+        let step_key = &step.key_reads[at];
         let target = &step_key.target;
         fenced.key_bytes += target.data_key.len();
         if step_key.needs_quorum

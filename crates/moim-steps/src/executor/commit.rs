@@ -32,7 +32,7 @@ impl Step {
         let is_ahead = |step_key: &StepKey| {
             step_key.held.as_ref().is_some_and(|it| !state.is_plausible(it.written()))
         };
-        if !self.step_keys.iter().any(is_ahead) {
+        if !self.key_reads.iter().any(is_ahead) {
             return None;
         }
         let mut stamps =

@@ -23,7 +23,7 @@ impl Step {
             return;
         }
         let (mut keys, mut slots) = (Vec::new(), Vec::new());
-        for step_key in self.culprits.iter().map(|&at| &self.step_keys[at]) {
+        for step_key in self.culprits.iter().map(|&at| &self.key_reads[at]) {
             keys.push(step_key.target.key());
             // A lock table concerns every key of its slot.
             slots.extend(

@@ -32,13 +32,12 @@ impl Queues {
         let id = QueueId::of(&origin, &admitted.target, state);
         let limit = state.options.updates_per_slot_max;
         // The leader limits the requests of a group.
-        if !matches!(id.1, Lane::Group(_))
-            && self.queues.get(&id).map_or(0, StepQueue::len) >= limit
+        if !matches!(id.1, Lane::Group(_)) && self.by_id.get(&id).map_or(0, StepQueue::len) >= limit
         {
             let failure = Failure::Overloaded { queue: Queue::UpdatesPerSlot, limit: limit as u64 };
             return quorums.finish(origin, Outcome::Failed(failure), state);
         }
-        let queue = self.queues.entry(id).or_default();
+        let queue = self.by_id.entry(id).or_default();
         if queue.step.is_none() && queue.waiting.is_empty() {
             quorums.step_events().push_back(wake(id));
         }
@@ -69,7 +68,7 @@ impl Queues {
             || !quorums.step_events().is_empty()
             || quorums.has_unsent_writes();
         while let Some((key_id, event)) = quorums.step_events().pop_front() {
-            let Some(queue) = self.queues.get_mut(&key_id.queue) else { continue };
+            let Some(queue) = self.by_id.get_mut(&key_id.queue) else { continue };
             let mut step = queue.step.take();
             if let (Some(step), StepEvent::Finished(_)) = (&step, &event)
                 && let Phase::Proposed { mono_ms } = *step.phase()
@@ -111,8 +110,8 @@ impl Queues {
     ) {
         while let Some(mut step) = running.take().or_else(|| self.next_step(id, quorums, state)) {
             let progress = self.advance_step(&mut step, scripts, quorums, state);
-            let queue = self.queues.get_mut(&id).expect("a step has a queue");
-            queue.value_bytes = step.memory.kept_bytes / step.step_keys.len().max(1) as u64;
+            let queue = self.by_id.get_mut(&id).expect("a step has a queue");
+            queue.value_bytes = step.memory.kept_bytes / step.key_reads.len().max(1) as u64;
             step.take_postponed().rev().for_each(|waiter| queue.waiting.push_front(waiter));
             match progress {
                 Progress::Ended => {
@@ -121,14 +120,14 @@ impl Queues {
                 }
                 Progress::Completes => {
                     self.unpark_after(&step, state);
-                    let queue = self.queues.get_mut(&id).expect("a step has a queue");
+                    let queue = self.by_id.get_mut(&id).expect("a step has a queue");
                     queue.aside.push(Aside::completing(step));
                 }
                 Progress::Waits => return queue.step = Some(step),
                 Progress::Paused => {
                     self.pause(id, state);
                     if let Some(step) = self.set_deferred_aside(step, state) {
-                        self.queues.get_mut(&id).expect("a step has a queue").step = Some(step);
+                        self.by_id.get_mut(&id).expect("a step has a queue").step = Some(step);
                         return;
                     }
                 }
@@ -145,10 +144,10 @@ impl Queues {
     ) -> Option<Box<Step>> {
         let number = self.next_step_number();
         loop {
-            let queue = self.queues.get_mut(&id)?;
+            let queue = self.by_id.get_mut(&id)?;
             let Some(first) = queue.waiting.front() else {
                 if queue.aside.is_empty() && queue.syncing.is_empty() {
-                    self.queues.remove(&id);
+                    self.by_id.remove(&id);
                 }
                 return None;
             };
@@ -201,7 +200,7 @@ impl Queues {
                 && !step.phase().is_writing()
                 && step.kind.fenced().is_some_and(|it| it.step.ballot < ballot)
         };
-        let Some(queue) = self.queues.get_mut(&id) else { return };
+        let Some(queue) = self.by_id.get_mut(&id) else { return };
         let mut deposed = Vec::new();
         if let Some(mut step) = queue.step.take_if(is_deposed) {
             deposed.extend(step.ran.drain(..).chain(step.pending.drain(..)));

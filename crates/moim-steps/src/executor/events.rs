@@ -25,8 +25,8 @@ impl Step {
             StepEvent::Wake | StepEvent::Slow | StepEvent::Differs(_) => return,
             StepEvent::Own(copy) => self.take_own_copy(at, copy, budget, state),
             StepEvent::Read(stored, complete) => {
-                self.step_keys[at].complete = complete;
-                self.step_keys[at].high_read = HighRead::Ended;
+                self.key_reads[at].complete = complete;
+                self.key_reads[at].high_read = HighRead::Ended;
                 self.load(at, stored, budget, state);
                 self.avoid_unread_ids(at, state);
             }
@@ -34,7 +34,7 @@ impl Step {
             StepEvent::Finished(holders) => self.enter(Phase::Decided(holders)),
             StepEvent::Unsynced(batch) => self.enter(Phase::Unsynced(batch)),
             StepEvent::Ended(failed) if self.may_read_again(at, &failed) => {
-                self.step_keys[at].high_read = HighRead::Ended;
+                self.key_reads[at].high_read = HighRead::Ended;
                 self.memory.rereads.push(at);
             }
             StepEvent::Ended(failed) => {
@@ -85,7 +85,7 @@ impl Queues {
         for key in keys {
             step.want(key, state);
             if let Some(&at) = step.positions.get(key) {
-                step.step_keys[at].needs_quorum = true;
+                step.key_reads[at].needs_quorum = true;
             }
         }
     }

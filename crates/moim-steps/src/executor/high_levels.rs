@@ -23,7 +23,7 @@ impl Step {
             && r != w
             && r.resolve(sets.in_force) <= w.resolve(sets.in_force)
             && self.loads.may_write
-            && self.step_keys[at].high_read == HighRead::Untried
+            && self.key_reads[at].high_read == HighRead::Untried
             && sets.is_reached(*w, centres, owners, |it| state.is_linked(it))
             && state.keeps(Safeguard::HighReads)
     }
@@ -38,7 +38,7 @@ impl Step {
         let left_ms = state.budget_ms(read.deadline_mono_ms).min(state.options.request_timeout_ms);
         read.deadline_mono_ms = state.now.mono_ms + u64::from(left_ms.div_ceil(READ_TIME_PART));
         (read.r, read.counts_misses) = (read.w, false);
-        self.step_keys[at].high_read = HighRead::Running;
+        self.key_reads[at].high_read = HighRead::Running;
     }
 
     /// Whether a failed read is repeated at the read level. A version from a clock that is far ahead would replace the
@@ -46,6 +46,6 @@ impl Step {
     pub(super) fn may_read_again(&self, at: usize, failed: &Outcome) -> bool {
         let is_ahead = matches!(failed, Outcome::Failed(Failure::Unavailable { missing, .. })
             if missing.iter().any(|(_, why)| matches!(why, ReplicaError::ClockSkew(_))));
-        !self.phase().is_writing() && self.step_keys[at].high_read == HighRead::Running && !is_ahead
+        !self.phase().is_writing() && self.key_reads[at].high_read == HighRead::Running && !is_ahead
     }
 }

@@ -118,7 +118,7 @@ impl Queues {
                 .large
                 .find(own.digest())
                 .is_some_and(|it| it.is_indexed() || it.is_paged());
-        if (step.step_keys[at].is_reserved || is_in_use) && state.placement.owns(&target) {
+        if (step.key_reads[at].is_reserved || is_in_use) && state.placement.owns(&target) {
             Self::load_at_owners(step, at, own, quorums, state);
         }
     }

@@ -45,9 +45,9 @@ impl Step {
         if !self.kind.is_fenced() || state.store.locks.is_empty() {
             return;
         }
-        for at in first..self.step_keys.len() {
+        for at in first..self.key_reads.len() {
             self.want_parts(at, first, state);
-            let slot = self.slot_of(self.step_keys[at].target.key());
+            let slot = self.slot_of(self.key_reads[at].target.key());
             if state.store.locks.has_locks(self.queue.0, slot) {
                 self.want_locks(slot, state);
             }
@@ -59,7 +59,7 @@ impl Step {
         if !read.is_locked {
             return;
         }
-        self.want_locks(self.slot_of(self.step_keys[read.at].target.key()), state);
+        self.want_locks(self.slot_of(self.key_reads[read.at].target.key()), state);
         if read.is_prepared {
             self.note_prepared(read.at);
         }
@@ -170,7 +170,7 @@ impl Step {
             claimed: &locks.claimed,
             prepared: &self.locks.prepared,
             is_first_owner: state.placement.is_first_leader(waiter.admitted.target.place()),
-            headers: Some(&|key| self.step_keys[*self.positions.get(key)?].held.as_ref()),
+            headers: Some(&|key| self.key_reads[*self.positions.get(key)?].held.as_ref()),
             eviction_end: state.limits.ended.get(&self.queue.0).copied(),
             own: state.own(),
             options: &state.options,
@@ -196,16 +196,16 @@ impl Step {
     ///
     /// A fenced step reads that part too, which tells the other owners that it knows the lock.
     pub(super) fn want_parts(&mut self, at: usize, first: usize, state: &NodeState) {
-        for ((_, name), part) in state.parts_locking(self.queue.0, self.step_keys[at].target.key())
+        for ((_, name), part) in state.parts_locking(self.queue.0, self.key_reads[at].target.key())
         {
             self.note_prepared(at);
-            let position = self.step_keys.len();
+            let position = self.key_reads.len();
             self.want(name, state);
             // A repair has brought the part during this step, so the owners must not confirm the earlier keys.
             let is_earlier = |key| self.positions.get(key).is_some_and(|&it| it < first);
-            if position < self.step_keys.len() && first > 0 && part.head.keys.iter().any(is_earlier)
+            if position < self.key_reads.len() && first > 0 && part.head.keys.iter().any(is_earlier)
             {
-                self.step_keys[position].needs_quorum = true;
+                self.key_reads[position].needs_quorum = true;
             }
         }
     }
@@ -213,7 +213,7 @@ impl Step {
     /// Records that a part locks the key at this position. A merging step ignores that.
     pub(super) fn note_prepared(&mut self, at: usize) {
         if self.kind.is_fenced() {
-            self.locks.prepared.insert(self.step_keys[at].target.key());
+            self.locks.prepared.insert(self.key_reads[at].target.key());
         }
     }
 }
@@ -284,7 +284,7 @@ impl Queues {
     pub(super) fn unpark(&mut self, id: QueueId, slot: Slot, state: &NodeState) {
         let Some(mut parked) = self.parked.remove(&(id, slot)) else { return };
         parked.waiters.sort_by_cached_key(|waiter| locks::turn_of(waiter.programs()));
-        let queue = self.queues.entry(id).or_default();
+        let queue = self.by_id.entry(id).or_default();
         queue.step.iter_mut().for_each(|step| step.locks.note_parked(slot, &parked.claimed));
         for mut waiter in parked.waiters.into_iter().rev() {
             Quorums::follow_ring(&mut waiter.admitted, state);

@@ -58,7 +58,7 @@ impl Step {
         let Some(location) = collection.location().filter(|_| collection.has_elements()) else {
             return;
         };
-        let step_key = &mut self.step_keys[at];
+        let step_key = &mut self.key_reads[at];
         if !step_key.is_reserved
             && (collection.is_indexed() || collection.is_paged())
             && !self.memory.is_exclusive
@@ -123,8 +123,8 @@ impl Step {
 
     /// Loads the step's smaller stubs too, as far as they fit.
     fn prefetch(&mut self, budget: &Budget, state: &mut NodeState) {
-        for at in 0..self.step_keys.len() {
-            let (step_key, bytes) = (&self.step_keys[at], self.step_keys[at].large_bytes());
+        for at in 0..self.key_reads.len() {
+            let (step_key, bytes) = (&self.key_reads[at], self.key_reads[at].large_bytes());
             // Half of the memory stays free, so that an exclusive step has room for the collections that it needs.
             let is_cheap = (1..=PREFETCHED_BYTES_MAX).contains(&bytes)
                 && self.memory.share.bytes + bytes <= state.options.step_bytes_max / 2;
@@ -140,7 +140,7 @@ impl Step {
 
     /// Gives a stub its elements from memory, or has it read again. Its memory must be reserved.
     fn load_elements(&mut self, at: usize, budget: &Budget, state: &mut NodeState) {
-        let step_key = &mut self.step_keys[at];
+        let step_key = &mut self.key_reads[at];
         step_key.is_reserved = true;
         match step_key.held.as_ref().and_then(|held| state.store.large.filled(held)) {
             Some(header) => {
@@ -158,7 +158,7 @@ impl Step {
         state: &mut NodeState,
     ) {
         self.memory.window.note(stored.as_ref().map_or(0, |it| it.encoded.len()));
-        if self.step_keys[at].is_reserved {
+        if self.key_reads[at].is_reserved {
             self.expiries.forget(at);
         }
         if let Some(StoredObject { header: Header::Collection(it), .. }) = &mut stored {
@@ -166,7 +166,7 @@ impl Step {
             self.keep_or_drop_elements(at, it, budget, state);
             self.note_large(at, it, was_indexed, state);
         }
-        let key = self.step_keys[at].target.shared_key();
+        let key = self.key_reads[at].target.shared_key();
         let kept_bytes_max = state.options.kept_bytes_max_of(&key);
         // A wide step may write a key that has expired since its programs ran.
         let mut wall_ms =
@@ -182,7 +182,7 @@ impl Step {
         if let Some(written) = self.kind.written().filter(|written| written.key == key) {
             written.note_read(stored.as_ref());
         }
-        self.step_keys[at].held = stored.map(|stored| stored.header);
+        self.key_reads[at].held = stored.map(|stored| stored.header);
         self.keys.load(key, held);
     }
 }

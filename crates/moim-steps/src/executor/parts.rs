@@ -166,11 +166,11 @@ impl Step {
         waiter: &mut Waiter,
         state: &NodeState,
     ) -> Run {
-        let known = self.step_keys.len();
+        let known = self.key_reads.len();
         for key in &head.keys {
             self.want(key, state);
         }
-        if self.step_keys.len() > known {
+        if self.key_reads.len() > known {
             return Run::Load(Vec::new());
         }
         if !head.keys.iter().all(|key| self.positions.contains_key(key)) {

@@ -62,7 +62,7 @@ impl Queues {
                     return Progress::Ended;
                 }
                 self.commit(step, quorums, state);
-            } else if step.asked < step.step_keys.len() || !step.memory.rereads.is_empty() {
+            } else if step.asked < step.key_reads.len() || !step.memory.rereads.is_empty() {
                 self.read_keys(step, quorums, state);
             } else if let Some(version) = step.kind.written().and_then(SingleWrite::take_own) {
                 step.ran.extend(step.pending.drain(..));

@@ -157,7 +157,7 @@ impl Queues {
             ballot: id.ballot,
             begun: admitted.begun,
             deadline_mono_ms: admitted.deadline_mono_ms + u64::from(overtime_ms.unwrap_or(0)),
-            keys_read: step.step_keys.len(),
+            keys_read: step.key_reads.len(),
             reveals: fenced.reveals,
             has_remote_latches: fenced.has_remote_latches(),
             check,

@@ -22,7 +22,7 @@ use super::waiter::Waiter;
 /// The queues that have work.
 #[derive(Debug, Default)]
 pub struct Queues {
-    pub(super) queues: BTreeMap<QueueId, StepQueue>,
+    pub(super) by_id: BTreeMap<QueueId, StepQueue>,
     pub(super) last_step: u32,
     /// The serial number of the last step that has latched its keys.
     pub(super) last_serial: u64,
@@ -110,7 +110,7 @@ impl Queues {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.queues.is_empty() && self.parked.is_empty() && self.unsynced.is_empty()
+        self.by_id.is_empty() && self.parked.is_empty() && self.unsynced.is_empty()
     }
 
     /// Whether the queue of any slot of a tree has work.
@@ -122,13 +122,13 @@ impl Queues {
 
     /// Whether a request of this namespace waits or runs.
     pub fn has_any_of(&self, namespace: NamespaceId) -> bool {
-        self.queues.keys().any(|id| id.0 == namespace)
+        self.by_id.keys().any(|id| id.0 == namespace)
             || self.unsynced.iter().any(|it| it.queue.0 == namespace)
     }
 
     pub(crate) fn has_any_between(&self, namespace: NamespaceId, first: Slot, last: Slot) -> bool {
         let [first, last] = [first, last].map(|slot| QueueId(namespace, Lane::Slot(slot)));
-        self.queues.range(first..=last).next().is_some()
+        self.by_id.range(first..=last).next().is_some()
     }
 
     pub(super) fn next_step_number(&mut self) -> u32 {
@@ -142,7 +142,7 @@ impl Queues {
         mut place: impl FnMut(&mut AdmittedRequest),
         quorums: &mut Quorums,
     ) {
-        for (&id, queue) in &mut self.queues {
+        for (&id, queue) in &mut self.by_id {
             queue.waiting.iter_mut().for_each(|waiter| place(&mut waiter.admitted));
             let steps = queue.step.iter_mut().chain(queue.aside.iter_mut().map(|it| &mut it.step));
             steps.flat_map(|step| step.places()).for_each(&mut place);
@@ -152,7 +152,7 @@ impl Queues {
 
     /// Whether a request for this key's slot waits or runs.
     pub(crate) fn has(&self, target: &Target, state: &NodeState) -> bool {
-        self.queues.contains_key(&QueueId::of_slot(target, state))
+        self.by_id.contains_key(&QueueId::of_slot(target, state))
     }
 
     /// Whether any slot whose owners match `is_such` has a waiting or running request.
@@ -160,7 +160,7 @@ impl Queues {
         let is_of_slot = |id: &QueueId| !matches!(id.1, Lane::Group(_));
         let parked = self.parked.iter().filter(|((id, _), _)| is_of_slot(id));
         parked.flat_map(|(_, it)| &it.waiters).any(|waiter| is_such(&waiter.admitted.owners))
-            || self.queues.iter().filter(|(id, _)| is_of_slot(id)).any(|(_, queue)| {
+            || self.by_id.iter().filter(|(id, _)| is_of_slot(id)).any(|(_, queue)| {
                 let step = queue.step.as_ref().or_else(|| Some(&queue.aside.first()?.step));
                 let running = step.map(|step| &step.admitted);
                 let first = running.or_else(|| Some(&queue.waiting.front()?.admitted));
@@ -180,12 +180,12 @@ impl Queues {
 
     pub(crate) fn release(&mut self, quorums: &mut Quorums) {
         self.released = true;
-        quorums.step_events().extend(self.queues.keys().map(|&id| wake(id)));
+        quorums.step_events().extend(self.by_id.keys().map(|&id| wake(id)));
     }
 
     /// Whether every queue waits for something that will happen: a read, a load, a write, a new budget or the handover.
     pub(crate) fn gets_on(&self) -> bool {
-        self.queues.iter().all(|(id, queue)| match &queue.step {
+        self.by_id.iter().all(|(id, queue)| match &queue.step {
             Some(step) => step.is_waiting() || self.paused.contains(id),
             None => !self.released || !queue.aside.is_empty() || !queue.syncing.is_empty(),
         })

@@ -23,7 +23,7 @@ impl Queues {
         }
         let keys_max = STEP_KEYS.min(keys_at_once(&step.memory.window, 1, state));
         step.want_known_locks(step.asked, state);
-        let end = step.step_keys.len().min(step.asked + keys_max);
+        let end = step.key_reads.len().min(step.asked + keys_max);
         let unread = std::mem::replace(&mut step.asked, end)..end;
         let rereads = step.memory.rereads.len().min(keys_max - unread.len());
         let rereads: Vec<usize> = step.memory.rereads.drain(..rereads).collect();
@@ -35,11 +35,11 @@ impl Queues {
             }
             let origin = Origin::Step(step.key_id(at, false));
             step.awaited += 1;
-            step.step_keys[at].needs_quorum = true;
+            step.key_reads[at].needs_quorum = true;
             let mut admitted = AdmittedRequest {
                 target: step.target_at(at),
                 counts_misses: std::mem::take(&mut is_first),
-                wants_elements: step.step_keys[at].is_reserved,
+                wants_elements: step.key_reads[at].is_reserved,
                 pass: step.kind.fenced_mut().map(Fenced::pass),
                 ..step.admitted.clone()
             };

@@ -62,7 +62,7 @@ impl Step {
         }
         self.keys.limit_pairs(waiter.admitted.pair_bytes_max);
         let is_unchanged = |watched: &Watched, key: &Bytes, state: &NodeState| {
-            let Some(step_key) = self.positions.get(key).map(|&at| &self.step_keys[at]) else {
+            let Some(step_key) = self.positions.get(key).map(|&at| &self.key_reads[at]) else {
                 return false;
             };
             let complete = state.completeness.complete_until(step_key.target.partition);

@@ -67,7 +67,7 @@ impl Step {
             if self.is_replaced_by_wide_step(edit, contents) {
                 continue;
             }
-            let step_key = &mut self.step_keys[self.positions[&edit.key]];
+            let step_key = &mut self.key_reads[self.positions[&edit.key]];
             if contents.is_paged()
                 || step_key
                     .held

@@ -64,7 +64,7 @@ pub(super) struct Step {
     pub(super) expiries: Expiries,
     pub(super) loads: StepLoads,
     pub(super) locks: StepLocks,
-    pub(super) step_keys: Vec<StepKey>,
+    pub(super) key_reads: Vec<StepKey>,
     pub(super) positions: BTreeMap<Bytes, usize>,
     /// The number of keys whose reads have started.
     pub(super) asked: usize,
@@ -197,7 +197,7 @@ impl Step {
             expiries: Expiries::default(),
             loads: StepLoads::default(),
             locks: StepLocks::default(),
-            step_keys: Vec::new(),
+            key_reads: Vec::new(),
             positions: BTreeMap::new(),
             asked: 0,
             awaited: 0,
@@ -231,8 +231,8 @@ impl Step {
                 _ => return,
             },
         };
-        self.positions.insert(key.clone(), self.step_keys.len());
-        self.step_keys.push(StepKey {
+        self.positions.insert(key.clone(), self.key_reads.len());
+        self.key_reads.push(StepKey {
             target,
             held: None,
             complete: Hlc::ZERO,
@@ -261,7 +261,7 @@ impl Step {
 
     /// The key with this position among the step's reads.
     pub(super) fn target_at(&self, at: usize) -> Target {
-        self.step_keys[at].target.clone()
+        self.key_reads[at].target.clone()
     }
 
     pub(super) fn serves_clients(&self) -> bool {
@@ -270,7 +270,7 @@ impl Step {
 
     /// Looks up a key among those that the step reads.
     pub(super) fn step_key(&self, key: &[u8]) -> Option<&StepKey> {
-        self.step_keys.get(*self.positions.get(key)?)
+        self.key_reads.get(*self.positions.get(key)?)
     }
 
     /// The step's own placement, and those of its requests.

@@ -13,7 +13,7 @@ use super::step::Step;
 impl Step {
     /// Changes the step's lane if the cached own copy of the key at this position is a stream with writes that the step has not read.
     pub(super) fn avoid_unread_ids(&mut self, at: usize, state: &mut NodeState) {
-        let step_key = &self.step_keys[at];
+        let step_key = &self.key_reads[at];
         let Some(own) = state.store.peek_header(&step_key.target.data_key) else { return };
         if matches!(&own, Header::Collection(it) if it.kind() == Some(Kind::Stream))
             && state.placement.owns(&step_key.target)

@@ -68,9 +68,9 @@ impl Step {
         let expected = waiting.len().min(requests_max);
         step.pending.reserve_exact(expected);
         step.ran.reserve_exact(expected);
-        step.step_keys.reserve(expected);
+        step.key_reads.reserve(expected);
         while step.pending.len() < requests_max
-            && step.step_keys.len() < keys_max
+            && step.key_reads.len() < keys_max
             && skipped.len() < if is_of_group { STEP_KEYS } else { 1 }
             && let Some(waiter) = waiting.pop_front_if(|it| !it.is_late && !it.has_gained_group())
         {

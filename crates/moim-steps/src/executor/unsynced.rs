@@ -19,7 +19,7 @@ impl Queues {
             return false;
         }
         state.store.hurry(batch);
-        let queue = self.queues.get_mut(&step.queue).expect("a step has a queue");
+        let queue = self.by_id.get_mut(&step.queue).expect("a step has a queue");
         for key in &fenced.large_keys {
             queue.syncing.entry(key.clone()).or_default();
         }
@@ -65,7 +65,7 @@ impl Queues {
 
     /// Returns the requests that have waited for a step's large collections to their queue.
     fn resume_large_keys(&mut self, step: &Unsynced, quorums: &mut Quorums, state: &NodeState) {
-        let Some(queue) = self.queues.get_mut(&step.queue) else { return };
+        let Some(queue) = self.by_id.get_mut(&step.queue) else { return };
         for key in &step.large_keys {
             for mut waiter in queue.syncing.remove(key).into_iter().flatten().rev() {
                 Quorums::follow_ring(&mut waiter.admitted, state);
