@@ -2,6 +2,8 @@
 //!
 //! A value's size is unknown before the read. The first reads therefore assume the largest value that the node has seen
 //! recently. The window then grows quickly if the request's own values are smaller.
+//!
+//! Large values that follow many small ones can exceed the window.
 
 /// The first reads assume values of at least this many bytes.
 const ASSUMED_BYTES_MIN: u64 = 32 << 10;

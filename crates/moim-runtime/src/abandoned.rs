@@ -6,6 +6,8 @@
 //!
 //! The node could also retry a request that it had before the stall. So the first turn after a stall
 //! waits for the checks of those requests' connections, and tells the node which ones to give up.
+//!
+//! Every request names its client for this purpose. `net/lookahead` checks the connections.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -4,6 +4,8 @@
 //! ends, `commands` turns that record into Redis's events. They join the program's published messages, so they leave
 //! only after the write is acknowledged, and a program that is undone sends none.
 //!
+//! The setting that switches notifications on is part of the cluster record.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `classes` | the value of `notify-keyspace-events` |

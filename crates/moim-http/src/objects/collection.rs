@@ -8,6 +8,9 @@
 //! | is larger, or is for a missing key | in parts | the old value, or that the key is missing |
 //!
 //! [`moim_commands::transfer`] explains why parts are safe to repeat.
+//!
+//! Parts collect in an unlisted key that expires, and the last part renames that key. A restore
+//! into an empty namespace writes the key itself, with a mark that hides it until its last part.
 
 use moim_api::record::Version;
 use moim_commands::payload::{self, DumpError};

@@ -1,5 +1,7 @@
 //! The routes that transfer whole keys as records (`moim_api::record`), for backups, imports and exports.
 //!
+//! A restore or an import makes ordinary writes with new timestamps.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `read` | `GET /v1/objects/{namespace}` and `GET /v1/fingerprints/{namespace}` |

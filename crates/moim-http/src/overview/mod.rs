@@ -3,6 +3,9 @@
 //! This server asks the others for the same documents as `moim doctor` does. It asks only while a
 //! client is waiting for the result.
 //!
+//! The requests travel over the peer links, so none carries the client's credentials. The dashboard
+//! of every server lists every node.
+//!
 //! | module | contents |
 //! |---|---|
 //! | `servers` | requests to the other servers |

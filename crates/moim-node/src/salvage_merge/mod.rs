@@ -5,6 +5,14 @@
 //!
 //! One job runs at a time. An interrupted job resumes at the key that it was merging.
 //!
+//! The merge of a collection has these costs:
+//!
+//! - It reads a paged copy up to three times, with one request at a time. If branches are lost, it
+//!   reads the copy once more for every 30,000 leaves below them.
+//! - It needs about 10 MiB for each copy, and 20 bytes for each patched page.
+//! - It holds an unpaged copy in memory outside the budget, and sorts it within one turn.
+//! - After a restart, it reads its current collection again.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `reads` | asking owners for their records, and answering such requests |

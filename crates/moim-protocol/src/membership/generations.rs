@@ -6,6 +6,8 @@
 //! 1. `Prepare` adds empty *spare* generations. Clients see no change, so a command can give up if a member does not answer.
 //! 2. `Commit` exchanges the generations of two namespaces, or those of some namespaces with their spares.
 //! 3. `End` drops the spares. Until then, the requests that were running in them can finish.
+//!
+//! Like any new cluster record, a replacement interrupts the running comparisons of anti-entropy.
 
 use std::collections::BTreeMap;
 

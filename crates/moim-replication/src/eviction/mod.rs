@@ -3,6 +3,8 @@
 //! This part decides only the size and the hit ratio. Any owner may raise an eviction time and evict any older key at any
 //! moment; `replica/evicted` has the rules that make this safe.
 //!
+//! Eviction reads the values of the keys that it examines.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `evictors` | which owner evicts in a partition |

@@ -10,6 +10,8 @@
 //! After a pass that found only values without a deadline, the sweep rests until the next write.
 //!
 //! A long pass resumes after a restart. A page that cannot be read is skipped with the rest of its partition.
+//!
+//! The sweep reads live values too. It never rests on a node that evicts keys.
 
 use bytes::Bytes;
 use moim_core::object::Header;

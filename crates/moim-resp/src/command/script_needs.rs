@@ -1,4 +1,7 @@
 //! Collects the [`Answers`] that a script or transaction has asked the client's node for.
+//!
+//! A script that calls a command about the server, such as `CLIENT LIST`, is undone. The client's
+//! node runs that command, and sends the script again with the reply.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -5,6 +5,8 @@
 //! pipelined commands, the users and the shutdown are therefore the same on all ports. `parse::memcached` finds the end
 //! of each command, and this module does the rest. [`moim_commands::memcached`] decides what happens to an item.
 //!
+//! `get` and `set` are a quorum read and a quorum write. Any other operation is a program.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `request`, `text`, `meta` | the commands, and the parsers of their lines |

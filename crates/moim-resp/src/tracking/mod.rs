@@ -4,6 +4,8 @@
 //! Two rules keep a cache from staying stale. A key is tracked before its read starts, so no change can fall between the
 //! two. An invalidation waits for the replies to the reads that are in progress, so it cannot overtake an old value.
 //!
+//! After a gap in the notices, the clients are told to drop their whole caches.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `tracker` | the options of one connection, and which of its commands are tracked |

@@ -5,6 +5,8 @@
 //!
 //! A wake-up is lost if the owner changes or the element arrives through repair. So each key is also *probed* once a
 //! second, by a program that only reads. A probe that fails changes nothing, so no client hears of it.
+//!
+//! The clients of one node retry oldest first.
 
 pub(crate) mod pop;
 mod queues;

@@ -3,6 +3,10 @@
 //! A page that the engine or the operating system has in memory is returned at once. A fast disk is read directly too,
 //! because running a command again would cost more. Those reads may take half of the time, in short bursts. Any other page
 //! is read by another thread, and the node runs its work again later.
+//!
+//! The deferred reads of one command run one after the other. Some reads are never deferred, and
+//! wait for the disk within a turn: opening a collection, making a step's write, a short merge,
+//! supplying a transfer, deleting garbage, and copying up to 16 MiB for a client.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -3,6 +3,8 @@
 //! The libraries are part of the cluster record, so every node can resolve `FCALL` without a read. A change is computed
 //! from this node's record. The members apply it only if the libraries are still the same, and otherwise it is computed
 //! again.
+//!
+//! `FCALL` runs as a script whose text is the library.
 
 mod catalog;
 

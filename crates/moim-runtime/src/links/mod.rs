@@ -32,6 +32,8 @@
 //!
 //! Frames wait in the link's output buffer until the end of the loop's pass, and are sent in one
 //! write. Links have no priorities. A slow script makes the links write earlier (`busy`).
+//!
+//! Each shard of a server is a node, so it has its own links, gossip and votes.
 
 mod backoff;
 mod busy;

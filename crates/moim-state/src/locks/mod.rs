@@ -1,5 +1,5 @@
-//! The part of a wide step that runs in a slot. `docs/internals/algorithms.md` explains wide steps, and `wide` drives
-//! them.
+//! The part of a wide step that runs in a slot. `docs/internals/protocols/wide-steps.md` explains
+//! wide steps, and `wide` drives them.
 //!
 //! Each slot has a lock table in a hidden key. Requests about it are programs with one special command. So they are
 //! routed, retried, batched and stored like any other program, in available and in consistent namespaces.

@@ -15,6 +15,8 @@
 //! all other machines, as a frozen virtual machine does. The node keeps its former time until a
 //! peer answers, and holds its work meanwhile (`node/time` in `moim-node`). A cluster of one
 //! machine trusts its clock.
+//!
+//! All steps, groups and front ends use this time. See `docs/internals/time.md`.
 
 #[cfg(test)]
 mod tests;

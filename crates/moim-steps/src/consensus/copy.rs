@@ -10,6 +10,8 @@
 //!
 //! A copy that is interrupted continues at its next chunk, with any source. It also does so after a
 //! restart. It starts again only if no owner has the entries since its last chunk.
+//!
+//! A new copy first drops all pages of the group, even those that are still valid.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -2,6 +2,9 @@
 //!
 //! Each write of a paged collection also deletes some of its garbage. A trim can leave gigabytes, and no write may follow it. So
 //! every owner notes the long lists of garbage in the entries that it applies, and the leader works through them in further entries.
+//!
+//! If all owners restart, the rest of a trim's garbage can wait for the next write of its key. So
+//! can the pages of an unfinished conversion.
 
 use std::collections::BTreeMap;
 

@@ -6,6 +6,8 @@
 //!
 //! An attempt waits only briefly, and is then refused. Its coordinator sends the next one, and knows all the time that
 //! the request has not run.
+//!
+//! After a slow load, the leader starts no write in the last quarter of its timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //!
 //! The leader does not know the readers of the other owners. So each owner postpones such a deletion by itself, and stores a
 //! marker in its place. No reader survives a restart, so the next run deletes all marked rows. A copy of the group leaves them out.
+//!
+//! Each postponed page takes about 40 bytes of memory outside the budget.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

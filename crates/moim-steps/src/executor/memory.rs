@@ -5,6 +5,10 @@
 //!
 //! A step never waits for memory while it holds some, so steps cannot deadlock. It ends instead, and the program goes back
 //! to the front of the queue. The next step runs only that request, and reserves all that it has asked for at once.
+//!
+//! The limit covers the large collections of all available namespaces. Strings, and each batch of a
+//! consistent group, are limited one step at a time. The memory of steps comes on top of a full
+//! cache.
 
 use bytes::Bytes;
 use moim_commands::Want;

@@ -14,6 +14,9 @@
 //! events after the turn has processed all its inputs. One step therefore takes all requests of a
 //! turn, and no step starts inside another.
 //!
+//! A group runs one step at a time. Its queue waits while that step waits for a page or for a large
+//! removal.
+//!
 //! A file uses only the files below it in this table.
 //!
 //! | file | contents |

@@ -1,5 +1,9 @@
 //! The replies of the entries that this node has stored in the last few seconds. A leader asks for them when a request is
 //! retried (`recall`). They belong to no group, so they survive a regrouping.
+//!
+//! The replies share a sixteenth of the cache's size, and at least 4 MiB. For one request timeout
+//! they may take another quarter (16 to 80 MiB), or the size of one larger entry. A retry gets a
+//! timeout if its reply was dropped earlier.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

@@ -4,7 +4,7 @@
 //! keys, runs the programs, and commits in all groups at once (`parts`). Where that is impossible
 //! or keeps failing, it locks the keys first. It then commits in one slot, the *home*, and delivers
 //! the writes to the others. Each of those actions is an ordinary request to a slot
-//! ([`moim_state::locks`]). `docs/internals/algorithms.md` explains the protocol, and
+//! ([`moim_state::locks`]). `docs/internals/protocols/wide-steps.md` explains the protocol, and
 //! [`moim_protocol::rule::WideRule`] lists its rules.
 //!
 //! An answer only queues a [`WideEvent`]. [`Wide::advance_wide`] handles the events at the end of the turn.

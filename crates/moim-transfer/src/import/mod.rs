@@ -3,6 +3,9 @@
 //! A source turns its keys into entries, and the writer sends them to a [`Target`] in batches. An entry replaces its
 //! whole key, so it is safe to write it again after a timeout or an interruption.
 //!
+//! To follow a Redis, the import takes only the names of changed keys from the replication stream.
+//! It then copies those keys again.
+//!
 //! | module | contents |
 //! |---|---|
 //! | [`file`](mod@file) | RDB, JSON Lines and CSV files |

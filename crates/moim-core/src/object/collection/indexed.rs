@@ -1,4 +1,6 @@
 //! Collections that keep their [`Contents`], so that reading them takes constant time.
+//!
+//! Indexing an unpaged collection takes linear time within one turn.
 
 use std::sync::Arc;
 

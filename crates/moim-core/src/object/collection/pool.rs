@@ -8,6 +8,9 @@
 //! a node writes a key in one epoch at a time, with ascending times. A period holds no element either.
 //!
 //! Pools and periods are entries of the head with reserved epochs. They are written from feature level 4 on.
+//!
+//! A head keeps an entry for up to six epochs whose elements live on, and one for each node that
+//! has written after those. In the first seconds after a lost disk, every such epoch adds an entry.
 
 use super::element::WriteId;
 use super::head::{Head, Writer};

@@ -8,6 +8,8 @@
 //! A transfer can outlast the request that caused it. It is finished anyway, and its result is cached. The deltas that
 //! have arrived meanwhile apply to that result in order, so a node catches up even while the key is being written.
 //!
+//! A fetch starts again after a restart of its receiver.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `needs` | which work has to wait, and how it continues |

@@ -3,6 +3,10 @@
 //! The elements that a removal takes from a hash or set are scattered over the pages of its indexes. Trees are immutable, so
 //! another thread can compute the next ones. Meanwhile the work that needs them gets [`Miss::Later`], as it does for a slow
 //! page. A computation stores nothing, so its result can always be dropped or computed again.
+//!
+//! A wide step uses no background job, and neither does a program with more than four large
+//! removals. The leader always compares the two states within one turn. It also runs the command
+//! there if the program has already cut a range out of that key.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};

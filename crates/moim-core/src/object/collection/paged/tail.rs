@@ -5,6 +5,8 @@
 //! overlook a tail.
 //!
 //! A row names the removed elements, and not their ranks. So a salvage can use it although pages or other rows are lost.
+//!
+//! The pages of a tail are written within one turn, up to 2,048 of them.
 
 use std::ops::Range;
 use std::sync::Arc;

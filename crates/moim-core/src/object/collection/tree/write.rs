@@ -1,4 +1,6 @@
 //! Turns the changed nodes of a tree into new pages, and finds the pages that they replace. This reads no page.
+//!
+//! Neighbouring pages are merged only if one write changes both.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
