@@ -120,7 +120,9 @@ impl AttemptOp {
         let owners_know = state.peers.is_large() && owners.iter().any(|&it| is_witness(it, state));
         let others = state.peers.iter().map(|(peer, _)| peer).take_while(|_| !owners_know);
         let others = others.filter(|peer| !owners.contains(peer));
-        let peers = owners.iter().copied().chain(others).filter(|&peer| is_witness(peer, state));
+        // A joining node without a record relays nothing, and reports no lost peer.
+        let may_relay = |&peer: &NodeId| is_witness(peer, state) && state.peers.record_of(peer) > 0;
+        let peers = owners.iter().copied().chain(others).filter(may_relay);
         let reaches = |&peer: &NodeId| {
             state.are_linked(peer, owner) && !self.dead_ends.contains(&(peer, owner))
         };
