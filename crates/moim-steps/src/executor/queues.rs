@@ -96,6 +96,8 @@ pub(super) struct Unsynced {
     /// The number of requests that ran before the step's first edit.
     pub(super) before_edits: usize,
     pub(super) expiries: Expiries,
+    /// The cache cannot drop a large collection before its write is durable.
+    pub(super) _memory: Share,
 }
 
 /// The event that lets a queue continue.

@@ -20,9 +20,8 @@ use super::queues::Queues;
 use super::step::{Step, Stop};
 use super::waiter::{Task, Waiter};
 use super::watch;
-use crate::preview::{Stored, Unstored};
-use crate::runner::{Edits, Run, Runner, Work};
-use crate::{preview, runner};
+use crate::preview::{self, Stored, Unstored};
+use crate::runner::{self, Edits, Run, Runner, Work};
 
 /// A step runs no further program once its writes or its replies reach this many bytes.
 const STEP_BYTES: u64 = 4 << 20;

@@ -30,6 +30,7 @@ impl Queues {
             waiters: std::mem::take(&mut step.ran),
             before_edits: fenced.before_edits,
             expiries: std::mem::take(&mut step.expiries),
+            _memory: std::mem::replace(&mut step.memory.share, self.memory.another()),
         };
         self.unsynced.insert(self.unsynced.partition_point(|it| it.batch <= batch), unsynced);
         true
