@@ -54,6 +54,7 @@ mod network_faults;
 mod notifications;
 mod old_disk;
 mod one_server;
+mod operations;
 mod oversized;
 mod paused_server;
 mod placement;

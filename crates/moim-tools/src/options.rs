@@ -26,8 +26,9 @@ pub struct Output {
 /// The node, the credentials and the output format.
 #[derive(Clone, Debug, Args)]
 pub struct Connection {
-    /// The HTTP address of any node. The default is 127.0.0.1:7379 or, if nothing listens there, the first
-    /// node of `moim dev`.
+    /// The HTTP address of any node. A command on the cluster also takes a list with commas, and
+    /// uses the first node that is ready. The default is 127.0.0.1:7379 or, if nothing listens
+    /// there, the first node of `moim dev`.
     #[arg(long, value_name = "HOST:PORT", env = "MOIM_ADDR")]
     pub addr: Option<String>,
     /// The user to log in as. The default is the user `default`.

@@ -40,7 +40,10 @@ fn the_backup_timer_is_valid_and_its_commands_work() -> Result<()> {
     cluster.shell(1, check)?.successful()?;
 
     let variables = read("deploy/systemd/backup.env")?
-        .replace("10.0.0.1:7379", &cluster.addresses(1).http.to_string())
+        // Only the last server of the list runs.
+        .replace("10.0.0.1:7379", &cluster.addresses(3).http.to_string())
+        .replace("10.0.0.2:7379", &cluster.addresses(2).http.to_string())
+        .replace("10.0.0.3:7379", &cluster.addresses(1).http.to_string())
         .replace("/etc/moim/password", "server-1.password")
         .replace("/mnt/backups/moim", "backups");
     ensure!(!variables.contains("10.0.0."), "the example has another address");

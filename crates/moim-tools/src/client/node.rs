@@ -18,6 +18,9 @@ use crate::print;
 /// The timeout of a request. It exceeds any `--timeout`, so that the node's own error arrives first.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(70);
 
+/// How long a node in a list has to answer before the next one is tried.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
 const PORT_OF_MOIM: u16 = 7379;
 const PORT_OF_HTTP: u16 = 80;
 const PORT_OF_HTTPS: u16 = 443;
@@ -39,17 +42,54 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns the node that the command line names, or a default one on this machine.
+    /// Returns a node for a command on the cluster. From a list, it takes the first node that is
+    /// ready, or else the first that answers.
     pub fn choose(connection: &Connection) -> Result<Self, Trouble> {
+        let mut nodes = Self::listed(connection)?;
+        if nodes.len() == 1 {
+            return Ok(nodes.remove(0));
+        }
+        let mut fallback = None;
+        for (index, node) in nodes.iter().enumerate() {
+            match node.beside(node.address().to_owned(), PROBE_TIMEOUT).probe("/readyz") {
+                Ok(reply) if reply.status == 200 => return Ok(nodes.remove(index)),
+                // The command's own request explains a failed handshake.
+                Ok(_) | Err(NoResponse::Tls(_)) => fallback = fallback.or(Some(index)),
+                Err(NoResponse::Other(_)) => {}
+            }
+        }
+        // A server that was too slow for the probe may still answer the command.
+        let fallback = fallback.or_else(|| nodes.iter().position(|it| listens(it.address())));
+        Ok(nodes.remove(fallback.unwrap_or(0)))
+    }
+
+    /// Returns the node for a command about one server. No other server may answer in its place.
+    pub(crate) fn single(connection: &Connection) -> Result<Self, Trouble> {
+        let mut nodes = Self::listed(connection)?;
+        if nodes.len() > 1 {
+            let why = "this command is about one server, so name only that one with --addr";
+            return Err(nodes[0].as_asked(Trouble::usage(why)));
+        }
+        Ok(nodes.remove(0))
+    }
+
+    /// Returns the nodes that the command line names, or a default one on this machine.
+    pub(crate) fn listed(connection: &Connection) -> Result<Vec<Self>, Trouble> {
         let password = connection.secret()?;
-        let address = match &connection.addr {
-            Some(address) => host_and_port(address, listens).map_err(Trouble::usage)?,
-            None => default_address(),
+        let open = |text: Option<&str>| {
+            let address = match text {
+                Some(text) => host_and_port(text, listens).map_err(Trouble::usage)?,
+                None => default_address(),
+            };
+            let client = Client::new(address, password.clone(), REQUEST_PATIENCE)
+                .with_user(connection.user.clone())
+                .with_tls(connection.tls.config(text)?);
+            Ok(Self { client, json: connection.output.json })
         };
-        let client =
-            Client::new(address, password, REQUEST_PATIENCE).with_user(connection.user.clone());
-        let client = client.with_tls(connection.tls.config(connection.addr.as_deref())?);
-        Ok(Self { client, json: connection.output.json })
+        match &connection.addr {
+            Some(list) => list.split(',').map(Some).map(open).collect(),
+            None => Ok(vec![open(None)?]),
+        }
     }
 
     /// The node at this address.
@@ -230,7 +270,7 @@ impl Node {
     }
 }
 
-/// Parses the value of `--addr`. A URL without a port has the port of its scheme.
+/// Parses one address of `--addr`. A URL without a port has the port of its scheme.
 ///
 /// A bare host has Moim's port. Versions before 0.4.0 used port 80, which is still used if only it `listens`.
 fn host_and_port(text: &str, listens: impl Fn(&str) -> bool) -> Result<String, String> {

@@ -17,7 +17,7 @@ pub struct Ready {
 impl Ready {
     /// Runs the command.
     pub fn run(self) -> Ended {
-        let node = Node::choose(&self.connection)?;
+        let node = Node::single(&self.connection)?;
         let reply = node.call(Call { path: "/readyz".to_owned(), ..Call::default() })?;
         if reply.status != 200 {
             return Err(node.refused(&reply));

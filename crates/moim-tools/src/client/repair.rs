@@ -53,7 +53,11 @@ struct Running {
 impl Repair {
     /// Runs the command.
     pub fn run(self) -> Ended {
-        let node = Node::choose(&self.connection)?;
+        let node = if self.here {
+            Node::single(&self.connection)?
+        } else {
+            Node::choose(&self.connection)?
+        };
         let json = node.json();
         let others = if self.here { Vec::new() } else { Self::others(&node)? };
         let nodes = 1 + others.len();

@@ -28,7 +28,7 @@ pub struct Scrub {
 impl Scrub {
     /// Runs the command.
     pub fn run(self) -> Ended {
-        let node = Node::choose(&self.connection)?;
+        let node = Node::single(&self.connection)?;
         let before: Status = node.get("/v1/status")?;
         if before.shards.iter().all(|shard| shard.scrub.is_none()) {
             return Err(node.as_asked(Trouble::failed(

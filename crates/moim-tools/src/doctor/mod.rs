@@ -59,7 +59,7 @@ struct Report<'a> {
 impl Doctor {
     /// Runs the command.
     pub fn run(self) -> Ended {
-        let survey = match survey::take(&self.seeds()?, self.timeout) {
+        let survey = match survey::take(&Node::listed(&self.connection)?, self.timeout) {
             Ok(survey) => survey,
             Err(silences) => {
                 let findings = doctor::no_node_answers(&silences);
@@ -73,17 +73,6 @@ impl Doctor {
         let findings = doctor::check(&survey);
         self.print(&findings, counts(&survey))?;
         Ok(if is_healthy(&findings) { Ending::Done } else { Ending::Failed })
-    }
-
-    /// The nodes that the command line names.
-    fn seeds(&self) -> Result<Vec<Node>, Trouble> {
-        let Some(addresses) = &self.connection.addr else {
-            return Ok(vec![Node::choose(&self.connection)?]);
-        };
-        let choose = |address: &str| {
-            Node::choose(&Connection { addr: Some(address.to_owned()), ..self.connection.clone() })
-        };
-        addresses.split(',').map(choose).collect()
     }
 
     fn print(&self, findings: &[Finding], counts: (usize, usize)) -> Result<(), Trouble> {

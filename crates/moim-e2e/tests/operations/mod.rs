@@ -1,0 +1,12 @@
+//! An operator's commands work while servers are down, and mistakes stay repairable.
+
+mod servers_down;
+
+use anyhow::Result;
+use moim_e2e::Cluster;
+use moim_e2e::process::Finished;
+
+/// Runs `moim` with the words of a line.
+fn moim(cluster: &Cluster, line: &str) -> Result<Finished> {
+    cluster.moim(&line.split(' ').collect::<Vec<_>>())
+}

@@ -1,0 +1,28 @@
+//! Commands work, or end, while servers are down.
+
+use anyhow::{Result, ensure};
+use moim_e2e::{Cluster, Server};
+
+use super::moim;
+
+#[test]
+#[ignore = "long"]
+fn commands_skip_the_failed_servers_of_a_list() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let list = [1, 2, 3].map(|it| cluster.addresses(it).http.to_string()).join(",");
+    let run = |command: &str| moim(&cluster, &format!("{command} --addr {list}"));
+    cluster.call(2, &["SET", "key", "value"])?;
+    cluster.cut(1)?;
+    moim_e2e::wait_until("server 1 is not ready", || Ok(cluster.get(1, "/readyz")?.status == 503))?;
+    run("get key")?.successful()?;
+    cluster.pause(1)?;
+    run("get key")?.successful()?;
+    cluster.kill(&[1])?;
+    ensure!(run("status --json")?.json()?["nodes_up"] == 2);
+    ensure!(run("backup create --to saved --json")?.successful()?.json()?["keys"] == 1);
+    for command in ["ready", "scrub", "repair --here"] {
+        ensure!(run(command)?.exited_with(2)?.stderr.contains("one server"));
+    }
+    cluster.kill(&[2, 3])?;
+    cluster.moim_at(1, &["status", "--addr", &list])?.exited_with(5).map(drop)
+}
