@@ -26,3 +26,18 @@ fn commands_skip_the_failed_servers_of_a_list() -> Result<()> {
     cluster.kill(&[2, 3])?;
     cluster.moim_at(1, &["status", "--addr", &list])?.exited_with(5).map(drop)
 }
+
+#[test]
+#[ignore = "long"]
+fn a_repair_compares_the_running_servers_and_ends() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    cluster.kill(&[3])?;
+    let output = moim(&cluster, "repair")?.exited_with(5)?.stdout;
+    let waits = format!("waits for {}", cluster.addresses(3).http);
+    ensure!(output.matches(&waits).count() == 2, "{output}");
+    for server in [1, 2] {
+        ensure!(cluster.json(server, "/v1/repair")?["repairs"][0]["peers_done"] == 1);
+    }
+    cluster.restart(&[3])?;
+    moim(&cluster, "repair")?.successful().map(drop)
+}

@@ -1,7 +1,7 @@
 //! `moim repair`: starts an immediate comparison of all replicas, and shows its progress.
 
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use moim_api::client::Method;
@@ -20,6 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The timeout of one request to another node.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a repair must make no progress before the command looks for unreachable members.
+const IDLE_MAX: Duration = Duration::from_secs(3);
 
 /// `moim repair`.
 #[derive(Debug, Args)]
@@ -48,6 +51,10 @@ struct Running {
     shard: Option<String>,
     id: u64,
     last: Progress,
+    /// When the repair last made progress.
+    active_at: Instant,
+    /// The HTTP addresses of the unreachable members, if the repair waits only for them.
+    waits_for: Vec<String>,
 }
 
 impl Repair {
@@ -71,10 +78,11 @@ impl Repair {
         }
         if !self.detach {
             let progress = print::Progress::begin();
-            Self::follow(&mut running, progress)?;
+            let is_incomplete = running.len() < nodes;
+            Self::follow(&mut running, is_incomplete, progress)?;
         }
-        for one in running.iter().filter(|one| one.last.done && !json) {
-            print::line(&format!("{}  {}", one.node.address(), line(&one.last)))?;
+        for one in running.iter().filter(|one| one.is_idle() && !json) {
+            print::line(&format!("{}  {}{}", one.node.address(), line(&one.last), one.obstacle()))?;
         }
         if json && !self.detach {
             print::json(&running.iter().map(|one| &one.last).collect::<Vec<_>>())?;
@@ -85,15 +93,21 @@ impl Repair {
         }
     }
 
-    /// Shows the combined progress until all repairs are done.
-    fn follow(running: &mut [Running], mut shown: print::Progress) -> Result<(), Trouble> {
+    /// Shows the combined progress until all repairs are done. A command that `is_incomplete`
+    /// fails in any case, so it does not wait for unreachable members.
+    fn follow(
+        running: &mut [Running],
+        is_incomplete: bool,
+        mut shown: print::Progress,
+    ) -> Result<(), Trouble> {
         loop {
             running.iter_mut().try_for_each(Running::look)?;
             let all: Vec<&Progress> = running.iter().map(|one| &one.last).collect();
-            if all.iter().all(|progress| progress.done) {
+            if running.iter().all(|one| one.last.done || (is_incomplete && one.is_idle())) {
                 return Ok(());
             }
-            shown.say(&bar(&all));
+            let obstacle = running.iter().map(Running::obstacle).find(|it| !it.is_empty());
+            shown.say(&format!("{}{}", bar(&all), obstacle.unwrap_or_default()));
             sleep(POLL_INTERVAL);
         }
     }
@@ -114,7 +128,7 @@ impl Repair {
         let partition = self.partition.map(|at| at.to_string());
         let state: Repairs = node.get(&path(&[b"repair"], &[("node", shard.as_deref())]))?;
         if let Some(same) = state.repairs.into_iter().rev().find(|it| !it.done && self.is(it)) {
-            return Ok(Running { node, shard, id: same.id, last: same });
+            return Ok(Running::new(node, shard, same));
         }
         let parameters = [
             ("namespace", self.namespace.as_deref()),
@@ -125,7 +139,7 @@ impl Repair {
         let reply = node.call(Call { method: Method::POST, path, ..Call::default() })?;
         let state: Repairs = node.document(&reply)?;
         let last = state.repairs.into_iter().last().unwrap_or_default();
-        Ok(Running { node, shard, id: last.id, last })
+        Ok(Running::new(node, shard, last))
     }
 
     /// Whether a running repair has the requested scope, so that this command can follow it instead
@@ -136,6 +150,23 @@ impl Repair {
 }
 
 impl Running {
+    fn new(node: Node, shard: Option<String>, last: Progress) -> Self {
+        Self { node, shard, id: last.id, last, active_at: Instant::now(), waits_for: Vec::new() }
+    }
+
+    /// Whether the node has no reachable owner left to compare with.
+    fn is_idle(&self) -> bool {
+        self.last.done || !self.waits_for.is_empty()
+    }
+
+    /// The end of a line of progress, which names the unreachable members.
+    fn obstacle(&self) -> String {
+        if self.waits_for.is_empty() {
+            return String::new();
+        }
+        format!("; the rest waits for {}", self.waits_for.join(", "))
+    }
+
     /// Fetches the progress.
     fn look(&mut self) -> Result<(), Trouble> {
         if self.last.done {
@@ -144,7 +175,24 @@ impl Running {
         let path = path(&[b"repair"], &[("node", self.shard.as_deref())]);
         let state: Repairs = self.node.get(&path)?;
         let found = state.repairs.into_iter().find(|repair| repair.id == self.id);
-        self.last = found.ok_or_else(|| self.node.as_asked(forgotten(self.node.address())))?;
+        let found = found.ok_or_else(|| self.node.as_asked(forgotten(self.node.address())))?;
+        if found.done || found.partitions_done != self.last.partitions_done {
+            self.active_at = Instant::now();
+            self.waits_for.clear();
+        }
+        self.last = found;
+        // A node without an exchange starts one with any reachable owner that is left.
+        if state.exchanges.is_empty()
+            && self.active_at.elapsed() >= IDLE_MAX
+            && let Ok(Nodes { mut nodes }) = self.node.get("/v1/nodes")
+        {
+            nodes.retain(|it| it.state != "up");
+            if self.last.peers <= self.last.peers_done + nodes.len() as u64 {
+                self.waits_for = nodes.into_iter().map(|it| it.addresses.http).collect();
+                self.waits_for.sort_unstable();
+                self.waits_for.dedup();
+            }
+        }
         Ok(())
     }
 }
