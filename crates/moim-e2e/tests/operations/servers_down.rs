@@ -1,7 +1,7 @@
 //! Commands work, or end, while servers are down.
 
 use anyhow::{Result, ensure};
-use moim_e2e::{Cluster, Server};
+use moim_e2e::{Cluster, Server, eventually};
 
 use super::moim;
 
@@ -40,4 +40,40 @@ fn a_repair_compares_the_running_servers_and_ends() -> Result<()> {
     }
     cluster.restart(&[3])?;
     moim(&cluster, "repair")?.successful().map(drop)
+}
+
+/// Starts six servers in three zones, writes 20 keys, and kills the servers 3 and 6 of one zone.
+fn lose_a_zone() -> Result<(Cluster, [String; 2])> {
+    let cluster = Cluster::start_with(6, |server| {
+        server.long_timeouts();
+        server.set("node.zone", format!("zone-{}", server.number % 3));
+    })?;
+    let mut client = cluster.redis_at(1, "ALL")?;
+    for key in 0..20 {
+        client.expect(&["SET", &key.to_string(), "value"])?;
+    }
+    let lost = [cluster.node_id(3)?, cluster.node_id(6)?];
+    cluster.kill(&[3, 6])?;
+    Ok((cluster, lost))
+}
+
+#[test]
+#[ignore = "long"]
+fn one_command_removes_the_servers_of_a_lost_zone() -> Result<()> {
+    let (cluster, [first, second]) = lose_a_zone()?;
+    let remove = format!("node remove {first} {second} {first}");
+    let plans = eventually("both servers are down", || {
+        moim(&cluster, &format!("{remove} --dry-run --json"))?.successful()?.json()
+    })?;
+    ensure!(plans.as_array().map(Vec::len) == Some(2), "{plans}");
+    moim(&cluster, &format!("{remove} {}", cluster.node_id(2)?))?.exited_with(1)?;
+    ensure!(cluster.ring_change(1)?["stage"] == "rests", "a rejected command has begun a change");
+
+    ensure!(moim(&cluster, &remove)?.successful()?.stdout.matches("is removed").count() == 2);
+    cluster.await_stable_ring(&[1, 2, 4, 5], 4)?;
+    let mut client = cluster.redis_at(1, "ALL")?;
+    for key in 0..20 {
+        ensure!(client.expect(&["GET", &key.to_string()])? == "value".into());
+    }
+    Ok(())
 }

@@ -137,6 +137,13 @@ impl Change {
         Ok(self.plan.clone())
     }
 
+    /// Names all nodes that the same command changes. Lost nodes were already down during the check,
+    /// so their removal does not invalidate it.
+    pub(super) fn runs_with(&mut self, affected: &[String]) {
+        let own = &self.plan.nodes;
+        self.before.nodes.retain(|it| own.contains(&it.node) || !affected.contains(&it.node));
+    }
+
     /// Requests the change.
     pub(crate) fn begin(&self) -> Result<RingChange, Trouble> {
         let asked = &self.watcher.asked;

@@ -19,7 +19,7 @@ mod progress;
 pub(crate) use add::command;
 pub(crate) use change::{Change, ChangeKind, follow_join};
 use clap::{Args, Subcommand};
-use moim_api::document::{self, Nodes};
+use moim_api::document::{self, Nodes, RingChange, RingPlan};
 pub(crate) use progress::{amount, bar, show_if_waiting, warn};
 
 use super::node::Node;
@@ -46,10 +46,10 @@ enum What {
     ///
     /// Once begun, the change continues without this command.
     Leave(Named),
-    /// Remove a server that is lost for good, and copy its partitions from their other owners.
+    /// Remove servers that are lost for good, and copy their partitions from the other owners.
     ///
     /// Once begun, the change continues without this command, and cannot be cancelled.
-    Remove(Named),
+    Remove(Lost),
     /// Change a server's share of the data.
     ///
     /// Once begun, the change continues without this command.
@@ -61,11 +61,22 @@ enum What {
     Cancel(cancel::Cancel),
 }
 
-/// `moim node leave` and `remove`.
+/// `moim node remove`.
+#[derive(Debug, Args)]
+struct Lost {
+    /// For each lost server, a node's id, a prefix of the id, one of its addresses, or its host.
+    /// Name all of them, because no change ends while a member is down.
+    #[arg(required = true, value_name = "NODE")]
+    nodes: Vec<String>,
+    #[command(flatten)]
+    how: How,
+}
+
+/// `moim node leave`.
 #[derive(Debug, Args)]
 struct Named {
-    /// A node's id, a prefix of the id, or one of its addresses. The command applies to all nodes
-    /// of that server.
+    /// A node's id, a prefix of the id, one of its addresses, or its host. The command applies to
+    /// all nodes of that server.
     node: String,
     #[command(flatten)]
     how: How,
@@ -74,8 +85,8 @@ struct Named {
 /// `moim node weight`.
 #[derive(Debug, Args)]
 struct Weigh {
-    /// A node's id, a prefix of the id, or one of its addresses. The command applies to all nodes
-    /// of that server.
+    /// A node's id, a prefix of the id, one of its addresses, or its host. The command applies to
+    /// all nodes of that server.
     node: String,
     /// The server's capacity relative to the others. Servers start with 100 by default.
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
@@ -104,54 +115,87 @@ impl Members {
     pub fn run(self) -> Ended {
         match self.what {
             What::Add(add) => add.run(),
-            What::Leave(Named { node, how }) => how.ask(&node, ChangeKind::Leave),
-            What::Remove(Named { node, how }) => how.ask(&node, ChangeKind::Remove),
-            What::Weight(Weigh { node, weight, how }) => how.ask(&node, ChangeKind::Weight(weight)),
+            What::Leave(Named { node, how }) => how.ask(&[node], ChangeKind::Leave),
+            What::Remove(Lost { nodes, how }) => how.ask(&nodes, ChangeKind::Remove),
+            What::Weight(Weigh { node, weight, how }) => {
+                how.ask(&[node], ChangeKind::Weight(weight))
+            }
             What::Cancel(cancel) => cancel.run(),
         }
     }
 }
 
 impl How {
-    fn ask(&self, named: &str, kind: ChangeKind) -> Ended {
+    /// Checks the change of each named server. Nothing starts unless all checks pass.
+    fn plan(&self, names: &[String], kind: ChangeKind) -> Result<Vec<(Change, RingPlan)>, Trouble> {
         let asked = Node::choose(&self.connection)?;
-        let json = asked.json();
         let nodes: Nodes = asked.get("/v1/nodes")?;
-        let target = find(&nodes, named).map_err(|trouble| asked.as_asked(trouble))?;
-        let mut change = Change::of(asked, &nodes, target, kind).forced(self.force);
-        let plan = change.plan()?;
-        if !json {
-            warn(&plan.warnings);
-        }
-        if self.dry_run {
-            if json {
-                print::json(&plan)?;
-            } else {
-                print::line(&format!("would move {}", amount(&plan)))?;
+        let mut changes = Vec::new();
+        let mut affected = Vec::new();
+        for name in names {
+            let target = find(&nodes, name).map_err(|trouble| asked.as_asked(trouble))?;
+            if affected.contains(&target.node) {
+                continue;
             }
+            let client = asked.like(asked.address().to_owned());
+            let mut change = Change::of(client, &nodes, target, kind).forced(self.force);
+            let plan = change.plan()?;
+            if !asked.json() {
+                warn(&plan.warnings);
+            }
+            affected.extend_from_slice(&plan.nodes);
+            changes.push((change, plan));
+        }
+        for (change, _) in &mut changes {
+            change.runs_with(&affected);
+        }
+        Ok(changes)
+    }
+
+    fn ask(&self, names: &[String], kind: ChangeKind) -> Ended {
+        let json = self.connection.output.json;
+        let mut changes = self.plan(names, kind)?;
+        let plans: Vec<_> = changes.iter().map(|(_, plan)| plan).collect();
+        let amounts = plans.iter().copied().map(amount).collect::<Vec<_>>().join(", and ");
+        if self.dry_run {
+            match json {
+                true if names.len() == 1 => print::json(plans[0])?,
+                true => print::json(&plans)?,
+                false => print::line(&format!("would move {amounts}"))?,
+            };
             return Ok(Ending::Done);
         }
-        let mut last = change.begin()?;
-        if !json {
-            last.warnings.retain(|it| !plan.warnings.contains(it));
-            warn(&last.warnings);
+        let mut last = RingChange::default();
+        let mut warnings = Vec::new();
+        for (change, plan) in &changes {
+            last = change.begin()?;
+            if !json {
+                last.warnings.retain(|it| !plan.warnings.contains(it));
+                warn(&last.warnings);
+            }
+            warnings.append(&mut last.warnings);
         }
         if !self.detach {
             if !json {
-                print::note(&format!("moving {}; Ctrl-C does not stop the change", amount(&plan)));
+                print::note(&format!("moving {amounts}; Ctrl-C does not stop the change"));
             }
-            last = document::RingChange { warnings: last.warnings, ..change.follow()? };
+            for (change, _) in &mut changes {
+                last = change.follow()?;
+                if !json {
+                    print::line(&change.outcome()?)?;
+                }
+            }
         }
-        match json {
-            true => print::json(&last)?,
-            false if self.detach => print::line("requested; `moim status` shows the progress")?,
-            false => print::line(&change.outcome()?)?,
-        };
+        if json {
+            print::json(&RingChange { warnings, ..last })?;
+        } else if self.detach {
+            print::line("requested; `moim status` shows the progress")?;
+        }
         Ok(Ending::Done)
     }
 }
 
-/// Finds a member by its id, one of its addresses, or a prefix of its id.
+/// Finds a member by its id, one of its addresses, a prefix of its id, or its host.
 pub(crate) fn find<'a>(nodes: &'a Nodes, named: &str) -> Result<&'a document::Node, Trouble> {
     let all = &nodes.nodes;
     let is_at = |it: &&document::Node| {
@@ -175,10 +219,7 @@ pub(crate) fn find<'a>(nodes: &'a Nodes, named: &str) -> Result<&'a document::No
     let found: Vec<_> = all.iter().filter(begins).collect();
     match found.as_slice() {
         [one] => Ok(one),
-        [] => Err(Trouble::failed(format!(
-            "no member has the id or address '{}': `moim nodes` lists them",
-            print::visible(named.as_bytes())
-        ))),
+        [] => find_by_host(all, named),
         several => {
             let ids: Vec<_> = several.iter().map(|it| it.node.as_str()).collect();
             Err(Trouble::failed(format!(
@@ -187,6 +228,29 @@ pub(crate) fn find<'a>(nodes: &'a Nodes, named: &str) -> Result<&'a document::No
             )))
         }
     }
+}
+
+/// Finds a node of the only server on a host.
+fn find_by_host<'a>(all: &'a [document::Node], named: &str) -> Result<&'a document::Node, Trouble> {
+    let wanted = named.trim_matches(['[', ']']);
+    let mut found = all.iter().filter(|it| {
+        let document::Addresses { redis, cluster, http, peer } = &it.addresses;
+        let mut hosts =
+            [redis, cluster, http, peer].into_iter().filter_map(|it| it.rsplit_once(':'));
+        hosts.any(|(host, _)| host.trim_matches(['[', ']']).eq_ignore_ascii_case(wanted))
+    });
+    let Some(first) = found.next() else {
+        return Err(Trouble::failed(format!(
+            "no member has the id or address '{}': `moim nodes` lists them",
+            print::visible(named.as_bytes())
+        )));
+    };
+    if found.any(|it| it.machine != first.machine || it.addresses.http != first.addresses.http) {
+        return Err(Trouble::failed(format!(
+            "several servers have the host {named}; name one by its id, which `moim nodes` shows"
+        )));
+    }
+    Ok(first)
 }
 
 #[cfg(test)]
@@ -212,6 +276,18 @@ mod tests {
         let nodes = Nodes { nodes: vec![member("b3", 7_003), successor] };
         let refused = find(&nodes, "127.0.0.1:9003").unwrap_err();
         assert!(refused.words().contains("b3 (up) and c4 (up)"), "{refused}");
+    }
+
+    #[test]
+    fn a_host_names_its_only_server() {
+        let mut nodes = three();
+        nodes.nodes[1].addresses.peer = "[fd00::2]:8379".to_owned();
+        nodes.nodes[2].addresses.peer = "10.0.0.3:8379".to_owned();
+        for (host, id) in [("10.0.0.3", "b3"), ("fd00::2", "a2"), ("[fd00::2]", "a2")] {
+            assert_eq!(find(&nodes, host).unwrap().node, id);
+        }
+        assert!(find(&nodes, "127.0.0.1").unwrap_err().words().contains("several servers"));
+        assert!(find(&nodes, "10.0.0").unwrap_err().words().contains("no member"));
     }
 
     #[test]
