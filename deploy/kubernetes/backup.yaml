@@ -39,7 +39,7 @@ spec:
           # Old backups are removed only after the new one has been read back without damage.
           initContainers:
             - name: create
-              command: ["moim","backup","create","--verify","--to","s3://YOUR_BUCKET/moim","--bytes-per-second=50MB"]
+              command: ["moim","backup","create","--verify","--save-incomplete","--to","s3://YOUR_BUCKET/moim","--bytes-per-second=50MB"]
               image: "moim:0.6.0"
               imagePullPolicy: IfNotPresent
               securityContext:

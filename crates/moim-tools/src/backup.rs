@@ -11,7 +11,7 @@ use moim_transfer::backup::{
     self, Caches, CreateOptions, Identities, KeyFilter, KeysOptions, Place, Recipients,
     RestoreOptions, Restored, Retention, Summary, VerifyOptions,
 };
-use moim_transfer::{Error, Job};
+use moim_transfer::{Error, ErrorKind, Job};
 
 use crate::Ended;
 use crate::client::node::Node;
@@ -105,6 +105,9 @@ struct Create {
     /// Go on if too few nodes answer. The backup may then lack acknowledged writes.
     #[arg(long)]
     allow_incomplete: bool,
+    /// If too few nodes answer for 30 seconds, save an incomplete backup, and still exit with 5.
+    #[arg(long)]
+    save_incomplete: bool,
     /// Leave out users, scripts and functions. The user then needs only the right to read keys.
     #[arg(long)]
     keys_only: bool,
@@ -297,7 +300,16 @@ impl Create {
             ..CreateOptions::default()
         };
         let cluster = transfer::connect(&self.connection, job)?;
-        let created = backup::create(&cluster, &place, &options, job)?;
+        let has_fallback = self.save_incomplete && !self.allow_incomplete;
+        let created = match backup::create(&cluster, &place, &options, job) {
+            Err(error) if has_fallback && error.kind() == ErrorKind::Unavailable => {
+                job.progress.note(&format!("warning: {error}"));
+                job.progress.note("continuing, even if the backup will be incomplete");
+                let options = CreateOptions { allow_incomplete: true, ..options };
+                backup::create(&cluster, &place, &options, job)?
+            }
+            created => created?,
+        };
         job.progress.finish();
         warn_of_gaps(&created.backup);
         let reused = match created.reused_files {
@@ -306,7 +318,12 @@ impl Create {
         };
         let verb = if created.verified { "created and verified" } else { "created" };
         let text = format!("{verb} backup {}{reused}", describe(&created.backup));
-        finish(self.connection.output, &created, &text)
+        let ended = finish(self.connection.output, &created, &text)?;
+        if has_fallback && !created.backup.complete {
+            let why = "the backup is incomplete; start or remove the servers that are down";
+            return Err(Trouble::new(Ending::Unavailable, why));
+        }
+        Ok(ended)
     }
 }
 

@@ -77,3 +77,15 @@ fn one_command_removes_the_servers_of_a_lost_zone() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "long, idle"]
+fn a_scheduled_backup_without_a_zone_is_saved_and_fails() -> Result<()> {
+    let (cluster, _) = lose_a_zone()?;
+    let create = "backup create --verify --save-incomplete --to saved";
+    let failed = moim(&cluster, create)?.exited_with(5)?;
+    ensure!(!failed.stderr.contains("not serving"), "{failed:?}");
+    let backup = moim(&cluster, "backup verify --from saved --json")?.json()?;
+    ensure!(backup["keys"] == 20 && backup["complete"] == false, "{backup}");
+    moim(&cluster, &format!("{create} --allow-incomplete"))?.successful().map(drop)
+}

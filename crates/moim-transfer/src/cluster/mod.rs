@@ -100,7 +100,7 @@ impl Cluster {
             self.job.progress.set_status(Some(format!("retrying: {error}")));
             match verdict {
                 Verdict::Overloaded(_) => self.pause.lock().lengthen(),
-                Verdict::NodeFailed => self.fail_over(&client),
+                Verdict::NodeFailed => self.fail_over(&client, &failure),
                 Verdict::Temporary | Verdict::Permanent => {}
             }
             self.job.interrupt.sleep(wait)?;
@@ -109,7 +109,9 @@ impl Cluster {
     }
 
     /// Changes to the next member that is ready, unless another thread has already done so.
-    fn fail_over(&self, failed: &Arc<Client>) {
+    fn fail_over(&self, failed: &Arc<Client>, failure: &RequestError) {
+        let cause =
+            if failure.is_unavailable() { "reaches too few nodes" } else { "is not serving" };
         let mut current = self.current.lock();
         if !Arc::ptr_eq(&current, failed) {
             return;
@@ -121,8 +123,7 @@ impl Cluster {
             // with loopback addresses behind a tunnel.
             let status = get::<Status>(&client_like(failed, address, PROBE_TIMEOUT), "/v1/status");
             if status.is_ok_and(|it| it.ready && it.cluster == self.status.cluster) {
-                let note =
-                    format!("{} is not serving; continuing with {address}", failed.address());
+                let note = format!("{} {cause}; continuing with {address}", failed.address());
                 self.job.progress.note(&note);
                 *current = Arc::new(client_like(failed, address, REQUEST_TIMEOUT));
                 return;

@@ -28,7 +28,7 @@ volumeMounts:
 {{- fail "backup.place must be the URL of a bucket, or a directory in /backups together with backup.claim" -}}
 {{- end -}}
 {{- $credentials := ternary (list "--instance-credentials") list $backup.instanceCredentials -}}
-{{- $create := concat (list "moim" "backup" "create" "--verify" "--to" $backup.place) $credentials -}}
+{{- $create := concat (list "moim" "backup" "create" "--verify" "--save-incomplete" "--to" $backup.place) $credentials -}}
 {{- with $backup.bytesPerSecond }}{{ $create = append $create (printf "--bytes-per-second=%s" (include "moim.text" .)) }}{{ end -}}
 {{- $prune := concat (list "moim" "backup" "prune" "--from" $backup.place "--yes") $credentials -}}
 {{- range $rule, $count := $backup.keep }}{{ $prune = append $prune (printf "--keep-%s=%d" $rule (int $count)) }}{{ end -}}
