@@ -55,7 +55,8 @@ enum Verb {
     ///
     /// The rules apply separately to each cluster, and to each namespace that was backed up alone.
     /// The newest backup always stays, and so does the newest complete one whose files are
-    /// undamaged. A backup may run at the same time.
+    /// undamaged. The last backup before a namespace lost most of its keys stays for the longest
+    /// period of the rules. A backup may run at the same time.
     Prune(Prune),
 }
 

@@ -1,5 +1,6 @@
 //! An operator's commands work while servers are down, and mistakes stay repairable.
 
+mod lost_keys;
 mod servers_down;
 
 use anyhow::Result;

@@ -119,6 +119,9 @@ pub struct Summary {
     pub partial_caches: Vec<String>,
     /// The number of keys.
     pub keys: u64,
+    /// The number of keys in each namespace that has any.
+    #[serde(skip)]
+    pub namespace_keys: BTreeMap<String, u64>,
     /// The number of data files.
     pub files: usize,
     /// Their size, including the files that other backups share.
@@ -305,6 +308,7 @@ impl Manifest {
             excluded_caches: excluded.map(|saved| saved.policy.name.clone()).collect(),
             partial_caches: partial.map(|saved| saved.policy.name.clone()).collect(),
             keys: with_keys().map(SavedNamespace::keys).sum(),
+            namespace_keys: with_keys().map(|it| (it.policy.name.clone(), it.keys())).collect(),
             files: self.files().count(),
             bytes: self.files().map(|file| file.bytes).sum(),
             complete: self.segments().all(|segment| !segment.incomplete),

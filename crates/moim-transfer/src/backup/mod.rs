@@ -23,6 +23,7 @@ mod database;
 mod encryption;
 mod id;
 mod journal;
+mod loss;
 mod manifest;
 mod place;
 mod prune;

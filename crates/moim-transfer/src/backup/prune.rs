@@ -21,6 +21,7 @@ use serde::Serialize;
 
 use super::data_file;
 use super::journal::{self, Run};
+use super::loss::Loss;
 use super::manifest::{self, Manifest, Summary};
 use super::place::{Folder, Place};
 use super::verify::{Check, verify_files};
@@ -101,6 +102,9 @@ impl Planner<'_> {
         }
         let mut kept = retention.select(&backups);
         for newest_first in by_scope(&backups) {
+            for loss in retention.keep_losses(&newest_first, &mut kept) {
+                self.job.progress.note(&format!("{loss}, so both stay"));
+            }
             if newest_first.iter().any(|backup| !kept.contains(&backup.id)) {
                 let Some(more) = self.find_last_copies(&newest_first)? else { return Ok(None) };
                 kept.extend(more);
@@ -237,18 +241,46 @@ impl PrunePlan {
 }
 
 impl Retention {
+    /// Adds the backups around each loss in the longest period of the rules, and returns the losses
+    /// that have added one. The backup after a loss stays too, so that the next prune still sees the
+    /// loss when the namespace has grown again.
+    fn keep_losses<'a>(
+        self,
+        newest_first: &[&'a Summary],
+        kept: &mut BTreeSet<String>,
+    ) -> Vec<Loss<'a>> {
+        let days = self.daily.max(self.weekly.saturating_mul(7)) as u64;
+        let period_start_ms =
+            newest_first[0].started_ms.saturating_sub(days.saturating_mul(DAY_MS));
+        let staying = self.by_rules(newest_first).into_iter();
+        let since_ms = staying.map(|it| it.started_ms).fold(period_start_ms, u64::min);
+        let mut losses = Loss::largest_since(newest_first, since_ms);
+        losses.retain(|loss| {
+            let count = kept.len();
+            kept.extend([loss.before.id.clone(), loss.after.id.clone()]);
+            kept.len() > count
+        });
+        losses
+    }
+
+    /// The backups of one scope that the three rules keep.
+    fn by_rules<'a>(self, newest_first: &[&'a Summary]) -> Vec<&'a Summary> {
+        let day = |backup: &Summary| backup.started_ms / DAY_MS;
+        let mut kept: Vec<_> = newest_first.iter().copied().take(self.last.max(1)).collect();
+        kept.extend(newest_of_periods(newest_first, day, self.daily));
+        // The first day of Unix time was a Thursday.
+        kept.extend(newest_of_periods(newest_first, |it| (day(it) + 3) / 7, self.weekly));
+        kept
+    }
+
     /// The ids to keep. The backups are sorted from oldest to newest.
     fn select(self, backups: &[Summary]) -> BTreeSet<String> {
-        let day = |backup: &Summary| backup.started_ms / DAY_MS;
         let mut kept: Vec<&Summary> = Vec::new();
         for newest_first in by_scope(backups) {
             let complete = || newest_first.iter().copied().filter(|backup| backup.complete);
-            kept.extend(newest_first.iter().copied().take(self.last.max(1)));
+            kept.extend(self.by_rules(&newest_first));
             kept.extend(complete().next());
             kept.extend(complete().find(|backup| backup.keys > 0));
-            kept.extend(newest_of_periods(&newest_first, day, self.daily));
-            // The first day of Unix time was a Thursday.
-            kept.extend(newest_of_periods(&newest_first, |it| (day(it) + 3) / 7, self.weekly));
         }
         kept.into_iter().map(|backup| backup.id.clone()).collect()
     }
@@ -319,6 +351,38 @@ mod tests {
         ];
         assert_eq!(kept(&backups, 1, 2, 0), "02/00 02/09 03/00 03/09");
         assert_eq!(kept(&backups, 1, 0, 1), "03/00 03/09");
+    }
+
+    /// Adds a backup in which namespace 0 has this many keys, prunes, and returns the ids that stay.
+    fn add_and_prune(backups: &mut Vec<Summary>, new: Summary, keys: u64) -> String {
+        let namespace_keys = [("0".to_owned(), keys), ("large".to_owned(), 1 << 20)].into();
+        backups.push(Summary { namespace_keys, ..new });
+        let retention = Retention { last: 1, daily: 0, weekly: 1 };
+        let mut kept = retention.select(backups);
+        retention.keep_losses(&backups.iter().rev().collect::<Vec<_>>(), &mut kept);
+        backups.retain(|it| kept.contains(&it.id));
+        Vec::from_iter(kept).join(" ")
+    }
+
+    #[test]
+    fn the_backup_before_a_loss_stays_for_the_longest_period() {
+        let backups = &mut Vec::new();
+        add_and_prune(backups, backup(1, 0), 2_000);
+        add_and_prune(backups, Summary { complete: false, ..backup(1, 1) }, 1);
+        assert_eq!(add_and_prune(backups, backup(1, 2), 3), "01/00 01/02");
+        add_and_prune(backups, backup(2, 0), 5_000);
+        assert_eq!(add_and_prune(backups, backup(8, 2), 5_000), "01/00 01/02 08/02");
+        assert_eq!(add_and_prune(backups, backup(8, 3), 2_500), "08/03");
+    }
+
+    #[test]
+    fn many_small_losses_neither_pile_up_nor_displace_a_large_one() {
+        let backups = &mut Vec::new();
+        add_and_prune(backups, backup(1, 0), 2_000);
+        for hour in 1..24 {
+            add_and_prune(backups, backup(1, hour), if hour % 2 == 0 { 10 } else { 0 });
+        }
+        assert_eq!((backups[0].id.as_str(), backups.len()), ("01/00", 6));
     }
 
     #[test]

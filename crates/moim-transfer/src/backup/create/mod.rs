@@ -31,6 +31,7 @@ use super::data_file::Sizes;
 use super::database::Database;
 use super::encryption::Recipients;
 use super::journal::Journal;
+use super::loss::Loss;
 use super::manifest::{self, Manifest, SavedNamespace, Scope, Segment, Shared, Summary};
 use super::place::{Folder, Place};
 use super::verify::{Check, verify_files_with};
@@ -148,6 +149,11 @@ pub fn create(
     finish().map_err(|error| error.with_remedy(HOW_TO_CONTINUE))?;
 
     let backup = manifest.summary();
+    if let Some(base) = &start.base {
+        for loss in Loss::between(&base.summary(), &backup) {
+            job.progress.note(&format!("warning: {loss}"));
+        }
+    }
     // Below feature level 3 there are no snapshots, so their lack is no reason for the alert.
     let has_failed = |name: &String| !matches!(database.read_deltas(name, &[], false), Ok(None));
     if backup.complete
