@@ -48,8 +48,8 @@ enum Verb {
     /// Restore a backup into empty namespaces of a running cluster of any size.
     ///
     /// All files are verified first. Clients get -LOADING from these namespaces until the restore
-    /// has finished. If the command is interrupted, run it again to continue. With --prefix or
-    /// --key, the namespace need not be empty, and stays open to clients.
+    /// has finished. If the command is interrupted, run it again to continue. With --missing,
+    /// --prefix or --key, the namespace need not be empty, and stays open to clients.
     Restore(Restore),
     /// Remove old backups, and the files that no backup uses.
     ///
@@ -189,6 +189,7 @@ struct Verify {
 }
 
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 struct Restore {
     #[command(flatten)]
     source: Source,
@@ -213,6 +214,10 @@ struct Restore {
     /// With --prefix or --key, overwrite the keys that exist. Keys that the backup lacks stay.
     #[arg(long, requires = "selection")]
     replace: bool,
+    /// Restore only the keys that are missing, without scripts and functions. Existing keys keep
+    /// their values, and clients may write meanwhile.
+    #[arg(long, conflicts_with = "replace")]
+    missing: bool,
     /// Leave out damaged files and rejected keys, list them, and restore all the rest. The exit
     /// code is 1 if anything is missing.
     #[arg(long)]
@@ -456,6 +461,7 @@ impl Restore {
             into: self.into.clone(),
             keys: prefix.or(key),
             replace: self.replace,
+            only_missing: self.missing,
             users: self.users,
             allow_incomplete: self.allow_incomplete,
             identities: self.decryption.read()?,
@@ -482,6 +488,7 @@ impl Restore {
         )];
         let exceptions = [
             (restored.expired, "expired"),
+            (restored.kept, "existed already"),
             (restored.shortened, "expire earlier because of max_ttl_ms"),
             (restored.missing.keys, "missing"),
         ];

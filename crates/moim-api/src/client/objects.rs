@@ -228,7 +228,25 @@ impl Client {
         records: &[KeyRecord],
         expected: Option<u64>,
     ) -> Result<RecordsWritten, RequestError> {
-        let path = path(&[b"objects", namespace.as_bytes()], &[]);
+        self.post_records(path(&[b"objects", namespace.as_bytes()], &[]), records, expected)
+    }
+
+    /// Like [`Self::write_records`], but existing keys keep their values.
+    pub fn write_missing(
+        &self,
+        namespace: &str,
+        records: &[KeyRecord],
+    ) -> Result<RecordsWritten, RequestError> {
+        let path = path(&[b"objects", namespace.as_bytes()], &[("missing", Some("true"))]);
+        self.post_records(path, records, None)
+    }
+
+    fn post_records(
+        &self,
+        path: String,
+        records: &[KeyRecord],
+        expected: Option<u64>,
+    ) -> Result<RecordsWritten, RequestError> {
         document(&self.send_call(Call {
             method: Method::POST,
             path,

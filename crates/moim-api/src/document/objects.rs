@@ -43,6 +43,8 @@ pub struct RecordsWritten {
     pub deleted: u64,
     /// The number of records whose values had all expired. Their keys were deleted.
     pub expired: u64,
+    /// With `missing=true`, the number of records whose keys already had a value.
+    pub kept: u64,
     /// The records that cannot be stored in this namespace, in the order of the batch. Sending them again does not help.
     pub rejected: Vec<RejectedRecord>,
 }

@@ -17,7 +17,7 @@ use moim_commands::payload::{self, DumpError};
 use moim_commands::transfer::{Destination, Elements, Parts, SUPERSEDED};
 use moim_commands::{Content, Kind as CollectionKind, OwnedArguments};
 use moim_core::object::{Collection, Size};
-use moim_protocol::api::{Action, Failure};
+use moim_protocol::api::Failure;
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 
 use super::pages::read_whole;
@@ -112,7 +112,7 @@ impl KeyWriter<'_> {
             return Err(self.not_written(&Failure::TooLarge { pair_bytes, limit_bytes }));
         }
         if elements.has_expired(self.site.context.handle.now().wall_ms) {
-            return self.send(Action::Delete { context: None }).await.map(drop);
+            return self.delete().await;
         }
         let (found, guard) = self.watch().await?;
         if let Some(old) = self.with_elements(found.collection, &elements).await {

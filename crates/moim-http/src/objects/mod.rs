@@ -75,6 +75,8 @@ struct Scope {
     conflict: Conflict,
     is_consistent: bool,
     is_restoring: bool,
+    /// Whether a batch leaves the existing keys as they are.
+    only_missing: bool,
     cluster: u64,
     partitions: PartitionCount,
     /// The only partition that can have keys, if the namespace has one slot.
@@ -153,6 +155,7 @@ impl Scope {
                 conflict: policy.conflict,
                 is_consistent: policy.is_consistent(),
                 is_restoring: record.backups.restores.contains_key(&policy.id()),
+                only_missing: false,
                 work_until: None,
                 deadline_ms: None,
                 client: None,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use moim_api::record::{KeyRecord, ValueType, Version};
 use moim_commands::program::{Code, ProgramResult};
-use moim_commands::{EncodedReply, OwnedArguments};
+use moim_commands::{EncodedReply, OwnedArguments, memcached};
 use moim_core::object::{Context, ItemMeta, SIBLINGS_MAX};
 use moim_protocol::api::{Action, Expiry, Failure, Found, Intent};
 use moim_protocol::namespace::{Conflict, Namespace, PAIR_BYTES_MAX};
@@ -29,6 +29,8 @@ const RETRY_WAITS: [Duration; 2] = [Duration::from_millis(50), Duration::from_mi
 pub(super) enum NotWritten {
     /// The namespace cannot hold the record.
     Rejected(RejectionReason, String),
+    /// The key has a value, and the batch writes only missing keys.
+    Exists,
     /// The cluster cannot write at the moment.
     Failed(Refusal),
     /// Only the client may try again. If it has gone, another client may be writing a later value.
@@ -68,13 +70,16 @@ impl KeyWriter<'_> {
     async fn attempt(&self) -> Result<(), NotWritten> {
         let KeyRecord { value_type, versions, .. } = self.record;
         match (self.scope.conflict, value_type, &versions[..]) {
-            (_, _, []) => self.send(Action::Delete { context: None }).await.map(drop),
+            (_, _, []) => self.delete().await,
 
             (Conflict::Lww, _, [version]) if let Some(part) = self.record.part => {
                 Box::pin(self.put_part(part, version)).await
             }
             (Conflict::Lww, ValueType::String, [version]) if self.is_bitmap(version) => {
                 Box::pin(self.put_bitmap(version)).await
+            }
+            (Conflict::Lww, ValueType::String, [version]) if self.scope.only_missing => {
+                Box::pin(self.put_guarded(version)).await
             }
             (Conflict::Lww, ValueType::String, [version]) => self.put(version, None).await,
             (Conflict::Lww, _, [version]) => Box::pin(self.put_collection(version)).await,
@@ -105,6 +110,21 @@ impl KeyWriter<'_> {
         }
     }
 
+    pub(super) async fn delete(&self) -> Result<(), NotWritten> {
+        if self.scope.only_missing {
+            return Box::pin(self.watch()).await.map(drop);
+        }
+        self.send(Action::Delete { context: None }).await.map(drop)
+    }
+
+    /// Writes a string in a transaction, because a plain write cannot have a guard.
+    async fn put_guarded(&self, version: &Version) -> Result<(), NotWritten> {
+        let item = ItemMeta::of_flags(version.flags);
+        let expiry = Expiry::of_deadline(version.expires_ms);
+        let set = memcached::set_command(&self.record.key, &version.value, item, expiry, false);
+        self.run(vec![set], None).await.map(drop)
+    }
+
     async fn put(&self, version: &Version, context: Option<Context>) -> Result<(), NotWritten> {
         let value = buffer_pool::draft_with_item(&version.value, ItemMeta::of_flags(version.flags));
         let expiry = Expiry::of_deadline(version.expires_ms);
@@ -131,9 +151,7 @@ impl KeyWriter<'_> {
         if let Some(pair_bytes) = sizes.max().filter(|bytes| *bytes > limit_bytes) {
             return Err(self.not_written(&Failure::TooLarge { pair_bytes, limit_bytes }));
         }
-        let Outcome::Found(found) = self.send(Action::Peek).await? else {
-            return Err(NotWritten::Failed(unexpected()));
-        };
+        let (found, _) = self.watch().await?;
         for version in versions {
             self.put(version, found.context.clone()).await?;
         }
@@ -149,25 +167,33 @@ impl KeyWriter<'_> {
     }
 
     /// Reads the key without its elements. The guard makes a later write depend on this read, as `WATCH` does.
+    /// It fails if the key exists and the batch writes only missing keys.
     pub(super) async fn watch(&self) -> Result<(Found, (Bytes, Watched)), NotWritten> {
         let since_ms = self.site.context.handle.now().wall_ms;
         let Outcome::Found(found) = self.send(Action::Peek).await? else {
             return Err(NotWritten::Failed(unexpected()));
         };
+        if self.scope.only_missing && !found.versions.is_empty() {
+            return Err(NotWritten::Exists);
+        }
         let guard = (self.record.key.clone(), Watched::new(0, &found, since_ms));
         Ok((found, guard))
     }
 
     /// Runs a transaction. Returns its last reply if that is a number, and otherwise 0. Returns `None` if the guard has
-    /// stopped the transaction.
+    /// stopped the transaction. If the batch writes only missing keys, every transaction has a guard.
     pub(super) async fn run(
         &self,
         commands: Vec<OwnedArguments>,
         guard: Option<(Bytes, Watched)>,
     ) -> Result<Option<i64>, NotWritten> {
+        let guard = if self.scope.only_missing { Some(self.watch().await?.1) } else { guard };
         let program = Program::of(Code::transaction(commands), guard);
         let reply = match self.send(Action::Run(Box::new(program))).await? {
             Outcome::Ran(ProgramResult::Done { reply, .. }) => reply,
+            Outcome::Ran(ProgramResult::WatchedKeyChanged) if self.scope.only_missing => {
+                return Err(NotWritten::superseded());
+            }
             Outcome::Ran(ProgramResult::WatchedKeyChanged) => return Ok(None),
             _ => return Err(NotWritten::Failed(unexpected())),
         };

@@ -56,7 +56,7 @@ pub(super) async fn batch(
     request: &Parts,
     body: &mut Incoming,
 ) -> HttpResult {
-    Query::parse(request.uri.query(), &[])?;
+    scope.only_missing = Query::parse(request.uri.query(), &["missing"])?.flag("missing")?;
     if super::backup::mark(site, &scope).is_some() {
         caller
             .check(site, "a write during a restore", |it| it.check_action(acl::Action::RESTORE))?;
@@ -222,6 +222,8 @@ enum Effect {
     Shortened,
     Deleted,
     Expired,
+    /// The key has kept its value.
+    Kept,
 }
 
 /// A record's position in its batch, its effect, and whether it has succeeded.
@@ -292,6 +294,7 @@ impl<'a> Writer<'a> {
     fn count(&mut self, (index, effect, result): RecordResult) {
         match result {
             Ok(()) => self.done[index] = Some(Ok(effect)),
+            Err(NotWritten::Exists) => self.done[index] = Some(Ok(Effect::Kept)),
             Err(NotWritten::Rejected(reason, detail)) => {
                 self.done[index] = Some(Err(RejectedRecord { index, reason, detail }));
             }
@@ -315,6 +318,7 @@ impl<'a> Writer<'a> {
                 }
                 Ok(Effect::Deleted) => result.deleted += 1,
                 Ok(Effect::Expired) => result.expired += 1,
+                Ok(Effect::Kept) => result.kept += 1,
                 Err(rejected) => result.rejected.push(rejected),
             }
             progress.records += 1;

@@ -51,6 +51,8 @@ pub trait Database {
         records: &[KeyRecord],
         expected: Option<u64>,
     ) -> Result<RecordsWritten>;
+    /// Writes the records whose keys are missing.
+    fn write_missing(&self, namespace: &str, records: &[KeyRecord]) -> Result<RecordsWritten>;
     /// The restore mark of a namespace.
     fn restore_mark(&self, namespace: &str) -> Result<Restore>;
     /// Marks an empty namespace as being restored, or raises the position of its mark from the
@@ -132,7 +134,13 @@ impl Database for Cluster {
         records: &[KeyRecord],
         expected: Option<u64>,
     ) -> Result<RecordsWritten> {
-        self.write_restored(namespace, records, expected)
+        self.write_with(namespace, records, &|client, rest| {
+            client.restore_records(namespace, rest, expected)
+        })
+    }
+
+    fn write_missing(&self, namespace: &str, records: &[KeyRecord]) -> Result<RecordsWritten> {
+        self.write_with(namespace, records, &|client, rest| client.write_missing(namespace, rest))
     }
 
     fn restore_mark(&self, namespace: &str) -> Result<Restore> {

@@ -14,7 +14,7 @@
 //! | `targets` | choosing, checking and preparing the namespaces |
 //! | `mark` | the progress in a namespace's mark, and its owner |
 //! | `writer` | writing records, and the list of missing data |
-//! | `selected` | restoring a prefix or one key, without a mark |
+//! | `selected` | restoring a prefix, one key or the missing keys, without a mark |
 
 mod mark;
 mod selected;
@@ -44,6 +44,7 @@ const HOW_TO_CONTINUE: &str =
 
 /// The options of [`restore`].
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command")]
 pub struct RestoreOptions {
     /// The backup's id, or `None` for the newest backup if no other can be meant.
     pub id: Option<String>,
@@ -55,6 +56,8 @@ pub struct RestoreOptions {
     pub keys: Option<KeyFilter>,
     /// Whether those keys may exist already.
     pub replace: bool,
+    /// Whether to write only the keys that are missing. The namespaces then stay open to clients.
+    pub only_missing: bool,
     /// Whether to restore the users.
     pub users: bool,
     /// Whether to leave out damaged files and rejected keys instead of stopping.
@@ -73,6 +76,7 @@ impl Default for RestoreOptions {
             into: None,
             keys: None,
             replace: false,
+            only_missing: false,
             users: false,
             allow_incomplete: false,
             identities: Identities::default(),
@@ -94,6 +98,8 @@ pub struct Restored {
     pub expired: u64,
     /// How many keys expire earlier than in the backup, because of a namespace's `max_ttl_ms`.
     pub shortened: u64,
+    /// How many keys [`RestoreOptions::only_missing`] has left as they were.
+    pub kept: u64,
     /// The number of restored users.
     pub users: usize,
     /// Whether an interrupted restore was continued.
@@ -134,6 +140,11 @@ pub fn restore(
     let (own, mut others): (Vec<_>, Vec<_>) =
         users.iter().partition(|it| it.name == database.own_user());
     match (&options.keys, sources) {
+        (None, _) if options.only_missing => {
+            for saved in sources.iter().filter(|saved| saved.keys() > 0) {
+                selected::restore(&mut writer, saved, &KeyFilter::Prefix(Vec::new()))?;
+            }
+        }
         (None, _) => restore_namespaces(&mut writer, &manifest, sources, others.drain(..))?,
         (Some(filter), [saved]) => selected::restore(&mut writer, saved, filter)?,
         (Some(_), _) => return Err(Error::usage("name the namespace of the keys with -n")),

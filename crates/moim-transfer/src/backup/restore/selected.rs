@@ -32,11 +32,12 @@ pub(super) fn restore(
             "namespace '{name}' is being restored; finish that first"
         )));
     } else if !options.replace
+        && !options.only_missing
         && let Some(key) = find_key(database, name, filter, job)?
     {
         return Err(Error::failed(format!(
             "namespace '{name}' already has the key '{}'; add --replace to overwrite the keys that \
-             the backup has, or restore into another namespace with --into",
+             the backup has, or --missing to keep them, or restore into another namespace with --into",
             text::visible(&key[..key.len().min(200)])
         )));
     }
@@ -45,6 +46,7 @@ pub(super) fn restore(
     writer.result.namespaces.push(name.clone());
     // All parts of a key are compared with the same time, even if they are in several files.
     let mut key_ms = writer.reader.place.now_ms();
+    let flag = if options.only_missing { "--missing" } else { "--replace" };
     for index in wanted {
         // The server deletes a key whose record has expired, and clients may have written it anew.
         let (now_ms, mut keys, mut expired) = (writer.reader.place.now_ms(), 0, 0);
@@ -59,7 +61,8 @@ pub(super) fn restore(
             is_wanted && is_live
         };
         let written = writer.write_file(name, None, &contents, index, select);
-        written.map_err(|error| error.with_remedy("to continue, run it again with --replace"))?;
+        written
+            .map_err(|error| error.with_remedy(format!("to continue, run it again with {flag}")))?;
         writer.result.keys += keys;
         writer.result.expired += expired;
     }

@@ -161,7 +161,8 @@ impl<'a> Target<'a> {
                 return Ok(());
             }
             return Err(Error::failed(format!(
-                "namespace '{name}' is not empty; delete its keys, or {remedy}"
+                "namespace '{name}' is not empty; add --missing to restore only the missing keys, or \
+                 delete its keys, or {remedy}"
             )));
         }
         if differs && !self.takes_policy {

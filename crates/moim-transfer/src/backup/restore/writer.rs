@@ -79,7 +79,11 @@ impl Writer<'_> {
         {
             return self.job.advance(0, record.bytes() as u64).map(|()| false);
         }
-        let written = self.database.write_records(namespace, batch, position)?;
+        let written = if self.options.only_missing {
+            self.database.write_missing(namespace, batch)?
+        } else {
+            self.database.write_records(namespace, batch, position)?
+        };
         let rejected_part =
             batch.first().filter(|it| it.part.is_some() && !written.rejected.is_empty());
         self.rejected_key = rejected_part.map(|it| Bytes::copy_from_slice(&it.key));
@@ -101,6 +105,7 @@ impl Writer<'_> {
         }
         // The server gives each stored script a deadline of its own.
         let shortened = if namespace == SCRIPTS { 0 } else { written.shortened };
+        self.result.kept += written.kept;
         self.result.expired += written.expired;
         self.result.shortened += shortened;
         let bytes: usize = batch.iter().map(KeyRecord::bytes).sum();

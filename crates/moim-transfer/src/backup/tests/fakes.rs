@@ -336,6 +336,17 @@ impl Database for MemoryCluster {
         })?
     }
 
+    fn write_missing(&self, namespace: &str, records: &[KeyRecord]) -> Result<RecordsWritten> {
+        let mut missing = records.to_vec();
+        self.with(|it| {
+            missing.retain(|record| {
+                !it.records.contains_key(&(namespace.to_owned(), position(&record.key)))
+            });
+        })?;
+        let kept = (records.len() - missing.len()) as u64;
+        Ok(RecordsWritten { kept, ..self.write_records(namespace, &missing, None)? })
+    }
+
     fn restore_mark(&self, namespace: &str) -> Result<Restore> {
         self.with(|it| it.marks.get(namespace).cloned().unwrap_or_default())
     }
