@@ -1,6 +1,7 @@
 //! An operator's commands work while servers are down, and mistakes stay repairable.
 
 mod lost_keys;
+mod password;
 mod servers_down;
 
 use anyhow::Result;

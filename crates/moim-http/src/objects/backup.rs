@@ -239,7 +239,13 @@ pub(super) async fn users(
         let users = users.unwrap_or_default();
         let saved = users.all().map(|(name, entry)| SavedUser {
             name: name.to_owned(),
-            rules: entry.rules.split(|byte| *byte == b' ').map(percent::encode).collect(),
+            rules: entry
+                .rules
+                .split(|byte| *byte == b' ')
+                // A restore must not let the passwords of `default` into another cluster.
+                .filter(|rule| name != DEFAULT_USER || !rule.starts_with(b"#"))
+                .map(percent::encode)
+                .collect(),
         });
         return Ok(reply::json(&SavedUsers { users: saved.collect() }));
     }

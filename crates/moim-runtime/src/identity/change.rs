@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use moim_api::document::SECRET_BYTES_MIN;
 use moim_protocol::api::{Failure, NotReady};
-use moim_protocol::membership::{Change, ClusterRecord, UserChange, UserEntry};
+use moim_protocol::membership::{Change, ClusterRecord, FeatureLevel, UserChange, UserEntry};
 use moim_protocol::{Input, NodeApi};
 use moim_router::LocalFuture;
 use tokio::time::{Instant, sleep};
@@ -149,6 +149,13 @@ impl Editor<'_> {
                 Some(self.with_rules(User::new(checked_name(name)?, version), rules)?)
             }
         };
+        if after.as_ref().is_some_and(|user| !user.stored_passwords.is_empty())
+            && record.is_none_or(|record| record.level < FeatureLevel::FIVE)
+        {
+            let why =
+                "more passwords for 'default' need feature level 5: run `moim upgrade finish`";
+            return Err(ChangeError::Refused(why.to_owned()));
+        }
         let relies_on = self.remaining_administrator(record, before.as_deref(), after.as_ref())?;
         let change = (before.as_deref() != after.as_ref()).then(|| {
             let name = String::from_utf8_lossy(name).into_owned();
@@ -227,14 +234,27 @@ impl Editor<'_> {
         // `reset` locks the user out. It gets the configured password back when it is turned on.
         if !user.is_enabled && user.passwords == Passwords::OneOf(Vec::new()) {
             user.passwords = configured.clone();
+            user.stored_passwords.clear();
         }
-        if user.passwords != *configured {
+        // Removing the stored copy of the configured password is the last step of a replacement.
+        let is_valid = match (configured, &user.passwords) {
+            (Passwords::OneOf(own), Passwords::OneOf(all)) => {
+                own.iter().all(|it| all.contains(it) || user.stored_passwords.contains(it))
+            }
+            (own, all) => own == all,
+        };
+        if !is_valid {
             return Err(ChangeError::Refused(
                 "the password of the user 'default' comes from each node's configuration: change node.password_file, \
                  or create another user"
                     .to_owned(),
             ));
         }
+        let own = self.identity.default.digests();
+        let mut stored = user.digests().to_vec();
+        stored.retain(|it| !own.contains(it) || user.stored_passwords.contains(it));
+        user.stored_passwords = stored;
+        user.combine_passwords(configured);
         if (user.is_restricted || !user.is_enabled) && !self.identity.has_peer_secret {
             return Err(ChangeError::Refused(
                 "the user 'default' cannot be restricted or turned off, because its clients could still join the \

@@ -1,7 +1,7 @@
 //! [`Identity`]: turns a name and a password into a [`User`], for every protocol.
 //!
 //! The users are stored in the cluster record. The user `default` always exists. Its password comes from this node's
-//! configuration, and the record lists it only if it is off or restricted.
+//! configuration, and the record lists it only if it is off, is restricted or has more passwords.
 //!
 //! | file | contents |
 //! |---|---|
@@ -94,7 +94,8 @@ impl Identity {
         }
         let mut user = User::from_entry(name, entry);
         if user.is_default() {
-            user.passwords = self.default.passwords.clone();
+            user.stored_passwords = user.digests().to_vec();
+            user.combine_passwords(&self.default.passwords);
         }
         if parsed.len() >= users.all().len() {
             parsed.retain(|name, _| users.get(name).is_some());

@@ -33,6 +33,8 @@ pub struct User {
     pub is_enabled: bool,
     /// The passwords that the user may give.
     pub passwords: Passwords,
+    /// The passwords of `default` that the cluster record has. Empty for other users.
+    pub stored_passwords: Vec<PasswordDigest>,
     /// The commands, keys and channels that the user may use.
     pub permissions: Arc<Permissions>,
     /// Whether the permissions forbid anything. The commands of other users skip all checks.
@@ -47,6 +49,7 @@ impl User {
             created,
             is_enabled: false,
             passwords: Passwords::OneOf(Vec::new()),
+            stored_passwords: Vec::new(),
             permissions: Arc::default(),
             is_restricted: true,
         }
@@ -79,10 +82,24 @@ impl User {
         Self { permissions: Arc::new(permissions), is_restricted, ..user }
     }
 
-    /// Its entry for the cluster record. The password of `default` is configured on each node, and is not stored.
+    /// Its entry for the cluster record. The configured password of `default` is not stored.
     pub(super) fn to_entry(&self) -> UserEntry {
-        let rules = if self.is_default() { self.rules_with("") } else { self.rules() };
+        let rules = if self.is_default() {
+            self.rules_with_hashes(&self.stored_passwords)
+        } else {
+            self.rules()
+        };
         UserEntry { created: self.created, rules: rules.into() }
+    }
+
+    /// Makes `default` accept this node's configured password and the stored ones.
+    pub(super) fn combine_passwords(&mut self, configured: &Passwords) {
+        self.passwords = configured.clone();
+        if *configured != Passwords::NotNeeded {
+            for digest in self.stored_passwords.clone() {
+                self.add_password(digest);
+            }
+        }
     }
 
     /// Whether this is the user `default`.
@@ -123,7 +140,11 @@ impl User {
         if self.is_default() || self.passwords == Passwords::NotNeeded {
             return self.public_rules();
         }
-        let hashes: Vec<_> = self.digests().iter().map(|it| format!("#{} ", it.to_hex())).collect();
+        self.rules_with_hashes(self.digests())
+    }
+
+    fn rules_with_hashes(&self, digests: &[PasswordDigest]) -> Vec<u8> {
+        let hashes: Vec<_> = digests.iter().map(|it| format!("#{} ", it.to_hex())).collect();
         self.rules_with(&hashes.concat())
     }
 
