@@ -30,6 +30,7 @@ mod node;
 mod ownership;
 mod probe;
 mod process_size;
+mod reload;
 mod removal;
 mod reserve;
 mod retired_level;
@@ -51,7 +52,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 pub use moim_protocol::membership::PROTOCOL as PEER_PROTOCOL;
-use moim_runtime::config::{Allowance, Config};
+use moim_runtime::config::{Allowance, Config, Overrides};
 use moim_runtime::net::Certificates;
 use moim_runtime::shards::Shards;
 use tokio::signal::unix::{SignalKind, signal};
@@ -93,6 +94,9 @@ impl std::fmt::Debug for Server {
 /// Prepares this process for a server, and opens the server's ports and data. Logs to stderr.
 pub fn start(mut config: Config) -> Result<Server, ServerError> {
     start_log();
+    if !config.node.log_level.is_empty() {
+        log::set_level(&config.node.log_level);
+    }
     file_size::handle_limit();
     for warning in config.warnings() {
         warn!("{warning}");
@@ -108,11 +112,12 @@ pub fn start(mut config: Config) -> Result<Server, ServerError> {
     Server::open(config).map_err(|error| ownership::explain(error, &directory))
 }
 
-/// Serves on this thread until SIGTERM or SIGINT. SIGHUP reloads the TLS files.
-pub fn run(server: Server) -> Result<(), ServerError> {
+/// Serves on this thread until SIGTERM or SIGINT. SIGHUP reloads the TLS files and the log level.
+/// `overrides` are the flags from which the configuration was loaded.
+pub fn run(server: Server, overrides: Overrides) -> Result<(), ServerError> {
     let certificates = server.certificates.clone();
     server.serve(async {
-        tokio::spawn(reload_on_hangup(certificates));
+        tokio::spawn(reload::on_hangup(certificates, overrides));
         let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
         let (Ok(mut terminate), Ok(mut interrupt)) = signals else {
             warn!("failed to install signal handlers: this server will stop without waiting for requests in progress");
@@ -125,18 +130,6 @@ pub fn run(server: Server) -> Result<(), ServerError> {
         }
         Stop::Gently
     })
-}
-
-async fn reload_on_hangup(certificates: Option<Arc<Certificates>>) {
-    let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
-    while hangup.recv().await.is_some() {
-        if let Some(certificates) = &certificates {
-            info!("SIGHUP: reading the TLS files");
-            certificates.request_reload();
-        } else {
-            info!("SIGHUP: there is nothing to reload, because TLS is off");
-        }
-    }
 }
 
 /// Logs the process's memory limit and its budget, and warns if the budget does not fit.

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use moim_runtime::metrics::Metric;
 use tracing::warn;
-use tracing_subscriber::Layer as _;
 use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{Registry, reload};
 
 use super::log_queue::LogQueue;
 
@@ -18,6 +18,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The queue of standard error, or `None` if its thread could not start.
 static QUEUE: OnceLock<Option<Arc<LogQueue>>> = OnceLock::new();
+
+/// Replaces the filter of the running log.
+static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
 /// The environment variable that sets the log level.
 const LOG_VARIABLE: &str = "MOIM_LOG";
@@ -29,6 +32,7 @@ pub fn start_log() {
     let filter = log_filter(&wanted);
     let wrong = filter.as_ref().err().map(ToString::to_string);
     let filter = filter.unwrap_or_else(|_wrong| Targets::new().with_default(LevelFilter::INFO));
+    let (filter, handle) = reload::Layer::new(filter);
     let writer = match QUEUE.get_or_init(|| LogQueue::start(std::io::stderr()).ok()) {
         Some(queue) => BoxMakeWriter::new(Arc::clone(queue)),
         None => BoxMakeWriter::new(std::io::stderr),
@@ -40,11 +44,29 @@ pub fn start_log() {
         .log_internal_errors(false)
         .with_target(false);
     // A program that embeds a server may have set up its own log.
-    tracing_subscriber::registry().with(lines.with_filter(filter)).try_init().ok();
+    if tracing_subscriber::registry().with(filter).with(lines).try_init().is_ok() {
+        FILTER.set(handle).ok();
+    }
     if let Some(wrong) = wrong {
         warn!(
             "{LOG_VARIABLE}={wanted} is not understood ({wrong}); use error, warn, info, debug or trace"
         );
+    }
+}
+
+/// Applies `node.log_level`, or `MOIM_LOG` if that is empty. A mistake keeps the current level.
+pub(super) fn set_level(setting: &str) {
+    let variable = std::env::var(LOG_VARIABLE).unwrap_or_default();
+    let wanted = if setting.is_empty() { variable.as_str() } else { setting };
+    // The parser takes a mistyped level for the name of a module, which would silence the log.
+    let is_valid = |part: &str| part.contains('=') || part.trim().parse::<LevelFilter>().is_ok();
+    match log_filter(wanted) {
+        Ok(filter) if setting.split_terminator(',').all(is_valid) => {
+            if let Some(handle) = FILTER.get() {
+                handle.reload(filter).ok();
+            }
+        }
+        _ => warn!("'{wanted}' is no log level; use error, warn, info, debug or trace"),
     }
 }
 

@@ -102,7 +102,7 @@ impl Arguments {
         }
         let ended = moim_server::start(config).and_then(|server| {
             crate::systemd::start_notifying(server.addresses().http);
-            moim_server::run(server)
+            moim_server::run(server, overrides)
         });
         match ended {
             Ok(()) => Ok(Ending::Done),

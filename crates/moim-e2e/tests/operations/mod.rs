@@ -2,6 +2,7 @@
 
 mod lost_keys;
 mod password;
+mod reload;
 mod servers_down;
 
 use anyhow::Result;

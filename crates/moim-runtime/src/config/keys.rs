@@ -381,6 +381,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "A node that reaches too few members to serve closes all its plain Redis connections at this interval. With 0, it closes only those that a Sentinel has sent to it."
     ),
     key!(
+        node.log_level,
+        "The log level: error, warn, info, debug or trace. If it is empty, MOIM_LOG applies, or else info. SIGHUP reloads it."
+    ),
+    key!(
         node.scrub_interval_ms,
         "The time from the end of one scrub to the start of the next. A scrub reads all tables to find damage. With 0, only `moim scrub` starts one."
     ),
