@@ -1,5 +1,6 @@
 //! `moim import` from real Redis servers and from their files, and the way back.
 
+mod advice;
 mod data;
 mod juicefs;
 mod large;

@@ -1,9 +1,9 @@
 //! The requests that an import sends to a cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use moim_api::client::{PageRequest, RequestError};
-use moim_api::document::RecordsWritten;
+use moim_api::document::{Namespace, RecordsWritten};
 use moim_api::record::{Bytes, Cursor, KeyRecord};
 use moim_commands::payload::decode_libraries;
 
@@ -19,6 +19,12 @@ pub trait Target: Send + Sync {
 
     /// The names of the namespaces that have a maximum TTL.
     fn shortening_namespaces(&self) -> Result<BTreeSet<String>>;
+
+    /// The names of the namespaces that evict keys.
+    fn evicting_namespaces(&self) -> Result<BTreeSet<String>>;
+
+    /// The values of `notify-keyspace-events` that are not empty, by namespace.
+    fn keyspace_events(&self) -> Result<BTreeMap<String, String>>;
 
     /// Replaces or deletes keys.
     fn write(&self, namespace: &str, records: &[KeyRecord]) -> Result<RecordsWritten>;
@@ -59,6 +65,15 @@ impl Target for Cluster {
             .filter(|it| it.max_ttl_ms.is_some_and(|ms| ms > 0))
             .map(|it| it.name)
             .collect())
+    }
+
+    fn evicting_namespaces(&self) -> Result<BTreeSet<String>> {
+        let namespaces = self.retry(moim_api::client::Client::namespaces)?.into_iter();
+        Ok(namespaces.filter(Namespace::evicts).map(|it| it.name).collect())
+    }
+
+    fn keyspace_events(&self) -> Result<BTreeMap<String, String>> {
+        self.retry(moim_api::client::Client::events)
     }
 
     fn libraries(&self) -> Result<Vec<Bytes>> {

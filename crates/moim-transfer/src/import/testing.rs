@@ -33,6 +33,14 @@ impl Target for Memory {
         Ok(["0", "3", "carts"].map(str::to_owned).into())
     }
 
+    fn evicting_namespaces(&self) -> Result<BTreeSet<String>> {
+        Ok(BTreeSet::new())
+    }
+
+    fn keyspace_events(&self) -> Result<BTreeMap<String, String>> {
+        Ok(BTreeMap::new())
+    }
+
     fn write(&self, namespace: &str, records: &[KeyRecord]) -> Result<RecordsWritten> {
         let failing_key = self.failing_key.lock().clone();
         if records.iter().any(|record| Some(&record.key) == failing_key.as_ref()) {

@@ -27,7 +27,7 @@ const HEAD_BYTES: u64 = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The first bytes of files that cannot be imported, each with a description and a remedy.
-const FOREIGN: [(&[u8], &str); 8] = [
+const FOREIGN: [(&[u8], &str); 9] = [
     (b"\x1f\x8b", "is compressed with gzip; decompress it first"),
     (b"\x28\xb5\x2f\xfd", "is compressed with zstd; decompress it first"),
     (b"\xfd7zXZ\0", "is compressed with xz; decompress it first"),
@@ -36,6 +36,10 @@ const FOREIGN: [(&[u8], &str); 8] = [
     (b"PAR1\x15", "is a Parquet file; convert it to JSON Lines or CSV"),
     (b"SQLite format 3\0", "is an SQLite database; export a table as CSV"),
     (b"*2\r\n$6\r\nSELECT", "is an append-only file; load it into Redis, and import from there"),
+    (
+        b"file appendonly.aof",
+        "lists append-only files; load them into Redis, and import from there",
+    ),
 ];
 
 pub(super) struct Input {
@@ -54,6 +58,12 @@ impl Input {
             |path| visible(path.as_os_str().as_encoded_bytes()),
         );
         let unreadable = |error: io::Error| Error::failed(format!("cannot read {name}: {error}"));
+        if path.as_ref().is_some_and(|path| path.is_dir()) {
+            return Err(Error::failed(format!(
+                "{name} is a directory; name one file. If it holds the append-only files of Redis, \
+                 load it into Redis, and import from there"
+            )));
+        }
         let named_format = options.format.or_else(|| format_of_name(path.as_deref()?));
         let file = match path.map(File::open).transpose().map_err(unreadable)? {
             Some(file) if file.metadata().map_err(unreadable)?.is_file() => file,

@@ -10,6 +10,7 @@
 //! | `source`, `dump` | find the masters, and read their keys |
 //! | `health`, `history` | notice a source whose data is old or lost |
 //! | `ledger` | the keys that the import may delete |
+//! | `settings` | names the settings that are not copied |
 //! | `verify` | compares both sides without a change |
 //! | `follow` | copies changes until the cut-over |
 //! | `feed`, `replication`, `notifications` | learn which keys have changed |
@@ -24,6 +25,7 @@ mod history;
 mod ledger;
 mod notifications;
 mod replication;
+mod settings;
 mod source;
 mod verify;
 
@@ -160,6 +162,7 @@ enum Databases {
 }
 
 impl Databases {
+    /// Also checks the namespaces, and warns of the settings that they lack.
     fn choose(import: &Import, source: &mut Source) -> Result<Self> {
         let used: Vec<u32> = source.databases()?.into_keys().collect();
         let databases = match (source.access.url.database, import.namespace.clone(), &used[..]) {
@@ -179,7 +182,9 @@ impl Databases {
             }
         };
         let existing = import.target.namespaces()?;
-        databases.among(used).iter().try_for_each(|(_, name)| check_exists(name, &existing))?;
+        let names: Vec<_> = databases.among(used).into_iter().map(|(_, name)| name).collect();
+        names.iter().try_for_each(|name| check_exists(name, &existing))?;
+        settings::report(import, &source.access, &names);
         Ok(databases)
     }
 
