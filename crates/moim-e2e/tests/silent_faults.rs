@@ -96,6 +96,7 @@ fn a_hung_disk_fails_no_other_client_and_stops_a_rolling_restart() -> Result<()>
     writer.await_writes(20)?;
     let written = writer.finish()?;
     written.ensure_no_errors()?;
+    ensure!(!cluster.log(3).contains("experiment"), "the log hides the cause");
     drop(client);
 
     fs::remove_file(marker)?;

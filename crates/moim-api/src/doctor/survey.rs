@@ -125,6 +125,13 @@ impl Server {
         by_address.into_iter().collect()
     }
 
+    /// Whether this node belongs to another server than the one that answers at its address. A
+    /// server that starts on an empty disk is listed beside the member that it replaces.
+    pub(super) fn has_displaced(&self, node: &document::Node) -> bool {
+        let Ok(answer) = &self.answer else { return false };
+        self.nodes.iter().any(|it| it.node == answer.status.node && it.machine != node.machine)
+    }
+
     /// Records a server's answer. An answer that comes from none of `nodes` is discarded.
     pub fn new(address: &str, nodes: &[document::Node], answer: Result<Answer, Silence>) -> Self {
         let answer = answer.and_then(|answer| {

@@ -18,7 +18,7 @@ fn commands_skip_the_failed_servers_of_a_list() -> Result<()> {
     cluster.pause(1)?;
     run("get key")?.successful()?;
     cluster.kill(&[1])?;
-    ensure!(run("status --json")?.json()?["nodes_up"] == 2);
+    ensure!(run("status --json")?.json()?["status"]["nodes_up"] == 2);
     ensure!(run("backup create --to saved --json")?.successful()?.json()?["keys"] == 1);
     for command in ["ready", "scrub", "repair --here"] {
         ensure!(run(command)?.exited_with(2)?.stderr.contains("one server"));
@@ -88,4 +88,27 @@ fn a_scheduled_backup_without_a_zone_is_saved_and_fails() -> Result<()> {
     let backup = moim(&cluster, "backup verify --from saved --json")?.json()?;
     ensure!(backup["keys"] == 20 && backup["complete"] == false, "{backup}");
     moim(&cluster, &format!("{create} --allow-incomplete"))?.successful().map(drop)
+}
+
+#[test]
+#[ignore = "long"]
+fn the_doctor_names_a_new_node_at_the_address_of_a_dead_one() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let lost = cluster.node_id(3)?;
+    cluster.kill(&[3])?;
+    std::fs::remove_dir_all(cluster.directory(3))?;
+    let seed = cluster.addresses(1).peer;
+    cluster.configure(3, |server| {
+        server.found.clear();
+        server.join = vec![seed];
+    });
+    cluster.launch(3)?;
+    moim_e2e::wait_until("the join begins", || Ok(cluster.members(1)?.len() == 4))?;
+    eventually("the doctor names the cause", || {
+        let report = moim(&cluster, "doctor --json")?.exited_with(1)?.stdout;
+        ensure!(report.contains("has taken its address"), "{report}");
+        ensure!(report.contains(&format!("node remove {lost}")), "{report}");
+        ensure!(!report.contains("firewall"), "{report}");
+        Ok(())
+    })
 }

@@ -265,7 +265,7 @@ impl Links {
             return Ok(Attempt::Own);
         }
         if self.is_cut_from(node, self.is_far(&theirs.hello)) {
-            return Ok(Attempt::Failed("cut off for an experiment".to_owned()));
+            return Ok(Attempt::Failed(self.cut_reason()));
         }
         // A joiner has nothing to learn from a founder that has no cluster yet.
         if theirs.hello.cluster.is_none() && !theirs.hello.joins && (self.hello)().joins {

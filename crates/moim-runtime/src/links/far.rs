@@ -16,6 +16,9 @@ use crate::inbox::Inbox;
 /// The most socket reads whose frames are being delayed. Beyond it, the peer has to wait.
 const ON_THE_WAY_MAX: usize = 10_000;
 
+/// The reason for which an experiment closes a link.
+pub(super) const EXPERIMENT: &str = "cut off for an experiment";
+
 /// The links that an experiment cuts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cut {
@@ -55,7 +58,7 @@ impl Links {
                 || cut == Cut::Far && link.is_far
                 || self.cut_peers.borrow().contains(&peer)
             {
-                self.close(&link, "cut off for an experiment");
+                self.close(&link, EXPERIMENT);
             }
         }
     }

@@ -100,6 +100,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// How often links are checked for silence.
 const SILENCE_CHECK: Duration = Duration::from_secs(1);
 
+/// The reason for which a retired node closes its links.
+const RETIRED: &str = "this node no longer serves";
+
 /// The delay before a rejected peer is dialed again.
 const REFUSED_WAIT: Duration = Duration::from_secs(5);
 
@@ -138,7 +141,7 @@ pub struct Links {
     received_bytes: Cell<u64>,
     unidentified: Cell<usize>,
     /// See [`Self::suspend`].
-    is_suspended: Cell<bool>,
+    suspension: RefCell<Option<String>>,
     /// The links that an experiment has cut.
     cut: Cell<Cut>,
     /// The members whose links an experiment has cut one by one.
@@ -226,7 +229,7 @@ impl Links {
             sent_bytes: Cell::new(0),
             received_bytes: Cell::new(0),
             unidentified: Cell::new(0),
-            is_suspended: Cell::default(),
+            suspension: RefCell::default(),
             cut: Cell::default(),
             cut_peers: RefCell::default(),
             far_delay: Cell::default(),
@@ -390,20 +393,19 @@ impl Links {
     /// Permanently closes all links, including local ones, because the node no longer serves. If
     /// another process has its identity, each new connection would displace one of that process.
     pub(crate) fn retire(&self) {
-        const WHY: &str = "this node no longer serves";
         self.is_retired.set(true);
         for (_, dialer) in self.dialers.take() {
             dialer.abort();
         }
-        self.close_all(WHY);
+        self.close_all(RETIRED);
         if let Some(local) = self.local.get() {
-            local.shard.retire(WHY);
+            local.shard.retire(RETIRED);
         }
     }
 
     /// Closes the links to other servers for this reason, until a call without a reason.
     pub fn suspend(&self, reason: Option<&str>) {
-        self.is_suspended.set(reason.is_some());
+        self.suspension.replace(reason.map(str::to_owned));
         if let Some(reason) = reason {
             self.close_all(reason);
         }
@@ -411,7 +413,13 @@ impl Links {
 
     /// Whether all connections are disabled.
     pub(crate) fn is_closed(&self) -> bool {
-        self.cut.get() == Cut::All || self.is_retired.get() || self.is_suspended.get()
+        self.cut.get() == Cut::All || self.is_retired.get() || self.suspension.borrow().is_some()
+    }
+
+    /// The reason why this node rejects a link from which it is cut.
+    fn cut_reason(&self) -> String {
+        let other = if self.is_retired.get() { RETIRED } else { far::EXPERIMENT };
+        self.suspension.borrow().as_deref().unwrap_or(other).to_owned()
     }
 
     fn close_all(&self, why: &str) {

@@ -55,7 +55,9 @@ pub(super) fn other_clusters(survey: &Survey) -> Vec<Finding> {
 
 fn are_linked(one: Running<'_>, other: Running<'_>) -> bool {
     let misses = |answer: &Answer, other: &Server| {
-        let is_other = |seen: &&document::Node| other.nodes.iter().any(|it| it.node == seen.node);
+        let is_other = |seen: &&document::Node| {
+            other.nodes.iter().any(|it| it.node == seen.node && !other.has_displaced(it))
+        };
         answer.nodes.iter().filter(is_other).any(|seen| seen.state == "unreachable")
     };
     !misses(one.1, other.0) && !misses(other.1, one.0)

@@ -33,6 +33,7 @@ const LISTED_MAX: usize = 5;
 
 const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     servers::silent,
+    servers::displaced,
     servers::not_serving,
     servers::client_addresses,
     links::other_clusters,

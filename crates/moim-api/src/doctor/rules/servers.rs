@@ -1,5 +1,6 @@
 //! Rules about servers that are down, halted or not ready, and about their advertised addresses.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use crate::document;
@@ -81,13 +82,30 @@ pub(super) fn silent(survey: &Survey) -> Vec<Finding> {
                 address_remedy("http"),
             ),
             Silence::Failed(error) | Silence::NoReport(error) => down(id, error, survey),
-            Silence::Stranger(other) => {
-                down(id, &format!("node {other} has taken its address"), survey)
-            }
+            Silence::Stranger(other) => replaced(id, other, survey),
         };
         Some(finding.at(&server.address))
     };
     survey.servers.iter().filter_map(finding).collect()
+}
+
+/// Reports the dead members whose address a new member has taken.
+pub(super) fn displaced(survey: &Survey) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (server, answer) in survey.answers() {
+        let mut machines = BTreeSet::new();
+        for node in server.nodes.iter().filter(|node| server.has_displaced(node)) {
+            if !is_up_for_peers(&node.node, survey) && machines.insert(&node.machine) {
+                findings
+                    .push(replaced(&node.node, &answer.status.node, survey).at(&server.address));
+            }
+        }
+    }
+    findings
+}
+
+fn replaced(id: &str, other: &str, survey: &Survey) -> Finding {
+    down(id, &format!("node {other} has taken its address"), survey)
 }
 
 fn down(id: &str, reason: &str, survey: &Survey) -> Finding {
