@@ -18,6 +18,7 @@ x-server: &server
   environment:
     MOIM_PASSWORD: ${MOIM_PASSWORD:?choose a password and export it as MOIM_PASSWORD}
     MOIM_NODE_PEER_SECRET_FILE: /secret/peer-secret
+    MOIM_NODE_DISCONNECT_WHEN_CUT_OFF_MS: 3s
     MOIM_NODE_FOUND: moim-1:8379,moim-2:8379,moim-3:8379
   # A server that has left the cluster exits with 0, and Docker does not restart it.
   restart: on-failure

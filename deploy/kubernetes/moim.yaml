@@ -157,6 +157,8 @@ spec:
             # Without this Secret the variable is not set, and the password is the peer secret.
             - name: MOIM_NODE_PEER_SECRET_FILE
               valueFrom: {secretKeyRef: {name: moim-generated-peer-secret, key: file, optional: true}}
+            # A failed readiness probe stops only new connections, so a server that is cut off closes the open ones.
+            - {name: MOIM_NODE_DISCONNECT_WHEN_CUT_OFF_MS, value: "3000"}
             - {name: MOIM_LOG, value: "info"}
             # With these, `kubectl exec moim-0 -- moim status` works.
             - {name: MOIM_ADDR, value: "$(POD_NAME).moim.$(POD_NAMESPACE).svc:7379"}

@@ -10,10 +10,13 @@ use std::time::{Duration, Instant};
 
 use hyper::Request;
 use hyper::body::Incoming;
+use hyper::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use moim_api::record::DEADLINE_HEADER;
+use moim_protocol::NodeApi;
+use moim_protocol::status::Outage;
 use moim_router::LocalFuture;
 use moim_runtime::net::{
     Admission, Protocol, Rejection, Service, SharedStream, Stream, accept_clients, liveness,
@@ -141,11 +144,19 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
         }
         async {
             is_answering.set(true);
-            let reply = match &plain {
+            let mut reply = match &plain {
                 Some(plain) => plain.answer(site, request).await,
                 None => dispatch::answer(site, from.ip(), request).await,
             };
             is_answering.set(false);
+            // A load balancer chooses another server only for a new connection.
+            if settings.disconnects_when_cut_off
+                && reply.status().is_server_error()
+                && let Some(Outage::TooFewMembers { .. }) =
+                    site.context.handle.view(NodeApi::outage)
+            {
+                reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
             Ok::<_, Infallible>(reply)
         }
     });

@@ -6,6 +6,7 @@ use moim_runtime::identity::PasswordDigest;
 
 /// Settings of the HTTP server.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent settings")]
 pub struct Settings {
     /// The setting `cluster.name`. It is only reported.
     pub cluster_name: String,
@@ -16,6 +17,8 @@ pub struct Settings {
     pub has_peer_secret: bool,
     /// The setting `node.recover_access`.
     pub recovers_access: bool,
+    /// Whether a node that is cut off closes the connection of each request that it cannot serve.
+    pub disconnects_when_cut_off: bool,
     /// The settings whose password or secret is short. They are only reported.
     pub short_secrets: Vec<String>,
     /// The credentials that a joining server needs, for `moim node add`.
@@ -60,6 +63,7 @@ impl Default for Settings {
             password: None,
             has_peer_secret: false,
             recovers_access: false,
+            disconnects_when_cut_off: false,
             short_secrets: Vec::new(),
             credentials: moim_api::document::Credentials::default(),
             hosts: Vec::new(),

@@ -245,10 +245,15 @@ impl RedisServer {
         self.each(|connection| connection.wake());
     }
 
-    /// Closes the connections of Sentinel clients, or `all` of the plain port, when their running commands are answered.
-    pub fn disconnect_plain_clients(&self, all: bool) {
+    /// Closes the connections of Sentinel clients, or `all` that use data, when their running commands are answered.
+    pub fn disconnect_clients(&self, all: bool) {
         self.each(|connection| {
-            if connection.port == Port::Plain && (all || connection.is_referred.get()) {
+            let closes = match connection.port {
+                Port::Plain => all || connection.is_referred.get(),
+                Port::Cluster | Port::Memcached => all,
+                Port::Sentinel => false,
+            };
+            if closes {
                 connection.close(Closing::AfterReplies);
             }
         });

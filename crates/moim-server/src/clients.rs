@@ -285,7 +285,7 @@ async fn watch_peers(server: Weak<RedisServer>) {
 }
 
 /// Disconnects the Sentinel clients while the node is cut off, because they ask for another master only after they have
-/// lost their connections. Unless `cut_off_ms` is 0, it disconnects all plain clients at that interval.
+/// lost their connections. Unless `cut_off_ms` is 0, it disconnects all clients at that interval.
 async fn watch_outage(server: Weak<RedisServer>, handle: NodeHandle, cut_off_ms: u32) {
     let closes_all = cut_off_ms > 0;
     let interval = if closes_all { Duration::from_millis(cut_off_ms.into()) } else { CUT_OFF_TIME };
@@ -296,7 +296,7 @@ async fn watch_outage(server: Weak<RedisServer>, handle: NodeHandle, cut_off_ms:
         let is_cut_off = matches!(handle.view(NodeApi::outage), Some(Outage::TooFewMembers { .. }));
         lasted = if is_cut_off { lasted + LOOK_AT_PEERS } else { Duration::ZERO };
         if lasted >= interval {
-            server.disconnect_plain_clients(closes_all);
+            server.disconnect_clients(closes_all);
             lasted = Duration::ZERO;
         }
     }
@@ -357,6 +357,7 @@ fn http_context(
                 .then(|| moim_runtime::identity::PasswordDigest::of(node.password.as_bytes())),
             has_peer_secret: node.has_own_peer_secret(),
             recovers_access: node.recover_access,
+            disconnects_when_cut_off: node.disconnect_when_cut_off_ms > 0,
             short_secrets: node.short_secrets().map(str::to_owned).collect(),
             credentials: credentials(node),
             connections_max: node.http_connections_max as usize,

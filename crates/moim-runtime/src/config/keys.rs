@@ -378,7 +378,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.disconnect_when_cut_off_ms,
-        "A node that reaches too few members to serve closes all its plain Redis connections at this interval. With 0, it closes only those that a Sentinel has sent to it."
+        "A node that reaches too few members to serve closes all its Redis and Memcached connections at this interval, and an HTTP connection after a failed request. With 0, it closes only those that a Sentinel has sent to it."
     ),
     key!(
         node.log_level,

@@ -104,6 +104,10 @@ spec:
             - {name: MOIM_NODE_TLS_CA_FILE, value: {{ include "moim.caFile" . }}}
             - {name: MOIM_NODE_TLS_CLIENT_CERTS, value: {{ .Values.tls.clientCerts | quote }}}
             {{- end }}
+            {{- if not (hasKey (.Values.settings.node | default dict) "disconnect_when_cut_off_ms") }}
+            # A failed readiness probe stops only new connections, so a server that is cut off closes the open ones.
+            - {name: MOIM_NODE_DISCONNECT_WHEN_CUT_OFF_MS, value: "3000"}
+            {{- end }}
             {{- range $table, $settings := .Values.settings }}
             {{- range $key, $value := $settings }}
             {{- if kindIs "map" $value }}
