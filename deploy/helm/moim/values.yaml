@@ -1,4 +1,11 @@
-# docs/operations/kubernetes.md explains how to use this chart. All objects are named after the release.
+# docs/operations/kubernetes.md explains how to use this chart.
+
+# Only for the `condition` of a chart that has this one as a dependency.
+enabled: true
+# All objects are named after this, or after the release if it is empty. Do not change it later.
+fullnameOverride: ""
+# The address of all listeners: 0.0.0.0 for IPv4, or "::" for IPv6 and IPv4.
+listenAddress: 0.0.0.0
 
 image:
   # Build the image with the Dockerfile, push it to your registry, and name it here.
@@ -8,7 +15,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The Secret whose key `password` has the password. If empty, the name of the release.
+# The Secret whose key `password` has the password. If empty, fullnameOverride or the name of the release.
 passwordSecret: ""
 # A Secret whose key `secret` has the secret with which the servers authenticate each other (node.peer_secret_file).
 # If empty, `helm install` generates one for a new cluster. Set this if a tool such as Argo CD runs `helm template`.

@@ -7,6 +7,7 @@
 //! | `backups` | the timer and the `CronJob` |
 //! | `monitoring` | the alerts and the dashboard |
 //! | `kubernetes` | the chart and the generated manifests |
+//! | `chart` | the chart's output, without Kubernetes |
 //! | `control_plane` | a real Kubernetes control plane |
 //! | `kubelet` | a stand-in for the kubelet, which runs pods as processes |
 //! | `host` | a private network, and the tools of these scenarios |
@@ -14,6 +15,7 @@
 #![cfg(target_os = "linux")]
 
 mod backups;
+mod chart;
 mod control_plane;
 mod host;
 mod image;

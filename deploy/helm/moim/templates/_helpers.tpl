@@ -1,3 +1,12 @@
+{{/* The name of the StatefulSet, with which the names of the other objects begin. */}}
+{{- define "moim.name" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
+{{- define "moim.listenHost" -}}
+{{ if eq (.Values.listenAddress | default "") "::" }}[::]{{ else }}0.0.0.0{{ end }}
+{{- end }}
+
 {{/* Labels of an object. Selectors use only `app`, which the manifests of release 2 chose and which cannot change. */}}
 {{- define "moim.labels" -}}
 app.kubernetes.io/name: moim
@@ -47,7 +56,7 @@ securityContext:
 {{- end }}
 
 {{- define "moim.generatedPeerSecret" -}}
-{{ .Release.Name }}-generated-peer-secret
+{{ include "moim.name" $ }}-generated-peer-secret
 {{- end }}
 
 {{/* Not empty if the trusted authorities are in an object of their own. */}}
@@ -100,7 +109,7 @@ securityContext:
 
 {{- define "moim.passwordVolume" -}}
 - name: secret
-  secret: {secretName: {{ .Values.passwordSecret | default .Release.Name | quote }}}
+  secret: {secretName: {{ .Values.passwordSecret | default (include "moim.name" $) | quote }}}
 {{- end }}
 
 {{/* The volumes of a pod that runs the `moim` command. It gets the TLS key only if it needs it. */}}
@@ -130,8 +139,8 @@ scaleDown:
 {{- define "moim.validate" -}}
 {{- $founders := int .Values.founders }}
 {{- $autoscaling := .Values.autoscaling }}
-{{- if not (regexMatch "^[a-z]([a-z0-9-]{0,48}[a-z0-9])?$" .Release.Name) }}
-{{- fail "the name of the release becomes a host name: use at most 50 lower-case letters, digits and hyphens, and begin with a letter" }}
+{{- if not (regexMatch "^[a-z]([a-z0-9-]{0,48}[a-z0-9])?$" (include "moim.name" $)) }}
+{{- fail "the name of the release, or fullnameOverride, becomes a host name: use at most 50 lower-case letters, digits and hyphens, and begin with a letter" }}
 {{- end }}
 {{- if not (kindIs "invalid" .Values.replicas) }}
 {{- if ne $autoscaling.driver "none" }}

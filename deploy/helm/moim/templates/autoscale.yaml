@@ -1,5 +1,5 @@
 {{- if ne .Values.autoscaling.driver "none" -}}
-{{- $name := printf "%s-autoscale" .Release.Name -}}
+{{- $name := printf "%s-autoscale" (include "moim.name" $) -}}
 # The policy of `moim autoscale`, which only recommends a number of servers here.
 apiVersion: v1
 kind: ConfigMap
@@ -41,11 +41,11 @@ spec:
       containers:
         - name: autoscale
           {{- include "moim.container" . | nindent 10 }}
-          command: [moim, autoscale, --policy, /policy/policy.toml, --listen, "0.0.0.0:9600", --name, {{ .Release.Name | quote }}]
+          command: [moim, autoscale, --policy, /policy/policy.toml, --listen, "{{ include "moim.listenHost" $ }}:9600", --name, {{ include "moim.name" $ | quote }}]
           env:
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            - {name: MOIM_ADDR, value: "{{ .Release.Name }}-client.$(POD_NAMESPACE).svc:7379"}
+            - {name: MOIM_ADDR, value: "{{ include "moim.name" $ }}-client.$(POD_NAMESPACE).svc:7379"}
             {{- include "moim.clientVariables" . | nindent 12 }}
           ports:
             - {name: metrics, containerPort: 9600}

@@ -3,7 +3,7 @@
 env:
   - name: POD_NAMESPACE
     valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-  - {name: MOIM_ADDR, value: "{{ .Release.Name }}-client.$(POD_NAMESPACE).svc:7379"}
+  - {name: MOIM_ADDR, value: "{{ include "moim.name" $ }}-client.$(POD_NAMESPACE).svc:7379"}
   {{- include "moim.clientVariables" . | nindent 2 }}
 {{- with .Values.backup.envSecret }}
 envFrom:
@@ -23,7 +23,7 @@ volumeMounts:
 
 {{- if .Values.backup.place -}}
 {{- $backup := .Values.backup -}}
-{{- $name := printf "%s-backup" (.Release.Name | trunc 45) -}}
+{{- $name := printf "%s-backup" (include "moim.name" $ | trunc 45) -}}
 {{- if not (or (contains "://" $backup.place) (and $backup.claim (regexMatch "^/backups(/|$)" $backup.place))) -}}
 {{- fail "backup.place must be the URL of a bucket, or a directory in /backups together with backup.claim" -}}
 {{- end -}}

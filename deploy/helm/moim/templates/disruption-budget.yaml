@@ -3,11 +3,11 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "moim.name" $ }}
   labels:
     {{- include "moim.labels" . | nindent 4 }}
 spec:
   maxUnavailable: {{ int .Values.disruptionBudget.maxUnavailable }}
   selector:
-    matchLabels: {app: {{ .Release.Name }}}
+    matchLabels: {app: {{ include "moim.name" $ }}}
 {{- end }}

@@ -1,14 +1,14 @@
 {{- if eq .Values.autoscaling.driver "hpa" -}}
 # Scales the StatefulSet to the number that `moim autoscale` recommends. Prometheus must scrape the Service
-# {{ .Release.Name }}-autoscale, and an adapter must offer the metric as an external one (external.metrics.k8s.io).
+# {{ include "moim.name" $ }}-autoscale, and an adapter must offer the metric as an external one (external.metrics.k8s.io).
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "moim.name" $ }}
   labels:
     {{- include "moim.labels" . | nindent 4 }}
 spec:
-  scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: {{ .Release.Name }}}
+  scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: {{ include "moim.name" $ }}}
   minReplicas: {{ int .Values.autoscaling.minReplicas }}
   maxReplicas: {{ int .Values.autoscaling.maxReplicas }}
   behavior:
@@ -20,6 +20,6 @@ spec:
           name: moim_autoscale_nodes_recommended
           # Kubernetes adds up all series that match, so this excludes other releases.
           selector:
-            matchLabels: {autoscaler: {{ .Release.Name | quote }}}
+            matchLabels: {autoscaler: {{ include "moim.name" $ | quote }}}
         target: {type: AverageValue, averageValue: "1"}
 {{- end }}

@@ -3,11 +3,11 @@
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "moim.name" $ }}
   labels:
     {{- include "moim.labels" . | nindent 4 }}
 spec:
-  scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: {{ .Release.Name }}}
+  scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: {{ include "moim.name" $ }}}
   pollingInterval: 15
   minReplicaCount: {{ int .Values.autoscaling.minReplicas }}
   maxReplicaCount: {{ int .Values.autoscaling.maxReplicas }}
@@ -20,7 +20,7 @@ spec:
       metricType: AverageValue
       metadata:
         # KEDA runs in a namespace of its own, so this name must include the namespace of Moim.
-        url: http://{{ .Release.Name }}-autoscale.{{ .Release.Namespace }}.svc:9600/metrics
+        url: http://{{ include "moim.name" $ }}-autoscale.{{ .Release.Namespace }}.svc:9600/metrics
         format: prometheus
         valueLocation: moim_autoscale_nodes_recommended
         targetValue: "1"

@@ -12,8 +12,8 @@ The pods use the Secret if it exists, so their template does not depend on any l
 {{- $name := include "moim.generatedPeerSecret" . -}}
 {{- $namespace := .Release.Namespace -}}
 {{- $canAsk := lookup "apps/v1" "StatefulSet" $namespace "" -}}
-{{- $set := lookup "apps/v1" "StatefulSet" $namespace .Release.Name -}}
-{{- $pod := lookup "v1" "Pod" $namespace (printf "%s-0" .Release.Name) -}}
+{{- $set := lookup "apps/v1" "StatefulSet" $namespace (include "moim.name" $) -}}
+{{- $pod := lookup "v1" "Pod" $namespace (printf "%s-0" (include "moim.name" $)) -}}
 {{- if and $canAsk (not (or $set $pod (lookup "v1" "Secret" $namespace $name))) -}}
 apiVersion: v1
 kind: Secret

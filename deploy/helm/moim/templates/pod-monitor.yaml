@@ -3,7 +3,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "moim.name" $ }}
   labels:
     {{- include "moim.labels" . | nindent 4 }}
     {{- with .Values.podMonitor.labels }}
@@ -11,7 +11,7 @@ metadata:
     {{- end }}
 spec:
   selector:
-    matchLabels: {app: {{ .Release.Name }}}
+    matchLabels: {app: {{ include "moim.name" $ }}}
   podMetricsEndpoints:
     - port: http
       basicAuth:
@@ -20,7 +20,7 @@ spec:
       {{- with .Values.tls.secret }}
       scheme: https
       tlsConfig:
-        serverName: {{ $.Release.Name }}-client.{{ $.Release.Namespace }}.svc
+        serverName: {{ include "moim.name" $ }}-client.{{ $.Release.Namespace }}.svc
         ca:
           {{- if include "moim.hasCaBundle" $ }}
           {{- $ca := $.Values.tls.ca }}
@@ -36,6 +36,6 @@ spec:
       {{- end }}
       # The alerts expect one job for each cluster, with a name that begins with "moim".
       relabelings:
-        - {targetLabel: job, replacement: "moim/{{ .Release.Namespace }}/{{ .Release.Name }}"}
+        - {targetLabel: job, replacement: "moim/{{ .Release.Namespace }}/{{ include "moim.name" $ }}"}
         - {targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
 {{- end }}

@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "moim.name" $ }}
   labels:
     {{- include "moim.labels" . | nindent 4 }}
 ---
@@ -9,26 +9,26 @@ metadata:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "moim.name" $ }}
   labels:
     {{- include "moim.labels" . | nindent 4 }}
 rules:
   - apiGroups: [apps]
     resources: [statefulsets/scale]
-    resourceNames: [{{ .Release.Name }}]
+    resourceNames: [{{ include "moim.name" $ }}]
     verbs: [get, update]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "moim.name" $ }}
   labels:
     {{- include "moim.labels" . | nindent 4 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ .Release.Name }}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ include "moim.name" $ }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ .Release.Name }}}
+  - {kind: ServiceAccount, name: {{ include "moim.name" $ }}}
 {{- if .Values.zones.enabled }}
-{{- $name := printf "moim:%s:%s" .Release.Namespace .Release.Name }}
+{{- $name := printf "moim:%s:%s" .Release.Namespace (include "moim.name" $) }}
 ---
 # A server reads its zone from a label of its node.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -50,5 +50,5 @@ metadata:
     {{- include "moim.labels" . | nindent 4 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name | quote }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ .Release.Name }}, namespace: {{ .Release.Namespace | quote }}}
+  - {kind: ServiceAccount, name: {{ include "moim.name" $ }}, namespace: {{ .Release.Namespace | quote }}}
 {{- end }}

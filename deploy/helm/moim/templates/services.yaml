@@ -2,14 +2,14 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "moim.name" $ }}
   labels:
     {{- include "moim.labels" . | nindent 4 }}
 spec:
   clusterIP: None
   # Servers must find each other before they are ready.
   publishNotReadyAddresses: true
-  selector: {app: {{ .Release.Name }}}
+  selector: {app: {{ include "moim.name" $ }}}
   ports:
     - {name: redis, port: 6379}
     - {name: cluster, port: 6479}
@@ -23,7 +23,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-client
+  name: {{ include "moim.name" $ }}-client
   labels:
     {{- include "moim.labels" . | nindent 4 }}
   {{- with .Values.service.annotations }}
@@ -32,7 +32,7 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
-  selector: {app: {{ .Release.Name }}}
+  selector: {app: {{ include "moim.name" $ }}}
   ports:
     - {name: redis, port: 6379}
     - {name: cluster, port: 6479}

@@ -2,7 +2,7 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "moim.name" $ }}
   labels:
     {{- include "moim.labels" . | nindent 4 }}
 spec:
@@ -11,19 +11,19 @@ spec:
   {{- else }}
   replicas: {{ int .Values.replicas }}
   {{- end }}
-  serviceName: {{ .Release.Name }}
+  serviceName: {{ include "moim.name" $ }}
   # No founder is ready before all of them run. With this policy an update can delete a pod while another is down, so
   # a terminating server keeps serving until the others are ready.
   podManagementPolicy: Parallel
   # Lets a restarted server receive the writes that it missed before the next one restarts.
   minReadySeconds: 10
   selector:
-    matchLabels: {app: {{ .Release.Name }}}
+    matchLabels: {app: {{ include "moim.name" $ }}}
   persistentVolumeClaimRetentionPolicy: {whenScaled: Retain, whenDeleted: Retain}
   template:
     metadata:
       labels:
-        app: {{ .Release.Name }}
+        app: {{ include "moim.name" $ }}
         {{- include "moim.labels" . | nindent 8 }}
         {{- with .Values.podLabels }}
         {{- toYaml . | nindent 8 }}
@@ -33,7 +33,7 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      serviceAccountName: {{ .Release.Name }}
+      serviceAccountName: {{ include "moim.name" $ }}
       {{- include "moim.pod" . | nindent 6 }}
       # The time that a server has to hand over its data when it is scaled away, or to wait for a server that is down.
       terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
@@ -44,7 +44,7 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
-                matchLabels: {app: {{ .Release.Name }}}
+                matchLabels: {app: {{ include "moim.name" $ }}}
       {{- end }}
       {{- if .Values.zones.enabled }}
       topologySpreadConstraints:
@@ -54,7 +54,7 @@ spec:
           # A zone whose nodes are all tainted does not count as an empty one.
           nodeTaintsPolicy: Honor
           labelSelector:
-            matchLabels: {app: {{ .Release.Name }}}
+            matchLabels: {app: {{ include "moim.name" $ }}}
       {{- end }}
       containers:
         - name: moim
@@ -79,13 +79,13 @@ spec:
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             {{- end }}
             - {name: MOIM_NODE_DATA_DIR, value: /data/moim}
-            - {name: MOIM_NODE_LISTEN_REDIS, value: "0.0.0.0:6379"}
-            - {name: MOIM_NODE_LISTEN_CLUSTER, value: "0.0.0.0:6479"}
+            - {name: MOIM_NODE_LISTEN_REDIS, value: "{{ include "moim.listenHost" $ }}:6379"}
+            - {name: MOIM_NODE_LISTEN_CLUSTER, value: "{{ include "moim.listenHost" $ }}:6479"}
             {{- if .Values.memcached.enabled }}
-            - {name: MOIM_NODE_LISTEN_MEMCACHED, value: "0.0.0.0:11211"}
+            - {name: MOIM_NODE_LISTEN_MEMCACHED, value: "{{ include "moim.listenHost" $ }}:11211"}
             {{- end }}
-            - {name: MOIM_NODE_LISTEN_HTTP, value: "0.0.0.0:7379"}
-            - {name: MOIM_NODE_LISTEN_PEER, value: "0.0.0.0:8379"}
+            - {name: MOIM_NODE_LISTEN_HTTP, value: "{{ include "moim.listenHost" $ }}:7379"}
+            - {name: MOIM_NODE_LISTEN_PEER, value: "{{ include "moim.listenHost" $ }}:8379"}
             - {name: MOIM_NODE_PASSWORD_FILE, value: /secret/password}
             {{- if .Values.peerSecret }}
             - {name: MOIM_NODE_PEER_SECRET_FILE, value: /peer-secret/secret}
@@ -118,8 +118,8 @@ spec:
             {{- end }}
             {{- end }}
             - {name: MOIM_LOG, value: {{ .Values.logLevel | quote }}}
-            # With these, `kubectl exec {{ .Release.Name }}-0 -- moim status` works.
-            - {name: MOIM_ADDR, value: "$(POD_NAME).{{ .Release.Name }}.$(POD_NAMESPACE).svc:7379"}
+            # With these, `kubectl exec {{ include "moim.name" $ }}-0 -- moim status` works.
+            - {name: MOIM_ADDR, value: "$(POD_NAME).{{ include "moim.name" $ }}.$(POD_NAMESPACE).svc:7379"}
             {{- include "moim.clientVariables" . | nindent 12 }}
           ports:
             - {name: redis, containerPort: 6379}
