@@ -382,6 +382,27 @@ tests:
               runbook_url: docs/runbooks/alerts.md#moimcertificateabouttoexpire
   - interval: 1m
     input_series:
+      - {series: 'moim_tls_certificate_expiry_timestamp_seconds{job="moim", instance="a"}', values: 28800x400}
+      - {series: 'moim_tls_certificate_lifetime_seconds{job="moim", instance="a"}', values: 86400x400}
+    alert_rule_test:
+      - {alertname: MoimCertificateExpiresSoon, eval_time: 119m, exp_alerts: []}
+      - alertname: MoimCertificateExpiresSoon
+        eval_time: 121m
+        exp_alerts:
+          - exp_labels: {job: moim, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The certificate of a expires within 14 days."
+              runbook_url: docs/runbooks/alerts.md#moimcertificateexpiressoon
+      - {alertname: MoimCertificateAboutToExpire, eval_time: 299m, exp_alerts: []}
+      - alertname: MoimCertificateAboutToExpire
+        eval_time: 301m
+        exp_alerts:
+          - exp_labels: {job: moim, instance: a, severity: critical}
+            exp_annotations:
+              summary: "The certificate of a expires within 2 days, or has expired."
+              runbook_url: docs/runbooks/alerts.md#moimcertificateabouttoexpire
+  - interval: 1m
+    input_series:
       - {series: 'moim_tls_reload_failing{job="moim", instance="a"}', values: 0x4 1x25}
       - {series: 'moim_tls_reload_failing{job="moim", instance="b"}', values: 0x6 1 0x22}
     alert_rule_test:

@@ -215,13 +215,19 @@ groups:
     rules:
       # Lower both limits if your certificates are renewed later than that.
       - alert: MoimCertificateExpiresSoon
-        expr: min by (job, instance) (moim_tls_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        expr: |
+          min by (job, instance) (moim_tls_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+          unless on (job, instance)
+          moim_tls_certificate_expiry_timestamp_seconds - time() >= moim_tls_certificate_lifetime_seconds / 4
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within 14 days."
           runbook_url: docs/runbooks/alerts.md#moimcertificateexpiressoon
       - alert: MoimCertificateAboutToExpire
-        expr: min by (job, instance) (moim_tls_certificate_expiry_timestamp_seconds) - time() < 2 * 86400
+        expr: |
+          min by (job, instance) (moim_tls_certificate_expiry_timestamp_seconds) - time() < 2 * 86400
+          unless on (job, instance)
+          moim_tls_certificate_expiry_timestamp_seconds - time() >= moim_tls_certificate_lifetime_seconds / 8
         labels: {severity: critical}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within 2 days, or has expired."

@@ -219,6 +219,13 @@ impl Transport {
                 |status| status.expires_s.max(0).cast_unsigned(),
             ),
             if_on(
+                "moim_tls_certificate_lifetime_seconds",
+                "The length of the period in which the certificate in use, its chain and its authority are all valid. Absent if TLS is off.",
+                |status| {
+                    status.expires_s.saturating_sub(status.valid_from_s).max(0).cast_unsigned()
+                },
+            ),
+            if_on(
                 "moim_tls_reload_failing",
                 "1 if the TLS files have changed and cannot be used; the log says why. Absent if TLS is off.",
                 |status| status.reload_error.is_some().into(),
