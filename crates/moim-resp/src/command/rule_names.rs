@@ -11,17 +11,20 @@ use super::{Flag, extensions, refused, table};
 const OTHER_COMMANDS: &[&str] = &[
     "arcount", "ardel", "ardelrange", "arget", "argetrange", "argrep", "arinfo", "arinsert", "arlastitems", "arlen",
     "armget", "armset", "arnext", "arop", "arring", "arscan", "arseek", "arset",
+    "backup", "backup|abort", "backup|cleanup", "backup|help", "backup|list", "backup|seal", "backup|start",
+    "backup|status", "blmovem",
     "client|import-source", "clusterscan", "cluster|cancelslotmigrations", "cluster|count-failure-reports",
     "cluster|flushslot", "cluster|getslotmigrations", "cluster|migrateslots", "cluster|migration",
     "cluster|slaves", "cluster|slot-stats", "cluster|syncslots",
+    "himport", "himport|discard", "himport|discardall", "himport|prepare", "himport|set",
     "hotkeys|get", "hotkeys|help", "hotkeys|reset", "hotkeys|start", "hotkeys|stop",
-    "increx", "latency|graph",
-    "pfdebug", "pfselftest", "restore-asking", "script|debug", "trimslots",
+    "increx", "latency|graph", "lmovem",
+    "pfdebug", "pfselftest", "restore-asking", "script|debug", "sdiffcard", "sunioncard", "trimslots",
     "xcfgset", "xidmprecord", "xnack",
 ];
 
 /// The commands among those that have subcommands.
-const OTHER_CONTAINERS: [&str; 1] = ["hotkeys"];
+const OTHER_CONTAINERS: [&str; 3] = ["backup", "himport", "hotkeys"];
 
 /// Looks up a name that a rule uses.
 pub fn command_kind(name: &str) -> Option<CommandKind> {
