@@ -256,14 +256,14 @@ fn a_command_on_very_many_slots_is_atomic_only_in_a_transaction() {
         let staged = StagedNode::start().await;
         let ports = Ports::of_staged(&staged, RespSettings::default()).await;
         let exists = |tags: usize| {
-            let keys: Vec<_> = (0..1_500).map(|it| format!("{{{}}}{it}", it % tags)).collect();
+            let keys: Vec<_> = (0..9_000).map(|it| format!("{{{}}}{it}", it % tags)).collect();
             format!("EXISTS {}", keys.join(" "))
         };
-        assert_eq!(ask(&ports, &[&exists(1_500)]).await, [":0"]);
+        assert_eq!(ask(&ports, &[&exists(9_000)]).await, [":0"]);
         assert_eq!(staged.programs_run.get(), 0);
         assert_eq!(ask(&ports, &[&exists(1_024)]).await, [":0"]);
         assert_eq!(staged.programs_run.get(), 1);
-        ask(&ports, &["MULTI", &exists(1_500), "EXEC"]).await;
+        ask(&ports, &["MULTI", &exists(9_000), "EXEC"]).await;
         assert_eq!(staged.programs_run.get(), 2);
     });
 }
