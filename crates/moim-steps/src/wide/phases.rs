@@ -75,7 +75,9 @@ impl Wide {
                     PartsPhase::Confirming => self.end_confirming(step, cx),
                     PartsPhase::Preparing | PartsPhase::Asking => self.decide(step, cx),
                     PartsPhase::Concluding => {
-                        self.end_step(step, true, cx);
+                        // A client that has set a write level must not get a reply for fewer copies.
+                        let is_done = step.txn.terms.w.is_none() || parts.have_ended();
+                        self.end_step(step, is_done, cx);
                         self.end_concluding(&mut step.txn, true, cx.state);
                     }
                 },

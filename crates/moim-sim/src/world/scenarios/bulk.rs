@@ -62,7 +62,7 @@ fn concurrent_writes_of_the_same_keys_leave_the_values_of_one_client() {
 
 #[test]
 fn a_connection_at_quorum_commits_in_parts_and_gets_its_reply_after_the_finish() {
-    for keys in [100, KEYS] {
+    for keys in [100, 1_000] {
         let mut world = founded_in_shards(1, 4, 1);
         let client = world.connect(0, NamespaceId(0)).unwrap();
         client.set_level(Level::Quorum);
@@ -76,6 +76,20 @@ fn a_connection_at_quorum_commits_in_parts_and_gets_its_reply_after_the_finish()
         let taken: Vec<_> = world.routes().all().filter(|&(_, count)| count > 0).collect();
         assert_eq!(taken, [(Route::Parts, 1)], "{keys} keys");
     }
+}
+
+#[test]
+fn a_connection_at_quorum_gets_an_error_if_a_part_is_not_finished() {
+    let mut world = founded_in_shards(1, 4, 1);
+    let client = world.connect(0, NamespaceId(0)).unwrap();
+    client.set_level(Level::Quorum);
+    let pairs: Vec<_> = (0..100).map(|at| format!("k{at} v")).collect();
+    world.send_commands(&client, &[format!("mset {}", pairs.join(" "))]);
+    assert!(world.run_until(10 * SECOND_US, |it| it.nodes().any(|it| it.stats().wide_steps > 0)));
+    world.crash_now(1, true);
+    world.crash_now(2, true);
+    assert!(world.run_until(60 * SECOND_US, |_| client.is_readable()));
+    assert!(matches!(client.receive(), Some(Received::Reply(it)) if it.is_error()));
 }
 
 #[test]

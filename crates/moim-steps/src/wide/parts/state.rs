@@ -54,6 +54,11 @@ pub(in crate::wide) enum Verdict {
 }
 
 impl Parts {
+    /// Whether every group has answered the request to finish its part.
+    pub(in crate::wide) fn have_ended(&self) -> bool {
+        !self.by_anchor.values().any(|it| may_be_prepared(it.reply.as_ref()))
+    }
+
     pub(super) fn verdict(&self, state: &NodeState) -> Verdict {
         let replies = || self.by_anchor.values().map(|it| it.reply.as_ref());
         let has_all = if state.keeps(WideRule::AllParts) {
