@@ -157,11 +157,10 @@ impl Facts {
 
     /// The most keys for which locking each slot is not much slower than separate requests.
     pub fn locked_keys_max(&self) -> usize {
-        let always_locks = !self.levels_allow_parts() && !self.fits_group_step();
         if !self.has_fenced_steps()
             || self.replication.copies == 1
             || self.is_ring_changing
-            || (self.w.is_some() && always_locks)
+            || (self.w.is_some() && !self.fits_group_step())
         {
             ATOMIC_SLOTS_MAX
         } else if self.spread == Spread::Groups {

@@ -176,9 +176,11 @@ fn reason_to_divide(facts: &Facts, command: &Command) -> Option<Reason> {
     }
     let is_quick_read =
         facts.spread == Spread::OnlyGroup && keys <= READ_KEYS_MAX && bytes <= GROUP_BYTES_MAX / 2;
+    // Released clients that set a level get separate writes, which cost a third of the parts.
+    let is_affordable_write = facts.w.is_none() || facts.fits_group_step();
     let allows_bulk = keys <= command.keys_max
         && !facts.is_consistent
         && !facts.is_ring_changing
-        && (is_quick_read || !facts.is_read());
+        && if facts.is_read() { is_quick_read } else { is_affordable_write };
     (facts.is_bulk && !allows_bulk).then_some(Reason::Size)
 }

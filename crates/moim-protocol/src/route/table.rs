@@ -198,7 +198,7 @@ const MANY_SLOTS: &[Row] = &[
         Parts,
         &[
             "mset bulk only-group keys=65536 mib=24",
-            "del bulk unknown keys=65536 w=QUORUM",
+            "del bulk unknown keys=65536",
             "mset bulk unknown one-server",
             "update bulk only-group locked",
         ],
@@ -227,9 +227,13 @@ const MANY_SLOTS: &[Row] = &[
         ],
     ),
     (
-        "The same across groups or above 8 MiB, if the connection has set a write level",
+        "A write that one group step cannot take, if the connection has set a write level",
         Divided(Size),
-        &["mset bulk unknown w=ALL", "mset bulk only-group mib=9 w=ALL"],
+        &[
+            "mset bulk unknown w=QUORUM",
+            "mset bulk unknown w=ALL",
+            "mset bulk only-group mib=9 w=ALL",
+        ],
     ),
     (
         "A write that needs locks, and is larger or has only one copy of each key",
