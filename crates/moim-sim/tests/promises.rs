@@ -78,6 +78,19 @@ fn overlapping_joins_fail_no_request_in_a_consistent_namespace() {
     check_growth(20, Workload::Consistent, "1x4");
 }
 
+/// After a long split, the first takeover of an owner with an overdue step is outranked.
+#[test]
+fn an_outranked_owner_settles_its_keys_before_the_audit() {
+    let report = run(Settings {
+        operations: 600,
+        profile: Some(Profile::SlowLoads),
+        workload: Some(Workload::Collections),
+        layout: None,
+        ..Settings::of_seed(301_160)
+    });
+    assert!(report.violations.is_empty(), "{}", report.reproduce());
+}
+
 /// The reports of twenty short runs, each of which must pass.
 fn reports(profile: Profile) -> impl Iterator<Item = Report> {
     (1..=20).map(move |seed| {

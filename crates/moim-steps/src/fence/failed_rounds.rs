@@ -90,6 +90,7 @@ impl FencedGroup {
         cx.shared.highest_round = cx.shared.highest_round.max(promised.round);
         if self.lead.as_ref().is_some_and(|lead| lead.ballot() == ballot) {
             self.resign(None, cx);
+            self.settle_again_soon(cx.state);
         }
     }
 

@@ -152,6 +152,19 @@ impl FencedGroup {
         cx.shared.ready.push(self.id);
     }
 
+    /// Shortens the pause after a takeover that this owner has asked of itself, and has lost. After a
+    /// long split, its keys would otherwise stay unsettled for another second.
+    pub(super) fn settle_again_soon(&mut self, state: &NodeState) {
+        let of_vote = self.vote.iter_mut().map(|vote| &mut vote.settling);
+        for settling in of_vote.chain([&mut self.unlatching]) {
+            if let Some((asked, next_ms)) = &mut settling.asked
+                && *asked == state.own()
+            {
+                *next_ms = (state.now.mono_ms + OPEN_MS).min(*next_ms);
+            }
+        }
+    }
+
     pub(super) fn on_cannot_settle(&mut self, round: RoundId) {
         match self.vote.as_mut().filter(|_| self.voted == round) {
             Some(vote) => vote.settling.refusals += 1,
