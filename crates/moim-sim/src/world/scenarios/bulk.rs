@@ -96,9 +96,9 @@ fn a_connection_at_quorum_gets_an_error_if_a_part_is_not_finished() {
 fn a_crash_of_the_coordinator_leaves_all_keys_or_none() {
     // The values give each group more parts than the coordinator sends at once.
     let set = on_all_keys("mset", &format!(" {}", "v".repeat(1_500)));
-    for servers in [1, 4] {
+    for (servers, shards) in [(1, 2), (4, 1)] {
         for is_finishing in [false, true] {
-            let mut world = founded_in_shards(2, servers, 1);
+            let mut world = founded_in_shards(2, servers, shards);
             let client = world.connect(0, NamespaceId(0)).unwrap();
             world.send_commands(&client, &[&set]);
             let has_committed = |world: &World| world.nodes().any(|it| it.stats().wide_steps > 0);
