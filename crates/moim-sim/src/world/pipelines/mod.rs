@@ -43,7 +43,9 @@ struct Act<'world> {
 impl World {
     /// Plays the act on a cluster that is at rest.
     pub(crate) fn play_pipelines(&mut self, mut random: Random) -> Verdict {
+        // The router forms no runs in a namespace with `n=1`.
         let orders_updates = self.plan.is_fenced_throughout()
+            && (self.plan.shape.n > 1 || self.plan.is_small())
             && self.routers.settings.pipeline_order == PipelineOrder::Update;
         self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(600)).collect();
         self.begin_faults();
