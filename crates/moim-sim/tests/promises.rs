@@ -78,17 +78,26 @@ fn overlapping_joins_fail_no_request_in_a_consistent_namespace() {
     check_growth(20, Workload::Consistent, "1x4");
 }
 
-/// After a long split, the first takeover of an owner with an overdue step is outranked.
-#[test]
-fn an_outranked_owner_settles_its_keys_before_the_audit() {
+fn check_slow_loads(seed: u64) {
     let report = run(Settings {
         operations: 600,
         profile: Some(Profile::SlowLoads),
         workload: Some(Workload::Collections),
-        layout: None,
-        ..Settings::of_seed(301_160)
+        ..Settings::of_seed(seed)
     });
     assert!(report.violations.is_empty(), "{}", report.reproduce());
+}
+
+/// After a long split, the first takeover of an owner with an overdue step is outranked.
+#[test]
+fn an_outranked_owner_settles_its_keys_before_the_audit() {
+    check_slow_loads(301_160);
+}
+
+/// The nodes speak the protocol of version 0.5.0, so they forward a pop to the only owner.
+#[test]
+fn a_forwarded_pop_gets_its_wake_up_from_a_group() {
+    check_slow_loads(301_736);
 }
 
 /// The reports of twenty short runs, each of which must pass.

@@ -283,6 +283,10 @@ impl AttemptOp {
 impl Delivery {
     /// Starts a request whose step is fenced.
     pub(super) fn begin_attempts(&mut self, job: Job, request: Request, state: &mut NodeState) {
+        // The step will know only this node, and not the client's.
+        if let Origin::Forwarded(from, _) = job.origin {
+            self.queues.note_waiting(from, &request, state);
+        }
         let op = AttemptOp {
             job,
             request,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use moim_commands::KeySet;
 use moim_core::ring::Slot;
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::api::{BatchId, Outcome};
+use moim_protocol::api::{BatchId, Outcome, Request};
 use moim_protocol::message::OpId;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Lane, Origin, QueueId, Quorums, StepEvent, StepKeyId};
@@ -168,6 +168,13 @@ impl Queues {
                 let first = running.or_else(|| Some(&queue.waiting.front()?.admitted));
                 first.is_some_and(|admitted| is_such(&admitted.owners))
             })
+    }
+
+    /// Promises a node the wake-ups that its request asks for.
+    pub(crate) fn note_waiting(&mut self, node: NodeId, request: &Request, state: &NodeState) {
+        for program in request.action.programs() {
+            self.wake_ups.note_ahead((node, request.namespace), program, state);
+        }
     }
 
     /// Makes the clients that wait for keys on this node ask again.

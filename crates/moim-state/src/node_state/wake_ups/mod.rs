@@ -43,13 +43,25 @@ impl WakeUps {
     /// Notes the keys of a program that has run for a client of `node`, if it wants a wake-up and has returned no elements.
     pub fn note(
         &mut self,
-        (node, namespace): (NodeId, NamespaceId),
+        client: (NodeId, NamespaceId),
         program: &Program,
         outcome: &Outcome,
         state: &NodeState,
     ) {
+        if program.code.wants_wake_up && !has_elements(outcome) {
+            self.note_ahead(client, program, state);
+        }
+    }
+
+    /// The same for a program that has yet to run.
+    pub fn note_ahead(
+        &mut self,
+        (node, namespace): (NodeId, NamespaceId),
+        program: &Program,
+        state: &NodeState,
+    ) {
         let is_dropped = state.has_bug(Mutation::WakeUpsDropped);
-        if !program.code.wants_wake_up || has_elements(outcome) || is_dropped {
+        if !program.code.wants_wake_up || is_dropped {
             return;
         }
         // A pop of several slots names only its first key until it meets another group.
