@@ -246,6 +246,26 @@ fn a_crash_during_swapdb_or_flushdb_leaves_whole_databases() -> Result<()> {
     Ok(())
 }
 
+#[test]
+#[ignore = "long"]
+fn flushall_leaves_no_key_beside_a_concurrent_swap() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let client = &mut cluster.redis(1)?;
+    check(client, "SELECT 1; SET other 1; SELECT 0", "OK")?;
+    fill(client, 300)?;
+    cluster.slow_disks("commit=200ms")?;
+    let version = || cluster.metric(1, "moim_cluster_record_version");
+    let before = version()?;
+    let mut swapper = cluster.redis(1)?;
+    swapper.send(&command(&["SWAPDB", "0", "1"]))?;
+    wait_until("the swap is prepared", || Ok(version()? > before))?;
+    check(client, "FLUSHALL", "OK")?;
+    ensure!(swapper.receive()?.is_ok(), "the swap has failed");
+    let found = sizes(&cluster, ["0", "1"])?;
+    ensure!(found == [0, 0].map(Reply::Integer), "{found:?}");
+    Ok(())
+}
+
 /// Fills database 0, and returns the syncs on server 1 that a flush takes.
 fn syncs_of_flush(cluster: &Cluster, keys: usize, flush: &str) -> Result<f64> {
     let client = &mut cluster.redis(1)?;

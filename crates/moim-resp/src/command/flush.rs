@@ -95,7 +95,10 @@ async fn flush(
         && let Ok(prepared) = Prepared::new(server, Replace::Flush(large.clone())).await
     {
         prepared.commit().await?;
-        left.retain(|((origin, _), _)| !large.contains(origin));
+        // A concurrent `SWAPDB` may have moved a large generation to a database that is not replaced.
+        let current =
+            choose(server, |it| left.iter().any(|((origin, _), _)| *origin == it.origin()));
+        left.retain(|((_, id), _)| current.iter().any(|(_, current)| current == id));
         has_deleted = true;
     }
     // A new generation drops the caches of clients by itself.
