@@ -289,6 +289,8 @@ impl Node {
         }
         self.state.completeness.ring_changed(&self.state.placement);
         self.know_members();
+        // Excluded members may have connected while this node had no record.
+        self.disconnect_excluded();
         self.refuse_older_peers();
         self.state.when_kept(batch, KeptRecord::Current);
         self.restore_known_addresses();

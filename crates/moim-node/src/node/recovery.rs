@@ -140,7 +140,9 @@ impl Node {
     pub(super) fn disconnect_excluded(&mut self) {
         let has_fenced =
             |record: &&ClusterRecord| record.gone.iter().any(|&node| record.is_excluded(node));
-        let Some(record) = self.state.record().filter(has_fenced).cloned() else { return };
+        let Some(record) = self.state.placement.record().filter(has_fenced).cloned() else {
+            return;
+        };
         for node in self.state.peers.connected().into_iter().filter(|&it| record.is_excluded(it)) {
             let message = MembershipMessage::Record(Box::new(record.clone()));
             self.state.send_plain(node, Message::Membership(message));
