@@ -99,10 +99,10 @@ impl FencedGroup {
 
     /// Holds and repairs the keys of the unsettled steps whose latches end.
     pub(super) fn repair_skipped(&mut self, ends: impl Fn(StepId) -> bool, state: &mut NodeState) {
-        let reads = &mut self.latching_reads;
-        let keys = reads.keys.extract_if(.., |it| ends(it.0)).map(|it| it.1);
+        let keys = self.latching_reads.keys.extract_if(.., |it| ends(it.0)).map(|it| it.1);
         let keys: Vec<Target> = keys.filter(|it| state.placement.owns(it)).collect();
-        if !keys.is_empty() && state.keeps(FenceRule::RepairFirst) {
+        if !keys.is_empty() && state.keeps(FenceRule::RepairFirst) && !self.repeat_repair(&keys) {
+            let reads = &mut self.latching_reads;
             // These numbers count down, so that they differ from those of votes.
             reads.repairs += 1;
             let serial = u64::MAX - reads.repairs;

@@ -148,6 +148,19 @@ impl FencedGroup {
         self.recoveries.push(Recovery::new(serial, Some(keys), state));
     }
 
+    /// Has a repair of the same keys read them again. Returns whether there is one. Steps that keep
+    /// failing would otherwise add repairs without a limit.
+    pub(super) fn repeat_repair(&mut self, keys: &[Target]) -> bool {
+        let is_same =
+            |known: &Vec<Target>| known.iter().map(Target::key).eq(keys.iter().map(Target::key));
+        let mut repairs = self.recoveries.iter_mut();
+        let Some(repair) = repairs.find(|it| it.keys.as_ref().is_some_and(is_same)) else {
+            return false;
+        };
+        repair.has_failed = true;
+        true
+    }
+
     /// The serial numbers of the dropped votes whose keys are not repaired yet.
     pub(super) fn repairs(&self) -> impl Iterator<Item = u64> {
         self.recoveries.iter().filter(|it| it.keys.is_some()).map(|it| it.serial)
@@ -208,6 +221,23 @@ mod tests {
     use moim_state::node_state::Task;
 
     use super::*;
+
+    #[test]
+    fn failed_steps_on_the_same_key_share_one_repair() {
+        let mut fence = Fence::default();
+        let mut state = NodeState::first_of_three();
+        let key = state.placement.locate(NamespaceId(0), b"k").unwrap();
+        let id = state.placement.group_of(key.place());
+        fence.open_group(id.into(), &state);
+        let repairs = fence.with_group(id, &mut state, |group, cx| {
+            for _ in 0..100 {
+                group.latching_reads.add(group.released, &key);
+                group.repair_skipped(|_| true, cx.state);
+            }
+            group.repairs().count()
+        });
+        assert_eq!(repairs, Some(1));
+    }
 
     #[test]
     fn the_repairs_of_a_group_read_all_keys_within_the_limit_of_operations() {
