@@ -100,6 +100,18 @@ fn a_forwarded_pop_gets_its_wake_up_from_a_group() {
     check_slow_loads(301_736);
 }
 
+#[test]
+fn a_node_that_was_muted_recognises_the_messages_of_a_takeover() {
+    let report = run(Settings { operations: 600, ..Settings::of_seed(302_274) });
+    assert!(report.violations.is_empty(), "{}", report.reproduce());
+}
+
+#[test]
+fn a_joining_node_takes_no_data_from_excluded_members() {
+    let report = run(Settings { operations: 600, leases: true, ..Settings::of_seed(302_305) });
+    assert!(report.violations.is_empty(), "{}", report.reproduce());
+}
+
 /// The reports of twenty short runs, each of which must pass.
 fn reports(profile: Profile) -> impl Iterator<Item = Report> {
     (1..=20).map(move |seed| {

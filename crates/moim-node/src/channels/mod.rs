@@ -12,6 +12,7 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `receipts` | repeating the receipts that a mute has withheld |
 //! | `sending` | numbering and sending messages, and collecting their counts |
 //! | `receiving` | finding gaps, and delivering messages within a budget for each turn |
 //! | `streams`, `ordering` | the items that have arrived, and the batches that wait for those of other publishers |
@@ -27,6 +28,7 @@ mod census;
 mod isolation;
 mod muting;
 mod ordering;
+mod receipts;
 mod receiving;
 mod routes;
 mod sending;

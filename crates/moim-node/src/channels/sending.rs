@@ -11,6 +11,7 @@ use moim_state::node_state::NodeState;
 
 use super::backlog::Backlog;
 use super::muting::{MUTE_MS, Mute};
+use super::receipts::Receipts;
 use super::routes::Route;
 use super::{Awaited, GivesUp, census, emit, send};
 
@@ -30,6 +31,7 @@ pub(super) struct Sender {
     /// For each peer that has a route, that route and the first publication that a new route must repeat.
     routes: VecMap<NodeId, (Route, u64)>,
     backlog: Backlog,
+    receipts: Receipts,
 }
 
 impl Sender {
@@ -72,6 +74,9 @@ impl Sender {
         }
         if self.sent == 0 {
             self.find_routes(state);
+        }
+        if !self.mutes.is_empty() {
+            self.receipts.note(&items, state);
         }
         let mut unsent = items.into_iter();
         while !unsent.as_slice().is_empty() {
@@ -186,6 +191,9 @@ impl Sender {
         let withheld_before = if std::mem::take(&mut mute.has_withheld) { next } else { 0 };
         let (serial, run) = (mute.serial, state.run);
         send(peer, ChannelMessage::Resumed { serial, run, withheld_before }, state);
+        if withheld_before > 0 {
+            self.receipts.repeat(state);
+        }
     }
 
     /// The oldest request of a client.

@@ -41,6 +41,11 @@ impl Outbox {
         self.items.extend(publications.into_iter().map(Item::Plain));
     }
 
+    /// Tells the receivers that the messages of this node's ticket have been published.
+    pub fn publish_receipt(&mut self, serial: u64) {
+        self.items.push(Item::Receipt(serial));
+    }
+
     /// Publishes a receipt without messages if this node has received items lately. A new leader may lack the last items of
     /// its predecessor. Its own messages follow the receipt, and therefore those items too.
     pub fn pass_on_positions(&mut self, now_mono_ms: u64) {
@@ -127,7 +132,7 @@ impl NodeState {
                 Some(ticket) if ticket.publisher == (self.own(), self.run) => {}
                 Some(ticket) => {
                     self.publish_after(ticket.publisher, ticket.position);
-                    self.outbox.items.push(Item::Receipt(ticket.serial));
+                    self.outbox.publish_receipt(ticket.serial);
                 }
             }
         });
