@@ -5,7 +5,7 @@
 //! - An owner that drops a vote without storing its entry may lack an acknowledged write. A read can have got the old value
 //!   from another owner before that one stored the entry. So this owner holds the entry's keys until it has read them again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::clock::Hlc;
 use moim_protocol::rule::FenceRule;
@@ -148,13 +148,15 @@ impl FencedGroup {
         self.recoveries.push(Recovery::new(serial, Some(keys), state));
     }
 
-    /// Has a repair of the same keys read them again. Returns whether there is one. Steps that keep
+    /// Has a repair with these keys read them again. Returns whether there is one. Steps that keep
     /// failing would otherwise add repairs without a limit.
     pub(super) fn repeat_repair(&mut self, keys: &[Target]) -> bool {
-        let is_same =
-            |known: &Vec<Target>| known.iter().map(Target::key).eq(keys.iter().map(Target::key));
+        let has_all = |known: &Vec<Target>| {
+            let known: BTreeSet<&[u8]> = known.iter().map(Target::key).collect();
+            keys.iter().all(|it| known.contains(it.key()))
+        };
         let mut repairs = self.recoveries.iter_mut();
-        let Some(repair) = repairs.find(|it| it.keys.as_ref().is_some_and(is_same)) else {
+        let Some(repair) = repairs.find(|it| it.keys.as_ref().is_some_and(has_all)) else {
             return false;
         };
         repair.has_failed = true;
@@ -230,8 +232,8 @@ mod tests {
         let id = state.placement.group_of(key.place());
         fence.open_group(id.into(), &state);
         let repairs = fence.with_group(id, &mut state, |group, cx| {
-            for _ in 0..100 {
-                group.latching_reads.add(group.released, &key);
+            for steps in 1..20 {
+                (0..steps).for_each(|_| group.latching_reads.add(group.released, &key));
                 group.repair_skipped(|_| true, cx.state);
             }
             group.repairs().count()
