@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::summary::{DuePage, SummaryRule};
 use crate::{
     Batch, Cached, CompactionThrottle, Durability, Engine, EngineStats, Family, Page, PageLimit,
     Snapshot, StorageError,
@@ -92,6 +93,27 @@ impl<E: Engine> Engine for FaultyEngine<E> {
     fn sync(&self) -> Result<(), StorageError> {
         check(&self.writes)?;
         self.inner.sync()
+    }
+
+    fn summaries(
+        &self,
+        rule: SummaryRule,
+        range: Range<&[u8]>,
+        limit: PageLimit,
+    ) -> Result<Page, StorageError> {
+        check(&self.reads)?;
+        self.inner.summaries(rule, range, limit)
+    }
+
+    fn due(
+        &self,
+        rule: SummaryRule,
+        range: Range<&[u8]>,
+        now_ms: u64,
+        limit: PageLimit,
+    ) -> Result<DuePage, StorageError> {
+        check(&self.reads)?;
+        self.inner.due(rule, range, now_ms, limit)
     }
 
     fn snapshot(&self) -> Box<dyn Snapshot + '_> {

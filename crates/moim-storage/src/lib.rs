@@ -31,6 +31,7 @@ mod mutations;
 mod page;
 pub mod patch;
 pub mod salvage;
+pub mod summary;
 pub mod tables;
 
 use std::ops::{ControlFlow, Range};
@@ -41,6 +42,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use self::page::{Page, PageLimit};
+use self::summary::{DuePage, SummaryRule};
 
 /// A separate keyspace within the engine. A batch may span several families.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -341,6 +343,29 @@ pub trait Engine: Send + Sync {
         limit: PageLimit,
     ) -> Result<Page, StorageError> {
         self.snapshot().scan(family, range, limit)
+    }
+
+    /// Like [`Self::scan`] of [`Family::Data`], but returns the summary of each value.
+    fn summaries(
+        &self,
+        rule: SummaryRule,
+        range: Range<&[u8]>,
+        limit: PageLimit,
+    ) -> Result<Page, StorageError> {
+        summary::scan_summaries(self, rule, range, limit)
+    }
+
+    /// Returns the summaries in `range` whose [sweep time](summary::Due::sweep_ms) is at most
+    /// `now_ms`. The work of a call is bounded. The page is not a snapshot: during concurrent
+    /// writes or flushes, it may miss a new entry or include an overwritten one.
+    fn due(
+        &self,
+        rule: SummaryRule,
+        range: Range<&[u8]>,
+        now_ms: u64,
+        limit: PageLimit,
+    ) -> Result<DuePage, StorageError> {
+        summary::scan_due(self, rule, range, now_ms, limit)
     }
 
     /// Applies `batches` in order as one group, with at most one sync. After [`StorageError::Full`], nothing is applied

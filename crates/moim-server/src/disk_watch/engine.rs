@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use moim_storage::summary::{DuePage, SummaryRule};
 use moim_storage::{
     Batch, Cached, CompactionThrottle, CopyValue, Durability, Engine, EngineStats, Family, Page,
     PageLimit, Snapshot, StorageError,
@@ -97,6 +98,25 @@ impl Engine for WatchedEngine {
         limit: PageLimit,
     ) -> Result<Page, StorageError> {
         self.inner.scan(family, range, limit)
+    }
+
+    fn summaries(
+        &self,
+        rule: SummaryRule,
+        range: Range<&[u8]>,
+        limit: PageLimit,
+    ) -> Result<Page, StorageError> {
+        self.inner.summaries(rule, range, limit)
+    }
+
+    fn due(
+        &self,
+        rule: SummaryRule,
+        range: Range<&[u8]>,
+        now_ms: u64,
+        limit: PageLimit,
+    ) -> Result<DuePage, StorageError> {
+        self.inner.due(rule, range, now_ms, limit)
     }
 
     fn snapshot(&self) -> Box<dyn Snapshot + '_> {
