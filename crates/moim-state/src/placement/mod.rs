@@ -30,7 +30,7 @@ use moim_protocol::target::Target;
 use smallvec::SmallVec;
 
 pub use self::fenced::has_fenced_steps;
-use self::moved::{Ownership, have_moved, moved};
+use self::moved::{Move, Ownership, moved, moves};
 use self::owner_table::OwnerTable;
 use crate::owners::{Centres, OwnerSets, Owners, nearest_first};
 
@@ -50,6 +50,8 @@ pub struct Placement {
     /// For each partition, the record version in which its owners last changed, as far as this run
     /// knows.
     since: Vec<u64>,
+    /// The same for the owners in force alone. A skipped record counts as a change.
+    in_force_since: Vec<u64>,
     /// The only partition of each namespace with one slot.
     homes: VecMap<NamespaceId, Partition>,
     /// The consistent namespaces, sorted.
@@ -72,6 +74,7 @@ impl Placement {
             namespaces,
             tables,
             since,
+            in_force_since: Vec::new(),
             homes,
             consistent: Vec::new(),
             co_owners: Vec::new(),
@@ -82,6 +85,11 @@ impl Placement {
             placement.set_record(record);
         }
         placement
+    }
+
+    /// A placement with the same record, which knows nothing of earlier ones.
+    pub(crate) fn duplicate(&self) -> Self {
+        Self::new(self.own, self.record().cloned(), self.configured.clone())
     }
 
     /// The cluster record, which may not be durable yet.
@@ -130,15 +138,19 @@ impl Placement {
         let now = Ownership { namespaces: &self.namespaces, tables: &self.tables };
         debug_assert!(now.is_whole(), "a namespace has no owners");
         let all = || record.ring.partitions().all();
-        let since = match before {
-            Some(before) => {
-                let have_moved = have_moved(self.own, &before, &held, &now);
-                let since = self.since.iter().zip(all());
-                since.map(|(&known, at)| if have_moved(at) { version } else { known }).collect()
+        self.since.resize(all().len(), version);
+        self.in_force_since.resize(all().len(), version);
+        if let Some(before) = before {
+            let moves = moves(self.own, &before, &held, &now);
+            for (index, found) in all().map(moves).enumerate() {
+                if found != Move::None {
+                    self.since[index] = version;
+                }
+                if found == Move::InForce || version > before.version + 1 {
+                    self.in_force_since[index] = version;
+                }
             }
-            None => vec![version; all().len()],
-        };
-        self.since = since;
+        }
         let has_moved = |at: &Partition| self.since[usize::from(at.get())] == version;
         let are_named_alike = held.namespaces.every().eq(now.namespaces.every());
         let mut moved =
@@ -154,6 +166,13 @@ impl Placement {
     /// Whether a node with this version of the record knows the partition's current owners.
     pub fn is_known_at(&self, version: u64, partition: Partition) -> bool {
         self.since.get(usize::from(partition.get())).is_none_or(|&since| since <= version)
+    }
+
+    /// Whether a majority of the partition's voters overlaps each majority since that record. That
+    /// holds for two consecutive records, and for all records with the same owners in force.
+    pub fn majorities_overlap_since(&self, version: u64, partition: Partition) -> bool {
+        self.is_known_at(version.saturating_add(1), partition)
+            || self.in_force_since[usize::from(partition.get())] <= version
     }
 
     /// A hash of everything that determines this node's partitions, used to validate persisted

@@ -13,6 +13,7 @@ use moim_protocol::membership::ClusterRecord;
 use moim_protocol::namespace::{Namespace, Namespaces};
 
 use super::owner_table::OwnerTable;
+use crate::owners::{OwnerSets, Owners};
 
 /// The data that this node gains and loses with a newer record.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -42,14 +43,37 @@ impl<'placement> Ownership<'placement> {
     }
 }
 
-/// Returns a predicate for whether a partition's owners differ from those in `before`, in any
-/// current namespace.
-pub(super) fn have_moved<'held>(
+/// The change of a partition's owners between two records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Move {
+    None,
+    /// Only the next owners or the order of the owners differ.
+    Planned,
+    InForce,
+}
+
+impl Move {
+    fn between(before: Option<&(Owners, OwnerSets)>, now: Option<&(Owners, OwnerSets)>) -> Self {
+        if before == now {
+            return Self::None;
+        }
+        let in_force = |(owners, sets): &(Owners, OwnerSets)| {
+            let mut owners = Owners::from_slice(&owners[..sets.in_force.into()]);
+            owners.sort_unstable();
+            owners
+        };
+        if before.map(in_force) == now.map(in_force) { Self::Planned } else { Self::InForce }
+    }
+}
+
+/// Returns a function that gives a partition's largest change since `before`, in any current
+/// namespace.
+pub(super) fn moves<'held>(
     own: NodeId,
     before: &ClusterRecord,
     held: &Ownership<'held>,
     now: &Ownership<'held>,
-) -> impl Fn(Partition) -> bool + use<'held> {
+) -> impl Fn(Partition) -> Move + use<'held> {
     let is_placed_otherwise = |policy: &Namespace| {
         let now = now.namespaces.get(policy.id());
         now.is_some_and(|now| now.factors() != policy.factors() || now.slots != policy.slots)
@@ -65,7 +89,10 @@ pub(super) fn have_moved<'held>(
     };
     let pairs: Vec<_> = if all_have { Vec::new() } else { now.tables.iter().map(pair).collect() };
     move |partition| {
-        all_have || pairs.iter().any(|(before, now)| before.of(partition) != now.of(partition))
+        let moves = pairs
+            .iter()
+            .map(|(before, now)| Move::between(before.of(partition), now.of(partition)));
+        if all_have { Move::InForce } else { moves.max().unwrap_or(Move::None) }
     }
 }
 
@@ -131,6 +158,30 @@ mod tests {
             namespaces.map(move |namespace| Place { partition, namespace })
         });
         places.filter(|place| placement.owns_place(*place)).collect()
+    }
+
+    #[test]
+    fn majorities_overlap_until_the_owners_in_force_change() {
+        let infos: Vec<_> = (1..=4).map(info).collect();
+        let members = |count: usize| infos[..count].iter().map(|it| it.member.clone()).collect();
+        let ring = Ring::found(PartitionCount::new(256).unwrap(), members(3), 3).unwrap();
+        let grown = ring.with_members(2, members(4), 3).unwrap();
+        let first = ClusterRecord::new(7, ring, infos);
+        let moving =
+            |version| ClusterRecord { version, next: Some(grown.clone()), ..first.clone() };
+        let overlap = |records: Vec<ClusterRecord>| {
+            let mut placement =
+                Placement::new(NodeId(1), Some(first.clone()), Namespaces::default());
+            for record in records {
+                placement.set_record(record);
+            }
+            grown.partitions().all().all(|at| placement.majorities_overlap_since(1, at))
+        };
+        let cancelled = ClusterRecord { version: 3, ..first.clone() };
+        let ended = ClusterRecord { ring: grown.clone(), ..cancelled.clone() };
+        assert!(overlap(vec![moving(2), cancelled, moving(4)]));
+        assert!(!overlap(vec![moving(2), ended]));
+        assert!(!overlap(vec![moving(6)]), "the skipped records may have had other owners");
     }
 
     #[test]

@@ -158,12 +158,12 @@ impl FencedGroup {
                 question.stored.1 = outcome;
             }
             Recollection::NotWithin(span_ms) => {
-                // The majorities of two consecutive records overlap, but those of others may not.
-                let record = question.doubt.record.saturating_add(1);
+                let record = question.doubt.record;
                 let partition =
                     state.placement.partition_of(self.id.namespace, &question.attempt.request.key);
                 let reaches = span_ms > age_ms
-                    && partition.is_some_and(|it| state.placement.is_known_at(record, it));
+                    && partition
+                        .is_some_and(|it| state.placement.majorities_overlap_since(record, it));
                 if reaches || !state.keeps(FenceRule::Reach) {
                     question.unaware.push(from);
                 }
