@@ -112,6 +112,19 @@ fn a_joining_node_takes_no_data_from_excluded_members() {
     assert!(report.violations.is_empty(), "{}", report.reproduce());
 }
 
+#[test]
+fn another_shard_of_a_paused_owner_is_no_fallback() {
+    let report = run(Settings { operations: 600, ..Settings::of_seed(302_682) });
+    assert!(report.violations.is_empty(), "{}", report.reproduce());
+}
+
+#[test]
+fn a_request_in_doubt_survives_two_records_with_the_same_owners() {
+    let workload = Some(Workload::Fenced);
+    let report = run(Settings { operations: 600, workload, ..Settings::of_seed(302_750) });
+    assert!(report.violations.is_empty(), "{}", report.reproduce());
+}
+
 /// The reports of twenty short runs, each of which must pass.
 fn reports(profile: Profile) -> impl Iterator<Item = Report> {
     (1..=20).map(move |seed| {

@@ -50,6 +50,10 @@ impl World {
         let owners: Vec<usize> = owners.collect();
         let is_reached = |owner: &&usize| side.contains(owner);
         let reached: Vec<usize> = owners.iter().filter(is_reached).copied().collect();
+        // Only one shard of each server can hold a key, as an owner or as a fallback.
+        let fallbacks = record.ring.fallbacks_for(partition, &policy.n);
+        let fallbacks =
+            fallbacks.filter_map(|it| self.index_of(it)).filter(|it| side.contains(it)).count();
         let is_met = |recorded| {
             let needed = self.plan.needed_among(recorded, owners.len());
             let of_centre =
@@ -60,7 +64,7 @@ impl World {
             let has_fallbacks = self.plan.by_centre == [0; CENTRES] && entry.key.sloppy;
             // Fallbacks count only if at least one owner is reachable.
             let all = if has_fallbacks && !reached.is_empty() {
-                self.count_servers(&side)
+                reached.len() + fallbacks
             } else {
                 reached.len()
             };
