@@ -34,7 +34,7 @@ use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NodeId};
 use moim_node::Node;
 use moim_protocol::api::{BatchId, DiskRoom, Effect, Input, Outcome, ReadId};
-use moim_protocol::keyspace::{StoredTrees, TREES_END};
+use moim_protocol::keyspace::{META_RECORD, StoredTrees, TREES_END};
 use moim_protocol::membership::{Hello, MemberInfo};
 use moim_protocol::message::Message;
 use moim_protocol::mutations::Mutation;
@@ -43,7 +43,7 @@ use moim_protocol::options::Options;
 use moim_protocol::program::Watched;
 use moim_protocol::{Boot, Now, RequestId};
 use moim_storage::memory::MemoryEngine;
-use moim_storage::{Durability, Engine, Family, PageLimit};
+use moim_storage::{Durability, Engine, Family, PageLimit, Write};
 
 use disk::Disk;
 use trace::Trace;
@@ -58,6 +58,8 @@ struct Machine {
     /// Batches that were committed but are not synced yet.
     unsynced: VecDeque<(BatchId, moim_storage::Batch)>,
     holds_disk: bool,
+    /// Whether the node crashes as soon as its next cluster record is durable.
+    crashes_at_record: bool,
     /// Reads of keys that the disk has not answered yet, while a script holds them.
     held_reads: Option<VecDeque<(ReadId, Family, Bytes)>>,
     skew_ms: i64,
@@ -77,6 +79,7 @@ impl Machine {
             disk: Disk::empty(),
             unsynced: VecDeque::new(),
             holds_disk: false,
+            crashes_at_record: false,
             held_reads: None,
             skew_ms: 0,
             inputs: Vec::new(),
@@ -240,7 +243,7 @@ impl World {
             info: info(id, (id - 1) / self.shards + 1, machine.address),
             run: id * 0x10 + machine.starts,
             seed: id,
-            stored_record: stored(moim_protocol::keyspace::META_RECORD),
+            stored_record: stored(META_RECORD),
             stored_founding: stored(moim_protocol::keyspace::META_FOUNDING),
             stored_clock_bound: stored(moim_protocol::keyspace::META_CLOCK_BOUND),
             stored_refill: stored(moim_protocol::keyspace::META_REFILL),
@@ -384,6 +387,11 @@ impl World {
         let batches: Vec<_> = groups.into_iter().map(|(_, writes)| writes).collect();
         machine.disk.engine().apply(&batches, Durability::Synced).expect("memory does not fail");
         machine.inputs.push(Input::Durable(last));
+        let is_record = |write: &Write| matches!(write, Write::Put { family: Family::Meta, key, .. } if key == META_RECORD);
+        if machine.crashes_at_record && batches.iter().flatten().any(is_record) {
+            machine.crashes_at_record = false;
+            self.crash(id);
+        }
     }
 
     /// Advances the time in steps that are shorter than any timer.
@@ -445,6 +453,10 @@ impl World {
         match words[0] {
             "trace" => self.trace = (words[1] == "on").then(Trace::default),
             "collect" => self.collects = true,
+            "crash-at-record" => {
+                let node = words[1].parse().expect("a node");
+                self.machines.get_mut(&node).expect("known").crashes_at_record = true;
+            }
             "remember" => {
                 let context = self.contexts[words[1]].clone();
                 self.contexts.insert(words[2].to_owned(), context);

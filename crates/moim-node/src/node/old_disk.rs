@@ -19,6 +19,7 @@ const VOTE_WAIT_MS: u64 = 15_000;
 impl Node {
     /// Compares this node's disk with the mark in the hello of a peer that it has just admitted.
     pub(super) fn check_own_disk(&mut self, hello: &Hello) {
+        self.state.completeness.history.hear_of_record(hello.record);
         let Some(mark) = hello.seen.of(self.state.own()) else { return };
         let last_batch = self.state.store.last_batch();
         let is_lacking = if self.state.keeps(Safeguard::ListedRuns) {
@@ -73,21 +74,6 @@ impl Node {
         self.forget_votes();
         let begun = self.state.completeness.begin_anew(&self.state.placement);
         self.state.stats.fillings += u64::from(begun);
-    }
-
-    /// Refills an old disk that dates from before its server had co-owners. The node has detected
-    /// the loss under that disk's record, which named no owner to refill from.
-    pub(super) fn refill_after_growth(&mut self, has_new_ring: bool, former_co_owners: &[NodeId]) {
-        if !has_new_ring || !former_co_owners.is_empty() {
-            return;
-        }
-        let Some(record) = self.state.placement.record() else { return };
-        let has_lost_disk = !self.ring_change.is_disk_named(record, self.state.own());
-        if has_lost_disk && self.state.completeness.refill_from_later_owners(&self.state.placement)
-        {
-            self.stability = Stability::default();
-            self.state.stats.fillings += 1;
-        }
     }
 
     /// Notes the runs and durable batches of the co-owners in a peer's gossip.

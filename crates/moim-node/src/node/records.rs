@@ -14,6 +14,8 @@ use moim_protocol::message::fence::{FenceMessage, Pass};
 use moim_protocol::message::{Message, OverviewMessage, Vote};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::{keyspace, wire};
+use moim_replication::stability::Stability;
+use moim_state::completeness::RefillCause;
 use moim_state::node_state::KeptRecord;
 use moim_state::placement::OwnershipChange;
 use moim_storage::{Family, Write};
@@ -64,6 +66,10 @@ impl Node {
         record.level = record.level.max(self.kept_level);
         self.replica.prepare_removal(&record, &mut self.state);
         self.accept_loss_if_forced(&record);
+        if let Some(cause) = self.refill_cause(&record) {
+            self.state.completeness.expect_record(cause, record.clone(), &self.state.placement);
+            self.state.keep_refill();
+        }
         self.state.clear_doubtful_trees();
         (self.kept_record, self.kept_level) = (record.version, record.level);
         let (key, value) =
@@ -88,7 +94,7 @@ impl Node {
         );
         debug_assert!(record.level <= self.stored_level(), "the directory was not marked");
         let ring_before = self.state.placement.ring().map(Ring::version);
-        let has_strayed = self.has_strayed_from(&record);
+        let cause = self.refill_cause(&record);
         let previous = self.state.placement.record().cloned();
         let former_co_owners = self.state.placement.co_owners().to_vec();
         let OwnershipChange { gained, dropped } = self.state.placement.set_record(record.clone());
@@ -112,12 +118,11 @@ impl Node {
             self.state.completeness.ring_changed(&self.state.placement);
         }
         self.state.bookmarks.is_changed = true;
-        if record.version > before + 1 {
-            self.refill_skipped_moves(&gained);
-            self.refill_after_growth(has_new_ring, &former_co_owners);
-        }
-        if has_strayed {
-            self.refill_after_straying();
+        let has_begun =
+            self.state.completeness.follow_record(cause, &gained, &self.state.placement);
+        self.state.stats.fillings += u64::from(has_begun);
+        if has_begun || cause == Some(RefillCause::Straying) {
+            self.stability = Stability::default();
         }
         self.recovery.record_changed();
         let state = &mut self.state;

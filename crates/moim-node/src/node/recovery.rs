@@ -1,10 +1,7 @@
 //! Connects a forced recovery to the rest of the node: its messages, the records that the node may
 //! adopt, the peers that it excludes, and the salvage merge of damaged copies.
 
-use std::collections::BTreeSet;
-
 use moim_core::NodeId;
-use moim_core::ring::Partition;
 use moim_protocol::api::Effect;
 use moim_protocol::keyspace;
 use moim_protocol::membership::{
@@ -12,8 +9,7 @@ use moim_protocol::membership::{
 };
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::recovery::{RawRecords, RecoveryMessage, RecoveryOutcome, RemovalView};
-use moim_replication::stability::Stability;
-use moim_state::node_state::NodeState;
+use moim_state::completeness::RefillCause;
 
 use super::Node;
 use crate::salvage_merge::{self, Action};
@@ -108,16 +104,6 @@ impl Node {
         }
     }
 
-    /// Extends a running refill to the partitions that have moved here under records which the disk has lost.
-    pub(super) fn refill_skipped_moves(&mut self, gained: &BTreeSet<Partition>) {
-        let NodeState { completeness, placement, .. } = &mut self.state;
-        let is_due =
-            |&at: &Partition| placement.is_in_force_in_any(at) && placement.has_co_owner(at);
-        if let Some(refill) = &mut completeness.refill {
-            refill.add(gained.iter().copied().filter(is_due));
-        }
-    }
-
     /// Refuses a peer that a recovery has separated from this node.
     pub(super) fn check_lineage(&self, hello: &Hello) -> Result<(), HelloRejection> {
         let Some(ours) = self.state.placement.record() else { return Ok(()) };
@@ -154,7 +140,7 @@ impl Node {
     /// Whether this node is a survivor in a forced record, but has meanwhile adopted another ring
     /// from the old members. That can happen if the leader of the recovery crashed before it had
     /// sent the record.
-    pub(super) fn has_strayed_from(&self, record: &ClusterRecord) -> bool {
+    fn has_strayed_from(&self, record: &ClusterRecord) -> bool {
         self.state.record().is_some_and(|ours| {
             recoveries(ours.version) < recoveries(record.version)
                 && !record.is_outsider(self.state.own())
@@ -163,11 +149,20 @@ impl Node {
         })
     }
 
-    /// Refills every partition, because this node may have dropped some that it now owns again.
-    pub(super) fn refill_after_straying(&mut self) {
-        self.stability = Stability::default();
-        let begun = self.state.completeness.begin_anew(&self.state.placement);
-        self.state.completeness.accept_loss(&self.state.placement);
-        self.state.stats.fillings += u64::from(begun);
+    /// The reason why the adoption of a later record may start or extend a refill.
+    pub(super) fn refill_cause(&self, record: &ClusterRecord) -> Option<RefillCause> {
+        let placement = &self.state.placement;
+        if self.has_strayed_from(record) {
+            return Some(RefillCause::Straying);
+        }
+        if record.version <= placement.version() + 1 {
+            return None;
+        }
+        let has_grown = placement.ring().is_none_or(|it| it.version() != record.ring.version())
+            && placement.co_owners().is_empty();
+        if has_grown && !self.ring_change.is_disk_named(record, self.state.own()) {
+            return Some(RefillCause::Growth);
+        }
+        self.state.completeness.refill.is_some().then_some(RefillCause::SkippedMoves)
     }
 }

@@ -288,7 +288,11 @@ fn may_merge(has_places: bool, state: &NodeState) -> bool {
     let is_current = has_places && terms.is_none_or(|it| it.accepts_loss);
     let is_intact = terms.is_none_or(|it| !it.is_salvaged)
         && (is_current || state.completeness.history.is_restored());
+    // A merge under an outdated record would exclude the members that have joined since.
+    let is_outdated =
+        state.completeness.history.has_heard_of_record_after(state.placement.version());
     state.feature_level() >= FeatureLevel::FIVE
+        && !is_outdated
         && (is_intact || !state.keeps(Safeguard::MergeOnlyCopies))
 }
 

@@ -52,6 +52,8 @@ pub struct StoredRuns {
     pub unlisted_batch: u64,
     /// Whether the disk is an old copy whose node has not got back all its data and votes.
     pub is_restored: bool,
+    /// The latest version of the cluster record that a peer has named in its hello.
+    pub heard_record: u64,
     /// The recent runs, oldest first.
     pub runs: Vec<StoredRun>,
 }

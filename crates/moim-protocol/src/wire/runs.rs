@@ -11,7 +11,7 @@ structs! {
     RunMark { generation, run, batch: Varint };
     SeenRuns { marks: AtMost<SEEN_RUNS_MAX> };
     StoredRun { mark, has_served };
-    StoredRuns { unlisted_generation, unlisted_batch, is_restored, runs: AtMost<RUNS_MAX> };
+    StoredRuns { unlisted_generation, unlisted_batch, is_restored, heard_record, runs: AtMost<RUNS_MAX> };
 }
 
 fn encode(value: &impl Field) -> Bytes {
@@ -73,10 +73,15 @@ mod tests {
     #[test]
     fn stored_runs_keep_their_bytes() {
         let runs = vec![StoredRun { mark: MARK, has_served: true }];
-        let stored =
-            StoredRuns { unlisted_generation: 4, unlisted_batch: 5, is_restored: true, runs };
+        let stored = StoredRuns {
+            unlisted_generation: 4,
+            unlisted_batch: 5,
+            is_restored: true,
+            heard_record: 6,
+            runs,
+        };
         let mark = b"\0\0\0\0\0\0\0\x01\0\0\0\x02\x03";
-        let head = b"\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\x01\x01";
+        let head = b"\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\x01\0\0\0\0\0\0\0\x06\x01";
         assert_eq!(stored.encode(), [&head[..], mark, b"\x01"].concat());
         assert_eq!(StoredRuns::decode(stored.encode()), Ok(stored));
 

@@ -124,6 +124,16 @@ impl DiskHistory {
         self.stored.is_restored = is_restored;
     }
 
+    /// Notes a peer's version of the cluster record. It is stored with the next change of the list.
+    pub fn hear_of_record(&mut self, version: u64) {
+        self.stored.heard_record = self.stored.heard_record.max(version);
+    }
+
+    /// Whether a peer has had a later cluster record than this version.
+    pub fn has_heard_of_record_after(&self, version: u64) -> bool {
+        self.stored.heard_record > version
+    }
+
     /// Returns the write that stores the list, if it has changed. The first write needs `has_level`.
     pub fn take_write(&mut self, has_level: bool) -> Option<Write> {
         if !self.is_changed || !(has_level || self.is_on_disk) {

@@ -83,7 +83,7 @@ impl Completeness {
 
     /// Starts the refill of a disk whose record named no other owner, if the adopted record names
     /// one. Only the places that still have no other copy remain lost. Returns whether it has begun.
-    pub fn refill_from_later_owners(&mut self, placement: &Placement) -> bool {
+    pub(super) fn refill_from_later_owners(&mut self, placement: &Placement) -> bool {
         let has_other_copy = |at: Partition| {
             held_namespaces(placement, at).any(|it| !placement.other_owners(at, it).is_empty())
         };

@@ -11,6 +11,7 @@
 //! | `disk_history` | whether the disk is an old copy, by the runs that peers have seen |
 //! | `full_disks` | which comparisons a ring change can skip while disks are full |
 //! | `inherited` | the completeness of the owners that filled a partition |
+//! | `later_record` | the refill that a later cluster record causes |
 //! | `losses` | partitions that other owners have lost too, and places that had no other copy |
 //! | `progress` | up to what time a partition is complete and stable |
 //! | `refill` | which partitions are missing after a disk was lost |
@@ -21,6 +22,7 @@ mod comparisons;
 mod disk_history;
 mod full_disks;
 mod inherited;
+mod later_record;
 mod losses;
 mod progress;
 mod refill;
@@ -40,6 +42,8 @@ pub use bulk_cursors::ScanNeed;
 pub(crate) use comparisons::Comparisons;
 pub use disk_history::{DiskHistory, PeerDisks};
 use inherited::Inherited;
+use later_record::LaterRecord;
+pub use later_record::RefillCause;
 pub use progress::{Progress, Track};
 pub use refill::Refill;
 pub use rejoin::RejoinCheck;
@@ -59,7 +63,8 @@ pub struct Completeness {
     pub refill: Option<Refill>,
     /// The places whose only copy was on a lost disk. They reject requests until a forced recovery.
     pub lost: BTreeSet<Place>,
-    /// Whether `lost` has changed since it was persisted.
+    later_record: Option<Box<LaterRecord>>,
+    /// Whether `lost` or `later_record` has changed since the refill was persisted.
     pub(crate) is_lost_changed: bool,
     /// The comparisons needed before this node has all partitions that are moving to it, or `None` if none are moving.
     pub moving: Option<Refill>,

@@ -651,11 +651,7 @@ impl NodeState {
         if pending.is_empty() {
             self.completeness.refill = None;
         }
-        self.store.write(moim_protocol::keyspace::refill_write(
-            pending,
-            terms,
-            &self.completeness.lost,
-        ));
+        self.store.write(self.completeness.refill_write(pending, terms));
     }
 
     /// The partitions that wait for a forced recovery in some namespace, because too few other copies are intact.
