@@ -112,7 +112,7 @@ pub fn start(mut config: Config) -> Result<Server, ServerError> {
     Server::open(config).map_err(|error| ownership::explain(error, &directory))
 }
 
-/// Serves on this thread until SIGTERM or SIGINT. SIGHUP reloads the TLS files and the log level.
+/// Serves on this thread until SIGTERM or SIGINT. SIGHUP reloads the TLS files and a few settings.
 /// `overrides` are the flags from which the configuration was loaded.
 pub fn run(server: Server, overrides: Overrides) -> Result<(), ServerError> {
     let certificates = server.certificates.clone();

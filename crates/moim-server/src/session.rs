@@ -417,6 +417,7 @@ impl NodeSession {
             let budget_bytes = self.config.node.memory_bytes * shards;
             spawn_local(chores::return_memory(budget_bytes));
         }
+        spawn_local(super::reload::follow(self.handle.clone(), self.config.node.shards));
         let compaction = Arc::clone(&self.compaction);
         spawn_local(chores::judge_compactions(self.handle.clone(), engine, compaction));
         spawn_local(chores::announce(

@@ -130,6 +130,15 @@ impl RateLimiter {
         }
     }
 
+    /// Replaces the configured rates.
+    pub fn set_rates(&mut self, options: &Options) {
+        let new = Self::new(0, options);
+        self.rate_min = new.rate_min;
+        self.rate_max = new.rate_max;
+        self.refill_min = new.refill_min;
+        self.limit = self.limit.clamp(new.rate_min, new.rate_max);
+    }
+
     /// Advances time, even if there are no requests or grants.
     #[inline]
     pub fn pass(&mut self, mono_ms: u64) {

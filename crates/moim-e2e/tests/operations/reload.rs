@@ -1,4 +1,4 @@
-//! SIGHUP changes the log level of a running server.
+//! SIGHUP changes the log level and the repair rates of a running server.
 
 use anyhow::{Result, ensure};
 use moim_e2e::process::Signal;
@@ -26,4 +26,22 @@ fn sighup_reloads_the_log_level_and_survives_mistakes() -> Result<()> {
         wait_until("the level is debug", || Ok(debug_lines() > before))?;
     }
     cluster.stop(1)
+}
+
+#[test]
+#[ignore = "long"]
+fn sighup_reloads_the_rates_of_all_shards() -> Result<()> {
+    let cluster = Cluster::with_shards(1, 2)?;
+    let file = cluster.write_file("own.toml", "")?;
+    cluster.configure(1, |server| server.flag("--config", file.display()));
+    cluster.start_founders()?;
+    for rate in [500_000_000, 2_000] {
+        let limits = ["min", "max"].map(|it| format!("background_bytes_per_second_{it} = {rate}"));
+        cluster.write_file("own.toml", format!("[node]\n{}", limits.join("\n")))?;
+        cluster.signal(1, Signal::HUP)?;
+        wait_until("the shards share the new rate", || {
+            Ok((cluster.metric(1, "moim_background_rate_bytes")? - f64::from(rate)).abs() < 1.0)
+        })?;
+    }
+    Ok(())
 }

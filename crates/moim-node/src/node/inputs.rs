@@ -58,6 +58,7 @@ impl Node {
             Input::Listed(id, page) => self.on_listed(id, page),
             Input::DiskFailed(reason) => self.halt(reason),
             Input::EngineExcess(bytes) => state.store.shrink_cache(bytes, &state.options),
+            Input::Reloaded(options) => state.rate_limiter.set_rates(&options),
             Input::DiskRoom(room) => state.set_disk_room(room),
             Input::Usage(usage) => state.set_usage(usage),
             Input::ChangeRing(change) => self.ring_change.on_request(change, state),

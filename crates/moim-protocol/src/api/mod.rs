@@ -78,6 +78,8 @@ pub enum Input {
     DiskRoom(DiskRoom),
     /// The indexes of the storage engine exceed its memory budget by this many bytes, so the cache must shrink. Optional.
     EngineExcess(u64),
+    /// The operator has reloaded the settings. The node takes only the rates of background work. Optional.
+    Reloaded(Box<crate::options::Options>),
     /// This node's resource usage, which it reports to other nodes. Optional.
     Usage(Usage),
     /// The server no longer accepts client connections and will stop soon. Peers remove this node
