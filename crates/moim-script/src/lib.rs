@@ -67,6 +67,7 @@ use library::{Metadata, Runtime};
 use limits::Limit;
 pub use limits::Limits;
 use meter::{Meter, Progress};
+pub use shebang::forbids_writes;
 use shebang::{Shebang, Writes};
 
 use moim_commands::program::{Need, ScriptCall, ScriptEngine, no_script, sha1_hex};

@@ -14,6 +14,11 @@ pub(super) enum Writes {
     Forbidden,
 }
 
+/// Whether a script's first line has the flag `no-writes`.
+pub fn forbids_writes(text: &[u8]) -> bool {
+    Shebang::parse(text).is_ok_and(|it| it.writes == Writes::Forbidden)
+}
+
 /// The first line of a script may name the engine and flags: `#!lua flags=no-writes`.
 pub(super) struct Shebang {
     /// The length of the line without its line break. The break stays, so lines keep their numbers.

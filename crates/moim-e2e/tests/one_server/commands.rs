@@ -82,9 +82,17 @@ fn pause(cluster: &Cluster) -> Result<()> {
     let mut leaver = probe(cluster, 3)?.0;
     check(&mut queuer, "MULTI", "OK")?;
     check(&mut queuer, "INCR paused", "QUEUED")?;
+    let script = "#!lua flags=no-writes\nreturn redis.call('get', 'paused')";
+    let sha = operator.expect(&["SCRIPT", "LOAD", script])?.to_string().replace('"', "");
+    let library = "#!lua name=paused\nredis.register_function{function_name = 'peek', flags = {'no-writes'}, \
+        callback = function() return redis.call('get', 'paused') end}";
+    operator.expect(&["FUNCTION", "LOAD", library])?;
     writer.send(&command(&["INCR", "paused"]).repeat(200))?;
     check(&mut operator, "CLIENT PAUSE 3600000 WRITE", "OK")?;
     let before = run(&mut operator, "GET paused")?.to_string();
+    for read in [["EVAL", script, "0"], ["EVALSHA", &sha, "0"], ["FCALL", "peek", "0"]] {
+        ensure!(operator.expect(&read)?.to_string() == before);
+    }
     writer.send(&command(&["EVAL", "return redis.call('incr', 'paused')", "0"]))?;
     queuer.send(&command(&["EXEC"]))?;
     leaver.send(&command(&["INCR", "paused"]))?;

@@ -37,6 +37,11 @@ fn catalog(server: &RedisServer) -> Rc<Catalog> {
     Rc::clone(&cached.catalog)
 }
 
+/// Whether a function exists, and has the flag `no-writes`.
+pub(super) fn is_read_only(server: &RedisServer, name: &[u8]) -> bool {
+    catalog(server).find(name).is_some_and(|(_, function)| function.is_read_only())
+}
+
 /// Turns `FCALL` or `FCALL_RO` into a call of the function's library. Also returns the library's SHA-1 and text.
 pub(crate) fn as_script(
     server: &RedisServer,

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use moim_router::{PAUSE_POLL_INTERVAL, Transaction};
+use moim_script::forbids_writes;
 
 use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::connection::Connection;
@@ -13,7 +14,7 @@ use super::super::number;
 use super::super::redis_server::RedisServer;
 use super::super::settings::Port;
 use super::everywhere::{Broadcast, Gathered};
-use super::{Call, Command, Decided, Flag, Found, Route, Verdict, table};
+use super::{Call, Command, Decided, Flag, Found, Route, Verdict, function, table};
 
 /// The pause of one node's clients.
 #[derive(Debug, Default)]
@@ -41,10 +42,16 @@ impl ClientPause {
     }
 
     /// Like [`Self::holds`], for a Redis command. An operator can always log in and end the pause.
-    pub(crate) fn holds_command(&self, connection: &Connection, found: &Found) -> Option<Instant> {
+    pub(crate) fn holds_command(
+        &self,
+        connection: &Connection,
+        found: &Found,
+        arguments: Arguments<'_>,
+    ) -> Option<Instant> {
         let command = found.command;
         let until = self.holds(|| {
-            is_write(command) || (command.name == "exec" && has_queued_write(connection))
+            is_write(&connection.server, command, arguments)
+                || (command.name == "exec" && has_queued_write(connection))
         })?;
         let is_exempt = !matches!(found.verdict, Verdict::Run | Verdict::Queue)
             || command.has(Flag::NO_AUTH)
@@ -54,16 +61,28 @@ impl ClientPause {
     }
 }
 
-/// As in Redis, the commands that would reach a replica count as writes.
-fn is_write(command: &Command) -> bool {
-    command.has(Flag::WRITE)
-        || matches!(command.name, "eval" | "evalsha" | "fcall" | "publish" | "spublish" | "pfcount")
+/// As in Redis, the commands that would reach a replica count as writes. So does a script whose text
+/// this node has not fetched yet.
+fn is_write(server: &RedisServer, command: &Command, arguments: Arguments<'_>) -> bool {
+    let first = arguments.skip(1).next().unwrap_or_default();
+    match command.name {
+        "eval" => !forbids_writes(first),
+        "evalsha" => {
+            !server.router.scripts.borrow().get(first).is_some_and(|it| forbids_writes(&it))
+        }
+        "fcall" => !function::is_read_only(server, first),
+        "publish" | "spublish" | "pfcount" => true,
+        _ => command.has(Flag::WRITE),
+    }
 }
 
 fn has_queued_write(connection: &Connection) -> bool {
     let session = connection.routing.session.borrow();
     let queued = session.transaction.as_ref().map(Transaction::commands).unwrap_or_default();
-    queued.iter().any(|it| table::find(it.borrow()).is_ok_and(|(_, command)| is_write(command)))
+    queued.iter().any(|it| {
+        table::find(it.borrow())
+            .is_ok_and(|(_, command)| is_write(&connection.server, command, it.borrow()))
+    })
 }
 
 /// Replies when the commands that began before the pause have ended, so that no write takes effect after the reply.

@@ -343,7 +343,7 @@ impl Worker {
         let found = command::find(&self.connection, arguments);
         let demand = Demand::of(&found, arguments.len());
         self.pacing.held_until =
-            self.connection.server.pause.holds_command(&self.connection, &found);
+            self.connection.server.pause.holds_command(&self.connection, &found, arguments);
         if self.pacing.held_until.is_some() {
             return false;
         }

@@ -55,7 +55,8 @@ pub struct Scripts {
 }
 
 impl Scripts {
-    fn get(&self, sha: &[u8]) -> Option<Bytes> {
+    /// The text of a script, if this node has it.
+    pub fn get(&self, sha: &[u8]) -> Option<Bytes> {
         let sha = std::str::from_utf8(sha).ok().filter(|sha| sha.len() == SHA_DIGITS)?;
         let sha = sha.to_ascii_lowercase();
         let well_known = WELL_KNOWN.iter().find(|(known, _)| *known == sha && !self.is_flushed);
