@@ -112,3 +112,18 @@ fn the_doctor_names_a_new_node_at_the_address_of_a_dead_one() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+#[ignore = "long"]
+fn the_doctor_names_a_server_whose_data_centre_was_forgotten() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.set("cluster.n", "seoul:3");
+        if server.number < 3 {
+            server.set("node.dc", "seoul");
+        }
+    })?;
+    let report = moim(&cluster, "doctor --json")?.stdout;
+    ensure!(report.contains("where these keys have no copies"), "{report}");
+    ensure!(!report.contains("Add servers on"), "{report}");
+    Ok(())
+}

@@ -31,7 +31,7 @@ pub(super) fn copies(survey: &Survey) -> Vec<Finding> {
     let of_group = |counts| {
         [
             missing_copies(counts, has_refills).map(Finding::into_consequence),
-            too_few_machines(counts, status.machines),
+            too_few_machines(counts, survey),
         ]
     };
     status.redundancy.iter().flat_map(of_group).flatten().collect()
@@ -72,7 +72,7 @@ fn missing_copies(counts: &CopyCounts, has_refills: bool) -> Option<Finding> {
     }
 }
 
-fn too_few_machines(counts: &CopyCounts, machines: usize) -> Option<Finding> {
+fn too_few_machines(counts: &CopyCounts, survey: &Survey) -> Option<Finding> {
     let CopyCounts { copies_wanted, copies_possible, .. } = *counts;
     if copies_possible >= copies_wanted {
         return None;
@@ -82,11 +82,27 @@ fn too_few_machines(counts: &CopyCounts, machines: usize) -> Option<Finding> {
          {copies_possible}.",
         namespaces_of(&counts.namespaces)
     );
+    if let Some(finding) = unused_data_centre(counts, &problem, survey) {
+        return Some(finding);
+    }
     let remedy =
         "Add servers on other machines (`moim node add`), or lower n (`moim namespace set`).";
     // A single server is a deliberate setup.
-    let finding = if machines == 1 { Finding::note } else { Finding::warning };
+    let finding = if survey.best.status.machines == 1 { Finding::note } else { Finding::warning };
     Some(finding(Check::Copies, problem, remedy))
+}
+
+/// Explains a lack of machines by a server whose `dc` was probably forgotten or mistyped.
+fn unused_data_centre(counts: &CopyCounts, problem: &str, survey: &Survey) -> Option<Finding> {
+    let namespace = survey.namespace.as_ref().filter(|it| counts.namespaces.contains(&it.name))?;
+    let Copies::Within(centres) = &namespace.n else { return None };
+    let unused = survey.best.nodes.iter().find(|node| !centres.contains_key(&node.dc))?;
+    let remedy = format!(
+        "Node {} is in data centre '{}', where these keys have no copies. If its node.dc is wrong, \
+         remove it and add it again with an empty directory. Otherwise add servers, or change n.",
+        unused.node, unused.dc
+    );
+    Some(Finding::warning(Check::Copies, problem, remedy))
 }
 
 /// Reports recent removals that left partitions without a copy. The operator had to confirm them.
