@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use moim_transfer::export::{
-    Consent, Format, RDB_VERSIONS, Report, Request, export, readers_of_rdb,
+    Consent, DATABASES, Format, RDB_VERSIONS, Report, Request, export, readers_of_rdb,
 };
 
 use crate::Ended;
@@ -38,6 +38,9 @@ pub struct Arguments {
     /// default is the lowest version that holds the keys.
     #[arg(long, value_name = "VERSION", value_parser = rdb_version)]
     rdb_version: Option<u16>,
+    /// Put a namespace into this database of an RDB file, such as jobs=1. Repeat it for several namespaces.
+    #[arg(long, value_name = "NAME=NUMBER", value_parser = database)]
+    database: Vec<(String, u8)>,
     /// Exit with 0 even if an RDB file cannot hold some keys.
     #[arg(long)]
     skip_unsupported: bool,
@@ -55,6 +58,13 @@ pub struct Arguments {
 
 fn format(text: &str) -> Result<Format, String> {
     Format::named(text).ok_or_else(|| "use jsonl, csv, rdb or parquet".to_owned())
+}
+
+fn database(text: &str) -> Result<(String, u8), String> {
+    match text.split_once('=').map(|(name, number)| (name, number.parse())) {
+        Some((name, Ok(number))) if number < DATABASES => Ok((name.to_owned(), number)),
+        _ => Err(format!("use a name and a number from 0 to {}, such as jobs=1", DATABASES - 1)),
+    }
 }
 
 fn rdb_version(text: &str) -> Result<u16, String> {
@@ -98,11 +108,15 @@ impl Arguments {
         if self.rdb_version.is_some() && format != Format::Rdb {
             return Err(Trouble::usage("--rdb-version applies only to an RDB file"));
         }
+        if !self.database.is_empty() && format != Format::Rdb {
+            return Err(Trouble::usage("--database applies only to an RDB file"));
+        }
         Ok(Request {
             format,
             namespace: (!self.all_namespaces).then(|| self.namespace.namespace.clone()),
             prefix: self.prefix.clone().unwrap_or_default().into_vec(),
             rdb_version: self.rdb_version,
+            databases: self.database.iter().cloned().collect(),
         })
     }
 

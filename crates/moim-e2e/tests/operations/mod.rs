@@ -1,5 +1,6 @@
 //! An operator's commands work while servers are down, and mistakes stay repairable.
 
+mod back_to_redis;
 mod load_balancer;
 mod lost_keys;
 mod password;

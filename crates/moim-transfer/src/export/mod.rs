@@ -25,7 +25,7 @@ use moim_api::record::{Cursor, KeyRecord};
 use serde::{Deserialize, Serialize};
 
 use self::output::Output;
-pub use self::rdb::{RDB_VERSIONS, readers_of_rdb};
+pub use self::rdb::{DATABASES, RDB_VERSIONS, readers_of_rdb};
 use crate::pieces::{self, Visit};
 use crate::rows::{CSV_HEADER, Row, excerpt, large};
 use crate::{Cluster, Error, Job, Result};
@@ -81,6 +81,9 @@ pub struct Request {
     pub prefix: Vec<u8>,
     /// The version of an RDB file, or `None` for the lowest one that holds the data.
     pub rdb_version: Option<u16>,
+    /// The databases of an RDB file that the operator has chosen for namespaces.
+    #[serde(default)]
+    pub databases: BTreeMap<String, u8>,
 }
 
 /// The risks that the operator has accepted.
@@ -166,6 +169,7 @@ pub fn export(
     let began_ms = crate::now_ms();
     // A wrong namespace is reported before a file is created.
     let values = survey(cluster, &namespaces)?;
+    rdb::check_databases(&request, &values)?;
     let fingerprints =
         values.iter().map(|(name, it)| Some((name.clone(), it.fingerprint.clone()?))).collect();
     let start = Position {

@@ -3,9 +3,11 @@
 //! A server rejects a file whose version is above its own, and Redis and Valkey reject each other's newest versions. The
 //! file therefore gets the lowest version that holds its values, which is known only at the end.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
 
+use moim_api::document::Fingerprint;
 use moim_api::record::{KeyRecord, ValueType, Version};
 use moim_commands::payload::{Checksum, FIRST_VALKEY_VERSION, PieceWriter, snapshot};
 
@@ -31,10 +33,12 @@ const SELECT_DATABASE: u8 = 0xfe;
 const END: u8 = 0xff;
 
 /// The number of Redis's databases. They correspond to the numbered namespaces.
-const DATABASES: u8 = 16;
+pub const DATABASES: u8 = 16;
 
 const NAMED_NAMESPACE: &str =
-    "Redis has no database for a named namespace; export it into a file of its own with -n";
+    "Redis has no database for a named namespace; give it one with --database NAME=NUMBER";
+const TAKEN_DATABASE: &str =
+    "--database gives their database to another namespace; choose an empty one";
 const SIBLINGS: &str = "RDB has no siblings; resolve them, or export JSON Lines";
 const FIELD_DEADLINES: &str =
     "this RDB version has no deadlines of fields; use --rdb-version 12 for Redis, or 80 for Valkey";
@@ -47,10 +51,44 @@ pub fn readers_of_rdb(version: u16) -> Option<&'static str> {
     RDB_VERSIONS.iter().find(|(known, _)| *known == version).map(|(_, readers)| *readers)
 }
 
-fn database_of(request: &Request, namespace: &str) -> Option<u8> {
-    let number = (0..DATABASES).find(|number| number.to_string() == namespace);
-    // A named namespace that is exported alone becomes database 0.
-    number.or_else(|| request.namespace.is_some().then_some(0))
+/// The database of a namespace, or the reason why it has none.
+fn database_of(request: &Request, namespace: &str) -> std::result::Result<u8, &'static str> {
+    if let Some(&chosen) = request.databases.get(namespace) {
+        return Ok(chosen);
+    }
+    match (0..DATABASES).find(|number| number.to_string() == namespace) {
+        // Redis rejects a file that has a key twice in one database.
+        Some(number) if request.databases.values().any(|&it| it == number) => Err(TAKEN_DATABASE),
+        Some(number) => Ok(number),
+        // A named namespace that is exported alone becomes database 0.
+        None if request.namespace.is_some() => Ok(0),
+        None => Err(NAMED_NAMESPACE),
+    }
+}
+
+/// Rejects a choice of databases that names an unknown namespace, or mixes two.
+pub(super) fn check_databases(
+    request: &Request,
+    exported: &BTreeMap<String, Fingerprint>,
+) -> Result<()> {
+    for (name, number) in &request.databases {
+        if !exported.contains_key(name) {
+            return Err(Error::usage(format!(
+                "the export has no namespace '{name}'; check its name in --database, or add --all-namespaces"
+            )));
+        }
+        let shares = |(other, found): &(&String, &Fingerprint)| match request.databases.get(*other)
+        {
+            Some(chosen) => chosen == number && *other != name,
+            None => **other == number.to_string() && found.values > 0,
+        };
+        if let Some((other, _)) = exported.iter().find(shares) {
+            return Err(Error::usage(format!(
+                "the namespaces '{name}' and '{other}' would share database {number}; choose an empty database"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Writes the entry of a value that arrives in pieces.
@@ -62,9 +100,12 @@ pub(super) fn write_large(
     report: &mut Report,
     out: &mut dyn FnMut(&[u8]) -> Result<()>,
 ) -> Result<()> {
-    let Some(database) = database_of(request, namespace) else {
-        tally(&mut report.left_out, NAMED_NAMESPACE, &record.key);
-        return Ok(());
+    let database = match database_of(request, namespace) {
+        Ok(database) => database,
+        Err(reason) => {
+            tally(&mut report.left_out, reason, &record.key);
+            return Ok(());
+        }
     };
     let mut writer = None::<PieceWriter>;
     pieces(&mut |piece| {
@@ -98,14 +139,14 @@ pub(super) fn encode(
     let mut out = Vec::new();
     for record in records {
         match (database, &record.versions[..]) {
-            (None, _) => tally(&mut report.left_out, NAMED_NAMESPACE, &record.key),
-            (Some(database), [version]) => {
+            (Err(reason), _) => tally(&mut report.left_out, reason, &record.key),
+            (Ok(database), [version]) => {
                 if out.is_empty() {
                     out.extend([SELECT_DATABASE, database]);
                 }
                 put(&mut out, record, version, request.rdb_version, report)?;
             }
-            (Some(_), _) => tally(&mut report.left_out, SIBLINGS, &record.key),
+            (Ok(_), _) => tally(&mut report.left_out, SIBLINGS, &record.key),
         }
     }
     Ok(out)
