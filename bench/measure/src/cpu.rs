@@ -64,7 +64,7 @@ pub(crate) fn total_cpu_seconds(cluster: &Cluster) -> Result<f64> {
     cluster.running().into_iter().map(|server| cpu_seconds(cluster.pid(server)?)).sum()
 }
 
-fn cpu_seconds(pid: u32) -> Result<f64> {
+pub(crate) fn cpu_seconds(pid: u32) -> Result<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // The program's name in parentheses may contain spaces, so fields are counted from its end.
     let fields = stat.rsplit(')').next().context("an empty stat file")?.split_whitespace();

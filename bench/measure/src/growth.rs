@@ -23,6 +23,12 @@ pub(crate) struct Options {
     document: bool,
 }
 
+/// Whether the ring has ten members, and no data is moving.
+pub(crate) fn has_ten_members(cluster: &Cluster) -> Result<bool> {
+    let ring = cluster.ring_change(1)?;
+    Ok(ring["stage"] == "rests" && ring["members_after"] == 10)
+}
+
 pub(crate) fn measure(&Options { keys, rate, document }: &Options) -> Result<()> {
     let cluster = Cluster::start_with(5, |server| {
         server.set("node.background_bytes_per_second_max", rate);
@@ -43,15 +49,12 @@ pub(crate) fn measure(&Options { keys, rate, document }: &Options) -> Result<()>
     let writer = Writer::start(&cluster, &[1, 2, 3], workload);
     let began = Instant::now();
     (6..=10).try_for_each(|server| cluster.launch(server))?;
-    loop {
+    while !has_ten_members(&cluster)? {
         thread::sleep(Duration::from_secs(1));
-        let ring = cluster.ring_change(1)?;
-        if ring["stage"] == "rests" && ring["members_after"] == 10 {
-            break;
-        }
         ensure!(
             began.elapsed().as_secs_f64() < 60.0 + 4.0 * predicted,
-            "the growth has not ended: {ring}"
+            "the growth has not ended: {}",
+            cluster.ring_change(1)?
         );
     }
     let seconds = began.elapsed().as_secs_f64();

@@ -10,9 +10,11 @@ mod backup;
 mod costs;
 mod cpu;
 mod eviction;
+mod full_disks;
 mod full_size;
 mod growth;
 mod import;
+mod large_node;
 mod latencies;
 mod many_sessions;
 mod more_than_memory;
@@ -21,7 +23,11 @@ mod pages;
 mod plain_disk;
 mod refill;
 mod report;
+mod sessions;
 mod slow_disk;
+mod steady_load;
+mod usage;
+mod verdict;
 
 use anyhow::Result;
 use clap::Parser;
@@ -65,6 +71,10 @@ enum Measurement {
     FullSize(full_size::Options),
     /// How long five servers take to grow to ten under load, beside the prediction of `moim plan`
     Growth(growth::Options),
+    /// Errors, disk use and the rate of the move when five servers with full disks grow to ten; needs root
+    FullDisks(full_disks::Options),
+    /// Write waits, memory, scans and restart time of one server with 30 GB of sessions
+    LargeNode(large_node::Options),
     /// Hit ratio of an evicting namespace and of a real Redis of the same size
     HitRatio {
         /// The number of keys that fit into the cache
@@ -117,6 +127,8 @@ fn main() -> Result<()> {
         Measurement::Costs(options) => costs::measure(&options),
         Measurement::FullSize(options) => full_size::measure(&options),
         Measurement::Growth(options) => growth::measure(&options),
+        Measurement::FullDisks(options) => full_disks::measure(&options),
+        Measurement::LargeNode(options) => large_node::measure(&options),
         Measurement::HitRatio { entries } => eviction::hit_ratio(entries),
         Measurement::EvictionCpu { reads } => eviction::read_cpu(reads),
         Measurement::SlowDisk => slow_disk::measure(),
