@@ -10,6 +10,7 @@ use moim_core::object::paged::{Miss, Name, PageSource};
 use moim_protocol::Input;
 use moim_protocol::api::{BatchId, ListedPage, ReadId};
 use moim_protocol::keyspace::{self, META_BATCH, META_CLOCK_BOUND, META_COMPLETE, META_SEEN_RUNS};
+use moim_protocol::summary::SummaryRead;
 use moim_storage::memory::MemoryEngine;
 use moim_storage::patch::patch_for;
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, Write};
@@ -102,7 +103,18 @@ impl Disk {
         let limit = PageLimit { entries_max, bytes_max: usize::MAX };
         let page = uncounted(totals, || self.pages.0.scan(family, keys, limit));
         let page = page.map_err(|error| error.to_string());
-        Input::Listed(id, page.map(|page| ListedPage { entries: page.entries, more: page.more }))
+        Input::Listed(id, page.map(ListedPage::from))
+    }
+
+    #[inline(never)]
+    pub(crate) fn list_summaries(
+        &self,
+        id: ReadId,
+        read: &SummaryRead,
+        totals: &mut Totals,
+    ) -> Input {
+        let page = uncounted(totals, || read.run(&self.pages.0));
+        Input::Listed(id, page.map_err(|error| error.to_string()))
     }
 }
 

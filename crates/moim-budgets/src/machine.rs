@@ -22,6 +22,7 @@ const ROUTER_SETTINGS: Settings = Settings {
     query_bytes_max: 64 << 20,
     output_bytes_max: 64 << 20,
     buffers_bytes_max: 64 << 20,
+    dbsize_keys_max: 1_000_000,
     transaction_bytes_max: 16 << 20,
     loaded_bytes_max: KEPT_BYTES_MAX,
     long_timeout_ms: 10_000,
@@ -122,6 +123,9 @@ impl Machine {
             match effect {
                 Effect::Commit(id, batch) => self.disk.commit(id, &batch, totals),
                 Effect::Load(id, family, key) => push(self.disk.load(id, family, &key)),
+                Effect::ListSummaries(id, read) => {
+                    push(self.disk.list_summaries(id, &read, totals));
+                }
                 Effect::List { id, family, from, to, limit } => {
                     push(self.disk.list(id, family, &from..&to, limit, totals));
                 }

@@ -305,6 +305,10 @@ impl World {
                 Some(held) => held.push_back((read, family, key)),
                 None => machine.load((read, family, key)),
             },
+            Effect::ListSummaries(read, summaries) => {
+                let page = summaries.run(&*machine.disk.engine()).expect("memory does not fail");
+                machine.inputs.push(Input::Listed(read, Ok(page)));
+            }
             Effect::List { id: read, family, from, to, limit } => {
                 let limit = PageLimit { entries_max: limit, bytes_max: 1 << 20 };
                 let page = machine
@@ -312,9 +316,7 @@ impl World {
                     .engine()
                     .scan(family, &from..&to, limit)
                     .expect("memory does not fail");
-                let page =
-                    moim_protocol::api::ListedPage { entries: page.entries, more: page.more };
-                machine.inputs.push(Input::Listed(read, Ok(page)));
+                machine.inputs.push(Input::Listed(read, Ok(page.into())));
             }
             Effect::Send(to, message) => self.network.push_back((id, to.0, message)),
             Effect::Reply(request, outcome) => {

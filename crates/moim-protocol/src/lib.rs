@@ -36,6 +36,7 @@
 //! | `rule` | the rules of the protocols, which mutations switch off |
 //! | `scope` | the partitions and the id of a fenced group |
 //! | `target` | a key with its namespace and partition |
+//! | `summary` | the description of an object without its values |
 //! | `stored` | an object with its encoding |
 //! | `keyspace` | the layout of all persisted keys |
 //! | `limits` | the sizes and counters of namespaces |
@@ -77,6 +78,7 @@ pub mod scope;
 pub mod status;
 pub mod stored;
 pub mod stored_vote;
+pub mod summary;
 pub mod target;
 mod time;
 pub mod tracking;

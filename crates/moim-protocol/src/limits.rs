@@ -112,8 +112,14 @@ impl EvictionTime {
             Header::Collection(it) => (it.kind().is_some(), it.expires_ms()),
             Header::Siblings(_) => return false,
         };
+        latest_time(object) <= self.hidden_until(has_value, expires_ms)
+    }
+
+    /// The latest write that is hidden, if it has this content and deadline.
+    #[inline]
+    pub(crate) fn hidden_until(self, has_value: bool, expires_ms: u64) -> Hlc {
         let is_dead = !has_value || (1..=self.horizon_ms).contains(&expires_ms);
-        latest_time(object) <= if is_dead { self.until } else { self.cleared }
+        if is_dead { self.until } else { self.cleared }
     }
 }
 

@@ -153,9 +153,6 @@ pub struct Options {
     pub stability_tick_ms: u32,
     /// The number of keys per page in the sweep for objects that can be forgotten.
     pub sweep_page_keys: usize,
-    /// The number of pages that the sweep reads per `stability_tick_ms`. It reads more while many
-    /// keys are created and deleted.
-    pub sweep_pages_per_tick: u32,
     /// The minimum time between the starts of two full sweeps, in milliseconds.
     pub sweep_period_ms: u32,
     /// The memory limit for write retries to all owners together, in bytes. Above it, the oldest
@@ -298,7 +295,6 @@ impl Options {
         clock_pairs_max: 32,
         stability_tick_ms: 1_000,
         sweep_page_keys: 256,
-        sweep_pages_per_tick: 4,
         sweep_period_ms: 10_000,
         tasks_bytes_max: 256 << 20,
         tasks_in_flight_max: 128,

@@ -64,6 +64,8 @@ pub struct RespSettings {
     pub pipeline_order: PipelineOrder,
     /// Bytes of commands queued by one `MULTI`. Default 16 MiB.
     pub transaction_bytes_max: usize,
+    /// The most expiring keys that `DBSIZE` lists on one node. Default 1,000,000.
+    pub dbsize_keys_max: u64,
     /// The memory of the values that a command on keys of several slots may load. Default 128 MiB.
     pub loaded_bytes_max: u64,
     /// After how many milliseconds without a command a connection is closed; 0 (the default) for never, as in Redis.
@@ -113,6 +115,7 @@ impl RespSettings {
             output_bytes_max: self.output_bytes_max,
             buffers_bytes_max: self.buffers_bytes_max,
             transaction_bytes_max: self.transaction_bytes_max,
+            dbsize_keys_max: self.dbsize_keys_max,
             loaded_bytes_max: self.loaded_bytes_max,
             long_timeout_ms: self.long_timeout_ms,
         }
@@ -138,6 +141,7 @@ impl Default for RespSettings {
             in_progress_bytes_max: 8 << 20,
             long_timeout_ms: 10_000,
             transaction_bytes_max: 16 << 20,
+            dbsize_keys_max: 1_000_000,
             loaded_bytes_max: moim_protocol::options::KEPT_BYTES_MAX,
             idle_timeout_ms: 0,
             keepalive_ms: 300_000,
@@ -166,6 +170,7 @@ impl From<&Config> for RespSettings {
             has_peer_secret: node.has_own_peer_secret(),
             recovers_access: node.recover_access,
             pipeline_order: node.pipeline_order,
+            dbsize_keys_max: node.dbsize_keys_max,
             memcached_namespace: node.memcached_namespace.clone(),
             memcached_user: node.memcached_user.clone(),
             plain_port_mode: node.plain_port_mode,

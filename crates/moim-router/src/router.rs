@@ -35,6 +35,8 @@ pub struct Settings {
     pub buffers_bytes_max: usize,
     /// The most bytes of the commands that one `MULTI` queues.
     pub transaction_bytes_max: usize,
+    /// The most keys that `DBSIZE` lists on one node to leave out those that have just expired.
+    pub dbsize_keys_max: u64,
     /// The memory of the values that a command on keys of several slots may load.
     pub loaded_bytes_max: u64,
     /// The timeout of commands in a pipeline or on a busy node.

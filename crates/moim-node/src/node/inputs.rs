@@ -12,7 +12,6 @@ use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Asker;
 use moim_replication::anti_entropy::check_terms;
 use moim_replication::replica::{HintRequest, LoadResult, Replica, Work};
-use moim_replication::stability::to_forget;
 use moim_state::node_state::{NOTHING, Task, Timer};
 use moim_state::overload::prefers_waiting;
 
@@ -116,6 +115,7 @@ impl Node {
             Timer::BulkAnswer(number) => self.anti_entropy.on_bulk_answer_due(number, state),
             Timer::Limits => self.on_limits_tick(),
             Timer::Stability => self.on_stability_tick(),
+            Timer::Sweep => self.stability.continue_sweep(state),
             Timer::RingChange => self.on_ring_change_tick(),
             Timer::WriteRetry(node) => self.replica.on_retry_due(node, state),
             Timer::HandOff(node) => self.replica.on_handoff_due(node, state),
@@ -516,10 +516,10 @@ impl Node {
             return self.on_eviction_page(id, page.ok());
         }
         if self.stability.awaits_page(id) {
-            for target in to_forget(&page, state) {
+            for target in self.stability.on_page(page.ok(), Replica::may_forget, state) {
                 self.replica.work(Work::Forget { target }, state);
             }
-            return self.stability.end_page(&page, state);
+            return self.stability.continue_sweep(state);
         }
         state.stats.disk_reads_failed += u64::from(page.is_err());
         let is_known = self.replica.on_listed(id, &mut page, state);
@@ -543,5 +543,6 @@ impl Node {
         }
         let pending = self.low_watermark();
         self.stability.advance(pending, &mut self.state);
+        self.stability.tick_sweep(Replica::may_forget, &mut self.state);
     }
 }

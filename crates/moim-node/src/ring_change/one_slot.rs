@@ -24,13 +24,13 @@ use bytes::Bytes;
 use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
-use moim_core::object::Object;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{BatchId, ListedPage, ReadId};
 use moim_protocol::keyspace;
 use moim_protocol::membership::ClusterRecord;
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::status::changes::holds_keys;
+use moim_protocol::summary::Summary;
 use moim_state::node_state::NodeState;
 
 use super::plan;
@@ -153,8 +153,7 @@ impl Switches {
         let Check::Reading(ranges, read) = check else { return };
         *read = None;
         let is_dead = |(_, encoded): &(Bytes, Bytes)| {
-            Object::decode(encoded.clone())
-                .is_ok_and(|object| object.created_ms(state.now.wall_ms).is_none())
+            Summary::decode(encoded.clone()).is_ok_and(|it| !it.is_live(state.now.wall_ms))
         };
         match (page, ranges.pop()) {
             (Ok(page), Some((_, to))) if page.entries.iter().all(is_dead) => {
@@ -229,7 +228,7 @@ impl Check {
             match ranges.last() {
                 None => *self = Self::Done(true),
                 Some(range) if state.may_list() => {
-                    *read = Some(state.list(range.clone(), PAGE_KEYS));
+                    *read = Some(state.list_summaries(range.clone(), PAGE_KEYS));
                 }
                 Some(_) => {}
             }

@@ -22,6 +22,7 @@ pub use crate::outcome::{CountsPage, Inspection, KeysPage, Outcome, PartitionVal
 pub use crate::request::{Action, Request};
 pub use crate::status::heat::HeatAnswer;
 use crate::status::heat::Usage;
+use crate::summary::SummaryRead;
 pub use crate::time::{Correction, Now};
 
 /// An event that has happened since the last turn.
@@ -125,6 +126,8 @@ pub enum Effect {
         /// The maximum number of entries.
         limit: usize,
     },
+    /// Like [`Self::List`], but read the summaries of objects instead of their values.
+    ListSummaries(ReadId, SummaryRead),
     /// Send a message to a peer, in order. Without an open connection, drop it; the node learns of
     /// the closed connection separately.
     Send(NodeId, Message),

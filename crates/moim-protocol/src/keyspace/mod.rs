@@ -225,6 +225,12 @@ pub fn split_row(persisted: &[u8]) -> Option<(&[u8], u128)> {
     Some((prefix, u128::from_be_bytes(*prefix.last_chunk()?)))
 }
 
+/// Whether a key of the data family is that of a row, and not that of an object.
+#[inline]
+pub fn is_row(persisted: &[u8]) -> bool {
+    persisted.starts_with(ROWS)
+}
+
 /// Whether a key of the data family may be a row of a paged collection.
 pub fn is_row_of_volume(persisted: &[u8]) -> bool {
     let name_bytes = moim_core::object::paged::NAME_BYTES;

@@ -23,8 +23,18 @@ structs! {
     BlockedRefill { partitions: Bitmap, is_salvaged };
     RawRead { records, from, to };
     RawChunk { progress: Varint, listed, copy };
-    ListedPage { entries, more };
     GroupCopy { applied, has_accepted, damaged_until: Optional<Index> };
+}
+
+impl Field for ListedPage {
+    fn put(&self, out: &mut Vec<u8>) {
+        Field::put(&self.entries, out);
+        Field::put(&self.more, out);
+    }
+
+    fn take(reader: &mut Reader, _name: &'static str) -> Result<Self, DecodeError> {
+        Ok(Self::new(Field::take(reader, "entries")?, Field::take(reader, "more")?))
+    }
 }
 
 enums! {

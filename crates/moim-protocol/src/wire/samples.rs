@@ -324,7 +324,7 @@ fn recovery(op: OpId) -> [Message; 15] {
     let ask = |holds| RecoveryMessage::Ask { op, holds };
     let read =
         |records| RecoveryMessage::Read(op, RawRead { records, from: "a".into(), to: "b".into() });
-    let listed = crate::api::ListedPage { entries: vec![("a".into(), "value".into())], more: true };
+    let listed = crate::api::ListedPage::new(vec![("a".into(), "value".into())], true);
     let chunk =
         |copy| RecoveryMessage::Chunk(op, RawChunk { listed: listed.clone(), copy, progress: 7 });
     let damaged_until = Some(Hlc::from_millis(5));

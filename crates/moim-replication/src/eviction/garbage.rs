@@ -7,8 +7,9 @@ use moim_core::merkle::Place;
 use moim_protocol::api::{BatchId, ListedPage, ReadId};
 use moim_protocol::keyspace;
 use moim_protocol::limits::EvictedPage;
-use moim_protocol::stored::StoredObject;
+use moim_protocol::summary::Summary;
 use moim_state::node_state::{NodeState, Task, Victim};
+use moim_state::rate_limiter::Grant;
 
 use super::hand::Visit;
 use super::{Steps, evict};
@@ -78,6 +79,9 @@ impl Collector {
     }
 
     fn start_tree(&mut self, state: &mut NodeState) {
+        if self.places.is_empty() || state.pay_for_scans() != Grant::Go {
+            return;
+        }
         self.scan = self.places.pop_first().map(|place| Scan {
             id: Visit::new(place).read(state),
             place,
@@ -87,10 +91,11 @@ impl Collector {
 
     pub(super) fn on_page(&mut self, page: Option<ListedPage>, state: &mut NodeState) {
         let Some((Scan { place, is_clean, .. }, page)) = self.scan.take().zip(page) else { return };
+        state.note_scanned(page.read_bytes);
         let time = state.store.evicted.of(place);
         let hidden = page.entries.iter().filter(|(key, it)| {
             !keyspace::is_hidden(key)
-                && StoredObject::decode(it.clone()).is_ok_and(|it| time.hides(&it.header))
+                && Summary::decode(it.clone()).is_ok_and(|it| it.is_hidden_by(time))
         });
         let targets = hidden.filter_map(|(key, _)| state.placement.target_of(key));
         let victims: Vec<_> = targets

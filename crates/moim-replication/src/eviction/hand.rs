@@ -13,13 +13,12 @@ use moim_core::NamespaceId;
 use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
-use moim_protocol::api::{BatchId, Effect, ListedPage, ReadId};
+use moim_protocol::api::{BatchId, ListedPage, ReadId};
 use moim_protocol::keyspace;
-use moim_protocol::limits::{EvictedPage, latest_time, scaled};
-use moim_protocol::stored::StoredObject;
+use moim_protocol::limits::{EvictedPage, scaled};
+use moim_protocol::summary::{Summary, SummaryRead};
 use moim_state::node_state::NodeState;
 use moim_state::store::Footprint;
-use moim_storage::Family;
 
 use super::share::Excess;
 use super::{Cache, Steps, evict, may_evict};
@@ -45,13 +44,13 @@ impl Visit {
         Self { place, from: keyspace::data_range(place.partition, place.namespace, 0).0 }
     }
 
-    /// Starts to read the next page.
+    /// Starts to read the next page of summaries.
     pub(super) fn read(&self, state: &mut NodeState) -> ReadId {
         let (_, to) = keyspace::data_range(self.place.partition, self.place.namespace, 0);
-        let (id, from, limit) =
-            (state.store.next_read(), self.from.clone(), state.options.sweep_page_keys);
-        state.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
-        id
+        state.read_summaries(SummaryRead::new(
+            (self.from.clone(), to),
+            state.options.sweep_page_keys,
+        ))
     }
 }
 
@@ -185,18 +184,16 @@ impl Cache {
             (state.store.evicted.of(place), hand.fruitless_laps >= FRUITLESS_LAPS_MAX);
         let cutoff = self.writes.cutoff().max(time.until);
         let (mut keys, mut until, mut left_bytes) = (Vec::new(), time.until, hand.excess.bytes);
-        let mut next =
-            page.entries.last().filter(|_| page.more).map(|(key, _)| keyspace::after(key));
+        let mut next = page.next_key();
         for (data_key, encoded) in page.entries {
             if left_bytes == 0 {
                 next = Some(Bytes::copy_from_slice(&data_key));
                 break;
             }
             let Some((_, hash, key)) = keyspace::split_data_key(&data_key) else { continue };
-            let Ok(stored) = StoredObject::decode(encoded) else { continue };
-            let written = latest_time(&stored.header);
-            let is_dead =
-                time.hides(&stored.header) || stored.header.created_ms(state.now.wall_ms).is_none();
+            let Ok(summary) = Summary::decode(encoded) else { continue };
+            let written = summary.latest;
+            let is_dead = summary.is_hidden_by(time) || !summary.is_live(state.now.wall_ms);
             let is_unused =
                 written <= cutoff && (is_dead || !self.reads.is_set(place.partition, hash));
             if (is_unused || is_forced)
@@ -204,8 +201,8 @@ impl Cache {
                 && !steps.holds(place, &key, state)
             {
                 until = until.max(written);
-                left_bytes =
-                    left_bytes.saturating_sub(Footprint::of(&data_key, &stored).stored_bytes());
+                left_bytes = left_bytes
+                    .saturating_sub(Footprint::of_summary(&data_key, &summary).stored_bytes());
                 keys.push(key);
             }
         }

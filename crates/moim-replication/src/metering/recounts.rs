@@ -7,9 +7,10 @@
 use std::collections::BTreeSet;
 
 use moim_core::merkle::Place;
-use moim_protocol::api::{Effect, ListedPage, ReadId};
+use moim_protocol::api::{ListedPage, ReadId};
+use moim_protocol::summary::SummaryRead;
 use moim_state::node_state::NodeState;
-use moim_storage::Family;
+use moim_state::rate_limiter::Grant;
 
 use super::Metering;
 
@@ -47,12 +48,13 @@ impl Recounts {
         }
         if self.reading.is_none()
             && self.pages_left > 0
-            && let Some((from, to)) = state.store.next_recount_range(state.durable())
+            && state.store.is_recounting()
+            && state.pay_for_scans() == Grant::Go
+            && let Some(range) = state.store.next_recount_range(state.durable())
         {
             self.pages_left -= 1;
-            let (id, limit) =
-                (*self.reading.insert(state.store.next_read()), state.options.sweep_page_keys);
-            state.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
+            self.reading =
+                Some(state.read_summaries(SummaryRead::new(range, state.options.sweep_page_keys)));
         }
     }
 }
@@ -66,6 +68,7 @@ impl Metering {
     pub fn on_page(&mut self, page: Option<ListedPage>, state: &mut NodeState) {
         self.recounts.reading = None;
         if let Some(page) = page {
+            state.note_scanned(page.read_bytes);
             state.store.add_recount_page(page);
             self.recounts.read_page(state);
         }

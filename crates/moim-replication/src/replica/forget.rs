@@ -4,7 +4,7 @@
 
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
-use moim_core::merkle::Slice;
+use moim_core::merkle::{Place, Slice};
 use moim_core::object::{Content, Header, Object, Reclaim};
 use moim_protocol::limits::{is_eviction, latest_time};
 use moim_protocol::membership::Lifetime;
@@ -72,19 +72,19 @@ impl ForgetRules {
     }
 
     /// Whether an expiry slice has been dropped from every replica's trees.
-    fn has_passed(&self, slice: Slice) -> bool {
+    pub(super) fn has_passed(&self, slice: Slice) -> bool {
         slice.has_passed(self.wall_ms.saturating_sub(2 * self.clock_error_ms))
     }
 }
 
 impl Replica {
-    pub(super) fn moment(target: &Target, state: &NodeState) -> ForgetRules {
+    pub(super) fn moment(place: Place, state: &NodeState) -> ForgetRules {
         let stable = if state.has_bug(Mutation::RetireTombstonesByAge) {
             // The deliberate bug forgets anything a few seconds old, even if some owners have not
             // received it.
             Hlc::from_millis(state.now.wall_ms.saturating_sub(MUTANT_GRACE_MS))
         } else {
-            state.stable_until(target.place())
+            state.stable_until(place)
         };
         let refreshes_known_ms = if state.has_bug(Mutation::ExpiredForgottenEarly)
             || state.has_bug(Mutation::ForgottenByElement)
@@ -139,7 +139,7 @@ impl Replica {
         let is_hidden = moim_protocol::keyspace::is_hidden(&target.data_key);
         let is_outlived =
             !is_hidden && Self::is_outlived(target.namespace, stored.header.written(), state);
-        let rules = Self::moment(target, state);
+        let rules = Self::moment(target.place(), state);
         let place = target.place();
         if (state.has_evictions(place)
             || (is_eviction(&stored.header) && !state.has_eviction_ended(place)))

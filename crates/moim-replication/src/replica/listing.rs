@@ -7,12 +7,12 @@ use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
-use moim_core::object::Object;
 use moim_core::ring::Partition;
 use moim_protocol::api::{ListedPage, ReadId, ReplicaError};
 use moim_protocol::exchange::last_whole_hash;
 use moim_protocol::keyspace;
 use moim_protocol::message::{KeyEntries, Message, OverviewMessage, ValueSums, clamp_limit};
+use moim_protocol::summary::Summary;
 use moim_protocol::target::Asker;
 use moim_state::node_state::NodeState;
 
@@ -52,7 +52,7 @@ impl Replica {
             return state.send_plain(asker.node, reply);
         }
         let range = keyspace::data_range(partition, namespace, from_hash);
-        let id = state.list(range, usize::from(clamp_limit(limit)));
+        let id = state.list_summaries(range, usize::from(clamp_limit(limit)));
         self.listings.insert(id, asker);
     }
 
@@ -81,11 +81,11 @@ impl Replica {
         let mut keys: Vec<(u32, (Bytes, Hlc, bool))> = Vec::with_capacity(page.entries.len());
         for (persisted, encoded) in page.entries {
             let Some((_, hash, key)) = keyspace::split_data_key(&persisted) else { continue };
-            match Object::decode(encoded) {
-                Ok(object) => {
-                    let live = object.created_ms(state.now.wall_ms).is_some()
-                        && !keyspace::is_unlisted(&persisted);
-                    keys.push((hash, (key, object.written(), live)));
+            match Summary::decode(encoded) {
+                Ok(summary) => {
+                    let live =
+                        summary.is_live(state.now.wall_ms) && !keyspace::is_unlisted(&persisted);
+                    keys.push((hash, (key, summary.written, live)));
                 }
                 Err(_) => state.stats.undecodable += 1,
             }

@@ -17,6 +17,7 @@
 //! | `orphans` | the last keys that each peer has written |
 //! | `refusal` | rejecting versions that were deleted and forgotten |
 //! | `forget` | removing tombstones and pruning vector clocks |
+//! | `candidates` | the keys that the sweep should pass to `forget` |
 //! | `evicted` | implied tombstones, and removing evicted keys |
 //! | `sibling` | creating a new version of a `siblings` object |
 //! | `recent` | recently accepted versions, and the ones that they replaced |
@@ -29,6 +30,7 @@
 //! | `handoff` | hints and write retries for owners that missed writes |
 
 mod atomic_write;
+mod candidates;
 mod checks;
 mod collections;
 mod comparisons;

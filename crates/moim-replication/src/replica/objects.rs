@@ -12,6 +12,7 @@ use moim_protocol::keyspace;
 use moim_protocol::message::{Message, OverviewMessage, clamp_limit};
 use moim_protocol::objects::{Answer, Listed, Listing, Part, Question, Span};
 use moim_protocol::stored::StoredObject;
+use moim_protocol::summary::{Form, Summary};
 use moim_protocol::target::Asker;
 use moim_state::node_state::NodeState;
 
@@ -27,10 +28,21 @@ pub(super) struct ObjectListing {
     record: u64,
     /// How far this owner was complete before the disk was read.
     complete_until: Hlc,
-    /// The persisted keys and values that were read so far.
+    /// The persisted keys and the values or summaries that were read so far.
     entries: Vec<(Bytes, Bytes)>,
     /// Where the listing ends, if it only has to finish the keys of one hash.
     complete_below: Option<u32>,
+}
+
+impl ObjectListing {
+    fn read(&self, range: (Bytes, Bytes), limit: u16, state: &mut NodeState) -> ReadId {
+        let limit = usize::from(clamp_limit(limit));
+        if matches!(self.part, Part::Digests(_)) {
+            state.list_summaries(range, limit)
+        } else {
+            state.list(range, limit)
+        }
+    }
 }
 
 impl Replica {
@@ -106,7 +118,7 @@ impl Replica {
             entries: Vec::new(),
             complete_below: None,
         };
-        self.object_listings.insert(state.list(keys, usize::from(clamp_limit(limit))), listing);
+        self.object_listings.insert(listing.read(keys, limit, state), listing);
         Ok(None)
     }
 
@@ -143,7 +155,7 @@ impl Replica {
             if keyspace::hash_of(&listing.entries[0].0) == hash {
                 listing.complete_below = hash.checked_add(1);
                 let to = end_of_hash(Place { partition, namespace }, hash);
-                let id = state.list((keyspace::after(&last_key), to), usize::from(clamp_limit(0)));
+                let id = listing.read((keyspace::after(&last_key), to), 0, state);
                 self.object_listings.insert(id, listing);
                 return;
             }
@@ -174,21 +186,29 @@ impl Replica {
                 continue;
             }
             // A backup must not silently omit a damaged object. Other owners take this node's place.
-            let Ok(mut stored) = StoredObject::decode(encoded) else {
+            let Some(listed) = listed(&part, &persisted, encoded, state) else {
                 state.stats.undecodable += 1;
                 return Err(ReplicaError::Disk);
             };
-            // Only the current state of a large collection can supply its elements.
-            if stored.header.large().is_some() {
-                stored = state.store.peek(&persisted).unwrap_or(stored);
-            }
-            entries.push(match part {
-                Part::Digests(_) => (key, Listed::Digest(stored.header.digest())),
-                _ => (key, Listed::Object(stored.encoded)),
-            });
+            entries.push((key, listed));
         }
         Ok(Listing { entries, complete_below, complete_until })
     }
+}
+
+/// Returns the answer for one entry, or `None` if its object cannot be decoded.
+fn listed(part: &Part, key: &Bytes, encoded: Bytes, state: &NodeState) -> Option<Listed> {
+    // Only the current state of a large collection can supply its elements.
+    let current = |is_large| if is_large { state.store.peek(key) } else { None };
+    if matches!(part, Part::Digests(_)) {
+        let summary = Summary::decode(encoded).ok()?;
+        let current = current(matches!(summary.form, Form::Collection { is_large: true, .. }));
+        return Some(Listed::Digest(
+            current.map_or_else(|| summary.digest(), |it| it.header.digest()),
+        ));
+    }
+    let stored = StoredObject::decode(encoded).ok()?;
+    Some(Listed::Object(current(stored.header.large().is_some()).unwrap_or(stored).encoded))
 }
 
 fn reply(asker: Asker, result: Result<Answer, ReplicaError>, state: &mut NodeState) {

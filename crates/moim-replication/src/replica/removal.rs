@@ -29,6 +29,7 @@ use moim_protocol::namespace::Namespaces;
 use moim_protocol::recovery::{RemovalView, RemovalWait};
 use moim_protocol::{keyspace, wire};
 use moim_state::node_state::NodeState;
+use moim_state::rate_limiter::Grant;
 use moim_storage::{Family, Write};
 
 use super::Replica;
@@ -180,6 +181,10 @@ impl Removal {
             self.lost.pop_first();
         }
         let Some((start, _)) = self.lost.first().map(range) else { return self.finish(state) };
+        if let Grant::Wait(wait_ms) = state.pay_for_scans() {
+            self.stage = Stage::Paused(state.now.mono_ms + u64::from(wait_ms));
+            return;
+        }
         let (id, from) = (state.store.next_read(), start.max(self.from.clone()));
         self.stage = Stage::Reading(id);
         let (family, to) = (Family::Data, keyspace::data_end());
@@ -187,6 +192,7 @@ impl Removal {
     }
 
     fn send_chunk(&mut self, chunk: ListedPage, state: &mut NodeState) {
+        state.note_scanned(chunk.read_bytes);
         let last = chunk.entries.last().filter(|_| chunk.more);
         let next = last.map_or_else(keyspace::data_end, |(key, _)| keyspace::after(key));
         let until_mono_ms = state.now.mono_ms + u64::from(CHUNK_MS);

@@ -76,8 +76,8 @@ use moim_state::completeness::{Progress, Track};
 use moim_state::node_state::NodeState;
 use moim_storage::{Family, Write};
 
+pub use sweep::MayForget;
 use sweep::Sweep;
-pub use sweep::to_forget;
 
 /// The number of partitions processed per tick, which keeps a turn short.
 const PARTITIONS_PER_TICK: usize = 1_024;
@@ -157,7 +157,7 @@ impl Stability {
         self.write_completeness(state);
     }
 
-    /// Advances stability, reports completeness to co-owners, and continues the sweep. `pending` is this node's low
+    /// Advances stability, and reports completeness to co-owners. `pending` is this node's low
     /// watermark.
     pub fn advance(&mut self, pending: Hlc, state: &mut NodeState) {
         if self.started_ms == 0 {
@@ -169,7 +169,6 @@ impl Stability {
         self.advance_partitions(low_watermark, state);
         self.stable = least_stable(state);
         self.tell_completeness(state);
-        self.sweep.go_on(state);
     }
 
     fn advance_partitions(&mut self, low_watermark: Hlc, state: &mut NodeState) {

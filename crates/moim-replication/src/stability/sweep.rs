@@ -1,140 +1,234 @@
-//! The sweep, which scans stored data page by page for keys that can be forgotten.
+//! The sweep, which finds the keys that can be forgotten.
 //!
-//! It runs in the node instead of in the engine's compaction, so that the cache and the Merkle trees are updated too,
-//! and so that each key is judged by its newest state.
+//! It runs in the node instead of in the engine's compaction, so that the cache and the Merkle
+//! trees are updated too, and so that each key is judged by its newest state.
 //!
-//! The sweep adapts to how fast keys are created and deleted. While it finds much to forget, it speeds up, to a few
-//! keys per key written or to a fixed rate for a backlog. It thus costs little when keys are long-lived, and otherwise
-//! costs in proportion to the deletions.
+//! A pass lists only the summaries that are due: tombstones, headers, and values whose slice has
+//! ended. With nothing due, it reads nothing. It pays the rate limiter for its reads, except for as
+//! many keys as clients write meanwhile. It therefore keeps up even at the limiter's lowest rate.
 //!
-//! After a pass that found only values without a deadline, the sweep rests until the next write.
+//! Some due keys are *blocked*, usually because a member is down. Each pass reads those again, so
+//! the next pass waits in proportion to the bytes that were read in vain.
 //!
-//! A long pass resumes after a restart. A page that cannot be read is skipped with the rest of its partition.
-//!
-//! The sweep reads live values too. It never rests on a node that evicts keys.
+//! A long pass resumes after a restart. A page that cannot be read is skipped with the rest of its
+//! partition.
 
 use bytes::Bytes;
-use moim_core::object::Header;
-use moim_protocol::api::{Effect, ListedPage, ReadId};
+use moim_core::maps::SlabMap;
+use moim_core::merkle::Place;
+use moim_protocol::api::{ListedPage, ReadId};
 use moim_protocol::keyspace;
+use moim_protocol::limits::EvictionTime;
+use moim_protocol::summary::{DUE_CLOCK_PAIRS, Summary, SummaryRead};
 use moim_protocol::target::Target;
-use moim_state::node_state::NodeState;
-use moim_storage::Family;
+use moim_state::node_state::{NodeState, Timer};
+use moim_state::rate_limiter::Grant;
 
 use super::Stability;
 
-/// The progress of the sweep.
-#[derive(Debug, Default)]
-pub(super) struct Sweep {
-    /// The outstanding read of a page, if any.
-    reading: Option<ReadId>,
-    /// The persisted key at which to continue. It is empty at the start of a pass, and `None` before the first page.
-    from: Option<Bytes>,
-    /// When the position is next persisted, on the monotonic clock.
-    bookmark_mono_ms: u64,
-    /// The number of partitions that could not be read in this pass, and in the pass before.
-    skipped: (u64, u64),
-    /// The number of pages that may still be read in this tick.
-    pages_left: u64,
-    /// The total number of objects written when this tick began. `forgotten` is the same for forgotten objects.
-    written: u64,
-    forgotten: u64,
-    /// The batch that includes all those objects.
-    written_batch: moim_protocol::api::BatchId,
-    /// The earliest start of the next full pass, on the monotonic clock.
-    next_pass_mono_ms: u64,
-    /// The number of objects that had been written when the last pass began, unless that pass found a key that may be
-    /// forgotten now or later.
-    clean_at: Option<u64>,
-    /// When the last page was read, on the monotonic clock.
-    read_mono_ms: u64,
-    /// The number of keys that the last pass has read.
-    keys_read: usize,
-}
+/// Tells whether the replica would forget or shrink an object of this tree now.
+pub type MayForget = fn(Place, &Summary, &NodeState) -> bool;
 
-/// Sorts after every data key, because no partition has this number.
-const END: &[u8] = &[0xff; 2];
+/// The average rate of useless reads while more keys may have become removable.
+const USELESS_BYTES_PER_MS: u64 = 1_024;
 
-/// The number of extra keys to scan for each key forgotten in the last tick. The sweep speeds up while more than one
-/// key in this many can be forgotten, which keeps their share at about that level. A lower share would mean reading
-/// more values in vain.
-const KEYS_PER_FORGOTTEN: u64 = 3;
+/// The same while nothing seems to change. Such passes find the keys whose locks have ended.
+const IDLE_BYTES_PER_MS: u64 = 8;
 
-/// The number of forgotten keys per tick that speed up the sweep even without writes, as after `FLUSHDB`.
-const BACKLOG_KEYS: u64 = 8_192;
+/// The reads that the removal of one key justifies.
+const BYTES_PER_REMOVAL: u64 = 32 << 10;
+
+/// The costs of work in memory, which reads no file: skipping one key, and loading one.
+const SKIP_BYTES: u64 = 32;
+const LOAD_BYTES: u64 = 256;
 
 /// The interval at which a pass persists its position, in milliseconds. A shorter pass writes nothing.
 const BOOKMARK_MS: u64 = 10_000;
 
-/// The longest rest after a clean pass, in milliseconds. The sweep also finds unreadable data, so it never stops.
-const REST_MS: u64 = 600_000;
+/// The progress of the sweep.
+#[derive(Debug, Default)]
+pub(super) struct Sweep {
+    /// The current pass, or the last one.
+    pass: Option<Pass>,
+    /// The outstanding read of a page, if any.
+    reading: Option<ReadId>,
+    /// The number of partitions that the last finished pass could not read.
+    skipped: u64,
+    /// The number of objects that had been written at the last tick.
+    written: u64,
+    /// The number of keys that may still be swept in this tick without the rate limiter.
+    unmetered_keys: u64,
+    /// The [`Pass::clearings`] that are known to hide no stored value.
+    swept_clearings: u64,
+    /// When the rate limiter is asked again, on the monotonic clock.
+    retry_mono_ms: u64,
+}
 
-/// A pass over fewer keys is too cheap to need a rest.
-const REST_KEYS_MIN: usize = 1_024;
+/// One pass over all partitions.
+#[derive(Debug, Default)]
+struct Pass {
+    /// The persisted key at which to continue, or `None` after the last page.
+    from: Option<Bytes>,
+    began_mono_ms: u64,
+    /// When the position is next persisted, on the monotonic clock.
+    bookmark_mono_ms: u64,
+    /// The value of [`changes`] at the start.
+    changes: u64,
+    /// A checksum of the eviction times at the start.
+    evictions: u64,
+    /// A checksum of the times up to which trees had been cleared at the start.
+    clearings: u64,
+    /// When the next slice after the start ends, in Unix milliseconds.
+    next_slice_ms: u64,
+    /// Whether the pass began at a bookmark.
+    is_resumed: bool,
+    has_hidden_values: bool,
+    /// The number of partitions that could not be read.
+    skipped: u64,
+    cost_bytes: u64,
+    /// The number of keys that the replica was asked to forget.
+    candidates: u64,
+    /// For each tree, the first blocked collection (true) and the first other blocked key (false).
+    blocked: SlabMap<(Place, bool), Summary>,
+}
 
-impl Sweep {
-    /// Continues the current pass, or starts a new one if it is due.
-    pub(super) fn go_on(&mut self, state: &mut NodeState) {
-        if self.written != state.store.written() {
-            self.written_batch = state.store.last_batch();
+impl Pass {
+    fn new(state: &NodeState) -> Self {
+        let trees = state.store.trees();
+        let partitions = state.placement.ring().into_iter().flat_map(|it| it.partitions().all());
+        let places = keyspace::partition(0)
+            .zip(partitions.last())
+            .map(|(first, last)| trees.places(first..=last));
+        let slices = places
+            .into_iter()
+            .flatten()
+            .filter_map(|it| trees.slices(it, state.now.wall_ms).next());
+        Self {
+            from: Some(state.bookmarks.sweep.clone()),
+            began_mono_ms: state.now.mono_ms,
+            bookmark_mono_ms: state.now.mono_ms + BOOKMARK_MS,
+            changes: changes(state),
+            evictions: checksum(state, |time| time.until.as_u64()),
+            clearings: checksum(state, |time| time.cleared.as_u64()),
+            next_slice_ms: slices.map(|(slice, _)| slice.end_ms()).min().unwrap_or(u64::MAX),
+            is_resumed: !state.bookmarks.sweep.is_empty(),
+            ..Self::default()
         }
-        self.pages_left = self.pages_of_tick(state);
-        let begins = self.from.get_or_insert_with(|| state.bookmarks.sweep.clone()).is_empty();
-        // Eviction hides values without a write.
-        let rests = state.store.evicted.is_empty()
-            && self.keys_read >= REST_KEYS_MIN
-            && self.clean_at == Some(self.written)
-            && state.now.mono_ms < self.read_mono_ms + REST_MS;
-        if begins && (rests || state.now.mono_ms < self.next_pass_mono_ms) {
-            return;
+    }
+
+    /// Whether the next pass should begin.
+    fn is_outdated(&self, may_forget: MayForget, state: &NodeState) -> bool {
+        let age_ms = state.now.mono_ms.saturating_sub(self.began_mono_ms);
+        if self.from.is_some() || age_ms < u64::from(state.options.sweep_period_ms) {
+            return false;
         }
-        if begins {
-            self.keys_read = 0;
-            // A page may miss the writes that are not on disk yet.
-            let sees_all = state.durable() >= self.written_batch;
-            self.clean_at = (sees_all && self.reading.is_none()).then_some(self.written);
-            self.next_pass_mono_ms = state.now.mono_ms + u64::from(state.options.sweep_period_ms);
+        let removals = self.candidates.min(changes(state) - self.changes);
+        let useless_bytes = self.cost_bytes.saturating_sub(removals * BYTES_PER_REMOVAL);
+        age_ms >= useless_bytes / IDLE_BYTES_PER_MS
+            || (age_ms >= useless_bytes / USELESS_BYTES_PER_MS
+                && self.may_have_missed_keys(may_forget, state))
+    }
+
+    fn may_have_missed_keys(&self, may_forget: MayForget, state: &NodeState) -> bool {
+        self.is_resumed
+            || self.skipped > 0
+            || self.changes != changes(state)
+            || self.next_slice_ms <= state.now.wall_ms
+            || self.evictions != checksum(state, |time| time.until.as_u64())
+            || self.blocked.iter().any(|(&(place, _), first)| may_forget(place, first, state))
+    }
+
+    /// Returns the keys of a page that might be forgotten, each with the bytes of its load.
+    fn select(
+        &mut self,
+        page: ListedPage,
+        may_forget: MayForget,
+        state: &NodeState,
+    ) -> Vec<(Target, u64)> {
+        let mut selected = Vec::new();
+        for (key, encoded) in page.entries {
+            let Some(target) = state.placement.target_of(&key) else { continue };
+            let Ok(summary) = Summary::decode(encoded) else { continue };
+            let place = target.place();
+            // The copies that this node holds as a fallback are removed with their hints.
+            if !state.placement.repairs(place) {
+                continue;
+            }
+            let is_live = summary.is_live(state.now.wall_ms);
+            if may_forget(place, &summary, state) {
+                self.has_hidden_values |=
+                    is_live && !summary.is_siblings() && !keyspace::is_hidden(&key);
+                selected.push((target, summary.object_bytes + LOAD_BYTES));
+            } else if !is_live {
+                self.note_blocked(place, Summary { whole: None, ..summary });
+            }
+        }
+        selected
+    }
+
+    fn note_blocked(&mut self, place: Place, summary: Summary) {
+        let order = |it: &Summary| (it.collection_deadline_ms(), it.written);
+        let key = (place, summary.collection_deadline_ms().is_some());
+        if self.blocked.get(&key).is_none_or(|first| order(&summary) < order(first)) {
+            self.blocked.insert(key, summary);
+        }
+    }
+
+    /// Sets the key at which to continue. `None` ends the pass.
+    fn move_to(&mut self, from: Option<Bytes>, state: &mut NodeState) {
+        debug_assert!(from.is_none() || from > self.from, "the sweep would never end");
+        let bookmark = from.clone().unwrap_or_default();
+        let is_due = from.is_none() || self.bookmark_mono_ms <= state.now.mono_ms;
+        if is_due && state.bookmarks.sweep != bookmark {
+            state.bookmarks.sweep = bookmark;
+            state.bookmarks.is_changed = true;
             self.bookmark_mono_ms = state.now.mono_ms + BOOKMARK_MS;
         }
-        self.read_page(state);
-    }
-
-    fn pages_of_tick(&mut self, state: &NodeState) -> u64 {
-        let since = |last: &mut u64, now: u64| now - std::mem::replace(last, now);
-        let written = since(&mut self.written, state.store.written());
-        let forgotten = since(&mut self.forgotten, state.stats.forgotten);
-        let more_keys = KEYS_PER_FORGOTTEN * forgotten.min(written.max(BACKLOG_KEYS));
-        let more_pages = more_keys / state.options.sweep_page_keys as u64;
-        u64::from(state.options.sweep_pages_per_tick) + more_pages
-    }
-
-    fn read_page(&mut self, state: &mut NodeState) {
-        if self.reading.is_some() || self.pages_left == 0 {
-            return;
-        }
-        self.pages_left -= 1;
-        let id = state.store.next_read();
-        self.reading = Some(id);
-        let (from, to) = (self.from.clone().unwrap_or_default(), Bytes::from_static(END));
-        let (family, limit) = (Family::Data, state.options.sweep_page_keys);
-        state.effects.push(Effect::List { id, family, from, to, limit });
-    }
-
-    /// Sets the key at which to continue. An empty key ends the pass.
-    fn move_to(&mut self, from: Bytes, state: &mut NodeState) {
-        if from.is_empty() {
-            self.skipped = (0, self.skipped.0);
-        }
-        let is_due = from.is_empty() || self.bookmark_mono_ms <= state.now.mono_ms;
-        if is_due && state.bookmarks.sweep != from {
-            (state.bookmarks.sweep, state.bookmarks.is_changed) = (from.clone(), true);
-            self.bookmark_mono_ms = state.now.mono_ms + BOOKMARK_MS;
-        }
-        self.from = Some(from);
+        self.from = from;
     }
 }
 
 impl Stability {
+    /// Starts a pass if one is due. Called on every tick.
+    pub fn tick_sweep(&mut self, may_forget: MayForget, state: &mut NodeState) {
+        let sweep = &mut self.sweep;
+        // Twice the rate of writes also clears a backlog.
+        sweep.unmetered_keys = 2 * (state.store.written() - sweep.written);
+        sweep.written = state.store.written();
+        if sweep.pass.as_ref().is_none_or(|pass| pass.is_outdated(may_forget, state)) {
+            sweep.pass = Some(Pass::new(state));
+        }
+        self.continue_sweep(state);
+    }
+
+    /// Reads the next page of the current pass, as soon as the rate limiter allows.
+    pub fn continue_sweep(&mut self, state: &mut NodeState) {
+        let sweep = &mut self.sweep;
+        let Some(Pass { from: Some(from), clearings, .. }) = &sweep.pass else { return };
+        if sweep.reading.is_some() {
+            return;
+        }
+        if sweep.unmetered_keys == 0
+            && let Grant::Wait(wait_ms) = state.pay_for_scans()
+        {
+            if sweep.retry_mono_ms <= state.now.mono_ms {
+                sweep.retry_mono_ms = state.now.mono_ms + u64::from(wait_ms);
+                state.timers.set(sweep.retry_mono_ms, Timer::Sweep);
+            }
+            return;
+        }
+        // The engine does not know about cleared trees, or about a lower limit for vector clocks.
+        let lists_all =
+            *clearings != sweep.swept_clearings || state.options.clock_pairs_max < DUE_CLOCK_PAIRS;
+        let now_ms = state.now.wall_ms.max(state.clock.last().millis());
+        sweep.reading = Some(state.read_summaries(SummaryRead {
+            from: from.clone(),
+            to: keyspace::data_end(),
+            limit: state.options.sweep_page_keys,
+            due_ms: if lists_all { None } else { Some(now_ms) },
+        }));
+    }
+
     /// Whether this read is the sweep's outstanding page.
     pub fn awaits_page(&self, id: ReadId) -> bool {
         self.sweep.reading == Some(id)
@@ -142,32 +236,68 @@ impl Stability {
 
     /// Returns the number of partitions that the sweep has been unable to read.
     pub fn unswept(&self) -> u64 {
-        self.sweep.skipped.0.max(self.sweep.skipped.1)
+        self.sweep.pass.as_ref().map_or(0, |pass| pass.skipped).max(self.sweep.skipped)
     }
 
-    /// Moves on to the next page, or to the next partition if the page could not be read.
-    pub fn end_page(&mut self, page: &Result<ListedPage, String>, state: &mut NodeState) {
+    /// Handles a page, or `None` after a read error. Returns the keys that might be forgotten. The
+    /// page may be older than the cache, so the caller must judge each key by its current state.
+    pub fn on_page(
+        &mut self,
+        page: Option<ListedPage>,
+        may_forget: MayForget,
+        state: &mut NodeState,
+    ) -> Vec<Target> {
         let sweep = &mut self.sweep;
-        let from = sweep.from.take().unwrap_or_default();
-        let is_clean =
-            |page: &ListedPage| !page.entries.iter().any(|it| may_be_forgotten(&it.1, u64::MAX));
-        sweep.clean_at.take_if(|_| !page.as_ref().is_ok_and(is_clean));
-        sweep.read_mono_ms = state.now.mono_ms;
-        sweep.keys_read += page.as_ref().map_or(0, |page| page.entries.len());
-        let next = if let Ok(page) = page {
-            page.entries.last().filter(|_| page.more).map(|it| keyspace::after(&it.0))
-        } else {
-            sweep.skipped.0 += 1;
-            next_partition(&from, state.placement.partition_count())
-        };
-        debug_assert!(next.as_ref().is_none_or(|next| *next > from), "the sweep would never end");
-        let goes_on = next.is_some();
         sweep.reading = None;
-        sweep.move_to(next.unwrap_or_default(), state);
-        if goes_on {
-            sweep.read_page(state);
+        let Some(pass) = &mut sweep.pass else { return Vec::new() };
+        let next = if let Some(page) = &page {
+            page.next_key()
+        } else {
+            // Reads and anti-entropy report and repair the damage.
+            pass.skipped += 1;
+            next_partition(
+                pass.from.as_deref().unwrap_or_default(),
+                state.placement.partition_count(),
+            )
+        };
+        let page = page.unwrap_or_default();
+        let least_bytes =
+            if next.is_some() { SKIP_BYTES * state.options.sweep_page_keys as u64 } else { 0 };
+        let page_bytes = page.read_bytes.max(least_bytes);
+        let (targets, loads): (Vec<_>, Vec<_>) =
+            pass.select(page, may_forget, state).into_iter().unzip();
+        let keys = targets.len() as u64;
+        pass.candidates += keys;
+        pass.cost_bytes +=
+            page_bytes + loads.iter().map(|&it| it.min(BYTES_PER_REMOVAL / 2)).sum::<u64>();
+        let bytes = page_bytes + loads.iter().sum::<u64>();
+        if sweep.unmetered_keys > 0 && bytes <= keys * BYTES_PER_REMOVAL {
+            sweep.unmetered_keys = sweep.unmetered_keys.saturating_sub(keys);
+        } else {
+            state.note_scanned(bytes);
+            if state.pay_for_scans() != Grant::Go {
+                sweep.unmetered_keys = 0;
+            }
         }
+        pass.move_to(next, state);
+        if pass.from.is_none() {
+            sweep.skipped = pass.skipped;
+            if !pass.is_resumed && pass.skipped == 0 && !pass.has_hidden_values {
+                sweep.swept_clearings = pass.clearings;
+            }
+        }
+        targets
     }
+}
+
+/// Returns the number of objects that this node has written or forgotten.
+fn changes(state: &NodeState) -> u64 {
+    state.store.written() + state.stats.forgotten
+}
+
+/// Returns a number that changes whenever this field of an eviction time does.
+fn checksum(state: &NodeState, field: fn(EvictionTime) -> u64) -> u64 {
+    state.store.evicted.all().fold(0, |sum, (_, time)| field(time).wrapping_add(sum))
 }
 
 /// Returns the start of the partition after that of a persisted key, if there is one among `count`.
@@ -177,62 +307,67 @@ fn next_partition(persisted: &[u8], count: u16) -> Option<Bytes> {
     Some(keyspace::partitions_range(next, next).0)
 }
 
-/// Returns the keys in a page that might be forgotten. The page may be older than the cache, so the caller must judge
-/// each key by its current state.
-pub fn to_forget(page: &Result<ListedPage, String>, state: &NodeState) -> Vec<Target> {
-    // Reads and anti-entropy report and repair damage, so skip the page.
-    let Ok(page) = page else { return Vec::new() };
-    let is_hidden = |key, encoded| {
-        !state.store.evicted.is_empty()
-            && state.implied(key, Header::of(encoded).as_ref()).is_some()
-    };
-    let candidates = page
-        .entries
-        .iter()
-        .filter(|(key, it)| may_be_forgotten(it, state.now.wall_ms) || is_hidden(key, it));
-    let targets = candidates.filter_map(|(key, _)| state.placement.target_of(key));
-    // Skip copies that this node holds as a fallback. They are removed with their hints.
-    targets.filter(|target| state.placement.repairs(target.place())).collect()
-}
-
-/// Whether an encoded object might be forgotten. Reads only the fixed header fields.
-fn may_be_forgotten(encoded: &Bytes, wall_ms: u64) -> bool {
-    let expires_ms = moim_core::object::expiry_of(encoded);
-    let expired = expires_ms != 0 && expires_ms <= wall_ms;
-    expired || !moim_core::object::is_plain_value(encoded)
-}
-
 #[cfg(test)]
 mod tests {
+    use moim_core::NamespaceId;
+    use moim_core::clock::Hlc;
+    use moim_core::object::Object;
+    use moim_protocol::limits::tombstone;
+    use moim_protocol::summary::SUMMARY_RULE;
+
     use super::*;
 
-    /// Lets time pass. If a pass then begins, ends it with a page of these objects, and returns true.
-    fn sweeps(it: &mut Stability, after_ms: u64, objects: &[&[u8]], state: &mut NodeState) -> bool {
+    const BLOCKED: MayForget = |_, _, _| false;
+    const REMOVABLE: MayForget = |_, _, _| true;
+
+    /// A page with one tombstone, which has cost a megabyte.
+    fn page(key: &[u8], more: bool) -> ListedPage {
+        let key =
+            keyspace::data_key(keyspace::partition(key[0].into()).unwrap(), NamespaceId(0), key);
+        let summary =
+            SUMMARY_RULE.summary(&key, &Object::Lww(tombstone(Hlc::from_millis(1))).encode());
+        ListedPage { read_bytes: 1_000_000, ..ListedPage::new(vec![(key, summary)], more) }
+    }
+
+    /// Lets time pass. If a pass then begins, ends it and returns the number of its candidates.
+    fn sweep(
+        it: &mut Stability,
+        after_ms: u64,
+        rule: MayForget,
+        state: &mut NodeState,
+    ) -> Option<usize> {
         state.now.mono_ms += after_ms;
-        it.sweep.go_on(state);
-        let reads = it.sweep.reading.is_some();
-        if reads {
-            let entries = objects
-                .iter()
-                .cycle()
-                .take(REST_KEYS_MIN)
-                .map(|it| (Bytes::new(), Bytes::copy_from_slice(it)))
-                .collect();
-            it.end_page(&Ok(ListedPage { entries, more: false }), state);
-        }
-        reads
+        it.tick_sweep(rule, state);
+        it.sweep.reading?;
+        Some(it.on_page(Some(page(&[0], false)), rule, state).len())
     }
 
     #[test]
-    fn the_sweep_rests_only_while_it_has_nothing_to_forget() {
-        // The format, the kind and the deadline.
-        let (value, tombstone, expiring) = ([1, 1], [1, 2], [1, 1, 1, 0, 0, 0, 0, 0, 0, 0]);
-        let (it, state) = (&mut Stability::default(), &mut NodeState::first_of_three());
-        let period_ms = state.options.sweep_period_ms.into();
-        assert!(sweeps(it, period_ms, &[&value, &tombstone], state));
-        assert!(sweeps(it, period_ms, &[&value, &expiring], state));
-        assert!(sweeps(it, period_ms, &[&value], state));
-        assert!(!sweeps(it, period_ms, &[&value], state));
-        assert!(sweeps(it, REST_MS, &[&value], state));
+    fn blocked_keys_are_rarely_read_until_they_can_be_removed() {
+        let it = &mut Stability::default();
+        let state = &mut NodeState::first_of_three();
+        assert_eq!(sweep(it, 0, BLOCKED, state), Some(0));
+        assert_eq!(sweep(it, 120_000, BLOCKED, state), None);
+        assert_eq!(sweep(it, 10_000, BLOCKED, state), Some(0));
+        assert_eq!(sweep(it, 10_000, REMOVABLE, state), Some(1));
+        assert_eq!(sweep(it, 10_000, REMOVABLE, state), None, "the replica has kept the key");
+        state.stats.forgotten += 1;
+        assert_eq!(sweep(it, 1_000, REMOVABLE, state), Some(1));
+    }
+
+    #[test]
+    fn a_pass_waits_for_the_rate_limiter() {
+        let it = &mut Stability::default();
+        let state = &mut NodeState::first_of_three();
+        it.tick_sweep(BLOCKED, state);
+        let waits = (0..3).any(|partition| {
+            it.on_page(Some(page(&[partition], true)), BLOCKED, state);
+            it.continue_sweep(state);
+            it.sweep.reading.is_none()
+        });
+        assert!(waits);
+        state.now.mono_ms += 5_000;
+        it.continue_sweep(state);
+        assert!(it.sweep.reading.is_some());
     }
 }

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use moim_core::NamespaceId;
+use moim_core::maps::VecMap;
 use moim_core::merkle::Slice;
 use moim_core::quorum::Level;
 use moim_core::ring::Partition;
+use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Action, PartitionValues};
 use moim_protocol::namespace::{Conflict, Namespace};
 use moim_protocol::{Outcome, Request};
@@ -29,7 +30,7 @@ impl Walk {
         &'a self,
         namespaces: &'a [NamespaceId],
     ) -> LocalFuture<'a, Vec<Option<Counts>>> {
-        Box::pin(async move { self.counts_at(namespaces, |_| self.template.r).await })
+        Box::pin(async move { self.counts_at(namespaces, |_| self.template.r, WAIT_MS).await })
     }
 
     /// Like [`Self::counts`], but the counts include every acknowledged write. In a consistent namespace only the leader is
@@ -42,7 +43,7 @@ impl Walk {
             let node = &self.router.node;
             let level =
                 |id| if node.is_consistent(id) { Some(Level::All) } else { self.template.r };
-            self.counts_at(namespaces, level).await
+            self.counts_at(namespaces, level, WAIT_MS).await
         })
     }
 
@@ -50,6 +51,7 @@ impl Walk {
         &self,
         namespaces: &[NamespaceId],
         level: impl Fn(NamespaceId) -> Option<Level>,
+        timeout_ms: u32,
     ) -> Vec<Option<Counts>> {
         let Some(first) = self.partitions.first().copied() else {
             return vec![Some(Counts::new()); namespaces.len()];
@@ -60,7 +62,10 @@ impl Walk {
         while !open.is_empty() {
             let requests = open.iter().map(|&(at, from)| Request {
                 r: level(namespaces[at]),
-                ..self.count(namespaces[at], from)
+                namespace: namespaces[at],
+                action: Action::Count { from },
+                timeout_ms: Some(timeout_ms),
+                ..self.template.clone()
             });
             let outcomes = self.router.node.all(requests.collect()).await;
             let mut later = Vec::new();
@@ -81,11 +86,6 @@ impl Walk {
         counts
     }
 
-    fn count(&self, namespace: NamespaceId, from: Partition) -> Request {
-        let action = Action::Count { from };
-        Request { namespace, action, timeout_ms: Some(WAIT_MS), ..self.template.clone() }
-    }
-
     /// Returns the counts of the walk's own namespace.
     pub fn own_counts(&self) -> LocalFuture<'_, Option<Counts>> {
         Box::pin(
@@ -104,6 +104,9 @@ impl Walk {
 
     /// Removes the partitions with exact counts from the walk, and returns their number of keys. A count is exact if the owners
     /// agree on it and none of its keys is in the current expiry slice.
+    ///
+    /// If the partitions with such keys are too large to list, they are removed too. Their current
+    /// slices are then estimated.
     pub(crate) async fn take_counted(&mut self) -> u64 {
         let namespace = self.template.namespace;
         let siblings = |policy: &Namespace| policy.conflict == Conflict::Siblings;
@@ -111,19 +114,48 @@ impl Walk {
             self.pass_over_empty().await;
             return 0;
         }
-        let Some(counts) = self.own_counts().await else { return 0 };
+        let Some(counts) = self.counts_for_size().await else { return 0 };
         let now_ms = self.router.node.now().wall_ms;
-        let mut keys = 0;
-        self.partitions.retain(|partition| {
-            let Some(values) = counts.get(partition) else { return false };
-            let is_whole = |(slice, _): &(Slice, u64)| slice.begin_ms() > now_ms;
-            let exact = values.agreed && values.slices.iter().all(is_whole);
-            if exact {
-                keys += values.slices.iter().map(|(_, count)| count).sum::<u64>();
+        let (mut counted, expiring): (Counts, Counts) =
+            counts.into_iter().partition(|(_, values)| {
+                values.slices.iter().all(|(slice, _)| slice.begin_ms() > now_ms)
+            });
+        let mut listed: Counts = counted.extract_if(.., |_, values| !values.agreed).collect();
+        if self.keys_on_fullest_node(&expiring) > self.router.settings.dbsize_keys_max {
+            counted.extend(expiring);
+        } else {
+            listed.extend(expiring);
+        }
+        self.partitions.retain(|partition| listed.contains_key(partition));
+        Population::of(&counted, now_ms).keys
+    }
+
+    /// Like [`Self::own_counts`], but waits for a busy disk, because listing all keys would take
+    /// much longer. A consistent namespace needs all owners, so it must not wait for a silent one.
+    async fn counts_for_size(&self) -> Option<Counts> {
+        let namespace = self.template.namespace;
+        if self.router.node.is_consistent(namespace) {
+            return self.own_counts().await;
+        }
+        let timeout_ms = self.router.settings.long_timeout_ms;
+        self.counts_at(&[namespace], |_| self.template.r, timeout_ms).await.pop().flatten()
+    }
+
+    /// Returns the most keys that one owner would read for a listing of these partitions.
+    fn keys_on_fullest_node(&self, counts: &Counts) -> u64 {
+        let node = &self.router.node;
+        let copies = node.namespaces(|all| Some(all.get(self.template.namespace)?.n.clone()));
+        node.record(|record| {
+            let Some((record, copies)) = record.zip(copies) else { return 0 };
+            let mut by_owner: VecMap<NodeId, u64> = VecMap::new();
+            for (&partition, values) in counts {
+                let keys: u64 = values.slices.iter().map(|(_, count)| count).sum();
+                for owner in record.ring.holders_of(partition, &copies) {
+                    *by_owner.entry(owner).or_default() += keys;
+                }
             }
-            !exact
-        });
-        keys
+            by_owner.values().copied().max().unwrap_or(0)
+        })
     }
 }
 

@@ -449,6 +449,7 @@ impl Walk {
             let (mut keys, mut bytes, mut seen, mut at_once) = (Vec::new(), 0, 0, 1);
             let enough = |keys: usize, bytes: usize| keys >= count || bytes > bytes_max;
             let mut counted = false;
+            let mut limit_min = PAGE_KEYS_MIN;
             while !enough(keys.len(), bytes) && seen < pages_max && !open.is_empty() {
                 if !counted && seen >= PAGES_UNTIL_COUNTED {
                     counted = true;
@@ -463,10 +464,12 @@ impl Walk {
                 seen += window.len();
                 // Ask for one extra key, because the last key of a full page is left for the next page.
                 let missing = u16::try_from(count - keys.len()).unwrap_or(u16::MAX);
-                let limit = missing.saturating_add(1).clamp(PAGE_KEYS_MIN, PAGE_KEYS);
+                let limit = missing.saturating_add(1).clamp(limit_min, PAGE_KEYS);
                 let pages = self.pages(&window, limit).await?;
+                let mut has_only_dead_keys = false;
                 let mut left = window.into_iter().zip(pages);
                 while let Some(((partition, _), page)) = left.next() {
+                    has_only_dead_keys = page.keys.is_empty() && page.next_hash.is_some();
                     bytes +=
                         page.keys.iter().map(|key| size_of::<Reply>() + key.len()).sum::<usize>();
                     keys.extend(page.keys);
@@ -479,6 +482,12 @@ impl Walk {
                             .for_each(|place| open.push_front(place));
                         break;
                     }
+                }
+                if has_only_dead_keys {
+                    // More dead keys probably follow, so pages of later partitions would be wasted.
+                    limit_min = (2 * limit).min(PAGE_KEYS);
+                    at_once = 1;
+                    continue;
                 }
                 // Ask for at most one page of keys in total. If the first partition has more, the others must be read again.
                 let missing = count.saturating_sub(keys.len()).min(PAGE_KEYS.into());

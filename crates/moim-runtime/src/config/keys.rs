@@ -352,6 +352,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "Which commands of one connection take effect in order. 'update': all, except that neighbouring reads and plain SETs of different slots run in parallel. 'full': all. 'slot': commands within a slot, and commands that take or release a lock. 'transaction': those of 'slot', and transactions. A namespace can override this setting."
     ),
     key!(
+        node.dbsize_keys_max,
+        "The most keys that DBSIZE lists on one node while keys are expiring. If it would need more, it estimates the keys that are about to expire, and counts the others exactly."
+    ),
+    key!(
         node.script_steps_max,
         "Lua instructions that a script may execute before it is stopped and its writes are undone. The node does nothing else while a script runs. A script is also stopped after 800 ms of processor time; above 100,000,000 steps, that time grows in proportion."
     ),

@@ -65,7 +65,7 @@ impl Barrier {
                 let ranges = self.range.max(self.many[*family as usize]);
                 self.buckets[bucket(*family, key)].max(ranges)
             }
-            Read::List { .. } => self.last,
+            Read::List { .. } | Read::Summaries(..) => self.last,
         }
     }
 }

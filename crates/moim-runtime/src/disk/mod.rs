@@ -37,6 +37,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use moim_protocol::Input;
 use moim_protocol::api::{BatchId, ReadId};
+use moim_protocol::summary::SummaryRead;
 use moim_storage::{Batch, Durability, Engine, Family};
 
 use self::committer::{Committer, Observers};
@@ -189,6 +190,11 @@ impl Disk {
         limit: usize,
     ) {
         self.read(Read::List { id, family, from, to, limit });
+    }
+
+    /// Reads a page of summaries; answers [`Input::Listed`].
+    pub(crate) fn list_summaries(&mut self, id: ReadId, read: SummaryRead) {
+        self.read(Read::Summaries(id, read));
     }
 
     /// Takes note of how many connections a turn had something of.

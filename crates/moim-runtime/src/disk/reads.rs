@@ -11,6 +11,7 @@
 use bytes::Bytes;
 use moim_protocol::Input;
 use moim_protocol::api::{BatchId, ListedPage, ReadId};
+use moim_protocol::summary::SummaryRead;
 use moim_storage::{Batch, Cached, Engine, Family, PageLimit, StorageError};
 
 use super::Faults;
@@ -34,6 +35,7 @@ pub(super) const PASS_BYTES: usize = moim_storage::COPIED_BYTES_MAX;
 pub(super) enum Read {
     Load(Load),
     List { id: ReadId, family: Family, from: Bytes, to: Bytes, limit: usize },
+    Summaries(ReadId, SummaryRead),
 }
 
 /// A read of one key.
@@ -119,7 +121,7 @@ impl Reads {
 fn begin(read: Read, loads: &mut Vec<Load>, readers: &Readers) {
     match read {
         Read::Load(load) => loads.push(load),
-        list @ Read::List { .. } => readers.push(list),
+        list @ (Read::List { .. } | Read::Summaries(..)) => readers.push(list),
     }
 }
 
@@ -172,6 +174,7 @@ impl Read {
             Self::Load(Load { id, family, key }) => {
                 Input::Loaded(*id, engine.get(*family, key).map_err(told))
             }
+            Self::Summaries(id, read) => Input::Listed(*id, read.run(engine).map_err(told)),
             Self::List { id, family, from, to, limit } => {
                 Input::Listed(*id, page(engine, *family, from, to, *limit).map_err(told))
             }
@@ -187,6 +190,5 @@ fn page(
     limit: usize,
 ) -> Result<ListedPage, StorageError> {
     let limit = PageLimit { entries_max: limit, bytes_max: LIST_BYTES_MAX };
-    let page = engine.scan(family, from..to, limit)?;
-    Ok(ListedPage { entries: page.entries, more: page.more })
+    engine.scan(family, from..to, limit).map(ListedPage::from)
 }

@@ -342,6 +342,10 @@ impl Cluster {
                 let loaded = Input::Loaded(id, Ok(disk.get(family, &key)));
                 self.deliver(index, at_us, loaded);
             }
+            Effect::ListSummaries(id, read) => {
+                let listed = Input::Listed(id, Ok(disk.list_summaries(&read)));
+                self.deliver(index, at_us, listed);
+            }
             Effect::List { id, family, from, to, limit } => {
                 let listed = Input::Listed(id, Ok(disk.list(family, &from, &to, limit)));
                 self.deliver(index, at_us, listed);

@@ -266,6 +266,9 @@ impl Cluster {
             Effect::Load(id, family, key) => {
                 inbox.push(Input::Loaded(id, Ok(disk.get(family, &key))));
             }
+            Effect::ListSummaries(id, read) => {
+                inbox.push(Input::Listed(id, Ok(disk.list_summaries(&read))));
+            }
             Effect::List { id, family, from, to, limit } => {
                 inbox.push(Input::Listed(id, Ok(disk.list(family, &from, &to, limit))));
             }

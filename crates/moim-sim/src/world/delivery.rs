@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use moim_node::Node;
-use moim_protocol::api::ReadId;
+use moim_protocol::api::{ListedPage, ReadId};
 use moim_protocol::membership::Hello;
 use moim_protocol::message::fence::FenceMessage;
 use moim_protocol::message::wide::WideMessage;
@@ -135,13 +135,12 @@ impl World {
             }
             Effect::Load(id, family, key) => self.load(node, id, (family, key)),
             Effect::List { id, family, from, to, limit } => {
-                let failed = self.fails_to_read(node);
                 let page = self.servers[node].disk.list(family, &from, &to, limit);
-                let page = if failed { Err("simulated".to_owned()) } else { Ok(page) };
-                let (server, is_slow) =
-                    (&self.servers[node], self.is_slow_to_list(node, family, &from));
-                let slow_us = server.list_slow_us + if is_slow { server.page_slow_us } else { 0 };
-                self.plan_disk_read(node, slow_us, Input::Listed(id, page));
+                self.plan_page(node, id, (family, &from), page);
+            }
+            Effect::ListSummaries(id, read) => {
+                let page = self.servers[node].disk.list_summaries(&read);
+                self.plan_page(node, id, (Family::Data, &read.from), page);
             }
             Effect::Send(to, message) => self.send(node, to, message),
             Effect::Reply(id, outcome) if Routers::has_sent(id) => {
@@ -177,6 +176,21 @@ impl World {
                 self.restart_cancelled_joiner(node);
             }
         }
+    }
+
+    /// Delivers a page that starts at this key after the disk's delay, unless the read fails.
+    fn plan_page(
+        &mut self,
+        node: usize,
+        id: ReadId,
+        (family, from): (Family, &Bytes),
+        page: ListedPage,
+    ) {
+        let page = if self.fails_to_read(node) { Err("simulated".to_owned()) } else { Ok(page) };
+        let server = &self.servers[node];
+        let is_slow = self.is_slow_to_list(node, family, from);
+        let slow_us = server.list_slow_us + if is_slow { server.page_slow_us } else { 0 };
+        self.plan_disk_read(node, slow_us, Input::Listed(id, page));
     }
 
     /// Whether a page that starts at this key has rows of a collection, or keys of a consistent group.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use moim_protocol::api::{BatchId, ListedPage};
 use moim_protocol::keyspace;
+use moim_protocol::summary::SummaryRead;
 use moim_storage::{Batch, Family, Reclaim, Write};
 
 use super::logged::Logged;
@@ -161,7 +162,12 @@ impl Disk {
         let mut found =
             self.applied.range(range).map(|((_, key), value)| (key.clone(), value.clone()));
         let entries: Vec<_> = found.by_ref().take(limit).collect();
-        ListedPage { entries, more: found.next().is_some() }
+        ListedPage::new(entries, found.next().is_some())
+    }
+
+    /// A page of summaries.
+    pub(crate) fn list_summaries(&self, read: &SummaryRead) -> ListedPage {
+        read.summarize(&self.list(Family::Data, &read.from, &read.to, read.limit))
     }
 
     /// Reclaims the data that the node's compaction rule allows. Returns the number of entries that

@@ -30,6 +30,7 @@
 //! | `prefetch` | loading a turn's data into the CPU cache early |
 //! | `fetches` | the large collections that this node is fetching |
 //! | `clock_reports` | the peers' monotonic clocks, and the members that they cannot reach |
+//! | `scans` | pages of summaries, and the rate of background scans |
 //! | `task` | requests from one part to another |
 //! | `timer` | timers and deadlines |
 //! | `wake_ups` | telling nodes that a key has received an element for their blocked clients |
@@ -56,6 +57,7 @@ mod prefetch;
 mod read_latches;
 mod request_deadline;
 pub mod ring_waits;
+mod scans;
 mod slow_disk;
 mod task;
 mod time;
@@ -190,6 +192,8 @@ pub struct NodeState {
     prefetcher: Prefetcher,
     /// The page reads in progress.
     listings: BTreeSet<ReadId>,
+    /// The bytes that background scans owe to the rate limiter.
+    unpaid_scan_bytes: u64,
     /// The last operation id that was issued.
     last_op: OpId,
 
@@ -276,6 +280,7 @@ impl NodeState {
             limits: limits::Limits::default(),
             prefetcher: Prefetcher::default(),
             listings: BTreeSet::new(),
+            unpaid_scan_bytes: 0,
             last_op: OpId(boot.run),
             started_mono_ms: now.mono_ms,
             queued_ms: 0,

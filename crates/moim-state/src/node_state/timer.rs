@@ -62,6 +62,8 @@ pub enum Timer {
     Limits,
     /// Advance the stable time.
     Stability,
+    /// The rate limiter now allows the sweep to continue.
+    Sweep,
     /// Continue any pending ring change.
     RingChange,
     /// Resend the write retries for an owner.

@@ -13,6 +13,7 @@ use moim_core::object::Header;
 use moim_protocol::api::{BatchId, ListedPage};
 use moim_protocol::keyspace::{self, POSITIONS_END};
 use moim_protocol::stored::StoredObject;
+use moim_protocol::summary::Summary;
 
 use super::{Footprint, Store};
 
@@ -56,8 +57,8 @@ impl Recount {
         };
         for (key, encoded) in page.entries.into_iter().filter(|(key, _)| !recent.contains_key(key))
         {
-            if let Ok(stored) = StoredObject::decode(encoded) {
-                add(&key, &Footprint::of(&key, &stored));
+            if let Ok(summary) = Summary::decode(encoded) {
+                add(&key, &Footprint::of_summary(&key, &summary));
             }
         }
         for (key, (_, footprint)) in &recent {
@@ -139,7 +140,7 @@ impl Store {
         Some((recount.cursor.clone(), keyspace::key_at(recount.positions.end)))
     }
 
-    /// Adds a page to the recount, and replaces the sizes of the trees that are now finished.
+    /// Adds a page of summaries to the recount, and replaces the sizes of the trees that are now finished.
     pub fn add_recount_page(&mut self, page: ListedPage) {
         let Some(mut recount) = self.recount.take_if(|it| it.awaited.is_none()) else { return };
         recount.add(page);

@@ -8,11 +8,26 @@ use moim_core::object::Header;
 use moim_protocol::keyspace;
 use moim_protocol::limits::{KEY_OVERHEAD_BYTES, Size};
 use moim_protocol::stored::StoredObject;
+use moim_protocol::summary::{Form, Summary};
 use smallvec::SmallVec;
 
 /// A count can be negative until its tree has been counted for the first time.
 fn at_least_zero(count: i64) -> u64 {
     count.max(0).unsigned_abs()
+}
+
+#[inline]
+fn key_bytes(data_key: &[u8]) -> u64 {
+    data_key.len().saturating_sub(keyspace::PREFIX_BYTES) as u64 + KEY_OVERHEAD_BYTES
+}
+
+#[inline]
+fn size_of_one(key_bytes: u64, value_bytes: u64, lasting_bytes: u64) -> Size {
+    Size {
+        keys: 1,
+        bytes: key_bytes.wrapping_add(value_bytes).cast_signed(),
+        lasting_bytes: lasting_bytes.cast_signed(),
+    }
 }
 
 /// Sizes by expiry slice. `None` stands for tombstones and the remains of expired values. No entry is zero.
@@ -31,13 +46,8 @@ impl Footprint {
         if keyspace::is_hidden(data_key) {
             return;
         }
-        let key_bytes =
-            data_key.len().saturating_sub(keyspace::PREFIX_BYTES) as u64 + KEY_OVERHEAD_BYTES;
-        let size = |value_bytes: u64, lasting_bytes: u64| Size {
-            keys: 1,
-            bytes: key_bytes.wrapping_add(value_bytes).cast_signed(),
-            lasting_bytes: lasting_bytes.cast_signed(),
-        };
+        let key_bytes = key_bytes(data_key);
+        let size = |value_bytes, lasting_bytes| size_of_one(key_bytes, value_bytes, lasting_bytes);
         let (slice, size) = match object {
             Header::Lww(version) => {
                 let value_bytes = record_bytes.saturating_sub(version.header_bytes()) as u64;
@@ -97,6 +107,30 @@ impl Footprint {
     pub fn of(data_key: &[u8], stored: &StoredObject) -> Self {
         let mut footprint = Self::default();
         footprint.add_change(data_key, None, Some(stored));
+        footprint
+    }
+
+    /// Returns the same sizes as [`Self::of`] does for the object itself.
+    pub fn of_summary(data_key: &[u8], summary: &Summary) -> Self {
+        let mut footprint = Self::default();
+        if keyspace::is_hidden(data_key) {
+            return footprint;
+        }
+        let key_bytes = key_bytes(data_key);
+        for (version, value_bytes) in &summary.versions {
+            let lasting_bytes = match summary.form {
+                Form::Lww => key_bytes,
+                Form::Collection { .. } => key_bytes.wrapping_add(*value_bytes),
+                Form::Siblings { .. } => 0,
+            };
+            let size = size_of_one(key_bytes, *value_bytes, lasting_bytes);
+            let slice = if summary.is_logged {
+                Some(Slice::NEVER)
+            } else {
+                version.value().map(|()| Slice::of(version))
+            };
+            footprint.add(slice, if slice.is_some() { size } else { size.expired() });
+        }
         footprint
     }
 

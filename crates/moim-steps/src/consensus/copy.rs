@@ -464,7 +464,7 @@ impl Group {
     ) {
         let is_same = self.has_keys() && self.generation == read.generation;
         let chunk = chunk.filter(|_| is_same && self.applied() >= read.before.index);
-        let chunk = chunk.map(|ListedPage { entries: mut rows, more }| {
+        let chunk = chunk.map(|ListedPage { entries: mut rows, more, .. }| {
             let (mut bytes, listed) = (0, rows.len());
             rows.retain(|(key, value)| {
                 let fits = bytes < read.bytes_max;

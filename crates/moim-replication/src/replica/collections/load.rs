@@ -79,7 +79,7 @@ impl Load {
         else {
             return Added::Replaced;
         };
-        let Some(ListedPage { entries, more }) = page else {
+        let Some(ListedPage { entries, more, .. }) = page else {
             self.read_failures += 1;
             return if self.read_failures < READ_FAILURES_MAX {
                 Added::More

@@ -68,6 +68,7 @@ impl Default for Routers {
             query_bytes_max: 64 << 20,
             output_bytes_max: 64 << 20,
             buffers_bytes_max: 1 << 30,
+            dbsize_keys_max: 1_000_000,
             transaction_bytes_max: 16 << 20,
             loaded_bytes_max: 128 << 20,
             long_timeout_ms: 10_000,

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_commands::events::{Class, Classes, Notifier};
-use moim_core::object::{Content, Header, expiry_of};
+use moim_core::object::{Content, Header};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{BatchId, Effect, ListedPage, Now, ReadId};
 use moim_protocol::keyspace::{self, StoredTrees};
@@ -26,11 +26,12 @@ use moim_protocol::membership::ClusterRecord;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::options::Options;
 use moim_protocol::rule::Safeguard;
-use moim_protocol::stored::StoredObject;
+use moim_protocol::summary::{Summary, SummaryRead};
 use moim_protocol::target::Target;
 use moim_storage::{Family, Write};
 
 use super::{NodeState, Timer};
+use crate::rate_limiter::Grant;
 use announced::{Announced, RECENT_MS};
 use window::Window;
 
@@ -452,10 +453,19 @@ impl NodeState {
             let at_mono_ms = scan.next_mono_ms;
             return self.wake_for_deadlines(at_mono_ms);
         }
-        let (id, limit) = (self.store.next_read(), self.options.sweep_page_keys);
-        let (from, to) = (scan.from.clone(), keyspace::data_end());
-        scan.read = Some(id);
-        self.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
+        let read = SummaryRead::new(
+            (scan.from.clone(), keyspace::data_end()),
+            self.options.sweep_page_keys,
+        );
+        let grant = self.pay_for_scans();
+        let id = (grant == Grant::Go).then(|| self.read_summaries(read));
+        let Some(scan) = &mut self.deadlines.scan else { return };
+        scan.read = id;
+        if let Grant::Wait(wait_ms) = grant {
+            let at_mono_ms = self.now.mono_ms + u64::from(wait_ms);
+            scan.next_mono_ms = at_mono_ms;
+            self.wake_for_deadlines(at_mono_ms);
+        }
     }
 
     /// Handles a page for which `Deadlines::awaits_page` holds.
@@ -476,11 +486,12 @@ impl NodeState {
             let key = Bytes::from_static(keyspace::DEADLINES_INCOMPLETE);
             self.store.write(Write::Delete { family: Family::Trees, key });
         }
-        for (key, encoded) in page.entries.iter().filter(|(_, encoded)| expiry_of(encoded) != 0) {
+        self.note_scanned(page.read_bytes);
+        for (key, encoded) in &page.entries {
             if let Some(target) = self.placement.target_of(key)
                 && announces_expiry(self.events_of(target.namespace))
-                && let Ok(stored) = StoredObject::decode(encoded.clone())
-                && let Some(deadline_ms) = key_deadline_ms(&stored.header)
+                && let Ok(summary) = Summary::decode(encoded.clone())
+                && let Some(deadline_ms) = summary.deadline_ms()
                 && deadline_ms > self.now.wall_ms
             {
                 self.add_deadline(&target, deadline_ms);

@@ -151,7 +151,7 @@ mod tests {
                         window.note_read(ReadId(1));
                         let mut rest = all.range(from..).map(|row| (row.clone(), Bytes::new()));
                         let entries = rest.by_ref().take(4).collect();
-                        page = Some(ListedPage { entries, more: rest.next().is_some() });
+                        page = Some(ListedPage::new(entries, rest.next().is_some()));
                     },
                     _ => window.on_page(page.take().as_ref()),
                 }
