@@ -271,6 +271,9 @@ impl TurnTask {
                 if mark.written.is_some() {
                     self.disk.allow_patches();
                 }
+                if mark.written >= Some(FeatureLevel::FIVE) {
+                    self.disk.allow_summaries();
+                }
             }
             self.act();
             // After a slow script, the links must be read before the node sees a later time.

@@ -43,9 +43,10 @@ const RETURN_EVERY: Duration = Duration::from_millis(250);
 const RETURN_PAUSE_FACTOR: u32 = 20;
 
 /// Lets the engine reclaim expired values. Ends with the runtime.
-pub(super) async fn pass_time(handle: NodeHandle, passed: PassedTime) {
+pub(super) async fn pass_time(handle: NodeHandle, engine: Arc<dyn Engine>, passed: PassedTime) {
     loop {
         handle.view(|node| passed.set(node.passed_ms(), node.options().max_clock_skew_ms));
+        engine.set_reclaim_time(passed.get());
         sleep(PASS_EVERY).await;
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use moim_protocol::summary::SUMMARY_RULE;
 use moim_protocol::{keyspace, wire};
 use moim_runtime::config::{Config, EngineKind, Memory, NodeConfig};
 use moim_storage::lsm::{DiskLsm, LsmOptions};
@@ -37,6 +38,10 @@ const CLOSE_LOOK: Duration = Duration::from_millis(10);
 pub(super) struct PassedTime(Arc<AtomicU64>);
 
 impl PassedTime {
+    pub(super) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
     pub(super) fn set(&self, unix_ms: u64, max_clock_skew_ms: u64) {
         self.0.store(unix_ms.saturating_sub(max_clock_skew_ms), Ordering::Relaxed);
     }
@@ -207,6 +212,7 @@ fn tables(node: &NodeConfig) -> TableOptions {
         table_bytes: part_of_disk(node, TABLES_PER_DISK).clamp(TABLE_BYTES_MIN, usual_bytes),
         cache_bytes: memory.tables_bytes(),
         tables_max: super::descriptors::tables(node.shards),
+        summary_rule: Some(SUMMARY_RULE),
         ..TableOptions::default()
     }
 }

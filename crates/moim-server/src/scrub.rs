@@ -25,8 +25,8 @@ use super::space::SpaceReading;
 
 const FILE: &str = "scrub.json";
 
-/// The size of one read.
-const STEP: PageLimit = PageLimit { entries_max: 1_024, bytes_max: 256 << 10 };
+/// The size of one step. Each step reads one block of each run again, so it must not be small.
+const STEP: PageLimit = PageLimit { entries_max: 4_096, bytes_max: 1 << 20 };
 
 /// No stored key begins with these bytes, so all keys sort before them.
 const END: &[u8] = &[0xff; 64];
@@ -101,12 +101,11 @@ impl Scrubber {
         let mut failures = 0;
         while let Some(&family) = Family::ALL.get(self.saved.position.0) {
             let (engine, from) = (Arc::clone(&self.engine), self.saved.position.1.clone());
-            let Ok(read) = spawn_blocking(move || engine.scan(family, &from[..]..END, STEP)).await
-            else {
+            let Ok(read) = spawn_blocking(move || read_step(&*engine, family, &from)).await else {
                 return;
             };
-            let page = match read {
-                Ok(page) => page,
+            let step = match read {
+                Ok(step) => step,
                 Err(error) => {
                     failures += 1;
                     self.report(error, failures, retry_interval).await;
@@ -115,20 +114,17 @@ impl Scrubber {
             };
             failures = 0;
             self.publish(None);
-            let bytes: u64 =
-                page.entries.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
-            self.saved.scrub.read_bytes += bytes;
-            self.saved.position = match page.entries.last() {
-                Some((last, _)) if page.more => (self.saved.position.0, [&last[..], &[0]].concat()),
-                _ => (self.saved.position.0 + 1, Vec::new()),
+            self.saved.scrub.read_bytes += step.entry_bytes;
+            self.saved.position = match step.next {
+                Some(next) => (self.saved.position.0, next),
+                None => (self.saved.position.0 + 1, Vec::new()),
             };
-            drop(page);
             if saved_at.elapsed() >= SAVE_INTERVAL {
                 self.save().await;
                 saved_at = Instant::now();
             }
             sleep(Duration::from_micros(
-                (bytes * 1_000_000).checked_div(bytes_per_second).unwrap_or(0),
+                (step.file_bytes * 1_000_000).checked_div(bytes_per_second).unwrap_or(0),
             ))
             .await;
         }
@@ -173,6 +169,32 @@ impl Scrubber {
             warn!("failed to save the position of the scrub: {error}");
         }
     }
+}
+
+/// The result of one step.
+struct Step {
+    /// The key at which the family continues.
+    next: Option<Vec<u8>>,
+    /// The size of the keys and values, which counts as progress.
+    entry_bytes: u64,
+    /// The bytes read from files, which count for the rate.
+    file_bytes: u64,
+}
+
+/// Verifies the next values of a family, and their summaries.
+fn read_step(engine: &dyn Engine, family: Family, from: &[u8]) -> Result<Step, StorageError> {
+    let page = engine.scan(family, from..END, STEP)?;
+    let next = match page.entries.last() {
+        Some((last, _)) if page.more => Some([&last[..], &[0]].concat()),
+        _ => None,
+    };
+    let mut file_bytes = page.read_bytes;
+    if family == Family::Data {
+        file_bytes += engine.check_summaries(from..next.as_deref().unwrap_or(END))?;
+    }
+    let entry_bytes =
+        page.entries.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
+    Ok(Step { next, entry_bytes, file_bytes })
 }
 
 /// When the node was created, in Unix milliseconds.

@@ -141,7 +141,7 @@ pub(super) async fn serve(
     let mut clients = Clients::open(&session, ports, inbox)?;
     let _present = session.shard.enter(shard);
     session.start_chores();
-    spawn_local(chores::pass_time(session.handle.clone(), passed));
+    spawn_local(chores::pass_time(session.handle.clone(), Arc::clone(&session.engine), passed));
     session.note_others(notes.clone());
     let ended = tokio::select! {
         how = &mut stop => {

@@ -27,6 +27,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(400);
 /// limit would change its state with every compaction.
 const RELIEF_PERCENT: u8 = 2;
 
+/// Compactions favour space from this many percent below the limit.
+const TIGHT_PERCENT: u8 = 10;
+
 /// A measurement of a file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Space {
@@ -119,6 +122,9 @@ pub(super) async fn watch(
             Ok(space) => {
                 let is_low = note(space, limit_percent, &room, &watched);
                 probe.engine.set_short_of_space(is_low || room.is_stuck());
+                probe
+                    .engine
+                    .favor_space(space.exceeds(limit_percent.saturating_sub(TIGHT_PERCENT)));
             }
             Err(error) if !std::mem::replace(&mut has_warned, true) => warn!(
                 "cannot measure the free disk space: {error}; values are rejected only once a write to the disk fails"

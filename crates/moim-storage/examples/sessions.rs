@@ -32,6 +32,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use moim_storage::lsm::{DiskLsm, LsmOptions};
 use moim_storage::memory::MemoryEngine;
+use moim_storage::summary::{Due, SummaryRule};
 use moim_storage::tables::TableOptions;
 use moim_storage::{Cached, Durability, Engine, Family, Reclaim, ReclaimRule, StorageError, Write};
 
@@ -159,7 +160,8 @@ fn open(wishes: &Wishes, sessions: &Arc<Sessions>) -> Result<Box<dyn Engine>, St
                 None => LsmOptions::default(),
                 Some(mib) => LsmOptions::for_memtable(mib * MIB),
             };
-            let tables = TableOptions::default();
+            let tables =
+                TableOptions { summary_rule: Some(SUMMARY_RULE), ..TableOptions::default() };
             Ok(Box::new(DiskLsm::open_directory(directory, &tables, options, Some(rule))?))
         }
         _ => Ok(Box::new(MemoryEngine::new(Some(rule)))),
@@ -172,6 +174,17 @@ struct Sessions {
     /// The number of sessions created so far. The last [`LIVE`] of them have not expired.
     begun: AtomicU64,
 }
+
+/// Its clock is the number of sessions created so far.
+const SUMMARY_RULE: SummaryRule = SummaryRule {
+    version: 1,
+    summarize: |_, _, _| {},
+    due: |_, value| {
+        let Some(id) = value.first_chunk::<8>() else { return Due::NEVER };
+        let reclaim_ms = u64::from_be_bytes(*id) + LIVE + 1;
+        Due { reclaim_ms, reclaim_bytes: value.len(), ..Due::NEVER }
+    },
+};
 
 fn rule(sessions: &Arc<Sessions>) -> ReclaimRule {
     let sessions = Arc::clone(sessions);
@@ -238,6 +251,7 @@ impl<'a> Writer<'a> {
 
     fn begin(&mut self) -> Result<(), StorageError> {
         let id = self.sessions.begun.fetch_add(1, Ordering::Relaxed);
+        self.engine.set_reclaim_time(id);
         self.versions[slot(id)] = 0;
         self.write(id)
     }

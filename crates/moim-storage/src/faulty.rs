@@ -143,6 +143,23 @@ impl<E: Engine> Engine for FaultyEngine<E> {
         self.inner.allow_patches(rule);
     }
 
+    fn allow_summaries(&self) {
+        self.inner.allow_summaries();
+    }
+
+    fn check_summaries(&self, range: Range<&[u8]>) -> Result<u64, StorageError> {
+        check(&self.reads)?;
+        self.inner.check_summaries(range)
+    }
+
+    fn set_reclaim_time(&self, now_ms: u64) {
+        self.inner.set_reclaim_time(now_ms);
+    }
+
+    fn favor_space(&self, is_favored: bool) {
+        self.inner.favor_space(is_favored);
+    }
+
     fn set_short_of_space(&self, is_short: bool) {
         self.inner.set_short_of_space(is_short);
     }

@@ -16,6 +16,13 @@
 //! - A read sees every batch that was applied before it.
 //! - A range whose end is not after its start is empty, not an error.
 
+// The unit tests share a module with the integration tests.
+#[cfg(test)]
+extern crate self as moim_storage;
+#[cfg(test)]
+#[path = "../tests/listing/mod.rs"]
+mod test_listing;
+
 mod crc;
 pub mod faulty;
 pub mod files;
@@ -358,6 +365,8 @@ pub trait Engine: Send + Sync {
     /// Returns the summaries in `range` whose [sweep time](summary::Due::sweep_ms) is at most
     /// `now_ms`. The work of a call is bounded. The page is not a snapshot: during concurrent
     /// writes or flushes, it may miss a new entry or include an overwritten one.
+    ///
+    /// Passes that begin at the empty key soon stop reading the ranges in which nothing is due.
     fn due(
         &self,
         rule: SummaryRule,
@@ -409,6 +418,24 @@ pub trait Engine: Send + Sync {
 
     /// Lets the commit log store [patches](patch), which disk formats below 5 do not have. Only the first call has an effect.
     fn allow_patches(&self, _rule: patch::PatchRule) {}
+
+    /// Lets new tables store the results of their [`SummaryRule`], which disk formats below 6 do
+    /// not have. This cannot be undone.
+    fn allow_summaries(&self) {}
+
+    /// Verifies the stored summaries of a range, which a scan does not read. Returns the bytes read.
+    /// Consecutive ranges read each block once.
+    fn check_summaries(&self, _range: Range<&[u8]>) -> Result<u64, StorageError> {
+        Ok(0)
+    }
+
+    /// Tells the engine a time that the clock of its [`ReclaimRule`] has reached. The engine then
+    /// rewrites the tables in which enough bytes are [due](summary::Due::reclaim_ms). Never blocks.
+    fn set_reclaim_time(&self, _now_ms: u64) {}
+
+    /// Tells the engine whether its disk will soon be short of space. Compactions then free expired
+    /// data earlier, and write up to twice as much.
+    fn favor_space(&self, _is_favored: bool) {}
 
     /// Stats for metrics.
     fn stats(&self) -> EngineStats;

@@ -3,6 +3,8 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers")]
 
+mod listing;
+
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -12,6 +14,8 @@ use moim_storage::lsm::{LsmEngine, LsmOptions};
 use moim_storage::tables::{TableEngine, TableOptions};
 use moim_storage::{Durability, Engine, PageLimit, Reclaim, ReclaimRule, Write};
 use xxhash_rust::xxh3::xxh3_64;
+
+use listing::RULE;
 
 const MEMTABLE_BYTES: usize = 256 << 10;
 const SESSIONS: u64 = 8_000;
@@ -29,6 +33,7 @@ impl Store {
         let options = TableOptions {
             table_bytes: 2 << 20,
             run_bytes: MEMTABLE_BYTES as u64,
+            summary_rule: Some(RULE),
             ..TableOptions::default()
         };
         TableEngine::open(files.clone(), options, rule).unwrap()
@@ -40,9 +45,30 @@ impl Store {
         Self { engine, files }
     }
 
-    fn new() -> Self {
+    /// A store that writes the tables of version 0.5.0.
+    fn without_summaries() -> Self {
         let files = MemoryFiles::default();
         Self::over(files.clone(), Self::tables(&files, None))
+    }
+
+    fn new() -> Self {
+        let store = Self::without_summaries();
+        store.engine.allow_summaries();
+        store
+    }
+
+    fn reopened(self) -> Self {
+        self.engine.flush().unwrap();
+        drop(self.engine);
+        Self::over(self.files.clone(), Self::tables(&self.files, None))
+    }
+
+    /// Runs a pass of the sweep. Returns the due keys, and the bytes that each page read.
+    fn sweep(&self, now_ms: u64) -> (Vec<Bytes>, Vec<u64>) {
+        let before = self.files.read_bytes();
+        let (due, reads) = listing::due(&self.engine, END, now_ms, entries(256));
+        assert_eq!(reads.iter().sum::<u64>(), self.files.read_bytes() - before);
+        (due.into_iter().map(|(key, _)| key).collect(), reads)
     }
 
     /// A store with incompressible sessions in this many partitions.
@@ -96,9 +122,11 @@ fn key(number: u64, partitions: u64) -> Bytes {
     [&partition[6..], &[0; 4], &hash.to_be_bytes()[..4], name.as_bytes()].concat().into()
 }
 
+/// One session in a hundred is due at each time from 1 to 100.
 fn session(number: u64) -> Vec<u8> {
     let words = (0_u64..).map(|at| xxh3_64(&(number << 16 | at).to_be_bytes()));
-    words.flat_map(u64::to_be_bytes).take(VALUE_BYTES).collect()
+    let sweep_ms = u8::try_from(1 + number % 100).unwrap();
+    [sweep_ms].into_iter().chain(words.flat_map(u64::to_be_bytes)).take(VALUE_BYTES).collect()
 }
 
 fn put(key: Bytes, value: impl Into<Bytes>) -> Write {
@@ -125,13 +153,86 @@ fn indexes_and_filters_take_five_bytes_for_a_session() {
 #[test]
 fn a_pass_over_all_values_reads_the_tables_about_once() {
     let store = Store::with_sessions(1);
-    let scrub = PageLimit { entries_max: 1_024, bytes_max: 256 << 10 };
+    let scrub = PageLimit { entries_max: 4_096, bytes_max: 1 << 20 };
     for limit in [scrub, entries(100)] {
         let (count, read_bytes) = store.scan_all(|| limit);
         assert_eq!(count, SESSIONS);
-        let percent = store.percent_of_tables(read_bytes);
+        let summaries_bytes = store.engine.check_summaries(b""..END).unwrap();
+        let percent = store.percent_of_tables(read_bytes + summaries_bytes);
         assert!((95..=130).contains(&percent), "{percent} % with {limit:?}");
     }
+}
+
+#[test]
+fn a_listing_reads_a_tenth_of_the_tables() {
+    let store = Store::with_sessions(1).reopened();
+    let before = store.files.read_bytes();
+    let (summaries, read_bytes) = listing::summaries(&store.engine, entries(100)).unwrap();
+    assert_eq!(summaries.len() as u64, SESSIONS);
+    assert_eq!(read_bytes, store.files.read_bytes() - before);
+    assert!(store.percent_of_tables(read_bytes) < 10, "{read_bytes} bytes");
+    listing::compare_with_scan(&store.engine, entries(100));
+}
+
+#[test]
+fn a_start_reads_only_indexes_and_an_idle_store_reads_nothing() {
+    let store = Store::with_sessions(64);
+    store.engine.flush().unwrap();
+    store.settle();
+    let before = store.files.read_bytes();
+    let store = store.reopened();
+    let opened = store.files.read_bytes();
+    assert!(opened - before < 6 * SESSIONS, "{} bytes", opened - before);
+    store.settle();
+    assert_eq!(store.sweep(0), (vec![], vec![0]));
+    assert_eq!(store.files.read_bytes(), opened);
+}
+
+#[test]
+fn a_sweep_reads_only_around_due_keys_and_rests_once_they_are_deleted() {
+    for is_flushed in [false, true] {
+        let store = Store::with_sessions(64);
+        store.write((0..3).map(|number| put(key(number, 64), vec![0])));
+        store.engine.compact().unwrap();
+        for (now_ms, count, bytes_max) in [(0, 3, 30_000), (5, 397, 120 * SESSIONS)] {
+            let (keys, reads) = store.sweep(now_ms);
+            assert_eq!(keys.len(), count);
+            assert!(reads.iter().sum::<u64>() < bytes_max, "{reads:?}");
+            store.write(keys.into_iter().map(|key| Write::Delete { family: Data, key }));
+            if is_flushed {
+                store.engine.flush().unwrap();
+            }
+            assert_eq!(store.sweep(now_ms).0.len(), 0);
+            assert_eq!(store.sweep(now_ms), (vec![], vec![0]));
+        }
+    }
+}
+
+#[test]
+fn sweeps_read_old_tables_about_once_and_in_bounded_steps() {
+    let store = Store::without_summaries();
+    store.write((0..SESSIONS).map(|number| put(key(number, 64), session(number))));
+    let store = store.reopened();
+    let reads: Vec<u64> = (0..4).flat_map(|_| store.sweep(0).1).collect();
+    assert!(reads.iter().all(|bytes| *bytes < 3 << 19), "{reads:?}");
+    assert!((100..140).contains(&store.percent_of_tables(reads.iter().sum())), "{reads:?}");
+    assert_eq!(store.sweep(0), (vec![], vec![0]));
+    listing::compare_with_scan(&store.engine, entries(100));
+}
+
+#[test]
+fn a_sweep_skips_a_memory_table_until_a_write_is_due() {
+    let tables = Store::tables(&MemoryFiles::default(), None);
+    let options = LsmOptions::for_memtable(4 << 20);
+    let engine = LsmEngine::open(MemoryFiles::default(), tables, options, None).unwrap();
+    let store = Store { engine, files: MemoryFiles::default() };
+    store.write((0..5_000).map(|number| put(key(number, 64), vec![9])));
+    let keys_and_pages = |sweep_ms| {
+        store.write([put(key(0, 64), vec![sweep_ms])].into_iter());
+        let (keys, reads) = store.sweep(5);
+        (keys.len(), reads.len())
+    };
+    assert_eq!([9, 9, 5, 9, 9].map(keys_and_pages), [(0, 3), (0, 1), (1, 3), (0, 3), (0, 1)]);
 }
 
 #[test]

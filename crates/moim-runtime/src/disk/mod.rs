@@ -100,6 +100,11 @@ impl Disk {
         self.engine.allow_patches(moim_protocol::keyspace::revised_value);
     }
 
+    /// Lets new tables store summaries, which version 0.5.0 cannot read.
+    pub(crate) fn allow_summaries(&self) {
+        self.engine.allow_summaries();
+    }
+
     /// Starts the threads for an engine that may block. Dropping the disk commits the queued
     /// batches and ends the threads.
     pub fn threaded(

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use moim_protocol::keyspace;
+use moim_protocol::summary::SUMMARY_RULE;
 use moim_storage::files::memory::{Fate, MemoryFiles};
 use moim_storage::lsm::{LsmEngine, LsmOptions};
 use moim_storage::tables::{TableEngine, TableOptions};
@@ -42,6 +43,7 @@ const TABLES: TableOptions = TableOptions {
     table_bytes: 6 << 10,
     tables_max: 512,
     run_bytes: 3 << 10,
+    summary_rule: Some(SUMMARY_RULE),
 };
 
 /// The most compaction steps after one sync. A compaction spans many syncs.
@@ -137,6 +139,7 @@ impl Logged {
     pub(crate) fn compact(&mut self, wall_ms: u64, grace_ms: u64) {
         let latest = self.latest().map_or(wall_ms, |(latest_ms, _)| latest_ms.max(wall_ms));
         *self.reclaimed.lock() = Some((latest, grace_ms));
+        self.engine.set_reclaim_time(latest.saturating_sub(grace_ms));
         expect(self.engine.flush());
         expect(self.engine.reclaim(usize::MAX));
     }
@@ -193,6 +196,7 @@ fn open(files: &MemoryFiles, reclaimed: &Reclaimed) -> Result<Subject, StorageEr
         })
     });
     let tables = TableEngine::open(files.clone(), TABLES, Some(Arc::clone(&rule)))?;
+    tables.allow_summaries();
     LsmEngine::open(files.clone(), tables, OPTIONS, Some(rule))
 }
 

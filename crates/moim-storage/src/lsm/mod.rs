@@ -27,6 +27,7 @@ mod clean;
 mod directory;
 mod flush;
 mod flush_trigger;
+mod listing;
 mod merge;
 mod options;
 mod stats;
@@ -47,7 +48,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 pub use self::directory::DiskLsm;
 pub use self::options::LsmOptions;
 pub(crate) use self::tables::Taken;
-pub use self::tables::{Run, Tables};
+pub use self::tables::{DueSearch, Run, SummaryView, Tables};
 
 use self::flush::{Flusher, Flushing};
 use self::view::EngineView;
@@ -55,6 +56,7 @@ use crate::files::Files;
 use crate::log::CommitLog;
 use crate::memtable::{Lookup, Memtable};
 use crate::patch::{self, PatchRule, Patches};
+use crate::summary::{DuePage, SummaryRule};
 use crate::{
     Batch, Cached, CompactionThrottle, CopyValue, Durability, Engine, EngineStats, Family, Page,
     PageLimit, ReclaimRule, Snapshot, StorageError, Write,
@@ -334,6 +336,25 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
         })
     }
 
+    fn summaries(
+        &self,
+        rule: SummaryRule,
+        range: Range<&[u8]>,
+        limit: PageLimit,
+    ) -> Result<Page, StorageError> {
+        listing::summaries(self, rule, range, limit)
+    }
+
+    fn due(
+        &self,
+        rule: SummaryRule,
+        range: Range<&[u8]>,
+        now_ms: u64,
+        limit: PageLimit,
+    ) -> Result<DuePage, StorageError> {
+        listing::due(self, rule, range, now_ms, limit)
+    }
+
     fn apply(&self, batches: &[Batch], durability: Durability) -> Result<(), StorageError> {
         self.exchange(&mut batches.to_vec(), durability)
     }
@@ -379,6 +400,22 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
 
     fn allow_patches(&self, rule: PatchRule) {
         self.inner.patch_rule.get_or_init(|| rule);
+    }
+
+    fn allow_summaries(&self) {
+        self.inner.tables.allow_summaries();
+    }
+
+    fn check_summaries(&self, range: Range<&[u8]>) -> Result<u64, StorageError> {
+        self.inner.tables.check_summaries(range)
+    }
+
+    fn set_reclaim_time(&self, now_ms: u64) {
+        self.inner.tables.set_reclaim_time(now_ms);
+    }
+
+    fn favor_space(&self, is_favored: bool) {
+        self.inner.tables.favor_space(is_favored);
     }
 
     fn set_short_of_space(&self, is_short: bool) {

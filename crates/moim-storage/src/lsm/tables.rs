@@ -1,6 +1,7 @@
 //! The LSM engine's interface to the sorted tables, which ingest a whole memory table at a time.
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -8,13 +9,22 @@ use bytes::Bytes;
 
 use crate::memory::MemoryEngine;
 use crate::memtable::Memtable;
-use crate::{Batch, Durability, Engine, Family, Reclaim, ReclaimRule, StorageError, Write};
+use crate::summary::{DuePage, SummaryRule};
+use crate::{
+    Batch, Durability, Engine, Family, PageLimit, Reclaim, ReclaimRule, Snapshot, StorageError,
+    Write,
+};
 
 /// An engine that also ingests sorted runs. Its other writes are small or delete whole ranges.
 pub trait Tables: Engine {
     /// Durably ingests a run that is newer than all tables, and returns the bytes written. After a failure, the same
     /// run may be retried. The run remembers which families are done ([`Run::note_taken`]).
     fn ingest(&self, run: &Run<'_>) -> Result<u64, StorageError>;
+
+    /// Returns a snapshot of the summaries, if the tables keep the results of this rule.
+    fn summary_view(&self, _rule: SummaryRule) -> Option<Box<dyn SummaryView + '_>> {
+        None
+    }
 
     /// Delays a writer briefly if compactions lag behind. Its write has added `grown_bytes` to the
     /// memory table.
@@ -30,6 +40,24 @@ pub trait Tables: Engine {
     fn has_runs(&self) -> bool {
         false
     }
+}
+
+/// A snapshot whose scans of [`Family::Data`] return summaries in place of values.
+pub trait SummaryView: Snapshot {
+    /// Returns the tables' part of a page of [`Engine::due`].
+    fn due(&self, search: &DueSearch<'_>) -> Result<DuePage, StorageError>;
+}
+
+/// The arguments of [`SummaryView::due`].
+pub struct DueSearch<'a> {
+    /// It is not empty.
+    pub(crate) range: Range<&'a [u8]>,
+    /// The page ends before this key of the range at the latest.
+    pub(crate) pause_at: Option<&'a [u8]>,
+    pub(crate) now_ms: u64,
+    pub(crate) limit: PageLimit,
+    /// Whether a memory table has overwritten or deleted a key.
+    pub(crate) is_overwritten: &'a dyn Fn(&[u8]) -> bool,
 }
 
 /// A memory table that is being flushed, filtered by the reclaim rule.

@@ -14,6 +14,7 @@
 //!
 //! Keys are copied. Values are shared with the writer, unless they are small enough to fit in the entry.
 
+mod due;
 mod entries;
 mod index;
 mod key;
@@ -32,6 +33,7 @@ use foldhash::fast::FixedState;
 
 pub(crate) use self::ranges::Ranges;
 
+use self::due::DueMemo;
 use self::entries::{Entries, Entry};
 use self::index::Index;
 use self::key::{Key, Sought};
@@ -69,6 +71,7 @@ pub(crate) struct Memtable {
     erased_bytes: usize,
     /// The part of [`Self::bytes`] in stale entries.
     stale_bytes: usize,
+    due_memo: DueMemo,
 }
 
 #[derive(Clone, Debug)]
@@ -137,7 +140,14 @@ impl Memtable {
     /// Creates an empty table.
     pub(crate) fn new(hash_seed: u64) -> Self {
         let families = Family::ALL.map(|_| FamilyTable::new(FixedState::with_seed(hash_seed)));
-        Self { families, bytes: 0, shared_bytes: 0, erased_bytes: 0, stale_bytes: 0 }
+        Self {
+            families,
+            bytes: 0,
+            shared_bytes: 0,
+            erased_bytes: 0,
+            stale_bytes: 0,
+            due_memo: DueMemo::default(),
+        }
     }
 
     /// Looks a key up in this table.
@@ -208,6 +218,11 @@ impl Memtable {
 
     /// Sets a key's value, and returns its previous value in this table.
     fn set(&mut self, family: Family, key: &[u8], value: Value) -> Option<Value> {
+        if family == Family::Data
+            && let Some(value) = value.bytes()
+        {
+            self.due_memo.note_write(key, value);
+        }
         let new = value.block_bytes();
         self.shared_bytes += new;
         self.bytes += new;

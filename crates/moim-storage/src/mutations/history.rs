@@ -11,6 +11,7 @@ use crate::files::memory::Fate;
 use crate::lsm::{LsmEngine, LsmOptions};
 use crate::memory::MemoryEngine;
 use crate::tables::{MANIFEST, TableEngine, TableOptions};
+use crate::test_listing::{RULE, compare_with_scan};
 use crate::{
     Batch, Cached, Durability, Engine as _, Family, PageLimit, Snapshot, StorageError, Write,
 };
@@ -29,8 +30,10 @@ fn open([tables, log]: [Directory; 2]) -> Result<Subject, StorageError> {
         table_bytes: 300,
         tables_max: 512,
         run_bytes: 75,
+        summary_rule: Some(RULE),
     };
     let tables = TableEngine::open(tables, options, None)?;
+    tables.allow_summaries();
     let options = LsmOptions {
         memtable_bytes: 6 << 10,
         segment_bytes: 8 << 10,
@@ -325,6 +328,7 @@ impl Play {
     fn compare(&self) {
         let expected = state(&*self.model.snapshot(), WHOLE);
         assert_eq!(state(&*self.engine().snapshot(), self.limit), expected);
+        compare_with_scan(self.engine(), self.limit);
         for (family, entries) in Family::ALL.into_iter().zip(&expected) {
             for (key, value) in entries {
                 assert_eq!(self.engine().get(family, key).unwrap().as_ref(), Some(value));

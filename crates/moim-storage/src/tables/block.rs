@@ -35,6 +35,15 @@ pub(super) const HUGE_BYTES: usize = 2 << 20;
 /// A table's number and an offset in it.
 pub(super) type Origin = (u64, u64);
 
+/// The origin of a block of summaries has this offset, plus the block's offset among the summaries.
+pub(super) const SUMMARY_PLACE: u64 = 1 << 63;
+
+/// After this many incompressible blocks in a row, a writer tries only one in this many.
+const FAILURES_MAX: usize = 16;
+
+/// A writer always tries to compress a block of this size, because a wrong guess wastes much space.
+const ALWAYS_TRIED_BYTES: usize = 64 << 10;
+
 /// An uncompressed block. With `Bytes`, clones share the content.
 #[derive(Clone, Debug)]
 pub(super) struct Block<C = Bytes> {
@@ -137,7 +146,11 @@ fn unpack_exactly(packed: &[u8], content: &mut [u8], origin: Origin) -> Result<(
 }
 
 fn damaged(origin: Origin, what: &str) -> StorageError {
-    StorageError::Corruption(format!("table {}, at {}: {what}", origin.0, origin.1))
+    let (table, place) = origin;
+    StorageError::Corruption(match place.checked_sub(SUMMARY_PLACE) {
+        Some(place) => format!("table {table}, at {place} of its summaries: {what}"),
+        None => format!("table {table}, at {place}: {what}"),
+    })
 }
 
 /// Verifies a block's checksum. Returns its body and its uncompressed size.
@@ -309,24 +322,36 @@ pub(super) fn with_huge_value<'value>(
 }
 
 /// Compresses one block after the other, with one allocation for all.
-struct Packer(CompressTable);
+struct Packer {
+    table: CompressTable,
+    /// The number of blocks since the last compressed one.
+    failures: usize,
+}
 
 impl Default for Packer {
     fn default() -> Self {
-        Self(CompressTable::small())
+        Self { table: CompressTable::small(), failures: 0 }
     }
 }
 
 impl Packer {
     /// Appends the compressed `content` if that saves enough. Returns whether it did.
     fn pack(&mut self, content: &[u8], out: &mut Vec<u8>) -> bool {
+        let is_tried = self.failures < FAILURES_MAX
+            || self.failures.is_multiple_of(FAILURES_MAX)
+            || content.len() >= ALWAYS_TRIED_BYTES;
+        self.failures += 1;
+        if !is_tried {
+            return false;
+        }
         let start = out.len();
         out.resize(start + get_maximum_output_size(content.len()), 0);
-        let packed = compress_into_with_table(content, &mut out[start..], &mut self.0);
+        let packed = compress_into_with_table(content, &mut out[start..], &mut self.table);
         let worth = content.len() - content.len() / SAVED_PART;
         match packed {
             Ok(bytes) if bytes < worth => {
                 out.truncate(start + bytes);
+                self.failures = 0;
                 true
             }
             _ => {
@@ -397,6 +422,15 @@ mod tests {
             prop_assert_eq!(&values_of(&in_buffer), &values);
             prop_assert_eq!(values_of(&Block::unpack(&stored.into(), ORIGIN).unwrap()), values);
         }
+    }
+
+    #[test]
+    fn compression_pauses_after_incompressible_blocks_and_resumes() {
+        let mut packer = Packer::default();
+        let mut pack = |content: &[u8]| packer.pack(content, &mut Vec::new());
+        assert!((0..=FAILURES_MAX).all(|_| !pack(b"no match")));
+        assert_eq!((0..100).position(|_| pack(&[0; 500])), Some(FAILURES_MAX - 1));
+        assert!(!pack(b"no match") && pack(&[0; 500]));
     }
 
     #[test]

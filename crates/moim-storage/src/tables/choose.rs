@@ -13,6 +13,9 @@
 //! While the disk has ample free space, level 0 collects twice as many runs ([`Limits::extra_runs`]). The level below it is
 //! then rewritten half as often, and a read checks two more filters on average.
 //!
+//! Shortly before the disk is short of space, tables are rewritten at a smaller share of expired
+//! data ([`Limits::favors_space`]).
+//!
 //! While the disk is short of space, cost is ignored ([`choose_for_space`]). Deleted ranges are removed first, and then
 //! all data moves to the last level, where each deletion meets the value that it deletes.
 
@@ -57,6 +60,10 @@ const EXPIRED_PERCENT: u8 = 14;
 /// At this percentage, even a busy compactor rewrites the table.
 const EXPIRED_PERCENT_URGENT: u8 = 25;
 
+/// The two percentages while compactions favour space. One expiry slice holds more than the first.
+const EXPIRED_PERCENT_TIGHT: u8 = 5;
+const EXPIRED_PERCENT_TIGHT_URGENT: u8 = 14;
+
 /// Target sizes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
@@ -69,6 +76,10 @@ pub(super) struct Limits {
     /// The runs that level 0 may hold in addition to [`RUNS`], [`RUNS_URGENT`] and [`RUNS_MAX`].
     pub(super) extra_runs: usize,
     pub(super) writers_idle: bool,
+    /// See [`crate::Engine::favor_space`].
+    pub(super) favors_space: bool,
+    /// The time of the reclaim rule.
+    pub(super) now_ms: u64,
 }
 
 /// Consecutive tables of a level.
@@ -106,12 +117,17 @@ pub(super) fn choose<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Pla
         return runs;
     }
     let erased_part = if limits.writers_idle { ERASED_PART_IDLE } else { ERASED_PART };
-    from_expired(levels, EXPIRED_PERCENT_URGENT)
+    let (percent, urgent_percent) = if limits.favors_space {
+        (EXPIRED_PERCENT_TIGHT, EXPIRED_PERCENT_TIGHT_URGENT)
+    } else {
+        (EXPIRED_PERCENT, EXPIRED_PERCENT_URGENT)
+    };
+    from_expired(levels, limits.now_ms, urgent_percent)
         .or_else(|| {
             runs.into_iter().chain(from_overfull(levels, limits)).min_by_key(|plan| plan.cost)
         })
         .or_else(|| from_erased(levels, erased_part))
-        .or_else(|| from_expired(levels, EXPIRED_PERCENT))
+        .or_else(|| from_expired(levels, limits.now_ms, percent))
 }
 
 /// Returns the next compaction that may free space. It never merges level 0 with itself, because that writes all of its
@@ -123,9 +139,10 @@ pub(super) fn choose_for_space<F: Files>(levels: &Levels<F>, limits: Limits) -> 
         .then(runs)
         .flatten()
         .or_else(|| from_erased(levels, ERASED_PART_SHORT))
-        .or_else(|| from_expired(levels, EXPIRED_PERCENT))
+        .or_else(|| from_expired(levels, limits.now_ms, EXPIRED_PERCENT))
         .or_else(|| Some(down(levels, lowest()?, 0..1)))
         .or_else(runs)
+        .or_else(|| from_expired(levels, limits.now_ms, EXPIRED_PERCENT_TIGHT))
 }
 
 /// Plans the compaction of all tables into the last level.
@@ -305,7 +322,8 @@ fn from_overfull<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Plan<F>
     };
     let cost = |(level, at): (usize, usize)| {
         let met = &levels.0[level + 1][met_by(level, at)];
-        let met_bytes = met.iter().map(|table| table.bytes() - table.expired_bytes()).sum::<u64>();
+        let met_bytes =
+            met.iter().map(|table| table.bytes() - table.expired_bytes(limits.now_ms)).sum::<u64>();
         (met_bytes.saturating_mul(100) / weights.table(&levels.0[level][at]).max(1), level, at)
     };
     let (cost, level, at) = (1..LEVELS - 1)
@@ -318,9 +336,9 @@ fn from_overfull<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Plan<F>
 
 /// Plans to rewrite the most expired table, if it reaches `percent_min`. The tables above it are included, to avoid a
 /// second rewrite soon, unless they are small and overlap many tables.
-fn from_expired<F: Files>(levels: &Levels<F>, percent_min: u8) -> Option<Plan<F>> {
+fn from_expired<F: Files>(levels: &Levels<F>, now_ms: u64, percent_min: u8) -> Option<Plan<F>> {
     let below = (1..LEVELS).flat_map(|to| (0..levels.0[to].len()).map(move |at| (to, at)));
-    let expired = |(to, at): &(usize, usize)| levels.0[*to][*at].table.expired();
+    let expired = |(to, at): &(usize, usize)| levels.0[*to][*at].table.expired(now_ms);
     let (to, at) = below.max_by_key(expired).filter(|most| expired(most) >= percent_min)?;
     let table = &levels.0[to][at];
     let above = (to > 1).then(|| within(&table.first, table.last(), &levels.0[to - 1]));

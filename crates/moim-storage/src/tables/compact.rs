@@ -76,6 +76,8 @@ impl<F: Files> Store<F> {
             level_bytes: choose::RUNS as u64 * run_bytes.max(table_bytes),
             run_bytes,
             extra_runs: self.extra_runs(family),
+            favors_space: self.favors_space.load(Ordering::Relaxed),
+            now_ms: self.reclaim_ms.load(Ordering::Relaxed),
             writers_idle: self.writers_idle.load(Ordering::Relaxed),
         }
     }
@@ -177,6 +179,7 @@ impl<F: Files> Store<F> {
         compaction: &mut Compaction<F>,
     ) -> Result<CompactionStep, StorageError> {
         let mut bytes = 0;
+        let now_ms = self.reclaim_ms.load(Ordering::Relaxed);
         while bytes < STEP_BYTES {
             if let Some(upto) = compaction.end_of_table() {
                 self.put_in_force(compaction, Some(&upto))?;
@@ -190,7 +193,7 @@ impl<F: Files> Store<F> {
             if left.is_some() || !compaction.is_last {
                 let writer = match &mut compaction.writer {
                     Some(writer) => writer,
-                    none => none.insert(self.begin_table()?),
+                    none => none.insert(self.begin_table(compaction.family, Some(now_ms))?),
                 };
                 writer.add(key, left.as_deref())?;
             }

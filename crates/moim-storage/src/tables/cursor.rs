@@ -16,8 +16,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::block::{Block, BlockEntry, HUGE_BYTES};
-use super::table::{Ahead, Traffic};
+use super::table::{Ahead, Part, Traffic};
 use super::version::{Level, TableRef};
+use super::zones::{ZoneWalk, zone_blocks};
 use crate::StorageError;
 use crate::files::Files;
 
@@ -37,6 +38,10 @@ pub(super) enum Reader {
     Compaction,
     /// It may stop at any entry, and needs no key from `until` on.
     Scan { until: Bytes },
+    /// Like a scan, but it reads the summaries of the tables that have them.
+    Listing { until: Bytes },
+    /// Like a listing, but it reads only the zones that are due. It finishes its last zone.
+    Due { until: Bytes, now_ms: u64 },
 }
 
 /// Iterates over consecutive tables.
@@ -53,6 +58,9 @@ pub(super) struct Cursor<F: Files> {
     reader: Reader,
     /// The reader needs only this many blocks of the current table.
     blocks_end: usize,
+    /// The part of the current table that it reads.
+    part: Part,
+    walk: Option<ZoneWalk>,
 }
 
 impl<F: Files> Cursor<F> {
@@ -63,6 +71,10 @@ impl<F: Files> Cursor<F> {
         from: &[u8],
         reader: Reader,
     ) -> Result<Self, StorageError> {
+        let walk = match reader {
+            Reader::Due { now_ms, .. } => Some(ZoneWalk::new(now_ms)),
+            _ => None,
+        };
         let mut cursor = Self {
             level,
             tables,
@@ -72,11 +84,18 @@ impl<F: Files> Cursor<F> {
             ahead: Ahead::default(),
             reader,
             blocks_end: 0,
+            part: Part::Values,
+            walk,
         };
         let number = cursor.enter(from);
         cursor.load(number)?;
-        if let Some((block, _)) = &cursor.block {
+        if let Some((block, at)) = &cursor.block {
             let number = block.seek(from).ok_or_else(contradicts)?;
+            let is_inside_zone = (number > 0 || !at.is_multiple_of(zone_blocks(cursor.part)))
+                && cursor.table().is_some_and(|table| from > &table.first[..]);
+            if is_inside_zone && let Some(walk) = &mut cursor.walk {
+                walk.note_partial();
+            }
             cursor.settle(number)?;
         }
         cursor.unload_if_huge();
@@ -91,9 +110,19 @@ impl<F: Files> Cursor<F> {
     fn enter(&mut self, from: &[u8]) -> usize {
         self.ahead.clear();
         let Some(table) = self.level[self.tables.clone()].first() else { return 0 };
+        self.part = match self.reader {
+            Reader::Compaction | Reader::Scan { .. } => Part::Values,
+            Reader::Listing { .. } | Reader::Due { .. } => table.table.listing_part(),
+        };
+        let index = table.table.index(self.part);
         self.blocks_end = match &self.reader {
-            Reader::Scan { until } if until <= table.last() => table.table.seek(until) + 1,
-            _ => table.table.blocks(),
+            Reader::Scan { until } | Reader::Listing { until } if until <= table.last() => {
+                index.seek(until) + 1
+            }
+            Reader::Due { until, .. } if until <= table.last() => {
+                (index.seek(until) + 1).next_multiple_of(zone_blocks(self.part)).min(index.count())
+            }
+            _ => index.count(),
         };
         let from = from.max(&table.first);
         self.block_of(table, table.erased.end_of(from).map_or(from, |end| &end[..]))
@@ -101,14 +130,18 @@ impl<F: Files> Cursor<F> {
 
     /// Returns the block of the current table at which the keys from `key` on begin.
     fn block_of(&self, table: &TableRef<F>, key: &[u8]) -> usize {
-        if key > &table.last()[..] { self.blocks_end } else { table.table.seek(key) }
+        if key > &table.last()[..] {
+            self.blocks_end
+        } else {
+            table.table.index(self.part).seek(key)
+        }
     }
 
     fn ahead_bytes(&self) -> usize {
         let share = usize::try_from(self.ahead.traffic.used_bytes / AHEAD_PART);
         match (&self.reader, share) {
-            (Reader::Scan { .. }, Ok(share)) => share.min(AHEAD_BYTES_MAX),
-            _ => AHEAD_BYTES_MAX,
+            (Reader::Compaction, _) | (_, Err(_)) => AHEAD_BYTES_MAX,
+            (_, Ok(share)) => share.min(AHEAD_BYTES_MAX),
         }
     }
 
@@ -183,11 +216,16 @@ impl<F: Files> Cursor<F> {
     fn load(&mut self, mut number: usize) -> Result<(), StorageError> {
         self.block = None;
         while let Some(table) = self.level[self.tables.clone()].first() {
-            if number < self.blocks_end {
+            let mut blocks = number..self.blocks_end;
+            if let Some(walk) = &mut self.walk {
+                blocks = walk.next(&table.table.properties.zones, blocks);
+            }
+            if !blocks.is_empty() {
                 let ahead_bytes = self.ahead_bytes();
-                let blocks = number..self.blocks_end;
-                let block = table.table.block_ahead(blocks, &mut self.ahead, ahead_bytes)?;
-                self.block = Some((block, number));
+                let first = blocks.start;
+                let block =
+                    table.table.block_ahead(self.part, blocks, &mut self.ahead, ahead_bytes)?;
+                self.block = Some((block, first));
                 break;
             }
             self.tables.start += 1;
@@ -202,7 +240,7 @@ impl<F: Files> Cursor<F> {
     }
 }
 
-fn contradicts() -> StorageError {
+pub(super) fn contradicts() -> StorageError {
     StorageError::Corruption("a block of a table is inconsistent".to_owned())
 }
 
@@ -225,6 +263,26 @@ impl<F: Files> Merge<F> {
 
     pub(super) fn item(&self) -> Option<Item<'_>> {
         self.cursors[*self.least.first()?].item()
+    }
+
+    /// The number of the table that has the current item, and the part that the item comes from.
+    pub(super) fn source(&self) -> Option<(u64, Part)> {
+        let cursor = &self.cursors[*self.least.first()?];
+        Some((cursor.table()?.table.number, cursor.part))
+    }
+
+    /// Keeps the zone of the current item due from `sweep_ms` on.
+    pub(super) fn keep_due(&mut self, sweep_ms: u64) {
+        if let Some(&first) = self.least.first()
+            && let Some(walk) = &mut self.cursors[first].walk
+        {
+            walk.note_entry(sweep_ms);
+        }
+    }
+
+    /// Whether any of the remaining cursors has seen a whole zone.
+    pub(super) fn has_finished_zone(&self) -> bool {
+        self.cursors.iter().flat_map(|cursor| &cursor.walk).any(|walk| walk.has_finished_zone)
     }
 
     /// The traffic of all cursors so far.

@@ -19,7 +19,7 @@ use std::hint::black_box;
 
 use super::fields::{Fields, length, put_text, put_varint};
 
-/// The entries of a group. They fill about three cache lines.
+/// The entries of a group. They fill about three cache lines. The number is part of the disk format.
 const GROUP_BLOCKS: usize = 32;
 
 /// A length of at least this value is stored as a varint.
@@ -157,6 +157,26 @@ impl BlockIndex {
             place = end;
         }
         (count > 0).then(|| builder.finish())
+    }
+
+    /// Appends the index in its encoded form, which is small and quick to load.
+    pub(super) fn write_packed(&self, out: &mut Vec<u8>) {
+        out.extend(length(self.count).to_be_bytes());
+        put_text(out, &self.entries);
+        out.extend(self.starts.iter().flat_map(|start| start.to_be_bytes()));
+    }
+
+    /// Parses the output of [`Self::write_packed`].
+    pub(super) fn read_packed(fields: &mut Fields<'_>) -> Option<Self> {
+        let count = fields.u32()? as usize;
+        let mut index = Self { count, entries: fields.text()?.to_vec(), ..Self::default() };
+        for _ in 0..count.div_ceil(GROUP_BLOCKS) {
+            let start = fields.u32()?;
+            let first = Entries::new(index.entries.get(start as usize..)?).next()?;
+            index.heads.push(head(first.rest));
+            index.starts.push(start);
+        }
+        (count > 0).then(|| index.shrunk())
     }
 
     fn shrunk(mut self) -> Self {
@@ -313,7 +333,7 @@ mod tests {
     }
 
     /// Indexes blocks with these sorted keys. Returns the index before and after it was stored.
-    fn indexes(blocks: &[&[Vec<u8>]]) -> [BlockIndex; 2] {
+    fn indexes(blocks: &[&[Vec<u8>]]) -> [BlockIndex; 3] {
         let mut builder = IndexBuilder::default();
         let mut before = None;
         for (number, keys) in (0..).zip(blocks) {
@@ -325,7 +345,11 @@ mod tests {
         let mut written = Vec::new();
         index.write_plain(&mut written);
         assert!(BlockIndex::read_plain(&mut Fields(&written[..written.len() - 1])).is_none());
-        [index, BlockIndex::read_plain(&mut Fields(&written)).unwrap()]
+        let mut packed = Vec::new();
+        index.write_packed(&mut packed);
+        assert!(BlockIndex::read_packed(&mut Fields(&packed[..packed.len() - 1])).is_none());
+        let unpacked = BlockIndex::read_packed(&mut Fields(&packed)).unwrap();
+        [index, unpacked, BlockIndex::read_plain(&mut Fields(&written)).unwrap()]
     }
 
     /// Few distinct bytes make keys that are prefixes of each other, or differ only in a zero.

@@ -6,13 +6,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::TableEngine;
+use super::listing::ListingView;
 use super::mutation::Mutation;
 use super::pacing::Pacer;
+use super::scan::TablesView;
 use super::store::Store;
 use super::table::{Table, TableWriter};
 use super::version::{LEVELS, TableRef};
 use crate::files::Files;
-use crate::lsm::{Run, Tables};
+use crate::lsm::{Run, SummaryView, Tables};
+use crate::summary::SummaryRule;
 use crate::{Family, StorageError};
 
 /// The size of the tables of a run in unit tests, so that even small runs consist of several.
@@ -28,6 +31,13 @@ impl<F: Files + 'static> Tables for TableEngine<F> {
     fn ingest(&self, run: &Run<'_>) -> Result<u64, StorageError> {
         let outcome = self.store.ingest(run);
         self.store.counters.noted(outcome)
+    }
+
+    fn summary_view(&self, rule: SummaryRule) -> Option<Box<dyn SummaryView + '_>> {
+        if self.store.options.summary_rule != Some(rule) {
+            return None;
+        }
+        Some(Box::new(ListingView { tables: TablesView(self.store.version()), rule }))
     }
 
     fn pace(&self, grown_bytes: u64) {
@@ -81,7 +91,7 @@ impl<F: Files> Store<F> {
     fn write_run(&self, run: &Run<'_>, family: Family) -> Result<Vec<Table<F>>, StorageError> {
         // A compaction frees a table only when it has read all of it, so small disks need small tables here too.
         let table_bytes = if cfg!(test) { TEST_RUN_TABLE_BYTES } else { self.options.table_bytes };
-        let mut builder = TablesBuilder::new(self, table_bytes);
+        let mut builder = TablesBuilder::new(self, family, table_bytes);
         let mut step_bytes = 0;
         let written = run.entries(family).try_for_each(|(key, value)| {
             builder.add(&key, value.as_deref())?;
@@ -137,20 +147,21 @@ impl<F: Files> Store<F> {
 /// Tables that are filled one after the other.
 struct TablesBuilder<'a, F: Files> {
     store: &'a Store<F>,
+    family: Family,
     table_bytes: u64,
     writer: Option<TableWriter<F>>,
     made: Vec<Table<F>>,
 }
 
 impl<'a, F: Files> TablesBuilder<'a, F> {
-    fn new(store: &'a Store<F>, table_bytes: u64) -> Self {
-        Self { store, table_bytes, writer: None, made: Vec::new() }
+    fn new(store: &'a Store<F>, family: Family, table_bytes: u64) -> Self {
+        Self { store, family, table_bytes, writer: None, made: Vec::new() }
     }
 
     fn add(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), StorageError> {
         let writer = match &mut self.writer {
             Some(writer) => writer,
-            none => none.insert(self.store.begin_table()?),
+            none => none.insert(self.store.begin_table(self.family, None)?),
         };
         writer.add(key, value)?;
         if writer.bytes() >= self.table_bytes { self.end_table() } else { Ok(()) }
@@ -187,15 +198,15 @@ impl<F: Files + 'static> TableEngine<F> {
         &self,
         records: impl IntoIterator<Item = Result<(Family, Bytes, Bytes), StorageError>>,
     ) -> Result<(), StorageError> {
-        let mut builder: Option<(Family, TablesBuilder<'_, F>)> = None;
+        let mut builder: Option<TablesBuilder<'_, F>> = None;
         let table_bytes = self.store.options.table_bytes;
         for record in records {
             let (family, key, value) = record?;
-            if builder.as_ref().is_some_and(|(other, _)| *other != family) {
+            if builder.as_ref().is_some_and(|other| other.family != family) {
                 self.store.take_loaded(builder.take())?;
             }
-            let new = || (family, TablesBuilder::new(&self.store, table_bytes));
-            let (_, tables) = builder.get_or_insert_with(new);
+            let new = || TablesBuilder::new(&self.store, family, table_bytes);
+            let tables = builder.get_or_insert_with(new);
             tables.add(&key, Some(&value))?;
             if !tables.made.is_empty() {
                 self.store.take_loaded(builder.take())?;
@@ -215,11 +226,9 @@ impl<F: Files + 'static> TableEngine<F> {
 }
 
 impl<F: Files> Store<F> {
-    fn take_loaded(
-        &self,
-        builder: Option<(Family, TablesBuilder<'_, F>)>,
-    ) -> Result<(), StorageError> {
-        let Some((family, builder)) = builder else { return Ok(()) };
+    fn take_loaded(&self, builder: Option<TablesBuilder<'_, F>>) -> Result<(), StorageError> {
+        let Some(builder) = builder else { return Ok(()) };
+        let family = builder.family;
         let made = builder.finish(Ok(()))?;
         self.change(&mut self.changing(), |version| {
             version.edit(family, |levels| {

@@ -21,6 +21,7 @@ use super::fields::{Fields, length, put_text};
 use super::table::{self, Table};
 use super::version::{LEVELS, Levels, TableRef, Version};
 use crate::files::{File, Files};
+use crate::summary::SummaryRule;
 use crate::{Family, StorageError};
 
 /// The name of the manifest file.
@@ -112,7 +113,10 @@ pub(super) struct Current<F: Files> {
 }
 
 /// Reads the manifest and opens all tables. Returns `None` for a new directory.
-pub(super) fn read<F: Files>(files: &F) -> Result<Option<Current<F>>, StorageError> {
+pub(super) fn read<F: Files>(
+    files: &F,
+    rule: Option<SummaryRule>,
+) -> Result<Option<Current<F>>, StorageError> {
     let names = files.list()?;
     if names.binary_search_by(|name| name[..].cmp(NAME)).is_err() {
         return match names.iter().find(|name| table::number(name).is_some()) {
@@ -132,7 +136,7 @@ pub(super) fn read<F: Files>(files: &F) -> Result<Option<Current<F>>, StorageErr
     let about = read_about(&mut fields).ok_or_else(contradicts)?;
     let mut version = Version::default();
     for levels in &mut version.0 {
-        *levels = Arc::new(read_levels(&mut fields, files, &names)?);
+        *levels = Arc::new(read_levels(&mut fields, files, &names, rule)?);
     }
     Ok(Some(Current { about, version, is_whole }))
 }
@@ -177,6 +181,7 @@ fn read_levels<F: Files>(
     fields: &mut Fields<'_>,
     files: &F,
     names: &[String],
+    rule: Option<SummaryRule>,
 ) -> Result<Levels<F>, StorageError> {
     let mut levels = Levels::default();
     for level in &mut levels.0 {
@@ -186,7 +191,7 @@ fn read_levels<F: Files>(
             if names.binary_search(&name).is_err() {
                 return Err(damaged(&format!("{name} is gone")));
             }
-            Arc::make_mut(level).push(listed.open(files)?);
+            Arc::make_mut(level).push(listed.open(files, rule)?);
         }
     }
     Ok(levels)
@@ -223,8 +228,13 @@ impl Listed {
         Some(Self { number, bytes, erased })
     }
 
-    fn open<F: Files>(self, files: &F) -> Result<TableRef<F>, StorageError> {
-        let table = TableRef::new(Arc::new(Table::open(files, self.number, self.bytes)?));
+    fn open<F: Files>(
+        self,
+        files: &F,
+        rule: Option<SummaryRule>,
+    ) -> Result<TableRef<F>, StorageError> {
+        let table =
+            TableRef::new(Arc::new(Table::open(files, self.number, self.bytes)?.for_rule(rule)));
         let erased: Vec<_> = self.erased.iter().map(|(from, to)| (from, to)).collect();
         Ok(table.without(&erased))
     }

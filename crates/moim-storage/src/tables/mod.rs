@@ -28,20 +28,23 @@ mod compact;
 mod cursor;
 mod fields;
 mod filter;
+mod garbage;
 mod index;
 mod ingest;
+mod listing;
 mod lookup;
 mod manifest;
 mod mutation;
 mod pacing;
+mod properties;
 mod salvage;
 mod scan;
 mod schedule;
-mod stale;
 mod stats;
 mod store;
 mod table;
 mod version;
+mod zones;
 
 #[cfg(test)]
 mod tests;
@@ -62,6 +65,7 @@ use self::scan::TablesView;
 use self::schedule::{Compactor, Schedule};
 use self::store::Store;
 use crate::files::Files;
+use crate::summary::SummaryRule;
 use crate::{
     Batch, Cached, CompactionThrottle, CopyValue, Durability, Engine, EngineStats, Family,
     ReclaimRule, Snapshot, StorageError,
@@ -81,6 +85,9 @@ pub struct TableOptions {
     pub tables_max: u16,
     /// The expected size of a flush. Default 256 MiB.
     pub run_bytes: u64,
+    /// Describes the values of [`Family::Data`]. Without a rule, listings read all values, and
+    /// expired data alone causes no compaction.
+    pub summary_rule: Option<SummaryRule>,
 }
 
 impl Default for TableOptions {
@@ -91,6 +98,7 @@ impl Default for TableOptions {
             table_bytes: 64 << 20,
             tables_max: 512,
             run_bytes: 256 << 20,
+            summary_rule: None,
         }
     }
 }
@@ -201,6 +209,25 @@ impl<F: Files + 'static> Engine for TableEngine<F> {
         if self.store.is_short_of_space.swap(is_short, Ordering::Relaxed) != is_short {
             self.store.schedule.want();
         }
+    }
+
+    fn favor_space(&self, is_favored: bool) {
+        self.store.favors_space.store(is_favored, Ordering::Relaxed);
+    }
+
+    fn set_reclaim_time(&self, now_ms: u64) {
+        self.store.reclaim_ms.store(now_ms, Ordering::Relaxed);
+    }
+
+    fn allow_summaries(&self) {
+        self.store.stores_properties.store(true, Ordering::Relaxed);
+    }
+
+    fn check_summaries(&self, range: Range<&[u8]>) -> Result<u64, StorageError> {
+        let version = self.store.version();
+        let tables = version.of(Family::Data).tables();
+        let met = tables.filter(|it| it.meets(range.start, range.end));
+        self.store.counters.noted(met.map(|it| it.table.check_summaries(&range)).sum())
     }
 
     fn stats(&self) -> EngineStats {

@@ -15,6 +15,7 @@ use super::table::{self, Table, TableWriter};
 use super::version::{TableRef, Version};
 use crate::files::{File, Files};
 use crate::salvage::{Guess, LostRange, Owner, Report};
+use crate::summary::after;
 use crate::{Family, PageLimit, Snapshot, StorageError, Write};
 
 const PAGE: PageLimit = PageLimit { entries_max: 1_024, bytes_max: 1 << 20 };
@@ -125,7 +126,13 @@ impl<F: Files> TableCopy<'_, F> {
         let is_intact = |table: &Table<F>| {
             (0..table.blocks()).all(|at| matches!(table.salvage_block(at), Some((_, false))))
         };
-        if table.as_ref().is_some_and(is_intact) {
+        let has_bad_summaries = table.as_ref().is_some_and(|table| {
+            table.check_summaries(&(&[][..]..&after(&table.last)[..])).is_err()
+        });
+        if has_bad_summaries {
+            // The copy has none, until a compaction rewrites it.
+            self.report.note_corrected(format!("{name}: its damaged summaries were dropped"));
+        } else if table.as_ref().is_some_and(is_intact) {
             from.link(&name, self.to)?;
             return Table::open(self.to, self.number, bytes).map(Some);
         }

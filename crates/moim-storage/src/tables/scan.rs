@@ -35,7 +35,8 @@ impl<F: Files> Snapshot for TablesView<F> {
         if range.start >= range.end {
             return Ok(0);
         }
-        let mut merge = self.merge(family, &range)?;
+        let reader = Reader::Scan { until: Bytes::copy_from_slice(range.end) };
+        let mut merge = self.merge(family, &range, &reader)?;
         while let Some((key, value)) = merge.item().filter(|(key, _)| *key < range.end) {
             if value.is_some_and(|value| visitor(key, value).is_break()) {
                 break;
@@ -47,8 +48,13 @@ impl<F: Files> Snapshot for TablesView<F> {
 }
 
 impl<F: Files> TablesView<F> {
-    fn merge(&self, family: Family, range: &Range<&[u8]>) -> Result<Merge<F>, StorageError> {
-        let reader = Reader::Scan { until: Bytes::copy_from_slice(range.end) };
+    /// Opens a cursor in each run that overlaps a non-empty range.
+    pub(super) fn merge(
+        &self,
+        family: Family,
+        range: &Range<&[u8]>,
+        reader: &Reader,
+    ) -> Result<Merge<F>, StorageError> {
         let mut cursors = Vec::new();
         let levels = self.0.of(family);
         for (number, level) in levels.0.iter().enumerate() {

@@ -13,7 +13,6 @@ use parking_lot::{Condvar, Mutex};
 
 use super::compact::Compaction;
 use super::pacing::{Backlog, Pacer};
-use super::stale::Patrol;
 use super::store::Store;
 use crate::files::Files;
 use crate::lsm::Run;
@@ -29,12 +28,8 @@ pub(super) const RUNS_URGENT: usize = 8;
 /// The delay before retrying a compaction on a full disk.
 const AGAIN_AFTER: Duration = Duration::from_secs(2);
 
-/// The interval at which an idle compactor samples a table for expired entries.
-const PATROL_EVERY: Duration = Duration::from_millis(500);
-
-/// A busy compactor samples a table after this many bytes. That costs about 3%, and covers 500 tables in a minute or
-/// two.
-const PATROL_BYTES: u64 = 8 << 20;
+/// The interval at which an idle compactor checks whether enough data has expired. It reads nothing.
+const IDLE_CHECK: Duration = Duration::from_millis(500);
 
 /// The resolution with which write stalls are measured.
 const TICK: Duration = Duration::from_millis(1);
@@ -159,11 +154,16 @@ impl<F: Files> Store<F> {
     /// Continues the current compaction, or starts the most urgent one. Returns the bytes processed, or `None` if there
     /// is nothing to do.
     pub(super) fn step(&self) -> Result<Option<u64>, StorageError> {
+        let sampled_bytes = self.sample_next();
         let mut current = self.schedule.current.lock();
         if current.is_none() {
             *current = self.note_step(self.begin())?;
         }
-        self.step_with(&mut current)
+        Ok(self
+            .step_with(&mut current)?
+            .into_iter()
+            .chain(sampled_bytes)
+            .reduce(u64::saturating_add))
     }
 
     fn step_with(&self, current: &mut Option<Compaction<F>>) -> Result<Option<u64>, StorageError> {
@@ -245,7 +245,6 @@ impl<F: Files> Store<F> {
 
     /// The compactor's main loop.
     fn compact_for_ever(&self) {
-        let (mut patrol, mut since_patrol) = (Patrol::default(), 0);
         loop {
             // Permanent failures are reported to writers.
             let is_stuck = self.changing().check().is_err();
@@ -262,15 +261,8 @@ impl<F: Files> Store<F> {
             }
             drop(state);
             match self.step() {
-                Ok(Some(bytes)) => {
-                    since_patrol += bytes;
-                    if since_patrol >= PATROL_BYTES {
-                        since_patrol = 0;
-                        self.patrol(&mut patrol);
-                    }
-                    self.pause_after(bytes);
-                }
-                Ok(None) => self.idle(&mut patrol),
+                Ok(Some(bytes)) => self.pause_after(bytes),
+                Ok(None) => self.idle(),
                 Err(_) => {
                     let mut state = self.schedule.state.lock();
                     self.schedule.turned.wait_for(&mut state, AGAIN_AFTER);
@@ -280,19 +272,14 @@ impl<F: Files> Store<F> {
         self.abandon(self.schedule.current.lock().take());
     }
 
-    /// Waits for work, and samples tables for expired entries meanwhile.
-    fn idle(&self, patrol: &mut Patrol) {
+    /// Waits for work.
+    fn idle(&self) {
         self.sweep();
         let mut state = self.schedule.state.lock();
         if std::mem::take(&mut state.is_wanted) || state.is_closing {
             return;
         }
-        let is_due = patrol.is_finding()
-            || self.schedule.turned.wait_for(&mut state, PATROL_EVERY).timed_out();
-        drop(state);
-        if is_due {
-            self.patrol(patrol);
-        }
+        self.schedule.turned.wait_for(&mut state, IDLE_CHECK);
     }
 
     /// Charges a writer for the growth of the memory table, and delays it while it owes too much.

@@ -13,6 +13,7 @@ use super::cache::BlockCache;
 use super::lookup::BufferPool;
 use super::manifest::{self, About, Current, NotReplaced};
 use super::mutation::Mutation;
+use super::properties::PropertyOptions;
 use super::table::{self, Table, TableWriter};
 use super::version::Version;
 use super::{Schedule, TableOptions};
@@ -41,6 +42,14 @@ pub(super) struct Store<F: Files> {
     pub(super) writers_idle: AtomicBool,
     /// See [`crate::Engine::set_short_of_space`].
     pub(super) is_short_of_space: AtomicBool,
+    /// See [`crate::Engine::favor_space`].
+    pub(super) favors_space: AtomicBool,
+    /// See [`crate::Engine::allow_summaries`].
+    pub(super) stores_properties: AtomicBool,
+    /// See [`crate::Engine::set_reclaim_time`].
+    pub(super) reclaim_ms: AtomicU64,
+    /// The numbers of the tables of data that have no histogram yet.
+    pub(super) unsampled: Mutex<Vec<u64>>,
     /// The free space of the disk at the last flush, or 0 if it is unknown.
     pub(super) available_bytes: AtomicU64,
     pub(super) schedule: Schedule<F>,
@@ -139,7 +148,7 @@ impl<F: Files> Store<F> {
         // The previous process may have died before the manifest's rename was durable. Sync before removing unlisted
         // tables, which the older manifest would need.
         files.sync()?;
-        let current = manifest::read(&files)?;
+        let current = manifest::read(&files, options.summary_rule)?;
         let is_settled = current.as_ref().is_some_and(|current| current.is_whole);
         let current = current.unwrap_or_else(|| Current {
             about: About { next: 1, has_log: false },
@@ -165,6 +174,11 @@ impl<F: Files> Store<F> {
             discarded: Vec::new(),
             failure: None,
         };
+        let data = || current.version.of(Family::Data).tables().map(|it| &it.table);
+        // An earlier run was allowed to store them, and compactions begin before the caller can ask.
+        let stores_properties = data().any(|it| it.properties.stored_version.is_some());
+        let unsampled = data().filter(|it| it.properties.garbage.get().is_none());
+        let unsampled = Mutex::new(unsampled.map(|it| it.number).collect());
         let store = Self {
             schedule: Schedule::new(options.run_bytes),
             files,
@@ -179,6 +193,10 @@ impl<F: Files> Store<F> {
             writers_idle: AtomicBool::new(false),
             available_bytes: AtomicU64::new(0),
             is_short_of_space: AtomicBool::new(false),
+            favors_space: AtomicBool::new(false),
+            stores_properties: AtomicBool::new(stores_properties),
+            reclaim_ms: AtomicU64::new(0),
+            unsampled,
             counters: TableCounters::default(),
         };
         store.note_version();
@@ -284,10 +302,17 @@ impl<F: Files> Store<F> {
         }
     }
 
-    /// Begins a table.
-    pub(super) fn begin_table(&self) -> Result<TableWriter<F>, StorageError> {
+    /// Begins a table. See [`PropertyOptions::kept_at_ms`].
+    pub(super) fn begin_table(
+        &self,
+        family: Family,
+        kept_at_ms: Option<u64>,
+    ) -> Result<TableWriter<F>, StorageError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        TableWriter::new(&self.files, number, self.options.block_bytes)
+        let writer = TableWriter::new(&self.files, number, self.options.block_bytes)?;
+        let rule = if family == Family::Data { self.options.summary_rule } else { None };
+        let is_stored = self.stores_properties.load(Ordering::Relaxed);
+        Ok(writer.with_properties(rule.map(|rule| PropertyOptions { rule, is_stored, kept_at_ms })))
     }
 
     /// Finishes a table. After a failure, its file is removed.

@@ -83,8 +83,8 @@ impl<F: Files> TableRef<F> {
     }
 
     /// Returns the approximate size of the table's expired entries.
-    pub(super) fn expired_bytes(&self) -> u64 {
-        self.bytes() / 100 * u64::from(self.table.expired())
+    pub(super) fn expired_bytes(&self, now_ms: u64) -> u64 {
+        self.bytes() / 100 * u64::from(self.table.expired(now_ms))
     }
 
     /// Whether the table overlaps `first..=last`.

@@ -17,6 +17,7 @@ enum Step {
     DropRange(Family, Vec<u8>, Vec<u8>),
     Compact,
     Reopen,
+    AllowSummaries,
 }
 
 pub(crate) fn engine_equals_a_map(open: Open) {
@@ -41,6 +42,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (family(), key(), key()).prop_map(|(family, a, b)| Step::DropRange(family, a, b)),
         1 => Just(Step::Compact),
         1 => Just(Step::Reopen),
+        2 => Just(Step::AllowSummaries),
     ]
 }
 
@@ -99,6 +101,7 @@ fn compare(open: Open, steps: Vec<Step>, limit: PageLimit) -> Result<(), TestCas
                 mirror(&mut map, Write::DeleteRange { family, from: from.into(), to: to.into() });
             }
             Step::Compact => it.show_all_to_rule(),
+            Step::AllowSummaries => it.engine().allow_summaries(),
             Step::Reopen => it.reopen(),
         }
         for family in Family::ALL {
@@ -112,6 +115,7 @@ fn compare(open: Open, steps: Vec<Step>, limit: PageLimit) -> Result<(), TestCas
         for ((family, key), value) in &map {
             prop_assert_eq!(it.get(*family, key), Some(value.clone()));
         }
+        crate::listing::compare_with_scan(it.engine(), limit);
         ever.extend(map.keys().map(|(_, key)| key.clone()));
         for family in Family::ALL {
             compare_together(&it, family, &ever, &map)?;

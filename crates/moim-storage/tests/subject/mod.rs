@@ -6,6 +6,8 @@ use moim_storage::memory::MemoryEngine;
 use moim_storage::tables::{TableEngine, TableOptions};
 use moim_storage::{Durability, Engine, Family, PageLimit, ReclaimRule, Write};
 
+use crate::listing::RULE;
+
 /// A page limit that lets a scan return everything.
 pub(crate) const WHOLE: PageLimit = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
 /// Above every key of the suite.
@@ -144,6 +146,7 @@ fn open_table_lsm(files: &MemoryFiles, rule: Option<ReclaimRule>) -> TableLsm {
         table_bytes: 2 << 10,
         tables_max: 512,
         run_bytes: 512,
+        summary_rule: Some(RULE),
     };
     let tables = TableEngine::open(files.clone(), options, rule.clone()).unwrap();
     LsmEngine::open(files.clone(), tables, small(), rule).unwrap()
@@ -160,6 +163,7 @@ fn small() -> LsmOptions {
 }
 
 fn open_disk_lsm(directory: &std::path::Path, rule: Option<ReclaimRule>) -> DiskLsm {
-    let tables = TableOptions { cache_bytes: 8 << 20, ..TableOptions::default() };
+    let tables =
+        TableOptions { cache_bytes: 8 << 20, summary_rule: Some(RULE), ..TableOptions::default() };
     DiskLsm::open_directory(directory, &tables, LsmOptions::for_memtable(1 << 20), rule).unwrap()
 }

@@ -1,17 +1,18 @@
 //! Writes a table.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8};
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 
-use super::{MAGIC, Table, checksum, name};
+use super::{COUNT_BYTES, MAGIC, MAGIC_WITH_PROPERTIES, Table, checksum, name};
 use crate::StorageError;
 use crate::files::{File, Files};
 use crate::tables::block::{self, BlockBuilder};
 use crate::tables::fields::{length, put_text};
 use crate::tables::filter::{Filter, KeyHash};
 use crate::tables::index::{self, Extent, IndexBuilder};
+use crate::tables::properties::{Properties, PropertiesBuilder, PropertyOptions};
 
 /// The bytes written and synced at once. A sync of the log queues behind them, for about 1 ms.
 const WRITE_BYTES: usize = 1 << 20;
@@ -26,6 +27,7 @@ pub(in crate::tables) struct TableWriter<F: Files> {
     block_bytes: usize,
     block: BlockBuilder,
     index: IndexBuilder,
+    properties: Option<PropertiesBuilder>,
     keys: Vec<KeyHash>,
     value_bytes: u64,
     deletions: u64,
@@ -51,6 +53,7 @@ impl<F: Files> TableWriter<F> {
             block_bytes,
             block: BlockBuilder::default(),
             index: IndexBuilder::default(),
+            properties: None,
             keys: Vec::new(),
             value_bytes: 0,
             deletions: 0,
@@ -60,6 +63,12 @@ impl<F: Files> TableWriter<F> {
             out: Vec::new(),
             written_bytes: 0,
         })
+    }
+
+    /// Makes an empty table compute its properties.
+    pub(in crate::tables) fn with_properties(self, options: Option<PropertyOptions>) -> Self {
+        let builder = |options| PropertiesBuilder::new(options, self.number, self.block_bytes);
+        Self { properties: options.map(builder), ..self }
     }
 
     pub(in crate::tables) fn number(&self) -> u64 {
@@ -91,8 +100,12 @@ impl<F: Files> TableWriter<F> {
         if value_bytes >= OWN_BLOCK_BYTES {
             self.end_block()?;
         }
+        let before = (!self.keys.is_empty()).then_some(&self.last[..]);
+        if let Some(properties) = &mut self.properties {
+            properties.limit_summaries(self.written_bytes + self.out.len() as u64);
+            properties.add(self.index.count(), before, key, value);
+        }
         if self.block.is_empty() {
-            let before = (!self.keys.is_empty()).then_some(&self.last[..]);
             index::separator(before, key).clone_into(&mut self.separator);
         }
         match value {
@@ -114,7 +127,11 @@ impl<F: Files> TableWriter<F> {
         let parts = block::with_huge_value(key, value, (self.number, place));
         let bytes = parts.iter().map(|part| part.len()).sum();
         self.index.push(&self.separator, Extent { place, bytes });
-        for chunk in parts.iter().flat_map(|part| part.chunks(WRITE_BYTES)) {
+        parts.iter().try_for_each(|part| self.append(part))
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
+        for chunk in bytes.chunks(WRITE_BYTES) {
             self.out.extend_from_slice(chunk);
             if self.out.len() >= WRITE_BYTES {
                 self.write_out()?;
@@ -148,15 +165,30 @@ impl<F: Files> TableWriter<F> {
         let filter = Filter::of(&self.keys, self.value_bytes);
         let first = self.first.take().expect("a table has entries");
         let entries = self.keys.len() as u64;
+        let (properties, summaries) = match self.properties.take() {
+            Some(properties) => properties.finish(self.bytes() + COUNT_BYTES as u64),
+            None => (Properties::unknown(index.count()), Vec::new()),
+        };
+        if !summaries.is_empty() {
+            self.append(&entries.to_be_bytes())?;
+            self.append(&summaries)?;
+        }
         let mut about = Vec::with_capacity(index.bytes() * 4 + filter.bytes().len());
         about.extend(entries.to_be_bytes());
         about.extend(self.deletions.to_be_bytes());
         put_text(&mut about, &first);
         put_text(&mut about, &self.last);
-        index.write_plain(&mut about);
+        let magic = if let Some(version) = properties.stored_version {
+            index.write_packed(&mut about);
+            properties.write(version, &mut about);
+            MAGIC_WITH_PROPERTIES
+        } else {
+            index.write_plain(&mut about);
+            MAGIC
+        };
         about.extend_from_slice(filter.bytes());
         self.out.extend_from_slice(&about);
-        self.out.extend_from_slice(MAGIC);
+        self.out.extend_from_slice(magic);
         self.out.extend(length(about.len()).to_be_bytes());
         self.out.extend(checksum(self.number, &about).to_be_bytes());
         self.write_out()?;
@@ -170,7 +202,7 @@ impl<F: Files> TableWriter<F> {
             index,
             filter,
             file: self.file,
-            expired: AtomicU8::new(0),
+            properties,
             was_cached: AtomicBool::new(false),
         })
     }

@@ -5,6 +5,7 @@ mod bits;
 mod overload;
 mod pace;
 mod rules;
+mod summaries;
 
 use std::sync::atomic::AtomicU64;
 
@@ -13,6 +14,7 @@ use crate::Write;
 use crate::files::memory::MemoryFiles;
 use crate::lsm::{Run, Tables as _, Taken};
 use crate::memtable::Memtable;
+use crate::summary::Due;
 
 /// Uses tiny sizes, so that a few entries fill tables and levels.
 fn options() -> TableOptions {
@@ -22,7 +24,18 @@ fn options() -> TableOptions {
         table_bytes: 300,
         tables_max: 512,
         run_bytes: 75,
+        summary_rule: None,
     }
+}
+
+/// A rule without summaries.
+const fn expiry_rule(due: fn(&[u8], &[u8]) -> Due) -> SummaryRule {
+    SummaryRule { version: 1, summarize: |_, _, _| {}, due }
+}
+
+/// The times of an entry that is removed as a whole.
+const fn expires_at(reclaim_ms: u64) -> Due {
+    Due { reclaim_ms, reclaim_bytes: usize::MAX, ..Due::NEVER }
 }
 
 fn open(files: &MemoryFiles) -> TableEngine<MemoryFiles> {

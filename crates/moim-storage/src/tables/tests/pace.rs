@@ -1,6 +1,6 @@
 //! Tests how much space compactions reclaim when they may process only a fixed amount of data per byte written.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::rules::{files_bytes, noise};
 use super::*;
@@ -15,16 +15,12 @@ const SESSION_BYTES: u64 = 216;
 const FILLING: u64 = 3;
 const STEADY: u64 = 8;
 
-/// The bytes compacted between two samples of a table.
-const PATROL_BYTES: u64 = SESSIONS * SESSION_BYTES / 2_000;
-
 /// Sessions in a store that compacts a little after each run.
 struct Sessions {
     tables: TableEngine<MemoryFiles>,
     files: MemoryFiles,
     /// Sessions below this number have expired.
     expired: Arc<AtomicU64>,
-    patrol: stale::Patrol,
 }
 
 impl Sessions {
@@ -41,11 +37,14 @@ impl Sessions {
             block_bytes: 700,
             table_bytes: all_bytes / 320,
             run_bytes: all_bytes / runs,
+            summary_rule: Some(expiry_rule(|_, value| {
+                expires_at(u64::from_be_bytes(*value.first_chunk().unwrap()) + 1)
+            })),
             ..options()
         };
         let files = MemoryFiles::default();
         let tables = TableEngine::open(files.clone(), options, Some(rule)).unwrap();
-        Self { tables, files, expired, patrol: stale::Patrol::default() }
+        Self { tables, files, expired }
     }
 
     /// Writes sessions under these keys, and compacts within the budget.
@@ -57,14 +56,11 @@ impl Sessions {
         let writes: Vec<Write> = sessions.map(put).collect();
         bring(&self.tables, &writes).unwrap();
         let allowed = writes.len() as u64 * SESSION_BYTES * pace;
-        let (mut bytes, mut looks) = (0, 0);
+        self.tables.set_reclaim_time(self.expired.load(Ordering::Relaxed));
+        let mut bytes = 0;
         while bytes < allowed {
             let Some(step) = self.tables.step().unwrap() else { break };
             bytes += step;
-            if bytes > looks * PATROL_BYTES {
-                looks += 1;
-                self.tables.store.patrol(&mut self.patrol);
-            }
         }
     }
 
@@ -85,6 +81,24 @@ fn expiring_data_takes_little_room() {
         sessions.write(numbers.map(|number| (number, number)), pace);
         assert!(sessions.disk() < 130, "{} after {run} runs", sessions.disk());
     }
+}
+
+/// Sessions expire in slices of a tenth of their lifetime, and compactions keep up.
+#[test]
+fn favoring_space_frees_each_slice_when_it_ends() {
+    let left_percent = |is_favored| {
+        let mut sessions = Sessions::in_runs(RUNS);
+        sessions.tables.favor_space(is_favored);
+        sessions.write((0..SESSIONS).map(|number| (number, number)), 0);
+        sessions.tables.compact().unwrap();
+        let before = sessions.disk();
+        sessions.expired.store(SESSIONS / 10, Ordering::Relaxed);
+        sessions.tables.set_reclaim_time(SESSIONS / 10);
+        settle(&sessions.tables);
+        sessions.disk() * 100 / before
+    };
+    let [usual, favored] = [false, true].map(left_percent);
+    assert!(favored <= 91 && usual > 92, "{favored} % against {usual} %");
 }
 
 /// Like the previous test, but the sessions are overwritten.
@@ -147,28 +161,23 @@ fn extra_runs_are_compacted_when_space_runs_out_or_writers_are_idle() {
 /// Sampling errors must not cause one of several similar tables to be rewritten much earlier or later than the others.
 #[test]
 fn the_expired_share_of_large_values_is_estimated_closely() {
-    let is_due = Arc::new(AtomicBool::new(false));
-    let clock = Arc::clone(&is_due);
-    let rule: ReclaimRule = Arc::new(move |key, _| {
+    let rule = expiry_rule(|key, _| {
         let is_one_of_five = xxhash_rust::xxh3::xxh3_64(key).is_multiple_of(5);
-        if is_one_of_five && clock.load(Ordering::Relaxed) {
-            Reclaim::Remove
-        } else {
-            Reclaim::Keep
-        }
+        if is_one_of_five { expires_at(1) } else { Due::NEVER }
     });
     // Two values fit into a block, as with real sessions.
     let options = TableOptions { block_bytes: 140, table_bytes: 40_000, ..options() };
-    let tables = TableEngine::open(MemoryFiles::default(), options, Some(rule)).unwrap();
+    let files = MemoryFiles::default();
+    let tables = TableEngine::open(files.clone(), options.clone(), None).unwrap();
     bring(&tables, &(0..24_000).map(|key| put(key, noise(key, 60))).collect::<Vec<_>>()).unwrap();
     tables.store.compact_all().unwrap();
-    is_due.store(true, Ordering::Relaxed);
-    let (version, mut patrol) = (tables.store.version(), stale::Patrol::default());
-    let mut off = Vec::new();
-    for table in version.of(Family::Data).tables() {
-        tables.store.patrol(&mut patrol);
-        off.push(usize::from(table.table.expired().abs_diff(20)));
-    }
+    drop(tables);
+    let options = TableOptions { summary_rule: Some(rule), ..options };
+    let tables = TableEngine::open(files, options, None).unwrap();
+    settle(&tables);
+    let version = tables.store.version();
+    let off: Vec<usize> =
+        version.tables().map(|it| it.table.expired(1).abs_diff(20).into()).collect();
     assert!(off.len() > 30, "{} tables", off.len());
     assert!(off.iter().sum::<usize>() < 4 * off.len(), "hundredths beside a fifth: {off:?}");
 }

@@ -255,6 +255,12 @@ fn a_beginning_can_be_cut_off_anywhere() {
 /// Expired entries are removed even from tables that receive no writes.
 #[test]
 fn expired_values_in_idle_tables_are_found() {
+    for (is_stored, is_reopened) in [(false, false), (false, true), (true, true)] {
+        expire_idle_tables(is_stored, is_reopened);
+    }
+}
+
+fn expire_idle_tables(is_stored: bool, is_reopened: bool) {
     let is_expired = Arc::new(AtomicBool::new(false));
     let expired = Arc::clone(&is_expired);
     let rule: ReclaimRule =
@@ -264,55 +270,40 @@ fn expired_values_in_idle_tables_are_found() {
             false => Reclaim::Keep,
         });
     let files = MemoryFiles::default();
-    let tables = TableEngine::open(files.clone(), options(), Some(rule)).unwrap();
+    // This rule also promises space for headers, which must not cause endless compactions.
+    let options =
+        TableOptions { summary_rule: Some(expiry_rule(|_, _| expires_at(9))), ..options() };
+    let open =
+        || TableEngine::open(files.clone(), options.clone(), Some(Arc::clone(&rule))).unwrap();
+    let mut tables = open();
+    if is_stored {
+        tables.allow_summaries();
+    }
     for key in 0..40 {
         bring(&tables, &[put(key, noise(key, 100))]).unwrap();
         settle(&tables);
     }
     tables.compact().unwrap();
     let before = files_bytes(&files);
-    let look = || {
-        let mut patrol = stale::Patrol::default();
-        (0..1_000).for_each(|_| tables.store.patrol(&mut patrol));
+    if is_reopened {
+        drop(tables);
+        tables = open();
+    }
+    let read_bytes = |now_ms| {
+        let before = files.read_bytes();
+        tables.set_reclaim_time(now_ms);
         settle(&tables);
+        files.read_bytes() - before
     };
-    look();
+    assert_eq!(read_bytes(7) > 0, is_reopened && !is_stored, "only old tables are sampled");
+    assert_eq!(read_bytes(8), 0);
     assert_eq!(files_bytes(&files), before, "nothing has expired");
     is_expired.store(true, Ordering::SeqCst);
-    look();
+    assert!(read_bytes(9) > 0);
     assert!(files_bytes(&files) < before / 2, "{} of {before}", files_bytes(&files));
     let get = |key: u64| tables.get(Family::Data, &key.to_be_bytes()).unwrap();
     assert_eq!(get(2), None);
     assert_eq!(get(3).unwrap(), "header");
-}
-
-/// The patrol does not pause while it keeps finding newly expired entries.
-#[test]
-fn the_patrol_goes_on_at_once_where_more_has_expired() {
-    let is_expired = Arc::new(AtomicBool::new(false));
-    let expired = Arc::clone(&is_expired);
-    let rule: ReclaimRule =
-        Arc::new(
-            move |_, _| {
-                if expired.load(Ordering::SeqCst) { Reclaim::Remove } else { Reclaim::Keep }
-            },
-        );
-    let tables = TableEngine::open(MemoryFiles::default(), options(), Some(rule)).unwrap();
-    bring(&tables, &(0..40).map(|key| put(key, noise(key, 100))).collect::<Vec<_>>()).unwrap();
-    tables.compact().unwrap();
-    let count = tables.stats().tables;
-    let without_rest = || {
-        let mut patrol = stale::Patrol::default();
-        let finds = |_: &u64| {
-            tables.store.patrol(&mut patrol);
-            patrol.is_finding()
-        };
-        (0..10 * count).take_while(finds).count() as u64
-    };
-    assert_eq!(without_rest(), 0);
-    is_expired.store(true, Ordering::SeqCst);
-    assert!(count > 1);
-    assert_eq!([without_rest(), without_rest()], [count, 0]);
 }
 
 #[test]
