@@ -175,6 +175,19 @@ fn a_listing_reads_a_tenth_of_the_tables() {
 }
 
 #[test]
+fn listings_of_small_partitions_share_their_blocks() {
+    let store = Store::with_sessions(4_096);
+    let before = store.files.read_bytes();
+    let list = |partition: u16| {
+        let [from, to] = [partition, partition + 1].map(u16::to_be_bytes);
+        store.engine.summaries(RULE, &from..&to, entries(100)).unwrap().entries.len() as u64
+    };
+    assert_eq!((0..4_096).map(list).sum::<u64>(), SESSIONS);
+    let percent = store.percent_of_tables(store.files.read_bytes() - before);
+    assert!(percent < 10, "{percent} %");
+}
+
+#[test]
 fn a_start_reads_only_indexes_and_an_idle_store_reads_nothing() {
     let store = Store::with_sessions(64);
     store.engine.flush().unwrap();

@@ -123,12 +123,6 @@ impl<'content> Block<&'content [u8]> {
         };
         Self::of(content).ok_or_else(|| damaged(origin, "a block is malformed"))
     }
-
-    /// Returns an owned copy.
-    pub(super) fn to_shared(&self) -> Block {
-        let Self { places, count, .. } = *self;
-        Block { content: Bytes::copy_from_slice(self.content), places, count }
-    }
 }
 
 /// Returns `bytes` of scratch space from a buffer that only grows.
@@ -172,6 +166,12 @@ impl<C: AsRef<[u8]>> Block<C> {
         let count = Fields(&bytes[end..]).u32()? as usize;
         let places = end.checked_sub(count.checked_mul(4)?)?;
         (count > 0).then_some(Self { content, places, count })
+    }
+
+    /// Returns an owned copy.
+    pub(super) fn to_shared(&self) -> Block {
+        let Self { places, count, .. } = *self;
+        Block { content: Bytes::copy_from_slice(self.content.as_ref()), places, count }
     }
 
     /// The number of entries, which is at least one.

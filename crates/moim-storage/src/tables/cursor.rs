@@ -223,8 +223,14 @@ impl<F: Files> Cursor<F> {
             if !blocks.is_empty() {
                 let ahead_bytes = self.ahead_bytes();
                 let first = blocks.start;
-                let block =
-                    table.table.block_ahead(self.part, blocks, &mut self.ahead, ahead_bytes)?;
+                let read =
+                    || table.table.block_ahead(self.part, blocks, &mut self.ahead, ahead_bytes);
+                let block = match (&self.reader, &table.table.properties.summaries) {
+                    (Reader::Listing { .. }, Some(summaries)) => {
+                        summaries.cached_or(first, read)?
+                    }
+                    _ => read()?,
+                };
                 self.block = Some((block, first));
                 break;
             }

@@ -6,12 +6,15 @@
 
 use std::sync::OnceLock;
 
-use super::block::{BlockBuilder, SUMMARY_PLACE};
+use parking_lot::Mutex;
+
+use super::block::{Block, BlockBuilder, SUMMARY_PLACE};
 use super::fields::Fields;
 use super::garbage::{Histogram, HistogramBuilder};
 use super::index::{self, BlockIndex, Extent, IndexBuilder};
 use super::table::Part;
 use super::zones::{Zones, zone_blocks};
+use crate::StorageError;
 use crate::summary::{Due, NEVER, SummaryRule};
 
 /// A table keeps its summaries if its values are at least this many times as large on disk.
@@ -24,6 +27,9 @@ const BLOCK_PART: usize = 4;
 /// From this size on, a writer abandons summaries that are twice too large. That bounds their
 /// memory, and saves the work for small values.
 const TRIAL_BYTES: u64 = 512 << 10;
+
+/// The largest block that [`Summaries::cached_or`] keeps.
+const CACHED_BYTES_MAX: usize = 4 << 10;
 
 /// The properties of a table.
 #[derive(Debug)]
@@ -41,6 +47,34 @@ pub(super) struct Summaries {
     /// The offset in the file, from which the places in the index count.
     pub(super) start: u64,
     pub(super) index: BlockIndex,
+    /// The block that a listing has read last, with its number.
+    last: Mutex<Option<(usize, Block)>>,
+}
+
+impl Summaries {
+    fn new(start: u64, index: BlockIndex) -> Self {
+        Self { start, index, last: Mutex::default() }
+    }
+
+    /// Returns a block, and calls `read` unless it was also the last one. The listings of
+    /// consecutive small partitions would otherwise read the same block many times.
+    pub(super) fn cached_or(
+        &self,
+        number: usize,
+        read: impl FnOnce() -> Result<Block, StorageError>,
+    ) -> Result<Block, StorageError> {
+        if let Some((last, block)) = &*self.last.lock()
+            && *last == number
+        {
+            return Ok(block.clone());
+        }
+        let block = read()?;
+        if block.bytes() <= CACHED_BYTES_MAX {
+            // A copy does not keep the read-ahead buffer alive.
+            *self.last.lock() = Some((number, block.to_shared()));
+        }
+        Ok(block)
+    }
 }
 
 impl Properties {
@@ -59,7 +93,7 @@ impl Properties {
         let stored_version = Some(fields.u32()?);
         let summaries = match fields.u64()? {
             0 => None,
-            start => Some(Summaries { start, index: BlockIndex::read_packed(fields)? }),
+            start => Some(Summaries::new(start, BlockIndex::read_packed(fields)?)),
         };
         let zones = match &summaries {
             Some(summaries) => Zones::read(fields, Part::Summaries, summaries.index.count())?,
@@ -157,7 +191,7 @@ impl PropertiesBuilder {
         if let Some(mut summaries) = self.summaries {
             summaries.end_block();
             if summaries.out.len() as u64 <= start / VALUES_FACTOR_MIN {
-                properties.summaries = Some(Summaries { start, index: summaries.index.finish() });
+                properties.summaries = Some(Summaries::new(start, summaries.index.finish()));
                 properties.zones = Zones::new(Part::Summaries, summaries.times_ms);
                 return (properties, summaries.out);
             }

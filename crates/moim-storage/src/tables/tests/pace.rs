@@ -48,7 +48,7 @@ impl Sessions {
     }
 
     /// Writes sessions under these keys, and compacts within the budget.
-    fn write(&mut self, sessions: impl Iterator<Item = (u64, u64)>, pace: u64) {
+    fn write(&self, sessions: impl Iterator<Item = (u64, u64)>, pace: u64) {
         let put = |(key, number): (u64, u64)| {
             let value = [number.to_be_bytes().to_vec(), noise(number, 200)].concat();
             put(key.wrapping_mul(0x9e37_79b9_7f4a_7c15), value)
@@ -73,7 +73,7 @@ impl Sessions {
 /// A fast fill leaves the upper levels full. Each new session then replaces an expired one.
 #[test]
 fn expiring_data_takes_little_room() {
-    let (mut sessions, each) = (Sessions::in_runs(RUNS), SESSIONS / RUNS);
+    let (sessions, each) = (Sessions::in_runs(RUNS), SESSIONS / RUNS);
     for run in 0..3 * RUNS {
         let numbers = run * each..(run + 1) * each;
         sessions.expired.store(numbers.end.saturating_sub(SESSIONS), Ordering::Relaxed);
@@ -83,11 +83,11 @@ fn expiring_data_takes_little_room() {
     }
 }
 
-/// Sessions expire in slices of a tenth of their lifetime, and compactions keep up.
+/// A slice with a tenth of the sessions expires.
 #[test]
 fn favoring_space_frees_each_slice_when_it_ends() {
     let left_percent = |is_favored| {
-        let mut sessions = Sessions::in_runs(RUNS);
+        let sessions = Sessions::in_runs(RUNS);
         sessions.tables.favor_space(is_favored);
         sessions.write((0..SESSIONS).map(|number| (number, number)), 0);
         sessions.tables.compact().unwrap();
@@ -101,10 +101,10 @@ fn favoring_space_frees_each_slice_when_it_ends() {
     assert!(favored <= 91 && usual > 92, "{favored} % against {usual} %");
 }
 
-/// Like the previous test, but the sessions are overwritten.
+/// After a fast fill, the sessions are overwritten.
 #[test]
 fn rewritten_data_takes_little_room() {
-    let (mut sessions, each) = (Sessions::in_runs(RUNS), SESSIONS / RUNS);
+    let (sessions, each) = (Sessions::in_runs(RUNS), SESSIONS / RUNS);
     for run in 0..3 * RUNS {
         let is_filling = run < RUNS;
         let key = |number: u64| if is_filling { number } else { number * 7_919 % SESSIONS };
@@ -120,9 +120,9 @@ fn rewritten_data_takes_little_room() {
 fn rewritten_data_is_compacted_few_times() {
     let cases = [(10, 0, 300), (80, 0, 780), (10, u64::MAX, 150), (80, u64::MAX, 700)];
     for (runs, available_bytes, percent_max) in cases {
-        let (mut sessions, each) = (Sessions::in_runs(runs), SESSIONS / runs);
+        let (sessions, each) = (Sessions::in_runs(runs), SESSIONS / runs);
         sessions.tables.store.available_bytes.store(available_bytes, Ordering::Relaxed);
-        let mut write_all = |keys: fn(u64) -> u64, from: u64| {
+        let write_all = |keys: fn(u64) -> u64, from: u64| {
             for first in (0..runs).map(|run| from + run * each) {
                 sessions.write((first..first + each).map(|number| (keys(number), number)), 100);
             }
@@ -145,7 +145,7 @@ fn extra_runs_are_compacted_when_space_runs_out_or_writers_are_idle() {
         |tables| tables.set_idle(true),
     ];
     for change in changes {
-        let mut sessions = Sessions::in_runs(RUNS);
+        let sessions = Sessions::in_runs(RUNS);
         sessions.tables.store.available_bytes.store(u64::MAX, Ordering::Relaxed);
         for _ in 0..7 {
             sessions.write((0..20).map(|number| (number, number)), 100);
