@@ -77,6 +77,7 @@ mod slow_loads;
 mod slow_scripts;
 mod split;
 mod status;
+mod stopping;
 mod streams;
 mod tls;
 mod unchanged_settings;

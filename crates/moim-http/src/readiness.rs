@@ -57,6 +57,9 @@ pub(super) fn check(site: &Site) -> Result<(), Refusal> {
         return Err(halt(site).unwrap_or_else(|| Kind::NotReady.because(hang)));
     }
     let mut refusal = match (handle.readiness(), handle.view(NodeApi::outage)) {
+        (Ok(()), None) if handle.shared().is_stop_announced.get() => {
+            site.refuse(&Failure::NotReady(NotReady::Stopping), Intent::Read)
+        }
         (Ok(()), None) => return Ok(()),
         // Missing members are the cause if the node cannot catch up.
         (

@@ -24,7 +24,8 @@
 //! | `session` | the connection's options, which `RESET` clears |
 //! | `pubsub` | passing messages to subscribers |
 //! | `tracking` | client-side caching |
-//! | `topology`, `redirect` | the slot table for cluster clients; when they get `-MOVED` |
+//! | `health`, `departure` | the nodes that clients may be sent to; moving clients away before a stop |
+//! | `topology`, `slot_order`, `redirect` | the slot table for cluster clients; when they get `-MOVED` |
 //! | `parse`, `encode` | reading and writing the protocol |
 //! | `command` | the commands about connections, the server and the cluster |
 //! | `memcached` | the Memcached port, which is another syntax on the same connections |
@@ -37,8 +38,10 @@ mod client_ids;
 mod command;
 mod command_log;
 mod connection;
+mod departure;
 mod encode;
 mod flow;
+mod health;
 mod keyspace_lines;
 mod memcached;
 mod node;
@@ -55,6 +58,7 @@ mod router_client;
 mod service;
 mod session;
 mod settings;
+mod slot_order;
 mod stats;
 #[cfg(test)]
 mod tests;

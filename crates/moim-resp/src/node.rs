@@ -87,8 +87,8 @@ impl ServerNode {
         self.host.is_up(node)
     }
 
-    /// Returns the nodes of the slot table. Members that are agreed to be down are left out, unless this node is cut
-    /// off.
+    /// Returns the nodes that are neither stopping nor agreed to be down. A node in the minority
+    /// includes those that are down.
     pub(crate) fn present(&self) -> Vec<NodeId> {
         self.host.present()
     }
@@ -146,6 +146,10 @@ impl ServerNode {
     /// Returns this node's identity.
     pub(crate) fn own(&self) -> MemberInfo {
         self.handle().view(|node| node.info().clone())
+    }
+
+    pub(crate) fn own_id(&self) -> NodeId {
+        self.handle().view(|node| node.info().member.node)
     }
 
     /// The connected peers, once this node is in their cluster.

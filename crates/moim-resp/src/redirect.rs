@@ -2,6 +2,7 @@
 //!
 //! Any node can serve any key, so a redirection only makes a client reload its slot table: most clients find a new or
 //! restarted node in no other way. After such a change, each older connection has a few slots redirected.
+//! A node that is about to stop redirects all slots, on every connection.
 //!
 //! A client sends a redirected command again later, and some clients send its whole pipeline again. Hence these rules:
 //!
@@ -11,8 +12,11 @@
 //!   of its commands for a slot redirected, or none.
 //! - A command or transaction with keys of several slots never begins a redirection. If one of its slots is redirected
 //!   already, it gets `-CROSSSLOT` as in Redis Cluster: no node could take it without reordering its other slots.
-//! - Redirections do not loop. Nodes with the same ring redirect only to a node that comes earlier in the partition's
-//!   preference list, and a redirection begins only when all connected nodes have this node's ring.
+//! - Redirections do not loop. Nodes with the same record redirect only to a node that comes
+//!   earlier in the partition's order, and a redirection begins only when all connected nodes have
+//!   this node's record. A stopping node also redirects to later nodes, once they no longer list it.
+//! - A healthy node never redirects a slot that it leads, not even to report another node's failure.
+//!   The client would return, and its later commands could overtake the redirected one.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -36,6 +40,10 @@ pub(crate) const SLOTS_PER_CHANGE: usize = 10;
 /// A connection that gets `-CROSSSLOT` this long after its last new redirection is closed between two commands. The error
 /// would otherwise last as long as the connection; the client's next connection has no redirected slots.
 const CROSS_SLOT_CLOSE_AFTER_MS: u64 = 5_000;
+
+/// The libraries that hand a `-MOVED` in a pipeline to the application, by their names in
+/// `CLIENT SETINFO`. A stopping node begins no redirection in their pipelines.
+const FRAGILE_PIPELINES: [&str; 2] = ["ioredis", "jedis"];
 
 /// Returns the error that a command gets instead of being executed or queued, if it gets one.
 pub(crate) fn check(
@@ -72,6 +80,8 @@ pub(crate) struct Redirects {
     batch: Batch,
     /// Whether all commands that have arrived were executed since the last one was checked.
     drained: bool,
+    /// Whether several commands have arrived together. Only a stopping node records this.
+    is_pipeline: bool,
     wants_close: bool,
 }
 
@@ -110,6 +120,12 @@ impl Redirects {
     /// All commands that have arrived were executed, and no part of another one has arrived.
     pub(crate) fn end_batch(&mut self) {
         self.drained = true;
+        self.is_pipeline = false;
+    }
+
+    /// More input follows the next command.
+    pub(crate) fn note_pipeline(&mut self) {
+        self.is_pipeline = true;
     }
 
     /// Whether the connection should be closed between two commands.
@@ -119,11 +135,18 @@ impl Redirects {
 
     fn begin_batch(&mut self, server: &RedisServer) {
         self.batch = Batch::default();
-        if self.allowance == 0 && self.slots.is_empty() && self.version == server.table_version() {
+        if self.allowance == 0
+            && self.slots.is_empty()
+            && self.version == server.table_version()
+            && !server.redirects_own_slots.get()
+        {
             self.table = None;
             return;
         }
-        let Some(table) = server.slot_table() else { return };
+        // A new redirection checks its target's health, but an existing one relies on the table.
+        let cached =
+            if self.slots.is_empty() { server.topology.complete_table(&server.node) } else { None };
+        let Some(table) = cached.or_else(|| server.slot_table()) else { return };
         // A client that connected before there was a ring cannot have an older table.
         if self.version != table.version() && self.version != 0 {
             self.allowance = SLOTS_PER_CHANGE;
@@ -192,7 +215,7 @@ impl Redirects {
         session: &Session,
         slots: Slots,
     ) -> Option<Slot> {
-        if self.allowance == 0 || self.batch.served_for_others {
+        if (self.allowance == 0 && !table.redirects_own_slots()) || self.batch.served_for_others {
             return None;
         }
         let slot = match slots {
@@ -203,15 +226,18 @@ impl Redirects {
                 return None;
             }
         };
-        let (leader, node) = (table.other_leader(slot)?.member.node, &connection.server.node);
+        let leader = table.other_leader(slot)?.member.node;
+        let node = &connection.server.node;
+        let client = connection.session.borrow();
+        let is_fragile = self.is_pipeline
+            && FRAGILE_PIPELINES.iter().any(|library| client.library.0.starts_with(library));
         // The client must read the reply, and must not leave watched keys behind.
-        let can_follow =
-            connection.session.borrow().replies == Replies::On && !session.is_watching();
-        if !(can_follow && node.is_record_everywhere() && node.reachable().contains(&leader)) {
+        let can_follow = client.replies == Replies::On && !session.is_watching() && !is_fragile;
+        if !(can_follow && node.is_record_everywhere() && connection.server.is_healthy(leader)) {
             self.batch.served_for_others = true;
             return None;
         }
-        self.allowance -= 1;
+        self.allowance = self.allowance.saturating_sub(1);
         self.slots.insert(slot, table.serial);
         self.last_begun_ms = node.now().mono_ms;
         Some(slot)

@@ -102,7 +102,9 @@ pub struct RedisServer {
     pub(crate) started: Instant,
     /// A random number, chosen at startup, that identifies this run in `INFO`.
     pub(crate) run_id: u64,
-    topology: Topology,
+    pub(crate) topology: Topology,
+    /// Whether the cluster port redirects all slots, because this node is about to stop.
+    pub(crate) redirects_own_slots: Cell<bool>,
     connections: RefCell<BTreeMap<u64, Rc<Connection>>>,
     client_ids: ClientIds,
     stopping: Cell<Stopping>,
@@ -150,6 +152,7 @@ impl RedisServer {
             started: Instant::now(),
             run_id: chance,
             topology: Topology::default(),
+            redirects_own_slots: Cell::new(false),
             connections: RefCell::default(),
             client_ids: ClientIds::default(),
             stopping: Cell::new(Stopping::No),
@@ -269,7 +272,7 @@ impl RedisServer {
 
     /// The slot table as it is now; `None` before there is a ring.
     pub(crate) fn slot_table(&self) -> Option<Rc<SlotTable>> {
-        self.topology.table(&self.node)
+        self.topology.table(self)
     }
 
     /// The version of the slot table, 0 before there is one.

@@ -1,23 +1,27 @@
 //! The slot table that this node shows to cluster clients, and its history.
 //!
-//! The table is flat: every node that is not down is a master, each slot is led by the first such node of its partition's
-//! preference list, and all 16384 slots are always covered, by this node if need be. Clients miscount nodes that play two
-//! roles, and reject a table with gaps. Any node can serve any key, so a table that names the wrong node costs a hop but
-//! never an answer. A node that may be cut off from the majority leaves no member out: a table that named only this node
-//! would keep clients where there is no quorum.
+//! The table is flat: every healthy node (`health`) is a master, and each slot is led by the first
+//! such node in its partition's order (`slot_order`). All 16384 slots are always covered, by this
+//! node if need be. Clients miscount nodes that play two roles, and reject a table with gaps.
+//!
+//! Any node can serve any key, so a table that names the wrong node costs a hop but never an
+//! answer. A node that is cut off from the majority also lists the members that it cannot reach. A
+//! table that named only this node would keep clients where there is no quorum.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::rc::Rc;
 
+use moim_commands::EncodedReply;
 use moim_core::NodeId;
-use moim_core::quorum::COPIES_MAX;
 use moim_core::ring::{Copies, Partition, PartitionCount, Slot};
 use moim_protocol::membership::{ClusterRecord, MemberInfo};
 use moim_protocol::namespace::Namespace;
 
 use super::node::ServerNode;
+use super::redis_server::RedisServer;
+use super::slot_order;
 
 /// The newest slot table of a node.
 #[derive(Debug, Default)]
@@ -27,16 +31,27 @@ pub(crate) struct Topology {
 
 impl Topology {
     /// The table as it is now; `None` before there is a ring.
-    pub(crate) fn table(&self, node: &ServerNode) -> Option<Rc<SlotTable>> {
-        let present = node.present();
+    pub(crate) fn table(&self, server: &RedisServer) -> Option<Rc<SlotTable>> {
+        let node = &server.node;
         node.record(|record| {
             let record = record?;
-            let source = Source { record: record.version, ring: record.ring.version(), present };
+            let source = Source::of(server, record);
             let mut newest = self.newest.borrow_mut();
             if newest.as_ref().is_none_or(|table| table.source != source) {
                 *newest = Some(Rc::new(SlotTable::new(node, record, source, newest.as_deref())));
             }
             newest.clone()
+        })
+    }
+
+    /// The newest table, if it has all members of the current record. This is cheaper than
+    /// [`Self::table`], but the table may name a node that has just failed.
+    pub(crate) fn complete_table(&self, node: &ServerNode) -> Option<Rc<SlotTable>> {
+        let record = node.borrow_record()?;
+        self.newest.borrow().clone().filter(|table| {
+            table.source.record == record.version
+                && table.source.ring == record.ring.version()
+                && table.source.present.len() == record.members.len()
         })
     }
 
@@ -51,26 +66,54 @@ impl Topology {
     }
 }
 
-/// The inputs of a table: versions of the cluster record and its ring, and the nodes that are not down, this one first.
+/// The inputs of a table.
 #[derive(Debug, PartialEq, Eq)]
 struct Source {
+    /// The versions of the cluster record and of its ring.
     record: u64,
     ring: u64,
-    present: Vec<NodeId>,
+    /// The nodes that may lead slots.
+    present: BTreeSet<NodeId>,
+    redirects_own_slots: bool,
+}
+
+impl Source {
+    fn of(server: &RedisServer, record: &ClusterRecord) -> Self {
+        let present = if server.is_cut_off() {
+            server.node.present().into_iter().collect()
+        } else {
+            let members = record.members.iter().map(|info| info.member.node);
+            members.filter(|node| server.is_healthy(*node)).collect()
+        };
+        Self {
+            record: record.version,
+            ring: record.ring.version(),
+            present,
+            redirects_own_slots: server.redirects_own_slots.get(),
+        }
+    }
 }
 
 /// Which node leads each slot, at one moment.
 #[derive(Debug)]
 pub(crate) struct SlotTable {
     source: Source,
-    /// The members that clients are told of, in the record's order.
+    own: NodeId,
+    /// The members that clients are told of, in the record's order. This node is among them even
+    /// without slots, because Lettuce rejects a table that lacks its sender.
     pub(crate) members: Vec<MemberInfo>,
     partitions: PartitionCount,
     /// The leader of each partition.
     leaders: Vec<NodeId>,
+    /// For each partition, whether this node leads it, or would lead it if it were healthy.
+    is_own: Vec<bool>,
+    /// The reply to `CLUSTER SLOTS`, which is the same in both protocols.
+    pub(crate) slots_reply: OnceCell<EncodedReply>,
+    /// The replies to `CLUSTER SHARDS` in RESP2 and RESP3.
+    pub(crate) shards_replies: [OnceCell<EncodedReply>; 2],
     /// Counts this node's tables from 1.
     pub(crate) serial: u64,
-    /// For each partition, the serial of the last table in which this node led it; 0 if it never did.
+    /// For each partition, the serial of the last table in which this node could not redirect it, or 0.
     last_led: Vec<u64>,
     /// The epoch of this table: the Unix time in seconds at which it was made, or one more than the epoch before if that
     /// is larger. A counter would begin again after a restart, and repeat an epoch for other slots.
@@ -89,44 +132,34 @@ impl SlotTable {
         source: Source,
         previous: Option<&Self>,
     ) -> Self {
-        let own = source.present[0];
+        let own = local.own_id();
         let is_by_centre = |policy: &Namespace| matches!(policy.n, Copies::Within(_));
         let by_centre = local.namespaces(|all| all.by_name("0").is_some_and(is_by_centre));
         let centre = record.member(own).filter(|_| by_centre).map(|info| &info.member.dc);
         let ring = centre.and_then(|centre| record.ring.within(centre)).unwrap_or(&record.ring);
         let is_listed = |info: &&MemberInfo| {
-            source.present.contains(&info.member.node)
+            (info.member.node == own || source.present.contains(&info.member.node))
                 && centre.is_none_or(|centre| *centre == info.member.dc)
         };
         let members: Vec<_> = record.members.iter().filter(is_listed).cloned().collect();
         let listed: BTreeSet<NodeId> = members.iter().map(|info| info.member.node).collect();
-        let copies = local.namespaces(|all| Some(all.by_name("0")?.n.clone()));
-        // The first reachable owner leads a consistent group, so clients should go there.
-        let is_consistent =
-            local.namespaces(|all| all.by_name("0").is_some_and(Namespace::is_consistent));
-        let mut successions = Successions::default();
-        let mut leader = |partition| {
-            let mut owners: Vec<NodeId> = ring.owners_of(partition, COPIES_MAX).collect();
-            if let Some(copies) = &copies {
-                record.order_successors(partition, copies, &mut owners);
-                // All versions in a cluster must use this order, or redirections would loop.
-                if !is_consistent {
-                    let holders: Vec<NodeId> = record.ring.holders_of(partition, copies).collect();
-                    let count = owners.iter().take_while(|it| holders.contains(it)).count();
-                    successions.spread(&mut owners[..count]);
-                }
-            }
-            owners.into_iter().find(|owner| listed.contains(owner))
-        };
-        let partitions = ring.partitions();
-        let leaders: Vec<_> = partitions.all().map(|each| leader(each).unwrap_or(own)).collect();
-
         let serial = previous.map_or(1, |table| table.serial + 1);
-        let led_before = |at| previous.and_then(|table| table.last_led.get(at).copied());
-        let last_led = |(at, leader): (usize, &NodeId)| {
-            if *leader == own { serial } else { led_before(at).unwrap_or(0) }
-        };
-        let last_led = leaders.iter().enumerate().map(last_led).collect();
+        let mut leaders = Vec::new();
+        let mut is_own = Vec::new();
+        let mut last_led = previous.map(|table| table.last_led.clone()).unwrap_or_default();
+        let orders = local.namespaces(|all| slot_order::orders(record, ring, all.by_name("0")));
+        last_led.resize(orders.len(), 0);
+        for (mut order, last_led) in orders.into_iter().zip(&mut last_led) {
+            order.retain(|node| listed.contains(node));
+            let is_first = order.first().is_none_or(|first| *first == own);
+            let leader =
+                order.into_iter().find(|node| source.present.contains(node)).unwrap_or(own);
+            if leader == own || (is_first && !source.redirects_own_slots) {
+                *last_led = serial;
+            }
+            leaders.push(leader);
+            is_own.push(is_first);
+        }
         let arrivals = previous.map_or(0, |table| {
             let is_new = |node| !table.source.present.contains(node);
             table.arrivals + u64::from(source.present.iter().any(is_new))
@@ -135,9 +168,13 @@ impl SlotTable {
         let node_epochs = node_epochs(&members, &leaders, epoch, previous);
         Self {
             source,
+            own,
             members,
-            partitions,
+            partitions: ring.partitions(),
             leaders,
+            is_own,
+            slots_reply: OnceCell::new(),
+            shards_replies: Default::default(),
             serial,
             last_led,
             epoch,
@@ -152,15 +189,26 @@ impl SlotTable {
         self.node_epochs.get(&node).copied().unwrap_or(self.epoch)
     }
 
-    /// Grows with each change that clients do not notice by themselves: a new ring, or a node that has come back. They
-    /// notice a node that has gone, because their connection to it fails.
+    /// Grows with each new ring, and with each node that has come back. A departure moves no slot
+    /// away from a healthy node, so that node has nothing to redirect.
     pub(crate) fn version(&self) -> u64 {
         self.source.ring + self.arrivals
     }
 
     /// This node.
     pub(crate) fn own(&self) -> NodeId {
-        self.source.present[0]
+        self.own
+    }
+
+    /// The partitions that a command about all keys covers on this node's cluster port. They stay
+    /// when the node leaves its table, so that a client with an older table misses no key.
+    pub(crate) fn own_partitions(&self) -> impl Iterator<Item = Partition> {
+        self.partitions.all().filter(|partition| self.is_own[usize::from(partition.get())])
+    }
+
+    /// Whether this node redirects every slot that another node can lead.
+    pub(crate) fn redirects_own_slots(&self) -> bool {
+        self.source.redirects_own_slots
     }
 
     /// Every partition with its leader, in the order of the slots.
@@ -178,10 +226,10 @@ impl SlotTable {
         self.members.iter().find(|info| info.member.node == node)
     }
 
-    /// The leader of a slot, unless that is this node.
+    /// The leader of a slot, if this node may redirect the slot.
     pub(crate) fn other_leader(&self, slot: Slot) -> Option<&MemberInfo> {
-        let leader = self.leaders[self.index(slot)];
-        if leader == self.own() { None } else { self.member(leader) }
+        let at = self.index(slot);
+        if self.last_led[at] == self.serial { None } else { self.member(self.leaders[at]) }
     }
 
     /// Whether this node has led a slot in any table after the one with this serial.
@@ -191,21 +239,6 @@ impl SlotTable {
 
     fn index(&self, slot: Slot) -> usize {
         usize::from(self.partitions.of(slot).get())
-    }
-}
-
-/// For each pair of nodes, the number of partitions that the second takes over if the first is down.
-#[derive(Default)]
-struct Successions(BTreeMap<(NodeId, NodeId), u32>);
-
-impl Successions {
-    /// Gives the second place to the owner that takes over the fewest partitions of the first owner so far.
-    fn spread(&mut self, owners: &mut [NodeId]) {
-        let [first, others @ ..] = owners else { return };
-        others.sort_by_key(|&other| self.0.get(&(*first, other)).copied());
-        if let Some(&second) = others.first() {
-            *self.0.entry((*first, second)).or_default() += 1;
-        }
     }
 }
 

@@ -80,6 +80,8 @@ pub struct HandleState {
     /// Set when the server begins to stop. It still serves connected clients, but reports that it
     /// is not ready.
     pub leaving: Cell<bool>,
+    /// Whether the server has announced its stop. It then fails `/readyz`, but still serves.
+    pub is_stop_announced: Cell<bool>,
     /// Set until a starting server accepts Redis clients. Meanwhile it is not ready with an outdated record.
     pub is_starting: Cell<bool>,
     /// Describes the call that waits for the disk, while the disk hangs.
@@ -146,6 +148,7 @@ impl NodeHandle {
             scripts,
             libraries_lock: tokio::sync::Mutex::default(),
             leaving,
+            is_stop_announced: Cell::new(false),
             is_starting: Cell::new(false),
             scrub: RefCell::default(),
             disk_hang: RefCell::default(),

@@ -62,7 +62,7 @@ pub(super) struct Clients {
     listeners: Vec<Listener>,
     limit: Rc<ConnectionLimit>,
     shard: Shard,
-    server: Rc<RedisServer>,
+    pub(super) server: Rc<RedisServer>,
     close_http: Rc<Notify>,
     /// The HTTP server's task. It ends when its last connection has closed or timed out.
     serving_http: JoinHandle<()>,
@@ -160,15 +160,15 @@ impl Clients {
     /// Disconnects clients without failing any command. The server accepts no new clients, and
     /// closes each Redis connection after a reply. Idle connections are closed after `linger`.
     /// Meanwhile HTTP stays open, and readiness probes fail. Then the running HTTP requests finish.
-    /// If a load balancer `is_asking` repeatedly, it gets the whole time to notice.
-    pub(super) async fn part(&mut self, linger: Duration, is_asking: bool) {
+    /// HTTP stays open for at least `probe_time`, so that a load balancer notices.
+    pub(super) async fn part(&mut self, linger: Duration, probe_time: Duration) {
         self.close_doors();
         // Accept the connections that were already handed over first.
         tokio::time::sleep(LOOK).await;
         self.server.end_after_replies();
         let begun = Instant::now();
-        let is_asked = is_asking && self.http.is_some();
-        while (is_asked || self.limit.open() > 0) && begun.elapsed() < linger {
+        let is_probed = || self.http.is_some() && begun.elapsed() < probe_time;
+        while (is_probed() || self.limit.open() > 0) && begun.elapsed() < linger {
             tokio::time::sleep(LOOK).await;
         }
         self.server.drain();

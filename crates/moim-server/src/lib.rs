@@ -4,9 +4,9 @@
 //! At startup it converts data of earlier versions, and then opens the ports, the data directory,
 //! the identity, the storage engine, the node, the peer links and the client listeners.
 //!
-//! At shutdown it fails the readiness check, stops accepting clients, disconnects the existing
-//! ones, rejects new requests and finishes those in progress. It then flushes the links, stops the
-//! committer and closes the engine.
+//! At shutdown it first announces the stop and keeps serving (`notice`). Then it stops accepting
+//! clients, disconnects the existing ones, rejects new requests and finishes those in progress.
+//! Finally it flushes the links, stops the committer and closes the engine.
 
 mod added_shards;
 mod chores;
@@ -27,6 +27,7 @@ mod listeners;
 mod log;
 mod log_queue;
 mod node;
+mod notice;
 mod ownership;
 mod probe;
 mod process_size;
@@ -67,6 +68,7 @@ use self::home::Home;
 pub use self::listeners::{Addresses, Listeners};
 pub use self::log::{flush_log, start_log};
 use self::node::ShardServer;
+pub use self::notice::StopNotice;
 pub use self::stopping::Stop;
 use self::stopping::{StopGuard, Stopping};
 
@@ -81,6 +83,7 @@ const LARGE_PAGES_FROM_BYTES: u64 = 512 << 20;
 pub struct Server {
     nodes: Vec<ShardServer>,
     certificates: Option<Arc<Certificates>>,
+    notice: StopNotice,
     // The lock of the shards' parent directory. It must be dropped last.
     _home: Option<moim_storage::files::lock::Lock>,
 }
@@ -116,6 +119,7 @@ pub fn start(mut config: Config) -> Result<Server, ServerError> {
 /// `overrides` are the flags from which the configuration was loaded.
 pub fn run(server: Server, overrides: Overrides) -> Result<(), ServerError> {
     let certificates = server.certificates.clone();
+    let notice = server.stop_notice();
     server.serve(async {
         tokio::spawn(reload::on_hangup(certificates, overrides));
         let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
@@ -128,6 +132,14 @@ pub fn run(server: Server, overrides: Overrides) -> Result<(), ServerError> {
             _ = terminate.recv() => info!("SIGTERM: stopping"),
             _ = interrupt.recv() => info!("SIGINT: stopping"),
         }
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+            info!("second signal: closing the ports now");
+            notice.end();
+        });
         Stop::Gently
     })
 }
@@ -228,12 +240,17 @@ impl Server {
         for at in home.first_shards as usize..nodes.len() {
             nodes[at].added_to = added_shards::Host::of(&nodes[0]);
         }
-        Ok(Self { nodes, certificates, _home: home.lock })
+        Ok(Self { nodes, certificates, notice: StopNotice::default(), _home: home.lock })
     }
 
     /// Where its first node listens.
     pub fn addresses(&self) -> Addresses {
         self.nodes[0].addresses
+    }
+
+    /// Returns a handle for the time between the announcement of a stop and the closing of the ports.
+    pub fn stop_notice(&self) -> StopNotice {
+        self.notice.clone()
     }
 
     /// Serves on a thread of its own.
@@ -251,7 +268,7 @@ impl Server {
     /// node ends, all nodes stop.
     pub fn serve(self, stop: impl Future<Output = Stop>) -> Result<(), ServerError> {
         let shards = Shards::new(self.nodes.iter().map(ShardServer::id).collect());
-        let stopping = Stopping::new();
+        let stopping = Stopping::new(self.notice);
         let ended = std::thread::scope(|scope| {
             // If anything fails here, the running nodes must not wait forever.
             let guard = StopGuard(&stopping);

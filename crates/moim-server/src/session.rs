@@ -142,6 +142,9 @@ pub(super) async fn serve(
     let _present = session.shard.enter(shard);
     session.start_chores();
     spawn_local(chores::pass_time(session.handle.clone(), Arc::clone(&session.engine), passed));
+    spawn_local(
+        session.stopping.notice.clone().follow(session.handle.clone(), Rc::clone(&clients.server)),
+    );
     session.note_others(notes.clone());
     let ended = tokio::select! {
         how = &mut stop => {
@@ -427,12 +430,15 @@ impl NodeSession {
         ));
     }
 
-    /// Parts from clients, then from peers.
+    /// Announces the stop, disconnects the clients, and then leaves the peers.
     async fn part(&self, clients: &mut Clients) {
+        let limit = Duration::from_millis(self.config.node.stop_notice_ms.into());
+        let notice = &self.stopping.notice;
+        let quiet_time = notice.run(limit, self.shard.count(), &self.handle, &clients.server).await;
         self.close_doors(clients);
         // Stop the other shards only now, when no more clients can be handed over to them.
         self.stopping.tell(Stop::Gently);
-        self.let_go(clients, Duration::MAX).await;
+        self.let_go(clients, Duration::MAX, quiet_time).await;
         self.finish(clients).await;
     }
 
@@ -444,7 +450,7 @@ impl NodeSession {
         is_useless: bool,
     ) -> Result<(), ServerError> {
         self.close_doors(clients);
-        self.let_go(clients, LEFT_LINGER_MAX).await;
+        self.let_go(clients, LEFT_LINGER_MAX, Duration::ZERO).await;
         let ended = tokio::select! {
             () = self.hand_over() => self.judge_directory(is_useless),
             _ = stop => Ok(()),
@@ -462,9 +468,12 @@ impl NodeSession {
     }
 
     /// Disconnects the clients. `linger_max` caps the configured wait for idle ones.
-    async fn let_go(&self, clients: &mut Clients, linger_max: Duration) {
+    /// `quiet_time` is how long `/readyz` has already failed without any client arriving.
+    async fn let_go(&self, clients: &mut Clients, linger_max: Duration, quiet_time: Duration) {
         let linger = Duration::from_millis(self.config.node.stop_linger_ms.into());
-        clients.part(linger.min(linger_max), self.handle.shared().readiness.is_asked()).await;
+        let is_probed = self.handle.shared().readiness.is_asked();
+        let probe_time = if is_probed { linger.saturating_sub(quiet_time) } else { Duration::ZERO };
+        clients.part(linger.min(linger_max), probe_time).await;
     }
 
     /// How many copies this node keeps for others. After a start they are read first.

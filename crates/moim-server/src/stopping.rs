@@ -5,10 +5,13 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use super::notice::StopNotice;
+
 /// How a server stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// Disconnects clients within `node.stop_linger_ms`, and gives running requests `node.stop_timeout_ms` to finish.
+    /// Serves for up to `node.stop_notice_ms`, disconnects clients within `node.stop_linger_ms`,
+    /// and gives running requests `node.stop_timeout_ms` to finish.
     Gently,
     /// Stops at once, as if the process had been killed, but syncs the committed batches.
     AtOnce,
@@ -16,16 +19,20 @@ pub enum Stop {
 
 /// The stop signal that all nodes of a server share.
 #[derive(Clone, Debug)]
-pub(super) struct Stopping(Arc<watch::Sender<Option<Stop>>>);
+pub(super) struct Stopping {
+    signal: Arc<watch::Sender<Option<Stop>>>,
+    pub(super) notice: StopNotice,
+}
 
 impl Stopping {
-    pub(super) fn new() -> Self {
-        Self(Arc::new(watch::channel(None).0))
+    pub(super) fn new(notice: StopNotice) -> Self {
+        Self { signal: Arc::new(watch::channel(None).0), notice }
     }
 
-    /// Tells all nodes to stop. Only the first call has an effect.
+    /// Tells all nodes to stop without further notice. Only the first call has an effect.
     pub(super) fn tell(&self, how: Stop) {
-        self.0.send_if_modified(|told| {
+        self.notice.end();
+        self.signal.send_if_modified(|told| {
             let first = told.is_none();
             told.get_or_insert(how);
             first
@@ -34,7 +41,7 @@ impl Stopping {
 
     /// Waits for the stop signal.
     pub(super) async fn told(self) -> Stop {
-        let mut heard = self.0.subscribe();
+        let mut heard = self.signal.subscribe();
         loop {
             let told = *heard.borrow_and_update();
             match told {

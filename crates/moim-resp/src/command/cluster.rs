@@ -2,13 +2,14 @@
 
 use std::rc::Rc;
 
+use moim_commands::EncodedReply;
 use moim_core::NodeId;
 use moim_core::ring::{Partition, SLOTS, Slot};
 use moim_protocol::membership::MemberInfo;
 use moim_router::failure;
 use moim_router::keyspace::{Walk, keys_of_slot};
 
-use super::super::encode::Reply;
+use super::super::encode::{Protocol, Reply};
 use super::super::node::ServerNode;
 use super::super::redis_server::RedisServer;
 use super::super::topology::{SlotTable, host_and_port, is_name};
@@ -57,9 +58,7 @@ fn leads(table: &SlotTable) -> Vec<Lead> {
 
 /// The partitions this node leads; none before there is a ring.
 pub(crate) fn led_partitions(server: &RedisServer) -> Option<Vec<Partition>> {
-    let table = server.slot_table()?;
-    let led = table.leaders().filter(|(_, leader)| *leader == table.own());
-    Some(led.map(|(partition, _)| partition).collect())
+    Some(server.slot_table()?.own_partitions().collect())
 }
 
 /// The same error for a request for the slot table. Cluster clients know Redis's code for it, and
@@ -108,7 +107,10 @@ pub(super) fn slots(call: &Call<'_>) -> Decided {
         let (first, last) = (i64::from(lead.first), i64::from(lead.last));
         Reply::Array(vec![Reply::Integer(first), Reply::Integer(last), Reply::Array(node)])
     };
-    Ok(Route::Done(Reply::Array(leads(&table).iter().map(row).collect())))
+    let reply = table.slots_reply.get_or_init(|| {
+        EncodedReply::of(&Reply::Array(leads(&table).iter().map(row).collect()), Protocol::Resp2)
+    });
+    Ok(Route::Done(Reply::Encoded(reply.clone())))
 }
 
 /// The members of the table, and the slots each leads.
@@ -123,7 +125,6 @@ fn led_by(table: &SlotTable) -> Vec<(MemberInfo, Vec<(u16, u16)>)> {
 
 pub(super) fn shards(call: &Call<'_>) -> Decided {
     let table = table(call)?;
-    let members = led_by(&table);
     let shard = |(info, slots): (MemberInfo, Vec<(u16, u16)>)| {
         let (host, port) = host_and_port(&info.cluster_address);
         let slots = slots.into_iter().flat_map(|(first, last)| [first, last]);
@@ -144,7 +145,11 @@ pub(super) fn shards(call: &Call<'_>) -> Decided {
             ("nodes", Reply::Array(vec![Reply::Map(node)])),
         ])
     };
-    Ok(Route::Done(Reply::Array(members.into_iter().map(shard).collect())))
+    let protocol = call.connection.protocol();
+    let reply = table.shards_replies[usize::from(protocol == Protocol::Resp3)].get_or_init(|| {
+        EncodedReply::of(&Reply::Array(led_by(&table).into_iter().map(shard).collect()), protocol)
+    });
+    Ok(Route::Done(Reply::Encoded(reply.clone())))
 }
 
 pub(super) fn nodes(call: &Call<'_>) -> Decided {

@@ -23,6 +23,7 @@ pub(crate) fn run_for_peer(server: &RedisServer, arguments: Arguments<'_>) -> Re
         "client|unblock" => client::unblock_here(server, arguments),
         "client|pause" => pause::pause_here(server, arguments, None),
         "client|unpause" => Ok(pause::unpause_here(server)),
+        "cluster|replicas" => Ok(server.confirm_departure(arguments)),
         "config|set" => config::set_here(server, arguments),
         "config|resetstat" => Ok(config::resetstat_here(server)),
         "script|flush" => Ok(scripting::flush_here(server)),

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use moim_protocol::membership::MemberInfo;
 use moim_protocol::pubsub::{Audience, Publication};
-use moim_protocol::status::{MemberState, Outage};
+use moim_protocol::status::Outage;
 use moim_router::failure;
 
 use super::super::arguments::{Arguments, OwnedArguments};
@@ -25,6 +25,9 @@ use super::{Call, Command, Decided, Route};
 
 /// The channel on which a Sentinel announces a new master.
 const SWITCH_CHANNEL: &str = "+switch-master";
+
+/// The channel on which a Sentinel reports a failed master. node-redis listens only here.
+const DOWN_CHANNEL: &str = "+sdown";
 
 /// A node announces switches for this many names that clients have asked about, besides the configured ones.
 const NAMES_MAX: usize = 64;
@@ -60,6 +63,8 @@ pub(crate) struct Sentinel {
     asked_names: RefCell<VecDeque<String>>,
     /// The candidates at the last check.
     announced: RefCell<Candidates>,
+    /// The master that each subscriber was last told to use, by connection id.
+    announced_masters: RefCell<BTreeMap<u64, String>>,
     /// The clients that Sentinels have just sent to this server.
     referrals: RefCell<Referrals>,
 }
@@ -77,20 +82,14 @@ impl Candidates {
         let (local, own) = (&server.node, server.node.own());
         let outage = local.outage();
         let is_guess = server.is_cut_off();
-        let is_healthy = |info: &MemberInfo| match info.member.node {
-            node if node == own.member.node => {
-                let is_stopping = server.ends_after_replies() || server.is_draining();
-                outage.is_none() && local.admission().is_ok() && !is_stopping
-            }
-            node => local.agreed(node) != MemberState::Stopping,
-        };
-        let answers = |node| local.is_up(node) && !local.is_stuck(node);
         let mut members = members(server);
         members.retain(|it| match it.member.node {
             node if is_guess && node == own.member.node => false,
             // During a brief silence, a server that was already down is no better than this one.
-            node if is_guess => !answers(node) && (outage.is_some() || local.is_up(node)),
-            node => answers(node) && is_healthy(it),
+            node if is_guess => {
+                !server.is_responsive(node) && (outage.is_some() || local.is_up(node))
+            }
+            node => server.is_healthy(node),
         });
         if members.iter().any(|info| info.member.dc == own.member.dc) {
             members.retain(|info| info.member.dc == own.member.dc);
@@ -310,7 +309,10 @@ impl RedisServer {
         referrals.expire(Instant::now());
     }
 
-    /// Tells each subscriber of [`SWITCH_CHANNEL`] on this node if its master has changed since the last call.
+    /// Tells each subscriber on this node if its master has failed since the last call.
+    ///
+    /// A server's return is not announced. go-redis would close its busy connections to a healthy
+    /// server, and repeat their commands.
     pub(crate) fn announce_new_masters(&self) {
         let new = Candidates::of(self);
         let mut old = self.sentinel.announced.borrow_mut();
@@ -319,33 +321,47 @@ impl RedisServer {
         }
         let asked = self.sentinel.asked_names.borrow();
         let names: BTreeSet<&String> = asked.iter().chain(&self.settings.sentinel_names).collect();
-        let mut message =
-            Publication { is_sharded: false, channel: SWITCH_CHANNEL.into(), payload: "".into() };
-        let mut audiences = self.node.subscriptions_mut(|all| all.audiences(&message, &mut 0));
-        // Without Sentinel clients, a subscriber of `*` expects only its application's messages.
-        audiences.retain(|audience| audience.pattern.is_none() || !asked.is_empty());
-        for Audience { pattern, subscribers } in audiences {
-            for id in subscribers {
-                let Some(client) = self.connection(id.0).map(|it| it.peer.ip()) else { continue };
-                let Some((from, to)) = old.master_for(client).zip(new.master_for(client)) else {
-                    continue;
-                };
-                if from == to {
-                    continue;
-                }
-                let [from, to] = [from, to].map(host_and_port);
-                for name in &names {
-                    message.payload =
-                        format!("{name} {} {} {} {}", from.0, from.1, to.0, to.1).into();
-                    self.deliver(
-                        &message,
-                        vec![Audience { pattern: pattern.clone(), subscribers: vec![id] }],
-                    );
+        let mut masters = self.sentinel.announced_masters.borrow_mut();
+        masters.retain(|id, _| self.connection(*id).is_some());
+        let switch_of = |id: u64| {
+            let client = self.connection(id)?.peer.ip();
+            // The client still uses the announced master, unless it has asked again.
+            let possible = [masters.get(&id).map(String::as_str), old.master_for(client)];
+            let failed = possible.into_iter().flatten().find(|it| !new.addresses.contains(*it));
+            failed.zip(new.master_for(client))
+        };
+        let mut switched = Vec::new();
+        for channel in [DOWN_CHANNEL, SWITCH_CHANNEL] {
+            let mut message =
+                Publication { is_sharded: false, channel: channel.into(), payload: "".into() };
+            let mut audiences = self.node.subscriptions_mut(|all| all.audiences(&message, &mut 0));
+            // Without Sentinel clients, a subscriber of `*` expects only its application's messages.
+            audiences.retain(|audience| audience.pattern.is_none() || !asked.is_empty());
+            for Audience { pattern, subscribers } in audiences {
+                for id in subscribers {
+                    let Some((from, to)) = switch_of(id.0) else { continue };
+                    switched.push((id.0, to.to_owned()));
+                    for name in &names {
+                        message.payload = announcement(channel, name, from, to).into();
+                        let audience = Audience { pattern: pattern.clone(), subscribers: vec![id] };
+                        self.deliver(&message, vec![audience]);
+                    }
                 }
             }
         }
+        masters.extend(switched);
         *old = new;
     }
+}
+
+/// The text that a Redis Sentinel publishes on this channel when it replaces a master.
+fn announcement(channel: &str, name: &str, from: &str, to: &str) -> String {
+    let (old_host, old_port) = host_and_port(from);
+    if channel == DOWN_CHANNEL {
+        return format!("master {name} {old_host} {old_port}");
+    }
+    let (host, port) = host_and_port(to);
+    format!("{name} {old_host} {old_port} {host} {port}")
 }
 
 #[cfg(test)]

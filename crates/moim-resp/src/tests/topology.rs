@@ -8,6 +8,7 @@ use moim_protocol::status::PeerState;
 use super::harness::{Client, Ports, on_loop};
 use super::staged::StagedNode;
 use crate::RespSettings;
+use crate::node::ServerHost as _;
 use crate::redirect::SLOTS_PER_CHANGE;
 
 const MOVED: &str = "-MOVED 15495 127.0.0.1:7103";
@@ -111,5 +112,73 @@ fn a_slot_that_this_node_has_led_since_is_not_sent_back_to_a_node_with_an_older_
         // Node 3 is silent, so it may not have the table that names it again.
         staged.set_peer(3, PeerState::Silent);
         assert_eq!(client.ask(&["GET a"]).await, ["nil"]);
+    });
+}
+
+#[test]
+fn the_sentinel_and_the_slot_table_drop_a_silent_node_together() {
+    on_loop(async {
+        let (staged, _ports, mut client) = after_a_change().await;
+        for (state, nodes) in [(PeerState::Silent, 2), (PeerState::Up, 3)] {
+            staged.set_peer(3, state);
+            let replies = client.ask(&["SENTINEL CKQUORUM name", "CLUSTER SLOTS"]).await;
+            assert_eq!(replies[0], format!("+OK {nodes} usable Sentinels"));
+            assert_eq!(replies[1].contains(":7103 \""), nodes == 3);
+        }
+    });
+}
+
+#[test]
+fn a_stopping_node_redirects_its_own_slots_only_after_its_peers_know() {
+    on_loop(async {
+        let (staged, ports, mut client) = after_a_change().await;
+        staged.handle().shared().is_stop_announced.set(true);
+        let tables = client.ask(&["CLUSTER SLOTS", "CLUSTER NODES"]).await;
+        assert!(!tables[0].contains(":7101") && tables[1].contains("myself"));
+        assert_eq!(client.say(b"INCR b\r\nINCR", 1).await, [":1"]);
+        ports.server.announce_stop().await;
+        assert_eq!(client.say(b" b\r\n", 1).await, [":2"], "a pipeline is not divided");
+        assert_eq!(redirections(&mut client).await.len(), 100);
+        assert_eq!(client.ask(&["DBSIZE"]).await, [":1"], "an older table still finds all keys");
+        staged.set_peer(2, PeerState::Unreachable);
+        staged.set_peer(3, PeerState::Unreachable);
+        assert!(redirections(&mut client).await.is_empty());
+    });
+}
+
+#[test]
+fn a_stopping_node_serves_the_pipelines_of_libraries_that_cannot_follow() {
+    on_loop(async {
+        let (_staged, ports, mut client) = after_a_change().await;
+        assert_eq!(client.ask(&["CLIENT SETINFO LIB-NAME ioredis"]).await, ["+OK"]);
+        ports.server.announce_stop().await;
+        assert_eq!(client.ask(&["PING", "INCR a"]).await, ["+PONG", ":1"]);
+        assert_eq!(client.ask(&["INCR a"]).await, [MOVED]);
+        assert_eq!(client.ask(&["INCR a", "INCR a"]).await, [MOVED; 2], "the order is kept");
+    });
+}
+
+#[test]
+fn subscribers_hear_of_each_failed_master_but_not_of_a_return() {
+    on_loop(async {
+        let staged = StagedNode::start().await;
+        let ports = Ports::of_staged(&staged, RespSettings::default()).await;
+        // Only the two peers can be masters.
+        ports.server.announce_stop().await;
+        let mut client = Client::connect(ports.plain).await;
+        let master = client.ask(&["SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"]).await;
+        let [first, second] = if master[0].contains("7002") { [2, 3] } else { [3, 2] };
+        client.ask(&["SUBSCRIBE +sdown", "SUBSCRIBE +switch-master"]).await;
+        for (from, to) in [(first, second), (second, first)] {
+            for state in [PeerState::Unreachable, PeerState::Up] {
+                staged.set_peer(from, state);
+                ports.server.look_at_peers();
+            }
+            let messages = client.say(b"", 2).await;
+            let old = format!("mymaster 127.0.0.1 700{from}");
+            assert!(messages[0].contains(&format!("master {old}")), "{messages:?}");
+            assert!(messages[1].contains(&format!("{old} 127.0.0.1 700{to}")), "{messages:?}");
+            assert!(client.ask(&["PING"]).await[0].contains("pong"));
+        }
     });
 }

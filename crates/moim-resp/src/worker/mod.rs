@@ -376,6 +376,11 @@ impl Worker {
         if let Some(keys) = keys {
             self.connection.flow.borrow_mut().set_keys(number, keys);
         }
+        if self.connection.server.redirects_own_slots.get()
+            && !self.parser.is_last(&self.input[self.begin..])
+        {
+            self.connection.redirects.borrow_mut().note_pipeline();
+        }
         let route = command::execute(&self.connection, number, found, arguments);
         self.finish_command(number, load, route)
     }

@@ -394,8 +394,12 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(node.scrub_bytes_per_second, "How fast a scrub reads keys and values. 0 means no limit."),
     key!(
+        node.stop_notice_ms,
+        "How long a stopping server fails /readyz and keeps serving, before it closes its ports. Choose more than your load balancer needs to notice. The wait ends early without clients, without another server, or after a second signal."
+    ),
+    key!(
         node.stop_linger_ms,
-        "How long a stopping node waits before it disconnects idle Redis clients. Active clients are disconnected after a reply. /readyz fails during this time, so behind a load balancer choose more than the interval between its health checks."
+        "How long a stopping node keeps idle Redis clients connected after it has closed its ports. Active clients are disconnected after a reply."
     ),
     key!(node.stop_timeout_ms, "How long a stopping node waits for requests in progress."),
     key!(

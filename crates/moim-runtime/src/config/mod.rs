@@ -168,6 +168,7 @@ pub struct NodeConfig {
     pub log_level: String,
     pub scrub_interval_ms: u64,
     pub scrub_bytes_per_second: u64,
+    pub stop_notice_ms: u32,
     pub stop_linger_ms: u32,
     pub stop_timeout_ms: u32,
     pub far_delay_ms: u32,
@@ -263,6 +264,8 @@ impl Default for NodeConfig {
             log_level: String::new(),
             scrub_interval_ms: 7 * 24 * 3_600_000,
             scrub_bytes_per_second: 8 << 20,
+            // HAProxy's default checks need six seconds, and Lettuce reloads at most every five.
+            stop_notice_ms: 6_500,
             stop_linger_ms: 1_000,
             stop_timeout_ms: 10_000,
             far_delay_ms: 0,

@@ -42,6 +42,7 @@ impl Cluster {
             config.add_namespace("carts:conflict=siblings").unwrap();
             config.node.engine = EngineKind::Memory;
             config.node.options.disk_used_percent_max = 100;
+            config.node.stop_notice_ms = 200;
             config.node.data_dir = directory.path().join(number.to_string());
             for listen in [
                 &mut config.node.listen_redis,

@@ -1,5 +1,8 @@
 //! Tests of a healthy cluster, and of a cluster with one node down.
 
+use std::io::Write as _;
+use std::net::TcpStream;
+
 use crate::cluster::{Cluster, until};
 
 #[test]
@@ -111,4 +114,21 @@ fn without_a_quorum_nothing_is_acknowledged() {
     until("there is a quorum again", || cluster.call(0, "PUT", "/v1/kv/0/k", b"x").status == 204);
     cluster.until_ready(1);
     assert_eq!(cluster.get(1, "k").as_deref(), Some("x"));
+}
+
+#[test]
+fn three_servers_have_one_range_of_slots_each() {
+    let cluster = Cluster::start(3);
+    let table = |server| {
+        let mut client = TcpStream::connect(cluster.addresses(server).cluster).unwrap();
+        client.write_all(b"CLUSTER SLOTS\r\nQUIT\r\n").unwrap();
+        std::io::read_to_string(client).unwrap()
+    };
+    until("all servers have the same small table", || {
+        let first = table(0);
+        first.starts_with("*3\r\n")
+            && first.len() <= 2_000
+            && table(1) == first
+            && table(2) == first
+    });
 }

@@ -171,8 +171,10 @@ impl Arguments {
             }
             let ended = moim_server::start(load(&overrides)?).and_then(|server| {
                 context.is_open.store(true, Ordering::SeqCst);
+                let notice = server.stop_notice();
                 server.serve(async {
                     modes.changed().await.ok();
+                    notice.expect_clients(termination::ENDPOINTS_WAIT);
                     Stop::Gently
                 })
             });

@@ -18,8 +18,8 @@ use super::{Context, Mode, RETRY_INTERVAL, WarningLog, post, restart};
 /// How long a terminating server waits for the first answer of the Kubernetes API.
 const API_WAIT: Duration = Duration::from_mins(2);
 
-/// How long the server still accepts connections, while Kubernetes removes the pod from its Services.
-const ENDPOINTS_WAIT: Duration = Duration::from_secs(3);
+/// How long new clients may arrive, while Kubernetes removes the pod from its Services.
+pub(super) const ENDPOINTS_WAIT: Duration = Duration::from_secs(3);
 
 /// Installs the signal handlers, and starts the thread that waits for a signal.
 pub(super) fn start(context: Arc<Context>) -> Result<(), Trouble> {
@@ -48,7 +48,6 @@ pub(super) fn start(context: Arc<Context>) -> Result<(), Trouble> {
             // Opening the data can take hours, and is safe to interrupt.
             std::process::exit(Ending::Done as i32);
         }
-        sleep(ENDPOINTS_WAIT);
         context.mode.send_replace(Mode::Stop);
     });
     Ok(())
