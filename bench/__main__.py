@@ -13,7 +13,8 @@ about 10 %, while throughput can vary by a factor of two.
     make bench ARGS="--sweep connections,sizes"    these sweeps as well
     make bench ARGS="--document"                   write the figures into docs/performance.md
     make bench ARGS="--beside PROGRAM"             instead: beside another program of Moim, such as the last release
-    make bench ARGS="--failures"                   instead: one server fails, beside Valkey and Cassandra: 15 minutes, as root
+    make bench ARGS="--failures"                   instead: one server fails, beside Valkey and Cassandra: 20 minutes, as root
+    make bench ARGS="--failures --libraries"       only its 18 Redis clients, through restarts and failures: three minutes
     make bench ARGS="--regions"                    instead: sessions in two data centres: five minutes
     make bench ARGS="--ycsb"                       instead: YCSB beside Cassandra, Kvrocks and Valkey: 15 minutes
     make bench ARGS="--sessions"                   instead: disk writes of sessions, and a check of `moim plan`: five minutes

@@ -57,8 +57,8 @@ def provide_npm_packages(packages: list[str]) -> str:
     return os.path.join(prefix, "node_modules")
 
 
-def provide_python_package(requirement: str) -> None:
-    """Makes exactly this version of a PyPI package importable."""
+def provide_python_package(requirement: str) -> str:
+    """Makes exactly this version of a PyPI package importable, and returns its directory."""
     directory = os.path.join(DIRECTORY, f"python-{sys.version_info.major}.{sys.version_info.minor}-{requirement}")
     stamp = os.path.join(directory, "installed")
     if not os.path.exists(stamp):
@@ -67,3 +67,4 @@ def provide_python_package(requirement: str) -> None:
         open(stamp, "w").close()
     if directory not in sys.path:
         sys.path.insert(0, directory)
+    return directory

@@ -1,6 +1,8 @@
 """Fails one server of each store under load, and counts lost writes, repeated increments, errors and waits.
 
-The run takes about 15 minutes. It needs root, because each server and client gets a network namespace.
+It also runs 18 clients of six Redis libraries against Moim. `--libraries` runs only those, in three minutes.
+
+The whole run takes about 20 minutes. It needs root, because each server and client gets a network namespace.
 Each result is saved at once. Runs of one binary share their results, so you can measure one store at a time.
 Use `make bench PROFILE=dist` for those runs if `--document` is to publish them.
 """
@@ -19,6 +21,7 @@ from results import Results
 
 from failures import cassandra_store, moim_store, network, output, trial, valkey_stores
 from failures.faults import FAULTS
+from failures.libraries import trials as libraries
 from failures.store import Store
 from failures.worker import CLIENTS
 
@@ -81,15 +84,10 @@ def write_document(results: Results) -> None:
     document.write_section(saved_run.PAGE, MARKERS, f"{picture}\n\n{output.table(trials)}\n{method}")
 
 
-def main(arguments: list[str]) -> None:
-    parser = saved_run.parser("failures", __doc__)
-    parser.add_argument("--stores", nargs="+", choices=STORES, default=STORES, help="measure only these stores")
-    parser.add_argument("--faults", nargs="+", choices=FAULTS, default=FAULTS, help="measure only these faults")
-    options = parser.parse_args(arguments)
-    results = saved_run.results("failures", options)
+def compare_stores(options: argparse.Namespace, results: Results) -> None:
     saved = {} if options.fresh else latest(results)
-    missing = {store: faults for store in options.stores
-               if (faults := [it for it in FAULTS if it in options.faults and (store, it) not in saved])}
+    missing = {store: faults for store in options.stores or STORES
+               if (faults := [it for it in FAULTS if it in (options.faults or FAULTS) and (store, it) not in saved])}
     if missing:
         measure(missing, options, results)
     trials = list(latest(results).values())
@@ -98,3 +96,22 @@ def main(arguments: list[str]) -> None:
     print(f"{output.table(trials)}\nThe plot is in {picture}.")
     if options.document:
         write_document(results)
+
+
+def main(arguments: list[str]) -> None:
+    parser = saved_run.parser("failures", __doc__)
+    parser.add_argument("--stores", nargs="+", choices=STORES, help="measure only these stores")
+    parser.add_argument("--faults", nargs="+", choices=FAULTS, help="measure only these faults of the stores")
+    parser.add_argument("--libraries", nargs="*", choices=libraries.TRIALS,
+                        help="measure only the Redis libraries, in these trials or in all")
+    options = parser.parse_args(arguments)
+    results = saved_run.results("failures", options)
+    selects_stores = options.stores or options.faults
+    # The libraries come first, because the stores' network has no route to the package registries.
+    if options.libraries is not None or not selects_stores:
+        libraries.measure(options.libraries or list(libraries.TRIALS), options, results)
+        print(libraries.table(results))
+        if options.document:
+            libraries.write_document(results)
+    if options.libraries is None or selects_stores:
+        compare_stores(options, results)

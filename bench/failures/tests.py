@@ -6,6 +6,7 @@ from xml.etree import ElementTree
 
 from failures import accounting, output, trial, worker
 from failures.accounting import DIGITS, Request, amount
+from failures.libraries import history as library_history
 
 
 def request(sent_to: str, applied: int = 1, error: str | None = None, seconds: float = 0.01) -> Request:
@@ -48,6 +49,14 @@ class FailureAccounting(unittest.TestCase):
 
     def test_a_speculative_attempt_does_not_change_the_server_of_a_client(self) -> None:
         self.assertEqual(accounting.server_at([request("a"), request("ab")], 3), "a")
+
+    def test_the_output_of_a_library_shows_errors_losses_and_repeats(self) -> None:
+        lines = ["sent c 0 5", *(f"sent c {number} 10" for number in range(1, 5)), "a warning of the library",
+                 "ended c 0 11 too early", "ended c 1 12 ", "ended c 2 13 ", "ended c 3 14 timed out", "ended c 4 1"]
+        requests = library_history.parse("\n".join(lines), 10, 20)["c"]
+        self.assertEqual(library_history.figures(requests, [0, 0, 1, 1], 50),
+                         {"sent": 4, "failed": 2, "errors": {"timed out": 1, "no reply": 1}, "lost": 1, "repeated": 1,
+                          "wait_ms": 40})
 
     def test_a_stale_read_fails(self) -> None:
         load = worker.Load(mock.Mock(read=lambda _: None), 0)
