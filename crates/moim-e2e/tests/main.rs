@@ -4,6 +4,7 @@ mod abandoned_requests;
 mod across_slots;
 mod applications;
 mod backup;
+mod bad_block;
 mod bad_input;
 mod blocking_pops;
 mod caching;

@@ -19,7 +19,7 @@ use super::error::ServerError;
 use super::home::Home;
 use super::run_marker::{self, LastRun};
 use super::space::Space;
-use super::{salvage, settings, upgrade};
+use super::{salvage, scrub, settings, upgrade};
 
 /// A compaction needs room for up to one table of each of its inputs, and a flush for up to two and a half memory
 /// tables. Both must fit into the tenth of the disk that stays free, so they are smaller on disks below 16 GiB.
@@ -110,7 +110,11 @@ pub(super) fn renew(
 ) -> Result<Arc<dyn Engine>, ServerError> {
     let sizes = (&tables(&config.node), options(&config.node)?);
     let namespaces = settings::load(config)?.namespaces;
-    salvage::replace(directory, sizes, &namespaces, what, ending, may_be_filled(config))?;
+    let has_read_all =
+        salvage::replace(directory, sizes, &namespaces, what, ending, may_be_filled(config))?;
+    if !has_read_all && config.node.scrub_interval_ms > 0 {
+        scrub::request(directory.path());
+    }
     open_on_disk(config, directory, passed)
 }
 

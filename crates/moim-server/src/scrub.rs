@@ -41,11 +41,36 @@ const SAVE_INTERVAL: Duration = Duration::from_mins(1);
 const RETRIES: u32 = 5;
 
 /// The content of [`FILE`].
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Saved {
     scrub: Scrub,
     /// The index of the family that is being read, and its next key.
     position: (usize, Vec<u8>),
+}
+
+impl Saved {
+    /// An unreadable file only makes the next scrub begin earlier.
+    fn read(directory: &Path) -> Self {
+        let file = fs::read(directory.join(FILE)).unwrap_or_default();
+        serde_json::from_slice(&file).unwrap_or_default()
+    }
+
+    fn write(&self, directory: &Path) {
+        let text = serde_json::to_string(self).expect("the state has only numbers and text");
+        if let Err(error) = directory::write(directory, FILE, &text) {
+            warn!("failed to save the position of the scrub: {error}");
+        }
+    }
+}
+
+/// Makes the node begin a scrub when it starts, unless it has an unfinished one.
+pub(super) fn request(directory: &Path) {
+    let mut saved = Saved::read(directory);
+    if !saved.scrub.running {
+        saved.scrub.running = true;
+        saved.scrub.read_bytes = 0;
+        saved.write(directory);
+    }
 }
 
 pub(super) struct Scrubber {
@@ -58,7 +83,7 @@ pub(super) struct Scrubber {
 }
 
 impl Scrubber {
-    /// Loads the saved state. An unreadable file only makes the next scrub begin earlier.
+    /// Loads the saved state.
     pub(super) fn new(
         handle: NodeHandle,
         engine: Arc<dyn Engine>,
@@ -66,8 +91,7 @@ impl Scrubber {
         space: SpaceReading,
         directory: PathBuf,
     ) -> Self {
-        let file = fs::read(directory.join(FILE)).unwrap_or_default();
-        let saved = serde_json::from_slice(&file).unwrap_or_default();
+        let saved = Saved::read(&directory);
         let scrubber = Self { handle, engine, faults, space, directory, saved };
         scrubber.publish(None);
         scrubber
@@ -163,11 +187,9 @@ impl Scrubber {
     }
 
     async fn save(&self) {
-        let text = serde_json::to_string(&self.saved).expect("the state has only numbers and text");
-        let path = self.directory.clone();
-        if let Ok(Err(error)) = spawn_blocking(move || directory::write(&path, FILE, &text)).await {
-            warn!("failed to save the position of the scrub: {error}");
-        }
+        let saved = self.saved.clone();
+        let directory = self.directory.clone();
+        drop(spawn_blocking(move || saved.write(&directory)).await);
     }
 }
 

@@ -32,6 +32,11 @@ const FINDINGS_MAX: usize = 20;
 
 /// The caller's knowledge of the stored data, and its view of the progress.
 pub trait Owner {
+    /// Whether the blocks of this table must be checked. Other tables are only opened.
+    fn suspects(&self, _table: u64) -> bool {
+        true
+    }
+
     /// Returns the family of an entry. Only the manifest records that for a table.
     fn family_of(&self, key: &Bytes, value: &Bytes) -> Family;
 
@@ -54,7 +59,7 @@ pub trait Owner {
         engine: &dyn Engine,
     ) -> Result<(), StorageError>;
 
-    /// Called after each table and each batch, with the number of bytes that were read for it.
+    /// Called for each table and each batch that is read, with its number of bytes.
     fn progress(&mut self, bytes: u64);
 }
 
@@ -145,6 +150,15 @@ pub enum Ending {
 pub fn check_log_tail(directory: &Path, ending: Ending) -> Result<(), StorageError> {
     let directory = directory.join(LOG_DIRECTORY);
     if is_dir(&directory) { log::check_tail(&DiskFiles::open(&directory)?, ending) } else { Ok(()) }
+}
+
+/// Returns the number of the table that the text of a [`StorageError::Corruption`] names.
+pub fn table_named_in(error: &str) -> Option<u64> {
+    let number = match error.rsplit_once(".table") {
+        Some((path, _)) => path.rsplit(['/', ' ']).next()?,
+        None => error.split_once(", at ")?.0.rsplit_once("table ")?.1,
+    };
+    number.parse().ok()
 }
 
 /// Salvages the engine in `from` into the new directory `to`, and returns the new engine. Its data is durable.

@@ -134,7 +134,7 @@ impl Footprint {
         footprint
     }
 
-    pub(super) fn entries(&self) -> impl Iterator<Item = (Option<Slice>, Size)> {
+    pub fn entries(&self) -> impl Iterator<Item = (Option<Slice>, Size)> {
         self.0.iter().copied()
     }
 
@@ -155,7 +155,7 @@ impl Footprint {
         sum
     }
 
-    pub(super) fn add_all(&mut self, other: &Self) {
+    pub fn add_all(&mut self, other: &Self) {
         for (slice, size) in other.entries() {
             self.add(slice, size);
         }
@@ -169,7 +169,7 @@ impl Footprint {
     }
 
     /// The footprint once the slices up to this Unix millisecond have passed.
-    pub(super) fn after(mut self, passed_ms: u64) -> Self {
+    pub fn after(mut self, passed_ms: u64) -> Self {
         while let Some(at) =
             self.0.iter().position(|(slice, _)| slice.is_some_and(|it| it.has_passed(passed_ms)))
         {

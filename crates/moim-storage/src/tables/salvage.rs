@@ -44,8 +44,14 @@ pub(crate) fn salvage<F: Files>(
     for (family, level, listed) in listed.into_iter().rev() {
         let older = TablesView(Arc::new(version.clone()));
         let copy = TableCopy { to, family, number: listed.number, block_bytes, older, report };
-        let table = copy.make(from, listed.bytes)?.map(|table| TableRef::new(Arc::new(table)));
-        owner.progress(listed.bytes);
+        let trusted = if owner.suspects(listed.number) {
+            owner.progress(listed.bytes);
+            None
+        } else {
+            copy.link_unread(from, listed.bytes)?
+        };
+        let table = if trusted.is_some() { trusted } else { copy.make(from, listed.bytes)? };
+        let table = table.map(|table| TableRef::new(Arc::new(table)));
         let erased: Vec<_> = listed.erased.iter().map(|(from, to)| (from, to)).collect();
         let Some(table) = table.map(|it| it.without(&erased)).filter(|it| !it.is_gone()) else {
             continue;
@@ -114,6 +120,15 @@ impl<F: Files> Rewritten<F> {
 }
 
 impl<F: Files> TableCopy<'_, F> {
+    /// Links the table without reading its blocks. Returns `None` if it does not open.
+    fn link_unread(&self, from: &F, bytes: u64) -> Result<Option<Table<F>>, StorageError> {
+        if Table::open(from, self.number, bytes).is_err() {
+            return Ok(None);
+        }
+        from.link(&table::name(self.number), self.to)?;
+        Table::open(self.to, self.number, bytes).map(Some)
+    }
+
     /// Returns the copy, or `None` if no entry is left.
     fn make(mut self, from: &F, bytes: u64) -> Result<Option<Table<F>>, StorageError> {
         let name = table::name(self.number);

@@ -13,6 +13,8 @@
 //! | perhaps an eviction time | All partitions are refilled. |
 //! | a vote, a hint, or a record of unknown kind | The disk gets a new name and loses its votes. All partitions are refilled. |
 //!
+//! If only known ranges of data are lost, the repair reads only their partitions (`scope`).
+//!
 //! A large collection has no checksum over its rows. A copy with a missing and an outdated row would look complete, and
 //! a join would remove the missing element from the other owners. So the suspicion of a lost row is enough.
 //! `salvage_merge` restores an object that was set aside if the refill does not replace it. An
@@ -22,9 +24,11 @@
 //! No counter is reused. Epochs and ids of rows include a random number of the run. The node's peers raise its
 //! generation and its batch number, as after the loss of a whole disk.
 
+mod derived;
 mod only_copy;
 mod pass;
 mod replay;
+mod scope;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,13 +45,14 @@ use moim_storage::{Batch, Durability, Engine, Family, PageLimit, StorageError, W
 
 use self::pass::{Doubts, Pass};
 use self::replay::{Recorder, Replay};
+use self::scope::Scope;
 
 const PAGE: PageLimit = PageLimit { entries_max: 1_024, bytes_max: 1 << 20 };
 
 /// The result of [`Salvage::repair`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Repaired {
-    /// The objects that were kept, including tombstones.
+    /// The objects that were checked and kept, including tombstones.
     pub objects: u64,
     /// Whether the node has lost its votes, and refills all its partitions.
     pub has_lost_votes: bool,
@@ -64,10 +69,15 @@ pub struct Salvage<'a> {
     /// stub does not, so its rows can be checked against it.
     is_after_unknown_writes: bool,
     replay: Replay,
+    only_table: Option<u64>,
     progress: &'a mut dyn FnMut(u64),
 }
 
 impl Owner for Salvage<'_> {
+    fn suspects(&self, table: u64) -> bool {
+        self.only_table.is_none_or(|only| only == table)
+    }
+
     fn family_of(&self, key: &Bytes, value: &Bytes) -> Family {
         let is_object =
             keyspace::place_of(key).is_some() && StoredObject::decode(value.clone()).is_ok();
@@ -120,8 +130,15 @@ impl<'a> Salvage<'a> {
             doubtful_rows: BTreeSet::new(),
             is_after_unknown_writes: false,
             replay: Replay::default(),
+            only_table: None,
             progress,
         }
+    }
+
+    /// Looks for damaged blocks only in this table. `None` stands for all tables.
+    #[must_use]
+    pub fn suspecting(self, only_table: Option<u64>) -> Self {
+        Self { only_table, ..self }
     }
 
     /// Repairs an engine that has the losses of `report`. `disk` is a random number, which becomes the disk's new name
@@ -172,17 +189,28 @@ impl<'a> Salvage<'a> {
         let is_only_copy = &|key: &Bytes| is_only_copy(key) == Some(true);
         let doubts =
             Doubts { may_lack_rows: &may_lack_rows, is_only_copy, guessed: guessed.collect() };
-        let mut pass = Pass::new(engine, all_partitions().filter(is_lacking).collect(), doubts)?;
-        scan(engine, Family::Data, (Bytes::new(), keyspace::data_end()), |page| {
-            (self.progress)(page.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum());
-            pass.check_objects(page)
-        })?;
+        let lacking = all_partitions().filter(is_lacking).collect();
+        let scope = Scope::of(engine, report, &lacking)?;
+        let mut pass = Pass::new(engine, scope, lacking, doubts)?;
+        for range in pass.scope.objects() {
+            scan(engine, Family::Data, range, |page| {
+                let bytes = page.iter().map(|(key, value)| (key.len() + value.len()) as u64);
+                (self.progress)(bytes.sum());
+                pass.check_objects(page)
+            })?;
+        }
+        pass.write_sizes()?;
         pass.check_set_aside()?;
         pass.delete_orphaned_rows()?;
         pass.delete_orphaned_hints()?;
         let version = record.as_ref().map_or(0, |record| record.version);
         let mut batch =
             pass.meta_writes(version, &Recorder { replay: &self.replay, report, engine })?;
+        // An older value may lack the deadline row from which its expiry is announced.
+        if pass.scope.is_whole_disk() || record.as_ref().is_some_and(|it| !it.events.is_empty()) {
+            let key = Bytes::from_static(keyspace::DEADLINES_INCOMPLETE);
+            batch.push(Write::Put { family: Family::Trees, key, value: Bytes::new() });
+        }
         if has_lost_votes {
             let votes = StoredVotes { disk: disk.max(1), ..StoredVotes::default() };
             batch.push(put_meta(keyspace::META_VOTES, votes.encode()));
@@ -260,6 +288,10 @@ fn all_partitions() -> impl Iterator<Item = Partition> {
 fn is_lost(report: &Report, (from, to): &(Bytes, Bytes)) -> bool {
     let mut lost = report.lost_ranges.iter().filter(|lost| lost.family == Family::Data);
     lost.any(|lost| lost.first < to && lost.last.as_ref().is_none_or(|last| from <= last))
+}
+
+fn set_aside_range() -> (Bytes, Bytes) {
+    (keyspace::set_aside_key(&[]), keyspace::set_aside_key(&keyspace::data_end()))
 }
 
 fn put_meta(key: &'static [u8], value: Bytes) -> Write {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::object::paged::{FetchedRows, Miss, PageWrites, PagedVersion, Pager, Shape, Volume};
-use moim_core::object::{Collection, DamagedCopies, Header, Location, MergeProgress, Object};
+use moim_core::object::{Collection, DamagedCopies, Location, MergeProgress, Object};
 use moim_protocol::keyspace;
 use moim_protocol::stored::StoredObject;
 use moim_state::pages;
@@ -21,7 +21,7 @@ pub(super) fn keep_remains(
     key: &Bytes,
     stub: &Collection,
     shape: Shape,
-) -> Result<Option<Header>, StorageError> {
+) -> Result<Option<StoredObject>, StorageError> {
     let Some(old) = stub.location() else { return Ok(None) };
     let (family, (from, to)) = (Family::Data, keyspace::rows_of_stub(key, stub));
     // A salvage cannot issue an id. If it is interrupted, the next one derives the same id and deletes its rows here.
@@ -49,10 +49,10 @@ pub(super) fn keep_remains(
             write(engine, |writes| writes.extend(puts))?;
         }
     }
-    let StoredObject { header, encoded } = StoredObject::new(Object::Collection(stub));
-    let put = Write::Put { family, key: key.clone(), value: encoded };
+    let stored = StoredObject::new(Object::Collection(stub));
+    let put = Write::Put { family, key: key.clone(), value: stored.encoded.clone() };
     apply(vec![put, Write::DeleteRange { family, from, to }])?;
-    Ok(Some(header))
+    Ok(Some(stored))
 }
 
 /// Returns the elements that are left in the `old` rows. Those of a paged stub go to the volume with this prefix.

@@ -1,4 +1,4 @@
-//! The pass over all objects of a salvaged disk. It removes the objects that cannot be trusted, and computes the Merkle
+//! The pass over the objects of a salvaged disk. It removes the objects that cannot be trusted, and computes the Merkle
 //! trees from the others.
 
 use std::cell::RefCell;
@@ -8,18 +8,21 @@ use bytes::Bytes;
 use moim_core::maps::SlabMap;
 use moim_core::merkle::{Place, Trees};
 use moim_core::object::paged::{NAME_BYTES, Shape, is_intact};
-use moim_core::object::{Assembly, Collection, Header};
+use moim_core::object::{Assembly, Collection};
 use moim_core::ring::Partition;
 use moim_protocol::keyspace;
 use moim_protocol::keyspace::RefillTerms;
 use moim_protocol::stored::StoredObject;
 use moim_state::node_state::field_deadline_ms;
+use moim_state::store::Footprint;
 use moim_steps::consensus::salvage::{self as groups, Census};
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, StorageError, Write};
 
+use super::derived::{self, Cleared};
 use super::only_copy::keep_remains;
 use super::replay::Recorder;
-use super::{PAGE, refill_writes, scan};
+use super::scope::Scope;
+use super::{PAGE, refill_writes, scan, set_aside_range};
 
 /// Tells which objects cannot be trusted.
 pub(super) struct Doubts<'a> {
@@ -31,13 +34,16 @@ pub(super) struct Doubts<'a> {
     pub(super) guessed: BTreeSet<(Bytes, Bytes)>,
 }
 
-/// A pass over all objects.
+/// A pass over the objects of a scope.
 pub(super) struct Pass<'a> {
     engine: &'a dyn Engine,
     doubts: Doubts<'a>,
     /// The partitions that may have lost an object.
     lacking: BTreeSet<Partition>,
+    pub(super) scope: Scope,
     trees: Trees,
+    /// The sizes of the kept objects, unless the node will count them.
+    sizes: Option<SlabMap<Place, Footprint>>,
     /// The prefixes of the rows that the kept stubs name.
     named_rows: BTreeSet<Bytes>,
     groups: SlabMap<Place, Census>,
@@ -50,30 +56,23 @@ pub(super) struct Pass<'a> {
 }
 
 impl<'a> Pass<'a> {
-    /// Deletes the stored trees and sizes, and has the node rebuild the index of deadlines.
+    /// Deletes the stored trees and sizes of the scope.
     pub(super) fn new(
         engine: &'a dyn Engine,
+        scope: Scope,
         lacking: BTreeSet<Partition>,
         doubts: Doubts<'a>,
     ) -> Result<Self, StorageError> {
-        let family = Family::Trees;
-        let passed = engine.get(family, keyspace::TREES_PASSED)?;
-        let passed_ms =
-            passed.and_then(|it| it.first_chunk().copied()).map_or(0, u64::from_be_bytes);
-        let (from, to) = (Bytes::new(), Bytes::from_static(keyspace::DERIVED_END));
-        let mut batch = vec![Write::DeleteRange { family, from, to }];
-        batch.extend(keyspace::passed_writes(passed_ms));
-        let key = Bytes::from_static(keyspace::DEADLINES_INCOMPLETE);
-        batch.push(Write::Put { family, key, value: Bytes::new() });
-        engine.apply(&[batch], Durability::Written)?;
-        let (trees, named_rows, groups) = (Trees::new(passed_ms), BTreeSet::new(), SlabMap::new());
+        let Cleared { scope, passed_ms, keeps_sizes } = derived::clear(engine, scope)?;
         Ok(Self {
             engine,
             doubts,
             lacking,
-            trees,
-            named_rows,
-            groups,
+            scope,
+            trees: Trees::new(passed_ms),
+            sizes: keeps_sizes.then(SlabMap::new),
+            named_rows: BTreeSet::new(),
+            groups: SlabMap::new(),
             logged_stubs: SlabMap::new(),
             stubs_aside: SlabMap::new(),
             has_set_aside: false,
@@ -86,12 +85,16 @@ impl<'a> Pass<'a> {
         let mut batch = Batch::new();
         for (key, value) in page {
             let Some((place, hash, user_key)) = keyspace::place_of(&key) else { continue };
-            let Some(header) = self.usable(&key, value, place)? else {
+            let Some(stored) = self.usable(&key, value, place)? else {
                 self.lacking.insert(place.partition);
                 batch.push(Write::Delete { family: Family::Data, key });
                 continue;
             };
             self.objects += 1;
+            if let Some(sizes) = &mut self.sizes {
+                sizes.entry(place).or_default().add_all(&Footprint::of(&key, &stored));
+            }
+            let header = stored.header;
             self.named_rows.extend(header.large().map(|stub| keyspace::rows_of_stub(&key, stub).0));
             if keyspace::is_logged(&header) {
                 self.groups.entry(place).or_default().count(&header);
@@ -108,28 +111,37 @@ impl<'a> Pass<'a> {
         self.engine.apply(&[batch], Durability::Written)
     }
 
-    /// Returns the header of an object that stays in place.
+    pub(super) fn write_sizes(&self) -> Result<(), StorageError> {
+        for (&place, sum) in self.sizes.iter().flatten() {
+            let sum = sum.clone().after(self.trees.passed_ms());
+            let rows = sum.entries().map(|(slice, size)| (place, slice, size));
+            self.apply(keyspace::size_writes(rows.collect()))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the object if it stays in place.
     fn usable(
         &mut self,
         key: &Bytes,
         value: Bytes,
         place: Place,
-    ) -> Result<Option<Header>, StorageError> {
+    ) -> Result<Option<StoredObject>, StorageError> {
         let Ok(StoredObject { header, encoded }) = StoredObject::decode(value) else {
             return Ok(None);
         };
         // A group's keys are marked as damaged all together.
         if keyspace::is_logged(&header) {
-            return Ok(Some(header));
+            return Ok(Some(StoredObject { header, encoded }));
         }
         let has_rows = header.large().map_or(Ok(true), |stub| self.has_rows(key, place, stub))?;
         if has_rows && !self.doubts.guessed.contains(&(key.clone(), encoded.clone())) {
-            return Ok(Some(header));
+            return Ok(Some(StoredObject { header, encoded }));
         }
         if (self.doubts.is_only_copy)(key) {
             return match header.large() {
                 Some(stub) => keep_remains(self.engine, key, stub, Shape::DEFAULT),
-                None => Ok(Some(header)),
+                None => Ok(Some(StoredObject { header, encoded })),
             };
         }
         let (family, aside) = (Family::Meta, keyspace::set_aside_key(key));
@@ -201,8 +213,7 @@ impl<'a> Pass<'a> {
 
     /// Keeps the rows of the objects that this or an earlier salvage has set aside, and marks their partitions.
     pub(super) fn check_set_aside(&mut self) -> Result<(), StorageError> {
-        let all = (keyspace::set_aside_key(&[]), keyspace::set_aside_key(&keyspace::data_end()));
-        scan(self.engine, Family::Meta, all, |page| {
+        scan(self.engine, Family::Meta, set_aside_range(), |page| {
             for (key, value) in page {
                 let data_key = key.slice(keyspace::META_SET_ASIDE.len()..);
                 // Discarding the entry must not delete the rows of an object that is in place.
@@ -243,8 +254,10 @@ impl<'a> Pass<'a> {
         let (mut batch, damaged) = groups::mark(&stored, &self.groups, &self.lacking, version);
         self.record_losses(&damaged, recorder)?;
         // Staged rows have no stub, so they were deleted.
-        let (from, to) = keyspace::staged_range();
-        batch.push(Write::DeleteRange { family: Family::Meta, from, to });
+        for (from, to) in self.scope.rows() {
+            let [from, to] = [from, to].map(|row| keyspace::staged_key(&row));
+            batch.push(Write::DeleteRange { family: Family::Meta, from, to });
+        }
         if !self.lacking.is_empty() {
             let terms = RefillTerms {
                 accepts_loss: false,
@@ -276,8 +289,11 @@ impl<'a> Pass<'a> {
     }
 
     pub(super) fn delete_orphaned_rows(&self) -> Result<(), StorageError> {
+        self.scope.rows().into_iter().try_for_each(|range| self.delete_orphaned_rows_in(range))
+    }
+
+    fn delete_orphaned_rows_in(&self, (mut next, end): (Bytes, Bytes)) -> Result<(), StorageError> {
         let (family, first) = (Family::Data, PageLimit { entries_max: 1, ..PAGE });
-        let (mut next, end) = keyspace::all_rows();
         while let Some((row, _)) = self.engine.scan(family, &next..&end, first)?.entries.pop() {
             next = keyspace::after(&row);
             let Some((prefix, id)) = keyspace::split_row(&row) else { continue };
@@ -293,7 +309,11 @@ impl<'a> Pass<'a> {
     }
 
     pub(super) fn delete_orphaned_hints(&self) -> Result<(), StorageError> {
-        scan(self.engine, Family::Hints, (Bytes::new(), keyspace::data_end()), |page| {
+        self.scope.objects().into_iter().try_for_each(|range| self.delete_orphaned_hints_in(range))
+    }
+
+    fn delete_orphaned_hints_in(&self, range: (Bytes, Bytes)) -> Result<(), StorageError> {
+        scan(self.engine, Family::Hints, range, |page| {
             let mut batch = Batch::new();
             for (key, _) in page {
                 if self.engine.get(Family::Data, &key)?.is_none() {
@@ -320,7 +340,7 @@ mod tests {
                     guessed: BTreeSet::new(),
                 };
                 let stub = engine.get(family, &key).unwrap().unwrap();
-                Pass::new(engine, BTreeSet::new(), doubts)
+                Pass::new(engine, Scope::WHOLE_DISK, BTreeSet::new(), doubts)
                     .unwrap()
                     .check_objects(vec![(key.clone(), stub)])
                     .unwrap();
