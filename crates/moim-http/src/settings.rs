@@ -38,6 +38,8 @@ pub struct Settings {
     /// The most listings and batches that run or wait to be sent. Reports, such as metrics and the
     /// ring, have a separate limit of the same size. Further requests are rejected as overload.
     pub gatherings_max: usize,
+    /// This node's memory budget. It is only reported.
+    pub memory_bytes: u64,
     /// The memory for the values in all requests and responses, in bytes. One request at a time may exceed it.
     pub values_bytes_max: u64,
     /// Bytes of a request's first line and headers, at least 8,192. A longer one is answered 414 or 431.
@@ -72,6 +74,7 @@ impl Default for Settings {
             connections_reduced: false,
             connections_reserved: 8,
             gatherings_max: 32,
+            memory_bytes: 1 << 30,
             values_bytes_max: 1 << 30,
             head_bytes_max: 128 << 10,
             head_patience: Duration::from_secs(30),

@@ -88,6 +88,8 @@ pub struct HandleState {
     pub disk_hang: RefCell<Option<String>>,
     /// The state of the scrub, if the node has a disk. Setting `running` starts one.
     pub scrub: RefCell<Option<Scrub>>,
+    /// The recent share of time in which writes waited for compactions.
+    pub compaction_wait_percent: Cell<u64>,
     /// Tracks the readiness probes.
     pub readiness: ReadinessAsked,
     /// Notified once if the node stops serving while its server keeps running.
@@ -150,6 +152,7 @@ impl NodeHandle {
             leaving,
             is_stop_announced: Cell::new(false),
             is_starting: Cell::new(false),
+            compaction_wait_percent: Cell::new(0),
             scrub: RefCell::default(),
             disk_hang: RefCell::default(),
             readiness,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use moim_protocol::{Input, NodeApi};
+use moim_runtime::config::Memory;
 use moim_runtime::disk::{CompactionLimiter, JUDGE_EVERY};
 use moim_runtime::handle::NodeHandle;
 use moim_runtime::log_limit::LogLimit;
@@ -97,12 +98,12 @@ pub(super) async fn judge_compactions(
     }
 }
 
-/// Shrinks the node's cache while the tables take more memory than `budget_bytes`, because their indexes cannot be evicted.
-/// The cache also shrinks by its shard's part of the excess of the whole process.
+/// Shrinks the node's cache while the tables take more than their share, because their indexes cannot be evicted.
+/// The cache also shrinks by its shard's part of the excess of the whole process, up to half.
 pub(super) async fn balance_memory(
     handle: NodeHandle,
     engine: Arc<dyn Engine>,
-    budget_bytes: u64,
+    memory: Memory,
     shards: u64,
 ) {
     let mut reported_bytes = 0;
@@ -110,8 +111,8 @@ pub(super) async fn balance_memory(
         sleep(BALANCE_EVERY).await;
         let engine = Arc::clone(&engine);
         let Ok(stats) = tokio::task::spawn_blocking(move || engine.stats()).await else { return };
-        let excess_bytes =
-            stats.cache_bytes.saturating_sub(budget_bytes) + process_size::excess_bytes() / shards;
+        let process_bytes = (process_size::excess_bytes() / shards).min(memory.objects_bytes / 2);
+        let excess_bytes = stats.cache_bytes.saturating_sub(memory.tables_bytes()) + process_bytes;
         if std::mem::replace(&mut reported_bytes, excess_bytes).max(excess_bytes) > 0 {
             handle.input(Input::EngineExcess(excess_bytes));
         }

@@ -361,6 +361,7 @@ fn http_context(
             short_secrets: node.short_secrets().map(str::to_owned).collect(),
             credentials: credentials(node),
             connections_max: node.http_connections_max as usize,
+            memory_bytes: node.memory_bytes,
             values_bytes_max: Memory::of(node).clients_bytes,
             stop_patience: Duration::from_millis(node.stop_timeout_ms.into()),
             files_max: super::descriptors::limit(),

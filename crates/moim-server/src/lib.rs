@@ -12,6 +12,7 @@ mod added_shards;
 mod chores;
 mod clients;
 mod clones;
+mod compaction_waits;
 mod copies;
 mod data_loss_log;
 mod descriptors;

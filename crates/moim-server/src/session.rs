@@ -407,12 +407,13 @@ impl NodeSession {
         }
         let (handle, engine) = (self.handle.clone(), Arc::clone(&self.engine));
         spawn_local(usage::watch(handle, Arc::clone(&engine), self.space.clone()));
-        let tables_bytes = Memory::of(&self.config.node).tables_bytes();
+        spawn_local(super::compaction_waits::watch(self.handle.clone(), Arc::clone(&engine)));
+        let memory = Memory::of(&self.config.node);
         let shards = self.shard.count() as u64;
         spawn_local(chores::balance_memory(
             self.handle.clone(),
             Arc::clone(&engine),
-            tables_bytes,
+            memory,
             shards,
         ));
         // The memory engine keeps its data outside the budget.

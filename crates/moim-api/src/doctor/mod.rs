@@ -6,5 +6,5 @@
 mod rules;
 mod survey;
 
-pub use self::rules::{check, no_node_answers};
+pub use self::rules::{COMPACTION_WAIT_PERCENT_MAX, check, no_node_answers};
 pub use self::survey::{Answer, ClockOffset, ClosedAddress, Server, Silence, Source, Survey};

@@ -318,6 +318,12 @@ pub struct Local {
     pub old_disk_merges: Option<u64>,
     /// Bytes of objects in memory.
     pub cache_bytes: u64,
+    /// The memory of the indexes and filters of its tables. Versions before 0.6.0 omit it.
+    pub index_bytes: Option<u64>,
+    /// Its share of `node.memory_bytes`. Versions before 0.6.0 omit it.
+    pub memory_budget_bytes: Option<u64>,
+    /// The recent share of time in which writes waited for compactions, in percent. Versions before 0.6.0 omit it.
+    pub compaction_wait_percent: Option<u64>,
     /// Reads coordinated here per second, over the last ten seconds.
     pub reads_per_second: f64,
     /// Writes coordinated here per second, over the last ten seconds.

@@ -511,9 +511,9 @@ impl Store {
         self.cache.len() as u64
     }
 
-    /// Keeps the cache this many bytes below its configured size, but at least at half of that size.
+    /// Keeps the cache this many bytes below its configured size, but at least at an eighth of that size.
     pub fn shrink_cache(&mut self, bytes: u64, options: &Options) {
-        self.bytes_max = options.cache_bytes - bytes.min(options.cache_bytes / 2);
+        self.bytes_max = options.cache_bytes - bytes.min(options.cache_bytes / 8 * 7);
         self.large.bytes_max = Options::large_cache_bytes(self.bytes_max);
         self.evict();
     }

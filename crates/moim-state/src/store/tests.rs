@@ -30,11 +30,11 @@ fn loaded_objects_stay_within_the_cache_limit() {
 }
 
 #[test]
-fn the_cache_gives_up_to_half_of_its_memory_to_the_engine() {
+fn the_cache_gives_up_to_seven_eighths_of_its_memory_to_the_engine() {
     let options = Options { cache_bytes: BYTES_MAX, ..Options::DEFAULT };
     let (mut store, mut numbers) = (Store::new(1, &options, BatchId(0)), 0..);
-    for (excess_quarters, quarters) in [(0, 4), (1, 3), (9, 2), (0, 4)] {
-        store.shrink_cache(BYTES_MAX / 4 * excess_quarters, &options);
+    for (excess_eighths, eighths) in [(0, 8), (2, 6), (6, 2), (18, 1), (0, 8)] {
+        store.shrink_cache(BYTES_MAX / 8 * excess_eighths, &options);
         for number in numbers.by_ref().take(3_000) {
             store.note_loaded(
                 &target(number).data_key,
@@ -43,7 +43,7 @@ fn the_cache_gives_up_to_half_of_its_memory_to_the_engine() {
             );
         }
         let bytes = store.bytes();
-        assert!(bytes.abs_diff(BYTES_MAX / 4 * quarters) <= BEYOND_BYTES_MAX, "{bytes}");
+        assert!(bytes.abs_diff(BYTES_MAX / 8 * eighths) <= BEYOND_BYTES_MAX, "{bytes}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! How much memory a cached copy takes, and how a server divides its budget.
+//! How much memory a copy takes in the cache and in the indexes, and how a server divides its budget.
 
 use moim_runtime::config::{Memory, NodeConfig};
 
@@ -18,6 +18,21 @@ const HASH_BYTES: f64 = 600.0;
 /// The commit log takes as much as this many memory tables.
 const LOG_MEMTABLES: f64 = 8.0;
 
+/// A table keeps a filter entry in memory for each key, and an index entry for each block.
+const FILTER_BYTES: f64 = 1.25;
+const INDEX_ENTRY_BYTES: f64 = 7.5;
+const BLOCK_BYTES: f64 = 4_096.0;
+
+/// Indexes displace up to these shares of the cached blocks, and then of the cached objects.
+const BLOCKS_DISPLACED: f64 = 0.75;
+const OBJECTS_DISPLACED: f64 = 0.875;
+
+/// The memory of the index and the filter for one copy on disk. A large string is one block.
+pub(super) fn index_bytes(copy_bytes: f64, is_hash: bool) -> f64 {
+    let blocks = copy_bytes / BLOCK_BYTES;
+    FILTER_BYTES + INDEX_ENTRY_BYTES * if is_hash { blocks } else { blocks.min(1.0) }
+}
+
 /// The memory of one cached copy. The allocator has four sizes for each doubling.
 pub(super) fn cached_bytes(pair_bytes: f64, is_hash: bool) -> f64 {
     let bytes = pair_bytes + HEADER_BYTES;
@@ -32,7 +47,10 @@ pub(super) fn cached_bytes(pair_bytes: f64, is_hash: bool) -> f64 {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
     pub(super) total: f64,
+    /// The memory that the indexes leave for cached objects.
     pub(super) cache: f64,
+    /// Whether the indexes fit, and stay below the half at which `moim doctor` warns.
+    pub(super) holds_indexes: bool,
     pub(super) log: f64,
     /// The memory table of one shard.
     pub(super) memtable: f64,
@@ -45,11 +63,20 @@ impl Budget {
         clippy::cast_sign_loss,
         reason = "positive estimates"
     )]
-    pub(super) fn of(total: f64, shards: f64) -> Self {
+    pub(super) fn of(total: f64, shards: f64, index_bytes: f64) -> Self {
         let node = NodeConfig { memory_bytes: (total / shards) as u64, ..NodeConfig::default() };
-        let Memory { objects_bytes, memtable_bytes, .. } = Memory::of(&node);
-        let log = memtable_bytes as f64 * LOG_MEMTABLES * shards;
-        Self { total, cache: objects_bytes as f64 * shards, log, memtable: memtable_bytes as f64 }
+        let memory = Memory::of(&node);
+        let memtable = memory.memtable_bytes as f64;
+        let objects = memory.objects_bytes as f64 * shards;
+        let index_share = memory.tables_bytes() as f64 * shards * BLOCKS_DISPLACED;
+        let excess = (index_bytes - index_share).max(0.0);
+        Self {
+            total,
+            cache: objects - excess.min(objects * OBJECTS_DISPLACED),
+            holds_indexes: excess <= objects * OBJECTS_DISPLACED && index_bytes < total / 2.0,
+            log: memtable * LOG_MEMTABLES * shards,
+            memtable,
+        }
     }
 }
 

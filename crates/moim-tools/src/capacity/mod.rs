@@ -54,6 +54,9 @@ pub struct Arguments {
     /// The size of a key and its value together.
     #[arg(long, value_name = "SIZE", default_value = "2KB", value_parser = amount::bytes)]
     value_size: f64,
+    /// The share of --keys that expire. They take a quarter more disk space, whatever their lifetime.
+    #[arg(long, value_name = "SHARE", default_value = "100%", value_parser = amount::share)]
+    expiring: f64,
     /// Assume that the values are hashes, which clients read with HGETALL and write with HSET.
     #[arg(long)]
     hashes: bool,
@@ -239,6 +242,7 @@ impl Arguments {
                 writes_per_second: self.writes,
                 pair_bytes: self.value_size,
                 is_hash: self.hashes,
+                expiring: self.expiring,
                 data: data.unwrap_or(Data::Keys(0.0)),
                 copies: self.copies,
                 in_memory: self.in_memory,
@@ -323,6 +327,29 @@ mod tests {
             |flag| plan(&format!("--reads 1M --keys 1M{flag}")).unwrap().model.costs.read_us;
         assert!(read_us(" --leased-reads 100%") < read_us(""));
         assert!(read_us(" --leased-reads 30%") > read_us(""));
+    }
+
+    #[test]
+    fn expiring_keys_take_a_quarter_more_disk() {
+        let data_bytes = |line: &str| {
+            let usage = plan(&format!("{line} --servers 5 --disk 1TB")).unwrap().usage;
+            usage.disk_used * 1e12 - usage.log_bytes
+        };
+        for (data, factor) in [("--keys 100M", 1.25), ("--used 2TB", 1.0)] {
+            let ratio = data_bytes(data) / data_bytes(&format!("{data} --expiring 0%"));
+            assert!((ratio - factor).abs() < 1e-6, "{ratio} with {data}");
+        }
+    }
+
+    #[test]
+    fn indexes_raise_the_budget_and_then_the_number_of_servers() {
+        let with = |memory| plan(&format!("--disk 500GB --used 2TB --memory {memory}")).unwrap();
+        let enough = with("4GB");
+        assert_eq!(enough.servers_needed, 5);
+        assert!(enough.usage.memory_bytes > 3e9 && enough.usage.index_bytes > 9e8);
+        let small = with("2GB");
+        assert!(small.servers_needed > 5 && small.decided_by == Resource::Memory);
+        assert!(small.usage.index_bytes < small.usage.memory_bytes / 2.0);
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use serde::Serialize;
 
 use super::disk_writes::DiskWrites;
-use super::memory::{Budget, cached_bytes};
+use super::memory::{Budget, cached_bytes, index_bytes};
 use super::node_cost::NodeCost;
 
 /// The maximum number of servers. Gossip and connections have not been measured in larger clusters.
@@ -23,6 +23,10 @@ const CLUSTERS_MAX: u32 = 100;
 /// The disk overhead of a copy, for its header, index and filter. Tables with 20,000 incompressible pairs of 2,068
 /// bytes took 2,178 bytes per pair (`moim_storage_tables_bytes`).
 pub(super) const DISK_BYTES_BESIDES: f64 = 110.0;
+
+/// Expired values wait for their slice to end, and then for a compaction. Both waits are
+/// proportional to the lifetime, so they add this share to expiring data of any lifetime.
+const EXPIRED_SHARE: f64 = 0.25;
 
 /// The part of a machine's memory that a server gets by default, and the most that it should get.
 const BUDGET_USUAL: f64 = 0.5;
@@ -44,6 +48,8 @@ pub(super) struct Workload {
     /// Whether the values are hashes, which are read and written whole.
     pub(super) is_hash: bool,
     pub(super) data: Data,
+    /// The share of the keys that expire.
+    pub(super) expiring: f64,
     pub(super) copies: u32,
     /// The minimum share of the data that must fit in memory.
     pub(super) in_memory: f64,
@@ -130,6 +136,8 @@ pub(super) struct Usage {
     pub(super) syncs_per_second: f64,
     /// Each server's `node.memory_bytes`.
     pub(super) memory_bytes: f64,
+    /// The part of it that the indexes and filters of tables take.
+    pub(super) index_bytes: f64,
     /// The part of the data that memory holds.
     pub(super) in_memory: f64,
     /// Bytes a second that each server sends or receives, whichever is more.
@@ -164,7 +172,10 @@ impl Model {
         let (machine, usage) = (&self.machine, self.usage(servers));
         match resource {
             Resource::Processors => usage.processors_used <= machine.processors_used_max,
-            Resource::Memory => usage.in_memory >= self.workload.in_memory,
+            Resource::Memory => {
+                usage.in_memory >= self.workload.in_memory
+                    && self.budget(servers, usage.cores).0.holds_indexes
+            }
             Resource::Disk => usage.disk_used <= machine.disk_used_max,
             Resource::DiskWrites => {
                 usage.disk_bytes_per_second_max <= machine.disk_bytes_per_second
@@ -231,7 +242,7 @@ impl Model {
             + (reads + writes) * forwarded * self.costs.forward_us;
         let keys = self.stored_bytes() / self.copy_bytes() / nodes;
         let log_bytes = if matches!(workload.data, Data::Keys(_)) { budget.log } else { 0.0 };
-        let used_bytes = self.stored_bytes() * each + log_bytes;
+        let used_bytes = self.table_bytes() * each + log_bytes;
         let free_bytes = machine.disk_bytes - used_bytes;
         let written =
             DiskWrites::of(workload, writes * copies / nodes, keys, budget.memtable, free_bytes);
@@ -246,6 +257,7 @@ impl Model {
             disk_bytes_per_second_max: written.all_bytes * cores,
             syncs_per_second: written.syncs * cores,
             memory_bytes: budget.total,
+            index_bytes: self.index_bytes(servers),
             in_memory,
             network_bytes_per_second: self.network() * each,
         }
@@ -297,20 +309,37 @@ impl Model {
         today + self.grows_by_bytes
     }
 
+    /// The size of all tables, with their expired values. A measured size includes those already.
+    fn table_bytes(&self) -> f64 {
+        match self.workload.data {
+            Data::Keys(_) => self.stored_bytes() * (1.0 + self.workload.expiring * EXPIRED_SHARE),
+            Data::UsedBytes(_) => self.stored_bytes(),
+        }
+    }
+
+    /// The memory of one server's indexes and filters.
+    fn index_bytes(&self, servers: u32) -> f64 {
+        let copies = self.table_bytes() / self.copy_bytes() / f64::from(servers);
+        copies * index_bytes(self.copy_bytes(), self.workload.is_hash)
+    }
+
     fn copy_bytes(&self) -> f64 {
         self.workload.pair_bytes + DISK_BYTES_BESIDES
     }
 
     /// The memory budget of a server, and the share of the data that its cache holds. A server gives up its page cache
-    /// if all data then fits, or if the user asks for more data in memory.
+    /// if all data then fits, if its indexes need the memory, or if the user asks for more data in memory.
     fn budget(&self, servers: u32, shards: f64) -> (Budget, f64) {
         let copies = self.stored_bytes() / self.copy_bytes() / f64::from(servers);
         let wanted = copies * cached_bytes(self.workload.pair_bytes, self.workload.is_hash);
         let [usual, most] = [BUDGET_USUAL, BUDGET_MAX].map(|share| {
-            let budget = Budget::of(self.machine.memory_bytes * share, shards);
+            let budget =
+                Budget::of(self.machine.memory_bytes * share, shards, self.index_bytes(servers));
             (budget, if wanted > budget.cache { budget.cache / wanted } else { 1.0 })
         });
-        let needs_most = usual.1 < self.workload.in_memory || (usual.1 < 1.0 && most.1 >= 1.0);
+        let needs_most = !usual.0.holds_indexes
+            || usual.1 < self.workload.in_memory
+            || (usual.1 < 1.0 && most.1 >= 1.0);
         if needs_most { most } else { usual }
     }
 
@@ -356,6 +385,7 @@ pub(super) mod tests {
                 pair_bytes: 2e3,
                 is_hash: false,
                 data: Data::Keys(5e7),
+                expiring: 1.0,
                 copies: 3,
                 in_memory: 0.0,
                 ask_any_node: false,

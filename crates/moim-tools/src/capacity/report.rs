@@ -236,7 +236,11 @@ impl Answer {
     fn inputs(&self) -> Vec<Vec<String>> {
         let Model { workload, grows_by_bytes, zones, .. } = &self.model;
         let data = match workload.data {
-            Data::Keys(keys) => format!("{} keys", show_count(keys)),
+            Data::Keys(keys) => format!(
+                "{} keys, of which {} expire",
+                show_count(keys),
+                show_share(workload.expiring)
+            ),
             Data::UsedBytes(bytes) => format!("{} on all disks", show_bytes(bytes)),
         };
         let more = match *grows_by_bytes {
@@ -251,6 +255,7 @@ impl Answer {
             ("pairs", format!("{} each", show_bytes(workload.pair_bytes))),
             ("copies", format!("{} in {spread}", workload.copies)),
             ("in memory", format!("{} of the data at least", show_share(workload.in_memory))),
+            ("indexes", format!("{} of each server's memory", show_bytes(self.usage.index_bytes))),
             ("a server", fails(self.failures.server)),
             ("a zone", fails(self.failures.zone)),
         ];

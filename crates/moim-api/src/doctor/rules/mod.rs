@@ -7,6 +7,7 @@
 //! | `access` | short passwords and secrets, and a missing administrator |
 //! | `certificates` | TLS certificates that expire, cannot be reloaded, or are rejected by other servers |
 //! | `machines` | disks, clocks, cores and the limit of open files |
+//! | `storage` | the memory of indexes, and writes that wait for compaction |
 //! | `data` | copies, restores, zones, transfers and deletions |
 //! | `groups` | the majorities of consistent namespaces |
 //! | `cluster` | the majority, ring changes and versions |
@@ -20,6 +21,7 @@ mod links;
 mod machines;
 mod old_disks;
 mod servers;
+mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +29,7 @@ use super::survey::{Silence, Survey};
 use crate::document::{Check, Finding, Severity};
 
 pub use self::servers::no_node_answers;
+pub use self::storage::COMPACTION_WAIT_PERCENT_MAX;
 
 /// The number of items that a finding lists by name.
 const LISTED_MAX: usize = 5;
@@ -44,6 +47,8 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     machines::clocks,
     machines::open_files,
     machines::cores,
+    storage::indexes,
+    storage::compaction,
     data::copies,
     data::losses,
     old_disks::noticed,

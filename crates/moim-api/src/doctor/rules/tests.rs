@@ -508,6 +508,25 @@ fn a_low_limit_of_open_files_is_reported() {
 }
 
 #[test]
+fn indexes_get_a_warning_at_half_of_the_memory_budget() {
+    let mut survey = healthy(3);
+    local(&mut survey, 1).memory_budget_bytes = Some(1 << 30);
+    local(&mut survey, 1).index_bytes = Some(511 << 20);
+    assert_findings(&survey, &[]);
+    local(&mut survey, 1).index_bytes = Some(512 << 20);
+    assert_findings(&survey, &[(Warning, Check::Disk, "indexes")]);
+}
+
+#[test]
+fn compaction_gets_a_warning_when_it_limits_writes() {
+    let mut survey = healthy(3);
+    local(&mut survey, 1).compaction_wait_percent = Some(10);
+    assert_findings(&survey, &[]);
+    local(&mut survey, 1).compaction_wait_percent = Some(60);
+    assert_findings(&survey, &[(Warning, Check::Disk, "compaction 60 %")]);
+}
+
+#[test]
 fn a_saturated_node_is_reported_only_beside_unused_cores() {
     let with = |busy, used, limit| {
         let mut survey = healthy(3);
