@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
-/// A move takes this many times as long as its data alone would. Periodic repairs send some copies twice, and the old
-/// servers do not send equal shares.
+/// A move takes this many times as long as its data alone would. A second source sends summaries,
+/// and the old servers do not send equal shares.
 const OVERHEAD: f64 = 1.5;
 
 /// What the rate limiter charges for moving all copies of 4,096 empty partitions. Each takes about three questions.
@@ -14,6 +14,9 @@ const FIXED_SECONDS: f64 = 10.0;
 
 /// The default of `node.refill_bytes_per_second_min`.
 const SLOWEST_BYTES_PER_SECOND: f64 = 1_048_576.0;
+
+/// A source raises that rate until it could send all its data in this time.
+const SLOWEST_SECONDS: f64 = 36_000.0;
 
 /// The move of data to servers that all join at once.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -40,13 +43,14 @@ impl Growth {
         let moved_bytes = stored_bytes * share;
         let charged_bytes = moved_bytes * OVERHEAD + EMPTY_CLUSTER_BYTES * share;
         let each_bytes = charged_bytes / f64::from(added.min(from_servers));
+        let source_bytes = stored_bytes / f64::from(from_servers);
+        let slowest = SLOWEST_BYTES_PER_SECOND.max(source_bytes / SLOWEST_SECONDS);
         Self {
             from_servers,
             moved_bytes,
             bytes_per_second,
             seconds: FIXED_SECONDS + each_bytes / bytes_per_second,
-            seconds_at_worst: FIXED_SECONDS
-                + each_bytes / bytes_per_second.min(SLOWEST_BYTES_PER_SECOND),
+            seconds_at_worst: FIXED_SECONDS + each_bytes / bytes_per_second.min(slowest),
         }
     }
 }
