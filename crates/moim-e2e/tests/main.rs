@@ -7,6 +7,7 @@ mod backup;
 mod bad_block;
 mod bad_input;
 mod blocking_pops;
+mod bulk_transactions;
 mod caching;
 mod client_libraries;
 mod clocks;

@@ -82,6 +82,16 @@ impl Program {
             && has_many_slots(self.keys.iter().map(|key| &**key))
     }
 
+    /// Whether the program is a transaction that only overwrites, like an `MSET` that is too large
+    /// for one step of a group. Libraries such as redis-py wrap every pipeline in a transaction.
+    pub fn is_bulk_transaction(&self) -> bool {
+        self.keys.len() > GROUP_KEYS_MAX
+            && self.code.is_transaction
+            && self.access == Access::Overwrite
+            && self.code.weight() as u64 <= moim_commands::WRITTEN_BYTES_MAX / 2
+            && has_many_slots(self.keys.iter().map(|key| &**key))
+    }
+
     /// A program on the keys that its commands name and the keys that are watched.
     pub fn of(code: Code, watched: impl IntoIterator<Item = (Bytes, Watched)>) -> Self {
         let numbered = watched.into_iter().enumerate();

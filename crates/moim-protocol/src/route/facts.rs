@@ -33,6 +33,8 @@ pub struct Facts {
     pub is_bulk: bool,
     /// Whether such a command is faster in a step that it shares with other requests.
     pub prefers_shared_step: bool,
+    /// Whether it is one transaction that commits like such a command, but is never divided.
+    pub is_bulk_transaction: bool,
     /// Whether it completes a large `RENAME` or `COPY`.
     pub has_staged_copy: bool,
     /// The command, while the router has not yet made a program of it.
@@ -133,6 +135,7 @@ impl Facts {
             largest: Size::default(),
             total: Size::default(),
             is_bulk: false,
+            is_bulk_transaction: false,
             prefers_shared_step: false,
             has_staged_copy: false,
             command: None,
@@ -150,9 +153,11 @@ impl Facts {
         Self { refusal: Some(refusal), ..self }
     }
 
-    /// Whether a bulk command gets a step of its own, with several parts for each group.
+    /// Whether the request gets a step of its own, with several parts for each group.
     pub fn needs_bulk_step(&self) -> bool {
-        self.exceeds_locks() || (self.is_bulk && !self.prefers_shared_step)
+        self.is_bulk_transaction
+            || self.exceeds_locks()
+            || (self.is_bulk && !self.prefers_shared_step)
     }
 
     /// The most keys for which locking each slot is not much slower than separate requests.

@@ -125,7 +125,12 @@ const SEVERAL_SLOTS: &[Row] = &[
         ],
     ),
     (
-        "An update above 16,384 keys or 8 MiB, or a large `RENAME` or `COPY`",
+        "A transaction that only overwrites, above 16,384 keys and 1,024 slots, and up to 24 MiB",
+        Parts,
+        &["update only-group bulk-transaction keys=65536 mib=24"],
+    ),
+    (
+        "Any other update above 16,384 keys or 8 MiB, or a large `RENAME` or `COPY`",
         Locks(Size),
         &["update only-group keys=16385", "update groups mib=9", "update group staged"],
     ),
@@ -314,6 +319,7 @@ fn add_fact(word: &str, facts: &mut Facts, command: &mut Command) {
             facts.is_bulk = true;
             facts.total.keys = 1_025;
         }
+        "bulk-transaction" => facts.is_bulk_transaction = true,
         "shared" => facts.prefers_shared_step = true,
         "staged" => facts.has_staged_copy = true,
         "low-memory" => command.keys_max = 1_024,

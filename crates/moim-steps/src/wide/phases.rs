@@ -63,6 +63,10 @@ impl Wide {
                     self.choose_spare_home(step, cx.state);
                     self.contested.lock_hot_keys(step);
                     step.begin_locking(cx.state);
+                    // Other clients are served between the start, the run and the commit.
+                    if step.is_bulk() {
+                        self.pause(step, cx.state);
+                    }
                 }
                 Phase::Locking => {
                     step.txn.enter(Phase::Reading);
@@ -162,6 +166,11 @@ impl Step {
             && self.only_overwrites(state)
         {
             self.protocol = Protocol::Parts { awaited: BTreeSet::new(), is_blind: true };
+            if self.skips_loads() {
+                self.freed_keys = keys.len();
+                keys.retain(|key| is_hidden(key));
+                self.freed_keys -= keys.len();
+            }
             for key in keys.extract_if(.., |key| !is_hidden(key)) {
                 self.load(&key, None, Hlc::ZERO, Hlc::ZERO, state);
             }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use moim_commands::Held;
+use moim_commands::program::Access;
 use moim_core::clock::Hlc;
 use moim_core::object::{Context, Header};
 use moim_core::ring::Slot;
@@ -110,8 +111,10 @@ pub(super) struct Step {
     /// The time that the programs see. It stands still, so that a script finds the same keys in each run.
     pub(super) now_ms: Option<u64>,
     pub(super) progress_mono_ms: u64,
-    /// The number of keys that the step has read, and has freed before its commit.
+    /// The number of keys that the step has used, and does not keep until its commit.
     pub(super) freed_keys: usize,
+    /// The edits of a bulk command, between its run and its commit in a later turn.
+    pub(super) edited: Option<Box<moim_commands::Keys>>,
 }
 
 impl Step {
@@ -152,6 +155,7 @@ impl Step {
             now_ms: None,
             progress_mono_ms: state.now.mono_ms,
             freed_keys: 0,
+            edited: None,
         }
     }
 
@@ -247,6 +251,13 @@ impl Step {
 
     pub(super) fn is_blind(&self) -> bool {
         matches!(self.protocol, Protocol::Parts { is_blind: true, .. })
+    }
+
+    /// Whether the step's program runs without an entry for each key that it overwrites.
+    pub(super) fn skips_loads(&self) -> bool {
+        self.is_blind()
+            && self.is_bulk()
+            && self.works[0].programs()[0].access() == Access::Overwrite
     }
 
     /// Unlocks the keys without writing them.

@@ -81,8 +81,9 @@ impl Step {
     }
 
     fn new_trial(&mut self, limit: usize, state: &NodeState) -> Trial {
+        let reads_before_writes = !self.skips_loads();
         let across_slots =
-            |rules| Rules { slot: None, reads_before_writes: true, renames_pages: false, ..rules };
+            |rules| Rules { slot: None, reads_before_writes, renames_pages: false, ..rules };
         let mut keys = runner::new_keys(
             (self.txn.terms.namespace, &[]),
             self.has_first_owners,
@@ -224,6 +225,9 @@ impl Wide {
         scripts: &mut dyn ScriptEngine,
         cx: &mut Cx<'_>,
     ) {
+        if let Some(keys) = step.edited.take() {
+            return self.begin_commit(step, *keys, Vec::new(), 1, cx);
+        }
         let Some(mut trial) = self.run_trial(step, usize::MAX, scripts, cx) else {
             return;
         };
@@ -255,6 +259,10 @@ impl Wide {
         }
         if self.needs_spare_home(step, cx.state) {
             return self.cancel(step, cx);
+        }
+        if step.is_bulk() && step.is_blind() {
+            step.edited = Some(Box::new(trial.keys));
+            return self.pause(step, cx.state);
         }
         if step.mode() != Mode::Optimistic {
             return self.begin_commit(step, trial.keys, trial.awaited, trial.programs, cx);

@@ -73,7 +73,7 @@ pub(crate) struct Work {
     pub(super) route: Route,
     /// Whether its step runs only its first program, because a larger step has met a limit or the program has a staged copy.
     pub(super) is_alone: bool,
-    /// Whether its only program is a bulk command. That always has a step of its own.
+    /// Whether its only program is a bulk command or transaction. That always has a step of its own.
     pub(super) is_bulk: bool,
     /// Whether it has waited for a key of another step of this node.
     pub(super) was_blocked: bool,
@@ -106,6 +106,8 @@ impl Work {
             .collect();
         let mut facts = route_facts::across_slots(&request, admitted, state);
         facts.is_bulk = matches!(programs, [only] if only.is_bulk());
+        facts.is_bulk_transaction =
+            !facts.is_consistent && matches!(programs, [only] if only.is_bulk_transaction());
         facts.prefers_shared_step = facts.is_bulk && shares_steps(&programs[0]);
         // A blocking command usually writes nothing.
         facts.has_unfit_owner = facts.kind == Kind::Update

@@ -1,4 +1,5 @@
-//! Commits a *bulk command*, which is an `MSET`, `DEL` or `UNLINK` on very many slots.
+//! Commits a *bulk command*, which is an `MSET`, `DEL` or `UNLINK` on very many slots. A large
+//! transaction that only overwrites commits in the same way.
 //!
 //! Each group gets several small parts, so it serves other requests between them. The coordinator
 //! reads no key, and the parts count the deleted keys. Concurrent writes therefore cause no

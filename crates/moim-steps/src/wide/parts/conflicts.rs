@@ -43,6 +43,11 @@ impl Wide {
                 _ => can_retry = false,
             }
         }
+        // A transaction cannot be divided, so it must keep enough time for locking each slot.
+        if step.works.iter().any(|it| it.facts.is_bulk_transaction && it.conflicts > 0) {
+            let reason = if can_retry { Reason::Conflict } else { Reason::Owners };
+            return self.lock_instead(step, reason, cx);
+        }
         // A busy node can miss a timeout, which leaves an abort record. Locking each slot would
         // make that node much busier.
         let has = |reply| parts.values().any(|it| it.reply.as_ref() == Some(&reply));

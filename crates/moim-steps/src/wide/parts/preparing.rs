@@ -74,7 +74,8 @@ impl Step {
             (bulk.as_ref().map_or(0, |it| it.number_of(slot)), group_of(slot))
         };
         let mut groups = VecMap::<(usize, GroupId), (Vec<Bytes>, Conditions)>::new();
-        let written: BTreeSet<Bytes> = writes.iter().map(|it| it.key.clone()).collect();
+        let loaded = writes.iter().filter_map(|it| self.keys.get_key_value(&it.key));
+        let written: BTreeSet<&Bytes> = loaded.map(|(key, _)| key).collect();
         for write in writes {
             let (keys, conditions) = groups.entry(part_of(&write.key)).or_default();
             keys.push(write.key.clone());
