@@ -24,6 +24,10 @@ const CLUSTERS_MAX: u32 = 100;
 /// bytes took 2,178 bytes per pair (`moim_storage_tables_bytes`).
 pub(super) const DISK_BYTES_BESIDES: f64 = 110.0;
 
+/// A table lists each key with a summary, unless that would add more than this share.
+const SUMMARY_BYTES: f64 = 100.0;
+const SUMMARY_SHARE_MAX: f64 = 1.0 / 6.0;
+
 /// Expired values wait for their slice to end, and then for a compaction. Both waits are
 /// proportional to the lifetime, so they add this share to expiring data of any lifetime.
 const EXPIRED_SHARE: f64 = 0.25;
@@ -242,7 +246,7 @@ impl Model {
             + (reads + writes) * forwarded * self.costs.forward_us;
         let keys = self.stored_bytes() / self.copy_bytes() / nodes;
         let log_bytes = if matches!(workload.data, Data::Keys(_)) { budget.log } else { 0.0 };
-        let used_bytes = self.table_bytes() * each + log_bytes;
+        let used_bytes = self.table_bytes() * (1.0 + self.summary_share()) * each + log_bytes;
         let free_bytes = machine.disk_bytes - used_bytes;
         let written =
             DiskWrites::of(workload, writes * copies / nodes, keys, budget.memtable, free_bytes);
@@ -315,6 +319,13 @@ impl Model {
             Data::Keys(_) => self.stored_bytes() * (1.0 + self.workload.expiring * EXPIRED_SHARE),
             Data::UsedBytes(_) => self.stored_bytes(),
         }
+    }
+
+    /// The share that summaries add to the tables. A measured size includes them already.
+    fn summary_share(&self) -> f64 {
+        let share = SUMMARY_BYTES / self.copy_bytes();
+        let is_measured = matches!(self.workload.data, Data::UsedBytes(_));
+        if is_measured || share > SUMMARY_SHARE_MAX { 0.0 } else { share }
     }
 
     /// The memory of one server's indexes and filters.
