@@ -17,6 +17,7 @@ pub struct Repair {
 
 /// The parameters of a comparison. Every question carries them, so the answering node needs no state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent flags on the wire")]
 pub struct Terms {
     /// The version of the cluster record, which determines the partitions that both nodes own.
     pub ring: u64,
@@ -36,6 +37,8 @@ pub struct Terms {
     pub no_room: bool,
     /// Whether the asking node is being filled, and wants to know how far the answering node is complete.
     pub inherits: bool,
+    /// Whether the answer may be [`Answer::Receiving`]. Needs feature level 5.
+    pub skips_receiving: bool,
 }
 
 /// A range of partitions, with the sum of the trees in it that both nodes own.
@@ -150,6 +153,10 @@ pub enum ExchangeQuestion {
     Bulk(BulkChunk),
     /// Asks for the eviction times in this inclusive range of partitions.
     EvictionTimes(Partition, Partition),
+    /// Like [`Self::Bulk`], for a chunk of about this many bytes. Needs feature level 5.
+    SizedBulk(u64, BulkChunk),
+    /// Asks for the size of the peer's data. Needs feature level 5.
+    Size,
 }
 
 /// An answer to [`ExchangeQuestion`].
@@ -189,6 +196,10 @@ pub enum Answer {
     Passed(u64),
     /// The eviction times of the trees that both nodes own.
     EvictionTimes(Vec<(Place, crate::limits::EvictionTime)>),
+    /// The approximate bytes of the answering node's data.
+    Size(u64),
+    /// The slices were not compared, because a bulk transfer is about to bring the partition.
+    Receiving,
 }
 
 /// The overhead of a message in bytes: its frame, operation id and terms.
@@ -215,6 +226,8 @@ pub enum QuestionKind {
     Bulk,
     /// The eviction times of trees.
     EvictionTimes,
+    /// The size of a node's data.
+    Size,
 }
 
 impl ExchangeQuestion {
@@ -228,7 +241,8 @@ impl ExchangeQuestion {
             Self::Entries(_) => QuestionKind::Entries,
             Self::Object { .. } => QuestionKind::Object,
             Self::Done(_) => QuestionKind::Done,
-            Self::Bulk(_) => QuestionKind::Bulk,
+            Self::Bulk(_) | Self::SizedBulk(..) => QuestionKind::Bulk,
+            Self::Size => QuestionKind::Size,
             Self::EvictionTimes(..) => QuestionKind::EvictionTimes,
         }
     }
@@ -242,8 +256,8 @@ impl ExchangeQuestion {
                 Self::Leaves(_, groups) => 129 * groups.len() as u64,
                 Self::Entries(chunk) => 8 * chunk.entries.len() as u64,
                 Self::Object { key, object, .. } => (key.len() + object.len()) as u64,
-                Self::Begin | Self::Done(_) | Self::EvictionTimes(..) => 0,
-                Self::Bulk(chunk) => chunk.from.len() as u64 + 34,
+                Self::Begin | Self::Done(_) | Self::EvictionTimes(..) | Self::Size => 0,
+                Self::Bulk(chunk) | Self::SizedBulk(_, chunk) => chunk.from.len() as u64 + 34,
             }
     }
 }
@@ -254,7 +268,8 @@ impl Answer {
         let own = match self {
             Self::Begun(_) => QuestionKind::Begin,
             Self::Spans(..) => QuestionKind::Spans,
-            Self::Slices(_) => QuestionKind::Slices,
+            Self::Slices(_) | Self::Receiving => QuestionKind::Slices,
+            Self::Size(_) => QuestionKind::Size,
             Self::Leaves(_) => QuestionKind::Leaves,
             Self::Entries { .. } => QuestionKind::Entries,
             Self::Object(_) => QuestionKind::Object,
@@ -280,7 +295,9 @@ impl Answer {
                 }
                 Self::Bulk { objects, .. } => objects.iter().map(object).sum(),
                 Self::Object(more) => more.as_ref().map_or(0, |object| object.len() as u64),
-                Self::Begun(_) | Self::Done | Self::Passed(_) => 8,
+                Self::Begun(_) | Self::Done | Self::Passed(_) | Self::Size(_) | Self::Receiving => {
+                    8
+                }
             }
     }
 }

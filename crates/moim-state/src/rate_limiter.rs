@@ -1,5 +1,5 @@
-//! The rate limiter for background work. Hint delivery, repair, refill and sweeps send only what it grants, so that
-//! they yield to clients but always make progress.
+//! The rate limiter for background work. Hint delivery, repair, refill and sweeps read and send only what it grants,
+//! so that they yield to clients but always make progress.
 //!
 //! The limiter watches the p99 latency of the requests that this node coordinates, and compares it with the p99 when no
 //! background work runs. While the two are close, the rate rises. When latency exceeds that baseline, the rate is
@@ -12,13 +12,13 @@
 //!
 //! A refilling node serves no clients and so observes no latencies. The nodes that send it data therefore apply their
 //! own limiters too. Refill also has its own, higher minimum rate, because a missing copy of all the node's data is
-//! worse than slower requests.
+//! worse than slower requests. That minimum rises with the data, so that a refill ends within twelve hours.
 //!
 //! Invariants:
 //!
 //! - Progress: a caller is never told to wait longer than [`WAIT_MS_MAX`].
-//! - Bounded rate: in any second, the limiter grants at most the rate (plus the refill minimum), one burst, and one
-//!   more grant of any size.
+//! - Bounded rate: in any second, the limiter grants at most the rate (plus the refill minimum), one burst, and the
+//!   work that was in flight when the credit ran out.
 //! - Determinism: the same calls give the same results. Time is an argument, and the limiter sets no timers.
 //!
 //! Each kind of background work decides for itself what to send, in which order, and how much to keep in flight.
@@ -45,6 +45,10 @@ pub const WAIT_MS_MAX: u32 = 1_000;
 
 /// The overhead charged for each message, because a flood of small messages is work too.
 const MESSAGE_BYTES: u64 = 512;
+
+/// The time in which the minimum refill rate moves a node's data. It leaves two of the twelve hours
+/// for summaries and comparisons.
+const REFILL_SECONDS: u64 = 10 * 3_600;
 
 /// The credit that an idle kind of work can accumulate, in milliseconds at its rate.
 const BURST_MS: u64 = 50;
@@ -82,6 +86,8 @@ pub struct RateLimiter {
     rate_max: u64,
     /// The minimum rate for refill, regardless of its share.
     refill_min: u64,
+    /// The size of the data that a refill of this node or of a co-owner moves.
+    data_bytes: u64,
     /// The total rate that clients are known to tolerate, in bytes per second.
     limit: u64,
     /// The rate that applies instead of `limit` while there are no client requests.
@@ -117,6 +123,7 @@ impl RateLimiter {
             rate_min,
             rate_max,
             refill_min: options.refill_bytes_per_second_min,
+            data_bytes: 0,
             limit: rate_min,
             free: None,
             suffered: None,
@@ -156,8 +163,22 @@ impl RateLimiter {
         self.window.record(latency_ms);
     }
 
+    /// Sets the size of the data that a refill moves.
+    pub fn set_data_bytes(&mut self, bytes: u64) {
+        self.data_bytes = bytes;
+    }
+
     /// Decides whether a message of this size may be sent now. Granted bytes count as sent.
     pub fn grant(&mut self, mono_ms: u64, reason: Reason, bytes: u64) -> Grant {
+        let grant = self.check(mono_ms, reason);
+        if grant == Grant::Go {
+            self.charge(mono_ms, reason, bytes);
+        }
+        grant
+    }
+
+    /// Decides whether work of unknown size may start. It must call [`Self::charge`] when it ends.
+    pub fn check(&mut self, mono_ms: u64, reason: Reason) -> Grant {
         self.roll(mono_ms);
         self.shares[reason.at()].asked_ms = Some(mono_ms);
         let rate = self.rate_of(mono_ms, reason);
@@ -170,12 +191,18 @@ impl RateLimiter {
             let wait_ms = missing.saturating_mul(1_000).div_ceil(rate);
             return Grant::Wait(u32::try_from(wait_ms).unwrap_or(u32::MAX).clamp(1, WAIT_MS_MAX));
         }
+        Grant::Go
+    }
+
+    /// Counts bytes that were read or sent.
+    pub fn charge(&mut self, mono_ms: u64, reason: Reason, bytes: u64) {
+        let share = &mut self.shares[reason.at()];
+        share.asked_ms = Some(mono_ms);
         let cost = MESSAGE_BYTES.saturating_add(bytes);
         share.credit = share.credit.saturating_sub_unsigned(cost);
         share.view.grants += 1;
         share.view.bytes += bytes;
         self.granted_in_window = true;
-        Grant::Go
     }
 
     /// Returns the state for status pages and metrics.
@@ -193,14 +220,15 @@ impl RateLimiter {
     }
 
     /// Returns the share of the rate for one kind of work, among the kinds that have asked recently.
-    fn rate_of(&self, mono_ms: u64, reason: Reason) -> u64 {
+    pub fn rate_of(&self, mono_ms: u64, reason: Reason) -> u64 {
         let active = |other: &&Reason| {
-            self.shares[other.at()].asked_ms.is_some_and(|at| mono_ms < at + ACTIVE_MS)
+            **other == reason
+                || self.shares[other.at()].asked_ms.is_some_and(|at| mono_ms < at + ACTIVE_MS)
         };
         let weights: u64 = REASONS.iter().filter(active).map(|other| weight(*other)).sum();
-        assert!(weights >= weight(reason), "the caller's weight is missing");
         let part = (self.rate() * weight(reason) / weights).max(1);
-        if reason == Reason::Refill { part.max(self.refill_min) } else { part }
+        let timely = (self.data_bytes / REFILL_SECONDS).min(self.rate_max);
+        if reason == Reason::Refill { part.max(self.refill_min).max(timely) } else { part }
     }
 
     /// Evaluates the current window and starts a new one, if the current one has ended.
@@ -357,6 +385,17 @@ mod tests {
         let [_, repair_after, refill_after, _] = limiter.view().shares;
         assert!(refill_after.bytes - refill.bytes > REFILL_MIN, "{refill_after:?}");
         assert!(repair_after.bytes - repair.bytes > 0, "{repair_after:?}");
+    }
+
+    #[test]
+    fn the_minimum_refill_rate_moves_the_data_in_twelve_hours_unless_the_maximum_is_lower() {
+        let mut limiter = limiter();
+        limiter.set_data_bytes(200 << 30);
+        let hours = (200 << 30) / limiter.rate_of(0, Reason::Refill) / 3_600;
+        assert!((8..12).contains(&hours), "{hours} hours");
+        assert_eq!(limiter.rate_of(0, Reason::Repair), MIN);
+        limiter.set_data_bytes(u64::MAX);
+        assert_eq!(limiter.rate_of(0, Reason::Refill), MAX);
     }
 
     #[test]

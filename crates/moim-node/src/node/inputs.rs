@@ -112,7 +112,7 @@ impl Node {
             Timer::ExchangeChunk(peer, exchange) => {
                 self.anti_entropy.on_chunk_due(peer, exchange, state);
             }
-            Timer::BulkAnswer(number) => self.anti_entropy.on_bulk_answer_due(number, state),
+            Timer::ExchangeRead(due_ms) => self.anti_entropy.on_read_due(due_ms, state),
             Timer::Limits => self.on_limits_tick(),
             Timer::Stability => self.on_stability_tick(),
             Timer::Sweep => self.stability.continue_sweep(state),
@@ -455,6 +455,9 @@ impl Node {
     fn on_loaded(&mut self, id: ReadId, result: Result<Option<Bytes>, String>) {
         if self.consensus.awaits_read(id) {
             return self.consensus.on_loaded(id, result, &mut self.state);
+        }
+        if self.anti_entropy.awaits_load(id) {
+            return self.anti_entropy.on_loaded(id, result, &mut self.state);
         }
         let found = match result.map(|found| found.map(StoredObject::decode).transpose()) {
             Ok(Ok(stored)) => LoadResult::Read(stored),

@@ -30,6 +30,8 @@ enums! {
         7 => Begin,
         8 => Bulk(chunk),
         9 => EvictionTimes(first, last),
+        10 => SizedBulk(bytes, chunk),
+        11 => Size,
     }
     Answer {
         1 => Spans(differing: Items, filled: Nonzero, complete: RemainingTimes),
@@ -43,6 +45,8 @@ enums! {
         9 => Begun(time),
         10 => Bulk { objects: Objects, next: RestIfAny },
         11 => EvictionTimes(times),
+        12 => Size(bytes),
+        13 => Receiving,
     }
 }
 
@@ -60,7 +64,13 @@ impl Field for Terms {
         self.since.put(out);
         self.theirs.put(out);
         self.horizon_ms.put(out);
-        let flags = [self.filled, self.namespace.is_some(), self.no_room, self.inherits];
+        let flags = [
+            self.filled,
+            self.namespace.is_some(),
+            self.no_room,
+            self.inherits,
+            self.skips_receiving,
+        ];
         out.push((0..).zip(flags).map(|(bit, flag)| u8::from(flag) << bit).sum());
         self.namespace.unwrap_or(NamespaceId(0)).put(out);
     }
@@ -72,7 +82,18 @@ impl Field for Terms {
         let flags = reader.u8(name)?;
         let namespace = (flags & 2 != 0).then_some(NamespaceId::take(reader, "namespace")?);
         let (filled, no_room, inherits) = (flags & 1 != 0, flags & 4 != 0, flags & 8 != 0);
-        Ok(Self { ring, since, theirs, horizon_ms, namespace, filled, no_room, inherits })
+        let skips_receiving = flags & 16 != 0;
+        Ok(Self {
+            ring,
+            since,
+            theirs,
+            horizon_ms,
+            namespace,
+            filled,
+            no_room,
+            inherits,
+            skips_receiving,
+        })
     }
 }
 

@@ -622,6 +622,7 @@ fn exchanges() -> Vec<Message> {
         filled: true,
         no_room: true,
         inherits: true,
+        skips_receiving: false,
     };
     let last = PartitionCount::DEFAULT.partition(10).expect("below 4096");
     let key = Bytes::from_static(b"key");
@@ -647,9 +648,12 @@ fn exchanges() -> Vec<Message> {
             empty: [5 << 60, 1, 0, 7],
         }),
         ExchangeQuestion::EvictionTimes(partition, last),
+        ExchangeQuestion::SizedBulk(9, BulkChunk { from: "from".into(), last, empty: [1; 4] }),
+        ExchangeQuestion::Size,
     ];
     let begin = |terms| Message::Exchange { op, terms, ask: Box::new(ExchangeQuestion::Begin) };
     let beginnings = [
+        begin(Terms { skips_receiving: true, ..terms }),
         begin(Terms { namespace: None, no_room: false, inherits: false, ..terms }),
         begin(Terms { filled: false, inherits: false, ..terms }),
     ];
@@ -685,6 +689,8 @@ fn exchange_replies() -> Vec<Message> {
             next: Some(Bytes::from_static(b"k\0")),
         }),
         Ok(Answer::Passed(99)),
+        Ok(Answer::Size(5)),
+        Ok(Answer::Receiving),
         Ok(Answer::Begun(Hlc::from_millis(7))),
         Err(ReplicaError::NotReady),
     ];

@@ -2,24 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use moim_core::clock::Hlc;
 use moim_core::merkle::{GROUPS, Place, Slice};
 use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{BatchId, ListedPage, ReplicaError};
 use moim_protocol::exchange::{
-    Answer, ChunkOfEntries, ExchangeQuestion, SliceGroups, SliceSum, Span, Terms,
+    Answer, BulkChunk, ChunkOfEntries, ExchangeQuestion, SliceGroups, SliceSum, Span, Terms,
 };
 use moim_protocol::keyspace;
 use moim_protocol::message::Message;
+use moim_protocol::status::background::Reason;
 use moim_protocol::target::Asker;
 use moim_state::node_state::{NOTHING, NodeState};
 
-use super::entries::{ChunkEntry, entries_of};
+use super::bulk_source::AskedBulk;
+use super::entries::{ChunkEntry, entries_of, key_range};
+use super::reads::{Purpose, Selection};
 use super::schedule::keeps_passed_slices;
-use super::{
-    AntiEntropy, CHUNK_BYTES_MAX, CHUNK_ENTRIES_MAX, ChunkRead, Comparison, SLICES_MAX, SPANS_MAX,
-};
+use super::{AntiEntropy, CHUNK_BYTES, Comparison, SLICES_MAX, SPANS_MAX};
 
 impl AntiEntropy {
     /// Handles a question from a peer that is comparing its data with this node's.
@@ -43,9 +45,15 @@ impl AntiEntropy {
             ExchangeQuestion::EvictionTimes(first, last) => {
                 Self::eviction_times(asker.node, first, last, state)
             }
+            ExchangeQuestion::Size => Answer::Size(state.heat.usage.live_bytes),
             _ if terms.horizon_ms < passed_ms => Answer::Passed(passed_ms),
             ExchangeQuestion::Spans(spans) => {
                 Self::differing_spans(asker.node, terms, &spans, state)
+            }
+            ExchangeQuestion::Slices(partition, _)
+                if terms.skips_receiving && state.completeness.awaits_first_source(partition) =>
+            {
+                Answer::Receiving
             }
             ExchangeQuestion::Slices(partition, theirs) => {
                 Self::differing_slices(asker.node, terms, partition, &theirs, state)
@@ -57,7 +65,10 @@ impl AntiEntropy {
                 return self.begin_asked_chunk(asker, terms, chunk, state);
             }
             ExchangeQuestion::Bulk(chunk) => {
-                return self.begin_asked_bulk(asker, terms, chunk, state);
+                return self.begin_asked_bulk(asker, terms, chunk, CHUNK_BYTES, state);
+            }
+            ExchangeQuestion::SizedBulk(bytes, chunk) => {
+                return self.begin_asked_bulk(asker, terms, chunk, bytes, state);
             }
             ExchangeQuestion::Done(partition) => {
                 Self::note_equal(&asked_by(asker.node, terms), partition, terms.theirs, state);
@@ -161,38 +172,50 @@ impl AntiEntropy {
         chunk: ChunkOfEntries,
         state: &mut NodeState,
     ) {
-        let refused = match () {
-            () if !state.may_list() => Some(ReplicaError::Overloaded),
-            () if !Self::is_compared(asker.node, terms, chunk.place, state) => {
-                Some(ReplicaError::NotReady)
-            }
-            () => None,
-        };
-        if let Some(why) = refused {
-            return Self::answer_exchange(asker, Err(why), NOTHING, state);
+        if !Self::is_compared(asker.node, terms, chunk.place, state) {
+            return Self::answer_exchange(asker, Err(ReplicaError::NotReady), NOTHING, state);
         }
-        let Place { partition, namespace } = chunk.place;
-        let (from, mut to) = keyspace::data_range(partition, namespace, chunk.from_hash);
-        if let Some(below) = chunk.below {
-            (to, _) = keyspace::data_range(partition, namespace, below);
-        }
-        let id = state.list((from, to), CHUNK_ENTRIES_MAX);
-        self.chunks.insert(id, ChunkRead::Asked(asker, Box::new((*terms, chunk))));
+        let no_room = terms.no_room;
+        let asked = AskedEntries { chunk, no_room, present: Vec::new(), complete_below: None };
+        let share = if terms.inherits { Reason::Refill } else { Reason::Repair };
+        self.reads.queue(Purpose::Entries(asker, Box::new(asked)), share, state);
+        self.start_reads(state);
     }
 
-    /// Answers a peer's question once the chunk that it needs has been read.
-    pub(crate) fn on_asked_chunk(
+    fn begin_asked_bulk(
+        &mut self,
         asker: Asker,
-        (terms, question): &(Terms, ChunkOfEntries),
-        chunk: Result<ListedPage, String>,
+        terms: &Terms,
+        chunk: BulkChunk,
+        bytes: u64,
         state: &mut NodeState,
     ) {
-        let result = match chunk {
-            Ok(chunk) => Ok(compare_chunk(question, terms.no_room, chunk)),
-            Err(_) => Err(ReplicaError::Disk),
-        };
-        let reveals = state.store.last_batch();
-        Self::answer_exchange(asker, result, reveals, state);
+        let asked = AskedBulk::new(asker.node, *terms, chunk, bytes, state);
+        self.reads.queue(Purpose::Bulk(asker, Box::new(asked)), Reason::Refill, state);
+        self.start_reads(state);
+    }
+
+    /// Returns the slice sums of all trees in a partition that both nodes own.
+    pub(super) fn slice_sums(
+        peer: NodeId,
+        terms: &Terms,
+        partition: Partition,
+        state: &NodeState,
+    ) -> Vec<SliceSum> {
+        let trees = state.store.trees();
+        let mut sums = Vec::new();
+        for place in trees.places(partition..=partition) {
+            if Self::is_compared(peer, terms, place, state) {
+                let namespace = place.namespace;
+                let slices = trees.slices(place, terms.horizon_ms);
+                sums.extend(slices.map(|(slice, cell)| SliceSum {
+                    namespace,
+                    slice,
+                    sum: cell.sum,
+                }));
+            }
+        }
+        sums
     }
 
     /// Returns the sum of the roots of all trees that both nodes own in a range of partitions.
@@ -271,34 +294,56 @@ pub fn tree_roots(horizon_ms: u64, state: &NodeState) -> BTreeMap<Place, u64> {
     roots.filter(|(_, root)| !root.is_empty()).map(|(place, root)| (place, root.sum)).collect()
 }
 
-/// Reports which of the peer's entries this node also has. Unless the peer has `no_room`, it also returns the objects
-/// that the peer did not list, up to the last key that fits in the chunk.
-fn compare_chunk(question: &ChunkOfEntries, no_room: bool, chunk: ListedPage) -> Answer {
-    let (entries, mut complete_below) = entries_of(chunk, question.place, &question.slices);
-    let held: BTreeSet<u64> = entries.iter().map(|entry| entry.sum).collect();
-    let named: BTreeSet<u64> = question.entries.iter().copied().collect();
-    let mut present = vec![0_u8; question.entries.len().div_ceil(8)];
-    for (at, sum) in question.entries.iter().enumerate() {
-        if held.contains(sum) {
-            present[at / 8] |= 1 << (at % 8);
-        }
+/// A peer's chunk of entries that is being compared with this node's.
+#[derive(Debug)]
+pub(super) struct AskedEntries {
+    chunk: ChunkOfEntries,
+    no_room: bool,
+    present: Vec<u8>,
+    complete_below: Option<u32>,
+}
+
+impl AskedEntries {
+    pub(super) fn range(&self) -> (Bytes, Bytes) {
+        key_range(self.chunk.place, self.chunk.from_hash, self.chunk.below)
     }
-    let mut objects = Vec::new();
-    let (mut bytes, mut last_hash) = (0, None);
-    for ChunkEntry { key_hash, key, encoded, sum } in entries {
-        if no_room || named.contains(&sum) || objects.last().is_some_and(|(last, _)| *last == key) {
-            continue;
+
+    /// Finds which of the peer's entries are in a page of summaries. Unless the peer has no room,
+    /// also selects the objects that it did not list, up to the last key that fits in the chunk.
+    pub(super) fn compare(&mut self, page: ListedPage, selection: &mut Selection) {
+        let (entries, complete_below) = entries_of(page, self.chunk.place, &self.chunk.slices);
+        self.complete_below = complete_below;
+        let held: BTreeSet<u64> = entries.iter().map(|entry| entry.sum).collect();
+        let named: BTreeSet<u64> = self.chunk.entries.iter().copied().collect();
+        self.present = vec![0_u8; self.chunk.entries.len().div_ceil(8)];
+        for (at, sum) in self.chunk.entries.iter().enumerate() {
+            if held.contains(sum) {
+                self.present[at / 8] |= 1 << (at % 8);
+            }
         }
-        // A chunk never splits keys with the same hash.
-        if bytes >= CHUNK_BYTES_MAX && last_hash != Some(key_hash) {
-            complete_below = Some(key_hash);
-            break;
+        let mut last_key = Bytes::new();
+        let mut last_hash = None;
+        for ChunkEntry { sum, key_hash, persisted, object_bytes, whole, .. } in entries {
+            if self.no_room || named.contains(&sum) || last_key == persisted {
+                continue;
+            }
+            // A chunk never splits keys with the same hash.
+            if selection.bytes >= CHUNK_BYTES && last_hash != Some(key_hash) {
+                self.complete_below = Some(key_hash);
+                break;
+            }
+            last_key = persisted.clone();
+            last_hash = Some(key_hash);
+            selection.add_listed(persisted, object_bytes, whole);
         }
-        bytes += key.len() + encoded.len();
-        last_hash = Some(key_hash);
-        objects.push((key, encoded));
+        let gets_on = self.complete_below.is_none_or(|end| end > self.chunk.from_hash);
+        debug_assert!(gets_on, "the chunk makes no progress");
     }
-    let gets_on = complete_below.is_none_or(|end| end > question.from_hash);
-    debug_assert!(gets_on, "the chunk makes no progress");
-    Answer::Entries { present, objects, complete_below }
+
+    /// Builds the answer from the selected objects and their persisted keys.
+    pub(super) fn answer(self, objects: Vec<(Bytes, Bytes)>) -> Answer {
+        let by_key = |(persisted, object)| Some((keyspace::split_data_key(&persisted)?.2, object));
+        let objects = objects.into_iter().filter_map(by_key).collect();
+        Answer::Entries { present: self.present, objects, complete_below: self.complete_below }
+    }
 }

@@ -1,31 +1,25 @@
-//! The last stage of an exchange on the asking side: comparing chunks of entries and transferring the objects that
-//! differ.
-//!
-//! An object is sent to one of the two replicas and joined there like any other write. If that replica had more, the
-//! result is sent to the other one, and so on until neither has anything to add. It therefore does not matter which
-//! side held what. For example, a tombstone that meets an old value ends up on both.
+//! The last stage of an exchange on the asking side: comparing chunks of entries, to find the
+//! objects that differ.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_core::merkle::{Place, Slice, entry_hash};
-use moim_core::object::Object;
-use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::ListedPage;
 use moim_protocol::exchange::{ChunkOfEntries, ExchangeQuestion, last_whole_hash};
 use moim_protocol::keyspace;
-use moim_protocol::status::background::Reason;
-use moim_state::node_state::{NodeState, Timer};
-use moim_state::rate_limiter::Grant;
+use moim_protocol::summary::Summary;
 
-use super::{
-    AntiEntropy, CHUNK_ENTRIES_MAX, ChunkRead, OBJECTS_IN_FLIGHT_FILL_MAX, OBJECTS_IN_FLIGHT_MAX,
-};
+use super::CHUNK_BYTES;
+use super::asking::Asking;
+use super::exchange::Step;
+use super::objects::ObjectTransfer;
+use super::reads::{Purpose, bytes_of};
 
 /// A contiguous range of key hashes in one tree where the two replicas differ.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct HashRange {
-    place: Place,
+    pub(super) place: Place,
     slices: Vec<Slice>,
     from_hash: u32,
     /// The exclusive end, or `None` if the range extends to the end of the tree.
@@ -64,242 +58,154 @@ impl HashRange {
 pub(super) struct Chunk {
     /// The chunk covers the hashes below this one, or the whole range if `None`.
     end: Option<u32>,
+    /// This node's entries. After the peer's answer, only those that must be sent remain.
     entries: Vec<ChunkEntry>,
-    todo: VecDeque<(ObjectTransfer, Bytes)>,
-    in_flight: usize,
 }
 
-/// A version that a tree counts, with its key and encoded object.
+/// A version that a tree counts.
 #[derive(Debug)]
 pub(super) struct ChunkEntry {
     pub(super) sum: u64,
     pub(super) key_hash: u32,
-    pub(super) key: Bytes,
-    pub(super) encoded: Bytes,
-}
-
-/// An object that is being sent to one of the two replicas.
-#[derive(Clone, Debug)]
-pub(crate) struct ObjectTransfer {
-    /// Whether it goes to the local replica instead of the peer.
-    pub(super) is_here: bool,
-    namespace: NamespaceId,
     key: Bytes,
+    pub(super) persisted: Bytes,
+    pub(super) object_bytes: u64,
+    /// The encoded object, if its summary contains it.
+    pub(super) whole: Option<Bytes>,
 }
 
-impl ObjectTransfer {
-    /// Creates a transfer to the local replica.
-    pub(super) fn here(namespace: NamespaceId, key: Bytes) -> Self {
-        Self { is_here: true, namespace, key }
-    }
-
-    pub(super) fn place(&self) -> (NamespaceId, Bytes) {
-        (self.namespace, self.key.clone())
-    }
+/// About one chunk of objects that the peer lacks.
+#[derive(Clone, Debug)]
+pub(super) struct Push {
+    pub(super) place: Place,
+    persisted_keys: Vec<Bytes>,
+    pub(super) bytes: u64,
+    /// Whether no earlier exchange has compared these keys.
+    pub(super) is_new: bool,
 }
 
-/// Returns the entries of a chunk that belong to `slices`, and the hash below which the chunk is complete.
+/// Returns the persisted keys of a tree whose hashes are in a range.
+pub(super) fn key_range(place: Place, from_hash: u32, below: Option<u32>) -> (Bytes, Bytes) {
+    let from = |hash| keyspace::data_range(place.partition, place.namespace, hash);
+    let (start, tree_end) = from(from_hash);
+    (start, below.map_or(tree_end, |below| from(below).0))
+}
+
+/// Returns the entries in a page of summaries that belong to `slices`, and the hash below which the
+/// page is complete.
 pub(super) fn entries_of(
-    chunk: ListedPage,
+    page: ListedPage,
     place: Place,
     slices: &[Slice],
 ) -> (Vec<ChunkEntry>, Option<u32>) {
     let mut entries = Vec::new();
-    let mut hashes = Vec::with_capacity(chunk.entries.len());
-    for (persisted, encoded) in chunk.entries {
+    let mut hashes = Vec::with_capacity(page.entries.len());
+    for (persisted, encoded) in page.entries {
         let Some((_, key_hash, key)) = keyspace::split_data_key(&persisted) else { continue };
         hashes.push((key_hash, ()));
         // Treat an undecodable object as missing. Reads of the key report the error.
-        let Ok(object) = Object::decode(encoded.clone()) else { continue };
-        let counts = object.version_headers().filter(|version| version.value().is_some());
+        let Ok(summary) = Summary::decode(encoded) else { continue };
+        let counts = summary.version_headers().filter(|version| version.value().is_some());
         for version in counts.filter(|version| slices.contains(&Slice::of(version))) {
-            let sum = entry_hash(place.namespace, &key, version.stamp());
-            let (key, encoded) = (key.clone(), encoded.clone());
-            entries.push(ChunkEntry { sum, key_hash, key, encoded });
+            entries.push(ChunkEntry {
+                sum: entry_hash(place.namespace, &key, version.stamp()),
+                key_hash,
+                key: key.clone(),
+                persisted: persisted.clone(),
+                object_bytes: summary.object_bytes,
+                whole: summary.whole.clone(),
+            });
         }
     }
-    let end = if chunk.more { last_whole_hash(&hashes) } else { None };
+    let end = if page.more { last_whole_hash(&hashes) } else { None };
     entries.retain(|entry| end.is_none_or(|end| entry.key_hash < end));
     (entries, end)
 }
 
-impl AntiEntropy {
-    /// Starts the next chunk of the current range, as soon as the rate limiter allows.
-    pub(super) fn begin_chunk(&mut self, peer: NodeId, state: &mut NodeState) {
-        let Some(exchange) = self.exchanges.get_mut(peer) else { return };
-        let reason = if exchange.fills() { Reason::Refill } else { Reason::Repair };
-        // Charge the rate limiter for the previous chunk now, because its size is known only after
-        // the transfer.
-        debug_assert!(
-            exchange.paid_bytes <= exchange.view.bytes,
-            "more bytes were charged than transferred"
-        );
-        let bytes = exchange.view.bytes - exchange.paid_bytes;
-        let id = exchange.id;
-        match state.rate_limiter.grant(state.now.mono_ms, reason, bytes) {
-            Grant::Go => exchange.paid_bytes += bytes,
-            Grant::Wait(wait_ms) => {
-                let at = state.now.mono_ms + u64::from(wait_ms);
-                return state.timers.set(at, Timer::ExchangeChunk(peer, id));
-            }
-        }
-        if self.exchanges.get_mut(peer).is_some_and(|exchange| exchange.bulk.is_some()) {
-            return self.ask_bulk(peer, state);
-        }
-        let Some(range) = self.range(peer) else { return };
-        let place = range.place;
-        let (from, mut to) =
-            keyspace::data_range(place.partition, place.namespace, range.from_hash);
-        if let Some(below) = range.below {
-            (to, _) = keyspace::data_range(place.partition, place.namespace, below);
-        }
-        let since = state.clock.last();
-        if let Some(work) = self.exchanges.get_mut(peer).and_then(|running| running.work.as_mut()) {
-            work.reading_since = Some(since);
-        }
-        let read = state.list((from, to), CHUNK_ENTRIES_MAX);
-        self.chunks.insert(read, ChunkRead::Own(peer, id));
+impl Asking<'_> {
+    pub(super) fn read_range(&mut self, task: u64, range: &HashRange) {
+        let keys = key_range(range.place, range.from_hash, range.below);
+        let purpose = Purpose::Summaries(self.id_of(task), keys);
+        self.reads.queue(purpose, self.exchange.share(), self.state);
     }
 
-    /// Continues an exchange that the rate limiter had paused.
-    pub fn on_chunk_due(&mut self, peer: NodeId, exchange: u64, state: &mut NodeState) {
-        if self.exchanges.get_mut(peer).is_some_and(|running| running.id == exchange) {
-            self.go_on(peer, state);
-        }
-    }
-
-    fn range(&mut self, peer: NodeId) -> Option<&mut HashRange> {
-        self.exchanges.get_mut(peer)?.work.as_mut()?.ranges.front_mut()
-    }
-
-    fn chunk(&mut self, peer: NodeId) -> Option<&mut Chunk> {
-        self.exchanges.get_mut(peer)?.work.as_mut()?.chunk.as_mut()
+    pub(super) fn read_push(&mut self, task: u64, push: Push) {
+        let purpose = Purpose::Objects(self.id_of(task), push.persisted_keys);
+        self.reads.queue(purpose, self.exchange.share(), self.state);
     }
 
     /// Sends the peer this node's entries for a chunk, once they have been read.
-    pub(crate) fn on_own_chunk(
-        &mut self,
-        peer: NodeId,
-        exchange: u64,
-        chunk: Result<ListedPage, String>,
-        state: &mut NodeState,
-    ) {
-        if self.exchanges.get_mut(peer).is_none_or(|running| running.id != exchange) {
+    pub(super) fn on_own_summaries(&mut self, number: u64, page: ListedPage) {
+        let Some(task) = self.exchange.tasks.get_mut(&number) else { return };
+        let Step::Range(HashRange { place, slices, from_hash, below }) = task.step.clone() else {
             return;
-        }
-        let Ok(chunk) = chunk else {
-            return self.end_exchange(peer, Some("its disk failed"), state);
         };
-        let Some(range) = self.range(peer) else { return };
-        let (place, slices, from_hash) = (range.place, range.slices.clone(), range.from_hash);
-        let (entries, end) = entries_of(chunk, place, &slices);
-        let below = end.or(range.below);
+        task.reservation.used_bytes += bytes_of(&page);
+        let (entries, end) = entries_of(page, place, &slices);
         let sums = entries.iter().map(|entry| entry.sum).collect();
+        task.chunk = Chunk { end, entries };
+        let below = end.or(below);
         let question = ChunkOfEntries { place, slices, from_hash, below, entries: sums };
-        if let Some(work) = self.exchanges.get_mut(peer).and_then(|running| running.work.as_mut()) {
-            work.chunk = Some(Chunk { end, entries, ..Chunk::default() });
-        }
-        self.question(peer, ExchangeQuestion::Entries(question), state);
+        self.ask(number, ExchangeQuestion::Entries(question));
     }
 
-    /// Handles the peer's answer about which entries each side lacks, and queues the transfers.
+    /// Handles the peer's answer about which entries each side lacks.
     pub(super) fn on_entries(
         &mut self,
-        peer: NodeId,
+        task: u64,
+        range: &HashRange,
         present: &[u8],
         objects: Vec<(Bytes, Bytes)>,
         complete_below: Option<u32>,
-        state: &mut NodeState,
     ) {
-        let Some(range) = self.range(peer) else { return };
-        let (namespace, from_hash) = (range.place.namespace, range.from_hash);
-        if complete_below.is_some_and(|below| below <= from_hash) {
-            return self.end_exchange(peer, Some("its pages make no progress"), state);
+        if complete_below.is_some_and(|below| below <= range.from_hash) {
+            return self.fail(task, "its pages make no progress", false);
         }
-        let Some(chunk) = self.chunk(peer) else { return };
-        chunk.end = [chunk.end, complete_below].into_iter().flatten().min();
+        let namespace = range.place.namespace;
         let mut named = BTreeSet::new();
         // A key that differs needs a transfer in only one direction, because either direction ends
         // with the join on both nodes. Fetch first, because a peer with a full disk can still send.
         for (key, object) in objects {
             if named.insert(key.clone()) {
-                chunk.todo.push_back((ObjectTransfer { is_here: true, namespace, key }, object));
+                self.queue_object(task, ObjectTransfer { is_here: true, namespace, key }, object);
             }
         }
+        let Some(chunk) = self.exchange.tasks.get_mut(&task).map(|it| &mut it.chunk) else {
+            return;
+        };
+        chunk.end = [chunk.end, complete_below].into_iter().flatten().min();
         for (at, entry) in std::mem::take(&mut chunk.entries).into_iter().enumerate() {
             let is_present = present.get(at / 8).is_some_and(|bits| bits & (1 << (at % 8)) != 0);
             let is_answered = chunk.end.is_none_or(|end| entry.key_hash < end);
             if is_answered && !is_present && named.insert(entry.key.clone()) {
-                let transfer = ObjectTransfer { is_here: false, namespace, key: entry.key };
-                chunk.todo.push_back((transfer, entry.encoded));
+                chunk.entries.push(entry);
             }
         }
-        let keys = chunk.todo.len() as u64;
-        self.progress(peer, |view| view.keys += keys);
-        state.stats.exchanged_keys += keys;
-        self.run_transfers(peer, state);
+        self.exchange.view.keys += named.len() as u64;
+        self.state.stats.exchanged_keys += named.len() as u64;
     }
 
-    /// Sends queued objects up to the in-flight limit, and ends the chunk after the last one.
-    fn run_transfers(&mut self, peer: NodeId, state: &mut NodeState) {
-        let Some(exchange) = self.exchanges.get_mut(peer) else { return };
-        let is_full = exchange.peer_full;
-        let most =
-            if exchange.fills() { OBJECTS_IN_FLIGHT_FILL_MAX } else { OBJECTS_IN_FLIGHT_MAX };
-        while let Some(chunk) = self.chunk(peer) {
-            if chunk.in_flight >= most {
-                return;
+    /// Queues the objects that the peer lacks, and then the rest of the range. Returns whether the
+    /// chunk was new work.
+    pub(super) fn end_chunk(&mut self, range: HashRange, chunk: &Chunk, used_bytes: u64) -> bool {
+        let expected_bytes = &mut self.exchange.range_bytes;
+        *expected_bytes = used_bytes.max(*expected_bytes - *expected_bytes / 4);
+        let place = range.place;
+        let is_new = self.reached.note(self.peer, place, range.from_hash);
+        if let Some(from_hash) = chunk.end {
+            self.exchange.queue_first(Step::Range(HashRange { from_hash, ..range }));
+        }
+        let mut entries = chunk.entries.iter().peekable();
+        while entries.peek().is_some() {
+            let mut push = Push { place, persisted_keys: Vec::new(), bytes: 0, is_new };
+            while push.bytes < CHUNK_BYTES
+                && let Some(entry) = entries.next()
+            {
+                push.bytes += entry.persisted.len() as u64 + entry.object_bytes;
+                push.persisted_keys.push(entry.persisted.clone());
             }
-            let Some((transfer, object)) = chunk.todo.pop_front() else { break };
-            if is_full && !transfer.is_here && moim_core::object::is_plain_value(&object) {
-                // The object would be rejected like the previous one.
-                self.is_not_given(peer);
-                continue;
-            }
-            chunk.in_flight += 1;
-            let (namespace, key) = (transfer.namespace, transfer.key.clone());
-            self.put_question(
-                peer,
-                ExchangeQuestion::Object { namespace, key, object },
-                Some(transfer),
-                state,
-            );
+            self.exchange.queue_first(Step::Push(push));
         }
-        if self.chunk(peer).is_some_and(|chunk| chunk.in_flight == 0) {
-            self.end_chunk(peer, state);
-        }
-    }
-
-    /// Handles the result of joining an object at one replica. If that replica had more, sends its object to the other.
-    pub(super) fn on_object(
-        &mut self,
-        peer: NodeId,
-        transfer: ObjectTransfer,
-        more: Option<Bytes>,
-        state: &mut NodeState,
-    ) {
-        let Some(chunk) = self.chunk(peer) else { return self.joined_bulk(peer, state) };
-        chunk.in_flight -= 1;
-        if let Some(object) = more {
-            chunk
-                .todo
-                .push_front((ObjectTransfer { is_here: !transfer.is_here, ..transfer }, object));
-        }
-        self.run_transfers(peer, state);
-    }
-
-    fn end_chunk(&mut self, peer: NodeId, state: &mut NodeState) {
-        let Some(exchange) = self.exchanges.get_mut(peer) else { return };
-        let Some(work) = &mut exchange.work else { return };
-        work.reading_since = None;
-        let end = work.chunk.take().and_then(|chunk| chunk.end);
-        let range = work.ranges.front();
-        let is_new = range.is_some_and(|it| self.reached.note(peer, it.place, it.from_hash));
-        match (end, work.ranges.front_mut()) {
-            (Some(end), Some(range)) => range.from_hash = end,
-            _ => drop(work.ranges.pop_front()),
-        }
-        exchange.note_chunk(is_new);
-        self.go_on(peer, state);
+        is_new
     }
 }

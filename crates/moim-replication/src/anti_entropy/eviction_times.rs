@@ -18,15 +18,34 @@ use moim_protocol::rule::EvictionRule;
 use moim_state::node_state::NodeState;
 
 use super::AntiEntropy;
+use super::asking::Asking;
 
-impl AntiEntropy {
-    pub(super) fn ask_eviction_times(&mut self, peer: NodeId, state: &mut NodeState) {
-        let Some((first, last)) = self.exchanges.get_mut(peer).map(|it| it.span) else { return };
+impl Asking<'_> {
+    pub(super) fn ask_eviction_times(&mut self, task: u64) {
+        let (first, last) = self.exchange.span;
         if let Some((first, last)) = keyspace::partition(first).zip(keyspace::partition(last)) {
-            self.question(peer, ExchangeQuestion::EvictionTimes(first, last), state);
+            self.ask(task, ExchangeQuestion::EvictionTimes(first, last));
         }
     }
 
+    pub(super) fn on_eviction_times(&mut self, times: &[(Place, EvictionTime)]) {
+        if !times.iter().all(|(_, time)| self.state.is_plausible(time.until)) {
+            return self.abort("its clock is ahead");
+        }
+        let state = &mut *self.state;
+        for &(place, time) in times {
+            let is_wanted = state.completeness.is_receiving(place.partition)
+                || !state.keeps(EvictionRule::InheritFirst);
+            if is_wanted && state.placement.repairs(place) && state.keeps(EvictionRule::Inherit) {
+                let horizon_ms = time.horizon_ms.min(self.exchange.terms.horizon_ms);
+                state.raise_eviction_time(place, EvictionTime { horizon_ms, ..time });
+                state.limits.hidden_garbage.insert(place);
+            }
+        }
+    }
+}
+
+impl AntiEntropy {
     pub(super) fn eviction_times(
         peer: NodeId,
         first: Partition,
@@ -39,29 +58,6 @@ impl AntiEntropy {
         Answer::EvictionTimes(
             state.store.evicted.all().filter(|&(place, _)| is_asked(place)).collect(),
         )
-    }
-
-    pub(super) fn on_eviction_times(
-        &mut self,
-        peer: NodeId,
-        times: &[(Place, EvictionTime)],
-        state: &mut NodeState,
-    ) {
-        if !times.iter().all(|(_, time)| state.is_plausible(time.until)) {
-            return self.end_exchange(peer, Some("its clock is ahead"), state);
-        }
-        let Some(exchange) = self.exchanges.get_mut(peer) else { return };
-        exchange.needs_eviction_times = false;
-        for &(place, time) in times {
-            let is_wanted = state.completeness.is_receiving(place.partition)
-                || !state.keeps(EvictionRule::InheritFirst);
-            if is_wanted && state.placement.repairs(place) && state.keeps(EvictionRule::Inherit) {
-                let horizon_ms = time.horizon_ms.min(exchange.terms.horizon_ms);
-                state.raise_eviction_time(place, EvictionTime { horizon_ms, ..time });
-                state.limits.hidden_garbage.insert(place);
-            }
-        }
-        self.go_on(peer, state);
     }
 
     /// Counts a finished comparison towards the refill or the move of a partition, and towards the end of eviction.

@@ -14,6 +14,9 @@
 //! The traffic is therefore proportional to the differences. A step without an answer is retried. If the exchange
 //! fails, the next one finds the differences that remain.
 //!
+//! Steps 2 to 5 run for many partitions and ranges at once, within a *window* of bytes. Below feature level 5 they
+//! run one at a time, because version 0.5.0 would start all their disk reads together.
+//!
 //! Invariants:
 //!
 //! - A node runs at most one exchange with each peer, and the size of every chunk, list and set of outstanding questions
@@ -28,30 +31,40 @@
 //! |---|---|
 //! | `schedule` | when to compare with which peer |
 //! | `demands` | repairs on demand |
+//! | `exchange`, `asking` | the asking side: its state, and starting and ending its steps |
+//! | `window` | the asking side: the bytes in flight |
 //! | `descent` | the asking side: from the root to the leaves that differ |
-//! | `entries` | the asking side: comparing entries and transferring objects |
+//! | `entries` | the asking side: comparing entries |
+//! | `objects` | the asking side: transferring objects |
 //! | `skipped` | the asking side: objects that a replica rejects |
 //! | `retry` | the asking side: steps that failed |
 //! | `reached` | the asking side: telling progress from repeated work |
 //! | `answer` | the answering side |
+//! | `reads` | the disk reads of both sides |
 //! | `refill` | which partitions a refilling node fetches next, and from which peer |
-//! | `bulk` | the transfer that a refilling node needs before it compares |
+//! | `bulk`, `bulk_source` | the transfer that a refilling node needs before it compares |
 //! | `eviction_times` | the step between that transfer and the comparison |
 //!
 //! [`moim_protocol::exchange`] defines the questions and answers. `stability` decides what can be forgotten once all owners are
 //! equal, and `rate_limiter` paces the work.
 
 mod answer;
+mod asking;
 mod bulk;
+mod bulk_source;
 mod demands;
 mod descent;
 mod entries;
 mod eviction_times;
+mod exchange;
+mod objects;
 mod reached;
+mod reads;
 mod refill;
 mod retry;
 mod schedule;
 mod skipped;
+mod window;
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -59,16 +72,15 @@ use moim_core::maps::SlabMap;
 
 pub use answer::{check_terms, tree_roots};
 
-use moim_protocol::api::{ListedPage, ReadId};
-use moim_protocol::exchange::{BulkChunk, ChunkOfEntries, QuestionKind, Terms};
+use moim_protocol::exchange::{QuestionKind, Terms};
 use moim_protocol::message::OpId;
-use moim_protocol::target::Asker;
-use moim_state::node_state::{NodeState, Timer};
+use moim_state::node_state::NodeState;
 
 use demands::Demands;
-use descent::Exchange;
-use entries::ObjectTransfer;
+use exchange::Exchange;
+use objects::ObjectTransfer;
 use reached::Reached;
+use reads::Reads;
 use schedule::Exchanges;
 
 /// The state of this node's comparisons with other owners.
@@ -79,19 +91,15 @@ pub struct AntiEntropy {
     reached: Reached,
     /// Questions that are waiting for an answer.
     questions: SlabMap<OpId, Question>,
-    /// Outstanding disk reads, and the purpose of each.
-    chunks: SlabMap<ReadId, ChunkRead>,
+    reads: Reads,
 }
 
-/// The purpose of reading a chunk of data.
-#[derive(Debug)]
-enum ChunkRead {
-    /// This node is comparing with a peer, in the exchange with this id.
-    Own(NodeId, u64),
-    /// A peer is comparing with this node.
-    Asked(Asker, Box<(Terms, ChunkOfEntries)>),
-    /// A peer is refilling from this node.
-    Bulk(Asker, Box<(Terms, BulkChunk)>),
+/// Identifies a task, so that late answers to an earlier task or exchange are ignored.
+#[derive(Clone, Copy, Debug)]
+struct TaskId {
+    peer: NodeId,
+    exchange: u64,
+    number: u64,
 }
 
 /// The most spans in one question.
@@ -111,9 +119,11 @@ const SLICES_MAX: usize = 512;
 /// The most local entries that a node reads for one chunk.
 const CHUNK_ENTRIES_MAX: usize = 1_024;
 
-/// The limit on the object bytes in one chunk, which a single large object may exceed. The receiver joins a chunk in one
-/// or two turns, during which its clients wait.
-const CHUNK_BYTES_MAX: usize = 128 << 10;
+/// The limit on the object bytes in one chunk, which a single large object may exceed.
+const CHUNK_BYTES: u64 = 128 << 10;
+
+/// The size up to which the chunks of a bulk transfer grow with the window.
+const LARGE_CHUNK_BYTES: u64 = 2 << 20;
 
 /// A local tree with at most this many entries is compared as one range, without comparing leaves. Listing that many
 /// entries costs no more than sending the sums of 256 leaves.
@@ -122,11 +132,8 @@ const SMALL_TREE_ENTRIES: u64 = 256;
 const _: () =
     assert!(SMALL_TREE_ENTRIES < CHUNK_ENTRIES_MAX as u64, "a small tree must fit in one chunk");
 
-/// The most objects in flight in one exchange. The next constant is the limit for a refill.
-const OBJECTS_IN_FLIGHT_MAX: usize = 64;
-const OBJECTS_IN_FLIGHT_FILL_MAX: usize = 256;
-
-/// The most concurrent refill exchanges, each with a different peer.
+/// The most concurrent refill exchanges, each with a different peer. This limit and the next
+/// apply once to the local peers, and once to the remote ones.
 const FILLS_MAX: usize = 2;
 
 /// The most concurrent exchanges that a node starts, not counting refills.
@@ -143,13 +150,12 @@ struct Comparison {
 
 /// A question that is waiting for its answer.
 #[derive(Debug)]
-pub(crate) struct Question {
-    pub(crate) peer: NodeId,
-    /// The id of the exchange that asked, so that late answers to an earlier exchange are ignored.
-    exchange: u64,
+struct Question {
+    task: TaskId,
     /// When the object that it carries was read from disk.
-    pub(crate) begun: Option<Hlc>,
-    step: QuestionKind,
+    begun: Option<Hlc>,
+    sent_mono_ms: u64,
+    kind: QuestionKind,
     /// The object being transferred, or `None` for a step of the descent.
     transfer: Option<ObjectTransfer>,
 }
@@ -159,7 +165,7 @@ impl Question {
     fn is_put_to(&self, from: NodeId, own: NodeId) -> bool {
         match &self.transfer {
             Some(transfer) if transfer.is_here => from == own,
-            _ => from == self.peer,
+            _ => from == self.task.peer,
         }
     }
 }
@@ -168,18 +174,6 @@ impl AntiEntropy {
     /// Returns the number of unanswered questions.
     pub fn load(&self) -> usize {
         self.questions.len()
-    }
-}
-
-impl AntiEntropy {
-    /// Registers a question and starts its timeout.
-    fn register(&mut self, question: Question, state: &mut NodeState) -> OpId {
-        let id = state.next_op();
-        let replaced = self.questions.insert(id, question);
-        assert!(replaced.is_none(), "an operation id was used twice");
-        let deadline_mono_ms = state.now.mono_ms + u64::from(state.options.exchange_answer_ms);
-        state.timers.set(deadline_mono_ms, Timer::Deadline(id));
-        id
     }
 
     /// Removes and returns a question if `from` is the node that should answer it.
@@ -192,35 +186,14 @@ impl AntiEntropy {
     /// Fails a question that will get no answer. Returns whether `id` belonged to anti-entropy.
     pub fn question_failed(&mut self, id: OpId, state: &mut NodeState) -> bool {
         let Some(question) = self.questions.remove(&id) else { return false };
-        if self.is_asked(&question) {
-            self.retry(question.peer, question.step, "no answer", state);
-        }
+        self.advance_task(question.task, state, |it| it.on_timeout(question.task.number));
         true
     }
 
     /// Ends the exchange with `node`, which will send no more answers.
     pub fn give_up_on(&mut self, node: NodeId, state: &mut NodeState) {
-        self.questions.retain(|_, question| question.peer != node);
+        self.questions.retain(|_, question| question.task.peer != node);
         self.end_exchange(node, Some("no answer"), state);
-    }
-
-    /// Handles a chunk read from disk, if anti-entropy requested it.
-    pub fn on_listed(
-        &mut self,
-        id: ReadId,
-        chunk: Result<ListedPage, String>,
-        state: &mut NodeState,
-    ) {
-        match self.chunks.remove(&id) {
-            Some(ChunkRead::Own(peer, exchange)) => self.on_own_chunk(peer, exchange, chunk, state),
-            Some(ChunkRead::Asked(asker, question)) => {
-                Self::on_asked_chunk(asker, &question, chunk, state);
-            }
-            Some(ChunkRead::Bulk(asker, question)) => {
-                self.on_asked_bulk(asker, &question, chunk, state);
-            }
-            None => {}
-        }
     }
 
     /// Ends all exchanges after a disk failure.

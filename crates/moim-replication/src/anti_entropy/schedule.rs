@@ -4,7 +4,8 @@
 //! it asks.
 //!
 //! A node runs few exchanges at a time. The peer that has waited longest goes first, and the next exchange starts when
-//! one ends, so no peer is left out however many there are.
+//! one ends, so no peer is left out however many there are. Peers in other data centres have places of their own, so
+//! that a slow link does not stop local repair.
 
 use std::collections::BTreeSet;
 
@@ -14,14 +15,13 @@ use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::DiskRoom;
-use moim_protocol::exchange::{ExchangeQuestion, RUN_PARTITIONS, Repair, Terms};
+use moim_protocol::exchange::{RUN_PARTITIONS, Repair, Terms};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::status::{ComparisonView, ExchangeReason, ExchangeView};
 use moim_state::completeness::Refill;
 use moim_state::node_state::{NodeState, Timer};
 
-use super::bulk::BulkAnswers;
-use super::{AntiEntropy, EXCHANGES_MAX, Exchange, FILLS_MAX, Question};
+use super::{AntiEntropy, EXCHANGES_MAX, Exchange, FILLS_MAX, TaskId};
 
 /// The number of members with which a node without co-owners starts exchanges. They have no data in common, but the
 /// node learns their clocks.
@@ -40,8 +40,10 @@ struct Partner {
     due_mono_ms: u64,
     /// When the last exchange ended.
     ended_mono_ms: u64,
-    /// The partition in which the last exchange failed. The next exchange repairs it last.
+    /// The partition in which an exchange last failed. Later exchanges repair it last.
     failed_at: Option<Partition>,
+    /// The refill exchanges in a row in which the peer did not supply its run.
+    setbacks: u8,
     /// When an exchange last found or made all shared partitions equal, or when the peer became a partner.
     equal_mono_ms: u64,
     /// The fewest partitions that an exchange has left unequal since then.
@@ -52,13 +54,11 @@ struct Partner {
 
 /// The exchanges that this node has started, and the schedule that triggers them.
 #[derive(Debug, Default)]
-pub(crate) struct Exchanges {
+pub(super) struct Exchanges {
     running: VecMap<NodeId, Exchange>,
     partners: VecMap<NodeId, Partner>,
     /// For each peer whose clock is ahead, the time up to which it has dropped slices, in Unix milliseconds.
     passed_there_ms: VecMap<NodeId, u64>,
-    /// The state of this node's answers to refilling peers.
-    pub(super) bulk_answers: BulkAnswers,
     drawn: u64,
 }
 
@@ -88,6 +88,27 @@ impl Exchanges {
         self.running.contains_key(&peer)
     }
 
+    /// Whether a task is still running.
+    pub(super) fn runs(&self, task: TaskId) -> bool {
+        let running = self.running.get(&task.peer);
+        running.is_some_and(|it| it.id == task.exchange && it.tasks.contains_key(&task.number))
+    }
+
+    /// Returns the exchanges that compete with a peer for places: the local or the remote ones.
+    pub(super) fn beside(
+        &self,
+        peer: NodeId,
+        state: &NodeState,
+    ) -> impl Iterator<Item = &Exchange> {
+        let is_far = is_remote(peer, state);
+        let alike = self.running.iter().filter(move |(it, _)| is_remote(**it, state) == is_far);
+        alike.map(|(_, exchange)| exchange)
+    }
+
+    pub(super) fn setbacks(&self, peer: NodeId) -> u8 {
+        self.partners.get(&peer).map_or(0, |partner| partner.setbacks)
+    }
+
     /// Returns the runs of partitions that are being refilled right now.
     pub(super) fn filled_now(&self) -> Vec<u16> {
         let fills = self.running.values().filter(|exchange| exchange.fills());
@@ -111,6 +132,9 @@ impl AntiEntropy {
         }
         state.completeness.comparisons.pass(state.store.trees().passed_ms().min(passed_ms));
         Self::skip_blocked_comparisons(state);
+        // A node that is being filled will hold about as much as its sources.
+        let sources = self.exchanges.running.values().map(|exchange| exchange.peer_bytes);
+        state.rate_limiter.set_data_bytes(sources.fold(state.heat.usage.live_bytes, u64::max));
         self.fill_next(state);
         self.start_due(state);
         let fills = state.completeness.refill.is_some()
@@ -142,9 +166,7 @@ impl AntiEntropy {
         if state.admission().is_err() || state.defers_comparisons() {
             return;
         }
-        while self.exchanges.filled_now().len() < FILLS_MAX
-            && let Some((peer, span)) = self.next_to_fill(state)
-        {
+        while let Some((peer, span)) = self.next_to_fill(state) {
             self.begin_exchange(peer, ExchangeReason::Fill, span, None, state);
         }
     }
@@ -157,9 +179,7 @@ impl AntiEntropy {
         if self.exchanges.partners.is_empty() {
             self.meet_partners(state);
         }
-        while self.exchanges.running.len() < EXCHANGES_MAX
-            && let Some((peer, demand)) = self.most_overdue(state)
-        {
+        while let Some((peer, demand)) = self.most_overdue(state) {
             let whole = (0, state.placement.partition_count().saturating_sub(1));
             let (reason, Repair { partition, namespace }) = match demand {
                 Some((id, repair)) => (ExchangeReason::Demand(id), repair),
@@ -189,6 +209,8 @@ impl AntiEntropy {
             ))
         };
         let waiting = self.exchanges.partners.iter().filter_map(waits);
+        let has_place = |peer| self.exchanges.beside(peer, state).count() < EXCHANGES_MAX;
+        let waiting = waiting.filter(|&(_, peer, _)| has_place(peer));
         let (_, peer, demand) = waiting.min_by_key(|&(since_ms, ..)| since_ms)?;
         Some((peer, demand))
     }
@@ -210,6 +232,7 @@ impl AntiEntropy {
                 due_mono_ms: mono_ms + jitter_ms,
                 ended_mono_ms: 0,
                 failed_at: None,
+                setbacks: 0,
                 equal_mono_ms: mono_ms,
                 left: None,
                 new_bytes: 0,
@@ -267,6 +290,7 @@ impl AntiEntropy {
             no_room: state.disk_room != DiskRoom::Enough && reason != ExchangeReason::Fill,
             inherits: reason == ExchangeReason::Fill
                 && !state.has_bug(Mutation::CompleteNotInherited),
+            skips_receiving: false,
         };
         assert_ne!(peer, state.own(), "a node started an exchange with itself");
         let run = first / RUN_PARTITIONS;
@@ -274,15 +298,20 @@ impl AntiEntropy {
         assert!(!is_given, "the same partitions are being fetched from two peers");
         let id = self.exchanges.draw();
         let partitions = (first..=last).filter(|&at| state.placement.shares(peer, at)).count();
-        let mut exchange = Exchange::new(id, reason, terms, (first, last), state.now.mono_ms);
-        exchange.needs_eviction_times = exchange.fills();
-        exchange.repair_last = self.exchanges.partners.get(&peer).and_then(|it| it.failed_at);
+        // Each pair starts elsewhere, so that several peers do not send the same objects at once.
+        let failed_at = self.exchanges.partners.get(&peer).and_then(|it| it.failed_at);
+        let [.., high, low] =
+            moim_core::fingerprint(format!("{}{peer}", state.own()).as_bytes()).to_be_bytes();
+        let offset = u16::from_be_bytes([high, low]) % (last - first + 1);
+        let start = failed_at.map_or(first + offset, Partition::get);
+        let mut exchange =
+            Exchange::new(id, reason, terms, (first, last), start, state.now.mono_ms);
+        exchange.view.partitions = partitions as u64;
         let replaced = self.exchanges.running.insert(peer, exchange);
         assert!(replaced.is_none(), "an exchange with this peer is already running");
         let running = self.exchanges.running.len();
-        debug_assert!(running <= FILLS_MAX + EXCHANGES_MAX, "too many exchanges are running");
-        self.progress(peer, |view| view.partitions = partitions as u64);
-        self.question(peer, ExchangeQuestion::Begin, state);
+        debug_assert!(running <= 2 * (FILLS_MAX + EXCHANGES_MAX), "too many exchanges are running");
+        self.advance(peer, state, |_| {});
     }
 
     /// Returns the start time for a new comparison. It uses the hybrid clock's last value, because the wall clock may
@@ -329,7 +358,12 @@ impl AntiEntropy {
                 self.demands.end(id, &exchange.shown(peer), failed, mono_ms);
             }
             ExchangeReason::Fill => {
-                Self::fill_ended(peer, &exchange, state);
+                let is_supplied = Self::fill_ended(peer, &exchange, state);
+                let was_interrupted = failed.is_some() && exchange.view.new_bytes > 0;
+                if let Some(Partner { setbacks, .. }) = self.exchanges.partners.get_mut(&peer) {
+                    *setbacks =
+                        if is_supplied || was_interrupted { 0 } else { setbacks.saturating_add(1) };
+                }
                 self.fill_next(state);
             }
             ExchangeReason::Schedule => {}
@@ -357,23 +391,12 @@ impl AntiEntropy {
         self.exchanges.running.clear();
         self.questions.clear();
     }
-
-    /// Whether the exchange that sent the question is still running.
-    pub(super) fn is_asked(&self, question: &Question) -> bool {
-        let running = self.exchanges.running.get(&question.peer);
-        running.is_some_and(|exchange| exchange.id == question.exchange)
-    }
-
-    pub(super) fn progress(&mut self, peer: NodeId, change: impl FnOnce(&mut ExchangeView)) {
-        if let Some(exchange) = self.exchanges.running.get_mut(&peer) {
-            change(&mut exchange.view);
-        }
-    }
 }
 
 impl Partner {
     fn note_result(&mut self, exchange: &Exchange, state: &NodeState) {
-        self.failed_at = exchange.partition_in_work().or(exchange.repair_last);
+        let failed_at = exchange.failure.as_ref().and_then(|failure| failure.partition);
+        self.failed_at = failed_at.or(self.failed_at);
         self.new_bytes += exchange.view.new_bytes;
         let last = state.placement.partition_count().saturating_sub(1);
         if exchange.fills() || exchange.span != (0, last) || exchange.terms.namespace.is_some() {
@@ -385,6 +408,12 @@ impl Partner {
             (self.equal_mono_ms, self.left, self.new_bytes) = (state.now.mono_ms, None, 0);
         }
     }
+}
+
+/// Whether a peer is in another data centre.
+pub(super) fn is_remote(peer: NodeId, state: &NodeState) -> bool {
+    let info = state.record().and_then(|record| record.member(peer));
+    info.is_some_and(|info| info.member.dc != state.info.member.dc)
 }
 
 /// Whether the simulator has switched on the deliberate bug that keeps expired values in the trees.

@@ -325,7 +325,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.options.refill_bytes_per_second_min,
-        "Like background_bytes_per_second_min, but for refilling a node that has lost its disk. Its keys lack one replica until the refill ends."
+        "Like background_bytes_per_second_min, but for refilling a node that has lost its disk. Its keys lack one replica until the refill ends. A large node raises this rate, so that a refill ends within twelve hours."
     ),
     key!(
         node.operations_max,

@@ -110,6 +110,7 @@ pub fn tombstone_bytes() -> u64 {
         filled: true,
         no_room: false,
         inherits: false,
+        skips_receiving: false,
     };
     let ask = ExchangeQuestion::Object { namespace: NamespaceId(0), key: key(100_000), object };
     let mut frame = Vec::new();

@@ -201,6 +201,11 @@ impl Completeness {
         self.lacks(partition) || self.is_moving_in(partition)
     }
 
+    /// Whether a bulk transfer has yet to bring a partition's values. A repair would send them twice.
+    pub fn awaits_first_source(&self, partition: Partition) -> bool {
+        self.refill.iter().chain(&self.moving).any(|it| it.awaits_first_source(partition))
+    }
+
     fn is_moving_in(&self, partition: Partition) -> bool {
         self.moving.as_ref().is_some_and(|moving| moving.receives(partition))
     }

@@ -15,7 +15,6 @@
 //! under an older ring. It keeps answering during a move, because the current owners are asked too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Bound, RangeInclusive};
 
 use bytes::Bytes;
 use moim_core::NodeId;
@@ -23,6 +22,7 @@ use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::quorum::Level;
 use moim_core::ring::Partition;
+use moim_protocol::exchange::RUN_PARTITIONS;
 use moim_protocol::keyspace;
 use moim_protocol::keyspace::RefillTerms;
 use moim_protocol::namespace::{Namespace, SCRIPTS};
@@ -189,19 +189,24 @@ impl Refill {
         }
     }
 
-    /// Returns the next unfinished partition that `peer` has not supplied yet and for which `is_given` returns true.
-    pub fn next_from(
-        &self,
-        peer: NodeId,
-        is_given: impl Fn(Partition) -> bool,
-    ) -> Option<Partition> {
-        let lacks = |&(&partition, compared): &(&Partition, &VecMap<NodeId, bool>)| {
-            compared.get(&peer) != Some(&true) && !self.is_held(partition) && is_given(partition)
-        };
-        let paused = self.paused.get(&peer);
-        let from = paused.map_or(Bound::Unbounded, |&(_, last)| Bound::Excluded(last));
-        let after = self.pending.range((from, Bound::Unbounded));
-        after.chain(&self.pending).find(lacks).map(|(&partition, _)| partition)
+    /// Returns the partitions of a run that this node is receiving, and that `peer` has not supplied.
+    pub fn wanted_from(&self, peer: NodeId, run: u16) -> impl Iterator<Item = Partition> {
+        let first = keyspace::partition(run * RUN_PARTITIONS);
+        let later = first.into_iter().flat_map(|first| self.pending.range(first..));
+        later
+            .take_while(move |(at, _)| at.get() / RUN_PARTITIONS == run)
+            .filter(move |(at, compared)| compared.get(&peer) != Some(&true) && !self.is_held(**at))
+            .map(|(&at, _)| at)
+    }
+
+    /// Returns the run after the last one that a peer could not supply.
+    pub fn first_run_for(&self, peer: NodeId) -> u16 {
+        self.paused.get(&peer).map_or(0, |(_, last)| last.get() / RUN_PARTITIONS + 1)
+    }
+
+    /// Whether this node is receiving a partition that no peer has supplied yet.
+    pub(super) fn awaits_first_source(&self, partition: Partition) -> bool {
+        self.pending.get(&partition).is_some_and(VecMap::is_empty) && !self.is_held(partition)
     }
 
     /// Whether the peer is being skipped at the moment.
@@ -210,23 +215,22 @@ impl Refill {
     }
 
     /// Records the end of a refill exchange and the bytes of its new work. If the peer did not supply every
-    /// partition of the run that it shares with this node, it is skipped until `until_mono_ms` so that other peers are
-    /// tried.
+    /// shared partition of the run that ends at `last`, it is skipped until `until_mono_ms` so that other peers are
+    /// tried. Returns whether it has supplied them all.
     pub fn exchange_ended(
         &mut self,
         peer: NodeId,
         bytes: u64,
-        run: RangeInclusive<Partition>,
+        last: Partition,
         until_mono_ms: u64,
         is_shared: impl Fn(Partition) -> bool,
-    ) {
+    ) -> bool {
         self.bytes += bytes;
-        let last = *run.end();
-        let lacks = |compared: &VecMap<NodeId, bool>| compared.get(&peer) != Some(&true);
-        let mut left = self.pending.range(run).filter(|(_, compared)| lacks(compared));
-        if left.any(|(&partition, _)| is_shared(partition)) {
+        let is_supplied = !self.wanted_from(peer, last.get() / RUN_PARTITIONS).any(is_shared);
+        if !is_supplied {
             self.paused.insert(peer, (until_mono_ms, last));
         }
+        is_supplied
     }
 }
 

@@ -72,8 +72,8 @@ pub enum Timer {
     ExchangeTick,
     /// The rate limiter now allows the exchange with this peer and number to continue.
     ExchangeChunk(NodeId, u64),
-    /// The rate limiter now allows this question from a refilling peer to be answered.
-    BulkAnswer(u64),
+    /// Start the reads for peers' exchanges that the rate limiter has deferred until this time.
+    ExchangeRead(u64),
     /// Resend the hints for an owner.
     HandOff(NodeId),
     /// A request has waited long enough for its owners or fallbacks, and should ask further
@@ -197,21 +197,21 @@ mod tests {
         let mut timers = Timers::default();
         let set = [(9, 0), (5, 1), (9, 2), (3, 3), (5, 4), (7, 5), (8, 6), (9, 7), (5, 8), (6, 9)];
         for (at, number) in set {
-            timers.set(at, Timer::BulkAnswer(number));
+            timers.set(at, Timer::ExchangeRead(number));
         }
         assert_eq!(timers.next_mono_ms(), Some(3));
         assert_eq!(timers.due(2).count(), 0);
         let ring = |timers: &mut Timers, at| {
             let numbers = timers.due(at).map(|timer| match timer {
-                Timer::BulkAnswer(number) => number,
+                Timer::ExchangeRead(number) => number,
                 other => panic!("{other:?}"),
             });
             numbers.collect::<Vec<_>>()
         };
         assert_eq!(ring(&mut timers, 6), [3, 1, 4, 8, 9]);
         assert_eq!(timers.next_mono_ms(), Some(7));
-        timers.set(9, Timer::BulkAnswer(10));
-        timers.set(1, Timer::BulkAnswer(11));
+        timers.set(9, Timer::ExchangeRead(10));
+        timers.set(1, Timer::ExchangeRead(11));
         assert_eq!(timers.next_mono_ms(), Some(1));
         assert_eq!(ring(&mut timers, 9), [11, 5, 6, 0, 2, 7, 10]);
         assert_eq!(timers.next_mono_ms(), None);
@@ -223,9 +223,9 @@ mod tests {
         let ids = [u64::MAX - 1, u64::MAX, 0, 1, 2, 5, 6, 3];
         let set: Vec<_> = ids.map(OpId).into_iter().map(Timer::Deadline).collect();
         let others =
-            [Timer::PeerTick, Timer::PeerTick, Timer::ReadRetry(OpId(4)), Timer::BulkAnswer(1)];
+            [Timer::PeerTick, Timer::PeerTick, Timer::ReadRetry(OpId(4)), Timer::ExchangeRead(1)];
         let set =
-            [set, others.into(), vec![Timer::BulkAnswer(2), Timer::ReadRetry(OpId(5))]].concat();
+            [set, others.into(), vec![Timer::ExchangeRead(2), Timer::ReadRetry(OpId(5))]].concat();
         for &timer in &set {
             timers.set(7, timer);
         }

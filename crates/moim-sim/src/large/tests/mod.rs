@@ -3,6 +3,7 @@
 mod background;
 mod commands;
 mod growth;
+mod repair;
 mod stalls;
 
 use moim_core::ring::PartitionCount;
