@@ -266,7 +266,7 @@ impl Object {
     }
 
     /// Returns what can be reclaimed at `wall_ms`: the values whose expiry slice has passed. If replicas reclaimed them
-    /// sooner, each at its own moment, their Merkle trees would differ. A collection stays whole until it is forgotten,
+    /// sooner, each at its own moment, their Merkle trees would differ. Compaction leaves a collection whole,
     /// because another replica may have moved its deadline.
     pub fn reclaim(&self, wall_ms: u64) -> Reclaim {
         let is_due = |version: &Version| Slice::of(version).has_passed(wall_ms);

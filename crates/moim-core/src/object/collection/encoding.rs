@@ -11,6 +11,7 @@ use super::element::{Body, Float, WriteId};
 use super::head::{Head, Rank, Writer};
 use super::overwrite::{BLOCK_BITS, Overwrite};
 use super::place::{Level, Place};
+use super::shrunk::Rewrite;
 use super::sum::{Moment, Share, Sum};
 use super::{Collection, Element, Kind, Merge, Outline, Storage};
 use crate::NodeId;
@@ -24,6 +25,11 @@ const KIND_EMPTIED: u8 = 19;
 const KIND_REMNANT: u8 = 20;
 /// The stub of a large collection.
 pub(in crate::object) const KIND_LARGE: u8 = 21;
+
+/// A shrunk collection has the kind of a remnant, and continues with this byte plus the position of
+/// its rule in [`REWRITES`]. Other remnants continue with a lower byte.
+const FORM_SHRUNK: u8 = 3;
+const REWRITES: [Rewrite; 3] = [Rewrite::Delete, Rewrite::Remove, Rewrite::Hide];
 
 /// The low five bits of an element's tag are its type. The other types and the highest bit are not assigned yet.
 pub(super) const TAG_FIELD: u8 = 1;
@@ -87,6 +93,10 @@ impl Collection {
                 put_head(&mut bytes, head);
                 self.put_stub(&mut bytes, large);
             }
+            Storage::Shrunk(rewrite) => {
+                bytes.put_u8(FORM_SHRUNK + *rewrite as u8);
+                put_head(&mut bytes, head);
+            }
             Storage::Remnant => {
                 put_rank(&mut bytes, head.mark);
                 put_rank(&mut bytes, Some(self.0.rank));
@@ -132,7 +142,14 @@ impl Collection {
         expires_ms: u64,
         written: Hlc,
     ) -> Result<Self, DecodeError> {
-        let collection = if kind == KIND_REMNANT {
+        let is_shrunk = kind == KIND_REMNANT && reader.clone().u8("remnant form")? >= FORM_SHRUNK;
+        let collection = if is_shrunk {
+            let rewrite = REWRITES.get(usize::from(reader.u8("remnant form")? - FORM_SHRUNK));
+            let rewrite = *rewrite.ok_or(DecodeError::Invalid("remnant form"))?;
+            let head = head(&mut reader)?;
+            reader.finish()?;
+            Self::shrunk_of(head, expires_ms, rewrite)
+        } else if kind == KIND_REMNANT {
             let (mark, rank) = (rank(&mut reader)?, rank(&mut reader)?);
             let rank = rank
                 .filter(|&rank| Some(rank) > mark)

@@ -15,6 +15,9 @@ impl Collection {
     /// Joins `incoming` into `self`.
     pub(in crate::object) fn join(&self, incoming: &Self) -> Result<JoinResult, JoinError> {
         if self.is_remnant() || incoming.is_remnant() {
+            if !self.0.head.writers.is_empty() && !incoming.0.head.writers.is_empty() {
+                return self.join_shrunk(incoming);
+            }
             let prevails = self.prevails_over(incoming);
             return Ok(if prevails { JoinResult::Unchanged } else { JoinResult::Incoming });
         }
@@ -80,7 +83,7 @@ impl Collection {
     /// Whether this collection began after `other` had expired and had been forgotten under a maximum
     /// TTL. Its base is then above all of `other`, although it has not seen those writes. A state of
     /// `other` that was refreshed in time has a later deadline, and still merges.
-    fn succeeds(&self, other: &Self) -> bool {
+    pub(super) fn succeeds(&self, other: &Self) -> bool {
         let head = &self.0.head;
         let is_later = |writer: &Writer| {
             writer.base.written >= other.written() && writer.first.millis() >= other.expires_ms()

@@ -13,6 +13,7 @@ pub(super) enum Event {
     Restart(usize),
     Settle(Vec<usize>),
     Reclaim(usize),
+    Shrink(usize, bool),
     Wait(u64),
     LimitWriters(usize),
 }
@@ -25,6 +26,7 @@ impl Event {
             Self::Restart(at) => cluster.restart(at),
             Self::Settle(ref informed) => cluster.settle(informed),
             Self::Reclaim(at) => cluster.reclaim(at),
+            Self::Shrink(at, is_shared) => cluster.shrink(at, is_shared),
             Self::Wait(ms) => cluster.now_ms += ms,
             Self::LimitWriters(count) => cluster.writers_max = count,
         }
@@ -64,6 +66,7 @@ pub(super) fn history(write: impl Strategy<Value = Write>) -> impl Strategy<Valu
         1 => (0_usize..3).prop_map(Event::Restart),
         1 => prop::collection::vec(0_usize..3, 1..4).prop_map(Event::Settle),
         1 => (0_usize..3).prop_map(Event::Reclaim),
+        2 => (0_usize..3, any::<bool>()).prop_map(|(at, is_shared)| Event::Shrink(at, is_shared)),
         1 => (0_u64..3_000).prop_map(Event::Wait),
         1 => (0_usize..3).prop_map(Event::LimitWriters),
     ];

@@ -13,7 +13,8 @@
 //! - An empty collection is not a deletion. It removes only the elements that it has seen.
 //! - Expiry removes no element. Otherwise a replica that was away would strip a key that others have refreshed.
 //! - A *remnant* stands for a collection that a replica has forgotten, or that release 3 has compacted. Of a remnant and
-//!   a collection, the one that was written last stays whole.
+//!   a collection, the one that was written last stays whole. A *shrunk* collection is a remnant
+//!   that keeps its head, and joins by that.
 //!
 //! | file | contents |
 //! |---|---|
@@ -27,6 +28,7 @@
 //! | `overwrite` | merging concurrent blocks |
 //! | `receipt` | the increments that a removal has taken |
 //! | `restart` | hiding the elements of an expired key that was written again |
+//! | `shrunk` | dropping the elements of an expired key while a member is absent |
 //! | `field_expiry` | the deadlines of single fields of a hash |
 //! | `indexed` | keeping the contents between commands |
 //! | `stream` | the records of a stream, and their merge rules |
@@ -57,6 +59,7 @@ mod rename;
 mod restart;
 mod revise;
 mod scan;
+mod shrunk;
 pub mod stream;
 mod sum;
 mod tree;
@@ -102,7 +105,7 @@ pub struct Collection(Arc<State>);
 
 #[derive(Debug)]
 struct State {
-    /// In a remnant, the head has no writers.
+    /// In a remnant that is not shrunk, the head has no writers.
     head: Head,
     /// The highest base and the latest stamp of all writes.
     rank: Rank,
@@ -125,6 +128,8 @@ enum Storage {
     Paged(Box<paged::Paged>),
     /// The elements were reclaimed.
     Remnant,
+    /// The same, but the head is intact.
+    Shrunk(shrunk::Rewrite),
 }
 
 /// The type and the deadline, as the elements determine them.
@@ -185,7 +190,7 @@ impl Collection {
 
     /// Whether the elements were reclaimed.
     pub fn is_remnant(&self) -> bool {
-        matches!(self.0.storage, Storage::Remnant)
+        matches!(self.0.storage, Storage::Remnant | Storage::Shrunk(_))
     }
 
     /// Returns the deadline in Unix milliseconds. It is 0 if there is none, or if all elements were removed.
@@ -217,7 +222,7 @@ impl Collection {
         self.0.digest
     }
 
-    /// Returns each writer that the head lists, with the time of its newest write. Pools and periods are left out.
+    /// Returns each writer that the head lists, with the time of its newest write. Reserved writers are left out.
     pub fn writers(&self) -> impl Iterator<Item = (Actor, Hlc)> {
         let all = self.0.head.writers.iter().map(|writer| (writer.actor, writer.newest));
         all.filter(|&(actor, _)| !pool::is_reserved(actor))
@@ -306,7 +311,7 @@ impl Collection {
             Storage::Indexed(contents) => contents.stored(),
             Storage::Large(_) => self.whole().elements(),
             Storage::Paged(paged) => paged.elements.clone(),
-            Storage::Remnant => Elements::default(),
+            Storage::Remnant | Storage::Shrunk(_) => Elements::default(),
         }
     }
 }

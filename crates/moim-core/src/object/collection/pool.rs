@@ -19,10 +19,17 @@ use crate::clock::{Actor, Epoch, Hlc};
 
 const POOL_SERIAL: u32 = u32::MAX - 2;
 const PERIOD_SERIAL: u32 = u32::MAX - 3;
+/// The writers that hold the deadline of a shrunk collection (see `shrunk`).
+pub(super) const REMOVAL_SERIAL: u32 = u32::MAX - 4;
+pub(super) const STAND_IN_SERIAL: u32 = u32::MAX - 5;
 /// The run of a reserved epoch has these bits, and a hash in the others.
 const RESERVED_RUN: u64 = 0xffff << 48;
 
-fn has_serial(Actor { epoch, .. }: Actor, serial: u32) -> bool {
+pub(super) fn with_serial(Actor { node, epoch }: Actor, serial: u32) -> Actor {
+    Actor { node, epoch: Epoch { run: RESERVED_RUN | epoch.run, serial } }
+}
+
+pub(super) fn has_serial(Actor { epoch, .. }: Actor, serial: u32) -> bool {
     epoch.serial == serial && epoch.run >= RESERVED_RUN
 }
 
@@ -30,9 +37,9 @@ pub(super) fn is_pool(actor: Actor) -> bool {
     has_serial(actor, POOL_SERIAL)
 }
 
-/// Whether an actor is a pool or a period.
+/// Whether an actor has a reserved epoch.
 pub(super) fn is_reserved(actor: Actor) -> bool {
-    is_pool(actor) || has_serial(actor, PERIOD_SERIAL)
+    (STAND_IN_SERIAL..=POOL_SERIAL).contains(&actor.epoch.serial) && actor.epoch.run >= RESERVED_RUN
 }
 
 /// Returns an actor of the writer's node that is named after a write.

@@ -87,6 +87,6 @@ fn last_deadline(elements: &Elements, time: Hlc) -> Option<(Hlc, u64)> {
     })
 }
 
-fn just_before(at_ms: u64) -> Hlc {
+pub(super) fn just_before(at_ms: u64) -> Hlc {
     Hlc::from_u64(Hlc::from_millis(at_ms).as_u64().saturating_sub(1))
 }

@@ -57,7 +57,8 @@ impl Author {
 
     /// Records the write in a head. Returns the position of its writer, and its id.
     pub(super) fn begin_write(&self, head: &mut Head, base: Stamp) -> (usize, WriteId) {
-        let Self { time, complete, .. } = *self;
+        let time = self.time;
+        let complete = head.claimable(self.complete);
         let kept = self.kept.and_then(|actor| head.writer(actor)).filter(|kept| kept.base == base);
         let writer = match kept {
             Some(kept) => Writer { newest: time, complete: complete.max(kept.complete), ..*kept },
@@ -236,6 +237,8 @@ impl Revision {
         stable: Option<Hlc>,
     ) -> Option<Self> {
         let Object::Collection(held) = held? else { return None };
+        let restartable = held.restartable(author);
+        let held = restartable.as_ref().unwrap_or(held);
         if stable.is_none() || author.independent || held.is_remnant() || !held.has_elements() {
             return None;
         }

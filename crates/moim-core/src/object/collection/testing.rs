@@ -366,6 +366,16 @@ impl Cluster {
         }
     }
 
+    /// Shrinks an expired collection.
+    pub(super) fn shrink(&mut self, at: usize, is_shared: bool) {
+        if let Some(Object::Collection(held)) = &mut self.replicas[at].object
+            && held.kind().is_some()
+            && held.has_expired(self.now_ms)
+        {
+            *held = held.shrunk(is_shared);
+        }
+    }
+
     /// Returns what a reader sees at one replica, with spaces between the elements.
     pub(super) fn shown(&self, at: usize) -> String {
         let Some(object) = &self.replicas[at].object else { return String::new() };

@@ -248,6 +248,7 @@ impl Rebuild {
         let oldest = old.summary().oldest;
         match other {
             Header::Collection(other) => {
+                let other = other.mergeable();
                 self.head = ours.union(&other.0.head);
                 self.inputs.extend(other.base_version().map(pin_of));
                 let heads = Some((ours.clone(), other.0.head.clone()));
