@@ -26,6 +26,7 @@ mod disk_faults;
 mod doctor;
 mod documented_clients;
 mod environment;
+mod expired_space;
 mod export;
 mod fenced;
 mod first_change;

@@ -381,6 +381,12 @@ rules! {
     LatestLimit "guard-latest-limit",
     /// A write to a missing key outranks the deletions that were forgotten under `max_ttl_ms`.
     FloorOfLimit "guard-floor-of-limit",
+    /// A replica shrinks an expired collection only if the absent members have all its writes, or none.
+    AllOrNoWrites "guard-all-or-no-writes",
+    /// A collection does not count as new if its head may have dropped an earlier writer.
+    ReplacedWriters "guard-replaced-writers",
+    /// A write to a shrunk collection only hides the elements that an absent member may have refreshed.
+    HiddenElements "guard-hidden-elements",
     /// An owner keeps a due deadline row until it knows that the key has been examined.
     SharedExpiries "guard-shared-expiries",
     /// An owner that was away drops the rows that all other owners have passed.

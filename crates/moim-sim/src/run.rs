@@ -48,6 +48,9 @@ const PIPELINE_RUNS: u32 = 400;
 /// Of a thousand runs that have no other last act, this many end with changes of `max_ttl_ms`.
 const LIFETIME_RUNS: u32 = 400;
 
+/// Of a thousand runs that send commands on rare routes, this many then let collections expire in an outage.
+const OUTAGE_RUNS: u32 = 600;
+
 /// The entry of [`Report::tally`] that counts the clients' reads under leases.
 pub const LEASED_READS: &str = "reads answered under leases";
 
@@ -248,6 +251,7 @@ impl Stage {
     /// The remaining runs send commands on rare routes.
     fn play_last_act(&mut self, settings: &Settings) {
         let mut of_lifetimes = Random::new(settings.seed).fork("lifetimes");
+        let mut of_outage = Random::new(settings.seed).fork("outage");
         let mut of_pubsub = Random::new(settings.seed).fork("pubsub");
         let mut of_expiry = Random::new(settings.seed).fork("expiry");
         let mut of_backups = Random::new(settings.seed).fork("backups");
@@ -263,6 +267,9 @@ impl Stage {
             None if of_backups.chance(BACKUP_RUNS) => self.world.play_backups(of_backups),
             None if of_pipelines.chance(PIPELINE_RUNS) => self.world.play_pipelines(of_pipelines),
             None if of_lifetimes.chance(LIFETIME_RUNS) => self.world.play_lifetimes(of_lifetimes),
+            None if of_outage.chance(OUTAGE_RUNS) => {
+                self.world.play_rare_routes().and_then(|()| self.world.play_outage(of_outage))
+            }
             None => self.world.play_rare_routes(),
         };
         self.note_end(played);

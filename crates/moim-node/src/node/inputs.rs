@@ -520,7 +520,10 @@ impl Node {
         }
         if self.stability.awaits_page(id) {
             for target in self.stability.on_page(page.ok(), Replica::may_forget, state) {
-                self.replica.work(Work::Forget { target }, state);
+                // An open vote may hold a refresh as a delta, which needs the stored elements.
+                if !self.fence.reserves(&target) {
+                    self.replica.work(Work::Forget { target }, state);
+                }
             }
             return self.stability.continue_sweep(state);
         }

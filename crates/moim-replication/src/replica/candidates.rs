@@ -21,8 +21,11 @@ impl Replica {
         if !is_gone {
             return matches!(summary.form, Form::Siblings { pairs, .. } if pairs > rules.clock_pairs_max);
         }
-        let may_be_refreshed = summary.collection_deadline_ms() > Some(rules.refreshes_known_ms);
+        let unstable_ms = rules.refreshes_known_ms.saturating_add(1)..=rules.wall_ms;
+        let may_be_refreshed = matches!(summary.form, Form::Collection { .. })
+            && summary.version_headers().any(|it| unstable_ms.contains(&it.expires_ms));
         (summary.written <= rules.stable.max(evicted.until) && !may_be_refreshed)
             || Self::is_outlived(place.namespace, summary.written, state)
+            || summary.collection_deadline_ms().is_some_and(|it| Self::may_shrink(place, it, state))
     }
 }

@@ -50,13 +50,9 @@ impl ForgetRules {
     /// An expired collection also waits until its deadline is stable. Another owner may have moved
     /// the deadline, and a write to the forgotten key would remove the elements there.
     pub(super) fn judge(&self, object: &Header, is_outlived: bool) -> ForgetAction {
-        let gone = object.version_headers().all(|version| match version.content {
-            Content::Deleted | Content::Dropped => true,
-            Content::Value(()) => self.has_passed(Slice::of(&version)),
-        });
-        if gone {
+        if self.is_gone(object) {
             let written = object.written();
-            let may_be_refreshed = matches!(object, Header::Collection(it) if it.kind().is_some() && it.expires_ms() > self.refreshes_known_ms);
+            let may_be_refreshed = matches!(object, Header::Collection(it) if (it.kind().is_some() || it.is_shrunk()) && it.expires_ms() > self.refreshes_known_ms);
             return if (written <= self.stable && !may_be_refreshed) || is_outlived {
                 ForgetAction::Whole
             } else {
@@ -69,6 +65,14 @@ impl ForgetRules {
             }
             _ => ForgetAction::Keep,
         }
+    }
+
+    /// Whether no replica can still serve a value of this object.
+    fn is_gone(&self, object: &Header) -> bool {
+        object.version_headers().all(|version| match version.content {
+            Content::Deleted | Content::Dropped => true,
+            Content::Value(()) => self.has_passed(Slice::of(&version)),
+        })
     }
 
     /// Whether an expiry slice has been dropped from every replica's trees.
@@ -128,7 +132,7 @@ impl Replica {
         Some(Lifetime { longest_ms: known.longest_ms.max(limit_ms), ..known })
     }
 
-    /// Removes or prunes a key's object if that is safe.
+    /// Removes, shrinks or prunes a key's object if that is safe.
     pub(crate) fn forget(target: &Target, stored: Option<StoredObject>, state: &mut NodeState) {
         // A wide step may still move the deadline of a locked key.
         let Some(stored) = stored.filter(|_| !state.is_locked(target)) else { return };
@@ -149,6 +153,9 @@ impl Replica {
             return Self::forget_evicted(target, &stored.header, rules, state);
         }
         match rules.judge(&stored.header, is_outlived) {
+            ForgetAction::Keep if !is_hidden && rules.is_gone(&stored.header) => {
+                Self::shrink(target, &stored.header, state);
+            }
             ForgetAction::Keep => {}
             ForgetAction::Whole => {
                 let is_dead = stored.header.created_ms(state.now.wall_ms).is_none();
@@ -187,6 +194,8 @@ impl Replica {
             state.store.remove(&target.data_key);
         } else if is_dead {
             state.limits.stable_garbage.insert(target.place());
+        } else if rules.is_gone(object) {
+            Self::shrink(target, object, state);
         }
     }
 

@@ -17,6 +17,7 @@
 //! | `orphans` | the last keys that each peer has written |
 //! | `refusal` | rejecting versions that were deleted and forgotten |
 //! | `forget` | removing tombstones and pruning vector clocks |
+//! | `shrink` | dropping the elements of expired collections while a member is absent |
 //! | `candidates` | the keys that the sweep should pass to `forget` |
 //! | `evicted` | implied tombstones, and removing evicted keys |
 //! | `sibling` | creating a new version of a `siblings` object |
@@ -49,6 +50,7 @@ mod orphans;
 mod recent;
 mod refusal;
 mod removal;
+mod shrink;
 mod sibling;
 mod work;
 

@@ -52,6 +52,9 @@
 //! `replica/forget`. A new limit counts only once no stored value outlives it (`ring_change/lifetimes`). If all values
 //! have the same fixed lifetime, headers live no longer than their values.
 //!
+//! **An absent member** stops the stable time. Expired collections then keep only their heads where
+//! that is safe; see `replica/shrink`.
+//!
 //! **A ring change** stops anything from being forgotten in the partitions that move. A new owner knows nothing about
 //! the partition at first and rejects nothing. Earlier comparisons no longer count, and all owners start again at step
 //! 1.

@@ -69,6 +69,7 @@ mod logged;
 mod message_order;
 mod network;
 mod old_disks;
+mod outage;
 mod pages;
 mod pipelines;
 mod pubsub;

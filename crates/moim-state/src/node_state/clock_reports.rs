@@ -98,6 +98,7 @@ impl NodeState {
             for peer in peers {
                 self.send_fence(peer, FenceMessage::Pulse(self.clock_reading(), lost.clone()));
             }
+            self.update_absences(&lost);
             self.clock_reports.told_lost = lost;
         }
         is_changed
@@ -160,7 +161,13 @@ impl NodeState {
         for &node in lost.iter().filter(|node| known.lost.binary_search(node).is_err()) {
             self.peers.watch(node, self.now.mono_ms);
         }
-        std::mem::replace(&mut known.lost, lost) != known.lost
+        let is_changed = known.lost != lost;
+        known.lost.clone_from(&lost);
+        self.end_absences_except(&lost);
+        if is_changed && !self.peers.is_large() {
+            self.update_absences(&self.peers.unreachable().collect::<Vec<_>>());
+        }
+        is_changed
     }
 
     /// Records a time that a peer has sent.

@@ -23,18 +23,20 @@
 //! | `locks` | the queries and messages of wide steps that several parts use |
 //! | `read_latches` | whether a request must wait for a step, and the copies that steps compare |
 //! | `outbox` | the messages that this node publishes, and their order |
-//! | `paging` | whether a collection is stored as rows or in pages |
+//! | `paging` | whether a collection is stored whole, as rows or in pages |
 //! | `patience` | more time for requests that wait for a wide step |
 //! | `ring_waits` | retries and more time for requests that a ring change delays |
 //! | `request_deadline` | the rules that give a request more time, and the longest wait |
 //! | `prefetch` | loading a turn's data into the CPU cache early |
 //! | `fetches` | the large collections that this node is fetching |
 //! | `clock_reports` | the peers' monotonic clocks, and the members that they cannot reach |
+//! | `absences` | since when no peer has reached a member |
 //! | `scans` | pages of summaries, and the rate of background scans |
 //! | `task` | requests from one part to another |
 //! | `timer` | timers and deadlines |
 //! | `wake_ups` | telling nodes that a key has received an element for their blocked clients |
 
+mod absences;
 mod bookmarks;
 mod calls;
 mod clock_bound;
@@ -146,6 +148,8 @@ pub struct NodeState {
     pub is_in_wrong_cluster: bool,
     pub peers: Peers,
     clock_reports: ClockReports,
+    absences: absences::Absences,
+    small_writes: paging::SmallWrites,
     pub late: late::LatePeers,
     slow_disk: slow_disk::SlowDisk,
     pub gossip: Gossip,
@@ -293,6 +297,8 @@ impl NodeState {
             routes: RouteCounts::default(),
             peers: Peers::default(),
             clock_reports: ClockReports::default(),
+            absences: absences::Absences::default(),
+            small_writes: paging::SmallWrites::default(),
             fetches: fetches::Fetches::default(),
             late: late::LatePeers::default(),
             slow_disk: slow_disk::SlowDisk::default(),

@@ -1,16 +1,72 @@
-//! Decides when this node stores a collection as rows or in pages.
+//! Decides when this node stores a collection whole, as rows or in pages.
 
 use bytes::Bytes;
 use moim_core::object::paged::{Allowance, Miss};
 use moim_core::object::{Collection, Contents, Header, Kind};
 use moim_protocol::api::DiskRoom;
+use moim_protocol::keyspace;
 
 use super::NodeState;
 
-/// Most collections are large above this many bytes, because a fenced write logs a whole one twice.
+/// A hot collection is large above this many bytes, because a fenced write logs a whole one twice.
 const WHOLE_BYTES_MAX: u64 = 4 << 10;
 
+/// A write is small if it adds at most one part in so many of its collection.
+const SMALL_WRITE_PART: u64 = 4;
+
+/// A collection is hot after this many small writes within [`HOT_MS`] milliseconds.
+const HOT_WRITES: u8 = 4;
+const HOT_MS: u64 = 10_000;
+
+/// The most keys whose small writes are counted.
+const COUNTED_KEYS_MAX: usize = 4_096;
+
+/// The recent small writes to collections that may be either whole or large.
+#[derive(Debug, Default)]
+pub(super) struct SmallWrites {
+    /// The hashes of the keys in ascending order, each with its number of writes.
+    counts: Vec<(u32, u8)>,
+    /// When all counts start again.
+    until_mono_ms: u64,
+}
+
+impl SmallWrites {
+    /// Counts a write, and returns whether its key is hot.
+    fn note(&mut self, hash: u32, mono_ms: u64) -> bool {
+        if mono_ms >= self.until_mono_ms || self.counts.len() >= COUNTED_KEYS_MAX {
+            self.counts.clear();
+            self.until_mono_ms = mono_ms + HOT_MS;
+        }
+        let at = self.counts.binary_search_by_key(&hash, |it| it.0).unwrap_or_else(|at| {
+            self.counts.insert(at, (hash, 0));
+            at
+        });
+        let (_, count) = &mut self.counts[at];
+        *count = count.saturating_add(1);
+        *count >= HOT_WRITES
+    }
+}
+
 impl NodeState {
+    /// Like [`Self::is_large`], but a collection within `large_collection_bytes` stays whole until it
+    /// is hot, because a cold read of pages takes several calls. Counts the write.
+    pub fn becomes_large(
+        &mut self,
+        key: &Bytes,
+        contents: &Contents,
+        bytes: u64,
+        held: Option<&Header>,
+    ) -> bool {
+        if !self.is_large(contents, bytes, held) {
+            return false;
+        }
+        if bytes > self.options.large_collection_bytes || held.and_then(Header::large).is_some() {
+            return true;
+        }
+        contents.written().bytes <= bytes / SMALL_WRITE_PART
+            && self.small_writes.note(keyspace::hash_of(key), self.now.mono_ms)
+    }
+
     /// Whether `contents` of this many bytes are stored as a large collection in place of `held`.
     pub fn is_large(&self, contents: &Contents, bytes: u64, held: Option<&Header>) -> bool {
         if self.options.large_collection_bytes <= WHOLE_BYTES_MAX || contents.kind() == Kind::Bitmap

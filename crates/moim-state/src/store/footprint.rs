@@ -53,7 +53,7 @@ impl Footprint {
                 let value_bytes = record_bytes.saturating_sub(version.header_bytes()) as u64;
                 (version.value().map(|()| Slice::of(version)), size(value_bytes, key_bytes))
             }
-            // An expired collection keeps its elements until it is forgotten.
+            // An expired collection keeps its elements until it is shrunk or forgotten.
             Header::Collection(it) => {
                 let bytes = object
                     .large()

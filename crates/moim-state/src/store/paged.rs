@@ -217,8 +217,8 @@ impl Store {
         let is_valid = |it: &&Joined| {
             it.inputs == inputs && !it.result.base_version().is_some_and(PagedVersion::is_revoked)
         };
-        let is_remnant = |it: &Header| matches!(it, Header::Collection(it) if it.is_remnant());
-        // A remnant has the digest of its collection.
+        let is_remnant = |it: &Header| matches!(it, Header::Collection(it) if it.is_remnant() && !it.is_shrunk());
+        // A remnant has the digest of its collection. Only a shrunk one can need a long merge.
         let known = self.joined.get(key).filter(is_valid).filter(|_| !is_remnant(incoming));
         let mut result = match known {
             Some(known) => known.result.clone(),

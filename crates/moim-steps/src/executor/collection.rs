@@ -65,6 +65,19 @@ pub(super) fn incremented(
     Some(StoredObject { header: Header::Collection(counter), encoded })
 }
 
+/// Returns the complete time that a write records. A collection that was created during an absence
+/// keeps its first one. With a later one it would look older, and `replica/shrink` would keep it.
+fn recorded_complete(step_key: &StepKey, state: &NodeState) -> Hlc {
+    if let Some(since) = state.absent_since()
+        && let Some(Header::Collection(held)) = &step_key.held
+        && held.first_written() > since
+        && held.lists_all_writes()
+    {
+        return step_key.complete.min(held.base().written);
+    }
+    step_key.complete
+}
+
 /// Stamps the write of a key that the step has read, and chooses its epoch.
 fn author(step_key: &StepKey, independent: bool, state: &mut NodeState) -> Author {
     let (key, held, node) = (&step_key.target.data_key, step_key.held.as_ref(), state.own());
@@ -76,7 +89,7 @@ fn author(step_key: &StepKey, independent: bool, state: &mut NodeState) -> Autho
     Author {
         time: state.stamp(),
         wall_ms: state.now.wall_ms,
-        complete: step_key.complete,
+        complete: recorded_complete(step_key, state),
         floor: floor.unwrap_or(Stamp { written: Hlc::ZERO, dot: Dot::LAST }),
         independent: independent || (held.is_none() && floor.is_none()),
         kept: kept.map(|epoch| Actor { node, epoch }),
@@ -105,12 +118,17 @@ pub(super) fn revised(
         state.epochs.confirm(key, node, &collection);
     }
     // Hidden elements count too. Their size takes O(n), so it is computed only if the visible elements are few.
-    let is_large = |bytes| state.is_large(contents, bytes, held);
+    let becomes_large = |state: &mut NodeState| {
+        let mut bytes = contents.bytes();
+        if !state.is_large(contents, bytes, held) {
+            bytes = collection.size().bytes;
+        }
+        state.becomes_large(key, contents, bytes, held)
+    };
     if collection.can_be_large()
         && !moim_protocol::keyspace::is_hidden(key)
         && ((collection.is_paged() && state.options.pages.is_paged(collection.size(), true))
-            || is_large(contents.bytes())
-            || is_large(collection.size().bytes))
+            || becomes_large(state))
     {
         let before = held.and_then(Header::large).filter(|_| !contents.is_new());
         return state.store.large.encode_write(

@@ -43,7 +43,7 @@ impl World {
     }
 
     /// Cuts all links between data centres.
-    pub(super) fn cut_centres_apart(&mut self, lasts_us: u64) {
+    pub(in crate::world) fn cut_centres_apart(&mut self, lasts_us: u64) {
         self.count_fault("data centres cut apart");
         let apart = |&(from, to): &Link| self.plan.centre(from) != self.plan.centre(to);
         let links: Vec<Link> = self.all_links().into_iter().filter(apart).collect();
@@ -83,7 +83,7 @@ impl World {
     }
 
     /// Cuts the links that are not cut already. Their connections either break during the cut or survive it.
-    fn cut(&mut self, links: Vec<Link>, lasts_us: u64) {
+    pub(in crate::world) fn cut(&mut self, links: Vec<Link>, lasts_us: u64) {
         let manner = *self.chance.faults.pick(&[Cut::Hold, Cut::Lose]);
         let breaks = self.chance.faults.chance(600);
         let mut cut = Vec::new();

@@ -1,0 +1,133 @@
+//! Expired keys give their space back while one of three servers is down.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use moim_e2e::redis::command;
+use moim_e2e::{Cluster, Connection, Reply, SmallDisk, eventually, eventually_within, step};
+
+const ALL: [u16; 3] = [1, 2, 3];
+const SURVIVORS: [u16; 2] = [1, 2];
+const PATIENCE: Duration = Duration::from_secs(200);
+const LIFETIME_S: u64 = 2;
+
+/// Starts three servers with a namespace `sessions`, and kills the third.
+fn start(disk_mib: u32, settings: &[&str]) -> Result<(Cluster, Vec<SmallDisk>, Connection)> {
+    let cluster = Cluster::with_shards(3, 1)?;
+    let disks = SURVIVORS.iter().map(|&server| cluster.mount_small_disk(server, disk_mib));
+    let disks = disks.collect::<Result<Vec<_>>>()?;
+    cluster.configure_all(|server| {
+        server.long_timeouts();
+        server.set("node.log_rest_ms", 2_000);
+    });
+    cluster.start_founders()?;
+    cluster.moim(&[&["namespace", "create", "sessions"], settings].concat())?.successful()?;
+    let mut client = cluster.redis(1)?;
+    client.expect(&["SELECT", "sessions"])?;
+    client.expect(&["HSET", "refreshed", "data", "kept"])?;
+    client.expect(&["HSET", "ended", "data", "old"])?;
+    cluster.kill(&[3])?;
+    cluster.await_connected(&SURVIVORS, 2)?;
+    client.expect(&["EXPIRE", "refreshed", "86400"])?;
+    client.expect(&["EXPIRE", "ended", "1"])?;
+    Ok((cluster, disks, client))
+}
+
+/// Writes sessions whose values do not compress. Returns the number that got `-OOM`.
+fn write(client: &mut Connection, verb: &str, keys: Range<u64>, bytes: usize) -> Result<u64> {
+    let mut rejected = 0;
+    for number in keys {
+        let key = format!("{verb}:{number}");
+        let mut value = vec![0; bytes];
+        fastrand::fill(&mut value);
+        let mut words = vec![verb.as_bytes(), key.as_bytes(), &value];
+        if verb == "HSET" {
+            words.insert(2, b"data");
+        }
+        client.send(&command(&words))?;
+        let replies = [client.receive()?, client.call(&["EXPIRE", &key, &LIFETIME_S.to_string()])?];
+        if let Some(code) = replies.iter().find_map(Reply::error_code) {
+            ensure!(code == "OOM", "{key}: {replies:?}");
+            rejected += 1;
+            client.expect(&["DEL", &key])?;
+        }
+    }
+    Ok(rejected)
+}
+
+fn used_bytes(disk: &SmallDisk) -> Result<u64> {
+    Ok(disk.total_bytes()? - disk.free_bytes()?)
+}
+
+/// Waits until each disk has grown by at most a quarter of the written bytes.
+fn await_space(disks: &[SmallDisk], before_bytes: u64, written_bytes: u64) -> Result<()> {
+    for disk in disks {
+        let grown_bytes = eventually_within(PATIENCE, "the space comes back", || {
+            let grown_bytes = used_bytes(disk)?.saturating_sub(before_bytes);
+            ensure!(
+                grown_bytes <= written_bytes / 4,
+                "{grown_bytes} of {written_bytes} bytes stay"
+            );
+            Ok(grown_bytes)
+        })?;
+        step!("{grown_bytes} of {written_bytes} bytes stay");
+    }
+    Ok(())
+}
+
+fn ensure_third_agrees(cluster: &Cluster) -> Result<()> {
+    cluster.restart(&[3])?;
+    cluster.await_all_up(&ALL)?;
+    eventually("all copies have only the refreshed key", || {
+        for level in ["ONE", "ALL"] {
+            let mut client = cluster.redis_at(3, level)?;
+            client.expect(&["SELECT", "sessions"])?;
+            ensure!(client.expect(&["EXISTS", "ended", "HSET:0", "SET:0"])? == Reply::Integer(0));
+            ensure!(matches!(client.expect(&["TTL", "refreshed"])?, Reply::Integer(1..)));
+            ensure!(client.expect(&["DBSIZE"])? == Reply::Integer(1));
+        }
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "long, idle"]
+fn ten_lifetimes_of_sessions_leave_only_headers() -> Result<()> {
+    const KEYS_PER_LIFETIME: u64 = 300;
+    let (cluster, disks, mut client) = start(80, &[])?;
+    for verb in ["SET", "HSET"] {
+        let before_bytes = used_bytes(&disks[0])?;
+        for lifetime in 0..10 {
+            let end = Instant::now() + Duration::from_secs(LIFETIME_S);
+            let keys = lifetime * KEYS_PER_LIFETIME..(lifetime + 1) * KEYS_PER_LIFETIME;
+            ensure!(write(&mut client, verb, keys, 2_000)? == 0);
+            std::thread::sleep(end.saturating_duration_since(Instant::now()));
+        }
+        await_space(&disks, before_bytes, 10 * KEYS_PER_LIFETIME * 2_000)?;
+    }
+    ensure_third_agrees(&cluster)
+}
+
+/// Writes 60 MB of hashes, and 20 MB more after they have expired.
+fn large_hashes_make_room(disk_mib: u32, settings: &[&str]) -> Result<()> {
+    let (cluster, disks, mut client) = start(disk_mib, settings)?;
+    let before_bytes = used_bytes(&disks[0])?;
+    let written = 1_200 - write(&mut client, "HSET", 0..1_200, 50_000)?;
+    ensure!(written >= 400, "only {written} sessions fit");
+    await_space(&disks, before_bytes, written * 50_000)?;
+    ensure!(write(&mut client, "HSET", 1_200..1_600, 50_000)? == 0, "later writes get -OOM");
+    ensure_third_agrees(&cluster)
+}
+
+#[test]
+#[ignore = "long, idle"]
+fn expired_hashes_free_a_nearly_full_disk() -> Result<()> {
+    large_hashes_make_room(80, &[])
+}
+
+#[test]
+#[ignore = "long, idle"]
+fn a_limited_namespace_does_not_fill_the_disks_with_expired_hashes() -> Result<()> {
+    large_hashes_make_room(120, &["max_bytes=25MiB"])
+}
