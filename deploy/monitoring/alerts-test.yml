@@ -275,6 +275,24 @@ tests:
               runbook_url: docs/runbooks/alerts.md#moimdiskfillingup
   - interval: 1m
     input_series:
+      - {series: 'moim_disk_available_bytes{job="moim", instance="a"}', values: 23200-60x45}
+      - {series: 'moim_disk_available_bytes{job="moim", instance="b"}', values: 90000-60x45}
+      - {series: 'moim_disk_available_bytes{job="moim", instance="c"}', values: 11000+60x45}
+      - {series: 'moim_disk_size_bytes{job="moim", instance="a"}', values: 100000x45}
+      - {series: 'moim_disk_size_bytes{job="moim", instance="b"}', values: 100000x45}
+      - {series: 'moim_disk_size_bytes{job="moim", instance="c"}', values: 100000x45}
+      - {series: 'moim_member_down{job="moim", instance="b", peer="d"}', values: 0x19 1x25}
+    alert_rule_test:
+      - {alertname: MoimDiskFillsDuringOutage, eval_time: 30m, exp_alerts: []}
+      - alertname: MoimDiskFillsDuringOutage
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: moim, instance: a, severity: critical}
+            exp_annotations:
+              summary: "A member is down, and the disk of a will be full in 3h 0m 0s."
+              runbook_url: docs/runbooks/alerts.md#moimdiskfillsduringoutage
+  - interval: 1m
+    input_series:
       - {series: 'moim_disk_low{job="moim", instance="a"}', values: 0x4 1x25}
       - {series: 'moim_disk_low{job="moim", instance="b"}', values: 0x30}
     alert_rule_test:

@@ -162,6 +162,18 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is more than 80 % full."
           runbook_url: docs/runbooks/alerts.md#moimdiskfillingup
+      # The value is the time until the disk is 90 % full, in seconds.
+      - alert: MoimDiskFillsDuringOutage
+        expr: |
+          min by (job, instance) (
+            (moim_disk_available_bytes - 0.1 * moim_disk_size_bytes > 0) / (-deriv(moim_disk_available_bytes[30m]) > 0)
+          ) < 12 * 3600
+          and on (job) max by (job) (moim_member_down) > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "A member is down, and the disk of {{ $labels.instance }} will be full in {{ $value | humanizeDuration }}."
+          runbook_url: docs/runbooks/alerts.md#moimdiskfillsduringoutage
       - alert: MoimDiskFull
         expr: max by (job, instance) (moim_disk_low) > 0
         for: 1m

@@ -157,6 +157,7 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         old_disk_merges: Some(stats.old_disk_merges),
         disk_available_bytes,
         disk_size_bytes,
+        disk_growth_bytes_per_hour: Some((site.context.disk_growth)()),
         disk_room: site.context.handle.view(NodeApi::disk_room).to_string(),
         cache_bytes: stats.cache_bytes,
         index_bytes: Some(engine.index_bytes),

@@ -36,6 +36,8 @@ pub struct Context {
     pub front_stats: Rc<dyn Fn() -> Vec<Metric>>,
     /// Bytes left on the file system of the data directory, and its size.
     pub disk_space: Rc<dyn Fn() -> (u64, u64)>,
+    /// The recent growth of its usage, in bytes per hour.
+    pub disk_growth: Rc<dyn Fn() -> u64>,
     /// Returns the authentication failure that keeps peers from linking, if there is one.
     pub distrust: Rc<dyn Fn() -> Option<String>>,
     /// The time at which each remaining damaged directory was set aside, in Unix seconds.

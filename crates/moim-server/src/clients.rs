@@ -314,6 +314,7 @@ fn http_context(
     let disk_watch = Arc::clone(&session.disk_watch);
     let created_ms = super::scrub::created_ms(&node.data_dir);
     let watched = session.space.clone();
+    let growing = session.space.clone();
     let distrustful = Rc::clone(&session.links);
     let transport = Rc::clone(&session.transport);
     let set_aside = session.set_aside.len() as u64;
@@ -347,6 +348,7 @@ fn http_context(
         engine: Arc::clone(&session.engine),
         front_stats: Rc::new(stats),
         disk_space: Rc::new(move || watched.space()),
+        disk_growth: Rc::new(move || growing.growth_bytes_per_hour()),
         distrust: Rc::new(move || distrustful.distrust()),
         set_aside_s: session.set_aside.clone(),
         is_former_member: session.is_former_member,

@@ -23,6 +23,7 @@ mod engine;
 mod error;
 mod event_loop;
 mod file_size;
+mod growth;
 mod home;
 mod listeners;
 mod log;

@@ -4,12 +4,12 @@
 //! Above `node.disk_used_percent_max` the disk is *low*: the node rejects new values, and the storage engine frees space
 //! as fast as it can. If the file system fills up anyway, the node releases its reserve (`reserve`).
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use moim_runtime::config::NodeConfig;
 use moim_runtime::disk::Room;
@@ -18,6 +18,7 @@ use moim_storage::Engine;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::growth::Growth;
 use super::reserve::Reserve;
 
 /// The interval between measurements. It is shorter than that of `usage`, so each report has a new one.
@@ -66,21 +67,28 @@ impl Space {
 
 /// The latest measurement, for metrics.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SpaceReading(Rc<Cell<(Space, bool)>>);
+pub(super) struct SpaceReading {
+    latest: Rc<Cell<(Space, bool)>>,
+    growth: Rc<RefCell<Growth>>,
+}
 
 impl SpaceReading {
     /// Bytes left on the file system, and its size.
     pub(super) fn space(&self) -> (u64, u64) {
-        let (space, _) = self.0.get();
+        let (space, _) = self.latest.get();
         (space.available_bytes, space.size_bytes)
     }
 
+    pub(super) fn growth_bytes_per_hour(&self) -> u64 {
+        self.growth.borrow().bytes_per_hour()
+    }
+
     pub(super) fn is_low(&self) -> bool {
-        self.0.get().1
+        self.latest.get().1
     }
 
     pub(super) fn metrics(&self) -> Vec<Metric> {
-        let (space, low) = self.0.get();
+        let (space, low) = self.latest.get();
         let gauge = |name, help, bytes| Metric::gauge(name, help, count(bytes));
         vec![
             gauge(
@@ -113,6 +121,7 @@ pub(super) async fn watch(
     let reserve = Reserve::new(node.shards);
     let mut probe = Probe { directory: node.data_dir, limit_percent, engine, reserve, errors: 0 };
     let mut has_warned = false;
+    let start = Instant::now();
     loop {
         // A network file system that hangs must not block the node's thread.
         let measuring = tokio::task::spawn_blocking(move || (probe.measure(), probe));
@@ -120,6 +129,8 @@ pub(super) async fn watch(
         probe = returned;
         match measured {
             Ok(space) => {
+                let used_bytes = space.size_bytes - space.available_bytes;
+                watched.growth.borrow_mut().note(start.elapsed().as_secs() / 60, used_bytes);
                 let is_low = note(space, limit_percent, &room, &watched);
                 probe.engine.set_short_of_space(is_low || room.is_stuck());
                 probe
@@ -162,9 +173,9 @@ impl Probe {
 
 /// Records a measurement. Returns whether the disk is low.
 fn note(space: Space, limit_percent: u8, room: &Room, watched: &SpaceReading) -> bool {
-    let (_, was_low) = watched.0.get();
+    let (_, was_low) = watched.latest.get();
     let low = space.is_low(limit_percent, was_low);
-    watched.0.set((space, low));
+    watched.latest.set((space, low));
     if low == was_low {
         return low;
     }

@@ -303,6 +303,8 @@ pub struct Local {
     pub disk_available_bytes: u64,
     /// The size of that file system.
     pub disk_size_bytes: u64,
+    /// How fast the usage of that file system has grown in the last half hour. Versions before 0.6.0 omit it.
+    pub disk_growth_bytes_per_hour: Option<u64>,
     /// When each remaining directory of damaged data was set aside, in Unix seconds.
     pub set_aside_s: Vec<u64>,
     /// The partitions that it does not serve until `moim cluster recover`, because so many of their

@@ -100,6 +100,7 @@ impl Server {
             engine,
             front_stats: Rc::new(Vec::new),
             disk_space: Rc::new(|| (1, 2)),
+            disk_growth: Rc::new(|| 0),
             distrust: Rc::new(|| Some("the peer at a:1 has another secret".to_owned())),
             set_aside_s: Vec::new(),
             is_former_member: false,

@@ -13,6 +13,9 @@ const DISK_USED_PERCENT_MAX_DEFAULT: u8 = 90;
 /// A disk gets a warning this many percentage points below its limit.
 const DISK_MARGIN_PERCENT: u8 = 5;
 
+/// A forecast is reported if the disk will be full within three days, in milliseconds.
+const FORECAST_MS_MAX: u64 = 72 * 3_600_000;
+
 /// With a limit of 100 %, a disk gets no warning while this much is free. Any compaction fits into that space.
 const DISK_AMPLE_BYTES: u64 = 1 << 30;
 
@@ -61,13 +64,48 @@ pub(super) fn disks(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
-fn disk_room(answer: &Answer) -> Option<Finding> {
-    let locals = locals(answer);
-    let limit = answer
+/// Says when a growing disk will be full, if a member is away.
+pub(super) fn disk_forecasts(survey: &Survey) -> Vec<Finding> {
+    let Some(away) = survey.best.nodes.iter().find(|node| node.state == "unreachable") else {
+        return Vec::new();
+    };
+    let mut findings = Vec::new();
+    for (server, answer) in survey.answers() {
+        let Some(left_ms @ ..=FORECAST_MS_MAX) = disk_full_in_ms(answer) else { continue };
+        let problem = format!(
+            "At its present growth, the disk will reject new values in {}. Some deleted and expired \
+             keys keep their space while node {} is away.",
+            print_ms(left_ms),
+            away.node
+        );
+        let remedy = "Bring that node back, or remove it if it is gone for good. Until then, enlarge \
+             the disk or write less (docs/runbooks/disks-full.md).";
+        findings.push(Finding::warning(Check::Disk, problem, remedy).at(&server.address));
+    }
+    findings
+}
+
+/// Returns when the disk will reach its limit, if it is below that and growing.
+fn disk_full_in_ms(answer: &Answer) -> Option<u64> {
+    let local = *locals(answer).first()?;
+    let used_bytes = local.disk_size_bytes.saturating_sub(local.disk_available_bytes);
+    let limit_bytes =
+        u128::from(local.disk_size_bytes) * u128::from(disk_limit_percent(answer)) / 100;
+    let left_bytes = limit_bytes.checked_sub(used_bytes.into())?;
+    (left_bytes * 3_600_000).checked_div(local.disk_growth_bytes_per_hour?.into())?.try_into().ok()
+}
+
+fn disk_limit_percent(answer: &Answer) -> u8 {
+    answer
         .status
         .server
         .as_ref()
-        .map_or(DISK_USED_PERCENT_MAX_DEFAULT, |it| it.disk_used_percent_max);
+        .map_or(DISK_USED_PERCENT_MAX_DEFAULT, |it| it.disk_used_percent_max)
+}
+
+fn disk_room(answer: &Answer) -> Option<Finding> {
+    let locals = locals(answer);
+    let limit = disk_limit_percent(answer);
     // The shards of a server share a file system.
     let Local { disk_available_bytes: available, disk_size_bytes: size, .. } = **locals.first()?;
     let used =

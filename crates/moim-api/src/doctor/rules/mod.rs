@@ -44,6 +44,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     certificates::certificates,
     certificates::mutual_trust,
     machines::disks,
+    machines::disk_forecasts,
     machines::clocks,
     machines::open_files,
     machines::cores,

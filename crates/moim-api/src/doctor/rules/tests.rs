@@ -639,6 +639,19 @@ fn old_deletions_are_blamed_only_on_a_node_that_is_away() {
 }
 
 #[test]
+fn a_growing_disk_gets_a_forecast_while_a_node_is_away() {
+    let mut survey = healthy(3);
+    local(&mut survey, 2).disk_growth_bytes_per_hour = Some(10 * GIB);
+    assert_findings(&survey, &[]);
+    "unreachable".clone_into(&mut survey.best.nodes[1].state);
+    assert_findings(&survey, &[(Warning, Check::Disk, "reject new values in 4h")]);
+    for slow in [None, Some(0), Some(GIB / 2)] {
+        local(&mut survey, 2).disk_growth_bytes_per_hour = slow;
+        assert_findings(&survey, &[]);
+    }
+}
+
+#[test]
 fn mixed_versions_and_an_unfinished_upgrade_are_reported() {
     let mut survey = healthy(3);
     survey.best.status.upgrade =

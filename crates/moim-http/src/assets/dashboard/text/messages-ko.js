@@ -120,6 +120,11 @@ export const SENTENCES = {
   "The transfer then resumes by itself.": "그러면 전송이 자동으로 재개됩니다.",
   "Deleted keys have not been reclaimed for {}, because node {} is away.":
     "{1} 노드가 내려가 있어 삭제된 키를 {0} 동안 정리하지 못했습니다.",
+  "At its present growth, the disk will reject new values in {}.":
+    "지금 속도로 사용량이 늘면 {0} 뒤에 디스크가 새 값을 거부합니다.",
+  "Some deleted and expired keys keep their space while node {} is away.":
+    "{0} 노드가 내려가 있는 동안에는 삭제되거나 만료된 키 일부가 공간을 계속 차지합니다.",
+  "Until then, enlarge the disk or write less ({}).": "그때까지는 디스크를 늘리거나 쓰기를 줄이세요({0}).",
   "Bring that node back, or remove it if it is gone for good.": "그 노드를 다시 시작하고, 되살릴 수 없다면 제거하세요.",
 
   // Old disks
