@@ -58,6 +58,8 @@ pub(super) struct Sweep {
     written: u64,
     /// The number of keys that may still be swept in this tick without the rate limiter.
     unmetered_keys: u64,
+    /// Whether the keys of the last page have justified its reads.
+    is_useful: bool,
     /// The [`Pass::clearings`] that are known to hide no stored value.
     swept_clearings: u64,
     /// When the rate limiter is asked again, on the monotonic clock.
@@ -208,7 +210,7 @@ impl Stability {
         if sweep.reading.is_some() {
             return;
         }
-        if sweep.unmetered_keys == 0
+        if (sweep.unmetered_keys == 0 || !sweep.is_useful)
             && let Grant::Wait(wait_ms) = state.pay_for_scans()
         {
             if sweep.retry_mono_ms <= state.now.mono_ms {
@@ -271,13 +273,11 @@ impl Stability {
         pass.cost_bytes +=
             page_bytes + loads.iter().map(|&it| it.min(BYTES_PER_REMOVAL / 2)).sum::<u64>();
         let bytes = page_bytes + loads.iter().sum::<u64>();
-        if sweep.unmetered_keys > 0 && bytes <= keys * BYTES_PER_REMOVAL {
+        sweep.is_useful = bytes <= keys * BYTES_PER_REMOVAL;
+        if sweep.unmetered_keys > 0 && sweep.is_useful {
             sweep.unmetered_keys = sweep.unmetered_keys.saturating_sub(keys);
         } else {
             state.note_scanned(bytes);
-            if state.pay_for_scans() != Grant::Go {
-                sweep.unmetered_keys = 0;
-            }
         }
         pass.move_to(next, state);
         if pass.from.is_none() {
@@ -366,6 +366,9 @@ mod tests {
             it.sweep.reading.is_none()
         });
         assert!(waits);
+        it.sweep.unmetered_keys = 1_000;
+        it.continue_sweep(state);
+        assert!(it.sweep.reading.is_none(), "writes do not pay for useless pages");
         state.now.mono_ms += 5_000;
         it.continue_sweep(state);
         assert!(it.sweep.reading.is_some());
