@@ -181,3 +181,14 @@ fn tombstones_cost_few_reads_while_a_server_is_down() -> Result<()> {
         Ok(cluster.metric(1, "moim_forgotten_total")? >= tombstones)
     })
 }
+
+#[test]
+#[ignore = "long"]
+fn a_scan_of_sparse_partitions_reads_no_values() -> Result<()> {
+    let cluster = start(1)?;
+    send(&cluster, (0..SESSIONS).flat_map(string).map(|line| line.replacen("{s}", "s", 1)))?;
+    await_compactions(&cluster)?;
+    let found = within(&cluster, "SCAN", DATA_BYTES * 3 / 10, || scan(&cluster, "100"))?;
+    ensure!(found == SESSIONS, "SCAN found {found} keys");
+    Ok(())
+}
