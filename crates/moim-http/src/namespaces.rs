@@ -16,7 +16,7 @@ use moim_protocol::{Input, NodeApi};
 use moim_runtime::agreement::{CONTENDED, CONTENTION_WAIT, await_end_of_eviction};
 use moim_runtime::config::{check_name, with_settings};
 use moim_runtime::metrics::used_namespaces;
-use moim_runtime::one_slot::{self, NotSwitched};
+use moim_runtime::switches::{self, NotSwitched};
 use serde_json::{Map, Value};
 
 use super::access::Caller;
@@ -269,7 +269,7 @@ async fn give_one_slot(site: &Site, policy: &Namespace, then: &Change) -> Result
     handle
         .view(|node| node.check_change(then))
         .map_err(|why| Kind::NamespaceRefused.because(why))?;
-    one_slot::switch(handle, policy).await.map_err(|error| match error {
+    switches::switch(handle, policy).await.map_err(|error| match error {
         NotSwitched::Refused(why) => Kind::NamespaceRefused.because(why),
         NotSwitched::Undecided => Kind::Timeout.because(
             "the members have not decided in time: the namespace may still get one slot; check with GET /v1/namespaces",

@@ -14,7 +14,7 @@
 //! | [`identity`] | users and their passwords, for all protocols |
 //! | [`functions`] | the function libraries, for all protocols |
 //! | [`agreement`] | changes a setting in the cluster record |
-//! | [`one_slot`] | switches a namespace to one slot |
+//! | [`switches`] | switches a namespace to one slot |
 //! | [`memory`] | the memory that each part uses, and its budget |
 //! | [`turn`] | the node's loop |
 //! | `abandoned` | fails the requests of clients that left during an interruption |
@@ -61,12 +61,12 @@ pub mod log_limit;
 pub mod memory;
 pub mod metrics;
 pub mod net;
-pub mod one_slot;
 pub mod out;
 pub mod platform;
 mod router_host;
 pub mod shards;
 pub mod stats;
+pub mod switches;
 pub mod turn;
 
 pub use alone::alone;

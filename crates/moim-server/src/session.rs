@@ -23,7 +23,7 @@ use moim_runtime::net::{Certificates, Protocol, Transport, accept_forever};
 use moim_runtime::shards::Shard;
 use moim_runtime::stats::DiskStats;
 use moim_runtime::turn::{LevelMark, TurnTask};
-use moim_runtime::{HAS_LEFT, one_slot};
+use moim_runtime::{HAS_LEFT, switches};
 use moim_storage::{Engine, StorageError};
 use tokio::task::{JoinError, JoinHandle, spawn_local};
 use tokio::time::sleep;
@@ -363,7 +363,7 @@ impl NodeSession {
 
     fn start_chores(&self) {
         if self.shard.number() == 0 {
-            spawn_local(one_slot::follow_configuration(self.handle.clone()));
+            spawn_local(switches::follow_configuration(self.handle.clone()));
             spawn_local(super::ring_change_log::watch(self.handle.clone()));
         }
         spawn_local(super::data_loss_log::watch(self.handle.clone(), self.is_former_member));

@@ -27,7 +27,7 @@
 //! | `cancel` | takes back running and queued changes |
 //! | `waiting` | explains why a change makes no progress |
 //! | `recovery`, `forced`, `losses` | forced recovery after the majority is lost |
-//! | `level`, `one_slot` | the feature level and switches to one slot, which use the same votes |
+//! | `level`, `switches` | the feature level and switches to one slot, which use the same votes |
 //! | `lifetimes` | when `max_ttl_ms` may bound tombstones |
 //!
 //! `node/records` describes what each part does when the record changes.
@@ -40,10 +40,10 @@ mod join;
 mod level;
 mod lifetimes;
 mod losses;
-mod one_slot;
 mod plan;
 mod ranks;
 mod recovery;
+mod switches;
 mod vote;
 mod waiting;
 
@@ -65,14 +65,14 @@ use moim_state::peers::Rotation;
 use confirmation::Confirmations;
 use join::JoinState;
 use lifetimes::Lifetimes;
-use one_slot::Switches;
+use switches::Switches;
 use vote::Attempt;
 use waiting::Watch;
 
 pub(crate) use assess::sample_places;
 pub(crate) use level::level_view;
-pub(crate) use one_slot::PendingWork;
 pub(crate) use recovery::Recovery;
+pub(crate) use switches::PendingWork;
 pub(crate) use waiting::down_members;
 
 /// The interval at which a node reports progress and looks for a record to propose.
@@ -287,7 +287,7 @@ impl RingChange {
         let record = state.record().ok_or("this node belongs to no cluster yet")?;
         plan::check(record, state.placement.configured(), change)?;
         match change {
-            Change::OneSlot(namespace) => one_slot::check(*namespace, state),
+            Change::OneSlot(namespace) => switches::check(*namespace, state),
             Change::Raise(level) => level::check(*level, state),
             _ => Ok(()),
         }
