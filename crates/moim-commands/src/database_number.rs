@@ -18,6 +18,11 @@ pub fn of(name: &str) -> Option<u32> {
     Some(NUMBERS.start + u32::try_from(offset).expect("the divisor has 32 bits"))
 }
 
+/// The number that selects the namespace with this name.
+pub fn of_any(name: &str) -> u32 {
+    of(name).unwrap_or_else(|| name.parse().expect("a name without a derived number is a number"))
+}
+
 /// Parses an argument that can be the number of a named namespace.
 pub fn parse(argument: &[u8]) -> Option<u32> {
     u32::try_from(number::integer(argument)?).ok().filter(|number| NUMBERS.contains(number))

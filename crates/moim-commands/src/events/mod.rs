@@ -26,9 +26,9 @@ pub(crate) use commands::{
     bitfield_only_reads, of_getex, of_move, of_msetex, of_pop, of_set, set_reads,
 };
 
-use crate::Keys;
 use crate::program::StepLimit;
 use crate::publish::{CHANNEL_BYTES_MAX, Publication};
+use crate::{Keys, database_number};
 
 /// The most memory that the notifications of one program may take, in bytes.
 const PROGRAM_BYTES_MAX: usize = 32 << 20;
@@ -66,6 +66,20 @@ impl Notifier {
             .then(|| message("__keyevent@", event.as_bytes(), Bytes::copy_from_slice(key)));
         [of_key, of_event].into_iter().flatten().flatten()
     }
+}
+
+/// If a message is an event of a named namespace, returns that name, and the same event on the
+/// channel with the namespace's number. Nodes send each other only the form with the name.
+pub fn by_number(message: &Publication) -> Option<(&str, Publication)> {
+    let (kind, rest) = message.channel.split_at_checked("__keyspace@".len())?;
+    if message.is_sharded || !matches!(kind, b"__keyspace@" | b"__keyevent@") {
+        return None;
+    }
+    let (database, subject) = rest.split_at(rest.iter().position(|byte| *byte == b':')?);
+    let name = str::from_utf8(database.strip_suffix(b"__")?).ok()?;
+    let database = format!("{}__", database_number::of(name)?);
+    let channel = [kind, database.as_bytes(), subject].concat().into();
+    Some((name, Publication { is_sharded: false, channel, payload: message.payload.clone() }))
 }
 
 /// The changes of the running command. The record stays empty while notifications are off.

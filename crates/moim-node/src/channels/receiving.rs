@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use moim_protocol::mutations::Mutation;
 use moim_protocol::pubsub::{
-    Batch, ChannelEvent, ChannelMessage, Item, MessageTicket, Publication, Publisher,
+    Audience, Batch, ChannelEvent, ChannelMessage, Item, MessageTicket, Publication, Publisher,
     SURVEY_ENTRY_BYTES, Selection, Subscriptions, Survey,
 };
 use moim_state::node_state::{NodeState, Timer};
@@ -326,6 +326,7 @@ impl Work {
                     ));
                 };
                 let audiences = subscriptions.audiences(&publication, spent_ns);
+                deliver_by_number(&publication, &audiences, subscriptions, spent_ns, state);
                 let number = first.saturating_add(at as u64);
                 let count = audiences.iter().map(|it| it.subscribers.len() as u64).sum();
                 counts[at] = count;
@@ -339,6 +340,27 @@ impl Work {
                 None
             }
         }
+    }
+}
+
+/// Delivers a named namespace's event on the channel with its number. The patterns in `by_name`
+/// are left out, so that each subscription gets the event once.
+fn deliver_by_number(
+    publication: &Publication,
+    by_name: &[Audience],
+    subscriptions: &mut Subscriptions,
+    spent_ns: &mut u64,
+    state: &mut NodeState,
+) {
+    let Some((name, numbered)) = moim_commands::events::by_number(publication) else { return };
+    if state.placement.namespaces().by_name(name).is_none() {
+        return;
+    }
+    let is_served = |pattern| by_name.binary_search_by(|it| it.pattern.cmp(&pattern)).is_ok();
+    let mut audiences = subscriptions.audiences(&numbered, spent_ns);
+    audiences.retain(|it| it.pattern.is_none() || !is_served(it.pattern.clone()));
+    if !audiences.is_empty() {
+        emit(ChannelEvent::Deliver(numbered, audiences), state);
     }
 }
 

@@ -223,7 +223,7 @@ impl Subscriptions {
         self.subscriber_bytes + self.pattern_units * UNIT_BYTES
     }
 
-    /// The subscribers that get a message. Adds the work to `spent_ns`.
+    /// The subscribers that get a message, sorted by pattern. Adds the work to `spent_ns`.
     pub fn audiences(&mut self, publication: &Publication, spent_ns: &mut u64) -> Vec<Audience> {
         let Publication { is_sharded, channel, payload } = publication;
         let audience = |pattern, subscribers: &SortedIds| Audience {

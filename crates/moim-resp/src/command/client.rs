@@ -163,11 +163,14 @@ pub(super) fn list_here(
     Ok(Reply::Verbatim(text))
 }
 
-/// Clients parse `db=` as an integer, some as a signed one of 32 bits. A namespace with a name gets a number from its origin,
-/// above those of the numbered databases.
+/// The number that selects a namespace. Clients parse it as a signed integer of 32 bits, so a
+/// deleted namespace shows the highest one.
 pub(super) fn database_number(connection: &Connection, namespace: NamespaceId) -> u32 {
-    let NamespaceId(origin) = connection.routing.origin_of(namespace);
-    if origin < NamespaceId::NUMBERED { origin } else { (origin >> 1).max(NamespaceId::NUMBERED) }
+    let origin = connection.routing.origin_of(namespace);
+    connection.server.node.namespaces(|all| match all.by_origin(origin) {
+        Some(policy) => moim_commands::database_number::of_any(&policy.name),
+        None => i32::MAX.unsigned_abs(),
+    })
 }
 
 /// A connection's line of `CLIENT LIST`, without the line break.

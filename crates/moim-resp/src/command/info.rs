@@ -188,9 +188,15 @@ async fn keyspace(walk: &Walk) -> (String, usize) {
     for ((name, _), counts) in databases.iter().zip(counts) {
         let Population { keys, expires, ttl_ms } =
             counts.map_or_else(Population::default, |counts| Population::of(&counts, now_ms));
-        if keys > 0 {
-            lines.put(name, format_args!("keys={keys},expires={expires},avg_ttl={ttl_ms}"));
+        if keys == 0 {
+            continue;
         }
+        let figures = format!("keys={keys},expires={expires},avg_ttl={ttl_ms}");
+        if let Some(number) = moim_commands::database_number::of(name) {
+            lines.put(&format!("db{number}"), &figures);
+        }
+        let prefix = if name.parse::<u32>().is_ok() { "db" } else { "moim_namespace_" };
+        lines.put(&format!("{prefix}{name}"), &figures);
     }
     (lines.0, partitions)
 }

@@ -196,16 +196,12 @@ impl Population {
     }
 }
 
-/// Returns the namespaces with their names in `INFO`: `db0` to `db15`, and the named ones.
+/// Returns the namespaces with their names, in the order of `INFO`.
 pub fn databases(node: &LocalNode) -> Vec<(String, NamespaceId)> {
     node.namespaces(|namespaces| {
         let mut all: Vec<_> = namespaces.all().map(|one| (one.name.as_str(), one.id())).collect();
         all.sort_by_key(|(name, _)| (name.parse::<u32>().unwrap_or(u32::MAX), *name));
-        let shown = |(name, id): (&str, NamespaceId)| {
-            let prefix = if name.parse::<u32>().is_ok() { "db" } else { "moim_namespace_" };
-            (format!("{prefix}{name}"), id)
-        };
-        all.into_iter().map(shown).collect()
+        all.into_iter().map(|(name, id)| (name.to_owned(), id)).collect()
     })
 }
 

@@ -145,11 +145,15 @@ impl Source {
         Ok(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
-    /// The databases that have keys, each with the number of its keys.
+    /// The databases that have keys, each with the number of its keys. If the source is Moim, its
+    /// named namespaces are left out, because the target has none with their numbers as names.
     pub(super) fn databases(&mut self) -> Result<BTreeMap<u32, u64>> {
         let mut databases = BTreeMap::<u32, u64>::new();
+        let mut named = Vec::new();
         for master in self.masters() {
             for (name, counts) in self.info(&master, "keyspace")? {
+                let namespace = name.strip_prefix("moim_namespace_");
+                named.extend(namespace.and_then(moim_commands::database_number::of));
                 let keys = counts.split(',').find_map(|it| it.strip_prefix("keys=")?.parse().ok());
                 if let Some(number) = name.strip_prefix("db").and_then(|it| it.parse().ok()) {
                     let total = databases.entry(number).or_default();
@@ -157,6 +161,7 @@ impl Source {
                 }
             }
         }
+        databases.retain(|number, _| !named.contains(number));
         Ok(databases)
     }
 
