@@ -13,6 +13,7 @@ use moim_core::hidden::is_hidden;
 use crate::behaviour::Events;
 use crate::glob::{Glob, PATTERN_BYTES_MAX};
 use crate::program::{Answers, Need};
+use crate::scan_order::{PAGE_KEYS_DEFAULT, SCRIPT_CURSORS, ScanOrder};
 use crate::table::{Command, Function};
 use crate::{Arguments, KeyType, Keys, Refusal, Reply, syntax_error, wrong_arity};
 
@@ -103,11 +104,13 @@ fn keys(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     matching(keys, arguments.get(1)).map(array)
 }
 
-/// Returns all matches as one page, whatever the cursor. `SCAN` may return a key twice, and `COUNT` is only a hint.
+/// A cursor that no script has returned starts the scan again, which `SCAN` allows.
 fn scan(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let cursor =
         std::str::from_utf8(arguments.get(1)).ok().and_then(|text| text.parse::<i128>().ok());
-    cursor.ok_or_else(|| Reply::error("ERR invalid cursor"))?;
+    let cursor = cursor.ok_or_else(|| Reply::error("ERR invalid cursor"))?;
+    let cursor = u64::try_from(cursor).ok().filter(|it| SCRIPT_CURSORS.contains(it)).unwrap_or(0);
+    let mut count = PAGE_KEYS_DEFAULT;
     let (mut pattern, mut type_name) = (b"*".as_slice(), None);
     for at in (2..arguments.len()).step_by(2) {
         if at + 1 == arguments.len() {
@@ -116,15 +119,45 @@ fn scan(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
             pattern = arguments.get(at + 1);
         } else if arguments.is(at, "TYPE") {
             type_name = Some(arguments.get(at + 1));
-        } else if !arguments.is(at, "COUNT") || arguments.integer(at + 1)? < 1 {
+        } else if arguments.is(at, "COUNT") {
+            let wanted = usize::try_from(arguments.integer(at + 1)?).ok();
+            count = wanted.filter(|it| *it > 0).ok_or_else(syntax_error)?;
+        } else {
             return Err(syntax_error());
         }
     }
-    let found = match type_name.map(KeyType::named) {
-        Some(None) => Vec::new(),
-        only => matching_of_type(keys, pattern, only.flatten())?,
+    let (next, found) = match type_name.map(KeyType::named) {
+        Some(None) => (0, Vec::new()),
+        // A transaction without scripts gets one page, because its client cannot use these cursors.
+        only if keys.answers().is_none() => (0, matching_of_type(keys, pattern, only.flatten())?),
+        only => {
+            let query = KeyQuery { pattern: Bytes::copy_from_slice(pattern), only: only.flatten() };
+            scan_page(keys, query, cursor, count)?
+        }
     };
-    Ok(Reply::Array(vec![Reply::word("0"), array(found)]))
+    Ok(Reply::Array(vec![Reply::text(next.to_string()), array(found)]))
+}
+
+/// Returns the next cursor and a page. A run sorts the matches once for each scan.
+fn scan_page(
+    keys: &mut Keys,
+    query: KeyQuery,
+    cursor: u64,
+    count: usize,
+) -> Result<(u64, Vec<Bytes>), Reply> {
+    let begun = keys.scans().extract_if(.., |it| it.query == query).next();
+    let order = match begun {
+        Some(order) if cursor != 0 => order,
+        _ => {
+            let found = matching_of_type(keys, &query.pattern, query.only)?;
+            ScanOrder::new(query, found)
+        }
+    };
+    let (next, mut page) = order.page(cursor, count);
+    keys.spend(100 * page.len() as u64)?;
+    page.retain(|key| keys.may_have(key, order.query.only));
+    keys.scans().push(order);
+    Ok((next, page))
 }
 
 fn dbsize(keys: &mut Keys, _arguments: Arguments<'_>) -> Answer {

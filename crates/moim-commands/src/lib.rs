@@ -18,6 +18,7 @@
 //! | [`behaviour`] | the optional fields of a row, such as its events |
 //! | [`strings`], `compare`, [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `bitop`, `hyperloglog`, `lcs`, `hashes`, `sets`, `lists`, `sorted_sets`, `geo`, [`streams`], [`sort`], `locks` | the commands, one module for each group |
 //! | `range`, `random`, `scan`, `multi_pop`, `work` | the arguments and algorithms that commands on several kinds of collection share |
+//! | `scan_order` | the pages of a script's `SCAN` |
 //! | `content`, [`encoding`] | [`Content`]: a value of any type as plain data; the encoding that Redis would give it |
 //! | `reply`, [`arguments`], [`number`], [`decimal`], `double`, `sum`, [`glob`], [`payload`] | conversions to and from bytes |
 
@@ -59,6 +60,7 @@ mod random;
 mod range;
 mod reply;
 mod scan;
+mod scan_order;
 mod sets;
 pub mod sort;
 mod sorted_sets;
@@ -94,3 +96,4 @@ pub use keyspace::{KeyQuery, Listings, check_flush};
 pub use moim_core::object::stream::Stream;
 pub use moim_core::object::{Amount, Contents, Kind};
 pub use reply::{Protocol, Reply};
+pub use scan_order::SCRIPT_CURSORS;

@@ -296,7 +296,8 @@ impl Plan {
         need: &'a Need,
     ) -> LocalFuture<'a, Result<(), Reply>> {
         Box::pin(async move {
-            let walk = || Walk::of(connection, self.template.clone());
+            let walk =
+                || Walk::of(connection, self.template.clone()).map(Walk::without_unused_groups);
             match need.clone() {
                 Need::Key(_) if !self.deferred.is_empty() => {
                     self.program.keys = std::mem::take(&mut self.deferred);
@@ -331,9 +332,11 @@ impl Plan {
                     let client = Rc::clone(&connection.client);
                     client.answer_script(self.template.namespace, need, self.answers()).await?;
                 }
-                // Keys could change between the listing and the program.
                 Need::Count | Need::Listing(_)
-                    if connection.router.node.is_consistent(self.template.namespace) =>
+                    if !consistent::allows_listings(
+                        self.template.namespace,
+                        &connection.router.node,
+                    ) =>
                 {
                     return Err(consistent::not_atomic("a listing or count of keys"));
                 }

@@ -66,6 +66,7 @@ use moim_core::ring::Slot;
 
 use crate::keyspace::Listings;
 use crate::program::StepLimit;
+use crate::scan_order::ScanOrder;
 use crate::{Expiry, Reply};
 
 /// The most keys that one program may use.
@@ -147,6 +148,7 @@ struct Run {
     /// The copy of its source that `RENAME` or `COPY` must use.
     staged: Option<Box<crate::transfer::copy::StagedCopy>>,
     listings: Option<Listings>,
+    scans: Vec<ScanOrder>,
     /// The state of [`Keys::draw`].
     random: u64,
     keys: usize,
@@ -414,6 +416,18 @@ impl Keys {
     /// The listings that the client's node has supplied; `None` if that node cannot supply any.
     pub(crate) fn listings(&self) -> Option<Listings> {
         self.run.listings.clone()
+    }
+
+    /// The scans that this run has begun, at most one for each listing.
+    pub(crate) fn scans(&mut self) -> &mut Vec<ScanOrder> {
+        &mut self.run.scans
+    }
+
+    /// Whether a key may have a value, or one of this type. That is true if it is not loaded.
+    pub(crate) fn may_have(&self, key: &[u8], only: Option<KeyType>) -> bool {
+        self.entries.get(key).is_none_or(|entry| {
+            entry.held.is_live(self.now_ms()) && (only.is_none() || entry.held.key_type() == only)
+        })
     }
 
     /// A random number. A program that runs again draws the same numbers.

@@ -66,10 +66,15 @@ pub(crate) fn cross_namespace() -> Reply {
     )
 }
 
+/// Whether a program may list or count keys. A consistent namespace needs one slot for that.
+pub(crate) fn allows_listings(namespace: NamespaceId, node: &LocalNode) -> bool {
+    !node.is_consistent(namespace) || node.only_slot(namespace).is_some()
+}
+
 /// The error for a script or transaction with a command that needs requests of its own.
 pub(crate) fn not_atomic(command: &str) -> Reply {
     Reply::error(format!(
-        "CROSSSLOT {command} cannot be part of an atomic step, so scripts and transactions in a consistent namespace \
+        "CROSSSLOT {command} cannot be part of an atomic step, so scripts and transactions in this consistent namespace \
          cannot use it; nothing was changed. Send it as a command of its own"
     ))
 }

@@ -26,7 +26,14 @@ pub(crate) fn members(
     if namespaces.len() > 1 {
         return Err(consistent::cross_namespace());
     }
-    if let Some(item) = commands().find(|item| item.kind == Kind::Connection || is_listing(item)) {
+    let fits = |item: &Item| {
+        if is_listing(item) {
+            consistent::allows_listings(namespace, node)
+        } else {
+            item.kind != Kind::Connection
+        }
+    };
+    if let Some(item) = commands().find(|item| !fits(item)) {
         return Err(consistent::not_atomic(&item.row.name.to_ascii_uppercase().replace('|', " ")));
     }
     let watched_keys = watched.iter().map(|it| &*it.key);
@@ -41,12 +48,10 @@ pub(crate) fn members(
 /// Whether a command that has yet to run may read or write keys.
 pub(crate) fn uses_keys(item: &Item) -> bool {
     let names_keys = item.row.has_keys() && !item.row.has(Flag::PUBSUB);
-    item.reply.is_none() && (names_keys || item.text.is_some() || is_listing(item))
+    let replaces_keys = matches!(item.row.name, "flushall" | "swapdb");
+    item.reply.is_none() && (names_keys || replaces_keys || item.text.is_some() || is_listing(item))
 }
 
 fn is_listing(item: &Item) -> bool {
-    matches!(
-        item.row.name,
-        "keys" | "scan" | "dbsize" | "randomkey" | "flushdb" | "flushall" | "swapdb"
-    )
+    matches!(item.row.name, "keys" | "scan" | "dbsize" | "randomkey" | "flushdb")
 }

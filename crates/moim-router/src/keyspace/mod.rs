@@ -423,6 +423,8 @@ impl Walk {
 
     /// Returns the next cursor, and the keys from this cursor on.
     async fn scan(&self, cursor: u64, count: usize) -> Result<(u64, Vec<Bytes>), Reply> {
+        // A script scans in another order, so only a new start misses no key.
+        let cursor = if moim_commands::SCRIPT_CURSORS.contains(&cursor) { 0 } else { cursor };
         let (number, hash) = split_cursor(cursor);
         let number_of = |partition: Partition| u64::from(partition.get());
         // The scan skips a partition that this node no longer leads. The new leader lists its keys.

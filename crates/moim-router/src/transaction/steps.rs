@@ -179,7 +179,8 @@ impl Execution<'_> {
             }
             return Ok(());
         }
-        if let Some(members) = atomic {
+        if let Some(mut members) = atomic {
+            members.retain(|&at| self.items[at].reply.is_none());
             return self.run_atomic_step(members, watched).await;
         }
         if division == Division::BySlot || self.has_too_many_keys(&watched) {

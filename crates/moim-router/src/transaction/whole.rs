@@ -168,6 +168,7 @@ async fn list_keys(connection: &Connection, template: &Request) -> Option<Vec<By
         return None;
     }
     let bytes_max = usize::try_from(WRITTEN_BYTES_MAX / 4).ok()?;
-    let keys = Walk::of(connection, template.clone()).ok()?.list(b"*", bytes_max).await.ok()?;
+    let walk = Walk::of(connection, template.clone()).ok()?.without_unused_groups();
+    let keys = walk.list(b"*", bytes_max).await.ok()?;
     (keys.len() <= connection.atomic_keys_max()).then_some(keys)
 }
