@@ -8,13 +8,14 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, header};
 use moim_commands::database_number;
+use moim_core::NamespaceId;
 use moim_protocol::api::Intent;
 use moim_protocol::limits::{NamespaceUsage, Traffic};
-use moim_protocol::membership::{Change, Definition};
+use moim_protocol::membership::{Change, Conversion, Definition};
 use moim_protocol::namespace::{ClientEviction, Namespace, NamespaceOrder, Slots, WhenFull};
 use moim_protocol::{Input, NodeApi};
 use moim_runtime::agreement::{CONTENDED, CONTENTION_WAIT, await_end_of_eviction};
-use moim_runtime::config::{check_name, with_settings};
+use moim_runtime::config::{check_name, expand_preset, with_settings};
 use moim_runtime::metrics::used_namespaces;
 use moim_runtime::switches::{self, NotSwitched};
 use serde_json::{Map, Value};
@@ -154,13 +155,13 @@ async fn propose(site: &Site, definition: &Definition) -> Result<bool, Refusal> 
     Ok(has_won.get())
 }
 
-/// Applies the settings. Returns `None` if another request has created or changed the namespace in the meantime.
-async fn define(
+/// Returns the namespace's current policy, and its policy with these settings.
+fn policies(
     site: &Site,
     name: &str,
     mode: Mode,
-    mut settings: toml::Table,
-) -> Result<Option<HttpReply>, Refusal> {
+    settings: &mut toml::Table,
+) -> Result<(Option<Namespace>, Namespace), Refusal> {
     let client_eviction = settings.remove("client_eviction").map(parse_eviction).transpose()?;
     let (known, policy, usual) = site.context.handle.view(|node| {
         let version = node.record().map_or(0, |record| record.version) + 1;
@@ -171,8 +172,12 @@ async fn define(
     if known.is_none() {
         check_number(site, name)?;
     }
+    let model =
+        site.context.handle.view(|node| node.namespaces().by_name("0").map(Namespace::wanted));
+    expand_preset(settings, &model.ok_or_else(unexpected)?.n, known.as_ref())
+        .map_err(|what| Kind::BadRequest.because(what))?;
     let mut wanted =
-        with_settings(&policy, &usual, &settings).map_err(|what| Kind::BadRequest.because(what))?;
+        with_settings(&policy, &usual, settings).map_err(|what| Kind::BadRequest.because(what))?;
     if wanted.evicts() && !policy.evicts() && !settings.contains_key("when_full") && !mode.force {
         return Err(Kind::NamespaceRefused.because(format!(
             "a client has set maxmemory-policy in namespace '{name}', so a limit would evict keys: add when_full=evict to \
@@ -183,6 +188,25 @@ async fn define(
     let is_open = !settings.contains_key("when_full") && can_await_limit(&wanted);
     if wanted.evicts() || is_open {
         wanted.client_eviction = client_eviction.or(wanted.client_eviction);
+    }
+    Ok((known, wanted))
+}
+
+/// Applies the settings. Returns `None` if another request has created or changed the namespace in the meantime.
+async fn define(
+    site: &Site,
+    name: &str,
+    mode: Mode,
+    mut settings: toml::Table,
+) -> Result<Option<HttpReply>, Refusal> {
+    let has_preset = settings.contains_key("preset");
+    let (known, wanted) = policies(site, name, mode, &mut settings)?;
+    if let Some(before) = &known
+        && before.origin().0 < NamespaceId::NUMBERED
+        && *before != wanted
+        && (has_preset || !before.stores_like(&wanted))
+    {
+        return convert(site, Conversion { before: before.clone(), after: wanted }, mode).await;
     }
     let definition = Definition { before: known.clone(), after: wanted.clone() };
     let define = definition.change();
@@ -226,6 +250,35 @@ async fn define(
     let namespace = site.context.handle.view(defined).unwrap_or_else(|| describe(&wanted));
     let changed = document::ChangedNamespace { namespace, warnings: plan.warnings };
     Ok(Some(reply::json_with(status, &changed)))
+}
+
+/// Converts an empty database. Returns `None` if another request has changed it in the meantime.
+async fn convert(
+    site: &Site,
+    conversion: Conversion,
+    mode: Mode,
+) -> Result<Option<HttpReply>, Refusal> {
+    let handle = &site.context.handle;
+    let change = Change::Convert(Box::new(conversion.clone()));
+    let plan = check(site, slice::from_ref(&change), mode.force, Kind::NamespaceRefused).await?;
+    if mode.dry_run {
+        handle
+            .view(|node| node.check_change(&change))
+            .map_err(|why| Kind::NamespaceRefused.because(why))?;
+        return Ok(Some(reply::json(&plan)));
+    }
+    site.check_serving(Intent::Write)?;
+    match switches::convert(handle, &conversion).await {
+        Ok(()) => {
+            let namespace = describe(&conversion.after);
+            Ok(Some(reply::json(&document::ChangedNamespace { namespace, warnings: plan.warnings })))
+        }
+        Err(_) if handle.view(|node| conversion.is_outdated(node.namespaces())) => Ok(None),
+        Err(NotSwitched::Refused(why)) => Err(Kind::NamespaceRefused.because(why)),
+        Err(NotSwitched::Undecided) => Err(Kind::Timeout.because(
+            "the members have not decided in time: the change may still take effect; check with GET /v1/namespaces",
+        )),
+    }
 }
 
 fn plan_without_change(name: &str) -> document::RingPlan {

@@ -31,7 +31,7 @@ const TOKEN: HeaderName = HeaderName::from_static("x-moim-token");
 #[derive(Clone, Debug)]
 pub(super) struct NamespacedKey {
     pub(super) namespace: NamespaceId,
-    origin: NamespaceId,
+    context_id: NamespaceId,
     pub(super) key: Bytes,
     /// Key and value together may have this many bytes.
     pub(super) limit_bytes: u64,
@@ -63,12 +63,19 @@ impl NamespacedKey {
         let policy = site.context.handle.view(|node| {
             let found = node.namespaces().by_name(namespace);
             found.map(|policy| {
-                (policy.id(), policy.origin(), policy.pair_bytes_max(), policy.is_consistent())
+                (policy.id(), policy.context_id(), policy.pair_bytes_max(), policy.is_consistent())
             })
         });
-        let (id, origin, limit_bytes, is_consistent) =
+        let (id, context_id, limit_bytes, is_consistent) =
             policy.ok_or_else(|| no_such_namespace(namespace))?;
-        Ok(Self { namespace: id, origin, key, limit_bytes, is_consistent, token: Cell::new(None) })
+        Ok(Self {
+            namespace: id,
+            context_id,
+            key,
+            limit_bytes,
+            is_consistent,
+            token: Cell::new(None),
+        })
     }
 
     /// Bytes that are left for the value.
@@ -88,12 +95,12 @@ impl NamespacedKey {
 
     /// A context as this key's clients see it.
     pub(super) fn context_text(&self, context: &Context) -> String {
-        context_text::encode(self.origin, &self.key, context)
+        context_text::encode(self.context_id, &self.key, context)
     }
 
     /// A context that a client sent.
     pub(super) fn context(&self, text: &str) -> Result<Context, Refusal> {
-        context_text::decode(self.origin, &self.key, text).map_err(|error| {
+        context_text::decode(self.context_id, &self.key, text).map_err(|error| {
             Kind::BadContext
                 .because(format!("{error}: send a context of this key exactly as you received it"))
         })

@@ -243,6 +243,7 @@ pub(super) fn has_begun(node: &dyn NodeApi, change: &Change) -> bool {
         Change::Replace(change) => !record.replacements.awaits(change),
         Change::Delete(id) => node.namespaces().by_origin(*id).is_none(),
         Change::OneSlot(id) => record.one_slot.contains(id) || record.switching.contains(id),
+        Change::Convert(conversion) => conversion.is_done(node.namespaces()),
         Change::Backup(change) => !record.backups.awaits(change),
         Change::User(user) => record.users.get(&user.name) == user.after.as_ref(),
         Change::Libraries(libraries) => record.libraries == *libraries,
@@ -386,6 +387,7 @@ pub(super) fn words(change: &Change) -> Option<String> {
         Change::Disk(..)
         | Change::Delete(_)
         | Change::OneSlot(_)
+        | Change::Convert(_)
         | Change::Backup(_)
         | Change::User(_)
         | Change::Events(..)

@@ -254,7 +254,7 @@ pub enum NotReady {
     ClusterExists,
     /// This server has founded a cluster alone, and its configuration names servers of another one.
     OtherCluster,
-    /// The namespace is being switched to one slot, and briefly rejects writes.
+    /// The namespace is being converted or switched to one slot, and briefly rejects writes.
     Switching,
     /// The node has corrected its time since the write arrived, so its deadline may be wrong.
     ClockCorrected,

@@ -16,7 +16,7 @@ use moim_core::ring::{Copies, Slot};
 /// In an available namespace, bit commands store a longer string in blocks.
 const WHOLE_BITMAP_BYTES_MAX: u64 = 16 << 10;
 
-/// How concurrent versions are resolved. This is fixed when the namespace is created.
+/// How concurrent versions are resolved. This is fixed for a generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Conflict {
     /// The last writer wins, by hybrid time. Concurrent writes that lose are dropped and counted.
@@ -34,7 +34,7 @@ impl fmt::Display for Conflict {
     }
 }
 
-/// Which side of a network split keeps serving. This is fixed when the namespace is created.
+/// Which side of a network split keeps serving. This is fixed for a generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mode {
     /// Every side that reaches enough replicas serves, and their writes are merged later.
@@ -346,6 +346,17 @@ impl Namespace {
             // Names cannot contain a line break, so this cannot equal another name.
             made => NamespaceId::of_name(&format!("{}\n{made}", self.name)),
         }
+    }
+
+    /// The id to which clients' contexts are bound. A context must not cover the siblings of a
+    /// later generation.
+    pub fn context_id(&self) -> NamespaceId {
+        if self.conflict == Conflict::Siblings { self.id() } else { self.origin() }
+    }
+
+    /// Whether the two policies have the same mode and conflict rule, on which stored keys depend.
+    pub fn stores_like(&self, other: &Self) -> bool {
+        self.mode == other.mode && self.conflict == other.conflict
     }
 
     /// The default and maximum TTL.

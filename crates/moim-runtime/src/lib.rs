@@ -14,7 +14,7 @@
 //! | [`identity`] | users and their passwords, for all protocols |
 //! | [`functions`] | the function libraries, for all protocols |
 //! | [`agreement`] | changes a setting in the cluster record |
-//! | [`switches`] | switches a namespace to one slot |
+//! | [`switches`] | switches an empty namespace to one slot, or converts it |
 //! | [`memory`] | the memory that each part uses, and its budget |
 //! | [`turn`] | the node's loop |
 //! | `abandoned` | fails the requests of clients that left during an interruption |

@@ -1,9 +1,8 @@
-//! Switches a namespace to one slot in a running cluster, as an operator or the configuration asks.
+//! Switches a namespace to one slot or converts it, as an operator or the configuration asks.
 
 use std::time::Duration;
 
-use moim_core::NamespaceId;
-use moim_protocol::membership::Change;
+use moim_protocol::membership::{Change, Conversion};
 use moim_protocol::namespace::{Namespace, Slots};
 use moim_protocol::status::PeerState;
 use moim_protocol::{Input, NodeApi};
@@ -26,10 +25,10 @@ const DECISION_WAIT: Duration = Duration::from_secs(15);
 const RETRIES: usize = 2;
 const RETRY_PAUSE: Duration = Duration::from_millis(400);
 
-/// Why a namespace does not have one slot.
+/// Why a namespace was not switched.
 #[derive(Debug)]
 pub enum NotSwitched {
-    /// It keeps its slots, for this reason.
+    /// It keeps its settings, for this reason.
     Refused(String),
     /// The members have not decided in time.
     Undecided,
@@ -40,44 +39,73 @@ pub fn switch<'a>(
     handle: &'a NodeHandle,
     policy: &'a Namespace,
 ) -> LocalFuture<'a, Result<(), NotSwitched>> {
+    run(handle, policy, Change::OneSlot(policy.id()))
+}
+
+/// Converts an empty database, and waits until all connected members have adopted that.
+pub fn convert<'a>(
+    handle: &'a NodeHandle,
+    conversion: &'a Conversion,
+) -> LocalFuture<'a, Result<(), NotSwitched>> {
+    run(handle, &conversion.before, Change::Convert(Box::new(conversion.clone())))
+}
+
+fn run<'a>(
+    handle: &'a NodeHandle,
+    policy: &'a Namespace,
+    change: Change,
+) -> LocalFuture<'a, Result<(), NotSwitched>> {
     Box::pin(async move {
         for _ in 0..RETRIES {
-            match attempt(handle, policy).await {
+            match attempt(handle, policy, &change).await {
                 Err(NotSwitched::Refused(_)) => sleep(RETRY_PAUSE).await,
                 ended => return ended,
             }
         }
-        attempt(handle, policy).await
+        attempt(handle, policy, &change).await
     })
 }
 
-async fn attempt(handle: &NodeHandle, policy: &Namespace) -> Result<(), NotSwitched> {
-    let (id, deadline) = (policy.id(), Instant::now() + DECISION_WAIT);
-    let change = Change::OneSlot(id);
+async fn attempt(
+    handle: &NodeHandle,
+    policy: &Namespace,
+    change: &Change,
+) -> Result<(), NotSwitched> {
+    let id = policy.id();
+    let deadline = Instant::now() + DECISION_WAIT;
+    let is_done = |node: &dyn NodeApi| match change {
+        Change::Convert(conversion) => conversion.is_done(node.namespaces()),
+        _ => node.record().is_some_and(|record| record.one_slot.contains(&id)),
+    };
+    let is_outdated = |node: &dyn NodeApi| match change {
+        Change::Convert(conversion) => conversion.is_outdated(node.namespaces()),
+        _ => node.namespaces().get(id).is_none(),
+    };
     let version = |node: &dyn NodeApi| node.record().map_or(0, |record| record.version);
     let asked_at = handle.view(version);
-    if !handle.view(|node| has_one_slot(node, id)) {
-        handle.view(|node| node.check_change(&change)).map_err(NotSwitched::Refused)?;
+    if !handle.view(is_done) {
+        handle.view(|node| node.check_change(change)).map_err(NotSwitched::Refused)?;
         handle.input(Input::ChangeRing(change.clone()));
     }
     let is_cancelled = |node: &dyn NodeApi| {
         version(node) > asked_at
-            && !node.changes_asked().contains(&change)
+            && !node.changes_asked().contains(change)
             && node.record().is_some_and(|record| !record.switching.contains(&id))
-            && !has_one_slot(node, id)
+            && !is_done(node)
     };
     while Instant::now() < deadline {
         sleep(LOOK).await;
-        if handle.view(|node| node.namespaces().get(id).is_none()) {
+        if handle.view(|node| is_outdated(node) && !is_done(node)) {
             let name = &policy.name;
-            let why = format!("another request has just deleted or flushed namespace '{name}'");
+            let why =
+                format!("another request has just changed, deleted or flushed namespace '{name}'");
             return Err(NotSwitched::Refused(why));
         }
-        if handle.view(|node| has_one_slot(node, id) && node.is_record_everywhere()) {
+        if handle.view(|node| is_done(node) && node.is_record_everywhere()) {
             return Ok(());
         }
         if handle.view(is_cancelled) {
-            let known = handle.view(|node| node.check_change(&change)).err();
+            let known = handle.view(|node| node.check_change(change)).err();
             return Err(NotSwitched::Refused(known.unwrap_or_else(|| {
                 format!(
                     "a member did not answer, or {}",
@@ -89,14 +117,13 @@ async fn attempt(handle: &NodeHandle, policy: &Namespace) -> Result<(), NotSwitc
     Err(NotSwitched::Undecided)
 }
 
-fn has_one_slot(node: &dyn NodeApi, id: NamespaceId) -> bool {
-    node.record().is_some_and(|record| record.one_slot.contains(&id))
-}
-
 /// Namespaces that the configuration gives one slot and the cluster record does not.
 pub fn unmet(node: &dyn NodeApi) -> Vec<Namespace> {
     let configured = node.configured_namespaces().all().filter(|it| it.slots == Slots::One);
-    let in_force = configured.filter_map(|policy| node.namespaces().by_name(&policy.name));
+    // A conversion overrides the configuration.
+    let in_force = configured.filter_map(|policy| {
+        node.namespaces().by_name(&policy.name).filter(|it| it.stores_like(policy))
+    });
     in_force.filter(|policy| policy.slots != Slots::One).cloned().collect()
 }
 

@@ -6,7 +6,7 @@
 //! back if they became owners again. `moim namespace set` changes the number safely, and the
 //! configured one no longer applies after that.
 //!
-//! The mode cannot change at all. The replicas of an available namespace may differ, and consensus
+//! Stored keys keep their mode. The replicas of an available namespace may differ, and consensus
 //! would never repair them. A consistent namespace has no tombstones, so merging its replicas would
 //! bring deleted keys back.
 

@@ -155,7 +155,8 @@ pub enum ServerError {
     /// A namespace had another mode when it was served.
     #[error(
         "namespace '{namespace}' was served with mode = '{had}' but is configured with mode = '{now}', and its data \
-         cannot be converted. Restore the previous mode, and create another namespace for the new one"
+         cannot be converted. Restore the previous mode, and create another namespace for the new one. If it is an empty \
+         database from 0 to 15, `moim namespace set` can change its mode"
     )]
     Mode {
         /// Its name.

@@ -13,6 +13,7 @@ use moim_protocol::membership::{Change, ClusterRecord};
 use moim_protocol::message::fence::{FenceMessage, Pass};
 use moim_protocol::message::{Message, OverviewMessage, Vote};
 use moim_protocol::mutations::Mutation;
+use moim_protocol::status::changes::holds_keys;
 use moim_protocol::{keyspace, wire};
 use moim_replication::stability::Stability;
 use moim_state::completeness::RefillCause;
@@ -53,7 +54,18 @@ impl Node {
 
     /// Returns the reason if a change is invalid.
     pub fn check_change(&self, change: &Change) -> Result<(), String> {
-        RingChange::check(change, &self.state)
+        RingChange::check(change, &self.state)?;
+        let id = match change {
+            Change::OneSlot(id) => *id,
+            Change::Convert(conversion) => conversion.before.id(),
+            _ => return Ok(()),
+        };
+        match self.state.placement.policy(id) {
+            Some(policy) if self.consensus.holds_keys_of(id, &self.state) => {
+                Err(holds_keys(&policy.name))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Stores a later record. The node adopts it when it is durable.
@@ -289,7 +301,10 @@ impl Node {
                 || self.consensus.has_unapplied_writes(id, &self.state)
         });
         let queued = queued.copied().collect();
-        let unfinished = PendingWork { oldest: oldest.into_iter().flatten().min(), queued, owed };
+        let has_keys = |id: &NamespaceId| self.consensus.holds_keys_of(*id, &self.state);
+        let logged = record.switching.iter().copied().filter(has_keys).collect();
+        let unfinished =
+            PendingWork { oldest: oldest.into_iter().flatten().min(), queued, logged, owed };
         self.ring_change.check_switches(&unfinished, &mut self.state);
     }
 

@@ -68,6 +68,7 @@ fn is_withdrawable(change: &Change, state: &NodeState) -> bool {
         Change::Disk(..)
         | Change::Delete(_)
         | Change::OneSlot(_)
+        | Change::Convert(_)
         | Change::Backup(_)
         | Change::User(_)
         | Change::Events(..)

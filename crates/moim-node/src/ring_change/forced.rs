@@ -141,6 +141,7 @@ impl Survey {
         forced.members = record.members.iter().filter(is_listed).cloned().collect();
         // The lost members can no longer report that such a namespace is empty.
         forced.switching.clear();
+        forced.conversions.clear();
         forced
     }
 

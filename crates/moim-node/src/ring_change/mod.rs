@@ -27,7 +27,7 @@
 //! | `cancel` | takes back running and queued changes |
 //! | `waiting` | explains why a change makes no progress |
 //! | `recovery`, `forced`, `losses` | forced recovery after the majority is lost |
-//! | `level`, `switches` | the feature level and switches to one slot, which use the same votes |
+//! | `level`, `switches` | the feature level and changes of empty namespaces, which use the same votes |
 //! | `lifetimes` | when `max_ttl_ms` may bound tombstones |
 //!
 //! `node/records` describes what each part does when the record changes.
@@ -220,6 +220,7 @@ impl RingChange {
         self.is_urgent |= matches!(
             change,
             Change::OneSlot(_)
+                | Change::Convert(_)
                 | Change::Backup(_)
                 | Change::User(_)
                 | Change::Events(..)
@@ -288,6 +289,7 @@ impl RingChange {
         plan::check(record, state.placement.configured(), change)?;
         match change {
             Change::OneSlot(namespace) => switches::check(*namespace, state),
+            Change::Convert(conversion) => switches::check(conversion.before.id(), state),
             Change::Raise(level) => level::check(*level, state),
             _ => Ok(()),
         }
@@ -415,8 +417,10 @@ impl RingChange {
         if let Some(cancel) = self.asked.iter().find(|it| matches!(it, Change::Cancel(_))) {
             return begun(std::slice::from_ref(cancel));
         }
-        // A replacement was checked against this record, so no other change may precede it in the next one.
-        let has_replacement = self.asked.iter().any(|it| matches!(it, Change::Replace(_)));
+        // A replacement or conversion was checked against this record, so no other change may
+        // precede it in the next one.
+        let has_replacement =
+            self.asked.iter().any(|it| matches!(it, Change::Replace(_) | Change::Convert(_)));
         let together = if has_replacement { None } else { begun(&self.asked) };
         together
             .or_else(|| self.asked.iter().find_map(|change| begun(std::slice::from_ref(change))))

@@ -46,6 +46,10 @@ pub(super) fn is_wanted(record: &ClusterRecord, configured: &Namespaces, change:
                 && !record.one_slot.contains(id)
                 && !record.switching.contains(id)
         }
+        Change::Convert(conversion) => {
+            !record.switching.contains(&conversion.before.id())
+                && !conversion.is_outdated(&configured.in_record(record))
+        }
         Change::Backup(BackupChange::BeginRestore(id, _))
             if !is_current(record, configured, *id) =>
         {
@@ -170,6 +174,10 @@ pub(super) fn check(
             Err(format!("node {node} is not a member of this cluster"))
         }
         Change::Define(policy) => check_namespace(record, configured, policy),
+        Change::Convert(conversion) => {
+            record.check_conversion(conversion.before.origin())?;
+            check_settings(record, &conversion.after)
+        }
         Change::Replace(change) => record.check_replacement(change, &configured.in_record(record)),
         Change::User(user) => record.users.check(user),
         Change::Libraries(next) => next.check(),
@@ -200,7 +208,6 @@ fn check_namespace(
             known.mode, policy.mode
         ));
     }
-    policy.check_eviction()?;
     if let Some(known) = known.filter(|known| known.conflict != policy.conflict) {
         return Err(format!(
             "conflict = '{}' is fixed when a namespace is created: create another namespace",
@@ -213,6 +220,12 @@ fn check_namespace(
             policy.name
         ));
     }
+    check_settings(record, policy)
+}
+
+/// Checks a policy regardless of the one that it replaces.
+fn check_settings(record: &ClusterRecord, policy: &Namespace) -> Result<(), String> {
+    policy.check_eviction()?;
     policy.check_leases()?;
     let Copies::Within(centres) = &policy.n else { return Ok(()) };
     let members = wanted_members(record);
@@ -265,12 +278,15 @@ pub(super) fn begun(
                     next.one_slot.insert(policy.origin());
                 }
                 define(&mut next.namespaces, configured, policy);
+                // The conversion would overwrite this policy.
+                next.cancel_conversion(policy.origin());
             }
             Change::Cancel(_) => {
                 members = members_after_cancel(record);
                 cancel_policies(&mut next.namespaces);
             }
             Change::OneSlot(id) => next.switching.extend([*id]),
+            Change::Convert(conversion) => next.begin_conversion(conversion),
             Change::Backup(change) => next.backups.apply(change),
             Change::Replace(change) => {
                 next.apply_replacement(change, &configured.in_record(record));

@@ -1,19 +1,19 @@
-//! Switches an empty namespace to one slot while the cluster keeps serving. This takes two versions
-//! of the cluster record.
+//! Switches an empty namespace to one slot, or converts it (`membership/conversion`), while the
+//! cluster keeps serving. This takes two versions of the cluster record.
 //!
 //! 1. The first version lists the namespace as *switching*. A node that has adopted it stores
 //!    nothing more in the namespace: its coordinator rejects writes, and its replica rejects
 //!    objects.
 //! 2. Each member finishes the work that it had already begun. It then checks that it holds no live
 //!    value of the namespace and has none to deliver to another node, and reports the result.
-//! 3. If all members report that the namespace is empty, the second version gives it one slot.
+//! 3. If all members report that the namespace is empty, the second version makes the change.
 //!    Otherwise the second version cancels the switch. Both proposals are for the same version, so
 //!    only one is chosen.
 //!
 //! No acknowledged write is lost. Some member stored it before adopting the first version, so that
 //! member reports it.
 //!
-//! No deleted key comes back. After the switch, the namespace has owners only in the partition of
+//! No deleted key comes back. With one slot, the namespace has owners only in the partition of
 //! its slot ([`moim_state::placement`]). Every node drops its data in the other partitions, including a
 //! node that returns with an old disk. Messages sent under an earlier record are not answered. The
 //! remaining partition keeps its owners, keys and tombstones.
@@ -49,6 +49,8 @@ pub(crate) struct PendingWork {
     pub(crate) oldest: Option<Hlc>,
     /// The switching namespaces that still have queued updates.
     pub(crate) queued: BTreeSet<NamespaceId>,
+    /// The switching namespaces whose consistent groups have keys on this node.
+    pub(crate) logged: BTreeSet<NamespaceId>,
     /// Switching namespaces of which this node has hints or write retries. `None` until the hints on disk have been read.
     pub(crate) owed: Option<BTreeSet<NamespaceId>>,
 }
@@ -187,10 +189,10 @@ impl Switches {
                 None => !state.can_ask(*member),
             };
             if members.iter().all(|member| report(member) == Some(true)) {
-                next.switching.remove(namespace);
-                next.one_slot.insert(*namespace);
+                next.complete_switch(*namespace, state.placement.configured());
             } else if members.iter().any(cancels) || state.now.mono_ms >= switch.cancel_mono_ms {
                 next.switching.remove(namespace);
+                next.conversions.remove(namespace);
             }
         }
         (next.switching != record.switching).then_some(next)
@@ -217,8 +219,10 @@ impl Check {
         if let Self::Syncing(batch) = *self
             && let Some(owed) = unfinished.owed.as_ref().filter(|_| state.durable() >= batch)
         {
+            let has_other_keys =
+                owed.contains(&namespace) || unfinished.logged.contains(&namespace);
             *self = match counted(namespace, state) {
-                TreeState::Expiring(places) if !owed.contains(&namespace) => {
+                TreeState::Expiring(places) if !has_other_keys => {
                     Self::Reading(keyspace::data_ranges(places.into_iter()), None)
                 }
                 TreeState::Expiring(_) | TreeState::Live => Self::Done(false),

@@ -7,8 +7,8 @@ use moim_core::{NamespaceId, NodeId};
 use moim_node::Node;
 use moim_protocol::RequestId;
 use moim_protocol::api::Input;
-use moim_protocol::membership::{Change, Definition, FeatureLevel};
-use moim_protocol::namespace::{Namespace, Slots};
+use moim_protocol::membership::{Change, Conversion, Definition, FeatureLevel};
+use moim_protocol::namespace::{Mode, Namespace, Slots};
 
 use crate::World;
 
@@ -25,7 +25,11 @@ impl World {
             "leave" => Change::Leave(NodeId(node(2))),
             "give-up" => Change::Remove(NodeId(node(2))),
             "weigh" => Change::Weight(NodeId(node(2)), words[3].parse().expect("a weight")),
-            "define" => self.definition(node(1), words[2], &words[3..]),
+            "define" => Change::Define(Box::new(self.definition(node(1), words[2], &words[3..]))),
+            "convert" => Change::Convert(Box::new(Conversion {
+                before: self.definition(node(1), words[2], &[]),
+                after: self.definition(node(1), words[2], &words[3..]),
+            })),
             "delete" => Change::Delete(self.namespace(node(1), words[2])),
             "one-slot" => Change::OneSlot(self.namespace(node(1), words[2])),
             "raise" => Change::Raise(FeatureLevel::LATEST),
@@ -56,7 +60,7 @@ impl World {
         known.map_or_else(|| NamespaceId::of_name(name), Namespace::id)
     }
 
-    fn definition(&self, node: u64, name: &str, settings: &[&str]) -> Change {
+    fn definition(&self, node: u64, name: &str, settings: &[&str]) -> Namespace {
         let node = self.machines[&node].node.as_ref().expect("up");
         let version = node.record().expect("in a cluster").version;
         let known = node.namespaces().by_name(name).map(Namespace::wanted);
@@ -69,12 +73,13 @@ impl World {
                 "r" => policy.r = value.parse().expect("a level"),
                 "slots" => policy.slots = if value == "one" { Slots::One } else { Slots::ByKey },
                 "mode" if value == "consistent" => policy = policy.consistent(),
+                "mode" if value == "available" => policy.mode = Mode::Available,
                 "sloppy" => policy.sloppy = value == "yes",
                 "w" => policy.w = value.parse().expect("a level"),
                 other => panic!("no setting '{other}'"),
             }
         }
-        Change::Define(Box::new(policy))
+        policy
     }
 
     /// Asks a node to change the ring.

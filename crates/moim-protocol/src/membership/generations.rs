@@ -156,6 +156,11 @@ impl ClusterRecord {
         }
     }
 
+    /// Whether a later generation has replaced this one, or is about to.
+    pub fn is_superseded(&self, id: NamespaceId) -> bool {
+        self.conversions.contains_key(&id) || self.replacements.dropped.iter().any(|it| it.0 == id)
+    }
+
     /// Whether a replacement uses this id or has dropped it.
     pub fn has_generation(&self, id: NamespaceId) -> bool {
         self.replacements.uses(id) || self.replacements.dropped.iter().any(|it| it.0 == id)
@@ -289,6 +294,24 @@ impl ClusterRecord {
         self.one_slot.retain(|id| !ids.contains(id));
         self.lifetimes.retain(|id, _| !ids.contains(id));
         self.replacements.drop_all(ids, version);
+    }
+
+    /// Gives a namespace an empty generation, and returns its id. This version of the record drops
+    /// the namespace's other generations.
+    pub(super) fn restart_generation(
+        &mut self,
+        origin: NamespaceId,
+        all: &Namespaces,
+    ) -> NamespaceId {
+        let id = self.unused_id(all, &BTreeMap::new());
+        let Replacements { current, open, .. } = &mut self.replacements;
+        let former = current.of(origin);
+        current.by_origin.insert(origin, Generation { id, ..former });
+        let spares = open.values_mut().filter_map(|it| it.spares.remove(&origin));
+        let dropped: Vec<_> = spares.chain([former.id]).collect();
+        self.one_slot.retain(|id| !dropped.contains(id));
+        self.replacements.drop_all(dropped, self.version);
+        id
     }
 
     fn unused_id(

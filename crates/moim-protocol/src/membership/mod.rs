@@ -4,6 +4,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `backups` | the last backup, and the restores in progress |
+//! | `conversion` | giving an empty numbered database any policy |
 //! | `definition` | a conditional change of a namespace's policy |
 //! | `duplicate` | the error for two processes with one node id |
 //! | `generations` | replacing all keys of a namespace at once |
@@ -22,6 +23,7 @@
 //! record.
 
 mod backups;
+mod conversion;
 mod definition;
 mod duplicate;
 mod generations;
@@ -38,6 +40,7 @@ mod users;
 
 pub use self::servers::SHARED_WEIGHT;
 pub use backups::{BACKUP_ID_BYTES_MAX, BackupChange, Backups, RestoreMark};
+pub use conversion::Conversion;
 pub use definition::Definition;
 pub use duplicate::Duplicate;
 pub(crate) use generations::REPLACEMENTS_MAX;
@@ -134,9 +137,11 @@ pub struct ClusterRecord {
     /// Namespaces whose keys share one slot. A configuration can ask for one slot, but cannot undo
     /// it.
     pub one_slot: BTreeSet<NamespaceId>,
-    /// The namespaces that get one slot if all members find them empty. They reject writes
-    /// meanwhile.
+    /// The namespaces that get one slot or are converted if all members find them empty. They
+    /// reject writes meanwhile.
     pub switching: BTreeSet<NamespaceId>,
+    /// The next policies of those that are converted. It needs feature level 5.
+    pub conversions: BTreeMap<NamespaceId, Namespace>,
     /// Partitions whose only copies are on removed nodes, oldest first.
     pub losses: Vec<Loss>,
     /// The last backup, and the restores in progress.
@@ -169,6 +174,7 @@ impl ClusterRecord {
             level: FeatureLevel::BASE,
             one_slot: BTreeSet::new(),
             switching: BTreeSet::new(),
+            conversions: BTreeMap::new(),
             losses: Vec::new(),
             backups: Backups::default(),
             users: Users::default(),
@@ -241,6 +247,8 @@ pub enum Change {
     Delete(NamespaceId),
     /// Gives a namespace one slot, if it is empty.
     OneSlot(NamespaceId),
+    /// Gives a numbered database any policy, if it is empty.
+    Convert(Box<Conversion>),
     /// Reports a backup, or begins or ends a restore.
     Backup(BackupChange),
     /// Creates, changes or deletes a user.

@@ -168,9 +168,9 @@ pub fn list(members: &[MemberInfo]) -> String {
 /// The error for a namespace that is not empty, with the remedies.
 pub fn holds_keys(name: &str) -> String {
     format!(
-        "namespace '{name}' holds keys, and only an empty one can be given one slot. Stop its clients, delete the keys (SELECT \
-         {name}, then FLUSHDB) and try again; or give one slot to an unused database (0 to 15) or a new namespace (`moim \
-         namespace create NAME slots=one`) and point the application at it. If the keys are deleted already, a replica has \
-         missed that: run `moim repair --namespace {name}` and try again"
+        "namespace '{name}' holds keys, and this change needs an empty one. Stop its clients, delete the keys (SELECT \
+         {name}, then FLUSHDB) and try again; or use another database (0 to 15) or a new namespace (`moim namespace \
+         create`) and point the application at it. If the keys are deleted already, a replica has missed that: run `moim \
+         repair --namespace {name}` and try again"
     )
 }

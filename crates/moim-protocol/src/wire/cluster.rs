@@ -151,6 +151,7 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {
     }
     if record.level >= FeatureLevel::FIVE {
         ByNamespace::put(out, &record.lifetimes);
+        namespace::put_conversions(out, &record.conversions);
     }
 }
 
@@ -240,6 +241,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> 
     }
     if level >= FeatureLevel::FIVE {
         record.lifetimes = ByNamespace::take(reader, "lifetimes")?;
+        record.conversions = namespace::conversions(reader)?;
     }
     Ok(record)
 }

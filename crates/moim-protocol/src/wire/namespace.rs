@@ -15,7 +15,7 @@ use super::request::{level, level_code};
 use crate::membership::{RestoreMark, Settings};
 use crate::namespace::{
     ClientEviction, Conflict, DELETED_MAX, Mode, NAMESPACES_MAX, Namespace, NamespaceEntry,
-    NamespaceOrder, Namespaces, WhenFull,
+    NamespaceOrder, Namespaces, Slots, WhenFull,
 };
 
 /// The maximum number of entries. It exceeds the limits on defined and deleted namespaces together.
@@ -73,6 +73,27 @@ pub(super) fn put_agreed(out: &mut Vec<u8>, namespaces: &BTreeMap<NamespaceId, N
     }
 }
 
+pub(super) fn put_conversions(out: &mut Vec<u8>, conversions: &BTreeMap<NamespaceId, Namespace>) {
+    out.put_varint(conversions.len() as u64);
+    for (id, policy) in conversions {
+        out.put_u32(id.0);
+        out.put_u8(u8::from(policy.slots == Slots::One));
+        put_policy(out, policy);
+    }
+}
+
+pub(super) fn conversions(
+    reader: &mut Reader,
+) -> Result<BTreeMap<NamespaceId, Namespace>, DecodeError> {
+    let count = reader.count("conversions", NamespaceId::NUMBERED as usize)?;
+    let one = |_| {
+        let id = NamespaceId(reader.u32("namespace id")?);
+        let slots = if reader.u8("slots")? == 0 { Slots::ByKey } else { Slots::One };
+        Ok((id, Namespace { slots, ..configured_policy(reader)? }))
+    };
+    (0..count).map(one).collect()
+}
+
 pub(super) fn put_settings(out: &mut Vec<u8>, settings: &Settings) {
     out.put_u16(settings.partitions.get());
     out.put_u64(settings.max_clock_skew_ms);
@@ -99,7 +120,7 @@ pub(super) fn settings(reader: &mut Reader) -> Result<Settings, DecodeError> {
     Ok(Settings { partitions, max_clock_skew_ms, namespaces })
 }
 
-/// Reads a policy that comes from a configuration and not from a cluster record.
+/// Reads a policy that a configuration can express.
 fn configured_policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
     let policy = policy(reader)?;
     let is_configured = policy.made == 0 && policy.next_n.is_none() && !policy.is_ending_eviction();

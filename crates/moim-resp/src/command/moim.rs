@@ -55,7 +55,7 @@ impl Options {
 fn context(call: &Call<'_>, index: usize) -> Result<Context, Reply> {
     let namespace = call.connection.routing.session.borrow().namespace;
     let context = context_text::decode(
-        call.connection.routing.origin_of(namespace),
+        call.policy(moim_protocol::namespace::Namespace::context_id).unwrap_or(namespace),
         call.get(1),
         &call.text(index),
     );

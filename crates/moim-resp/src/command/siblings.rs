@@ -24,12 +24,13 @@ struct ContextShape {
 
 impl CustomShape for ContextShape {
     fn reply(&self, outcome: Outcome, namespace: NamespaceId, node: &LocalNode) -> Reply {
-        let origin = node.namespaces(|all| Some(all.get(namespace)?.origin())).unwrap_or(namespace);
+        let context_id =
+            node.namespaces(|all| Some(all.get(namespace)?.context_id())).unwrap_or(namespace);
         match outcome {
             Outcome::Found(found) if found.collection.is_some() => wrong_type(),
-            Outcome::Found(found) => siblings(origin, &self.key, &found),
+            Outcome::Found(found) => siblings(context_id, &self.key, &found),
             Outcome::Written { context, .. } => {
-                Reply::text(context_text::encode(origin, &self.key, &context))
+                Reply::text(context_text::encode(context_id, &self.key, &context))
             }
             Outcome::Failed(why) => failure::reply(&why, namespace, node),
             _ => mismatch(),

@@ -15,6 +15,12 @@ use crate::LocalNode;
 
 /// The error reply of a request in `namespace`.
 pub fn reply(failure: &Failure, namespace: NamespaceId, node: &LocalNode) -> Reply {
+    // The connection's next command goes to the new generation.
+    if matches!(failure, Failure::NoSuchNamespace)
+        && node.record(|record| record.is_some_and(|it| it.is_superseded(namespace)))
+    {
+        return reply(&Failure::NotReady(NotReady::Switching), namespace, node);
+    }
     let address = |id| node.record(|record| Some(record?.member(id)?.peer_address.clone()));
     let namespace = namespace_name(namespace, node);
     let context =

@@ -251,7 +251,7 @@ fn not_ready(reason: NotReady) -> String {
                                    data, remove that setting"
             .to_owned(),
         NotReady::Switching => {
-            "the namespace is being switched to one slot and briefly rejects writes".to_owned()
+            "the namespace is changing its settings and briefly rejects writes".to_owned()
         }
         NotReady::Restoring => "a backup is being restored into this namespace; if `moim backup \
                                 restore` was interrupted, run it again"

@@ -427,6 +427,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
 /// The keys of `[cluster.namespaces.NAME]`.
 pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
     key!(
+        preset,
+        "The settings for one purpose: 'sessions', 'cache', 'queue', 'locks' or 'siblings'. The other keys override them."
+    ),
+    key!(
         conflict,
         "How concurrent writes are resolved. 'lww': the last write wins. 'siblings': all are kept and returned to the client."
     ),
@@ -478,6 +482,6 @@ pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
     ),
     key!(
         mode,
-        "How a part of the cluster behaves without a majority. 'available': it keeps serving. 'consistent': it rejects requests, and every operation is linearizable. A consistent namespace needs an odd n, and has no r, w, sloppy or conflict. The mode is fixed when the namespace is created."
+        "How a part of the cluster behaves without a majority. 'available': it keeps serving. 'consistent': it rejects requests, and every operation is linearizable. A consistent namespace needs an odd n, and has no r, w, sloppy or conflict. Only an empty database from 0 to 15 can change its mode."
     ),
 ];

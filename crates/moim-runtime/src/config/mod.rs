@@ -15,6 +15,7 @@ mod ineffective;
 mod keys;
 mod memory;
 mod namespaces;
+mod preset;
 mod print;
 mod reference;
 mod setting;
@@ -45,6 +46,7 @@ use self::keys::KEYS;
 pub use self::memory::Memory;
 pub use self::namespaces::{Mode, NamespaceConfig};
 pub use self::namespaces::{check_name, with_settings};
+pub use self::preset::expand_preset;
 pub use self::reference::SettingReference;
 pub use self::setting::{DurabilityKind, EngineKind, OptionalAddress, PlainPortMode};
 pub use self::size_limit::SizeLimit;
@@ -402,6 +404,7 @@ impl Config {
             self.warnings
                 .push("ignoring node.password: node.password_file overrides it".to_owned());
         }
+        self.expand_presets()?;
         self.warnings.extend(ineffective::warnings(self));
         check::check(self)
     }

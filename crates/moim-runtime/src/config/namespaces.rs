@@ -9,7 +9,7 @@ use toml::{Table, Value};
 use super::check::check_policy;
 use super::keys::NAMESPACE_KEYS;
 use super::setting::Setting;
-use super::{ClusterConfig, Config, SizeLimit, error, keys};
+use super::{ClusterConfig, Config, ConfigError, SizeLimit, error, expand_preset, keys};
 
 /// The maximum length of a namespace's name.
 const NAME_BYTES_MAX: usize = 64;
@@ -19,6 +19,7 @@ const NAME_BYTES_MAX: usize = 64;
 #[expect(missing_docs, reason = "the list of keys documents them")]
 pub struct NamespaceConfig {
     pub name: String,
+    pub preset: String,
     pub conflict: Option<Conflict>,
     pub slots: Option<Slots>,
     pub key_by_key: Option<bool>,
@@ -54,6 +55,7 @@ impl NamespaceConfig {
     pub(super) fn new(name: &str) -> Self {
         Self {
             name: name.to_owned(),
+            preset: String::new(),
             conflict: None,
             slots: None,
             key_by_key: None,
@@ -138,6 +140,7 @@ impl NamespaceConfig {
         let available = Some(policy).filter(|policy| !policy.is_consistent());
         Self {
             name: policy.name.clone(),
+            preset: String::new(),
             conflict: available.map(|policy| policy.conflict),
             slots: Some(policy.slots),
             key_by_key: policy.key_by_key,
@@ -233,6 +236,27 @@ impl Config {
             for (key, value) in entries {
                 find(key).and_then(|key| key.set(namespace, value)).map_err(in_namespace)?;
                 self.explicit.insert(format!("cluster.namespaces.{name}.{key}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the settings of the presets, after all sources have been read.
+    pub(super) fn expand_presets(&mut self) -> Result<(), ConfigError> {
+        let first = self.cluster.namespaces.iter().find(|it| it.name == "0");
+        let model = first.and_then(|it| it.n.as_ref()).unwrap_or(&self.cluster.n).clone();
+        for namespace in self.cluster.namespaces.iter_mut().filter(|it| !it.preset.is_empty()) {
+            let table = format!("cluster.namespaces.{}", namespace.name);
+            let invalid = |what: String| ConfigError::new(&table, what);
+            let mut settings: Table = NAMESPACE_KEYS
+                .iter()
+                .filter(|key| self.explicit.contains(&format!("{table}.{}", key.name)))
+                .map(|key| (key.name.to_owned(), key.show(namespace)))
+                .collect();
+            expand_preset(&mut settings, &model, None).map_err(invalid)?;
+            for (name, value) in &settings {
+                find(name).and_then(|key| key.set(namespace, value)).map_err(invalid)?;
+                self.explicit.insert(format!("{table}.{name}"));
             }
         }
         Ok(())

@@ -268,7 +268,7 @@ impl Placement {
         self.homes.get(&place.namespace).is_none_or(|&home| home == place.partition)
     }
 
-    /// Whether a namespace rejects writes because it is being switched to one slot.
+    /// Whether a namespace rejects writes because it is being converted or switched to one slot.
     #[inline]
     pub fn is_switching(&self, namespace: NamespaceId) -> bool {
         self.record.as_ref().is_some_and(|record| record.switching.contains(&namespace))

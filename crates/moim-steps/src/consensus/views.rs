@@ -94,6 +94,12 @@ impl Consensus {
         owned.filter_map(root).collect()
     }
 
+    /// Whether any of a namespace's groups has keys on this node. The Merkle trees do not count them.
+    pub fn holds_keys_of(&self, namespace: NamespaceId, state: &NodeState) -> bool {
+        let mut groups = self.groups.values().filter(|group| group.place.namespace == namespace);
+        groups.any(|group| group.cell(state).count > 0)
+    }
+
     /// Whether a namespace may get keys on this node without a new request.
     pub fn has_unapplied_writes(&self, namespace: NamespaceId, state: &NodeState) -> bool {
         let is_busy = |group: &Group| {

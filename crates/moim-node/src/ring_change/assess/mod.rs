@@ -81,7 +81,10 @@ impl RingChange {
         let queued =
             self.asked.iter().filter(|it| super::moves_members(it) && !changes.contains(it));
         let all: Vec<_> = queued.filter(|_| joins_queue).chain(changes).cloned().collect();
-        let after = plan::begun(record, configured, &all);
+        let mut after = plan::begun(record, configured, &all);
+        if let (Some(after), [Change::Convert(conversion)]) = (&mut after, changes) {
+            after.complete_switch(conversion.before.id(), configured);
+        }
         Ok(assess(record, after.as_ref(), configured, changes, survey, &self.progress))
     }
 }

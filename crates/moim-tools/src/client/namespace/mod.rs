@@ -6,7 +6,7 @@ mod tables;
 use clap::{Args, Subcommand};
 use moim_api::client::Method;
 use moim_api::document::{self, ChangedNamespace, Namespaces, RingPlan};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use self::preset::Preset;
 use self::tables::{show, usage_table};
@@ -34,15 +34,8 @@ enum Verb {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Create a namespace while the cluster serves.
-    Create {
-        /// Choose the settings for sessions, cache, queue, locks or carts. The copies go to the data centres of namespace 0.
-        /// A KEY=VALUE overrides the preset.
-        #[arg(long = "for", value_name = "PRESET", hide_possible_values = true)]
-        preset: Option<Preset>,
-        #[command(flatten)]
-        change: Change,
-    },
+    /// Create a namespace while the cluster serves, or give a preset to an empty database from 0 to 15.
+    Create(Change),
     /// Change a namespace while the cluster serves. A new `n` moves data in the background; `moim
     /// status` shows the progress.
     Set(Change),
@@ -52,6 +45,10 @@ enum Verb {
 
 #[derive(Debug, Args)]
 struct Change {
+    /// Choose the settings for sessions, cache, queue, locks or siblings. The copies go to the data centres of namespace 0.
+    /// A KEY=VALUE overrides the preset.
+    #[arg(long = "for", value_name = "PRESET", hide_possible_values = true)]
+    preset: Option<Preset>,
     /// The namespace.
     name: String,
     /// Settings by the names of moim.toml, as `n=3`, `w=ALL`, `ttl_ms=30m`, `slots=one`,
@@ -126,8 +123,8 @@ impl Namespace {
     pub fn run(self) -> Ended {
         match self.verb {
             Verb::List { usage, connection } => list(&connection, usage),
-            Verb::Create { preset, change } => change.apply(false, preset),
-            Verb::Set(change) => change.apply(true, None),
+            Verb::Create(change) => change.apply(false),
+            Verb::Set(change) => change.apply(true),
             Verb::Delete(deletion) => deletion.apply(),
         }
     }
@@ -135,7 +132,10 @@ impl Namespace {
 
 impl Change {
     /// Creates or changes a namespace. `create` fails if it exists, and `set` fails if it does not.
-    fn apply(self, exists: bool, preset: Option<Preset>) -> Ended {
+    /// A numbered database always exists, so both give it a preset.
+    fn apply(self, exists: bool) -> Ended {
+        let is_numbered = (0..16).any(|number: u8| number.to_string() == self.name);
+        let exists = exists || (is_numbered && self.preset.is_some());
         let node = Node::choose(&self.connection)?;
         let (name, path) = (&self.name, super::path(&[b"namespaces", self.name.as_bytes()], &[]));
         let known = node.call(Call { path, ..Call::default() })?;
@@ -146,24 +146,22 @@ impl Change {
             (404, true) => {
                 format!("there is no namespace '{name}': create it with `moim namespace create`")
             }
-            (200 | 404, _) => return self.put(&node, preset, !exists),
+            (200 | 404, _) => return self.put(&node, !exists),
             _ => return Err(node.refused(&known)),
         };
         Err(node.as_asked(Trouble::failed(problem)))
     }
 
-    fn put(&self, node: &Node, preset: Option<Preset>, only_creates: bool) -> Ended {
-        let mut settings = Map::new();
-        if let Some(preset) = preset {
+    fn put(&self, node: &Node, only_creates: bool) -> Ended {
+        let preset = self.preset.map(|it| ("preset".to_owned(), it.name().into()));
+        let mut settings = Value::Object(preset.into_iter().chain(self.settings.clone()).collect());
+        if only_creates && self.preset.is_some() {
             let model: document::Namespace = node.get("/v1/namespaces/0")?;
-            settings = preset.settings(model.next_n.as_ref().unwrap_or(&model.n));
-            if self.settings.iter().any(|(key, value)| key == "mode" && value == "consistent") {
-                settings.retain(|key, _| !["r", "w", "sloppy"].contains(&key.as_str()));
-            }
+            settings = preset::expanded(settings, &model.next_n.unwrap_or(model.n))
+                .map_err(|why| node.as_asked(Trouble::failed(why)))?;
         }
-        settings.extend(self.settings.iter().cloned());
         let path = self.checks.path(&self.name);
-        let body = Value::Object(settings).to_string().into_bytes();
+        let body = settings.to_string().into_bytes();
         let reply =
             node.call(Call { method: Method::PUT, path, body, only_creates, ..Call::default() })?;
         if self.checks.dry_run {

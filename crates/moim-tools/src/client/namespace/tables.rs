@@ -62,6 +62,10 @@ fn guarantees(namespace: &document::Namespace) -> Vec<String> {
             "Concurrent writes are all kept until a client merges them. Values must be strings."
                 .to_owned(),
         );
+        sentences.push(
+            "Programs must use MOIM.GET and MOIM.PUT, or HTTP contexts. For a Redis library's carts, use --for sessions."
+                .to_owned(),
+        );
     }
     if namespace.evicts() {
         sentences.push("Any key can be evicted.".to_owned());

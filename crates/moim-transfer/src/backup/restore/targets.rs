@@ -1,8 +1,9 @@
 //! Decides which namespaces a restore writes to, and prepares them.
 
 use moim_api::client::PageRequest;
-use moim_api::document::{Namespace, Restore};
+use moim_api::document::{Copies, Namespace, Restore};
 use moim_api::record::{Bytes, Cursor, KeyRecord};
+use moim_core::NamespaceId;
 
 use super::HOW_TO_CONTINUE;
 use super::mark::{Claim, Stage};
@@ -51,9 +52,25 @@ impl<'a> Target<'a> {
         self.is_marked || !self.files_left().is_empty()
     }
 
+    /// Whether a numbered database takes the backup's mode and conflict rule. It keeps any that the
+    /// operator has chosen.
+    fn converts(&self, existing: &Namespace) -> bool {
+        let is_default = |it: &Namespace| it.mode == "available" && it.conflict == "lww";
+        self.takes_policy
+            && !self.is_chosen
+            && NamespaceId::of_name(&existing.name).0 < NamespaceId::NUMBERED
+            && is_default(existing)
+            && !is_default(&self.policy)
+    }
+
     /// The backup's policy as far as it can apply to an existing namespace. The number of copies and
-    /// the read leases belong to the cluster, and the conflict rule, the mode and the slots cannot be undone.
+    /// the read leases belong to the cluster. Only a conversion changes the conflict rule and the mode.
     fn merged_policy(&self, existing: &Namespace) -> Namespace {
+        if self.converts(existing) {
+            let is_tied = self.policy.mode == "consistent" && existing.n.total().is_multiple_of(2);
+            let n = if is_tied { Copies::Anywhere(3) } else { existing.n.clone() };
+            return Namespace { n, next_n: None, ..self.policy.clone() };
+        }
         let slots = if existing.slots == "one" { &existing.slots } else { &self.policy.slots };
         let levels = if existing.mode == self.policy.mode { &self.policy } else { existing };
         let has_bound = levels.when_full.is_some()
@@ -130,7 +147,10 @@ impl<'a> Target<'a> {
         };
         let name = &self.policy.name;
         let differs = self.merged_policy(existing) != *existing;
-        self.check_mode(existing, job)?;
+        let converts = self.converts(existing) && is_empty(database, name, job)?;
+        if !converts {
+            self.check_mode(existing, job)?;
+        }
         if self.files.is_empty() {
             self.takes_policy = self.takes_policy && differs && is_empty(database, name, job)?;
             return Ok(());
@@ -145,7 +165,7 @@ impl<'a> Target<'a> {
                 "namespace '{name}' evicts keys, but the one in the backup did not; set when_full=reject, or {remedy}"
             )));
         }
-        if existing.conflict != self.policy.conflict {
+        if existing.conflict != self.policy.conflict && !converts {
             return Err(Error::failed(format!(
                 "namespace '{name}' has conflict={}, but the backup has conflict={}; {remedy}",
                 existing.conflict, self.policy.conflict
@@ -202,6 +222,8 @@ impl<'a> Target<'a> {
             }),
             Some(existing) if self.takes_policy && !self.is_marked => {
                 match database.define_namespace(&self.merged_policy(existing)) {
+                    Err(error) if self.converts(existing) && !self.files.is_empty() => Err(error
+                        .context(format!("cannot give namespace '{name}' the backup's settings"))),
                     Err(error) if error.kind() == ErrorKind::Failed => {
                         let note =
                             format!("warning: namespace '{name}' keeps its settings: {error}");
