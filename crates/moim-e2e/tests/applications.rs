@@ -119,19 +119,25 @@ fn redisson_announces_every_expired_entry() -> Result<()> {
     })
 }
 
-fn run_spring_session(repository: &str) -> Result<()> {
+/// Installs Spring Session, and returns a function that makes its command for a database.
+pub(crate) fn spring_session(repository: &str) -> Result<impl Fn(&Cluster, &str) -> Command> {
     needs::program("javac")?;
     let pom = ("pom.xml", include_str!("../clients/spring_session/pom.xml"));
     let libraries = needs::install("spring-session", &[pom], DOWNLOAD_JARS)?;
-    run_on_clusters(|cluster| {
+    Ok(move |cluster: &Cluster, database: &str| {
         let mut command = cluster.command("java");
         command.args(["-XX:TieredStopAtLevel=1", "-cp"]).arg(libraries.join("jars/*"));
         command
             .arg(needs::client_file("spring_session/Sessions.java"))
-            .arg(repository)
+            .args([repository, database])
             .args(ports(cluster));
         command
     })
+}
+
+fn run_spring_session(repository: &str) -> Result<()> {
+    let spring = spring_session(repository)?;
+    run_on_clusters(|cluster| spring(cluster, "0"))
 }
 
 #[test]

@@ -1,7 +1,7 @@
 // Runs unmodified Spring Session as one application instance for each server. A session that one
 // instance changes must be seen by the others, and every instance must get its events.
 //
-// Usage: java Sessions.java default|indexed PORT...
+// Usage: java Sessions.java default|indexed DATABASE PORT...
 
 import java.time.Duration;
 import java.util.ArrayList;
@@ -39,9 +39,10 @@ public class Sessions {
     final SessionRepository<Session> sessions;
 
     @SuppressWarnings("unchecked")
-    Instance(Class<?> configuration, int port) {
-      context.registerBean(
-          LettuceConnectionFactory.class, () -> new LettuceConnectionFactory("127.0.0.1", port));
+    Instance(Class<?> configuration, int database, int port) {
+      LettuceConnectionFactory factory = new LettuceConnectionFactory("127.0.0.1", port);
+      factory.setDatabase(database);
+      context.registerBean(LettuceConnectionFactory.class, () -> factory);
       context.register(configuration);
       context.addApplicationListener(this::record);
       context.refresh();
@@ -64,8 +65,9 @@ public class Sessions {
   public static void main(String[] arguments) {
     try {
       boolean isIndexed = arguments[0].equals("indexed");
-      for (String port : List.of(arguments).subList(1, arguments.length)) {
-        instances.add(new Instance(isIndexed ? Indexed.class : Default.class, Integer.parseInt(port)));
+      int database = Integer.parseInt(arguments[1]);
+      for (String port : List.of(arguments).subList(2, arguments.length)) {
+        instances.add(new Instance(isIndexed ? Indexed.class : Default.class, database, Integer.parseInt(port)));
       }
       for (int round = 0; round < 6; round++) {
         run(instances.get(round % instances.size()), instances.get((round + 1) % instances.size()), isIndexed);

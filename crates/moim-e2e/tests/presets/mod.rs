@@ -1,12 +1,21 @@
 //! `moim namespace create --for`, as `docs/namespaces.md#choose-a-preset` describes it.
 
+mod conversion;
+mod libraries;
+mod listings;
+mod numbers;
+
 use anyhow::{Result, ensure};
-use moim_e2e::{Cluster, Reply, Server, eventually};
+use moim_e2e::{Cluster, Connection, Reply, Server, eventually};
+
+fn connect(cluster: &Cluster, server: u16, database: &str) -> Result<Connection> {
+    let mut client = cluster.redis(server)?;
+    client.expect(&["SELECT", database])?;
+    Ok(client)
+}
 
 fn run(cluster: &Cluster, server: u16, namespace: &str, line: &str) -> Result<Reply> {
-    let mut client = cluster.redis(server)?;
-    client.expect(&["SELECT", namespace])?;
-    client.expect(&line.split(' ').collect::<Vec<_>>())
+    connect(cluster, server, namespace)?.expect(&line.split(' ').collect::<Vec<_>>())
 }
 
 /// Creates a namespace with the name of its preset, and returns the command's output.
@@ -26,11 +35,20 @@ fn each_preset_serves_and_explains_its_guarantees() -> Result<()> {
         ("queue", "No job or lock is given out twice"),
         ("locks", "No job or lock is given out twice"),
         ("carts", "until a client merges them"),
+        ("siblings", "must use MOIM.GET and MOIM.PUT"),
     ] {
         let output = create(&cluster, preset)?;
         ensure!(output.contains(words), "{output}");
         run(&cluster, 1, preset, "SET key value")?;
     }
+    let mut carts = cluster.json(1, "/v1/namespaces/carts")?;
+    carts["name"] = "siblings".into();
+    ensure!(carts == cluster.json(1, "/v1/namespaces/siblings")?, "{carts}");
+    for value in ["apple", "pear"] {
+        run(&cluster, 1, "sessions", &format!("SET cart {value}"))?;
+        ensure!(run(&cluster, 1, "sessions", "GET cart")? == Reply::from(value));
+    }
+    ensure!(run(&cluster, 1, "sessions", "HSET cart:7 apple 1")? == Reply::Integer(1));
     ensure!(cluster.json(1, "/v1/namespaces/cache")?["max_bytes"] == 1 << 20);
     cluster.shell(1, "moim namespace create exact --for sessions mode=consistent")?.successful()?;
     let list = cluster.moim(&["namespace", "list"])?.successful()?.stderr;
