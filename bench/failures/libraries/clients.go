@@ -40,7 +40,7 @@ func main() {
 			Addr: addresses(os.Args[2])[0], DialTimeout: timeout, ReadTimeout: timeout,
 		}),
 		"go-redis/Sentinel": redis.NewFailoverClient(&redis.FailoverOptions{
-			MasterName: "mymaster", SentinelAddrs: addresses(os.Args[3]), DialTimeout: timeout, ReadTimeout: timeout,
+			MasterName: "mymaster", SentinelAddrs: addresses(os.Args[3]), ReadTimeout: timeout,
 		}),
 		"go-redis/cluster": redis.NewClusterClient(&redis.ClusterOptions{
 			Addrs: addresses(os.Args[4]), DialTimeout: timeout, ReadTimeout: timeout,
