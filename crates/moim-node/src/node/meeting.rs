@@ -288,6 +288,7 @@ impl Node {
                 RejoinCheck::new(info.member.node, placement.record(), now.mono_ms);
         }
         self.state.completeness.ring_changed(&self.state.placement);
+        self.state.completeness.note_blank(self.state.store.trees());
         self.know_members();
         // Excluded members may have connected while this node had no record.
         self.disconnect_excluded();
@@ -324,6 +325,7 @@ impl Node {
     /// its data.
     fn begin_refill(&mut self, is_disk_lost: bool) {
         let begun = self.state.completeness.begin_refill(is_disk_lost, &self.state.placement);
+        self.state.completeness.note_blank(self.state.store.trees());
         self.state.stats.fillings += u64::from(begun);
     }
 

@@ -133,6 +133,7 @@ impl Node {
         let has_begun =
             self.state.completeness.follow_record(cause, &gained, &self.state.placement);
         self.state.stats.fillings += u64::from(has_begun);
+        self.state.completeness.note_blank(self.state.store.trees());
         if has_begun || cause == Some(RefillCause::Straying) {
             self.stability = Stability::default();
         }

@@ -29,8 +29,10 @@ const FIRST_LEAD_MS_MAX: u64 = 3_600_000;
 pub struct BulkCursors {
     by_run: BTreeMap<(NodeId, u16), Cursor>,
     /// The partitions that had no data when the transfer began, and that no scan has started on. They are requested
-    /// whole, although clients may have written a few keys since. `None` until they have been determined.
-    blank: Option<BTreeSet<Partition>>,
+    /// whole, although clients may have written a few keys since.
+    blank: BTreeSet<Partition>,
+    /// Whether `blank` has been determined for the current transfers.
+    is_blank_known: bool,
     /// The duration of the longest finished scan, in milliseconds.
     longest_ms: u64,
 }
@@ -85,7 +87,22 @@ impl BulkCursors {
 
     /// Records the partitions that have no data, unless they are known already.
     pub(crate) fn note_blank(&mut self, blank: impl FnOnce() -> BTreeSet<Partition>) {
-        self.blank.get_or_insert_with(blank);
+        if !std::mem::replace(&mut self.is_blank_known, true) {
+            self.blank.append(&mut blank());
+        }
+    }
+
+    /// Returns the state for transfers that start again. A wanted partition stays blank unless a
+    /// scan has reached it, because it holds only the writes that clients have made since.
+    pub(super) fn restarted(&self, is_wanted: impl Fn(Partition) -> bool) -> Self {
+        let mut blank = self.blank.clone();
+        for Cursor { chunk, .. } in self.by_run.values().filter(|cursor| !cursor.is_done) {
+            let run = run_of(chunk.last) * RUN_PARTITIONS..=chunk.last.get();
+            let whole = run.filter_map(keyspace::partition).filter(|&at| chunk.is_empty(at));
+            blank.extend(whole.filter(|&at| keyspace::partitions_range(at, at).0 >= chunk.from));
+        }
+        blank.retain(|&at| is_wanted(at));
+        Self { blank, ..Self::default() }
     }
 
     /// Resumes the scan of a run, or starts a new one if there is none that can serve.
@@ -117,7 +134,7 @@ impl BulkCursors {
         let (from, _) = keyspace::partitions_range(first, need.last);
         let mut chunk = BulkChunk { from, last: need.last, empty: [0; 4] };
         for &(partition, is_empty) in &need.wanted {
-            if self.blank.as_mut().is_some_and(|blank| blank.remove(&partition)) || is_empty {
+            if self.blank.remove(&partition) || is_empty {
                 chunk.set_empty(partition);
             }
         }
@@ -192,7 +209,7 @@ impl BulkCursors {
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_length_prefixed(&keyspace::encode_partitions(self.blank.iter().flatten().copied()));
+        out.put_length_prefixed(&keyspace::encode_partitions(self.blank.iter().copied()));
         for (&(peer, _), cursor) in &self.by_run {
             out.put_u64(peer.0);
             out.put_u16(cursor.chunk.last.get());
@@ -210,7 +227,7 @@ impl BulkCursors {
     /// Reads the output of [`Self::encode`], which must be the rest of the input.
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let partitions = |bits: Bytes| keyspace::decode_partitions(&bits).collect();
-        let blank = Some(partitions(reader.slice("blank partitions")?));
+        let blank = partitions(reader.slice("blank partitions")?);
         let mut by_run = BTreeMap::new();
         while reader.remaining() > 0 {
             let (peer, last) = (NodeId(reader.u64("peer")?), reader.u16("last partition")?);
@@ -229,7 +246,7 @@ impl BulkCursors {
                 Cursor { chunk, is_done, began_ms, covers_ms, unfilled_from, lacking, furthest };
             by_run.insert((peer, run_of(last)), cursor);
         }
-        Ok(Self { by_run, blank, longest_ms: 0 })
+        Ok(Self { by_run, blank, is_blank_known: true, longest_ms: 0 })
     }
 }
 
@@ -315,6 +332,17 @@ mod tests {
         cursors.prepare(&need(true, 0));
         assert!(!cursors.advance(PEER, true, at(0), None, 0));
         assert_eq!(cursors.supplied(PEER, at(3), 0), Some(true));
+    }
+
+    #[test]
+    fn a_restart_keeps_the_blank_partitions_that_no_scan_has_reached() {
+        let mut cursors = BulkCursors::default();
+        cursors.note_blank(|| [3, 4, 300, 301].map(at).into());
+        cursors.prepare(&need(true, 0));
+        cursors.advance(PEER, true, at(0), Some(key(1)), 0);
+        let mut cursors = cursors.restarted(|partition| partition != at(301));
+        cursors.note_blank(|| [at(9)].into());
+        assert_eq!(cursors.blank, [4, 9, 300].map(at).into());
     }
 
     #[test]

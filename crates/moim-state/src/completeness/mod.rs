@@ -140,8 +140,9 @@ impl Completeness {
         }
     }
 
-    /// Determines the partitions without data, once a refill or a move has begun.
-    pub(crate) fn note_blank(&mut self, trees: &Trees) {
+    /// Determines the partitions without data, once a refill or a move has begun. Call it before
+    /// the node stores writes for them.
+    pub fn note_blank(&mut self, trees: &Trees) {
         if self.refill.is_some() || self.moving.is_some() {
             let is_blank = |&at: &Partition| trees.places(at..=at).next().is_none();
             let all = (0..SLOTS).filter_map(keyspace::partition);
@@ -177,9 +178,10 @@ impl Completeness {
 
     /// Discards the progress of the move and of all bulk transfers.
     fn restart_transfers(&mut self, placement: &Placement) {
+        self.bulk = self.bulk.restarted(|partition| self.is_receiving(partition));
         self.moving = Refill::of_move(placement);
         self.ending_compared.clear();
-        (self.bulk, self.received) = (BulkCursors::default(), BTreeSet::new());
+        self.received.clear();
         self.is_transfer_changed = true;
     }
 
