@@ -99,7 +99,7 @@ fn verify(cluster: &Cluster, server: u16, data: Data) -> Result<()> {
 }
 
 /// Restarts a server with its identity, and without its data.
-fn wipe(cluster: &Cluster, server: u16) -> Result<()> {
+pub(crate) fn wipe(cluster: &Cluster, server: u16) -> Result<()> {
     let directory = cluster.directory(server);
     let identity = fs::read(directory.join("identity.toml"))?;
     fs::remove_dir_all(&directory)?;

@@ -66,6 +66,7 @@ mod presets;
 mod pubsub;
 mod read_leases;
 mod recovery;
+mod repair_reads;
 mod replacements;
 mod ring_changes;
 mod ring_checks;
