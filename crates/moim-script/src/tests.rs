@@ -421,3 +421,16 @@ fn a_library_has_the_limits_of_a_script_and_no_other_globals() {
     let library = load(&format!("{register}('f', function() end)")).unwrap();
     assert_eq!(library.functions[0].name, "f");
 }
+
+/// Keys with equal hashes take their places in a table by the order of their insertion alone.
+#[test]
+fn every_byte_of_a_long_string_affects_its_hash() {
+    let script = "EVAL|local orders, count = {}, 0 \
+        for at = 100, 131 do \
+          local jobs, order = {}, '' \
+          for id = 1, 20 do jobs[('x'):rep(at) .. string.char(id) .. ('x'):rep(499 - at)] = id end \
+          for _, id in pairs(jobs) do order = order .. ' ' .. id end \
+          if not orders[order] then orders[order], count = true, count + 1 end \
+        end return count|0";
+    assert_eq!(run(&programs(), &[], &[script]).reply, "*1\r\n:32\r\n");
+}
