@@ -4,7 +4,7 @@
 //! absent member may only be cut off, and may have acknowledged a refresh at a low level. A replica
 //! therefore shrinks a collection only if such a refresh would not need the dropped elements:
 //!
-//! - **The absent members have all its writes**, because the partition is complete up to the last
+//! - **The absent members have all its writes**, because every owner was complete up to the last
 //!   one. A refreshed copy then has every element, and replaces the shrunk one.
 //! - **They have none of its writes**, because it was created during the absence. They cannot have
 //!   refreshed it.
@@ -57,7 +57,10 @@ impl Replica {
         {
             return;
         }
-        let is_shared = collection.written() <= state.completeness.complete_until(target.partition);
+        // This node's own complete time is not enough. It may cover a write that arrived after the
+        // last comparison with the absent member.
+        let progress = state.completeness.progress.get(&target.partition);
+        let is_shared = progress.is_some_and(|it| collection.written() <= it.shared);
         // The base of a cached key does not show its age. A cache may evict the key anyway.
         let is_dated = collection.lists_all_writes()
             || state.evicts(target.namespace)

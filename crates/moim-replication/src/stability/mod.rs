@@ -224,8 +224,11 @@ impl Stability {
             others.iter().map(before).min().unwrap_or(now)
         };
         let (watermark, everywhere) = (self.low_watermarks.before(compared), everywhere(compared));
+        let report = |other: &NodeId| self.complete.get(other).map_or(Hlc::ZERO, Track::last);
+        let reported = others.iter().map(report).min().unwrap_or(now);
         let progress = state.completeness.progress.entry(partition).or_default();
         progress.advance((now, low_watermark), watermark, everywhere);
+        progress.shared = progress.shared.max(reported.min(progress.complete));
         progress.complete
     }
 

@@ -59,6 +59,8 @@ impl Track {
 pub struct Progress {
     /// This node has every version up to this time that was live at any owner.
     pub complete: Hlc,
+    /// All owners have been complete up to this time. A restart resets it to zero.
+    pub shared: Hlc,
     /// The value of `complete` that has been written to disk.
     kept: Hlc,
     /// The first time becomes stable once every low watermark has passed the second.
