@@ -76,6 +76,7 @@ mod scrub;
 mod separation;
 mod shards;
 mod silent_faults;
+mod slot_tables;
 mod slow_disk;
 mod slow_loads;
 mod slow_scripts;

@@ -1,13 +1,19 @@
 //! Decides which nodes clients may be sent to. The Sentinel and the slot table share this rule.
 //!
 //! The rule follows this node's own links, and does not wait for the members to agree. A client
-//! asks just after a failure, and backs off if it gets the failed server again. Leaving out a
-//! healthy node costs at most a hop.
+//! asks just after a failure, and backs off if it gets the failed server again.
+//!
+//! The slot table lists a node again if only the link to it has failed. The nodes divide `SCAN` and
+//! `FLUSHDB` by their own tables, so those commands miss keys while the tables differ.
 
 use moim_core::NodeId;
+use moim_protocol::NodeApi;
 use moim_protocol::status::MemberState;
 
 use super::redis_server::RedisServer;
+
+/// The last heartbeat of a failed node may still arrive through other members for this long.
+const LATE_HEARTBEAT_MS: u64 = 2_000;
 
 impl RedisServer {
     /// Whether clients may be sent to a node.
@@ -27,6 +33,22 @@ impl RedisServer {
     /// Whether a node is connected, and neither silent nor waiting for its disk.
     pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
         self.node.is_up(node) && !self.node.is_stuck(node)
+    }
+
+    /// Whether the link to a peer has failed, but its heartbeats have continued to arrive.
+    pub(crate) fn is_alive_without_link(&self, peer: NodeId) -> bool {
+        let local = &self.node;
+        let may_be_alive = matches!(local.agreed(peer), MemberState::Alive | MemberState::Suspect);
+        if local.is_up(peer) || !may_be_alive {
+            return false;
+        }
+        let Some(link) = local.peers().into_iter().find(|it| it.info.member.node == peer) else {
+            return false;
+        };
+        let failed_for_ms = local.now().mono_ms.saturating_sub(link.since_mono_ms);
+        let age_max_ms = failed_for_ms.saturating_sub(LATE_HEARTBEAT_MS);
+        let members = local.handle().view(NodeApi::members);
+        members.iter().any(|it| it.info.member.node == peer && it.heartbeat_age_ms < age_max_ms)
     }
 
     /// Whether another server could take this server's clients. A brief silence does not count.

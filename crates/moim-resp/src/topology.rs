@@ -83,7 +83,9 @@ impl Source {
             server.node.present().into_iter().collect()
         } else {
             let members = record.members.iter().map(|info| info.member.node);
-            members.filter(|node| server.is_healthy(*node)).collect()
+            members
+                .filter(|it| server.is_healthy(*it) || server.is_alive_without_link(*it))
+                .collect()
         };
         Self {
             record: record.version,
