@@ -441,7 +441,12 @@ impl Store {
             return self.cache.fill(at, object);
         }
         // During a purge, a new entry must not look as old as the entries being removed.
-        let batch = self.dropped.as_ref().map_or(BatchId(0), |_| self.next_batch);
+        let is_dropped = self.dropped.as_ref().is_some_and(|it| it.is_stale(key, BatchId(0)));
+        if is_dropped && self.batch.is_empty() {
+            // A reply waits for the entry's batch, so that batch must be committed.
+            self.continue_above(self.last_batch());
+        }
+        let batch = if is_dropped { self.next_batch } else { BatchId(0) };
         self.cache.insert(key, object, batch);
     }
 

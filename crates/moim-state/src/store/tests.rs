@@ -146,3 +146,21 @@ fn large_objects_displace_many_small_ones() {
     // The hand still passes the places of the small objects, so about eight large ones arrive in each round.
     assert!(store.bytes() <= BYTES_MAX + BYTES_MAX / 2, "{}", store.bytes());
 }
+
+#[test]
+fn a_read_during_a_purge_waits_for_no_unwritten_batch() {
+    let mut store = Store::new(1, &Options::DEFAULT, BatchId(0));
+    let stats = &mut NodeStats::default();
+    for number in 0..20_000 {
+        store.note_loaded(&target(number).data_key, None, true);
+    }
+    let dropped = Target::new(NamespaceId(1), b"key", target(0).place().partition);
+    store.drop_places([dropped.place()].into());
+    store.commit(0, &mut Vec::new(), stats);
+    assert!(store.dropped.is_some(), "the purge has already ended");
+    for key in [target(20_000).data_key, dropped.data_key] {
+        store.note_loaded(&key, None, true);
+        let (_, batch) = store.header(&key, stats).expect("the key was just loaded");
+        assert!(batch <= store.last_batch());
+    }
+}
