@@ -102,3 +102,18 @@ fn a_restore_of_the_missing_keys_replaces_no_concurrent_write() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "long"]
+fn a_restore_of_the_missing_keys_warns_of_another_mode() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    moim(&cluster, "namespace set 0 --for queue")?.successful()?;
+    let mut client = cluster.redis(1)?;
+    client.expect(&["RPUSH", "jobs", "1"])?;
+    moim(&cluster, CREATE)?.successful()?;
+    client.expect(&["DEL", "jobs"])?;
+    moim(&cluster, "namespace set 0 --for sessions")?.successful()?;
+    let restored = moim(&cluster, "backup restore --from saved --missing")?.successful()?;
+    ensure!(restored.stderr.contains("the backup has mode=consistent"), "{}", restored.stderr);
+    Ok(())
+}

@@ -25,7 +25,8 @@ pub(super) fn restore(
             saved.policy.name, writer.result.id
         )));
     }
-    if !database.namespaces()?.iter().any(|policy| policy.name == *name) {
+    let existing = database.namespaces()?.into_iter().find(|policy| policy.name == *name);
+    if existing.is_none() {
         database.define_namespace(&Namespace { name: name.clone(), ..saved.policy.clone() })?;
     } else if database.restore_mark(name)?.backup.is_some() {
         return Err(Error::failed(format!(
@@ -40,6 +41,13 @@ pub(super) fn restore(
              the backup has, or --missing to keep them, or restore into another namespace with --into",
             text::visible(&key[..key.len().min(200)])
         )));
+    }
+    if let Some(existing) = existing.filter(|it| it.mode != saved.policy.mode) {
+        job.progress.note(&format!(
+            "warning: namespace '{name}' has mode={}, but the backup has mode={}; the namespace \
+             keeps its mode",
+            existing.mode, saved.policy.mode
+        ));
     }
 
     job.progress.begin(format!("restoring keys of namespace {name}"));
