@@ -79,12 +79,12 @@ fn a_scripts_scan_returns_pages_and_misses_no_key() -> Result<()> {
         ensure!(deleted == 100, "{deleted}");
         ensure!(client.expect(&["SCAN", &cursor])? == client.expect(&["SCAN", "0"])?);
         let mut client = connect(&cluster, 2, database)?;
+        ensure!(client.expect(&["EVAL", SUM_OVER_PAGES, "0", "EXISTS"])? == Reply::Integer(8_900));
         let (cursor, deleted) = unlink_page(&mut client, &cursor, "6900")?;
         ensure!(deleted == 6_900, "{deleted}");
-        ensure!(client.expect(&["EVAL", SUM_OVER_PAGES, "0", "EXISTS"])? == Reply::Integer(2_000));
         ensure!(unlink_page(&mut client, &cursor, "2000")? == ("0".to_owned(), 2_000));
-        fill(&mut client, 2_000)?;
-        ensure!(client.expect(&["EVAL", SUM_OVER_PAGES, "0", "UNLINK"])? == Reply::Integer(2_000));
+        fill(&mut client, 6_100)?;
+        ensure!(client.expect(&["EVAL", SUM_OVER_PAGES, "0", "UNLINK"])? == Reply::Integer(6_100));
     }
     Ok(())
 }
