@@ -18,7 +18,7 @@ impl Node {
         let state = &mut self.state;
         match message {
             FenceMessage::Pulse(clock, lost) => {
-                if state.on_clock_report(from, clock, lost) {
+                if state.on_clock_report(from, clock, &lost) {
                     self.follow_clock_report();
                 }
             }

@@ -112,7 +112,7 @@ fn an_object_is_due_when_its_slices_end() {
         assert_eq!(is_kept(due.reclaim_ms), due.reclaim_ms == NEVER);
         let values = object.version_headers().filter(|it| it.value().is_some());
         let end_ms = values.map(|it| Slice::of(&it).end_ms()).max();
-        assert_eq!(due.sweep_ms, end_ms.unwrap_or(object.written().millis()));
+        assert_eq!(due.sweep_ms, end_ms.unwrap_or_else(|| object.written().millis()));
     }
     let long_clock = siblings(&[0; DUE_CLOCK_PAIRS + 1]);
     assert!(SUMMARY_RULE.sweep_ms(KEY, &long_clock.encode()) < LATER_MS);

@@ -64,7 +64,7 @@ impl ClientPause {
 /// As in Redis, the commands that would reach a replica count as writes. So does a script whose text
 /// this node has not fetched yet.
 fn is_write(server: &RedisServer, command: &Command, arguments: Arguments<'_>) -> bool {
-    let first = arguments.skip(1).next().unwrap_or_default();
+    let first = if arguments.len() > 1 { arguments.get(1) } else { &[] };
     match command.name {
         "eval" => !forbids_writes(first),
         "evalsha" => {

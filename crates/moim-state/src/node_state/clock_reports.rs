@@ -142,12 +142,7 @@ impl NodeState {
     }
 
     /// Handles a peer's clock report. Returns whether the peer has lost or found a member.
-    pub fn on_clock_report(
-        &mut self,
-        from: NodeId,
-        clock: ClockReading,
-        lost: Vec<NodeId>,
-    ) -> bool {
+    pub fn on_clock_report(&mut self, from: NodeId, clock: ClockReading, lost: &[NodeId]) -> bool {
         self.hear_clock(from, clock);
         let own = self.own();
         let is_news = |known: &&mut PeerReport| known.lost_mono_ms <= clock.mono_ms;
@@ -162,8 +157,8 @@ impl NodeState {
             self.peers.watch(node, self.now.mono_ms);
         }
         let is_changed = known.lost != lost;
-        known.lost.clone_from(&lost);
-        self.end_absences_except(&lost);
+        lost.clone_into(&mut known.lost);
+        self.end_absences_except(lost);
         if is_changed && !self.peers.is_large() {
             self.update_absences(&self.peers.unreachable().collect::<Vec<_>>());
         }

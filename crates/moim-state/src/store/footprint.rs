@@ -169,6 +169,7 @@ impl Footprint {
     }
 
     /// The footprint once the slices up to this Unix millisecond have passed.
+    #[must_use]
     pub fn after(mut self, passed_ms: u64) -> Self {
         while let Some(at) =
             self.0.iter().position(|(slice, _)| slice.is_some_and(|it| it.has_passed(passed_ms)))

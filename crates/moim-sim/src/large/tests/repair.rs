@@ -88,7 +88,6 @@ fn a_repair_of_all_partitions_takes_few_round_trips_in_either_direction() {
             cluster.shards[asker].node.repairs().1[0].ended_mono_ms.is_some()
         });
         let sent: usize = counts.borrow().iter().sum();
-        println!("node {asker} asks: {trips:?} trips, {sent} objects");
         assert!(trips.is_some_and(|trips| trips <= 150), "{trips:?} trips");
         assert!((PARTITIONS..PARTITIONS * 5 / 4).contains(&sent), "{sent} objects");
         let roots = |at: usize| cluster.shards[at].node.tree_roots(0);
