@@ -92,8 +92,10 @@ export const SENTENCES = {
   "{} of {} partitions of {} lack a copy.": "{2}의 파티션 {1}개 중 {0}개는 살아 있는 복제본이 설정보다 적습니다.",
   "The keys of {} should have {} copies, but there are machines for only {}.":
     "{0}의 키는 복제본이 {1}개여야 하지만 장비가 부족해 {2}개만 둘 수 있습니다.",
-  "Node {} is in data centre '{}', where these keys have no copies.": "노드 {0}이(가) 있는 데이터 센터 '{1}'에는 이 키들의 복제본이 없습니다.",
-  "If its node.dc is wrong, remove it and add it again with an empty directory.": "node.dc가 잘못되었다면 노드를 제거한 뒤 빈 디렉터리로 다시 추가하세요.",
+  "Node {} is in data centre '{}', where these keys have no copies.":
+    "노드 {0}이(가) 있는 데이터 센터 '{1}'에는 이 키들의 복제본이 없습니다.",
+  "If its node.dc is wrong, remove it and add it again with an empty directory.":
+    "node.dc가 잘못되었다면 노드를 제거한 뒤 빈 디렉터리로 다시 추가하세요.",
   "Otherwise add servers, or change n.": "그렇지 않다면 서버를 추가하거나 n을 바꾸세요.",
   "Add servers on other machines ({}), or lower n ({}).": "다른 장비에 서버를 추가하거나({0}) n을 낮추세요({1}).",
   "{} of {} lost all copies with the removal of {}; their older keys are missing unless a removed node has handed them over.":
