@@ -225,7 +225,7 @@ impl World {
         let now = self.now(id);
         let founding_members = self.founders;
         let machine = self.machines.get_mut(&id).expect("known");
-        machine.starts += 1;
+        machine.starts += u64::from(self.options.mutation != Some(Mutation::ReuseEpoch));
         let stored = |key: &[u8]| {
             machine.disk.engine().get(Family::Meta, key).expect("memory does not fail")
         };
