@@ -10,8 +10,9 @@ use moim_commands::Reply;
 use moim_protocol::Input;
 use moim_protocol::membership::Change;
 use moim_protocol::namespace::{Conflict, Namespace, Slots, WhenFull};
+use moim_protocol::options::Options;
 
-use super::{SECOND_US, founded_in_shards, poll, wait};
+use super::{SECOND_US, founded_in_shards, planned_in_shards, poll, wait};
 use crate::random::Random;
 use crate::world::World;
 
@@ -214,7 +215,10 @@ fn reference() -> [Vec<(String, Vec<Reply>)>; 5] {
 fn compare_on(servers: usize, shards: &[usize]) {
     let expected = reference();
     for &shards in shards {
-        let mut world = founded_in_shards(1, servers, shards);
+        let mut world = planned_in_shards(1, servers, shards);
+        // The seed's tiny cache would leave the logs too short to watch a missing key.
+        world.common.options.log_bytes_max = Some(Options::DEFAULT.log_bytes());
+        assert!(poll(&mut world, 60, World::is_ready), "{}", world.unready());
         for configuration in configurations() {
             let policy = create(&mut world, configuration.policy.clone());
             world.routers.has_wide_steps = configuration.has_wide_steps;

@@ -74,6 +74,13 @@ fn founded_with_spare(seed: u64, nodes: usize) -> World {
 
 /// The same with several founders on each of `servers` machines.
 fn founded_in_shards(seed: u64, servers: usize, shards: usize) -> World {
+    let mut world = planned_in_shards(seed, servers, shards);
+    assert!(poll(&mut world, 60, World::is_ready), "{}", world.unready());
+    world
+}
+
+/// The world of [`founded_in_shards`], before its nodes start.
+fn planned_in_shards(seed: u64, servers: usize, shards: usize) -> World {
     let nodes = servers * shards;
     let (profile, workload) = (Some(Profile::Calm), Some(Workload::Usual));
     let settings =
@@ -90,9 +97,7 @@ fn founded_in_shards(seed: u64, servers: usize, shards: usize) -> World {
         logged: false,
         ..Plan::draw(&settings, &mut crate::random::Random::new(seed))
     };
-    let mut world = World::with_plan(&settings, plan);
-    assert!(poll(&mut world, 60, World::is_ready), "{}", world.unready());
-    world
+    World::with_plan(&settings, plan)
 }
 
 /// Runs the world until `done` holds, for at most `seconds`. The condition is checked only four times a second.
