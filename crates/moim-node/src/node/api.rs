@@ -21,8 +21,8 @@ use moim_protocol::status::background::RateLimiterView;
 use moim_protocol::status::changes::{Assessment, Survey, Waiting};
 use moim_protocol::status::{
     ComparisonView, CopyCounts, ExchangeView, LevelView, MemberState, MemberView, NodeStats,
-    Outage, PeerView, RepairView, RingChangeView, StabilityView, StalenessView, TransferView,
-    WriteRetryView,
+    Outage, PeerView, RepairView, ReplicationLag, RingChangeView, StabilityView, StalenessView,
+    TransferView, WriteRetryView,
 };
 
 use super::Node;
@@ -288,6 +288,10 @@ impl NodeApi for Node {
 
     fn staleness(&self) -> StalenessView {
         Self::staleness(self)
+    }
+
+    fn replication_lags(&self) -> Vec<ReplicationLag> {
+        self.replication_lags()
     }
 
     fn stability_view(&self) -> StabilityView {

@@ -10,8 +10,8 @@ use moim_protocol::namespace::Namespaces;
 use moim_protocol::options::Options;
 use moim_protocol::status::background::RateLimiterView;
 use moim_protocol::status::{
-    CopyCounts, ExchangeView, LevelView, NodeStats, Outage, PeerView, RepairView, RingChangeView,
-    StabilityView, StalenessView, WriteRetryView,
+    CopyCounts, ExchangeView, LevelView, NodeStats, Outage, PeerView, RepairView, ReplicationLag,
+    RingChangeView, StabilityView, StalenessView, WriteRetryView,
 };
 use moim_replication::anti_entropy::tree_roots;
 use moim_state::completeness::Refill;
@@ -140,6 +140,11 @@ impl Node {
     /// Up to what time deletions, expired values and old vector clock pairs may be forgotten.
     pub fn stability_view(&self) -> StabilityView {
         self.stability.view(&self.state)
+    }
+
+    /// How far this node is behind each other data centre.
+    pub fn replication_lags(&self) -> Vec<ReplicationLag> {
+        Vec::new()
     }
 
     /// The running exchanges, and the repairs on demand that are running or finished recently.

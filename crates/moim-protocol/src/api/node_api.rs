@@ -23,8 +23,8 @@ use crate::status::background::RateLimiterView;
 use crate::status::changes::{Assessment, Survey, Waiting};
 use crate::status::{
     ComparisonView, CopyCounts, ExchangeView, LevelView, MemberState, MemberView, NodeStats,
-    Outage, PeerView, RepairView, RingChangeView, StabilityView, StalenessView, TransferView,
-    WriteRetryView,
+    Outage, PeerView, RepairView, ReplicationLag, RingChangeView, StabilityView, StalenessView,
+    TransferView, WriteRetryView,
 };
 
 /// A node, as the router, the runtime and the front ends see it.
@@ -251,6 +251,9 @@ pub trait NodeApi: 'static {
 
     /// Up to what time deletions, expired values and old vector clock pairs may be forgotten.
     fn stability_view(&self) -> StabilityView;
+
+    /// How far this node is behind each other data centre.
+    fn replication_lags(&self) -> Vec<ReplicationLag>;
 
     /// The running exchanges, and the repairs on demand that are running or finished recently.
     fn repairs(&self) -> (Vec<ExchangeView>, Vec<RepairView>);

@@ -169,6 +169,19 @@ pub struct StabilityView {
     pub held_back_by: Option<NodeId>,
 }
 
+/// How far this node is behind another data centre.
+///
+/// The lag of a data centre is the maximum over its nodes. It has every write that `from`
+/// acknowledged longer ago than that lag.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicationLag {
+    /// The name of the other data centre.
+    pub from: String,
+    /// The lag in milliseconds. It may be too high, but never too low. It keeps growing while the
+    /// other data centre is unreachable.
+    pub lag_ms: u64,
+}
+
 /// The upper bounds of the buckets of the lag histogram, in milliseconds. One more bucket counts
 /// larger lags.
 pub const LAG_BOUNDS_MS: [u64; 10] = [1, 5, 10, 50, 100, 500, 1_000, 5_000, 30_000, 300_000];
