@@ -267,7 +267,7 @@ pub struct Clocks {
 }
 
 /// The maximum number of data centres.
-pub const CENTRES: usize = 2;
+pub const CENTRES: usize = 3;
 
 /// The owners that a request needs in total, and in each data centre if its level counts those.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

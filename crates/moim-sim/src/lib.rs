@@ -11,6 +11,7 @@
 //! | [`profile`], [`plan`], [`nemesis`] | the kinds of runs, the parameters of one run, and its faults |
 //! | `settings` | the seed and the options that name a run |
 //! | [`layout`] | the servers and shards of a run |
+//! | [`regions`] | the regions of a run, and their distance |
 //! | [`groups`] | the parameters of a run on a consistent namespace |
 //! | `world` | machines, network, clients and faults, driven by one event queue |
 //! | `workload` | the requests that clients send |
@@ -48,6 +49,7 @@ pub mod nemesis;
 pub mod plan;
 pub mod profile;
 pub mod random;
+pub mod regions;
 mod rescue;
 pub mod run;
 pub mod sessions;

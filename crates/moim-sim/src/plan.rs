@@ -13,6 +13,7 @@ use crate::layout;
 use crate::nemesis::{Fault, Nemesis};
 use crate::profile::{Profile, Shape};
 use crate::random::Random;
+use crate::regions::Distance;
 pub use crate::settings::{LevelPlan, Settings, Workload};
 
 /// The runs per thousand in which the storage engine mirrors each disk. That costs time, but does
@@ -65,11 +66,8 @@ const REMOVALS: u32 = 500;
 /// The copies of a default namespace.
 const DEFAULT_COPIES: u8 = 3;
 
-/// The names of the data centres. Nodes are assigned to them alternately.
-const CENTRE_NAMES: [&str; CENTRES] = ["dc0", "dc1"];
-
-/// The runs per thousand that count copies by data centre, among those with three copies.
-const RUNS_BY_CENTRE: u32 = 150;
+/// The names of the data centres. Nodes are assigned to them in turn.
+const CENTRE_NAMES: [&str; CENTRES] = ["dc0", "dc1", "dc2"];
 
 /// The runs per thousand that lose disks, among those with one copy.
 const LOST_COPIES: u32 = 300;
@@ -170,8 +168,10 @@ pub struct Plan {
     pub leases: bool,
     /// Whether the nodes' limits are low enough for requests to reach them.
     pub tight: bool,
-    /// Copies in each of two data centres, if they are counted there.
+    /// Copies in each data centre, if they are counted there.
     pub by_centre: [u8; CENTRES],
+    /// The link between any two data centres.
+    pub distance: Distance,
     /// The consistent namespace, if the run has one.
     pub groups: Option<Groups>,
 }
@@ -250,16 +250,6 @@ fn draw_faults(
     }
     add_changes(&mut nemesis, profile, shape, random);
     (nemesis, usize::from(*changes.pick(&[1_u8, 2, 3])))
-}
-
-/// Chooses the number of copies in each data centre. Returns zeros if copies are not counted by data centre.
-fn draw_centres(shape: &Shape, shards: usize, random: &Random) -> [u8; CENTRES] {
-    match shape.n {
-        _ if shards > 1 => [0; CENTRES],
-        6 => [3, 3],
-        3 if random.fork("data centres").chance(RUNS_BY_CENTRE) => [2, 1],
-        _ => [0; CENTRES],
-    }
 }
 
 /// Chooses whether all clients pause in the middle of the run, and for how long.
@@ -413,6 +403,9 @@ impl Plan {
         if let Some(servers) = settings.layout().few_servers(profile) {
             shape = layout::shape_on(servers, shape);
         }
+        if profile == Profile::Centres && settings.regions.has_three(settings.seed) {
+            shape = Shape { nodes: &[9], n: 9, r: 5, w: 5, ..shape };
+        }
         let requests_per_text = usize::from(*rivals.pick(&[12_u8, 25, 60]));
         let texts_max = *rivals.pick(&[4, 12, usize::MAX]);
         let texts = settings.operations.div_ceil(requests_per_text).clamp(1, texts_max);
@@ -465,7 +458,8 @@ impl Plan {
             clock_pairs_max: *random.fork("clocks").pick(&[4, 8, 32, 32]),
             logged: random.fork("logged").chance(LOGGED),
             tight: profile != Profile::Calm && random.chance(150),
-            by_centre: draw_centres(&shape, shards, random),
+            by_centre: settings.regions.draw_copies(&shape, shards, settings.seed, random),
+            distance: settings.regions.draw_distance(profile, settings.seed),
             keeps_rows: settings.keeps_rows == Some(true),
             pages: settings.pages.then(|| draw_pages(random)),
             background_removals_min: *random.fork("background removals").pick(&[1, 1, 2, 1_024]),
@@ -513,7 +507,7 @@ impl Plan {
         if !self.counts_by_centre() {
             return self.shape.n.into();
         }
-        let centres = CENTRE_NAMES.into_iter().zip(self.by_centre);
+        let centres = CENTRE_NAMES.into_iter().zip(self.by_centre).take(self.regions());
         let centres = centres.map(|(centre, n)| (centre.to_owned(), u64::from(n)));
         Copies::within(centres).expect("a few copies in each")
     }
@@ -540,19 +534,31 @@ impl Plan {
     /// Returns the number of owners that `level` requires when `node` is the coordinator.
     pub fn needed(&self, level: Level, node: usize) -> Needed {
         let own = match level {
-            Level::LocalOne | Level::LocalQuorum if self.counts_by_centre() => Some(node % CENTRES),
+            Level::LocalOne | Level::LocalQuorum if self.counts_by_centre() => {
+                Some(self.region_of(node))
+            }
             Level::EachQuorum if self.counts_by_centre() => None,
             _ => return level.resolve(self.shape.n).into(),
         };
-        let counts = |at: usize| own.is_none_or(|own| own == at);
+        let counts = |at: usize| at < self.regions() && own.is_none_or(|own| own == at);
         let of = |at: usize| if counts(at) { level.resolve(self.by_centre[at]) } else { 0 };
         let by_centre: [u8; CENTRES] = std::array::from_fn(of);
         Needed { all: by_centre.iter().sum(), by_centre }
     }
 
-    /// The data centre of a node.
+    /// The number of data centres.
+    pub fn regions(&self) -> usize {
+        self.by_centre.iter().filter(|&&copies| copies > 0).count().max(1)
+    }
+
+    /// The index of a node's data centre.
+    pub fn region_of(&self, node: usize) -> usize {
+        node % self.regions()
+    }
+
+    /// The name of a node's data centre.
     pub fn centre(&self, node: usize) -> &'static str {
-        if self.counts_by_centre() { CENTRE_NAMES[node % CENTRES] } else { "dc" }
+        if self.counts_by_centre() { CENTRE_NAMES[self.region_of(node)] } else { "dc" }
     }
 
     /// Whether all steps at the usual levels of a strict namespace are fenced, and no owner votes with a damaged disk.

@@ -55,7 +55,7 @@ pub enum Profile {
     Contention,
     /// Two nodes of five or more are away at a time, and little else fails.
     TwoAway,
-    /// Three copies in each of two data centres, which are cut apart.
+    /// Three copies in each of two or three data centres, which are cut apart.
     Centres,
     /// One copy of everything.
     OneCopy,

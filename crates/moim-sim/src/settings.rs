@@ -11,6 +11,7 @@ use crate::groups;
 use crate::layout::Layout;
 use crate::profile::Profile;
 use crate::random::Random;
+use crate::regions::Regions;
 use crate::run::mutation_name;
 
 /// Runs of a thousand that end with a lost majority and a forced recovery.
@@ -160,6 +161,8 @@ pub struct Settings {
     /// The servers and shards. If `None`, a random run draws them from the seed, and a fixed
     /// scenario has [`Layout::UNSHARDED`].
     pub layout: Option<Layout>,
+    /// The choice of regions. A random run replaces [`Regions::Adjacent`] with [`Regions::Drawn`].
+    pub regions: Regions,
     /// Whether large collections are stored as rows. If `None`, a random run draws that from the
     /// seed, and a fixed scenario uses pages.
     pub keeps_rows: Option<bool>,
@@ -185,9 +188,15 @@ impl Settings {
     /// Draws the settings that a random run leaves open, and for which a scenario has defaults.
     pub(crate) fn with_all_drawn(self) -> Self {
         let random = Random::new(self.seed);
+        let (regions, layout) = if self.regions == Regions::Always {
+            (Regions::Always, Layout::UNSHARDED)
+        } else {
+            (Regions::Drawn, Layout::draw(&mut random.fork("layout")))
+        };
         Self {
+            regions,
             level: self.level.or_else(|| Some(random.fork("feature level").weighted(&LEVELS))),
-            layout: self.layout.or_else(|| Some(Layout::draw(&mut random.fork("layout")))),
+            layout: self.layout.or(Some(layout)),
             keeps_rows: self.keeps_rows.or_else(|| Some(random.fork("rows").chance(ROWS))),
             ..self
         }
@@ -197,8 +206,9 @@ impl Settings {
         self.layout.unwrap_or(Layout::UNSHARDED)
     }
 
-    /// Returns the named profile, or else a drawn one that fits the layout.
+    /// Returns the named profile, or else a drawn one that fits the regions and the layout.
     pub(crate) fn profile_or(&self, drawn: Profile) -> Profile {
+        let drawn = self.regions.fit_profile(drawn, self.workload, self.seed);
         self.profile.unwrap_or_else(|| self.layout().fit_profile(drawn, self.seed))
     }
 
@@ -215,6 +225,7 @@ impl Settings {
             flag(self.recovery == Some(true), "--recovery"),
             self.level.map(|level| format!("--level {}", level.name())),
             self.layout.map(|layout| format!("--layout {layout}")),
+            flag(self.regions == Regions::Always, "--regions"),
             self.keeps_rows.map(form),
             flag(self.pages, "--paged"),
             flag(self.leases, "--leases"),
@@ -234,6 +245,7 @@ impl Settings {
             recovery: None,
             level: None,
             layout: None,
+            regions: Regions::Adjacent,
             keeps_rows: None,
             pages: false,
             leases: false,

@@ -193,14 +193,14 @@ mod tests {
 
     #[test]
     fn local_levels_promise_only_their_data_centres_writes() {
-        let within = |by_centre: [u8; 2]| Needed { all: by_centre.iter().sum(), by_centre };
+        let within = |[a, b]: [u8; 2]| Needed { all: a + b, by_centre: [a, b, 0] };
         let is_promised = |w, r| {
             let mut story = Story::default();
             story.put((0, 1), 1, 10);
             story.put((2, 3), 2, 20).w = within(w);
             story.read((4, 5), 1, 10).r = within(r);
             let check = |operations: &[&Operation], levels, findings: &mut Findings| {
-                check(operations, Levels { by_centre: [2, 1], ..levels }, findings);
+                check(operations, Levels { by_centre: [2, 1, 0], ..levels }, findings);
             };
             !story.judge(check).0.is_empty()
         };
@@ -231,10 +231,10 @@ mod tests {
     fn a_write_that_skipped_a_data_centre_may_be_restamped() {
         let is_final = |w: [u8; 2], r: Needed| {
             let mut story = Story::default();
-            story.put((0, 9), 1, 30).w = Needed { all: 3, by_centre: w };
+            story.put((0, 9), 1, 30).w = Needed { all: 3, by_centre: [w[0], w[1], 0] };
             story.read((2, 3), 1, 10).r = r;
             let check = |operations: &[&Operation], levels, findings: &mut Findings| {
-                check_values(operations, Levels { by_centre: [2, 1], ..levels }, findings);
+                check_values(operations, Levels { by_centre: [2, 1, 0], ..levels }, findings);
             };
             !story.judge(check).0.is_empty()
         };

@@ -56,8 +56,9 @@ impl World {
             fallbacks.filter_map(|it| self.index_of(it)).filter(|it| side.contains(it)).count();
         let is_met = |recorded| {
             let needed = self.plan.needed_among(recorded, owners.len());
-            let of_centre =
-                |centre: usize| reached.iter().filter(move |&&owner| owner % CENTRES == centre);
+            let of_centre = |centre: usize| {
+                reached.iter().filter(move |&&owner| self.plan.region_of(owner) == centre)
+            };
             let mut centres = (0..CENTRES).zip(needed.by_centre);
             // If copies are counted by data centre, no fallback replaces an owner in another data
             // centre.

@@ -315,6 +315,15 @@ impl World {
         }
     }
 
+    /// Plans the arrival of the messages that have left for other regions.
+    pub(super) fn transmit(&mut self) {
+        while let Some((link, deliveries)) = self.network.transmit(self.now_us) {
+            for delivery in deliveries {
+                self.plan_arrival(link, delivery);
+            }
+        }
+    }
+
     pub(super) fn plan_arrival(&mut self, link: Link, delivery: super::network::Delivery) {
         let super::network::Delivery { at_us, connection, message } = delivery;
         self.queue.plan(at_us, Event::Arrive { link, connection, message: Box::new(message) });
@@ -370,7 +379,7 @@ impl World {
 
     /// Closes a connection. Each side notices after its own random delay.
     pub(super) fn close(&mut self, link: Link, vanish: bool, notice_us: (u64, u64)) {
-        let Some(connection) = self.network.close(link, vanish) else { return };
+        let Some(connection) = self.network.close(self.now_us, link, vanish) else { return };
         for (node, peer) in [link, (link.1, link.0)] {
             let at_us = self.now_us + self.chance.dials.between(notice_us.0, notice_us.1);
             self.queue.plan(at_us, Event::Down { node, peer, connection });

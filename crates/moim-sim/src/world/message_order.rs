@@ -26,7 +26,7 @@ pub(super) fn subscriber_on(node: usize) -> SubscriberId {
 impl World {
     /// Checks the order on a cluster that is at rest, if its steps are fenced.
     pub(super) fn check_message_order(&mut self, random: &mut Random) -> Result<(), String> {
-        if self.plan.shape.w != self.plan.shape.n / 2 + 1 || self.plan.by_centre != [0, 0] {
+        if self.plan.shape.w != self.plan.shape.n / 2 + 1 || self.plan.regions() > 1 {
             return Ok(());
         }
         let members = self.members();

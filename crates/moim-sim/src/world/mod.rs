@@ -11,6 +11,7 @@
 //! | `server` | a machine and its node |
 //! | `shards` | the nodes that share a machine, and the faults that strike them together |
 //! | `disk`, `clock`, `network` | the simulated hardware and its failures |
+//! | `wan` | the delay, the bandwidth and the traffic between regions |
 //! | `kinds` | the kinds of messages that a link can lose selectively |
 //! | `logged` | running the real storage engine alongside a disk |
 //! | `delivery` | turning events into inputs, and effects into events |
@@ -85,6 +86,7 @@ mod server;
 mod shards;
 mod trees;
 mod upgrade;
+mod wan;
 mod watch;
 
 use bytes::Bytes;
@@ -114,6 +116,7 @@ use old_disks::OldDisks;
 use queue::Queue;
 use server::{Common, Part, Server};
 use upgrade::Upgrade;
+use wan::Wan;
 use watch::Watch;
 
 /// The name of the namespace that keeps siblings.
@@ -293,6 +296,7 @@ impl World {
         let (usual_us, longest_us) = plan.latency_us;
         let [loss, repetition, overtaking] = plan.shape.manners;
         let manners = Manners { usual_us, longest_us, loss, repetition, overtaking };
+        let wan = Wan::new(plan.regions(), plan.distance);
         let server = |(index, &(offset_ms, drift_ppm)): (usize, &(i64, i64))| {
             let clock = Clock::new(offset_ms, drift_ppm);
             let part = if index < plan.nodes { Part::Founder } else { Part::Spare };
@@ -316,9 +320,16 @@ impl World {
             turns: 0,
             queue: Queue::new(),
             servers,
-            common: Common { nodes, namespaces, options, background_removals_min, lowest },
+            common: Common {
+                nodes,
+                partitions: None,
+                namespaces,
+                options,
+                background_removals_min,
+                lowest,
+            },
             watch: Watch::default(),
-            network: Network::new(random.fork("network"), manners),
+            network: Network::new(random.fork("network"), manners, wan),
             first_start_us: Vec::new(),
             banned_until_us: std::collections::BTreeMap::new(),
             walled_off: std::collections::BTreeSet::new(),
@@ -405,6 +416,13 @@ impl World {
     pub(crate) fn run_until(&mut self, limit_us: u64, mut done: impl FnMut(&Self) -> bool) -> bool {
         let end_us = self.now_us + limit_us;
         while self.broken.is_none() && !done(self) {
+            if let Some(sent_us) = self.network.wan.next_us()
+                && sent_us <= end_us.min(self.queue.next_us().unwrap_or(end_us))
+            {
+                self.now_us = sent_us;
+                self.transmit();
+                continue;
+            }
             if self.queue.next_us().is_none_or(|next_us| next_us > end_us) {
                 self.now_us = end_us;
                 return done(self);

@@ -7,8 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use moim_protocol::message::Message;
+use moim_protocol::wire;
 
 use super::kinds::Kind;
+use super::wan::Wan;
 use crate::random::Random;
 
 /// One connection of a pair of nodes; a new one gets a new number.
@@ -55,6 +57,7 @@ pub(crate) struct Delivery {
 pub(crate) struct Network {
     random: Random,
     manners: Manners,
+    pub(crate) wan: Wan<(Connection, Message)>,
     /// The messages per thousand that are lost, duplicated and reordered, in addition to `manners`.
     noise: [u32; 3],
     /// The numbers of lost, duplicated and reordered messages. Messages lost with a broken connection are not counted.
@@ -79,10 +82,11 @@ pub(crate) struct Network {
 
 impl Network {
     /// Creates a network without connections.
-    pub(crate) fn new(random: Random, manners: Manners) -> Self {
+    pub(crate) fn new(random: Random, manners: Manners, wan: Wan<(Connection, Message)>) -> Self {
         Self {
             random,
             manners,
+            wan,
             noise: [0; 3],
             spoilt: [0; 3],
             connections: 0,
@@ -150,10 +154,11 @@ impl Network {
     }
 
     /// Ends the connection of a pair. With `vanish`, messages on the way are lost, as when a machine loses power.
-    pub(crate) fn close(&mut self, link: Link, vanish: bool) -> Option<Connection> {
+    pub(crate) fn close(&mut self, now_us: u64, link: Link, vanish: bool) -> Option<Connection> {
         let closed = self.open.remove(&pair(link))?;
         for link in [link, (link.1, link.0)] {
             self.held.remove(&link);
+            self.wan.close(now_us, link);
         }
         if vanish {
             self.vanished.insert(closed);
@@ -166,7 +171,8 @@ impl Network {
         self.vanished.contains(&connection)
     }
 
-    /// Sends a message on a connection, and returns its deliveries, if any.
+    /// Sends a message on a connection, and returns its deliveries, if any. A message for another
+    /// region first waits for bandwidth, until [`Self::transmit`] returns it.
     pub(crate) fn send(
         &mut self,
         now_us: u64,
@@ -186,6 +192,33 @@ impl Network {
             }
             None => {}
         }
+        if self.wan.carries(link) {
+            self.queue_in_wan(now_us, link, connection, message);
+            return Vec::new();
+        }
+        self.travel(now_us, link, connection, &message)
+    }
+
+    fn queue_in_wan(&mut self, now_us: u64, link: Link, connection: Connection, message: Message) {
+        let mut frame = Vec::new();
+        wire::encode(&message, &mut frame);
+        self.wan.push(now_us, link, frame.len() as u64, (connection, message));
+    }
+
+    /// Returns the deliveries of the next message that has left for another region.
+    pub(crate) fn transmit(&mut self, now_us: u64) -> Option<(Link, Vec<Delivery>)> {
+        let (link, (connection, message)) = self.wan.pop(now_us)?;
+        Some((link, self.travel(now_us, link, connection, &message)))
+    }
+
+    /// Decides how often and when a message arrives.
+    fn travel(
+        &mut self,
+        now_us: u64,
+        link: Link,
+        connection: Connection,
+        message: &Message,
+    ) -> Vec<Delivery> {
         if self.random.chance(self.manners.loss + self.noise[0]) {
             self.spoilt[0] += 1;
             return Vec::new();
@@ -194,7 +227,7 @@ impl Network {
         self.spoilt[1] += u64::from(repeated);
         let copies = if repeated { 2 } else { 1 };
         let arrivals = (0..copies).map(|copy| {
-            let at_us = self.arrival_us(now_us, link, copy > 0) + (self.scripted_us)(&message);
+            let at_us = self.arrival_us(now_us, link, copy > 0) + (self.scripted_us)(message);
             Delivery { at_us, connection, message: message.clone() }
         });
         arrivals.collect()
@@ -215,6 +248,12 @@ impl Network {
     pub(crate) fn heal(&mut self, now_us: u64, link: Link) -> Vec<Delivery> {
         self.cuts.remove(&link);
         let held = self.held.remove(&link).unwrap_or_default();
+        if self.wan.carries(link) {
+            for (connection, message) in held {
+                self.queue_in_wan(now_us, link, connection, message);
+            }
+            return Vec::new();
+        }
         let arrivals = held.into_iter().map(|(connection, message)| Delivery {
             at_us: self.arrival_us(now_us, link, false),
             connection,
@@ -262,7 +301,9 @@ impl Network {
     fn delay_us(&mut self, link: Link) -> u64 {
         let slow_us = self.slow_us.get(&link).copied().unwrap_or(0);
         let slow_us = if slow_us == 0 { 0 } else { self.random.between(slow_us / 2, slow_us) };
-        slow_us + self.random.delay(self.manners.usual_us, self.manners.longest_us)
+        self.wan.delay_us(link)
+            + slow_us
+            + self.random.delay(self.manners.usual_us, self.manners.longest_us)
     }
 }
 
@@ -273,12 +314,13 @@ fn pair((a, b): Link) -> Link {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::regions::Distance;
 
     const CALM: Manners =
         Manners { usual_us: 200, longest_us: 5_000, loss: 0, repetition: 0, overtaking: 0 };
 
     fn network(manners: Manners) -> (Network, Connection) {
-        let mut network = Network::new(Random::new(3), manners);
+        let mut network = Network::new(Random::new(3), manners, Wan::new(1, Distance::default()));
         let (connection, _) = network.connect(0, (0, 1)).unwrap();
         (network, connection)
     }
@@ -311,7 +353,7 @@ mod tests {
             assert_eq!(send(&mut network, connection, 3), []);
             let back = network.send(9, (1, 0), connection, Message::Pong);
             assert_eq!(back.len(), 1, "the other direction works");
-            network.close((1, 0), false);
+            network.close(0, (1, 0), false);
             assert_eq!(network.connect(10, (0, 1)), None);
             assert_eq!(network.heal(10, (0, 1)).len(), 0, "a closed connection holds nothing");
             let (connection, _) = network.connect(20, (0, 1)).unwrap();
@@ -324,7 +366,7 @@ mod tests {
     #[test]
     fn a_message_for_an_old_connection_goes_nowhere() {
         let (mut network, old) = network(CALM);
-        assert_eq!(network.close((0, 1), true), Some(old));
+        assert_eq!(network.close(0, (0, 1), true), Some(old));
         assert!(network.has_vanished(old));
         let (new, _) = network.connect(5, (1, 0)).unwrap();
         assert_ne!(old, new);

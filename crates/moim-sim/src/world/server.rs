@@ -125,6 +125,8 @@ pub(crate) enum Doom {
 #[derive(Clone, Debug)]
 pub(crate) struct Common {
     pub(crate) nodes: usize,
+    /// The number of partitions, if a scenario sets it.
+    pub(crate) partitions: Option<PartitionCount>,
     pub(crate) namespaces: Namespaces,
     pub(crate) options: Options,
     pub(crate) background_removals_min: usize,
@@ -141,7 +143,8 @@ impl Common {
     /// A small ring is quick to make, so clusters have as few partitions as give every node several.
     fn partitions(&self) -> PartitionCount {
         let count = if self.is_large() { 1_024 } else { 256 };
-        PartitionCount::new(count).expect("a power of two within bounds")
+        let few = PartitionCount::new(count).expect("a power of two within bounds");
+        self.partitions.unwrap_or(few)
     }
 
     /// Returns a node's options. A mutation for a single node applies to the one with the lowest

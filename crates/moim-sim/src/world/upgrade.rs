@@ -62,7 +62,7 @@ impl World {
         }
         self.upgrade = Upgrade::Possible;
         for (a, b) in (0..founders).flat_map(|a| (a + 1..founders).map(move |b| (a, b))) {
-            if let Some(connection) = self.network.close((a, b), false) {
+            if let Some(connection) = self.network.close(self.now_us, (a, b), false) {
                 self.down(a, b, connection);
                 self.down(b, a, connection);
             }

@@ -6,6 +6,7 @@ use moim_protocol::mutations::Mutation;
 use moim_sim::layout::Layout;
 use moim_sim::plan::{LevelPlan, Settings, Workload};
 use moim_sim::profile::Profile;
+use moim_sim::regions::Regions;
 use moim_sim::run::mutation_name;
 
 /// The text of `--help`.
@@ -47,6 +48,8 @@ Options:
                     [default: chosen by the seed; 5 in seven runs of ten].
   --layout SxS      The servers and the shards of each, such as 1x4, 2x1 or Nx2. N is the profile's
                     number, which is three or more [default: chosen by the seed].
+  --regions         Give every run two or three regions, unless --profile or --layout rules that out
+                    [default: about one run in ten].
   --collections HOW Store large collections as rows or pages [default: rows in one run of ten].
   --paged           Store collections of a few elements in tiny pages [default: in a sweep, every third seed of
                     the workloads that have collections].
@@ -99,6 +102,7 @@ pub(crate) struct Arguments {
     pub(crate) recovery: Option<bool>,
     pub(crate) level: Option<LevelPlan>,
     pub(crate) layout: Option<Layout>,
+    pub(crate) regions: Regions,
     pub(crate) keeps_rows: Option<bool>,
     pub(crate) pages: bool,
     pub(crate) leases: bool,
@@ -126,6 +130,7 @@ impl Arguments {
             recovery: None,
             level: None,
             layout: None,
+            regions: Regions::Adjacent,
             keeps_rows: None,
             pages: false,
             leases: false,
@@ -172,6 +177,7 @@ impl Arguments {
             "--level" => self.level = Some(value()?.parse()?),
             "--layout" => self.layout = Some(value()?.parse()?),
             "--collections" => self.keeps_rows = Some(keeps_rows(&value()?)?),
+            "--regions" => self.regions = Regions::Always,
             "--paged" => self.pages = true,
             "--leases" => self.leases = true,
             "--ring" => self.ring_changes = Some(ring(&value()?)?),
@@ -199,6 +205,7 @@ impl Arguments {
             recovery,
             level: self.level,
             layout: self.layout,
+            regions: self.regions,
             keeps_rows: self.keeps_rows,
             pages: self.pages,
             leases: self.leases,
@@ -286,7 +293,7 @@ mod tests {
         assert_eq!(one.mutation, Some(Mutation::ReuseEpoch));
         let sweep = parse("sweep --from 7 --seeds 9").unwrap();
         assert_eq!((sweep.command, sweep.from, sweep.seeds), (Command::Sweep, 7, Some(9)));
-        let upgrade = parse("--seed 1 --level upgrade --layout 2x3 --collections rows");
+        let upgrade = parse("--seed 1 --level upgrade --layout 2x3 --regions --collections rows");
         let upgrade = upgrade.unwrap().settings(1);
         assert_eq!(upgrade.level, Some(LevelPlan::Upgrade));
         assert_eq!(parse(&upgrade.options()).unwrap().settings(1), upgrade);

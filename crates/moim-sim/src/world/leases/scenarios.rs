@@ -47,7 +47,7 @@ pub(super) fn founded<const N: usize>(
     let plan = Plan {
         nodes: N,
         clocks: vec![(0, 0); N],
-        by_centre: [0, 0],
+        by_centre: [0, 0, 0],
         latency_us: (200, 500),
         sync_us: (150, 500),
         cache_bytes: 1 << 20,

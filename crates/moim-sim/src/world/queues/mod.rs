@@ -17,7 +17,7 @@ use super::clients::namespace;
 use super::routers::{REPLY_US_MAX, Received, RedisConnection, is_failure};
 use crate::check::Property;
 use crate::check::queues::Ledger;
-use crate::history::{CENTRES, Key, Use};
+use crate::history::{Key, Use};
 use crate::nemesis::Fault;
 use crate::random::Random;
 use crate::run::SETTLING_US_MAX;
@@ -228,8 +228,8 @@ impl Act<'_> {
     fn race(&mut self) -> Verdict {
         // At local levels each data centre has its own queue for the slot, and wake-ups stay within it.
         if self.world.plan.levels().1.is_local() {
-            let centre = self.members[0] % CENTRES;
-            self.members.retain(|node| node % CENTRES == centre);
+            let centre = self.world.plan.region_of(self.members[0]);
+            self.members.retain(|&node| self.world.plan.region_of(node) == centre);
         }
         while !self.must_succeed(&Request::Pop)?.is_empty() {}
         (self.world.routers.failures, self.world.routers.has_timers) = (0, false);

@@ -41,7 +41,7 @@ pub(super) fn founded_plainly(settings: &Settings, nodes: usize, spares: usize) 
         spares,
         clocks: vec![(0, 0); nodes + spares],
         idle_copies: None,
-        by_centre: [0, 0],
+        by_centre: [0, 0, 0],
         latency_us: (200, 3_000),
         sync_us: (150, 2_000),
         cache_bytes: 64 << 20,

@@ -22,6 +22,7 @@ mod named;
 mod outages;
 mod paged;
 mod pipelines;
+mod regions;
 mod ring_changes;
 mod routers;
 mod staged_copies;
@@ -91,7 +92,7 @@ fn planned_in_shards(seed: u64, servers: usize, shards: usize) -> World {
         spares: 1,
         clocks: vec![(0, 0); nodes + 1],
         idle_copies: None,
-        by_centre: [0, 0],
+        by_centre: [0, 0, 0],
         latency_us: (200, 3_000),
         sync_us: (150, 2_000),
         logged: false,

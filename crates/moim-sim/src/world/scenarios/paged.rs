@@ -141,7 +141,7 @@ impl Scene {
             spares: 0,
             clocks: vec![(0, 0); 4],
             idle_copies: None,
-            by_centre: [0, 0],
+            by_centre: [0, 0, 0],
             latency_us: (200, 3_000),
             sync_us: (150, 2_000),
             logged: false,

@@ -75,7 +75,7 @@ fn play_with(
         nodes: 5,
         clocks: vec![(0, 0); 5],
         idle_copies: None,
-        by_centre: [0, 0],
+        by_centre: [0, 0, 0],
         latency_us: (200, 500),
         sync_us: (150, 500),
         cache_bytes: 256 << 20,

@@ -40,7 +40,7 @@ fn play_seed(seed: u64, scenario: Scenario, mutation: Option<Mutation>) -> Verdi
         nodes: 3,
         clocks: vec![(0, 0); 3],
         idle_copies: None,
-        by_centre: [0, 0],
+        by_centre: [0, 0, 0],
         latency_us: (200, 500),
         sync_us: (150, 500),
         cache_bytes: 1 << 20,

@@ -67,7 +67,7 @@ fn play_on<const NODES: usize>(
         shape: Shape { n, r: n / 2 + 1, w: n / 2 + 1, ..Profile::Calm.shape() },
         clocks: vec![(0, 0); NODES],
         idle_copies: None,
-        by_centre: [0, 0],
+        by_centre: [0, 0, 0],
         latency_us: (200, 500),
         sync_us: (150, 500),
         large_collection_bytes: None,
