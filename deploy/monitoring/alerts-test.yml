@@ -226,6 +226,21 @@ tests:
               runbook_url: docs/runbooks/alerts.md#moimtombstonesnotreclaimed
   - interval: 1m
     input_series:
+      - {series: 'moim_replication_lag_seconds{job="moim", instance="a", from="seoul"}', values: 2 2 31 91 2}
+      - {series: 'moim_replication_lag_seconds{job="moim", instance="b", from="seoul"}', values: 2x4}
+      - {series: 'moim_replication_lag_seconds{job="moim", instance="c", from="oregon"}', values: 30x4}
+    alert_rule_test:
+      - {alertname: MoimReplicationLag, eval_time: 2m, exp_alerts: []}
+      - alertname: MoimReplicationLag
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: moim, from: seoul, severity: warning}
+            exp_annotations:
+              summary: "A data centre of moim is over 30 seconds behind seoul."
+              runbook_url: docs/runbooks/alerts.md#moimreplicationlag
+      - {alertname: MoimReplicationLag, eval_time: 4m, exp_alerts: []}
+  - interval: 1m
+    input_series:
       - {series: 'moim_clock_skew_refused_total{job="moim", instance="a"}', values: 0x4 1x25}
       - {series: 'moim_clock_skew_refused_total{job="moim", instance="b"}', values: 7x30}
       - {series: 'moim_clock_correction_seconds{job="moim", instance="b"}', values: 0x19 60x10}

@@ -122,6 +122,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is running out of space for hints."
           runbook_url: docs/runbooks/alerts.md#moimhintstorealmostfull
+      - alert: MoimReplicationLag
+        expr: max by (job, from) (moim_replication_lag_seconds) > 30
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A data centre of {{ $labels.job }} is over 30 seconds behind {{ $labels.from }}."
+          runbook_url: docs/runbooks/alerts.md#moimreplicationlag
       - alert: MoimTombstonesNotReclaimed
         expr: max by (job) (moim_settled_lag_seconds) > 600
         for: 10m

@@ -9,6 +9,7 @@
 //! | [`record`] | whole keys in the binary encoding of backups and imports |
 //! | [`resp`] | commands and replies of the Redis protocol, for the benchmark and the import |
 //! | [`duration`] | durations as text, such as `30m` |
+//! | [`lag`] | how far each data centre is behind the others |
 //! | [`percent`] | percent-encoding of paths and queries |
 //! | [`words`] | sizes, counts and users' text, formatted for people |
 //! | `doctor` | the checks of `moim doctor` and the dashboard (feature `client`) |
@@ -20,6 +21,7 @@ pub mod client;
 pub mod doctor;
 pub mod document;
 pub mod duration;
+pub mod lag;
 pub mod percent;
 pub mod record;
 pub mod resp;

@@ -1,6 +1,6 @@
 //! `/v1/status`, `/v1/nodes`, `/v1/tasks`: the cluster as this node sees it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,6 +57,9 @@ pub(super) async fn describe_status(site: &Rc<Site>) -> Result<Status, Refusal> 
         ring_change: ring_change::under_way(site),
         local: shards[own].as_ref().map(|shard| shard.local.clone()).unwrap_or_default(),
         losses: site.context.handle.view(|node| losses(node, server.time_ms)),
+        replication_lag_ms: moim_api::lag::highest(
+            shards.iter().flatten().flat_map(|it| it.local.replication_lag_ms.clone()),
+        ),
         server: Some(server),
         shards: shards.into_iter().flatten().collect(),
         ..site.context.handle.view(glance)
@@ -171,6 +174,7 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         tasks: stats.tasks,
         settled_lag_ms: settled.lag_ms,
         settled_held_back_by: settled.held_back_by.map(|node| node.to_string()),
+        replication_lag_ms: replication_lag_ms(site),
         hints: stats.hints,
         hints_bytes: stats.hints_bytes,
         hints_oldest_ms: stats.hints_oldest_ms,
@@ -186,6 +190,12 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         connections: site.context.connections(),
         groups: site.context.handle.view(groups),
     }
+}
+
+/// How far this thread's node is behind each other data centre.
+pub(super) fn replication_lag_ms(site: &Site) -> BTreeMap<String, u64> {
+    let lags = site.context.handle.view(NodeApi::replication_lags);
+    lags.into_iter().map(|it| (it.from, it.lag_ms)).collect()
 }
 
 fn groups(node: &dyn NodeApi) -> document::Groups {

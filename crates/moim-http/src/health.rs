@@ -28,6 +28,7 @@ pub(super) async fn stats(site: &Rc<Site>, request: &Parts) -> HttpResult {
         let labels = several.then(|| [("shard", number.to_string()), ("node", node)]);
         metrics::merge(&mut all, metrics, labels.as_ref().map_or(&[], |labels| labels.as_slice()));
     }
+    all.push(replication_lag(site).await);
     all.push(last_backup(site));
     all.push(restores(site));
     all.extend(traffic(site));
@@ -78,6 +79,16 @@ fn ready_gauge(site: &Site) -> Metric {
         "1 if this node can serve; otherwise /readyz gives the reason.",
         f64::from(u8::from(ready)),
     )
+}
+
+async fn replication_lag(site: &Rc<Site>) -> Metric {
+    let read = |site: Rc<Site>| async move { super::cluster::replication_lag_ms(&site) };
+    let shards = neighbours::everywhere(site, read).await.into_iter().flatten();
+    let sample = |(from, ms): (String, u64)| Sample::new(count(ms) / 1_000.0).label("from", from);
+    let samples = moim_api::lag::highest(shards.flatten()).into_iter().map(sample).collect();
+    let help = "How far this server is behind the data centre in the label `from`. The lag of a \
+                data centre is the maximum over its servers.";
+    Metric { samples, ..Metric::gauge("moim_replication_lag_seconds", help, 0.0) }
 }
 
 fn last_backup(site: &Site) -> Metric {

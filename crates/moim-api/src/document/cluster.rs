@@ -219,6 +219,10 @@ pub struct Status {
     pub redundancy: Vec<CopyCounts>,
     /// The removals of the last week that left partitions without a copy.
     pub losses: Vec<Loss>,
+    /// How far this server is behind each other data centre, in milliseconds. The lag of a data
+    /// centre is the maximum over its servers. It has every write that the other data centre
+    /// acknowledged longer ago than that. Versions before 0.6.0 omit it.
+    pub replication_lag_ms: BTreeMap<String, u64>,
     /// The number of named and numbered namespaces.
     pub namespaces: usize,
     /// The names of the consistent namespaces.
@@ -345,6 +349,8 @@ pub struct Local {
     pub settled_lag_ms: u64,
     /// The member that delays reclaiming them, if any.
     pub settled_held_back_by: Option<String>,
+    /// How far it is behind each other data centre, in milliseconds. Versions before 0.6.0 omit it.
+    pub replication_lag_ms: BTreeMap<String, u64>,
     /// Hints kept for owners that are away.
     pub hints: u64,
     /// Bytes of those hints.

@@ -35,6 +35,7 @@ pub enum Check {
     Restore,
     Consensus,
     Copies,
+    ReplicationLag,
     RingChange,
     Transfer,
     Deletions,

@@ -48,6 +48,9 @@ pub struct Point {
     pub hints: u64,
     /// The number of pending write retries at the end of the period.
     pub write_retries: u64,
+    /// The highest lag behind another data centre, in milliseconds. It is null in a cluster with
+    /// one data centre.
+    pub replication_lag_ms: Option<u64>,
     /// The rate at which read repair updated replicas.
     pub read_repairs: f64,
     /// The rate at which anti-entropy found keys that differ.

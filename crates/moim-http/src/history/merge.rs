@@ -54,6 +54,7 @@ fn add(a: &Point, b: &Point) -> Point {
         write_p99_us: a.write_p99_us.max(b.write_p99_us),
         hints: a.hints.saturating_add(b.hints),
         write_retries: a.write_retries.saturating_add(b.write_retries),
+        replication_lag_ms: a.replication_lag_ms.max(b.replication_lag_ms),
         read_repairs: sum(|point| point.read_repairs),
         exchanged_keys: sum(|point| point.exchanged_keys),
         commits: sum(|point| point.commits),

@@ -52,7 +52,16 @@ impl Recorder {
                 memory_bytes: is_first.then(metrics::memory_bytes).filter(|bytes| *bytes > 0),
                 connections: context.connections(),
             };
-            self.points.record(Reading { now, stats: *stats, reads, writes, resources });
+            let replication_lag_ms =
+                handle.view(|node| node.replication_lags().iter().map(|it| it.lag_ms).max());
+            self.points.record(Reading {
+                now,
+                stats: *stats,
+                replication_lag_ms,
+                reads,
+                writes,
+                resources,
+            });
         }
     }
 

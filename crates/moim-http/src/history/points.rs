@@ -23,6 +23,7 @@ pub(super) const POINTS_MAX: usize = 720;
 pub(super) struct Reading {
     pub(super) now: Now,
     pub(super) stats: NodeStats,
+    pub(super) replication_lag_ms: Option<u64>,
     pub(super) reads: Snapshot,
     pub(super) writes: Snapshot,
     pub(super) resources: Resources,
@@ -96,6 +97,7 @@ fn between(before: &Reading, after: &Reading) -> Point {
         write_p99_us: writes.percentile_us(99),
         hints: after.stats.hints,
         write_retries: after.stats.tasks,
+        replication_lag_ms: after.replication_lag_ms,
         read_repairs: rate(|stats| stats.read_repairs),
         exchanged_keys: rate(|stats| stats.exchanged_keys),
         commits: rate(|stats| stats.commits),
@@ -128,6 +130,7 @@ mod tests {
             points.record(Reading {
                 now,
                 stats,
+                replication_lag_ms: None,
                 reads: none(),
                 writes: none(),
                 resources: Resources::default(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use moim_api::document::{self, Local, Shard, Transfer};
 use moim_api::duration::{parse_ms, print_ms};
+use moim_api::lag::{self, Lag};
 use serde::Serialize;
 
 use super::node::Node;
@@ -196,10 +197,15 @@ fn summary(status: &document::Status, members: &[Member]) -> String {
         rate(|local| local.writes_per_second),
         rate(|local| local.failures_per_second),
     );
-    let mut rows = vec![("state", state_in_words(status))];
+    let reports = members.iter().filter_map(|it| Some((it.node.dc.as_str(), it.local.as_ref()?)));
+    let lags = lag::of_data_centres(reports);
+    let is_lagging = lags.iter().any(|it| it.ms > lag::WARNING_MS);
+    let caveat = if is_lagging { "; some copies may lack recent writes" } else { "" };
+    let mut rows = vec![("state", state_in_words(status, is_lagging))];
     rows.extend(status.cluster_name.iter().map(|it| ("cluster", print::visible(it.as_bytes()))));
     rows.push(("nodes", nodes_in_words(status)));
-    rows.extend(copies_in_words(status).into_iter().map(|words| ("copies", words)));
+    rows.extend(copies_in_words(status).into_iter().map(|words| ("copies", words + caveat)));
+    rows.extend(lags_in_words(&lags, members).into_iter().map(|words| ("lag", words)));
     rows.extend(status.losses.iter().map(|loss| ("lost", copies::describe_loss(loss))));
     rows.extend(status.restores.iter().map(|(name, mark)| {
         let command = format!("moim backup restore --from PLACE {}", mark.flags(name));
@@ -229,7 +235,25 @@ fn summary(status: &document::Status, members: &[Member]) -> String {
     print::table(&rows)
 }
 
-fn state_in_words(status: &document::Status) -> String {
+/// Returns one line for each pair of data centres. A node that did not answer may lag more.
+fn lags_in_words(lags: &[Lag<'_>], members: &[Member]) -> Vec<String> {
+    let silent = members.iter().filter(|it| it.local.is_none());
+    let silent: BTreeSet<_> = silent.map(|it| it.node.dc.as_str()).collect();
+    let mut lines = Vec::new();
+    for Lag { to, from, ms } in lags {
+        let partial =
+            if silent.contains(to) { " (without the nodes that did not answer)" } else { "" };
+        lines.push(format!("{to} is up to {} behind {from}{partial}", print_ms(*ms)));
+    }
+    for centre in silent {
+        if !lags.is_empty() && lags.iter().all(|it| it.to != centre) {
+            lines.push(format!("unknown for {centre}, which did not answer"));
+        }
+    }
+    lines.iter().map(|line| print::visible(line.as_bytes())).collect()
+}
+
+fn state_in_words(status: &document::Status, is_lagging: bool) -> String {
     let has_gaps = status.redundancy.iter().any(|counts| counts.without_copy > 0);
     match &status.reason {
         Some(reason) => format!("not ready: {}", print::visible(reason.as_bytes())),
@@ -239,6 +263,7 @@ fn state_in_words(status: &document::Status) -> String {
         None if !status.restores.is_empty() => {
             "serving, except for the namespaces that are being restored".to_owned()
         }
+        None if is_lagging => "serving, but a data centre lags; run `moim doctor`".to_owned(),
         None => "serving".to_owned(),
     }
 }
@@ -553,6 +578,26 @@ mod tests {
         let words = disks_in_words(&[of("a", "low", &[]), of("b", "exhausted", &[7, 9])]);
         for part in ["a rejects new values", "b is full", "b keeps 2 damaged", "data.corrupt-9"] {
             assert!(words.contains(part), "{words}");
+        }
+    }
+
+    #[test]
+    fn a_lagging_data_centre_is_named_and_changes_the_state() {
+        let member = |dc: &str, lag_ms: Option<u64>| Member {
+            node: document::Node { dc: dc.to_owned(), ..Default::default() },
+            local: lag_ms.map(|ms| Local {
+                replication_lag_ms: [("a".to_owned(), ms)].into(),
+                ..Local::default()
+            }),
+            ..Member::default()
+        };
+        let status = document::Status::default();
+        let text = summary(&status, &[member("b", Some(2_000))]);
+        assert!(text.contains("serving\n") && text.contains("b is up to 2s behind a\n"), "{text}");
+        let members = [member("a", None), member("b", Some(45_000)), member("b", Some(2_000))];
+        let text = summary(&status, &members);
+        for part in ["a data centre lags", "may lack recent", "45s behind a", "unknown for a"] {
+            assert!(text.contains(part), "{text}");
         }
     }
 }

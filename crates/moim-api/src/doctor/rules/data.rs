@@ -1,4 +1,4 @@
-//! Rules about the safety of the data: copies, zones, transfers and deletions.
+//! Rules about the safety of the data: copies, lag, zones, transfers and deletions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +9,7 @@ use super::list;
 use super::machines::locals;
 use crate::doctor::survey::Survey;
 use crate::document::{Check, Finding};
+use crate::lag::{self, Lag};
 use crate::words::{self, describe_loss, namespaces_of};
 
 /// Deletions that have been kept for longer than this get a warning, in milliseconds. A minute or
@@ -236,4 +237,24 @@ pub(super) fn deletions(survey: &Survey) -> Vec<Finding> {
         Finding::warning(Check::Deletions, problem, remedy).into_consequence()
     };
     overdue.max().map(finding).into_iter().collect()
+}
+
+/// Reports each data centre that is far behind another.
+pub(super) fn replication_lags(survey: &Survey) -> Vec<Finding> {
+    let members = survey.answers().filter_map(|(it, answer)| Some((it.nodes.first()?, answer)));
+    let reports = members.flat_map(|(node, answer)| {
+        locals(answer).into_iter().map(|local| (node.dc.as_str(), local))
+    });
+    let finding = |Lag { to, from, ms }: Lag<'_>| {
+        let problem = format!(
+            "Data centre {} is up to {} behind data centre {}, so its reads may miss writes.",
+            words::visible(to.as_bytes()),
+            print_ms(ms),
+            words::visible(from.as_bytes())
+        );
+        let remedy = "Check the servers of both data centres, and the bandwidth between them.";
+        Finding::warning(Check::ReplicationLag, problem, remedy).into_consequence()
+    };
+    let lags = lag::of_data_centres(reports).into_iter();
+    lags.filter(|it| it.ms > lag::WARNING_MS).map(finding).collect()
 }

@@ -8,7 +8,7 @@
 //! | `certificates` | TLS certificates that expire, cannot be reloaded, or are rejected by other servers |
 //! | `machines` | disks, clocks, cores and the limit of open files |
 //! | `storage` | the memory of indexes, and writes that wait for compaction |
-//! | `data` | copies, restores, zones, transfers and deletions |
+//! | `data` | copies, lag, restores, zones, transfers and deletions |
 //! | `groups` | the majorities of consistent namespaces |
 //! | `cluster` | the majority, ring changes and versions |
 
@@ -52,6 +52,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     storage::compaction,
     data::copies,
     data::losses,
+    data::replication_lags,
     old_disks::noticed,
     data::restores,
     data::unlimited_caches,

@@ -770,3 +770,17 @@ fn a_consistent_namespace_that_survives_no_failure_is_reported() {
         vec![CopyCounts { copies_wanted: 1, copies_possible: 1, ..counts([0, 256, 0, 0]) }];
     assert_findings(&survey, &[(Warning, Check::Consensus, "have only 1 owner,")]);
 }
+
+#[test]
+fn a_data_centre_lags_as_much_as_its_slowest_server() {
+    let mut survey = healthy(3);
+    for server in 0..3 {
+        "b".clone_into(&mut survey.servers[server].nodes[0].dc);
+        local(&mut survey, server).replication_lag_ms.insert("a".to_owned(), 30_000);
+    }
+    assert_findings(&survey, &[]);
+    local(&mut survey, 1).replication_lag_ms.insert("a".to_owned(), 45_000);
+    local(&mut survey, 2).replication_lag_ms.insert("a".to_owned(), 31_000);
+    let text = "b is up to 45s behind data centre a";
+    assert_findings(&survey, &[(Warning, Check::ReplicationLag, text)]);
+}

@@ -16,6 +16,7 @@ interface Overview {
     failures_per_second: number;
     hints: number;
     write_retries: number;
+  replication_lag_ms: number | null;
   };
   findings: Finding[];
   recent: ClusterHistory;

@@ -10,7 +10,7 @@ import { panel } from "./widgets.js";
  * @typedef {keyof ReturnType<typeof text>["charts"]["series"]} Field
  * @typedef {{ field: Field, colour: string, isFaint?: boolean }} Series
  * @typedef {object} Chart
- * @property {"throughput" | "latency" | "errors" | "hints" | "repairs" | "storage" | "cpu" | "memory" | "connections"} id
+ * @property {"throughput" | "latency" | "errors" | "hints" | "repairs" | "storage" | "cpu" | "memory" | "connections" | "lag"} id
  * @property {"perSecond" | "slowestNode" | "asCoordinator" | "waiting" | "oneCore" | "resident" | "open"} unit
  * @property {number} [scale] the top of the axis is a round multiple of this value
  * @property {(value: number | null | undefined) => string} format

@@ -120,6 +120,10 @@ export const SENTENCES = {
   "Make sure that the other owners are up, and that the receiver has disk space and a correct clock.":
     "다른 담당 노드가 동작하는지, 받는 노드의 디스크 공간과 시계에 문제가 없는지 확인하세요.",
   "The transfer then resumes by itself.": "그러면 전송이 자동으로 재개됩니다.",
+  "Data centre {} is up to {} behind data centre {}, so its reads may miss writes.":
+    "{0} 데이터 센터가 {2} 데이터 센터보다 최대 {1} 뒤처져 있어 최근에 쓴 값을 읽지 못할 수 있습니다.",
+  "Check the servers of both data centres, and the bandwidth between them.":
+    "두 데이터 센터의 서버와 그 사이의 대역폭을 확인하세요.",
   "Deleted keys have not been reclaimed for {}, because node {} is away.":
     "{1} 노드가 내려가 있어 삭제된 키를 {0} 동안 정리하지 못했습니다.",
   "At its present growth, the disk will reject new values in {}.":

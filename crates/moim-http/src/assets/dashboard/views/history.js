@@ -87,6 +87,15 @@ const CHARTS = [
   { id: "connections", unit: "open", format: compact, series: [{ field: "connections", colour: "c1" }] },
 ];
 
+/** @type {import("../parts/chart.js").Chart} */
+const LAG_CHART = {
+  id: "lag",
+  unit: "slowestNode",
+  format: (ms) => (ms == null ? NONE : duration(ms)),
+  scale: 1000,
+  series: [{ field: "replication_lag_ms", colour: "c2" }],
+};
+
 let rangeMs = 3_600_000;
 
 /**
@@ -111,7 +120,8 @@ export function historySection(overview, points, isCluster) {
   const ranges = choice(words.range, options, rangeMs, (range) => {
     rangeMs = range;
   });
-  const charts = CHARTS.map((chart) =>
+  const hasLag = period.points.some((point) => point.replication_lag_ms != null);
+  const charts = (hasLag ? [...CHARTS, LAG_CHART] : CHARTS).map((chart) =>
     chartPanel(chart.id === "latency" && !isCluster ? { ...chart, unit: "asCoordinator" } : chart, period),
   );
   return h(
