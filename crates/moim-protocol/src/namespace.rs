@@ -294,6 +294,12 @@ impl Namespace {
         Err(format!("read_leases does not apply with {obstacle}: set read_leases = false"))
     }
 
+    /// Whether a request at this level needs only the copies in this one of several data centres.
+    pub fn is_served_within(&self, dc: &str, level: Level) -> bool {
+        let Copies::Within(centres) = &self.n else { return false };
+        centres.contains_key(dc) && (centres.len() == 1 || level.is_local())
+    }
+
     /// Whether the namespace is in consistent mode.
     #[inline]
     pub fn is_consistent(&self) -> bool {

@@ -30,6 +30,7 @@
 //! | `command` | the commands about connections, the server and the cluster |
 //! | `memcached` | the Memcached port, which is another syntax on the same connections |
 //! | `peer_calls` | calls to the other nodes, for commands that cover the cluster |
+//! | `remote_figures` | the last figures of other data centres, for `INFO` |
 //! | `node` | the interface to the node |
 //! | `stats`, `rate`, `command_log` | counters, their rates, and the logs of slow or large commands |
 //! | `settings` | limits and policies |
@@ -52,6 +53,7 @@ mod rate;
 mod redirect;
 mod redis_server;
 mod referrals;
+mod remote_figures;
 mod reply_sizes;
 mod retry_codes;
 mod router_client;

@@ -29,6 +29,7 @@ use super::node::ServerNode;
 use super::peer_calls::PeerCalls;
 use super::pubsub::PubSub;
 use super::rate::Rate;
+use super::remote_figures::RemoteFigures;
 use super::retry_codes::known_word;
 use super::settings::{Port, RespSettings};
 use super::stats::{CommandStats, RespStats};
@@ -89,6 +90,7 @@ pub struct RedisServer {
     pub(crate) pubsub: PubSub,
     pub(crate) tracking: Tracking,
     pub(crate) keyspace_lines: KeyspaceLines,
+    pub(crate) remote_figures: RemoteFigures,
     pub(crate) hot_keys: tokio::sync::Mutex<command::HotKeys>,
     pub(crate) occupied_partitions: command::OccupiedPartitions,
     has_logged_watch: Cell<bool>,
@@ -140,6 +142,7 @@ impl RedisServer {
             pubsub: PubSub::default(),
             tracking: Tracking::default(),
             keyspace_lines: KeyspaceLines::default(),
+            remote_figures: RemoteFigures::default(),
             hot_keys: tokio::sync::Mutex::default(),
             occupied_partitions: command::OccupiedPartitions::default(),
             configuration: RefCell::new(Configuration::new(&settings)),

@@ -153,7 +153,7 @@ fn take(all: &Subscriptions) -> Option<Vec<Topic>> {
 }
 
 /// As in Redis, not even `*` matches the empty name.
-fn matches(pattern: &[u8], name: &[u8]) -> bool {
+pub(super) fn matches(pattern: &[u8], name: &[u8]) -> bool {
     if name.is_empty() { pattern.is_empty() } else { glob::matches(pattern, name) }
 }
 

@@ -18,6 +18,7 @@
 //! | `streams`, `ordering` | the items that have arrived, and the batches that wait for those of other publishers |
 //! | `sequencing` | giving all subscribers the same order |
 //! | `census` | counting the subscribers of a stalled peer |
+//! | `remote_census` | counting the subscribers in other data centres |
 //! | `isolation` | noticing that this node is cut off |
 //! | `routes`, `backlog` | going round a failed link, and the messages that may have to be repeated |
 //! | `muting` | leaving out the nodes of a large cluster that have no subscribers |
@@ -30,6 +31,7 @@ mod muting;
 mod ordering;
 mod receipts;
 mod receiving;
+mod remote_census;
 mod routes;
 mod sending;
 mod sequencing;
@@ -48,6 +50,7 @@ use census::Censuses;
 use isolation::Isolation;
 use muting::Mutes;
 use receiving::Receiver;
+use remote_census::RemoteCensuses;
 use routes::Route;
 use sending::Sender;
 use surveys::Surveys;
@@ -61,6 +64,7 @@ pub(crate) struct Channels {
     surveys: Surveys,
     mutes: Mutes,
     censuses: Censuses,
+    remote: RemoteCensuses,
     isolation: Isolation,
 }
 
@@ -83,7 +87,7 @@ impl Channels {
         match request {
             ChannelRequest::Publish { id, publication } => {
                 if id.is_none_or(|id| self.admit(id, state)) && state.halted.is_none() {
-                    self.sender.publish(id, publication, state);
+                    self.sender.publish(id, publication, &self.remote, state);
                 }
             }
             ChannelRequest::Listen(id) => self.mutes.listen(id, state),
@@ -93,7 +97,7 @@ impl Channels {
                 if self.admit(id, state) {
                     let is_asked = |peer| !is_local && !self.sender.is_muted_by(peer, state);
                     let awaited = Awaited::new(id, is_asked, state);
-                    self.surveys.begin(awaited, &survey, state);
+                    self.surveys.begin(awaited, &survey, &self.remote, state);
                 }
             }
         }
@@ -133,6 +137,8 @@ impl Channels {
                 censuses.on_census(from, topics);
                 self.choose_role(state);
             }
+            ChannelMessage::CensusUpdate(update) => self.remote.on_update(from, update, state),
+            ChannelMessage::CensusWanted => self.remote.send_whole(from, state),
             ChannelMessage::Order(batches) => receiver.sequence.on_order(batches),
             ChannelMessage::Mute { serial, run, until_mono_ms } => {
                 if run == state.run {
@@ -178,6 +184,8 @@ impl Channels {
                 self.receiver.on_survey(back, id, survey, state);
             }
             ChannelMessage::Census(None)
+            | ChannelMessage::CensusUpdate(_)
+            | ChannelMessage::CensusWanted
             | ChannelMessage::Delivered { .. }
             | ChannelMessage::Surveyed { .. } => {
                 self.on_message(back.to, message, state);
@@ -241,6 +249,7 @@ impl Channels {
     /// Tells a peer that has connected how much this node has published.
     pub(crate) fn on_peer_up(&mut self, peer: NodeId, state: &mut NodeState) {
         self.sender.greet(peer, state);
+        self.remote.greet(peer, state);
         self.censuses.greet(peer, &self.subscriptions, state);
         self.choose_role(state);
     }
@@ -270,6 +279,7 @@ impl Channels {
         self.sender.remind(state);
         self.mutes.forget_ended(state);
         self.receiver.on_tick(&mut self.subscriptions, state);
+        self.remote.on_tick(&self.subscriptions, state);
         self.censuses.on_tick(&self.subscriptions, state);
         if self.isolation.on_tick(self.subscriptions.subscribers() > 0, state) {
             receiving::report_gap(now_mono_ms, &mut self.subscriptions, state);

@@ -12,6 +12,7 @@ use moim_state::node_state::NodeState;
 use super::backlog::Backlog;
 use super::muting::{MUTE_MS, Mute};
 use super::receipts::Receipts;
+use super::remote_census::RemoteCensuses;
 use super::routes::Route;
 use super::{Awaited, GivesUp, census, emit, send};
 
@@ -49,16 +50,21 @@ impl Sender {
         &mut self,
         request: Option<RequestId>,
         publication: Publication,
+        remote: &RemoteCensuses,
         state: &mut NodeState,
     ) {
         if let Some(request) = request {
             let listens = |peer| !self.is_muted_by(peer, state);
             let channel =
                 Channel { is_sharded: publication.is_sharded, name: publication.channel.clone() };
-            self.pending.insert(
-                state.outbox.position(),
-                (Awaited::new(request, listens, state), 0, channel),
-            );
+            let mut awaited = Awaited::new(request, listens, state);
+            let mut sum = 0_u64;
+            awaited.nodes.retain(|&node| {
+                let known = remote.of(node, state).and_then(|it| it.deliveries(&channel));
+                sum = sum.saturating_add(known.unwrap_or(0));
+                known.is_none()
+            });
+            self.pending.insert(state.outbox.position(), (awaited, sum, channel));
         }
         state.outbox.publish([publication]);
     }

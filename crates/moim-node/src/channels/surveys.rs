@@ -11,6 +11,7 @@ use moim_protocol::pubsub::{
 };
 use moim_state::node_state::NodeState;
 
+use super::remote_census::RemoteCensuses;
 use super::routes::Route;
 use super::{Awaited, GivesUp, census, emit};
 
@@ -33,16 +34,27 @@ impl Surveys {
         self.pending.len()
     }
 
-    pub(super) fn begin(&mut self, awaited: Awaited, survey: &Survey, state: &mut NodeState) {
+    pub(super) fn begin(
+        &mut self,
+        awaited: Awaited,
+        survey: &Survey,
+        remote: &RemoteCensuses,
+        state: &mut NodeState,
+    ) {
         let id = state.next_op().0;
-        for &node in &awaited.nodes {
-            let route = Route::find(node, state).unwrap_or_else(|| Route::direct(node));
-            route.send(ChannelMessage::Survey { id, survey: survey.clone() }, state);
-        }
+        let nodes = awaited.nodes.clone();
         self.pending.insert(
             id,
             Pending { awaited, survey: survey.clone(), sums: BTreeMap::new(), bytes: 0 },
         );
+        for node in nodes {
+            if let Some(counts) = remote.of(node, state).and_then(|it| it.survey(survey)) {
+                self.on_result(node, id, Some(counts), state);
+            } else {
+                let route = Route::find(node, state).unwrap_or_else(|| Route::direct(node));
+                route.send(ChannelMessage::Survey { id, survey: survey.clone() }, state);
+            }
+        }
     }
 
     pub(super) fn on_result(

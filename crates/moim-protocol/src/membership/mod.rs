@@ -159,6 +159,11 @@ pub struct ClusterRecord {
 }
 
 impl ClusterRecord {
+    /// Whether the members are in several data centres.
+    pub fn spans_data_centres(&self) -> bool {
+        self.members.windows(2).any(|pair| pair[0].member.dc != pair[1].member.dc)
+    }
+
     /// Returns the first record of a cluster, at [`FeatureLevel::BASE`].
     pub fn new(cluster: u64, ring: Ring, members: Vec<MemberInfo>) -> Self {
         let version = ring.version();

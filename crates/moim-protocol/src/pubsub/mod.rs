@@ -36,7 +36,7 @@ impl WaitedKeyHash {
 }
 
 /// The three kinds of subscriptions. Each has its own names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// `SUBSCRIBE`.
     Channel,
@@ -74,6 +74,19 @@ pub enum Selection {
 /// The selected names that have subscribers, with the number of subscribers of each. It is `None`
 /// if the result would be too large, or too expensive to compute.
 pub type SurveyResult = Option<Vec<(Bytes, u64)>>;
+
+/// A node's subscriptions, or their changes since its previous update.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CensusUpdate {
+    /// The sender's run.
+    pub run: u64,
+    /// The version that the changes apply to. Version 0 has no subscriptions.
+    pub base: u64,
+    /// The version after the changes.
+    pub version: u64,
+    /// The topics with new counts, which can be 0. `None` if the sender has too many topics.
+    pub topics: Option<Vec<Topic>>,
+}
 
 /// A name that has subscribers on some node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -231,6 +244,10 @@ pub enum ChannelMessage {
     Batch(Batch),
     /// The sender's subscriptions, or `None` if they are many or have just changed.
     Census(Option<Vec<Topic>>),
+    /// Updates the copy of the sender's subscriptions in another data centre, from feature level 5.
+    CensusUpdate(CensusUpdate),
+    /// Asks for a whole [`Self::CensusUpdate`], because the sender has missed one.
+    CensusWanted,
     /// The order in which to deliver batches, each named by its publisher and its end.
     Order(Vec<(Publisher, u64)>),
     /// Tells a receiver how much the sender has published, so that it notices a lost last message.

@@ -7,8 +7,8 @@ use moim_core::codec::{DecodeError, Reader};
 use super::codec::{Codec, Field, List, Usual, Variants as _, Varint};
 use super::layout::{enums, hand_written, structs};
 use crate::pubsub::{
-    Batch, ChannelMessage, ExpiryReport, Item, Kind, MessageTicket, Publication, Selection, Survey,
-    Topic,
+    Batch, CensusUpdate, ChannelMessage, ExpiryReport, Item, Kind, MessageTicket, Publication,
+    Selection, Survey, Topic,
 };
 
 const DETOUR: u8 = 10;
@@ -31,6 +31,8 @@ enums! {
         13 => Order(batches: List<(Usual, Varint)>),
         16 => Relayed(bytes),
         17 => Expiries(report),
+        18 => CensusUpdate(update),
+        19 => CensusWanted,
     }
     Item {
         0 => Plain(publication: Single),
@@ -52,6 +54,7 @@ enums! {
 structs! {
     ExpiryReport { until_ms, handled, overdue };
     Survey { kind, selection };
+    CensusUpdate { run, base: Varint, version: Varint, topics };
     Batch { run, first: Varint, after: List<(Usual, Varint)>, items };
     Topic { kind, name: Pattern, subscribers: Varint };
 }

@@ -76,6 +76,13 @@ fn channels() -> Vec<ChannelMessage> {
             message: Box::new(ChannelMessage::Surveyed { id: 9, result: None }),
         },
         ChannelMessage::Relayed("call".into()),
+        ChannelMessage::CensusUpdate(crate::pubsub::CensusUpdate {
+            run: 1,
+            base: 2,
+            version: 3,
+            topics: Some(vec![Topic { kind: Kind::Shard, name: "c".into(), subscribers: 2 }]),
+        }),
+        ChannelMessage::CensusWanted,
         ChannelMessage::Expiries(crate::pubsub::ExpiryReport {
             until_ms: 1,
             handled: vec![(2, "a".into())],

@@ -62,6 +62,19 @@ impl Broadcast {
         }
     }
 
+    /// Moves the peers in other data centres to a broadcast of their own, if there are any.
+    pub(super) fn split_off_remote(&mut self) -> Option<Self> {
+        let node = &self.server.node;
+        let own = node.own().member.dc;
+        let is_remote = |peer: &mut NodeId| {
+            node.record(|it| {
+                it.and_then(|it| it.member(*peer)).is_some_and(|it| it.member.dc != own)
+            })
+        };
+        let peers: Vec<_> = self.peers.extract_if(.., is_remote).collect();
+        (!peers.is_empty()).then(|| Self { peers, ..self.clone() })
+    }
+
     /// Runs the command on the peers. Fails if one of them returns an error.
     pub(super) async fn run(self) -> Result<Gathered, Reply> {
         let Self { server, command, peers, timeout } = self;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use moim_core::NamespaceId;
 use moim_protocol::api::DiskRoom;
+use moim_protocol::membership::ClusterRecord;
 use moim_protocol::pubsub::{Kind, Subscriptions};
 use moim_protocol::status::PeerState;
 use moim_router::keyspace::Walk;
@@ -90,12 +91,19 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
     if broadcast.peers.is_empty() || call.len() > 1 && !(1..call.len()).any(has_sums) {
         return Ok(own);
     }
+    let mut replies = broadcast.split_off_remote().map_or_else(Vec::new, |remote| {
+        let refresh = async { remote.run().await.unwrap_or_default().replies };
+        call.server().remote_figures.clients.get(refresh)
+    });
     broadcast.timeout = PEER_TIMEOUT;
     let connection = Rc::clone(call.connection);
     Ok(Route::Task(Box::pin(async move {
         let routed = connection.routed();
         match tokio::join!(moim_router::finish(&routed, own), broadcast.run()) {
-            (Reply::Verbatim(text), Ok(peers)) => Reply::Verbatim(add_up(&text, &peers.replies)),
+            (Reply::Verbatim(text), Ok(peers)) => {
+                replies.extend(peers.replies);
+                Reply::Verbatim(add_up(&text, &replies))
+            }
             (own, _) => own,
         }
     })))
@@ -166,20 +174,51 @@ fn own_info(call: &Call<'_>) -> Decided {
     let (Some(at), Ok(walk)) = (keyspace_at, Walk::new(&call.connection.routed())) else {
         return Ok(Route::Done(Reply::Verbatim(lines.0)));
     };
+    let mut counted = databases(&walk.router.node);
+    let remote =
+        if asks("keyspace") { String::new() } else { take_remote_lines(call, &walk, &mut counted) };
     let (Lines(mut text), server) = (lines, Rc::clone(call.server()));
     Ok(Route::Task(Box::pin(async move {
-        let (section, partitions) = keyspace(&walk).await;
+        let (mut section, partitions) = keyspace(&walk, &counted).await;
+        section.push_str(&remote);
         server.keyspace_lines.note(port, &section, partitions, now);
         text.insert_str(at, &section);
         Reply::Verbatim(text)
     })))
 }
 
+/// Removes the databases whose counts need another data centre, and returns their last lines. If
+/// that holds for all databases, every read waits for other data centres, and they are all counted.
+fn take_remote_lines(
+    call: &Call<'_>,
+    walk: &Walk,
+    databases: &mut Vec<(String, NamespaceId)>,
+) -> String {
+    let RedisServer { node, remote_figures, .. } = &**call.server();
+    if !node.record(|it| it.is_some_and(ClusterRecord::spans_data_centres)) {
+        return String::new();
+    }
+    let own = node.own().member.dc;
+    let (local, remote): (Vec<_>, Vec<_>) = databases.iter().cloned().partition(|(_, id)| {
+        node.namespaces(|all| all.get(*id).is_some_and(|it| it.is_served_within(&own, it.r)))
+    });
+    if local.is_empty() || remote.is_empty() {
+        return String::new();
+    }
+    *databases = local;
+    let lines = if call.connection.port == Port::Cluster {
+        &remote_figures.cluster_keyspace
+    } else {
+        &remote_figures.plain_keyspace
+    };
+    let walk = walk.clone();
+    lines.get(async move { keyspace(&walk, &remote).await.0 })
+}
+
 /// Databases that have keys: of the whole cluster on the plain port, of the partitions that this node leads on the
 /// cluster port. A database is left out if too few nodes answer. Also returns the number of partitions with keys.
-async fn keyspace(walk: &Walk) -> (String, usize) {
+async fn keyspace(walk: &Walk, databases: &[(String, NamespaceId)]) -> (String, usize) {
     let node = &walk.router.node;
-    let databases = databases(node);
     let namespaces: Vec<_> = databases.iter().map(|(_, namespace)| *namespace).collect();
     let counts = walk.counts(&namespaces).await;
     let partitions = counts.iter().flatten().map(Counts::len).sum();

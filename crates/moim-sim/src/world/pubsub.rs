@@ -7,6 +7,7 @@
 use moim_commands::OwnedArguments;
 use moim_commands::program::{Code, ProgramResult};
 use moim_protocol::api::Action;
+use moim_protocol::membership::ClusterRecord;
 use moim_protocol::program::Program;
 use moim_protocol::pubsub::{ChannelEvent, ChannelRequest, Kind, Publication, SubscriberId};
 use moim_protocol::{Input, Outcome, RequestId};
@@ -108,6 +109,10 @@ impl Act<'_> {
             self.subscribe(node);
         }
         let open = self.open_subscribers().count();
+        // A subscription counts in another data centre once its census has arrived there.
+        if self.world.nodes().any(|it| it.record().is_some_and(ClusterRecord::spans_data_centres)) {
+            self.wait(QUIET_US / 2);
+        }
         for (channel, node) in (0..CHANNELS.len()).cycle().zip(self.members.clone()) {
             let hears = |subscriber: &&Subscriber| subscriber.channels.contains(&channel);
             let expected = (self.sent.len(), self.open_subscribers().filter(hears).count() as u64);
