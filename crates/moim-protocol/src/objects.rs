@@ -112,6 +112,10 @@ pub struct Chunk {
     pub entries: Vec<(Bytes, Found)>,
     /// The first hash of the next chunk, or `None` after the partition's last chunk.
     pub next_hash: Option<u32>,
+    /// The most keys that one node has listed, including deleted ones and those without the prefix.
+    pub listed_keys: u64,
+    /// The bytes of all objects and elements that the coordinator has received for the chunk.
+    pub listed_bytes: u64,
     /// Which writes the chunk is certain to contain.
     pub coverage: Coverage,
 }

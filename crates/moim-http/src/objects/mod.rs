@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `read` | `GET /v1/objects/{namespace}` and `GET /v1/fingerprints/{namespace}` |
 //! | `pages` | reading the pages of a range of partitions, at a pace that yields to clients |
+//! | `window` | reading many chunks at once in a cluster with several data centres |
 //! | `deltas` | `POST /v1/deltas/{namespace}`: the changes of consistent groups, for snapshots |
 //! | `write` | `POST /v1/objects/{namespace}` |
 //! | `replace` | replacing one key with a record |
@@ -20,11 +21,12 @@ mod pages;
 mod parts;
 mod read;
 mod replace;
+mod window;
 mod write;
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use hyper::Method;
 use hyper::body::Incoming;
@@ -52,6 +54,9 @@ use super::value::bad_path;
 /// The timeout of each request to the node. A large collection takes seconds to load.
 const TIMEOUT_MS: u32 = 20_000;
 
+/// Requests to other data centres start in bursts with this pause, so that clients get their turns.
+const BURST_PAUSE: Duration = Duration::from_millis(2);
+
 /// The state that all pages and batches on one node share.
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
@@ -62,10 +67,12 @@ pub(super) struct Transfers {
     /// When a page last saw clients at work.
     clients_seen: Cell<Option<Instant>>,
     readings: parts::Readings,
+    samples: pages::Samples,
 }
 
 /// The namespace that a request names.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the properties are independent")]
 struct Scope {
     name: String,
     id: NamespaceId,
@@ -75,6 +82,10 @@ struct Scope {
     conflict: Conflict,
     is_consistent: bool,
     is_restoring: bool,
+    /// Whether a chunk waits for other data centres.
+    reads_remotely: bool,
+    /// Whether a write waits for other data centres.
+    writes_remotely: bool,
     /// Whether a batch leaves the existing keys as they are.
     only_missing: bool,
     cluster: u64,
@@ -155,6 +166,9 @@ impl Scope {
                 conflict: policy.conflict,
                 is_consistent: policy.is_consistent(),
                 is_restoring: record.backups.restores.contains_key(&policy.id()),
+                reads_remotely: record.spans_data_centres(),
+                writes_remotely: record.spans_data_centres()
+                    && !policy.is_served_within(&node.info().member.dc, policy.w),
                 only_missing: false,
                 work_until: None,
                 deadline_ms: None,

@@ -2,25 +2,36 @@
 //!
 //! A survey first finds the partitions that are empty. While no client uses this node, a step reads up to 1 MiB from
 //! several partitions at once. Otherwise it reads an eighth of that, and a pause of twice its duration follows.
+//! With several data centres, `window` plans larger steps.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use moim_api::record::Cursor;
+use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_protocol::api::{Action, Failure, Found, Intent, ReplicaError};
+use moim_protocol::keyspace::key_hash;
 use moim_protocol::objects::{Coverage, Objects, Query, Summary};
 use moim_protocol::status::TransferReason;
 use moim_protocol::{Outcome, Request};
 
-use super::{Scope, TIMEOUT_MS};
+use super::window::{Piece, Sample};
+use super::{BURST_PAUSE, Scope, TIMEOUT_MS};
 use crate::operation::unexpected;
 use crate::problem::Refusal;
 use crate::site::Site;
 
 /// The partitions that one survey covers.
-pub(super) const SURVEY_PARTITIONS: u16 = 512;
+const SURVEY_PARTITIONS: u16 = 512;
+
+/// The surveys that run at once if they wait for other data centres.
+const REMOTE_SURVEYS: u16 = 8;
+
+/// The most samples that are kept for next pages.
+const SAMPLES_MAX: usize = 32;
 
 /// The bytes that a step aims for, without and with clients.
 const IDLE_STEP_BYTES: u64 = 1 << 20;
@@ -50,6 +61,18 @@ pub(super) struct Selection {
     pub(super) allow_incomplete: bool,
 }
 
+/// The samples of the last pages, each with the position of its next page.
+#[derive(Debug, Default)]
+pub(super) struct Samples(RefCell<VecDeque<(NamespaceId, Cursor, Sample)>>);
+
+impl Samples {
+    fn take(&self, namespace: NamespaceId, cursor: Cursor) -> Option<Sample> {
+        let mut all = self.0.borrow_mut();
+        let at = all.iter().position(|it| (it.0, it.1) == (namespace, cursor))?;
+        all.remove(at).map(|it| it.2)
+    }
+}
+
 /// A position in a range of partitions.
 pub(super) struct Pages<'a> {
     site: &'a Site,
@@ -63,6 +86,7 @@ pub(super) struct Pages<'a> {
     ahead: VecDeque<Summary>,
     /// The keys that were read so far, and their bytes.
     read: (u64, u64),
+    sample: Sample,
     /// The coverage of everything that was read or skipped so far.
     pub(super) coverage: Coverage,
     /// Whether the last step has failed only because this node is still fetching a large collection.
@@ -85,6 +109,7 @@ impl<'a> Pages<'a> {
             surveyed: cursor.partition,
             ahead: VecDeque::new(),
             read: (0, 0),
+            sample: site.transfers.samples.take(scope.id, cursor).unwrap_or_default(),
             coverage: Coverage::default(),
             is_fetching: false,
         }
@@ -93,6 +118,13 @@ impl<'a> Pages<'a> {
     /// The position of the next key, or `None` at the end of the range.
     pub(super) fn next(&self) -> Option<Cursor> {
         (self.cursor.partition < self.end).then_some(self.cursor)
+    }
+
+    /// Lets the next page begin with this page's window.
+    pub(super) fn keep_sample(&self) {
+        let mut all = self.site.transfers.samples.0.borrow_mut();
+        all.push_front((self.scope.id, self.cursor, self.sample));
+        all.truncate(SAMPLES_MAX);
     }
 
     /// Reads about `wanted_bytes` at most, and moves the cursor on. The result can be empty.
@@ -119,7 +151,7 @@ impl<'a> Pages<'a> {
     }
 
     async fn survey_next(&mut self) -> Result<(), Refusal> {
-        let end = self.end.min(self.surveyed + SURVEY_PARTITIONS);
+        let end = self.end.min(self.surveyed + survey_width(self.scope));
         for summary in survey(self.site, self.scope, &self.selection, self.surveyed..end).await? {
             if summary.is_empty() && !self.scope.may_be_stale(&summary, self.selection.w) {
                 self.coverage = self.coverage.and(summary.coverage);
@@ -131,14 +163,13 @@ impl<'a> Pages<'a> {
         Ok(())
     }
 
-    async fn read_next(&mut self, wanted_bytes: u64) -> Result<Vec<(Bytes, Found)>, Refusal> {
-        let has_clients =
-            self.site.transfers.clients_seen.get().is_some_and(|at| at.elapsed() < BUSY_FOR);
+    /// Plans a step in a cluster with one data centre.
+    fn plan_nearby(&self, wanted_bytes: u64, has_clients: bool) -> Vec<Piece> {
         let step_bytes = if has_clients { BUSY_STEP_BYTES } else { IDLE_STEP_BYTES };
         let key_bytes = self.read.1.checked_div(self.read.0).unwrap_or(GUESSED_KEY_BYTES);
         let keys = wanted_bytes.min(step_bytes) / key_bytes.max(1);
         let limit = u16::try_from(keys).unwrap_or(u16::MAX).min(STEP_KEYS_MAX);
-        let (mut replies, mut planned) = (Vec::new(), 0);
+        let (mut pieces, mut planned) = (Vec::new(), 0);
         let mut are_empty = true;
         for summary in self.ahead.iter().take(STEP_EMPTY_PARTITIONS_MAX) {
             planned += summary.values;
@@ -146,16 +177,50 @@ impl<'a> Pages<'a> {
             are_empty &= summary.is_empty();
             let is_full = planned > u64::from(limit)
                 || self.read.0 == 0
-                || replies.len() >= STEP_PARTITIONS_MAX;
-            if is_full && !are_empty && !replies.is_empty() {
+                || pieces.len() >= STEP_PARTITIONS_MAX;
+            if is_full && !are_empty && !pieces.is_empty() {
                 break;
             }
-            let from_hash = if replies.is_empty() { self.cursor.hash } else { 0 };
-            let query = Query::Chunk { partition: summary.partition, from_hash, limit };
-            replies.push(ask(self.site, self.scope, &self.selection, query));
+            let from_hash = if pieces.is_empty() { self.cursor.hash } else { 0 };
+            let bytes = summary.values.min(limit.into()) * key_bytes;
+            pieces.push(Piece { partition: summary.partition, from_hash, limit, bytes });
+        }
+        pieces
+    }
+
+    async fn read_next(&mut self, wanted_bytes: u64) -> Result<Vec<(Bytes, Found)>, Refusal> {
+        let has_clients =
+            self.site.transfers.clients_seen.get().is_some_and(|at| at.elapsed() < BUSY_FOR);
+        let pieces = if self.scope.reads_remotely {
+            self.sample.plan(self.ahead.iter(), self.cursor.hash, wanted_bytes)
+        } else {
+            self.plan_nearby(wanted_bytes, has_clients)
+        };
+        let mut replies = Vec::new();
+        let mut burst_bytes = 0;
+        for Piece { partition, from_hash, limit, bytes } in pieces {
+            if has_clients && self.scope.reads_remotely && burst_bytes >= BUSY_STEP_BYTES {
+                tokio::time::sleep(BURST_PAUSE).await;
+                burst_bytes = 0;
+            }
+            burst_bytes += bytes.max(BUSY_STEP_BYTES / STEP_PARTITIONS_MAX as u64);
+            let query = Query::Chunk { partition, from_hash, limit };
+            let start = Cursor { partition: partition.get(), hash: from_hash };
+            replies.push((start, ask(self.site, self.scope, &self.selection, query)));
         }
         let mut entries = Vec::new();
-        for reply in replies {
+        // A failure discards the entries, so the position moves only at the end.
+        let mut cursor = self.cursor;
+        for (start, reply) in replies {
+            let Some(&summary) = self.ahead.front() else { break };
+            let next = cursor.max(Cursor::start_of(summary.partition.get()));
+            // The previous chunk can end before this one begins, or finish their partition.
+            if start > next {
+                break;
+            }
+            if start.partition < next.partition {
+                continue;
+            }
             let outcome = reply.await;
             self.is_fetching = is_fetching(self.site, &outcome);
             let Objects::Chunk(page) = objects_of(self.site, outcome)? else {
@@ -165,13 +230,16 @@ impl<'a> Pages<'a> {
             self.read.0 += page.entries.len() as u64;
             self.read.1 +=
                 page.entries.iter().map(|it| bytes_of(it).min(IDLE_STEP_BYTES)).sum::<u64>();
-            entries.extend(page.entries);
-            if let Some((summary, hash)) = self.ahead.front().zip(page.next_hash) {
-                self.cursor = Cursor { partition: summary.partition.get(), hash };
-                break;
+            self.sample.add(&summary, start.hash, &page);
+            let is_repeated = |it: &(Bytes, Found)| key_hash(&it.0) < next.hash;
+            entries.extend(page.entries.into_iter().skip_while(is_repeated));
+            if let Some(hash) = page.next_hash {
+                cursor = next.max(Cursor { hash, ..next });
+            } else {
+                self.ahead.pop_front();
             }
-            self.ahead.pop_front();
         }
+        self.cursor = cursor;
         Ok(entries)
     }
 }
@@ -192,13 +260,17 @@ pub(super) async fn read_whole(
 ) -> Result<Option<Found>, Refusal> {
     let slot = site.context.handle.view(|node| Some(node.namespaces().get(scope.id)?.slot_of(key)));
     let Some(partition) = slot.map(|slot| scope.partitions.of(slot)) else { return Ok(None) };
-    let query =
-        Query::Chunk { partition, from_hash: moim_protocol::keyspace::key_hash(key), limit: 1 };
+    let query = Query::Chunk { partition, from_hash: key_hash(key), limit: 1 };
     let selection = Selection { prefix: key.clone(), w: None, allow_incomplete };
     let Objects::Chunk(page) = objects_of(site, ask(site, scope, &selection, query).await)? else {
         return Err(unexpected());
     };
     Ok(page.entries.into_iter().find(|(name, _)| name == key).map(|(_, found)| found))
+}
+
+/// The most partitions for one call of [`survey`].
+pub(super) fn survey_width(scope: &Scope) -> u16 {
+    if scope.reads_remotely { REMOTE_SURVEYS * SURVEY_PARTITIONS } else { SURVEY_PARTITIONS }
 }
 
 /// Summarises a range of partitions that is not empty. It omits the partitions that a namespace with one slot never uses.
@@ -214,11 +286,20 @@ pub(super) async fn survey(
         None => range,
     };
     let partition = |number| scope.partitions.partition(number).ok_or_else(unexpected);
-    let query = Query::Survey { first: partition(range.start)?, last: partition(range.end - 1)? };
-    match objects_of(site, ask(site, scope, selection, query).await)? {
-        Objects::Survey(summaries) => Ok(summaries),
-        Objects::Chunk(_) | Objects::Delta(_) => Err(unexpected()),
+    let mut replies = Vec::new();
+    for first in range.clone().step_by(SURVEY_PARTITIONS.into()) {
+        let last = range.end.min(first + SURVEY_PARTITIONS) - 1;
+        let query = Query::Survey { first: partition(first)?, last: partition(last)? };
+        replies.push(ask(site, scope, selection, query));
     }
+    let mut all = Vec::new();
+    for reply in replies {
+        let Objects::Survey(summaries) = objects_of(site, reply.await)? else {
+            return Err(unexpected());
+        };
+        all.extend(summaries);
+    }
+    Ok(all)
 }
 
 /// Sends a query to the node at once, and returns the future of its result.

@@ -13,7 +13,7 @@ use moim_protocol::api::Found;
 use moim_protocol::namespace::SCRIPTS;
 use sha2::{Digest as _, Sha256};
 
-use super::pages::{Pages, SURVEY_PARTITIONS, Selection, bytes_of, survey};
+use super::pages::{Pages, Selection, bytes_of, survey, survey_width};
 use super::{Scope, parts};
 use crate::access::{Caller, check_command};
 use crate::document::Fingerprint;
@@ -29,6 +29,9 @@ const PAGE_BYTES_MAX: u32 = 8 << 20;
 
 /// A page ends after this time even if it is not full, so that its client can show progress.
 const PAGE_TIME: Duration = Duration::from_secs(1);
+
+/// The same time with several data centres, where each page begins with two round trips.
+const REMOTE_PAGE_TIME: Duration = Duration::from_secs(4);
 
 /// A range of occupied partitions includes gaps up to this size, because each range costs a backup one request.
 const GAP_PARTITIONS_MAX: u16 = 4;
@@ -64,10 +67,13 @@ pub(super) async fn page(
     let mut pages = Pages::new(site, scope, selection, range(&query, scope)?);
     let (room, began, mut out) = (site.gather()?, Instant::now(), Vec::new());
     let start = pages.next();
+    let page_time = if scope.reads_remotely { REMOTE_PAGE_TIME } else { PAGE_TIME };
+    // The rest of a nearly full page is not worth a round trip to another data centre.
+    let spare_bytes = if scope.reads_remotely { page_bytes / 4 } else { 0 };
     // A page must move the cursor, unless it waits for the fetch of a key in parts.
     while pages.next().is_some()
-        && out.len() < page_bytes
-        && (began.elapsed() < PAGE_TIME || pages.next() == start)
+        && out.len() + spare_bytes < page_bytes
+        && (began.elapsed() < page_time || pages.next() == start)
     {
         let entries = match pages.step((page_bytes - out.len()) as u64).await {
             // The fetch may take longer than a client retries an error. The next page starts at that key.
@@ -91,6 +97,7 @@ pub(super) async fn page(
             }
         }
     }
+    pages.keep_sample();
     let mut reply = reply::body_in(room, record::MEDIA_TYPE, out);
     let complete_for = pages.coverage.silent.saturating_add(1).to_string();
     for (name, value) in [
@@ -161,8 +168,8 @@ pub(super) async fn fingerprint(site: &Site, scope: &Scope, request: &Parts) -> 
     hash.update(format!("{} {} {} {end}", scope.cluster, scope.id.0, from.partition));
     let (mut values, mut is_known, mut silent) = (0, true, 0_u8);
     let mut occupied = Vec::new();
-    for first in (from.partition..end).step_by(SURVEY_PARTITIONS.into()) {
-        let range = first..end.min(first + SURVEY_PARTITIONS);
+    for first in (from.partition..end).step_by(survey_width(scope).into()) {
+        let range = first..end.min(first + survey_width(scope));
         for summary in survey(site, scope, &selection, range).await? {
             values += summary.values;
             if !summary.is_empty() || scope.may_be_stale(&summary, selection.w) {

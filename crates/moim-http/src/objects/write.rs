@@ -24,8 +24,8 @@ use moim_protocol::namespace::{Namespace, SCRIPTS};
 use moim_runtime::net::liveness::for_current_client;
 use tokio::task::JoinSet;
 
-use super::Scope;
 use super::replace::{NotWritten, replace};
+use super::{BURST_PAUSE, Scope};
 use crate::access::{Caller, check_command};
 use crate::body;
 use crate::document::{BatchProgress, RecordsWritten, RejectedRecord, RejectionReason};
@@ -41,6 +41,10 @@ const USUAL_BYTES_MAX: u64 = 20 << 20;
 /// The records in flight, without and with clients.
 const IDLE_WINDOW: usize = 1_024;
 const BUSY_WINDOW: usize = 32;
+
+/// The records in flight if each waits for another data centre. With clients, they start in bursts
+/// of [`BUSY_WINDOW`].
+const REMOTE_WINDOW: usize = 2_048;
 
 /// A record takes one more place in the window for each this many bytes.
 const BYTES_PER_PLACE: usize = 4 << 10;
@@ -240,6 +244,8 @@ struct Writer<'a> {
     failure: Option<Refusal>,
     client_requests: u64,
     last_client: Option<Instant>,
+    /// The places of the records that have started since the last pause.
+    burst: usize,
 }
 
 impl<'a> Writer<'a> {
@@ -252,6 +258,7 @@ impl<'a> Writer<'a> {
             failure: None,
             client_requests: site.context.handle.client_requests(),
             last_client: None,
+            burst: 0,
         }
     }
 
@@ -260,6 +267,15 @@ impl<'a> Writer<'a> {
         let places = 1 + record.bytes() / BYTES_PER_PLACE;
         while self.site.transfers.writing.get() + places > self.window() && self.await_one().await {
         }
+        if self.scope.writes_remotely && self.burst >= BUSY_WINDOW {
+            self.burst = 0;
+            if self.last_client.is_some() {
+                tokio::time::sleep(BURST_PAUSE).await;
+            } else {
+                tokio::task::yield_now().await;
+            }
+        }
+        self.burst += places;
         if self.failure.is_some() || (index > 0 && self.scope.is_out_of_time()) {
             return false;
         }
@@ -278,7 +294,13 @@ impl<'a> Writer<'a> {
             self.last_client = Some(Instant::now());
         }
         self.last_client = self.last_client.filter(|at| at.elapsed() < BUSY_FOR);
-        if self.last_client.is_some() { BUSY_WINDOW } else { IDLE_WINDOW }
+        if self.scope.writes_remotely {
+            REMOTE_WINDOW
+        } else if self.last_client.is_some() {
+            BUSY_WINDOW
+        } else {
+            IDLE_WINDOW
+        }
     }
 
     /// Waits until one record has ended. Returns false if none is in flight.

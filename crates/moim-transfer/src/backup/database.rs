@@ -3,13 +3,20 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use moim_api::client::{Client, GroupDelta, Page, PageRequest};
+use moim_api::client::{Client, GroupDelta, Page, PageRequest, parallel};
 use moim_api::document::{
     Fingerprint, GroupPosition, Namespace, RecordsWritten, Restore, SavedUser,
 };
-use moim_api::record::KeyRecord;
+use moim_api::record::{BATCH_BYTES, KeyRecord};
 
 use crate::{Cluster, Error, Result};
+
+/// The sizes of a page and of a batch in a cluster with several data centres.
+const REMOTE_PAGE_BYTES: u32 = 8 << 20;
+const REMOTE_BATCH_BYTES: usize = 4 << 20;
+
+/// The namespaces that are summarised at once in such a cluster.
+const REMOTE_SURVEYS_MAX: usize = 8;
 
 /// The source of a backup, or the target of a restore. The methods are those of
 /// [`moim_api::client::Client`], with retries. Unit tests implement them in memory.
@@ -32,6 +39,15 @@ pub trait Database {
     fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<KeyRecord>;
     /// Summarises a range of partitions, or all of them.
     fn fingerprint(&self, namespace: &str, partitions: Option<Range<u16>>) -> Result<Fingerprint>;
+    /// Summarises whole namespaces at once, if that saves round trips between data centres. The
+    /// caller must request the missing ones with [`Self::fingerprint`], which also reports errors.
+    fn prefetch_fingerprints(&self, _namespaces: &[String]) -> BTreeMap<String, Fingerprint> {
+        BTreeMap::new()
+    }
+    /// The size that a batch of records should have.
+    fn batch_bytes(&self) -> usize {
+        BATCH_BYTES
+    }
     /// A token that changes with each `SWAPDB` of a namespace.
     fn last_swap(&self, _namespace: &str) -> Result<Option<String>> {
         Ok(None)
@@ -108,7 +124,25 @@ impl Database for Cluster {
     }
 
     fn read_page(&self, namespace: &str, request: &PageRequest<'_>) -> Result<Page> {
-        self.retry(|client| client.read_page(namespace, request))
+        let usual = self.spans_data_centres().then_some(REMOTE_PAGE_BYTES);
+        let request = PageRequest { bytes: request.bytes.or(usual), ..*request };
+        self.retry(|client| client.read_page(namespace, &request))
+    }
+
+    fn prefetch_fingerprints(&self, namespaces: &[String]) -> BTreeMap<String, Fingerprint> {
+        if !self.spans_data_centres() {
+            return BTreeMap::new();
+        }
+        let found = self.retry(|client| {
+            let ask = |name: &String| Ok((name.clone(), client.fingerprint(name, None, None)?));
+            let groups = namespaces.chunks(REMOTE_SURVEYS_MAX);
+            groups.flat_map(|group| parallel(group, REMOTE_SURVEYS_MAX, ask)).collect()
+        });
+        found.unwrap_or_default()
+    }
+
+    fn batch_bytes(&self) -> usize {
+        if self.spans_data_centres() { REMOTE_BATCH_BYTES } else { BATCH_BYTES }
     }
 
     fn read_part(&self, namespace: &str, part: (u64, u64)) -> Result<KeyRecord> {

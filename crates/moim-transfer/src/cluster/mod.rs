@@ -33,8 +33,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Cluster {
     job: Job,
     status: Status,
-    /// The HTTP addresses of the members. The first is the one that the operator named.
+    /// The HTTP addresses of the members. The first is the one that the operator named. Those of
+    /// its data centre follow.
     addresses: Vec<String>,
+    spans_data_centres: bool,
     current: Mutex<Arc<Client>>,
     pause: Mutex<Pause>,
     limits: Limits,
@@ -49,7 +51,10 @@ impl Cluster {
         let client = client_like(first, first.address(), REQUEST_TIMEOUT);
         let status =
             client.transfer_status().map_err(|it| retry::describe(&it, client.address()))?;
-        let members = get::<Nodes>(&client, "/v1/nodes").unwrap_or_default().nodes;
+        let mut members = get::<Nodes>(&client, "/v1/nodes").unwrap_or_default().nodes;
+        let own = members.iter().find(|it| it.own).map(|it| it.dc.clone());
+        members.sort_by_key(|it| Some(&it.dc) != own.as_ref());
+        let spans_data_centres = members.windows(2).any(|pair| pair[0].dc != pair[1].dc);
         let mut addresses = vec![first.address().to_owned()];
         for address in members.into_iter().map(|member| member.addresses.http) {
             if !address.is_empty() && !addresses.contains(&address) {
@@ -58,12 +63,26 @@ impl Cluster {
         }
         let (current, pause) = (Mutex::new(Arc::new(client)), Mutex::default());
         let (limits, ttl_warning) = (Limits::default(), Once::new());
-        Ok(Self { job: job.clone(), status, addresses, current, pause, limits, ttl_warning })
+        Ok(Self {
+            job: job.clone(),
+            status,
+            addresses,
+            spans_data_centres,
+            current,
+            pause,
+            limits,
+            ttl_warning,
+        })
     }
 
     /// The status of the first node at the time of connecting.
     pub fn status(&self) -> &Status {
         &self.status
+    }
+
+    /// Whether the members are in several data centres, so that requests should be few and large.
+    pub(crate) fn spans_data_centres(&self) -> bool {
+        self.spans_data_centres
     }
 
     /// The user that the requests log in as.

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use self::output::Output;
 pub use self::rdb::{DATABASES, RDB_VERSIONS, readers_of_rdb};
+use crate::backup::Database as _;
 use crate::pieces::{self, Visit};
 use crate::rows::{CSV_HEADER, Row, excerpt, large};
 use crate::{Cluster, Error, Job, Result};
@@ -203,13 +204,15 @@ pub fn export(
 
 /// The fingerprint and the number of values of each namespace. Fails for a namespace that is being restored.
 fn survey(cluster: &Cluster, namespaces: &[String]) -> Result<BTreeMap<String, Fingerprint>> {
+    let mut prefetched = cluster.prefetch_fingerprints(namespaces);
     let count = |name: &String| {
         if let Some(backup) = cluster.retry(|client| client.restoring(name))?.backup {
             return Err(Error::failed(format!(
                 "backup {backup} is being restored into namespace '{name}'; export it when the restore has finished"
             )));
         }
-        Ok((name.clone(), cluster.retry(|client| client.fingerprint(name, None, None))?))
+        let found = prefetched.remove(name).map_or_else(|| cluster.fingerprint(name, None), Ok)?;
+        Ok((name.clone(), found))
     };
     namespaces.iter().map(count).collect()
 }
@@ -243,7 +246,12 @@ fn copy(
             accepts_parts: true,
             ..PageRequest::default()
         };
-        let page = cluster.retry(|client| client.read_page(&namespace, &request))?;
+        let is_empty = |it: &Fingerprint| it.values == 0 && it.fingerprint.is_some();
+        let page = if cluster.spans_data_centres() && values.get(&namespace).is_some_and(is_empty) {
+            moim_api::client::Page::default()
+        } else {
+            cluster.read_page(&namespace, &request)?
+        };
         let (large, whole): (Vec<_>, Vec<_>) =
             page.records.iter().cloned().partition(|it| it.part.is_some());
         for first in &large {

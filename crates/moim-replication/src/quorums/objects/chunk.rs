@@ -24,7 +24,7 @@ const LARGE_BYTES_PER_CHUNK: u64 = 1 << 20;
 enum Round {
     /// The nodes that are not owners send their hinted objects.
     Hints,
-    /// One owner sends objects, and the others send digests.
+    /// The nearest owner sends objects, and the others send digests.
     Owners,
     /// Owners send the objects whose digests match no copy.
     Differences,
@@ -60,6 +60,8 @@ pub(super) struct ChunkRead {
     complete: Vec<(NodeId, Hlc)>,
     entries: Vec<(Bytes, Found)>,
     large_bytes: u64,
+    listed_keys: u64,
+    listed_bytes: u64,
 }
 
 impl ChunkRead {
@@ -84,6 +86,8 @@ impl ChunkRead {
             complete: Vec::new(),
             entries: Vec::new(),
             large_bytes: 0,
+            listed_keys: 0,
+            listed_bytes: 0,
         }
     }
 
@@ -106,6 +110,12 @@ impl ChunkRead {
         self.end = [self.end, listing.complete_below].into_iter().flatten().min();
         if self.round == Some(Round::Owners) {
             self.complete.push((from, listing.complete_until));
+        }
+        self.listed_keys = self.listed_keys.max(listing.entries.len() as u64);
+        for (key, listed) in &listing.entries {
+            if let Listed::Object(encoded) = listed {
+                self.listed_bytes += (key.len() + encoded.len()) as u64;
+            }
         }
         for (key, listed) in listing.entries.into_iter().filter(|it| it.0.starts_with(prefix)) {
             let key = (keyspace::key_hash(&key), key);
@@ -181,7 +191,13 @@ impl ChunkRead {
             return NextAction::Fetch(copy.0, Box::new((target, copy.1)));
         }
         let entries = std::mem::take(&mut self.entries);
-        let chunk = Chunk { entries, next_hash: self.end, coverage };
+        let chunk = Chunk {
+            entries,
+            next_hash: self.end,
+            listed_keys: self.listed_keys,
+            listed_bytes: self.listed_bytes + self.large_bytes,
+            coverage,
+        };
         NextAction::Finish(Outcome::Objects(Box::new(Objects::Chunk(chunk))))
     }
 
@@ -201,7 +217,7 @@ impl ChunkRead {
             }
             Round::Owners => {
                 let usable = owners.iter().filter(|&&it| state.can_ask(it) && !silence.has(it));
-                let sender = usable.min_by_key(|&&owner| owner != state.own());
+                let sender = usable.min_by_key(|&&it| (it != state.own(), !state.is_near(it)));
                 let part =
                     |owner| if Some(owner) == sender { Part::Objects } else { Part::Digests };
                 owners.iter().map(|owner| (*owner, part(owner)(span.clone()))).collect()

@@ -119,6 +119,8 @@ pub fn create(
     let swaps = last_swaps(database, &policies, options)?;
     let start = Start::begin(place, scope, swaps, options, job)?;
     let mut copier = Copier::new(database, place, options, job, &start);
+    let saved = policies.iter().filter(|it| !options.caches.excludes(it));
+    copier.prefetch(&saved.map(|it| it.name.clone()).collect::<Vec<_>>());
     let mut manifest = Manifest::new(&start.header, shared);
     let mut finish = || {
         for policy in &policies {

@@ -39,6 +39,8 @@ pub(super) struct Copier<'a> {
     inherited: BTreeMap<(&'a str, u16), &'a Entry>,
     /// The number of partitions of the cluster.
     partitions: u16,
+    /// Summaries of whole namespaces, from after the start of this run.
+    prefetched: BTreeMap<String, Fingerprint>,
 }
 
 impl<'a> Copier<'a> {
@@ -63,7 +65,12 @@ impl<'a> Copier<'a> {
                 .collect(),
             inherited: inherited.map(|it| ((&*it.namespace, it.segment.from), it)).collect(),
             partitions: 0,
+            prefetched: BTreeMap::new(),
         }
+    }
+
+    pub(super) fn prefetch(&mut self, namespaces: &[String]) {
+        self.prefetched = self.database.prefetch_fingerprints(namespaces);
     }
 
     pub(super) fn is_in_base(&self, file: &DataFile) -> bool {
@@ -84,7 +91,8 @@ impl<'a> Copier<'a> {
     }
 
     fn copy_segments(&mut self, namespace: &str, is_consistent: bool) -> Result<Vec<Segment>> {
-        let whole = self.database.fingerprint(namespace, None)?;
+        let prefetched = self.prefetched.remove(namespace);
+        let whole = prefetched.map_or_else(|| self.database.fingerprint(namespace, None), Ok)?;
         self.partitions = whole.partitions;
         if let Some(empty) = empty_segment(&whole, 0, whole.partitions) {
             return Ok(vec![empty]);

@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use moim_api::document::SavedUser;
-use moim_api::record::{BATCH_BYTES, BATCH_RECORDS_MAX, KeyRecord, SCRIPTS};
+use moim_api::record::{BATCH_RECORDS_MAX, KeyRecord, SCRIPTS};
 use serde::Serialize;
 
 use super::{RestoreOptions, Restored};
@@ -60,7 +60,7 @@ impl Writer<'_> {
         records.retain(|record| select(record));
         let (mut rest, mut is_exact) = (&records[..], true);
         while !rest.is_empty() {
-            let (batch, after) = rest.split_at(batch_length(rest));
+            let (batch, after) = rest.split_at(batch_length(rest, self.database.batch_bytes()));
             is_exact &= self.write_batch(namespace, position, batch)?;
             rest = after;
         }
@@ -183,11 +183,11 @@ other => other?,
 }
 
 /// The number of records at the start of a list that fill a batch. A large record or a part goes alone.
-fn batch_length(records: &[KeyRecord]) -> usize {
+fn batch_length(records: &[KeyRecord], bytes_max: usize) -> usize {
     let mut bytes = 0;
     let fitting = records.iter().take(BATCH_RECORDS_MAX).take_while(|record| {
         bytes += record.bytes();
-        bytes <= BATCH_BYTES && record.part.is_none()
+        bytes <= bytes_max && record.part.is_none()
     });
     fitting.count().max(1)
 }
