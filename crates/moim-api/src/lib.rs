@@ -10,6 +10,7 @@
 //! | [`resp`] | commands and replies of the Redis protocol, for the benchmark and the import |
 //! | [`duration`] | durations as text, such as `30m` |
 //! | [`lag`] | how far each data centre is behind the others |
+//! | [`placement`] | a namespace's copies and levels in other data centres |
 //! | [`percent`] | percent-encoding of paths and queries |
 //! | [`words`] | sizes, counts and users' text, formatted for people |
 //! | `doctor` | the checks of `moim doctor` and the dashboard (feature `client`) |
@@ -23,6 +24,7 @@ pub mod document;
 pub mod duration;
 pub mod lag;
 pub mod percent;
+pub mod placement;
 pub mod record;
 pub mod resp;
 pub mod words;

@@ -9,6 +9,8 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, header};
 use moim_commands::database_number;
 use moim_core::NamespaceId;
+use moim_core::quorum::Level;
+use moim_core::ring::Copies;
 use moim_protocol::api::Intent;
 use moim_protocol::limits::{NamespaceUsage, Traffic};
 use moim_protocol::membership::{Change, Conversion, Definition};
@@ -174,8 +176,13 @@ fn policies(
     }
     let model =
         site.context.handle.view(|node| node.namespaces().by_name("0").map(Namespace::wanted));
-    expand_preset(settings, &model.ok_or_else(unexpected)?.n, known.as_ref())
+    let model = model.ok_or_else(unexpected)?.n;
+    expand_preset(settings, &model, known.as_ref())
         .map_err(|what| Kind::BadRequest.because(what))?;
+    if known.is_none() && site.context.handle.view(|node| follows(node, &usual.n, &model, settings))
+    {
+        add_placement(settings, &usual, &model);
+    }
     let mut wanted =
         with_settings(&policy, &usual, settings).map_err(|what| Kind::BadRequest.because(what))?;
     if wanted.evicts() && !policy.evicts() && !settings.contains_key("when_full") && !mode.force {
@@ -190,6 +197,45 @@ fn policies(
         wanted.client_eviction = client_eviction.or(wanted.client_eviction);
     }
     Ok((known, wanted))
+}
+
+/// Whether a new namespace takes the copies of namespace 0, which are `model`. It does if the data
+/// centres have changed since the configuration was written.
+fn follows(
+    node: &dyn NodeApi,
+    configured: &Copies,
+    model: &Copies,
+    settings: &toml::Table,
+) -> bool {
+    let centres = |copies: &Copies| match copies {
+        Copies::Anywhere(_) => Vec::new(),
+        Copies::Within(centres) => centres.keys().cloned().collect(),
+    };
+    let members = node.record().map_or(&[][..], |record| &record.members[..]);
+    let is_gone = |name: &String| members.iter().all(|it| it.member.dc != *name);
+    // The caller has chosen a numeric level for the configured number of copies.
+    let has_count = ["r", "w"]
+        .into_iter()
+        .filter_map(|key| settings.get(key))
+        .any(|level| level.as_str().is_none_or(|text| matches!(text.parse(), Ok(Level::Count(_)))));
+    let has_moved = matches!(model, Copies::Within(_)) && centres(model) != centres(configured);
+    !settings.contains_key("n")
+        && (centres(configured).iter().any(is_gone) || (has_moved && !has_count))
+}
+
+/// Adds the settings that place a new namespace like `model`.
+fn add_placement(settings: &mut toml::Table, usual: &Namespace, model: &Copies) {
+    let mut policy = describe(usual);
+    if let Some(mode) = settings.get("mode").and_then(toml::Value::as_str) {
+        mode.clone_into(&mut policy.mode);
+    }
+    let placed = policy.placed_like(&model.into());
+    settings.insert("n".to_owned(), placed.n.to_string().into());
+    if !placed.is_consistent() {
+        for (key, level) in [("r", placed.r), ("w", placed.w)] {
+            settings.entry(key).or_insert_with(|| level.into());
+        }
+    }
 }
 
 /// Applies the settings. Returns `None` if another request has created or changed the namespace in the meantime.

@@ -258,6 +258,12 @@ impl Change {
     }
 }
 
+/// Shows the progress until no change is running or queued.
+pub(crate) fn follow_changes(node: &Node) -> Result<(), Trouble> {
+    let mut watcher = Watcher { asked: node.like(node.address().to_owned()), others: Vec::new() };
+    watcher.await_rest(&mut print::Progress::begin()).map(drop)
+}
+
 /// Shows the progress until a member that is not among the `known` ones has its share. Fails if
 /// such a member appears and leaves again.
 pub(crate) fn follow_join(asked: Node, known: &Nodes) -> Result<RingChange, Trouble> {

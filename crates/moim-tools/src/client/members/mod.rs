@@ -17,7 +17,7 @@ mod change;
 mod progress;
 
 pub(crate) use add::command;
-pub(crate) use change::{Change, ChangeKind, follow_join};
+pub(crate) use change::{Change, ChangeKind, follow_changes, follow_join};
 use clap::{Args, Subcommand};
 use moim_api::document::{self, Nodes, RingChange, RingPlan};
 pub(crate) use progress::{amount, bar, show_if_waiting, warn};

@@ -1,5 +1,6 @@
 //! `moim namespace`: lists, creates, changes and deletes namespaces.
 
+mod place;
 mod preset;
 mod tables;
 
@@ -39,6 +40,9 @@ enum Verb {
     /// Change a namespace while the cluster serves. A new `n` moves data in the background; `moim
     /// status` shows the progress.
     Set(Change),
+    /// Change the copies of all namespaces, and wait until the data has moved. After an
+    /// interruption, run it again.
+    Place(place::Place),
     /// Delete a namespace and all its keys.
     Delete(Deletion),
 }
@@ -125,6 +129,7 @@ impl Namespace {
             Verb::List { usage, connection } => list(&connection, usage),
             Verb::Create(change) => change.apply(false),
             Verb::Set(change) => change.apply(true),
+            Verb::Place(place) => place.run(),
             Verb::Delete(deletion) => deletion.apply(),
         }
     }

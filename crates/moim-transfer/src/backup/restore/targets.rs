@@ -14,6 +14,9 @@ use crate::backup::database::Database;
 use crate::backup::manifest::{SavedNamespace, files_of};
 use crate::{Error, ErrorKind, Job, Result, text};
 
+/// The words with which a server rejects copies in a data centre that its cluster lacks.
+const UNKNOWN_DATA_CENTRE: &str = "no member is in data centre";
+
 /// A namespace that is restored.
 #[derive(Debug)]
 pub(super) struct Target<'a> {
@@ -69,10 +72,12 @@ impl<'a> Target<'a> {
         if self.converts(existing) {
             let is_tied = self.policy.mode == "consistent" && existing.n.total().is_multiple_of(2);
             let n = if is_tied { Copies::Anywhere(3) } else { existing.n.clone() };
-            return Namespace { n, next_n: None, ..self.policy.clone() };
+            let placed = self.policy.placed_like(&n);
+            return Namespace { n, ..placed };
         }
         let slots = if existing.slots == "one" { &existing.slots } else { &self.policy.slots };
         let levels = if existing.mode == self.policy.mode { &self.policy } else { existing };
+        let levels = &levels.placed_like(existing.wanted_n());
         let has_bound = levels.when_full.is_some()
             || (levels.client_eviction.is_some() && existing.when_full.is_none());
         let bound =
@@ -212,10 +217,28 @@ impl<'a> Target<'a> {
         )))
     }
 
+    /// Creates the namespace. If the cluster lacks one of its data centres, it follows namespace 0.
+    fn create(&self, database: &dyn Database, job: &Job) -> Result<()> {
+        let error = match database.define_namespace(&self.policy) {
+            Err(error) if error.to_string().contains(UNKNOWN_DATA_CENTRE) => error,
+            result => return result,
+        };
+        let model = database.namespaces()?.into_iter().find(|it| it.name == "0").ok_or(error)?;
+        let placed = self.policy.placed_like(model.wanted_n());
+        database.define_namespace(&placed)?;
+        let Namespace { name, n, r, w, .. } = placed;
+        job.progress.note(&format!(
+            "warning: namespace '{name}' gets n={n} r={r} w={w}, because the cluster lacks a data \
+             centre of its saved n={}",
+            self.policy.wanted_n()
+        ));
+        Ok(())
+    }
+
     fn define(&self, database: &dyn Database, job: &Job) -> Result<()> {
         let name = &self.policy.name;
         match &self.existing {
-            None => database.define_namespace(&self.policy).map_err(|error| {
+            None => self.create(database, job).map_err(|error| {
                 error.context(format!("cannot create namespace '{name}'")).with_remedy(
                     "to choose other settings, create it first with `moim namespace create`",
                 )
