@@ -7,6 +7,9 @@ use crate::document::Local;
 /// A higher lag gets a warning, in milliseconds.
 pub const WARNING_MS: u64 = 30_000;
 
+/// A node that does not know its lag reports more milliseconds than this, which is ten years.
+pub const KNOWN_MS_MAX: u64 = 10 * 365 * 86_400_000;
+
 /// How far one data centre is behind another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lag<'a> {

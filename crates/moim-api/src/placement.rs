@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn voters_stay_odd_and_keep_their_majority() {
-        let copies = |text: &str| Copies::from(&text.parse::<moim_core::ring::Copies>().unwrap());
+        let copies = |text: &str| text.parse::<Copies>().unwrap();
         for (before, model, after) in [
             ("b:3", "a:3,b:3", "a:1,b:2"),
             ("a:1,b:2", "a:3,b:3,c:1", "a:1,b:1,c:1"),

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use super::encode::Reply;
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct RemoteFigures {
     /// The replies of the nodes in other data centres.
     pub(crate) clients: Rc<Refreshed<Vec<Reply>>>,
@@ -16,7 +16,7 @@ pub(crate) struct RemoteFigures {
 }
 
 /// A value that is refreshed in the background after each use.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Refreshed<T> {
     value: RefCell<T>,
     is_refreshing: Cell<bool>,

@@ -126,6 +126,14 @@ impl From<&moim_core::ring::Copies> for Copies {
     }
 }
 
+impl std::str::FromStr for Copies {
+    type Err = <moim_core::ring::Copies as std::str::FromStr>::Err;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(|copies: moim_core::ring::Copies| Self::from(&copies))
+    }
+}
+
 impl std::fmt::Display for Copies {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {

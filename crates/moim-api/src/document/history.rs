@@ -49,7 +49,7 @@ pub struct Point {
     /// The number of pending write retries at the end of the period.
     pub write_retries: u64,
     /// The highest lag behind another data centre, in milliseconds. It is null in a cluster with
-    /// one data centre.
+    /// one data centre, or while the lag is unknown.
     pub replication_lag_ms: Option<u64>,
     /// The rate at which read repair updated replicas.
     pub read_repairs: f64,

@@ -1,6 +1,8 @@
 //! An operator's commands work while servers are down, and mistakes stay repairable.
 
 mod back_to_redis;
+mod data_centres;
+mod distance;
 mod load_balancer;
 mod lost_keys;
 mod password;

@@ -52,8 +52,9 @@ impl Recorder {
                 memory_bytes: is_first.then(metrics::memory_bytes).filter(|bytes| *bytes > 0),
                 connections: context.connections(),
             };
-            let replication_lag_ms =
-                handle.view(|node| node.replication_lags().iter().map(|it| it.lag_ms).max());
+            let replication_lag_ms = handle
+                .view(|node| node.replication_lags().iter().map(|it| it.lag_ms).max())
+                .filter(|ms| *ms <= moim_api::lag::KNOWN_MS_MAX);
             self.points.record(Reading {
                 now,
                 stats: *stats,

@@ -30,8 +30,9 @@ const PAGE_BYTES_MAX: u32 = 8 << 20;
 /// A page ends after this time even if it is not full, so that its client can show progress.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 
-/// The same time with several data centres, where each page begins with two round trips.
-const REMOTE_PAGE_TIME: Duration = Duration::from_secs(4);
+/// The same time with several data centres, where each page begins with two round trips. It does
+/// not apply to a consistent namespace, whose backup must read the logs between its pages.
+const REMOTE_PAGE_TIME: Duration = Duration::from_secs(10);
 
 /// A range of occupied partitions includes gaps up to this size, because each range costs a backup one request.
 const GAP_PARTITIONS_MAX: u16 = 4;
@@ -67,7 +68,8 @@ pub(super) async fn page(
     let mut pages = Pages::new(site, scope, selection, range(&query, scope)?);
     let (room, began, mut out) = (site.gather()?, Instant::now(), Vec::new());
     let start = pages.next();
-    let page_time = if scope.reads_remotely { REMOTE_PAGE_TIME } else { PAGE_TIME };
+    let page_time =
+        if scope.reads_remotely && !scope.is_consistent { REMOTE_PAGE_TIME } else { PAGE_TIME };
     // The rest of a nearly full page is not worth a round trip to another data centre.
     let spare_bytes = if scope.reads_remotely { page_bytes / 4 } else { 0 };
     // A page must move the cursor, unless it waits for the fetch of a key in parts.

@@ -243,7 +243,11 @@ fn lags_in_words(lags: &[Lag<'_>], members: &[Member]) -> Vec<String> {
     for Lag { to, from, ms } in lags {
         let partial =
             if silent.contains(to) { " (without the nodes that did not answer)" } else { "" };
-        lines.push(format!("{to} is up to {} behind {from}{partial}", print_ms(*ms)));
+        lines.push(if *ms > lag::KNOWN_MS_MAX {
+            format!("unknown for {to} behind {from}")
+        } else {
+            format!("{to} is up to {} behind {from}{partial}", print_ms(*ms))
+        });
     }
     for centre in silent {
         if !lags.is_empty() && lags.iter().all(|it| it.to != centre) {

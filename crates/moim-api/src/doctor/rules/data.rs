@@ -246,12 +246,15 @@ pub(super) fn replication_lags(survey: &Survey) -> Vec<Finding> {
         locals(answer).into_iter().map(|local| (node.dc.as_str(), local))
     });
     let finding = |Lag { to, from, ms }: Lag<'_>| {
-        let problem = format!(
-            "Data centre {} is up to {} behind data centre {}, so its reads may miss writes.",
-            words::visible(to.as_bytes()),
-            print_ms(ms),
-            words::visible(from.as_bytes())
-        );
+        let [to, from] = [to, from].map(|name| words::visible(name.as_bytes()));
+        let problem = if ms > lag::KNOWN_MS_MAX {
+            format!("Data centre {to} does not know how far it is behind data centre {from}.")
+        } else {
+            format!(
+                "Data centre {to} is up to {} behind data centre {from}, so its reads may miss writes.",
+                print_ms(ms)
+            )
+        };
         let remedy = "Check the servers of both data centres, and the bandwidth between them.";
         Finding::warning(Check::ReplicationLag, problem, remedy).into_consequence()
     };

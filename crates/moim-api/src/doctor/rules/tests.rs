@@ -783,4 +783,6 @@ fn a_data_centre_lags_as_much_as_its_slowest_server() {
     local(&mut survey, 2).replication_lag_ms.insert("a".to_owned(), 31_000);
     let text = "b is up to 45s behind data centre a";
     assert_findings(&survey, &[(Warning, Check::ReplicationLag, text)]);
+    local(&mut survey, 2).replication_lag_ms.insert("a".to_owned(), 1 << 40);
+    assert_findings(&survey, &[(Warning, Check::ReplicationLag, "does not know")]);
 }

@@ -7,9 +7,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use moim_api::client::Method;
-use moim_api::document::{ChangedNamespace, Namespace, Namespaces, RingPlan};
-use moim_core::quorum::Level;
-use moim_core::ring::Copies;
+use moim_api::document::{ChangedNamespace, Copies, Namespace, Namespaces, RingPlan};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -107,11 +105,11 @@ impl Place {
         if self.except.contains(&policy.name) {
             return policy.clone();
         }
-        let mut placed = policy.placed_like(&(&self.copies).into());
+        let mut placed = policy.placed_like(&self.copies);
         if self.local && (policy.sloppy || policy.evicts()) {
             for level in [&mut placed.r, &mut placed.w] {
-                if level.parse() == Ok(Level::Quorum) {
-                    *level = Level::LocalQuorum.to_string();
+                if level == "QUORUM" {
+                    "LOCAL_QUORUM".clone_into(level);
                 }
             }
         }

@@ -122,6 +122,8 @@ export const SENTENCES = {
   "The transfer then resumes by itself.": "그러면 전송이 자동으로 재개됩니다.",
   "Data centre {} is up to {} behind data centre {}, so its reads may miss writes.":
     "{0} 데이터 센터가 {2} 데이터 센터보다 최대 {1} 뒤처져 있어 최근에 쓴 값을 읽지 못할 수 있습니다.",
+  "Data centre {} does not know how far it is behind data centre {}.":
+    "{0} 데이터 센터가 {1} 데이터 센터보다 얼마나 뒤처졌는지 알 수 없습니다.",
   "Check the servers of both data centres, and the bandwidth between them.":
     "두 데이터 센터의 서버와 그 사이의 대역폭을 확인하세요.",
   "Deleted keys have not been reclaimed for {}, because node {} is away.":
