@@ -16,7 +16,6 @@ interface Overview {
     failures_per_second: number;
     hints: number;
     write_retries: number;
-  replication_lag_ms: number | null;
   };
   findings: Finding[];
   recent: ClusterHistory;
@@ -137,6 +136,7 @@ interface Point {
   write_p99_us: number | null;
   hints: number;
   write_retries: number;
+  replication_lag_ms: number | null;
   read_repairs: number;
   exchanged_keys: number;
   commits: number;

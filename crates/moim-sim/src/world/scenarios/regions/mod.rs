@@ -2,6 +2,7 @@
 //!
 //! The regions are named `dc0`, `dc1` and `dc2`. Node `n` is in the region `n % regions`.
 
+mod messages;
 mod requests;
 
 use std::ops::Range;
