@@ -33,6 +33,7 @@
 //! - [`Writer`] writes in the background and verifies every acknowledged write.
 //! - [`Runbook`] runs the commands of a page in `docs/runbooks`.
 //! - [`SmallDisk`] is a file system that a scenario can fill.
+//! - [`LongLink`] limits the bandwidth between two data centres.
 //! - [`libraries`] runs redis-py and ioredis while faults are injected.
 //! - [`needs`] installs client libraries, and reports what the machine lacks.
 //!
@@ -82,6 +83,7 @@ mod cluster;
 mod disk;
 pub mod http;
 pub mod libraries;
+mod long_link;
 pub mod needs;
 mod network;
 mod ports;
@@ -103,6 +105,7 @@ use anyhow::{Context as _, Result};
 
 pub use self::cluster::Cluster;
 pub use self::disk::{FailingDisk, SmallDisk};
+pub use self::long_link::LongLink;
 pub use self::network::{LinkQuality, Network};
 pub use self::ports::{Addresses, SERVERS_MAX};
 pub use self::redis::{Connection, Reply};

@@ -28,7 +28,7 @@ fn info_bytes(cluster: &Cluster, server: u16, field: &str) -> Result<u64> {
 }
 
 /// The highest memory of a server so far, without the program's file, which the kernel can evict.
-fn peak_bytes(cluster: &Cluster, server: u16) -> Result<u64> {
+pub(crate) fn peak_bytes(cluster: &Cluster, server: u16) -> Result<u64> {
     let program_bytes = info_bytes(cluster, server, "moim_memory_program")?;
     Ok(info_bytes(cluster, server, "used_memory_peak")? - program_bytes)
 }

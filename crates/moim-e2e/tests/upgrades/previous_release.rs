@@ -1,16 +1,20 @@
 //! This version shares a cluster with release 5 at feature level 4, and rejects it at level 3.
 
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use moim_e2e::libraries::restart_in_turn;
-use moim_e2e::{Cluster, Reply, eventually, moim_binary, needs, step, wait_until};
+use moim_e2e::{
+    Cluster, Reply, Workload, Writer, eventually, moim_binary, needs, step, wait_until,
+};
 
 use super::load::under_load;
 use super::{
     ALL, BASE_FORMAT, BASE_LEVEL, LATEST_FORMAT, LATEST_LEVEL, ensure_disk_format, ensure_level,
     finish, set_program, stop,
 };
+use crate::regions::{RECEIVERS, SENDERS};
 
 const REMEDY: &str = "`moim upgrade finish`";
 
@@ -23,7 +27,7 @@ fn replace(cluster: &Cluster, server: u16, program: &Path) -> Result<()> {
     cluster.stop(server)?;
     set_program(cluster, &[server], program);
     cluster.restart(&[server])?;
-    cluster.await_all_up(&ALL)
+    cluster.await_all_up(&cluster.founders())
 }
 
 #[test]
@@ -47,6 +51,45 @@ fn a_cluster_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<
         finish(&cluster)?;
         load.await_progress()
     })
+}
+
+#[test]
+#[ignore = "long"]
+fn two_regions_are_upgraded_under_load() -> Result<()> {
+    let (old, new) = programs()?;
+    let cluster = Cluster::start_with(6, |server| {
+        server.long_timeouts();
+        server.in_two_data_centres(100);
+        server.program.clone_from(&old);
+    })?;
+    let writers = [(SENDERS, "east"), (RECEIVERS, "west")].map(|(servers, prefix)| {
+        // Each key is written once, so that no later write hides a lost one.
+        let workload = Workload { prefix, keys: 200_000, clients: 1, ..Workload::default() };
+        Writer::start(&cluster, &servers, Workload { read_back: true, ..workload })
+    });
+    let await_progress = || writers.iter().try_for_each(|writer| writer.await_writes(50));
+    await_progress()?;
+    let mut restarts = Vec::new();
+    for server in SENDERS.into_iter().chain(RECEIVERS) {
+        let began = Instant::now();
+        replace(&cluster, server, &new)?;
+        await_progress()?;
+        restarts.push((server, began..Instant::now()));
+    }
+    finish(&cluster)?;
+    await_progress()?;
+    for written in writers.map(Writer::stop) {
+        let written = written?;
+        for error in written.errors() {
+            let was_restarting = restarts
+                .iter()
+                .any(|(server, time)| *server == error.server && time.contains(&error.at));
+            ensure!(was_restarting, "server {}: {}", error.server, error.message);
+        }
+        let verify = || written.verify_at(&cluster, &cluster.founders(), "LOCAL_ONE");
+        eventually("all servers have all writes", verify)?;
+    }
+    Ok(())
 }
 
 #[test]
