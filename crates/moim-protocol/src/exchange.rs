@@ -157,6 +157,8 @@ pub enum ExchangeQuestion {
     SizedBulk(u64, BulkChunk),
     /// Asks for the size of the peer's data. Needs feature level 5.
     Size,
+    /// Like [`Self::Entries`], for about this many bytes of objects. Needs feature level 5.
+    SizedEntries(u64, ChunkOfEntries),
 }
 
 /// An answer to [`ExchangeQuestion`].
@@ -238,7 +240,7 @@ impl ExchangeQuestion {
             Self::Spans(_) => QuestionKind::Spans,
             Self::Slices(..) => QuestionKind::Slices,
             Self::Leaves(..) => QuestionKind::Leaves,
-            Self::Entries(_) => QuestionKind::Entries,
+            Self::Entries(_) | Self::SizedEntries(..) => QuestionKind::Entries,
             Self::Object { .. } => QuestionKind::Object,
             Self::Done(_) => QuestionKind::Done,
             Self::Bulk(_) | Self::SizedBulk(..) => QuestionKind::Bulk,
@@ -254,7 +256,9 @@ impl ExchangeQuestion {
                 Self::Spans(spans) => 12 * spans.len() as u64,
                 Self::Slices(_, slices) => 21 * slices.len() as u64,
                 Self::Leaves(_, groups) => 129 * groups.len() as u64,
-                Self::Entries(chunk) => 8 * chunk.entries.len() as u64,
+                Self::Entries(chunk) | Self::SizedEntries(_, chunk) => {
+                    8 * chunk.entries.len() as u64
+                }
                 Self::Object { key, object, .. } => (key.len() + object.len()) as u64,
                 Self::Begin | Self::Done(_) | Self::EvictionTimes(..) | Self::Size => 0,
                 Self::Bulk(chunk) | Self::SizedBulk(_, chunk) => chunk.from.len() as u64 + 34,

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use moim_core::NodeId;
+use moim_core::clock::Hlc;
 use moim_core::quorum::Level;
 
 /// Why a request to a replica failed.
@@ -41,6 +42,9 @@ pub enum ReplicaError {
     ReadAgain,
     /// The coordinator has not stored its own copy, because no other node has accepted the write.
     Alone,
+    /// The replica has joined the write, but has refilled only from its own region. The time is
+    /// that of a version that supersedes the write, or zero. Needs feature level 5.
+    Regional(Hlc),
 }
 
 impl fmt::Display for ReplicaError {
@@ -48,7 +52,7 @@ impl fmt::Display for ReplicaError {
         match self {
             Self::Unreachable => f.write_str("unreachable"),
             Self::NoAnswer(waited_ms) => write!(f, "no answer in {waited_ms} ms"),
-            Self::NotReady => f.write_str("not ready"),
+            Self::NotReady | Self::Regional(_) => f.write_str("not ready"),
             Self::Overloaded => f.write_str("overloaded"),
             Self::ClockSkew(ahead_ms) => {
                 write!(f, "refuses a time stamp {ahead_ms} ms ahead of its clock")

@@ -424,7 +424,9 @@ impl Node {
                 state.send(asker.node, NOTHING, refusal);
             }
             (Ok(()), ExchangeQuestion::Object { namespace, key, object }) => {
-                self.replica.on_exchanged(asker, (namespace, &key), object, state);
+                // In a refill or a move, each owner fetches its own copy.
+                let passes_on = !terms.inherits && self.anti_entropy.crosses_regions(asker, state);
+                self.replica.on_exchanged(asker, (namespace, &key), object, passes_on, state);
             }
             (Ok(()), ask) => self.anti_entropy.on_exchange(asker, terms, ask, state),
         }

@@ -67,6 +67,7 @@ impl Node {
         self.greet(&hello.info);
         self.state.forget_clock_reports_of(node);
         self.state.send_clock_report_to(node);
+        self.anti_entropy.on_peer_up(node, &self.state);
         self.channels.on_peer_up(node, &mut self.state);
         self.replica.deliver(node, &mut self.state);
     }

@@ -63,7 +63,7 @@ impl Node {
             Some(Action::Join(op, key, object)) => {
                 if let Some((place, _, key)) = keyspace::place_of(&key) {
                     let asker = state.asker(state.own(), op, salvage_merge::ANSWER_MS);
-                    self.replica.on_exchanged(asker, (place.namespace, key), object, state);
+                    self.replica.on_exchanged(asker, (place.namespace, key), object, false, state);
                 }
             }
             Some(Action::ApplyAccepted(place)) => consensus.apply_to_damaged_keys(place, state),

@@ -392,6 +392,9 @@ pub enum ReadResult {
         /// The idle time.
         seconds: u32,
     },
+    /// Like [`Self::Object`], from a replica that has refilled only from its own region. Needs
+    /// feature level 5.
+    Regional(Option<Bytes>),
     /// The replica rejected the read.
     Refused(ReplicaError),
 }

@@ -32,6 +32,7 @@ enums! {
         9 => EvictionTimes(first, last),
         10 => SizedBulk(bytes, chunk),
         11 => Size,
+        12 => SizedEntries(bytes, chunk),
     }
     Answer {
         1 => Spans(differing: Items, filled: Nonzero, complete: RemainingTimes),

@@ -272,6 +272,11 @@ fn put_read_result(out: &mut Vec<u8>, result: &ReadResult, from_disk: bool, comp
             put_first(1);
             out.put_slice(object);
         }
+        ReadResult::Regional(None) => put_first(6),
+        ReadResult::Regional(Some(object)) => {
+            put_first(7);
+            out.put_slice(object);
+        }
         ReadResult::Digest(None) => put_first(2),
         ReadResult::Digest(Some(digest)) => {
             put_first(3);
@@ -298,6 +303,8 @@ fn read_reply(op: OpId, mut reader: Reader) -> Result<Message, DecodeError> {
         3 => ReadResult::Digest(Some(reader.u128("digest")?)),
         4 => ReadResult::Refused(outcome::why(&mut reader)?),
         5 => ReadResult::Idle { seconds: reader.u32("idle time")? },
+        6 => ReadResult::Regional(None),
+        7 => ReadResult::Regional(Some(reader.rest())),
         _ => return Err(DecodeError::Invalid("read result")),
     };
     let (from_disk, complete) = (first & FROM_DISK != 0, Hlc::from_u64(complete));

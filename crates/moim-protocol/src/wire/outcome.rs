@@ -342,6 +342,7 @@ pub(super) fn put_why(out: &mut Vec<u8>, why: &ReplicaError) {
         ReplicaError::CatchUp => (11, 0),
         ReplicaError::ReadAgain => (12, 0),
         ReplicaError::Alone => (13, 0),
+        ReplicaError::Regional(by) => (14, by.as_u64()),
         ReplicaError::Forgotten => (16, 0),
     };
     out.put_u8(code);
@@ -365,6 +366,7 @@ pub(super) fn why(reader: &mut Reader) -> Result<ReplicaError, DecodeError> {
         11 => ReplicaError::CatchUp,
         12 => ReplicaError::ReadAgain,
         13 => ReplicaError::Alone,
+        14 => ReplicaError::Regional(Hlc::from_u64(detail)),
         16 => ReplicaError::Forgotten,
         // Code 7, and reasons from newer versions.
         _ => ReplicaError::Unsupported,

@@ -21,7 +21,7 @@ use super::bulk_source::AskedBulk;
 use super::entries::{ChunkEntry, entries_of, key_range};
 use super::reads::{Purpose, Selection};
 use super::schedule::keeps_passed_slices;
-use super::{AntiEntropy, CHUNK_BYTES, Comparison, SLICES_MAX, SPANS_MAX};
+use super::{AntiEntropy, CHUNK_BYTES, Comparison, SLICES_MAX, SMALL_CHUNK_BYTES, SPANS_MAX};
 
 impl AntiEntropy {
     /// Handles a question from a peer that is comparing its data with this node's.
@@ -62,7 +62,10 @@ impl AntiEntropy {
                 Self::differing_leaves(asker.node, terms, place, &groups, state)
             }
             ExchangeQuestion::Entries(chunk) => {
-                return self.begin_asked_chunk(asker, terms, chunk, state);
+                return self.begin_asked_chunk(asker, terms, chunk, CHUNK_BYTES, state);
+            }
+            ExchangeQuestion::SizedEntries(bytes, chunk) => {
+                return self.begin_asked_chunk(asker, terms, chunk, bytes, state);
             }
             ExchangeQuestion::Bulk(chunk) => {
                 return self.begin_asked_bulk(asker, terms, chunk, CHUNK_BYTES, state);
@@ -170,13 +173,16 @@ impl AntiEntropy {
         asker: Asker,
         terms: &Terms,
         chunk: ChunkOfEntries,
+        bytes: u64,
         state: &mut NodeState,
     ) {
         if !Self::is_compared(asker.node, terms, chunk.place, state) {
             return Self::answer_exchange(asker, Err(ReplicaError::NotReady), NOTHING, state);
         }
         let no_room = terms.no_room;
-        let asked = AskedEntries { chunk, no_room, present: Vec::new(), complete_below: None };
+        let bytes_max = bytes.clamp(SMALL_CHUNK_BYTES, CHUNK_BYTES);
+        let asked =
+            AskedEntries { chunk, bytes_max, no_room, present: Vec::new(), complete_below: None };
         let share = if terms.inherits { Reason::Refill } else { Reason::Repair };
         self.reads.queue(Purpose::Entries(asker, Box::new(asked)), share, state);
         self.start_reads(state);
@@ -298,6 +304,7 @@ pub fn tree_roots(horizon_ms: u64, state: &NodeState) -> BTreeMap<Place, u64> {
 #[derive(Debug)]
 pub(super) struct AskedEntries {
     chunk: ChunkOfEntries,
+    bytes_max: u64,
     no_room: bool,
     present: Vec<u8>,
     complete_below: Option<u32>,
@@ -328,7 +335,7 @@ impl AskedEntries {
                 continue;
             }
             // A chunk never splits keys with the same hash.
-            if selection.bytes >= CHUNK_BYTES && last_hash != Some(key_hash) {
+            if selection.bytes >= self.bytes_max && last_hash != Some(key_hash) {
                 self.complete_below = Some(key_hash);
                 break;
             }

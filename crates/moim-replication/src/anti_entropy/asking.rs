@@ -104,9 +104,10 @@ impl Asking<'_> {
     /// Returns the next step that does not follow from an earlier one.
     fn next_step(&mut self) -> Option<Step> {
         let exchange = &mut *self.exchange;
+        let begun = exchange.partitions.len() + exchange.rechecked_now();
         // The stages before the repair of partitions must not overlap.
-        let is_preparing = exchange.partitions.is_empty() && !exchange.tasks.is_empty();
-        if is_preparing || exchange.failure.is_some() || exchange.partitions.len() >= TASKS_MAX {
+        let is_preparing = begun == 0 && !exchange.tasks.is_empty();
+        if is_preparing || exchange.failure.is_some() || begun >= TASKS_MAX {
             return None;
         }
         let is_compared = exchange.tasks.is_empty() && exchange.frontier.is_empty();
@@ -116,7 +117,7 @@ impl Asking<'_> {
             exchange.needs_eviction_times = false;
             return Some(Step::EvictionTimes);
         }
-        exchange.frontier.next_step()
+        exchange.frontier.next_step(exchange.window.limit_bytes())
     }
 
     fn start_tasks(&mut self) {
@@ -173,7 +174,7 @@ impl Asking<'_> {
             Step::Probe => self.ask_spans(task, &[(self.exchange.span.0, self.exchange.span.0)]),
             Step::Bulk(from) => self.ask_bulk(task, from, bytes),
             Step::EvictionTimes => self.ask_eviction_times(task),
-            Step::Spans(spans) => self.ask_spans(task, &spans),
+            Step::Spans(spans) | Step::Recheck(spans) => self.ask_spans(task, &spans),
             Step::Slices(partition, namespace) => self.ask_slices(task, partition, namespace),
             Step::Leaves(place, groups) => self.ask_leaves(task, place, &groups),
             Step::Range(range) => self.read_range(task, &range),
@@ -299,6 +300,9 @@ impl Asking<'_> {
             (Step::Spans(asked), Answer::Spans(differ, filled, complete)) => {
                 self.inherit(&asked, &complete);
                 self.on_spans(&asked, &differ, filled);
+            }
+            (Step::Recheck(asked), Answer::Spans(differ, filled, _)) => {
+                self.on_recheck(&asked, &differ, filled);
             }
             (Step::Slices(at, _), Answer::Slices(slices)) => self.on_slices(task, at, &slices),
             (Step::Slices(..), Answer::Receiving) => self.leave_to_transfer(task),

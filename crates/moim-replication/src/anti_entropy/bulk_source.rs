@@ -17,7 +17,7 @@ use moim_protocol::summary::Summary;
 use moim_state::node_state::NodeState;
 
 use super::reads::{Selection, bytes_of};
-use super::{AntiEntropy, CHUNK_BYTES, CHUNK_ENTRIES_MAX, LARGE_CHUNK_BYTES};
+use super::{AntiEntropy, CHUNK_BYTES, CHUNK_ENTRIES_MAX, LARGE_CHUNK_BYTES, SMALL_CHUNK_BYTES};
 
 /// The number of entries in a page of whole objects, while their size is unknown.
 const WHOLE_ENTRIES_FIRST: usize = 16;
@@ -66,7 +66,7 @@ impl AskedBulk {
         let rate = state.rate_limiter.rate_of(state.now.mono_ms, Reason::Refill);
         let paced_bytes = rate.saturating_mul(PACED_MS) / 1_000;
         let read_bytes_max = paced_bytes.clamp(CHUNK_BYTES, LARGE_CHUNK_BYTES);
-        let sent_bytes_max = bytes.clamp(CHUNK_BYTES, read_bytes_max);
+        let sent_bytes_max = bytes.clamp(SMALL_CHUNK_BYTES, read_bytes_max);
         let page = (Need::Nothing, Bytes::new());
         Self { peer, terms, chunk, sent_bytes_max, read_bytes_max, began_mono_ms: None, page }
     }

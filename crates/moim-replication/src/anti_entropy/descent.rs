@@ -20,30 +20,62 @@ use super::{
     SPANS_MAX,
 };
 
+/// The fewest and the most partitions in a [`Step::Recheck`].
+const RECHECKED_MIN: u16 = 4;
+const RECHECKED_MAX: u16 = 32;
+
+/// A [`Step::Recheck`] has one partition for this many bytes of the window.
+const WINDOW_BYTES_PER_RECHECK: u64 = 1 << 10;
+
+/// The order in which an exchange repairs its partitions.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Order {
+    /// Ascending, from the partition after this one.
+    After(u16),
+    /// Shuffled with this seed, for a peer in another region. In ascending order, a pair would
+    /// catch up with the pair ahead of it, and both would then send the same objects.
+    Shuffled(u64),
+}
+
+impl Order {
+    pub(super) fn is_remote(self) -> bool {
+        matches!(self, Self::Shuffled(_))
+    }
+
+    fn rank(self, partition: Partition) -> u64 {
+        match self {
+            Self::After(last) => partition.get().wrapping_sub(last + 1).into(),
+            Self::Shuffled(seed) => {
+                moim_core::fingerprint(&(seed ^ u64::from(partition.get())).to_be_bytes())
+            }
+        }
+    }
+}
+
 /// The partitions whose repair has not begun.
 #[derive(Debug)]
 pub(super) struct Frontier {
     /// The ranges that remain to be compared, as first and last partition.
     spans: VecDeque<(u16, u16)>,
     differing: VecDeque<Partition>,
-    /// Partitions up to this one are repaired after the others. `None` once they are sorted.
-    start_after: Option<u16>,
+    order: Order,
+    is_sorted: bool,
 }
 
 impl Frontier {
-    pub(super) fn new(reason: ExchangeReason, span: (u16, u16), start_after: u16) -> Self {
+    pub(super) fn new(reason: ExchangeReason, span: (u16, u16), order: Order) -> Self {
         // A refill inherits the completeness of each partition, so it names them one by one.
         let width = if reason == ExchangeReason::Fill { 1 } else { PARTITIONS_AT_ONCE };
         let spans = parts(span, width).collect();
-        Self { spans, differing: VecDeque::new(), start_after: Some(start_after) }
+        Self { spans, differing: VecDeque::new(), order, is_sorted: false }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.spans.is_empty() && self.differing.is_empty()
     }
 
-    /// Takes the next ranges to compare, or else the next partition to repair.
-    pub(super) fn next_step(&mut self) -> Option<Step> {
+    /// Takes the next ranges to compare, or else the next partitions to repair.
+    pub(super) fn next_step(&mut self, window_bytes: u64) -> Option<Step> {
         let mut partitions = 0;
         let fits = |&&(first, last): &&(u16, u16)| {
             partitions += last - first + 1;
@@ -54,8 +86,14 @@ impl Frontier {
             return Some(Step::Spans(self.spans.drain(..count).collect()));
         }
         debug_assert!(self.spans.is_empty(), "the remaining ranges would never be sent");
-        if let Some(last) = self.start_after.take() {
-            self.differing.make_contiguous().sort_by_key(|&at| (at.get() <= last, at));
+        if !std::mem::replace(&mut self.is_sorted, true) {
+            self.differing.make_contiguous().sort_by_key(|&at| self.order.rank(at));
+        }
+        if self.order.is_remote() && !self.differing.is_empty() {
+            let count = (window_bytes / WINDOW_BYTES_PER_RECHECK)
+                .clamp(RECHECKED_MIN.into(), RECHECKED_MAX.into());
+            let next = (0..count).map_while(|_| self.differing.pop_front());
+            return Some(Step::Recheck(next.map(|at| (at.get(), at.get())).collect()));
         }
         Some(Step::Slices(self.differing.pop_front()?, None))
     }
@@ -90,16 +128,34 @@ impl Asking<'_> {
 
     pub(super) fn on_spans(&mut self, asked: &[(u16, u16)], differ: &[u16], filled: bool) {
         self.exchange.peer_filled = filled;
+        // The recheck compares the partitions of a short range one by one anyway.
+        let unsplit_max = if self.exchange.frontier.order.is_remote() { RECHECKED_MAX } else { 1 };
         for (at, &(first, last)) in (0_u16..).zip(asked) {
             if !differ.contains(&at) {
                 for partition in (first..=last).filter_map(keyspace::partition) {
                     self.found_equal(partition);
                 }
-            } else if first < last {
+            } else if last - first >= unsplit_max {
                 let width = (last - first) / SPAN_PARTS + 1;
                 self.exchange.frontier.spans.extend(parts((first, last), width));
             } else {
-                self.exchange.frontier.differing.extend(keyspace::partition(first));
+                self.exchange.frontier.differing.extend(
+                    (first..=last)
+                        .filter(|&at| first == last || self.state.placement.shares(self.peer, at))
+                        .filter_map(keyspace::partition),
+                );
+            }
+        }
+    }
+
+    pub(super) fn on_recheck(&mut self, asked: &[(u16, u16)], differ: &[u16], filled: bool) {
+        self.exchange.peer_filled &= filled;
+        for (at, &(partition, _)) in (0_u16..).zip(asked) {
+            let Some(partition) = keyspace::partition(partition) else { continue };
+            if differ.contains(&at) {
+                self.exchange.queue(Step::Slices(partition, None));
+            } else {
+                self.found_equal(partition);
             }
         }
     }

@@ -10,11 +10,14 @@ use moim_protocol::exchange::{ChunkOfEntries, ExchangeQuestion, last_whole_hash}
 use moim_protocol::keyspace;
 use moim_protocol::summary::Summary;
 
-use super::CHUNK_BYTES;
 use super::asking::Asking;
 use super::exchange::Step;
 use super::objects::ObjectTransfer;
 use super::reads::{Purpose, bytes_of};
+use super::{CHUNK_BYTES, CHUNK_ENTRIES_MAX};
+
+/// A chunk lists one entry for this many of its bytes, so that its question shrinks with it.
+const CHUNK_BYTES_PER_ENTRY: u64 = 32;
 
 /// A contiguous range of key hashes in one tree where the two replicas differ.
 #[derive(Clone, Debug)]
@@ -125,7 +128,9 @@ pub(super) fn entries_of(
 impl Asking<'_> {
     pub(super) fn read_range(&mut self, task: u64, range: &HashRange) {
         let keys = key_range(range.place, range.from_hash, range.below);
-        let purpose = Purpose::Summaries(self.id_of(task), keys);
+        let entries = usize::try_from(self.exchange.window.chunk_bytes() / CHUNK_BYTES_PER_ENTRY);
+        let entries = entries.unwrap_or(usize::MAX).min(CHUNK_ENTRIES_MAX);
+        let purpose = Purpose::Summaries(self.id_of(task), keys, entries);
         self.reads.queue(purpose, self.exchange.share(), self.state);
     }
 
@@ -146,7 +151,11 @@ impl Asking<'_> {
         task.chunk = Chunk { end, entries };
         let below = end.or(below);
         let question = ChunkOfEntries { place, slices, from_hash, below, entries: sums };
-        self.ask(number, ExchangeQuestion::Entries(question));
+        let question = match self.exchange.window.answer_bytes(task.reservation) {
+            CHUNK_BYTES => ExchangeQuestion::Entries(question),
+            bytes => ExchangeQuestion::SizedEntries(bytes, question),
+        };
+        self.ask(number, question);
     }
 
     /// Handles the peer's answer about which entries each side lacks.
@@ -198,7 +207,7 @@ impl Asking<'_> {
         let mut entries = chunk.entries.iter().peekable();
         while entries.peek().is_some() {
             let mut push = Push { place, persisted_keys: Vec::new(), bytes: 0, is_new };
-            while push.bytes < CHUNK_BYTES
+            while push.bytes < self.exchange.window.chunk_bytes()
                 && let Some(entry) = entries.next()
             {
                 push.bytes += entry.persisted.len() as u64 + entry.object_bytes;

@@ -13,11 +13,11 @@ use moim_protocol::status::background::Reason;
 use moim_protocol::status::{ExchangeReason, ExchangeView};
 
 use super::bulk::BulkPosition;
-use super::descent::Frontier;
+use super::descent::{Frontier, Order};
 use super::entries::{Chunk, HashRange, Push};
 use super::objects::Transfers;
-use super::window::{Reservation, TASK_BYTES_MIN, Window};
-use super::{CHUNK_BYTES, LARGE_CHUNK_BYTES};
+use super::window::{Reservation, Window};
+use super::{CHUNK_BYTES, SMALL_CHUNK_BYTES};
 
 /// A unit of work that can be repeated after a failure.
 #[derive(Clone, Debug)]
@@ -32,6 +32,8 @@ pub(super) enum Step {
     EvictionTimes,
     /// Compares ranges of partitions, each given as its first and last one.
     Spans(Vec<(u16, u16)>),
+    /// Compares single partitions just before their repair, each given as a range.
+    Recheck(Vec<(u16, u16)>),
     /// Compares the slices of one namespace, or otherwise of all.
     Slices(Partition, Option<NamespaceId>),
     /// Compares the leaves of these groups of non-expiring values.
@@ -134,13 +136,12 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    /// Creates an exchange that repairs the partitions above `start_after` first.
     pub(super) fn new(
         id: u64,
         reason: ExchangeReason,
         terms: Terms,
         span: (u16, u16),
-        start_after: u16,
+        order: Order,
         mono_ms: u64,
     ) -> Self {
         assert!(span.0 <= span.1, "the range of partitions to compare is empty");
@@ -150,13 +151,13 @@ impl Exchange {
             terms,
             span,
             needs_eviction_times: reason == ExchangeReason::Fill,
-            frontier: Frontier::new(reason, span, start_after),
+            frontier: Frontier::new(reason, span, order),
             partitions: SlabMap::default(),
             queued: [(Step::Begin, 0)].into(),
             tasks: SlabMap::default(),
             last_task: 0,
-            window: Window::new(),
-            range_bytes: CHUNK_BYTES / 4,
+            window: Window::new(order.is_remote()),
+            range_bytes: if order.is_remote() { SMALL_CHUNK_BYTES } else { CHUNK_BYTES / 4 },
             paused_mono_ms: 0,
             transfers: Transfers::default(),
             bulk: VecDeque::new(),
@@ -206,12 +207,21 @@ impl Exchange {
     /// Returns the part of the window that a step needs.
     pub(super) fn expected_bytes(&self, step: &Step) -> u64 {
         let bytes = match step {
-            Step::Bulk(_) => (self.window.limit_bytes() / 2).clamp(CHUNK_BYTES, LARGE_CHUNK_BYTES),
+            Step::Bulk(_) => self.window.bulk_bytes(),
+            // The questions about the slices follow at once.
+            Step::Recheck(spans) => spans.len() as u64 * self.window.task_bytes_min(),
             Step::Range(_) => self.range_bytes,
             Step::Push(push) => push.bytes,
             _ => 0,
         };
-        bytes.max(TASK_BYTES_MIN)
+        bytes.max(self.window.task_bytes_min())
+    }
+
+    /// Returns the number of partitions whose [`Step::Recheck`] is running.
+    pub(super) fn rechecked_now(&self) -> usize {
+        let count =
+            |task: &Task| if let Step::Recheck(spans) = &task.step { spans.len() } else { 0 };
+        self.tasks.values().map(count).sum()
     }
 
     /// Returns the state of the partition that a task repairs.

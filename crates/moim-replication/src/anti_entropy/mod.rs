@@ -17,6 +17,10 @@
 //! Steps 2 to 5 run for many partitions and ranges at once, within a *window* of bytes. Below feature level 5 they
 //! run one at a time, because version 0.5.0 would start all their disk reads together.
 //!
+//! Between regions, all pairs of owners share one link. Each pair repairs the partitions in another order, and
+//! the receiver passes each object to the owners in its region. A pair compares a partition's sum again just
+//! before its repair, because another pair has often repaired it by then.
+//!
 //! Invariants:
 //!
 //! - A node runs at most one exchange with each peer, and the size of every chunk, list and set of outstanding questions
@@ -74,6 +78,7 @@ pub use answer::{check_terms, tree_roots};
 
 use moim_protocol::exchange::{QuestionKind, Terms};
 use moim_protocol::message::OpId;
+use moim_protocol::target::Asker;
 use moim_state::node_state::NodeState;
 
 use demands::Demands;
@@ -121,6 +126,9 @@ const CHUNK_ENTRIES_MAX: usize = 1_024;
 
 /// The limit on the object bytes in one chunk, which a single large object may exceed.
 const CHUNK_BYTES: u64 = 128 << 10;
+
+/// The size down to which chunks shrink on a narrow link between regions.
+const SMALL_CHUNK_BYTES: u64 = 2 << 10;
 
 /// The size up to which the chunks of a bulk transfer grow with the window.
 const LARGE_CHUNK_BYTES: u64 = 2 << 20;
@@ -174,6 +182,15 @@ impl AntiEntropy {
     /// Returns the number of unanswered questions.
     pub fn load(&self) -> usize {
         self.questions.len()
+    }
+
+    /// Whether the object in a question comes from an exchange with another region.
+    pub fn crosses_regions(&self, asker: Asker, state: &NodeState) -> bool {
+        let peer = match self.questions.get(&asker.op) {
+            Some(question) if asker.node == state.own() => question.task.peer,
+            _ => asker.node,
+        };
+        schedule::is_remote(peer, state)
     }
 
     /// Removes and returns a question if `from` is the node that should answer it.

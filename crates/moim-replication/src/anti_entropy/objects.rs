@@ -20,7 +20,8 @@ use super::exchange::Step;
 /// of them in one turn, during which its clients wait.
 const WINDOW_BYTES_PER_OBJECT: u64 = 2 << 10;
 
-/// The limits on that number: the lowest for a refill, and the highest for any exchange.
+/// The limits on that number: the lowest for a repair and for a refill, and the highest.
+const IN_FLIGHT_MIN: u64 = 64;
 const IN_FLIGHT_FILL_MIN: u64 = 256;
 const IN_FLIGHT_MAX: u64 = 1_024;
 
@@ -72,7 +73,7 @@ impl Asking<'_> {
 
     /// Sends queued objects up to the in-flight limit.
     pub(super) fn send_objects(&mut self) {
-        let least = if self.exchange.fills() { IN_FLIGHT_FILL_MIN } else { 1 };
+        let least = if self.exchange.fills() { IN_FLIGHT_FILL_MIN } else { IN_FLIGHT_MIN };
         let most = self.exchange.window.limit_bytes() / WINDOW_BYTES_PER_OBJECT;
         while (self.exchange.transfers.in_flight as u64) < most.clamp(least, IN_FLIGHT_MAX)
             && let Some((task, transfer, object)) = self.exchange.transfers.queued.pop_front()

@@ -35,8 +35,8 @@ const QUEUED_MAX: usize = 2_048;
 /// The purpose of a job.
 #[derive(Debug)]
 pub(super) enum Purpose {
-    /// A task of this node needs the summaries in a range of keys.
-    Summaries(TaskId, (Bytes, Bytes)),
+    /// A task of this node needs up to this many summaries in a range of keys.
+    Summaries(TaskId, (Bytes, Bytes), usize),
     /// A task of this node sends the objects with these persisted keys.
     Objects(TaskId, Vec<Bytes>),
     /// A peer is comparing with this node.
@@ -176,7 +176,7 @@ impl AntiEntropy {
             && let Some(mut job) = self.reads.take_next(state)
         {
             let range = match &mut job.purpose {
-                Purpose::Summaries(task, _) | Purpose::Objects(task, _)
+                Purpose::Summaries(task, ..) | Purpose::Objects(task, _)
                     if !self.exchanges.runs(*task) =>
                 {
                     continue;
@@ -186,16 +186,16 @@ impl AntiEntropy {
                 {
                     continue;
                 }
-                Purpose::Summaries(_, range) => Some(range.clone()),
-                Purpose::Entries(_, asked) => Some(asked.range()),
+                Purpose::Summaries(_, range, entries) => Some((range.clone(), *entries)),
+                Purpose::Entries(_, asked) => Some((asked.range(), CHUNK_ENTRIES_MAX)),
                 Purpose::Objects(_, keys) => {
                     job.selection.unfetched = std::mem::take(keys).into();
                     None
                 }
                 Purpose::Bulk(..) => None,
             };
-            if let Some(range) = range {
-                let id = state.list_summaries(range, CHUNK_ENTRIES_MAX);
+            if let Some((range, entries)) = range {
+                let id = state.list_summaries(range, entries);
                 self.reads.listings.insert(id, job.number);
                 self.reads.running.insert(job.number, job);
             } else {
@@ -226,7 +226,7 @@ impl AntiEntropy {
             Purpose::Bulk(_, asked) => {
                 asked.select(page, &mut job.selection, &mut self.reads.entry_bytes, state);
             }
-            &mut (Purpose::Summaries(task, _) | Purpose::Objects(task, _)) => {
+            &mut (Purpose::Summaries(task, ..) | Purpose::Objects(task, _)) => {
                 state.rate_limiter.charge(state.now.mono_ms, job.share, job.read_bytes);
                 self.advance_task(task, state, |it| it.on_own_summaries(task.number, page));
                 return self.start_reads(state);
@@ -286,7 +286,7 @@ impl AntiEntropy {
             Purpose::Entries(asker, asked) => (asker, asked.answer(objects)),
             Purpose::Bulk(asker, asked) => (asker, asked.answer(objects)),
             // The task pays for these objects when it has sent them.
-            Purpose::Summaries(task, _) | Purpose::Objects(task, _) => {
+            Purpose::Summaries(task, ..) | Purpose::Objects(task, _) => {
                 return self.advance_task(task, state, |asking| {
                     asking.queue_stored(task.number, false, objects);
                     asking.finish_unless_sending(task.number);
@@ -302,7 +302,7 @@ impl AntiEntropy {
             Purpose::Entries(asker, _) | Purpose::Bulk(asker, _) => {
                 reject(asker, ReplicaError::Disk, state);
             }
-            Purpose::Summaries(task, _) | Purpose::Objects(task, _) => {
+            Purpose::Summaries(task, ..) | Purpose::Objects(task, _) => {
                 self.advance_task(task, state, |it| it.fail(task.number, "its disk failed", false));
             }
         }

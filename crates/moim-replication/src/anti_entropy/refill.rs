@@ -36,8 +36,7 @@ fn rank(refill: &Refill, peer: NodeId, run: u16, state: &NodeState) -> Option<Ra
     let is_shared = |at: &Partition| placement.shares(peer, at.get());
     let mut wanted = refill.wanted_from(peer, run).filter(is_shared).peekable();
     let first = *wanted.peek()?;
-    let is_owner =
-        |at| placement.namespaces().all().any(|it| placement.other_owners(at, it).contains(&peer));
+    let is_owner = |at| !placement.moves_to(peer, at);
     Some(Rank {
         lacks_data: state.gossip.is_refilling(peer) || !wanted.any(is_owner),
         is_remote: is_remote(peer, state),
@@ -69,7 +68,8 @@ impl AntiEntropy {
         };
         let is_best = |peer, run| {
             rank(refill, peer, run, state).is_some_and(|own| {
-                let rivals = peers().filter(|&it| self.exchanges.setbacks(it) < SETBACKS_MAX);
+                let rivals =
+                    peers().filter(|&it| it != peer && self.exchanges.setbacks(it) < SETBACKS_MAX);
                 rivals.filter_map(|it| rank(refill, it, run, state)).all(|other| own <= other)
             })
         };

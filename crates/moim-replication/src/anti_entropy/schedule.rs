@@ -16,11 +16,13 @@ use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::DiskRoom;
 use moim_protocol::exchange::{RUN_PARTITIONS, Repair, Terms};
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::status::{ComparisonView, ExchangeReason, ExchangeView};
 use moim_state::completeness::Refill;
 use moim_state::node_state::{NodeState, Timer};
 
+use super::descent::Order;
 use super::{AntiEntropy, EXCHANGES_MAX, Exchange, FILLS_MAX, TaskId};
 
 /// The number of members with which a node without co-owners starts exchanges. They have no data in common, but the
@@ -33,6 +35,9 @@ const TICK_MS: u64 = 500;
 /// The shorter interval during a refill, so that the next exchange starts soon after the last one ends.
 const TICK_FILL_MS: u64 = 50;
 
+/// An exchange with another region keeps the window of one that ended at most this long ago.
+const WINDOW_KEPT_MS: u64 = 3_000;
+
 /// The schedule and the results of the exchanges with one peer.
 #[derive(Debug)]
 struct Partner {
@@ -40,7 +45,9 @@ struct Partner {
     due_mono_ms: u64,
     /// When the last exchange ended.
     ended_mono_ms: u64,
-    /// The partition in which an exchange last failed. Later exchanges repair it last.
+    /// The size of its window at that time.
+    window_bytes: u64,
+    /// The partition in which an exchange last failed. Later local exchanges repair it last.
     failed_at: Option<Partition>,
     /// The refill exchanges in a row in which the peer did not supply its run.
     setbacks: u8,
@@ -143,6 +150,16 @@ impl AntiEntropy {
         state.timers.set(state.now.mono_ms + wait_ms, Timer::ExchangeTick);
     }
 
+    /// Makes a comparison due if a new connection leads to another region, because either side may
+    /// have lost writes for the other.
+    pub fn on_peer_up(&mut self, peer: NodeId, state: &NodeState) {
+        if is_remote(peer, state)
+            && let Some(partner) = self.exchanges.partners.get_mut(&peer)
+        {
+            partner.due_mono_ms = partner.due_mono_ms.min(state.now.mono_ms);
+        }
+    }
+
     /// Keeps a ring change from waiting for owners whose disks are full.
     fn skip_blocked_comparisons(state: &mut NodeState) {
         if state.completeness.moving.is_some() && state.is_any_full() {
@@ -216,7 +233,7 @@ impl AntiEntropy {
     }
 
     /// Updates the list of peers to compare with. The first exchange with a new one is due at a random point in the
-    /// interval.
+    /// interval. With another region it is due at once.
     fn meet_partners(&mut self, state: &mut NodeState) {
         let mut peers = state.placement.co_owners().to_vec();
         if peers.is_empty() {
@@ -229,8 +246,9 @@ impl AntiEntropy {
         for peer in peers {
             let jitter_ms = self.jitter(u64::from(state.options.exchange_interval_ms), state);
             let partner = Partner {
-                due_mono_ms: mono_ms + jitter_ms,
+                due_mono_ms: if is_remote(peer, state) { mono_ms } else { mono_ms + jitter_ms },
                 ended_mono_ms: 0,
+                window_bytes: 0,
                 failed_at: None,
                 setbacks: 0,
                 equal_mono_ms: mono_ms,
@@ -298,20 +316,33 @@ impl AntiEntropy {
         assert!(!is_given, "the same partitions are being fetched from two peers");
         let id = self.exchanges.draw();
         let partitions = (first..=last).filter(|&at| state.placement.shares(peer, at)).count();
-        // Each pair starts elsewhere, so that several peers do not send the same objects at once.
-        let failed_at = self.exchanges.partners.get(&peer).and_then(|it| it.failed_at);
-        let [.., high, low] =
-            moim_core::fingerprint(format!("{}{peer}", state.own()).as_bytes()).to_be_bytes();
-        let offset = u16::from_be_bytes([high, low]) % (last - first + 1);
-        let start = failed_at.map_or(first + offset, Partition::get);
+        let order = self.order_for(peer, (first, last), state);
         let mut exchange =
-            Exchange::new(id, reason, terms, (first, last), start, state.now.mono_ms);
+            Exchange::new(id, reason, terms, (first, last), order, state.now.mono_ms);
+        if order.is_remote()
+            && let Some(partner) = self.exchanges.partners.get(&peer)
+            && state.now.mono_ms <= partner.ended_mono_ms + WINDOW_KEPT_MS
+        {
+            exchange.window.resume_at(partner.window_bytes);
+        }
         exchange.view.partitions = partitions as u64;
         let replaced = self.exchanges.running.insert(peer, exchange);
         assert!(replaced.is_none(), "an exchange with this peer is already running");
         let running = self.exchanges.running.len();
         debug_assert!(running <= 2 * (FILLS_MAX + EXCHANGES_MAX), "too many exchanges are running");
         self.advance(peer, state, |_| {});
+    }
+
+    fn order_for(&mut self, peer: NodeId, (first, last): (u16, u16), state: &NodeState) -> Order {
+        if is_remote(peer, state) && state.feature_level() >= FeatureLevel::FIVE {
+            return Order::Shuffled(self.jitter(u64::MAX, state));
+        }
+        // Each pair starts elsewhere, so that several peers do not send the same objects at once.
+        let failed_at = self.exchanges.partners.get(&peer).and_then(|it| it.failed_at);
+        let [.., high, low] =
+            moim_core::fingerprint(format!("{}{peer}", state.own()).as_bytes()).to_be_bytes();
+        let offset = u16::from_be_bytes([high, low]) % (last - first + 1);
+        Order::After(failed_at.map_or(first + offset, Partition::get))
     }
 
     /// Returns the start time for a new comparison. It uses the hybrid clock's last value, because the wall clock may
@@ -397,6 +428,7 @@ impl Partner {
     fn note_result(&mut self, exchange: &Exchange, state: &NodeState) {
         let failed_at = exchange.failure.as_ref().and_then(|failure| failure.partition);
         self.failed_at = failed_at.or(self.failed_at);
+        self.window_bytes = exchange.window.limit_bytes();
         self.new_bytes += exchange.view.new_bytes;
         let last = state.placement.partition_count().saturating_sub(1);
         if exchange.fills() || exchange.span != (0, last) || exchange.terms.namespace.is_some() {

@@ -531,7 +531,7 @@ pub(super) fn reply_of(result: ReadResult) -> Result<HolderReply, ReplicaError> 
             .map(|stored| HolderReply::Object(Some(Box::new(DigestedObject::new(stored)))))
             .map_err(|_damaged| ReplicaError::Unsupported),
         ReadResult::Digest(digest) => Ok(HolderReply::Digest(digest)),
-        ReadResult::Idle { .. } => Err(ReplicaError::Unsupported),
+        ReadResult::Idle { .. } | ReadResult::Regional(_) => Err(ReplicaError::Unsupported),
         ReadResult::Refused(why) => Err(why),
     }
 }

@@ -177,7 +177,7 @@ impl Quorums {
                 Ok(object) => held(&object),
                 Err(_) => ReplicaCopy::Unknown(ReplicaError::Unsupported),
             },
-            ReadResult::Digest(_) | ReadResult::Idle { .. } => {
+            ReadResult::Digest(_) | ReadResult::Idle { .. } | ReadResult::Regional(_) => {
                 ReplicaCopy::Unknown(ReplicaError::Unsupported)
             }
             ReadResult::Refused(why) => ReplicaCopy::Unknown(why),

@@ -41,6 +41,7 @@
 //! | `listing` | listing keys, and inspecting every copy of a key |
 //! | `counting` | counting the values in each partition |
 //! | `objects` | reading a namespace for a backup |
+//! | `regional` | the replies of replicas that have refilled only from their own region |
 
 mod admission;
 mod atomic_write;
@@ -62,6 +63,7 @@ mod origin;
 mod owner_loads;
 mod owners_first;
 mod read;
+mod regional;
 mod relay;
 mod restamp;
 mod ring_retries;

@@ -230,6 +230,10 @@ impl Quorums {
         complete: Hlc,
         state: &mut NodeState,
     ) {
+        let result = match result {
+            ReadResult::Regional(object) => self.regional_read(from, id, object, state),
+            other => other,
+        };
         match self.operations.get_mut(id) {
             Some(Operation::Read(read)) => {
                 let Some((_, asked_ms)) = read.late().find(|(late, _)| *late == from) else {

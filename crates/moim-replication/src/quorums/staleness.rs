@@ -302,7 +302,9 @@ impl Quorums {
             ReadResult::Object(None) => OwnerReply::Holds(None),
             ReadResult::Object(Some(encoded)) => StoredObject::decode(encoded)
                 .map_or(OwnerReply::Failed, |stored| OwnerReply::Holds(Some(stored.header))),
-            ReadResult::Refused(_) | ReadResult::Idle { .. } => OwnerReply::Failed,
+            ReadResult::Refused(_) | ReadResult::Idle { .. } | ReadResult::Regional(_) => {
+                OwnerReply::Failed
+            }
         };
         self.hear_staleness(id, from, heard);
     }

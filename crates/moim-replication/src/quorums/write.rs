@@ -436,6 +436,12 @@ impl Quorums {
         result: WriteResult,
         state: &mut NodeState,
     ) -> Option<WriteResult> {
+        let result = match result {
+            WriteResult::Refused(ReplicaError::Regional(by)) => {
+                self.regional_write(from, id, by, state)
+            }
+            other => other,
+        };
         match (self.operations.get_mut(id), result) {
             (Some(Operation::Write(op)), WriteResult::Stored) => {
                 let counts = op.votes.vote(from, Vote::Stored);

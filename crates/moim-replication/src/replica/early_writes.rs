@@ -43,7 +43,7 @@ impl EarlyWrites {
         state: &mut NodeState,
     ) -> bool {
         let (Work::Join { asker, target, incoming, fallback_for: None }
-        | Work::Merge { asker, target, incoming }) = work
+        | Work::Merge { asker, target, incoming, .. }) = work
         else {
             return false;
         };

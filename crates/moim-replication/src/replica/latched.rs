@@ -67,8 +67,8 @@ impl Replica {
     /// Records a version that passes a step's latch, if that step may have written it. The step has
     /// then read the latched copy, and may have missed every later write.
     fn note_passing_write(&mut self, work: &Work, held: Option<&Header>, state: &NodeState) {
-        let (Work::Join { asker, target, incoming, .. } | Work::Merge { asker, target, incoming }) =
-            work
+        let (Work::Join { asker, target, incoming, .. }
+        | Work::Merge { asker, target, incoming, .. }) = work
         else {
             return;
         };

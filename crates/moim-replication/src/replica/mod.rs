@@ -29,6 +29,7 @@
 //! | `leftovers` | removing the data of partitions that have moved away |
 //! | `removal` | handing over the data of a node that was removed while it was away |
 //! | `handoff` | hints and write retries for owners that missed writes |
+//! | `passing_on` | passing repairs from another region to the local owners |
 
 mod atomic_write;
 mod candidates;
@@ -47,6 +48,7 @@ mod listing;
 mod loads;
 mod objects;
 mod orphans;
+mod passing_on;
 mod recent;
 mod refusal;
 mod removal;
@@ -222,12 +224,14 @@ impl Replica {
         }
     }
 
-    /// Handles an object that a peer sent during anti-entropy.
+    /// Handles an object that a peer sent during anti-entropy. With `passes_on`, the other owners
+    /// in this region get it too.
     pub fn on_exchanged(
         &mut self,
         asker: Asker,
         at: (NamespaceId, &[u8]),
         object: Bytes,
+        passes_on: bool,
         state: &mut NodeState,
     ) {
         let moving =
@@ -235,7 +239,9 @@ impl Replica {
         let is_rescue = moving.is_some_and(|(moving, partition)| moving.is_rescue(partition));
         let purpose = if is_rescue { Purpose::Rescue } else { Purpose::Ordinary };
         match Self::admit(asker, at, object, purpose, state) {
-            Ok((target, incoming)) => self.work(Work::Merge { asker, target, incoming }, state),
+            Ok((target, incoming)) => {
+                self.work(Work::Merge { asker, target, incoming, passes_on }, state)
+            }
             Err(why) => Self::answer_exchange(asker, Err(why), NOTHING, state),
         }
     }
@@ -278,7 +284,12 @@ impl Replica {
     ) {
         match target {
             Ok(target) if !state.completeness.serves(target.partition, target.namespace) => {
-                Self::refuse_read(asker, ReplicaError::NotReady, state);
+                if state.completeness.is_regional(target.place(), &state.placement) {
+                    let want = ReadPart::Object;
+                    self.work(Work::Read { asker, target, want, is_use, from_disk: false }, state);
+                } else {
+                    Self::refuse_read(asker, ReplicaError::NotReady, state);
+                }
             }
             Ok(target) if want == ReadPart::Idle => {
                 let seconds = state.store.unread_s(&target.data_key, state.uptime_ms());

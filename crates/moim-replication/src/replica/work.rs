@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::clock::Hlc;
 use moim_core::object::Header;
 use moim_protocol::api::{BatchId, Effect, ReadId, ReplicaError};
 use moim_protocol::exchange::Answer;
@@ -38,7 +39,7 @@ pub enum Work {
     /// Answer a write that the disk has no room for: it counts as stored if the copy has this digest.
     Confirm { asker: Asker, target: Target, digest: u128 },
     /// Join an object from anti-entropy into the copy, and return the result if the copy had more.
-    Merge { asker: Asker, target: Target, incoming: StoredObject },
+    Merge { asker: Asker, target: Target, incoming: StoredObject, passes_on: bool },
     /// Tell an atomic write that this key's header is in memory.
     AtomicKey { number: u64, target: Target },
     /// Tell a comparison that this key's header is in memory.
@@ -306,7 +307,12 @@ impl Replica {
             !self.loads.has(&target.data_key),
             "a read from disk would replace the write"
         );
+        let is_regional =
+            !is_filled && state.completeness.is_regional(target.place(), &state.placement);
+        let regional = |by| WriteResult::Refused(ReplicaError::Regional(by));
         match self.join(target, fallback_for, held, incoming, state) {
+            (WriteResult::Stored, reveals) if is_regional => (regional(Hlc::ZERO), reveals),
+            (WriteResult::Superseded { by, .. }, reveals) if is_regional => (regional(by), reveals),
             // The write is stored, but this replica cannot tell yet whether another version
             // supersedes it.
             (WriteResult::Stored | WriteResult::Superseded { .. }, reveals) if !is_filled => {
@@ -342,9 +348,11 @@ impl Replica {
             | Work::Read { want: ReadPart::Digest, .. } => {
                 self.run_on_header(work, held, batch, state);
             }
-            Work::Merge { asker, target, incoming } => {
-                let (came, data_key) = (incoming.header.clone(), target.data_key.clone());
-                let (result, reveals) = self.join(target, None, (held, batch), incoming, state);
+            Work::Merge { asker, target, incoming, passes_on } => {
+                let came = incoming.header.clone();
+                let is_new = passes_on && held.is_none_or(|held| !held.covers(&came));
+                let (result, reveals) =
+                    self.join(target.clone(), None, (held, batch), incoming, state);
                 let answer = match result {
                     // Return the object without its values, so that the sender's join removes them
                     // too.
@@ -356,9 +364,16 @@ impl Replica {
                     WriteResult::Refused(ReplicaError::TooLarge) => Err(ReplicaError::Forgotten),
                     WriteResult::Refused(why) => Err(why),
                     WriteResult::Stored | WriteResult::Superseded { .. } => {
-                        let held = Self::repaired_object(&data_key, state);
-                        let more = held.filter(|held| !came.covers(&held.header));
-                        Ok(Answer::Object(more.map(|held| held.encoded)))
+                        match Self::repaired_object(&target.data_key, state) {
+                            Some(copy) if !came.covers(&copy.header) => {
+                                Ok(Answer::Object(Some(copy.encoded)))
+                            }
+                            Some(copy) if is_new => {
+                                self.pass_on(&target, &copy, state);
+                                Ok(Answer::Object(None))
+                            }
+                            _ => Ok(Answer::Object(None)),
+                        }
                     }
                 };
                 Self::answer_exchange(asker, answer, reveals, state);
@@ -368,7 +383,7 @@ impl Replica {
                     state.store.note_read(&target.data_key, state.uptime_ms());
                 }
                 let complete = state.seen_until(&target, held);
-                let result = ReadResult::Object(stored.map(|stored| stored.encoded));
+                let result = read_result(&target, stored, state);
                 let reply = Message::ReadReply { op: asker.op, result, from_disk, complete };
                 let reply =
                     unsettled(state.with_locks(reply, &target, asker.passage), is_unsettled);
@@ -382,5 +397,17 @@ impl Replica {
             Work::Release { target } => self.release(&target, state),
             Work::Forget { target } => Self::forget(&target, stored, state),
         }
+    }
+}
+
+/// Returns a copy as the result of a read, as far as this replica may serve it.
+fn read_result(target: &Target, stored: Option<StoredObject>, state: &NodeState) -> ReadResult {
+    let object = stored.map(|stored| stored.encoded);
+    if state.completeness.serves(target.partition, target.namespace) {
+        ReadResult::Object(object)
+    } else if state.completeness.is_regional(target.place(), &state.placement) {
+        ReadResult::Regional(object)
+    } else {
+        ReadResult::Refused(ReplicaError::NotReady)
     }
 }

@@ -15,6 +15,7 @@
 //! | `losses` | partitions that other owners have lost too, and places that had no other copy |
 //! | `progress` | up to what time a partition is complete and stable |
 //! | `refill` | which partitions are missing after a disk was lost |
+//! | `regional` | which of those partitions already serve local levels |
 //! | `rejoin` | the check at startup for an outdated disk |
 
 mod bulk_cursors;
@@ -26,6 +27,7 @@ mod later_record;
 mod losses;
 mod progress;
 mod refill;
+mod regional;
 mod rejoin;
 
 use std::collections::{BTreeMap, BTreeSet};

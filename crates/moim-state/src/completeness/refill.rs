@@ -8,7 +8,7 @@
 //!
 //! Until a partition is ready, the node stores incoming writes so that it misses nothing new. It does not answer reads,
 //! because it would wrongly report *not found*. It does not acknowledge writes either, because it cannot know whether a
-//! newer version supersedes them.
+//! newer version supersedes them. `regional` has the exception for local levels.
 //!
 //! The same type tracks a ring change ([`Refill::of_move`]). Before a partition moves to this node, or stays here while
 //! other owners change, the node must compare with enough current owners to have every write that was acknowledged
@@ -132,6 +132,20 @@ impl Refill {
     /// Whether acknowledged writes of a partition may be missing.
     pub fn lacks(&self, partition: Partition) -> bool {
         self.pending.contains_key(&partition)
+    }
+
+    /// Whether an unfinished partition was compared with enough intact owners in this region.
+    pub(super) fn has_writes_of_own_region(
+        &self,
+        partition: Partition,
+        policy: &Namespace,
+        placement: &Placement,
+    ) -> bool {
+        let Some(compared) = self.pending.get(&partition) else { return false };
+        let others = placement.other_owners(partition, policy);
+        let centres = placement.centres(&others, policy);
+        centres.len() > 1
+            && is_enough_of(policy, &in_group(&others, centres[0]), compared, true, 1, false)
     }
 
     /// Returns the unfinished partitions for persisting, if they have changed since the last call. An empty list means
@@ -362,12 +376,17 @@ fn has_all_writes(
     // When quorums are counted per data centre, a write may be held in only one of them. This
     // node belongs to the first group.
     groups.iter().enumerate().all(|(at, &group)| {
-        let of_group = others.iter().enumerate().filter(|(at, _)| group >> at & 1 == 1);
-        let others: Owners = of_group.map(|(_, &peer)| peer).collect();
+        let others = in_group(&others, group);
         let is_here = at == 0 && (is_in_force || !is_move);
         is_enough_of(policy, &others, compared, is_here, groups.len(), is_move)
             || is_exhausted(&others)
     })
+}
+
+/// Returns the owners whose bits are set in `group`.
+fn in_group(owners: &[NodeId], group: u32) -> Owners {
+    let chosen = owners.iter().enumerate().filter(|(at, _)| group >> at & 1 == 1);
+    chosen.map(|(_, &owner)| owner).collect()
 }
 
 fn is_enough_of(

@@ -460,6 +460,11 @@ impl Placement {
         self.tables.iter().any(|table| table.is_in_force(self.own, partition))
     }
 
+    /// Whether a ring change brings a partition to a node in some namespace.
+    pub fn moves_to(&self, node: NodeId, partition: Partition) -> bool {
+        self.tables.iter().any(|it| it.is_next(node, partition) && !it.is_in_force(node, partition))
+    }
+
     /// Whether this node owns a partition in a namespace once the running ring change has ended.
     pub(crate) fn is_owner_after_change(&self, partition: Partition, policy: &Namespace) -> bool {
         self.table(policy).is_some_and(|table| {
@@ -496,10 +501,7 @@ impl Placement {
 
     /// Whether this node is about to become an owner of the partition in some namespace.
     pub(crate) fn gains(&self, partition: Partition) -> bool {
-        let gains = |table: &OwnerTable| {
-            table.is_next(self.own, partition) && !table.is_in_force(self.own, partition)
-        };
-        self.tables.iter().any(gains)
+        self.moves_to(self.own, partition)
     }
 
     /// Whether this node owns the partition in any namespace.

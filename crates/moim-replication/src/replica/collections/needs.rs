@@ -96,8 +96,8 @@ impl Replica {
             return None;
         }
         let is_repair = matches!(work, Work::Merge { .. });
-        let (Work::Join { asker, target, incoming, .. } | Work::Merge { asker, target, incoming }) =
-            &mut work
+        let (Work::Join { asker, target, incoming, .. }
+        | Work::Merge { asker, target, incoming, .. }) = &mut work
         else {
             return Some(work);
         };

@@ -125,7 +125,7 @@ impl Act<'_> {
         let is_long = self.orders_updates && self.random.chance(500);
         let others = (0..if is_long { 6 } else { 0 }).map(|it| format!("incr other{it}")).collect();
         if is_long && self.random.chance(700) {
-            writer.reset_write_level();
+            writer.set_write_level(None);
         }
         let (first_key, second_key) = (format!("earlier{round}"), format!("later{round}"));
         let preparation = [first.preparation(&first_key), second.preparation(&second_key)].concat();

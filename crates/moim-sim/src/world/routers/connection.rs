@@ -65,9 +65,9 @@ impl RedisConnection {
         (session.read, session.write) = (Some(level), Some(level));
     }
 
-    /// Makes writes use the namespace's level.
-    pub(crate) fn reset_write_level(&self) {
-        self.routing.session.borrow_mut().write = None;
+    /// Sets the level of writes. `None` stands for the namespace's level.
+    pub(crate) fn set_write_level(&self, level: Option<Level>) {
+        self.routing.session.borrow_mut().write = level;
     }
 
     /// Takes the next reply, in the order of the commands. After the last one, an ended connection keeps returning
