@@ -8,22 +8,24 @@ use moim_e2e::{Cluster, eventually, step, wait_until};
 
 use super::moim;
 
+const LONG_TRIP_MS: u32 = 700;
+
 /// The counts of `INFO` time out after 500 ms.
-const ROUND_TRIP_MS: u32 = 400;
+const SHORT_TRIP_MS: u32 = 200;
 
 /// Starts two data centres with one copy in each.
-fn start(servers: u16) -> Result<Cluster> {
+fn start(servers: u16, trip_ms: u32) -> Result<Cluster> {
     Cluster::start_with(servers, |server| {
         server.long_timeouts();
-        server.in_two_data_centres(ROUND_TRIP_MS);
+        server.in_two_data_centres(trip_ms);
         server.set("cluster.n", "dc-1:1,dc-2:1");
     })
 }
 
-fn within_trips<T>(budget: u128, work: impl FnOnce() -> Result<T>) -> Result<T> {
+fn within_trips<T>(budget: u128, trip_ms: u32, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let began = Instant::now();
     let result = work()?;
-    let trips = began.elapsed().as_millis() / u128::from(ROUND_TRIP_MS);
+    let trips = began.elapsed().as_millis() / u128::from(trip_ms);
     step!("{trips} round trips");
     ensure!(trips <= budget, "{trips} round trips exceed the budget of {budget}");
     Ok(result)
@@ -43,7 +45,7 @@ fn pipeline(cluster: &Cluster, commands: &[Vec<u8>]) -> Result<()> {
 #[test]
 #[ignore = "long, timed"]
 fn ten_megabytes_are_saved_and_restored_in_a_hundred_round_trips_each() -> Result<()> {
-    let cluster = start(4)?;
+    let cluster = start(4, LONG_TRIP_MS)?;
     let value = "v".repeat(2_048);
     let set = |key: u32| command(&["SET", &key.to_string(), &value]);
     pipeline(&cluster, &(0..5_000).map(set).collect::<Vec<_>>())?;
@@ -53,7 +55,8 @@ fn ten_megabytes_are_saved_and_restored_in_a_hundred_round_trips_each() -> Resul
         "backup restore --from saved -n 0 --into copy --json",
         "export -n copy --to keys.jsonl --json",
     ] {
-        let report = within_trips(100, || moim(&cluster, line)?.successful()?.json())?;
+        let report =
+            within_trips(100, LONG_TRIP_MS, || moim(&cluster, line)?.successful()?.json())?;
         ensure!(report["keys"] == 5_000, "{report}");
     }
     Ok(())
@@ -62,7 +65,7 @@ fn ten_megabytes_are_saved_and_restored_in_a_hundred_round_trips_each() -> Resul
 #[test]
 #[ignore = "long"]
 fn the_pieces_of_large_partitions_return_each_key_once() -> Result<()> {
-    let cluster = start(2)?;
+    let cluster = start(2, SHORT_TRIP_MS)?;
     let value = "v".repeat(8_192);
     let key = |number: u32| format!("{{{}}}{number}", number % 3);
     let sets = (0..1_800).map(|it| command(&["SET", &key(it), &value]));
@@ -79,7 +82,7 @@ fn the_pieces_of_large_partitions_return_each_key_once() -> Result<()> {
 #[test]
 #[ignore = "long, timed"]
 fn messages_and_info_count_another_data_centre_without_waiting_for_it() -> Result<()> {
-    let cluster = start(2)?;
+    let cluster = start(2, SHORT_TRIP_MS)?;
     moim(&cluster, "namespace create global r=ALL w=ALL")?.successful()?;
     moim(&cluster, "put key value -n global")?.successful()?;
     let mut subscriber = cluster.redis(2)?;
@@ -96,7 +99,7 @@ fn messages_and_info_count_another_data_centre_without_waiting_for_it() -> Resul
         Ok(())
     };
     eventually("the remote figures have arrived", &mut count)?;
-    within_trips(25, || (0..30).try_for_each(|_| count()))?;
+    within_trips(25, SHORT_TRIP_MS, || (0..30).try_for_each(|_| count()))?;
     ensure!(subscriber.receive()?.to_string().contains("hello"));
     drop(subscriber);
     wait_until("the subscriber is gone", || Ok(ask(&["PUBLISH", "news", "bye"])?.contains('0')))
