@@ -112,6 +112,7 @@ fn is_periodic(message: &Message) -> bool {
         | Message::Clock(_)
         | Message::Gossip(_)
         | Message::Limits(_)
+        | Message::Lag(_)
         | Message::Complete { .. }
         | Message::Membership(moim_protocol::message::MembershipMessage::Lifetimes(_))
         | Message::Exchange { .. }

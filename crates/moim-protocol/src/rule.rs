@@ -399,6 +399,14 @@ rules! {
     RecoveredExpiries "guard-recovered-expiries",
     /// The coordinator retries a request that has failed only because the owners are changing.
     RingRetries "guard-ring-retries",
+    /// Replies pace the queue for another data centre.
+    PacedRegions "guard-paced-regions",
+    /// Periodic repair leaves a link alone while queued writes wait for it.
+    QueuesFirst "guard-queues-first",
+    /// The lag waits for comparisons after a queue has dropped a write.
+    LagAfterDrops "guard-lag-after-drops",
+    /// The lag waits for comparisons after a sender has restarted.
+    LagAfterRestarts "guard-lag-after-restarts",
     /// A fenced step reads at its write level if that is above a majority.
     HighReads "guard-high-reads",
     /// A node that no longer owns a key forwards a put of siblings to an owner.

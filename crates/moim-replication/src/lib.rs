@@ -6,9 +6,10 @@
 //! | module | contents |
 //! |---|---|
 //! | `quorums` | the write path, the read path and read repair |
-//! | `replica` | this node's copies of keys, hints and write retries |
+//! | `replica` | this node's copies of keys, hints, write retries, and the queues for other data centres |
 //! | `anti_entropy` | comparing Merkle trees, repairing differences and refilling a lost disk |
 //! | `stability` | deciding when tombstones can be forgotten |
+//! | `lag` | how far this data centre is behind the others |
 //! | `leases` | read leases |
 //! | `metering` | the sizes and counters of namespaces |
 //! | `eviction` | choosing the keys that a full cache removes |
@@ -17,6 +18,7 @@
 
 pub mod anti_entropy;
 pub mod eviction;
+pub mod lag;
 pub mod leases;
 pub mod metering;
 pub mod quorums;

@@ -241,6 +241,9 @@ impl Stage {
         self.findings.unpromised.extend(findings.unpromised);
         self.report_unheld();
         self.report_unserved();
+        if let Some(what) = self.world.take_low_lag() {
+            self.fail(Property::LagIsNotTooLow, what);
+        }
         if let Some(what) = self.world.take_wrongly_down() {
             self.fail(Property::TheHeardAreNotDown, what);
         }

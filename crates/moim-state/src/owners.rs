@@ -175,6 +175,11 @@ pub fn majority(copies: u8) -> u8 {
     copies / 2 + 1
 }
 
+/// Returns the fewest of `copies` that overlap with every majority of them.
+pub fn meets_every_majority(copies: usize) -> usize {
+    copies.div_ceil(2)
+}
+
 #[inline]
 fn count(owners: u32) -> u8 {
     // Usually the set is a prefix of the list. A prefix can be counted with one instruction,

@@ -6,7 +6,7 @@ use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Input, ListedPage, ReadId, ReplicaError};
 use moim_protocol::exchange::{ExchangeQuestion, Terms};
 use moim_protocol::message::{
-    MembershipMessage, Message, OpId, OverviewMessage, ReadPart, RelayedWrite, WriteResult,
+    MembershipMessage, Message, OpId, OverviewMessage, ReadPart, WriteResult,
 };
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Asker;
@@ -90,7 +90,7 @@ impl Node {
             Timer::SlowLoad(id) => self.coordinator.quorums_mut().on_slow_load(id, state),
             Timer::OwnersLate(id) => self.coordinator.quorums_mut().on_owners_late(id, state),
             // Every turn ends by advancing the deadlines, the steps and the deliveries.
-            Timer::Expiry | Timer::Updates | Timer::Channels => {}
+            Timer::Expiry | Timer::Updates | Timer::Channels | Timer::RegionQueues => {}
             Timer::Submission(id) => self.coordinator.delivery_mut().on_submission_timer(id, state),
             Timer::Attempt(id) => self.coordinator.delivery_mut().on_attempt_timer(id, state),
             Timer::SlowAttempt(id) => self.coordinator.delivery_mut().on_slow_attempt(id, state),
@@ -114,7 +114,10 @@ impl Node {
             }
             Timer::ExchangeRead(due_ms) => self.anti_entropy.on_read_due(due_ms, state),
             Timer::Limits => self.on_limits_tick(),
-            Timer::Stability => self.on_stability_tick(),
+            Timer::Stability => {
+                self.on_lag_tick();
+                self.on_stability_tick();
+            }
             Timer::Sweep => self.stability.continue_sweep(state),
             Timer::RingChange => self.on_ring_change_tick(),
             Timer::WriteRetry(node) => self.replica.on_retry_due(node, state),
@@ -155,6 +158,7 @@ impl Node {
             Task::RetryWrite(owner, lacking) => {
                 self.replica.add_write_retry(owner, *lacking, state);
             }
+            Task::SendToRegion(owner, write) => self.replica.queue_for_region(owner, &write, state),
             Task::Fetch(op, holder, stub) => self.replica.fetch_for_read(op, holder, *stub, state),
             Task::Fetched(op, _, whole) if self.consensus.awaits_elements(op) => {
                 self.consensus.on_elements(op, whole, state);
@@ -205,7 +209,9 @@ impl Node {
             }
             Message::Clock(message) => state.on_clock_message(from, message),
             Message::DiskFull(is_full) => state.on_disk_full(from, is_full),
-            Message::Relay { op, write } => self.on_relay(op, *write),
+            Message::Relay { op, write } => self.replica.on_relay(op, *write, state),
+            Message::RelayStep(step) => self.replica.on_relayed_step(*step, state),
+            Message::Lag(message) => self.on_lag(from, &message),
             Message::Hint { op, namespace, key, owner, object, budget_ms } => {
                 let asker = state.asker(from, op, budget_ms);
                 self.replica.on_hint(asker, HintRequest { namespace, key, owner, object }, state);
@@ -281,6 +287,16 @@ impl Node {
     }
 
     fn on_atomic_write_reply(&mut self, from: NodeId, results: Vec<(OpId, WriteResult)>) {
+        if let Some(&(op, _)) = results.first()
+            && self.replica.on_region_reply(
+                from,
+                op,
+                results.iter().map(|it| &it.1),
+                &mut self.state,
+            )
+        {
+            return;
+        }
         for (op, result) in results {
             self.on_write_reply(from, op, result);
         }
@@ -369,19 +385,6 @@ impl Node {
             }
             None => self.replica.on_write(asker, at, object, state),
         }
-    }
-
-    /// Handles a write from another data centre: passes it on to the local owners and stores it.
-    fn on_relay(&mut self, op: OpId, mut write: RelayedWrite) {
-        let pass_to = std::mem::take(&mut write.pass_to);
-        for owner in pass_to {
-            if self.state.can_ask(owner) {
-                let write = Box::new(write.clone());
-                self.state.send_plain(owner, Message::Relay { op, write });
-            }
-        }
-        let asker = self.state.asker(write.asker, op, write.budget_ms);
-        self.on_write(asker, (write.namespace, &write.key), write.object);
     }
 
     /// `want` also says whether the read is a use of the key.

@@ -14,6 +14,7 @@
 //! | `groups` | dispatching the messages of consistent groups |
 //! | `fences` | dispatching the messages and tasks of fenced steps |
 //! | `limits` | dispatching the work of metering and eviction |
+//! | `lag` | reporting the writes that other data centres lack |
 //! | `leases` | dispatching the messages of read leases |
 //! | `local_reads` | answering reads from the cache, without a message |
 //! | `batched_reads` | taking the copies for a batch of reads or a snapshot read from the cache |
@@ -40,6 +41,7 @@ mod fences;
 mod gossip;
 mod groups;
 mod inputs;
+mod lag;
 mod leases;
 mod limits;
 mod local_reads;
@@ -70,6 +72,7 @@ use moim_protocol::message::Message;
 use moim_protocol::pubsub::Subscriptions;
 use moim_replication::anti_entropy::AntiEntropy;
 use moim_replication::eviction::Eviction;
+use moim_replication::lag::Lag;
 use moim_replication::leases::Leases;
 use moim_replication::metering::Metering;
 use moim_replication::replica::Replica;
@@ -99,6 +102,7 @@ pub struct Node {
     fence: Fence,
     anti_entropy: AntiEntropy,
     stability: Stability,
+    lag: Lag,
     metering: Metering,
     eviction: Eviction,
     ring_change: RingChange,
@@ -151,6 +155,7 @@ impl Node {
             fence: Fence::default(),
             anti_entropy: AntiEntropy::default(),
             stability: Stability::default(),
+            lag: Lag::default(),
             metering: Metering::default(),
             eviction: Eviction::default(),
             ring_change: RingChange::new(votes),
@@ -256,6 +261,7 @@ impl Node {
         self.coordinator.delivery_mut().hand_over_keys(&mut self.state);
         self.announce_drain();
         self.continue_changes();
+        self.replica.advance_region_queues(&mut self.state);
         self.replica.drop_leftovers(&mut self.state);
         self.state.keep_refill();
         self.state.keep_bookmarks();

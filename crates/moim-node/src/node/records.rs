@@ -11,7 +11,7 @@ use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Effect, ReplicaError};
 use moim_protocol::membership::{Change, ClusterRecord};
 use moim_protocol::message::fence::{FenceMessage, Pass};
-use moim_protocol::message::{Message, OverviewMessage, Vote};
+use moim_protocol::message::{AtomicWrite, Message, OverviewMessage, Vote};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::status::changes::holds_keys;
 use moim_protocol::{keyspace, wire};
@@ -105,6 +105,7 @@ impl Node {
             "the feature level never goes down"
         );
         debug_assert!(record.level <= self.stored_level(), "the directory was not marked");
+        self.lag.follow_record(&self.state);
         let ring_before = self.state.placement.ring().map(Ring::version);
         let cause = self.refill_cause(&record);
         let previous = self.state.placement.record().cloned();
@@ -146,6 +147,7 @@ impl Node {
         }
         self.ring_change.record_changed(before, state);
         self.ring_change.confirm_again(state);
+        self.lag.follow_record(state);
         self.anti_entropy.ring_changed(state);
         self.replica.ring_changed(before, dropped, state);
         self.coordinator.delivery_mut().ring_changed(before, state);
@@ -243,7 +245,10 @@ impl Node {
         let Some(ring) = placement.ring() else { return true };
         let is_right = |partition| placement.is_known_at(version, partition);
         let is_key_right =
-            |namespace, key| placement.partition_of(namespace, key).is_none_or(is_right);
+            |namespace, key: &[u8]| placement.partition_of(namespace, key).is_none_or(is_right);
+        let is_step_right = |step: &AtomicWrite| {
+            step.writes.first().is_none_or(|write| is_key_right(step.namespace, &write.key))
+        };
         match message {
             Message::Write { namespace, key, .. }
             | Message::Read { namespace, key, .. }
@@ -253,9 +258,8 @@ impl Node {
             Message::Fence(it) if let FenceMessage::Passing(Pass::Repair, request) = &**it => {
                 self.is_asked_rightly(request, version)
             }
-            Message::AtomicWrite(atomic) => {
-                atomic.writes.first().is_none_or(|write| is_key_right(atomic.namespace, &write.key))
-            }
+            Message::AtomicWrite(step) => is_step_right(step),
+            Message::RelayStep(relayed) => is_step_right(&relayed.step),
             Message::Overview(OverviewMessage::Keys { partition, .. }) => is_right(*partition),
             Message::Overview(OverviewMessage::Objects { question, .. }) => {
                 let asked = question.first..=question.last;
@@ -316,10 +320,7 @@ impl Node {
         self.recovery.ask_again(&mut self.state);
         self.advance_restore();
         self.fence.ask_for_earlier_votes(&mut self.state);
-        // No acknowledgement depends on a write retry, so a leaving node does not wait until a full
-        // owner accepts one.
-        let blocked: u64 = self.state.full_peers().map(|peer| self.replica.owed_to(peer).0).sum();
-        let owed = self.replica.owed() - blocked;
+        let owed = self.replica.owed(&self.state);
         self.check_switches();
         self.state.votes_moving =
             self.fence.votes_before_move(&self.state) + self.state.parts_before_move();
@@ -355,6 +356,7 @@ fn depends_on_owners(message: &Message) -> bool {
             | Message::WriteBack { .. }
             | Message::AtomicWrite(_)
             | Message::Relay { .. }
+            | Message::RelayStep(_)
             | Message::Read { .. }
             | Message::Hint { .. }
             | Message::Forward { .. }

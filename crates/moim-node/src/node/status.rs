@@ -124,7 +124,7 @@ impl Node {
 
     /// The oldest `limit` write retries, oldest first.
     pub fn write_retries(&self, limit: usize) -> Vec<WriteRetryView> {
-        self.replica.write_retries(limit)
+        self.replica.write_retries(limit, &self.state)
     }
 
     /// The state of the rate limiter for background work.
@@ -144,7 +144,7 @@ impl Node {
 
     /// How far this node is behind each other data centre.
     pub fn replication_lags(&self) -> Vec<ReplicationLag> {
-        Vec::new()
+        self.lag.views(&self.state)
     }
 
     /// The running exchanges, and the repairs on demand that are running or finished recently.

@@ -20,6 +20,7 @@ impl Trace {
             | Message::Pong
             | Message::Gossip(_)
             | Message::Limits(_)
+            | Message::Lag(_)
             | Message::Clock(_) => true,
             Message::Fence(message) => {
                 matches!(**message, FenceMessage::Pulse(..) | FenceMessage::Late(_))

@@ -10,6 +10,7 @@ pub mod fence;
 pub mod gossip;
 mod membership;
 mod overview;
+pub mod regions;
 pub mod wide;
 
 use bytes::Bytes;
@@ -115,6 +116,10 @@ pub enum Message {
         /// The write and its further recipients.
         write: Box<RelayedWrite>,
     },
+    /// The same for the writes of a step. Each owner sends a [`Message::AtomicWriteReply`].
+    RelayStep(Box<regions::RelayedStep>),
+    /// A message about the replication lag.
+    Lag(Box<regions::LagMessage>),
     /// Asks a fallback to store an object for an unreachable `owner`, and to hand it off when the
     /// owners are back. The reply is a [`Message::WriteReply`].
     Hint {
@@ -309,6 +314,7 @@ impl Message {
             Self::AtomicWrite(atomic) => Some(&mut atomic.budget_ms),
             Self::WriteBack { write, .. } => Some(&mut write.budget_ms),
             Self::Relay { write, .. } => Some(&mut write.budget_ms),
+            Self::RelayStep(relayed) => Some(&mut relayed.step.budget_ms),
             Self::Fence(message) => match &mut **message {
                 FenceMessage::Group(_, _, GroupMessage::Accept(it)) => it.budget_ms.as_mut(),
                 FenceMessage::Passing(_, request) => request.write_budget_ms_mut(),
@@ -324,6 +330,7 @@ impl Message {
             Self::Ping
             | Self::Pong
             | Self::Clock(_)
+            | Self::Lag(_)
             | Self::Gossip(_)
             | Self::Membership(
                 MembershipMessage::Founding { .. }

@@ -1,4 +1,4 @@
-//! Sample messages of pub/sub, client-side caching, size limits, leases, snapshot reads, catch-ups, wide steps and clocks.
+//! Sample messages of pub/sub, client-side caching, size limits, leases, snapshot reads, catch-ups, wide steps, clocks and regions.
 //! Each of them becomes invalid if it is cut short.
 
 use moim_core::clock::Hlc;
@@ -16,9 +16,11 @@ use crate::lease::{Ask, Grant, LeaseMessage};
 use crate::limits::{EvictedPage, EvictionTime, LimitMessage, Traffic, UsageReport};
 use crate::message::clock::{ClockMessage, ClockQuestion, ClockReport, Trust};
 use crate::message::fence::{ClockReading, FenceMessage};
+use crate::message::regions::{LagMessage, ReceiverReport, RelayedStep, SenderReport};
 use crate::message::wide::{Delegation, WideMessage};
 use crate::message::{
-    CatchUpMessage, ChunkRequest, ElementChunk, LoadRequest, Message, OpId, WriteResult,
+    AtomicWrite, CatchUpMessage, ChunkRequest, ElementChunk, KeyWrite, LoadRequest, Message, OpId,
+    WriteResult,
 };
 use crate::pubsub::{
     Batch, ChannelMessage, Item, Kind, MessageTicket, Publication, Selection, Survey, Topic,
@@ -40,7 +42,45 @@ pub(super) fn messages() -> Vec<Message> {
     let report = ClockReport { machine_ms: 1 << 41, node_ms: 1 << 40, trust: Trust::Corrected };
     all.push(Message::Clock(ClockMessage::Question(question)));
     all.push(Message::Clock(ClockMessage::Answer(question, report)));
+    all.extend(regions());
     all
+}
+
+fn regions() -> Vec<Message> {
+    let asked = ClockReading { run: 7, mono_ms: 9 };
+    let sent = SenderReport {
+        record: 3,
+        gap_age_ms: None,
+        delivered_age_ms: Some(5),
+        has_hints: true,
+        has_backlog: false,
+    };
+    let received = ReceiverReport {
+        region: "a".into(),
+        record: 3,
+        lag_ms: Some(4),
+        compared_age_ms: None,
+        idle_age_ms: Some(6),
+        has_backlog: true,
+    };
+    let writes = vec![KeyWrite { op: OpId(9), key: "k".into(), object: "o".into() }];
+    let step = AtomicWrite {
+        namespace: NamespaceId(3),
+        fallback_for: None,
+        uses_margin: true,
+        writes,
+        budget_ms: 5,
+    };
+    vec![
+        Message::Lag(Box::new(LagMessage::Question { asked, wants_comparisons: true })),
+        Message::Lag(Box::new(LagMessage::Sent(asked, sent))),
+        Message::Lag(Box::new(LagMessage::Received(asked, vec![received]))),
+        Message::RelayStep(Box::new(RelayedStep {
+            asker: NodeId(1),
+            pass_to: vec![NodeId(2)],
+            step,
+        })),
+    ]
 }
 
 fn channels() -> Vec<ChannelMessage> {

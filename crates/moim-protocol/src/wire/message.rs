@@ -77,6 +77,8 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         Message::Ping => out.put_u8(kind::PING),
         Message::Pong => out.put_u8(kind::PONG),
         Message::Clock(message) => put_with_kind(out, kind::CLOCK, message),
+        Message::RelayStep(step) => put_with_kind(out, kind::RELAY_STEP, step),
+        Message::Lag(message) => put_with_kind(out, kind::LAG, message),
         Message::DiskFull(is_full) => out.put_slice(&[kind::DISK_FULL, u8::from(*is_full)]),
         Message::Complete { until } => put_with_kind(out, kind::COMPLETE, until),
         Message::Gossip(entries) => {

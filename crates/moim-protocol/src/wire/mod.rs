@@ -48,6 +48,7 @@ mod objects;
 mod outcome;
 mod overview;
 mod recovery;
+mod regions;
 mod relay;
 pub mod report;
 mod request;
@@ -165,6 +166,8 @@ mod kind {
     pub(super) const FENCE: u8 = 0xa5;
     pub(super) const RECOVERY: u8 = 0xb0;
     pub(super) const CLOCK: u8 = 0xb7;
+    pub(super) const RELAY_STEP: u8 = 0xb8;
+    pub(super) const LAG: u8 = 0xb9;
     pub(super) const DISK_FULL: u8 = 0xc0;
     pub(super) const CHANNELS: u8 = 0xd0;
     pub(super) const TRACKING: u8 = 0xd4;
@@ -321,6 +324,8 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::PING => Ok(Message::Ping),
         kind::PONG => Ok(Message::Pong),
         kind::CLOCK => Ok(Message::Clock(Field::take(&mut reader, "clock")?)),
+        kind::RELAY_STEP => Ok(Message::RelayStep(Field::take(&mut reader, "relayed step")?)),
+        kind::LAG => Ok(Message::Lag(Field::take(&mut reader, "lag message")?)),
         kind::DISK_FULL => Ok(Message::DiskFull(reader.u8("is full")? == 1)),
         kind::GOSSIP => Ok(Message::Gossip(gossip::Entries::take(&mut reader, "gossip")?)),
         kind::COMPLETE => Ok(Message::Complete { until: Hlc::from_u64(reader.u64("time")?) }),

@@ -139,6 +139,9 @@ impl AntiEntropy {
         }
         state.completeness.comparisons.pass(state.store.trees().passed_ms().min(passed_ms));
         Self::skip_blocked_comparisons(state);
+        self.exchanges.running.retain(|&peer, exchange| {
+            exchange.reason != ExchangeReason::Schedule || !yields_to_queues(peer, state)
+        });
         // A node that is being filled will hold about as much as its sources.
         let sources = self.exchanges.running.values().map(|exchange| exchange.peer_bytes);
         state.rate_limiter.set_data_bytes(sources.fold(state.heat.usage.live_bytes, u64::max));
@@ -219,11 +222,8 @@ impl AntiEntropy {
             }
             // Refill first. A periodic exchange would only find that the data is missing.
             let is_due = partner.due_mono_ms <= state.now.mono_ms && state.completeness.has_all();
-            (is_due && Self::asks_on_schedule(peer, state)).then_some((
-                partner.due_mono_ms,
-                peer,
-                None,
-            ))
+            (is_due && Self::asks_on_schedule(peer, state) && !yields_to_queues(peer, state))
+                .then_some((partner.due_mono_ms, peer, None))
         };
         let waiting = self.exchanges.partners.iter().filter_map(waits);
         let has_place = |peer| self.exchanges.beside(peer, state).count() < EXCHANGES_MAX;
@@ -446,6 +446,12 @@ impl Partner {
 pub(super) fn is_remote(peer: NodeId, state: &NodeState) -> bool {
     let info = state.record().and_then(|record| record.member(peer));
     info.is_some_and(|info| info.member.dc != state.info.member.dc)
+}
+
+/// Whether periodic repair must leave the link to a peer alone, because it would send the queued
+/// writes a second time. A ring change cannot wait for that.
+fn yields_to_queues(peer: NodeId, state: &NodeState) -> bool {
+    state.is_link_congested(peer) && state.record().is_some_and(|record| record.next.is_none())
 }
 
 /// Whether the simulator has switched on the deliberate bug that keeps expired values in the trees.

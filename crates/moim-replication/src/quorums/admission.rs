@@ -150,7 +150,7 @@ impl Quorums {
     }
 
     /// The smallest number of replicas that a read of this key may ask.
-    pub(super) fn least_read(admitted: &AdmittedRequest) -> u8 {
+    fn least_read(admitted: &AdmittedRequest) -> u8 {
         let copies = admitted.sets.in_force;
         admitted.usual.0.resolve(copies).min(admitted.r.resolve(copies))
     }

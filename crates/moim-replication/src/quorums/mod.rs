@@ -24,7 +24,7 @@
 //! | `unsettled` | replies about keys whose steps cannot be settled |
 //! | `ring_retries` | repeating operations that a ring change has held up |
 //! | `full_disks` | keeping keys readable while owners have full disks |
-//! | `relay` | sending a write to another data centre only once |
+//! | `remote_owners` | leaving the owners in other data centres to their queues |
 //! | `read` | quorum reads, write-back and read repair |
 //! | `batched_reads` | the short path of reads whose two copies are cached and equal |
 //! | `holders` | the replies to a read, and the choice of its next step |
@@ -64,7 +64,7 @@ mod owner_loads;
 mod owners_first;
 mod read;
 mod regional;
-mod relay;
+mod remote_owners;
 mod restamp;
 mod ring_retries;
 mod sharing;
@@ -150,6 +150,11 @@ impl Quorums {
     /// The start time of the oldest request that may still send objects.
     pub fn oldest(&self) -> Option<Hlc> {
         self.operations.oldest().into_iter().chain(self.batched.oldest()).min()
+    }
+
+    /// The start time of the oldest write that some owner has not answered.
+    pub fn oldest_write(&self) -> Option<Hlc> {
+        self.operations.oldest_write()
     }
 
     /// The number of requests in progress.

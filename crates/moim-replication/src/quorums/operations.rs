@@ -127,6 +127,10 @@ impl Operations {
         self.by_id.values().filter_map(Operation::begun).min()
     }
 
+    pub(crate) fn oldest_write(&self) -> Option<Hlc> {
+        self.by_id.values().filter(|it| it.written().is_some()).filter_map(Operation::begun).min()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.by_id.len()
     }

@@ -32,6 +32,7 @@ use moim_protocol::rule::Safeguard;
 use moim_protocol::stored::StoredObject;
 use moim_state::node_state::{NodeState, Timer};
 
+use super::remote_owners::fewest_readers;
 use super::votes::Vote;
 use super::write::{WriteOp, votes_of};
 use super::{Job, Operation, Origin, Quorums, StepEvent};
@@ -119,11 +120,11 @@ impl Quorums {
     }
 
     /// Whether it depends on pending owners if a superseded update may have been read. Those owners
-    /// are worth waiting for, even in another data centre. An update that no one has read is
+    /// are worth waiting for. An update that no one has read is
     /// decided again, whereas any other ends with an unknown outcome.
     pub(super) fn is_in_doubt(&self, id: OpId) -> bool {
         let Some(Operation::Write(op)) = self.operations.get(id) else { return false };
-        let least = Self::least_read(&op.admitted);
+        let least = fewest_readers(&op.admitted);
         matches!(op.origin, Some(Origin::Step(key_id)) if key_id.runs_again)
             && op.votes.got() < least
             && op.votes.may_hold() >= least
@@ -145,7 +146,7 @@ impl Quorums {
                 return self.read_again(origin, *op, state);
             }
             Some(Origin::Step(key_id)) if key_id.runs_again => {
-                let may_be_read = op.votes.may_hold() >= Self::least_read(&op.admitted);
+                let may_be_read = op.votes.may_hold() >= fewest_readers(&op.admitted);
                 return self.note_step(key_id, StepEvent::Outranked { may_be_read });
             }
             origin => op.origin = origin,

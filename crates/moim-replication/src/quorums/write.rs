@@ -13,7 +13,7 @@ use moim_core::clock::{Actor, Dot, Epoch, Hlc};
 use moim_core::object::{Content, Context, Draft, Object, Version};
 use moim_core::quorum::Verdict;
 use moim_protocol::api::{BatchId, Expiry, Failure, Intent, Outcome, Queue, ReplicaError};
-use moim_protocol::message::{Message, OpId, RelayedWrite, WriteBack, WriteResult};
+use moim_protocol::message::{Message, OpId, WriteBack, WriteResult};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::{Conflict, Namespace};
 use moim_protocol::rule::Safeguard;
@@ -27,6 +27,7 @@ use smallvec::SmallVec;
 use super::failed_writes::OwnCopy;
 use super::owners_first::Repeats;
 use super::read::repeat_mono_ms;
+use super::remote_owners::uncounted_owners;
 use super::votes::{Quota, Vote, VoteSummary, Votes};
 use super::{Job, Operation, Origin, Quorums};
 
@@ -56,6 +57,8 @@ pub(crate) struct WriteOp {
     pub(super) reread: Option<Box<AdmittedRequest>>,
     pub(super) own_copy: OwnCopy,
     pub(super) repeats: Repeats,
+    /// A bit for each owner that was left out, until its queue has the write (`remote_owners`).
+    pub(super) unqueued: u32,
 }
 
 /// The outcome of a write, ready to be delivered to its origin.
@@ -87,6 +90,7 @@ impl WriteOp {
             reread: None,
             own_copy: OwnCopy::AtOnce,
             repeats: Repeats::default(),
+            unqueued: 0,
         }
     }
 
@@ -370,19 +374,23 @@ impl Quorums {
         let parts = (op.admitted.target.shared_key(), op.stored.encoded.clone());
         let parts = std::iter::repeat_n(parts, owners.len());
         let budget_ms = state.budget_ms(op.admitted.deadline_mono_ms);
-        let relays = Self::relays(&op.admitted, state);
+        let remote = uncounted_owners(&op.admitted);
+        op.unqueued = remote;
+        if remote != 0 {
+            op.votes.leave_to_queues(remote);
+        }
         let (atomic, uses_margin) = (op.admitted.atomic, op.uses_margin);
         let pass = op.admitted.pass.clone();
         // Such a write fails without waiting for any vote.
         let asks_too_much = op.votes.ask_too_much();
         let id = self.register_round(op, state);
-        for (&owner, (key, object)) in owners.iter().zip(parts) {
+        for (at, (&owner, (key, object))) in owners.iter().zip(parts).enumerate() {
             match local_batch {
                 Some(_) if owner == own && !state.completeness.serves(partition, namespace) => {
                     Self::vote(id, WriteResult::Refused(ReplicaError::NotReady), NOTHING, state);
                 }
                 Some(batch) if owner == own => Self::vote(id, WriteResult::Stored, batch, state),
-                _ if relays.iter().any(|(_, others)| others.contains(&owner)) => {}
+                _ if remote >> at & 1 == 1 => {}
                 _ if state.can_ask(owner) => {
                     if let Some(atomic) = atomic {
                         if let Some(Operation::Write(op)) = self.operations.get(id) {
@@ -390,18 +398,11 @@ impl Quorums {
                         }
                         continue;
                     }
-                    let message = match relays.iter().find(|(relay, _)| *relay == owner) {
-                        Some((_, others)) => {
-                            let (asker, pass_to) = (own, others.clone());
-                            let write =
-                                RelayedWrite { asker, pass_to, namespace, key, object, budget_ms };
-                            Message::Relay { op: id, write: Box::new(write) }
-                        }
-                        None if uses_margin => {
-                            let write = WriteBack { namespace, key, object, budget_ms };
-                            Message::WriteBack { op: id, write: Box::new(write) }
-                        }
-                        None => Message::Write { op: id, namespace, key, object, budget_ms },
+                    let message = if uses_margin {
+                        let write = WriteBack { namespace, key, object, budget_ms };
+                        Message::WriteBack { op: id, write: Box::new(write) }
+                    } else {
+                        Message::Write { op: id, namespace, key, object, budget_ms }
                     };
                     if is_own_last && owner == own {
                         self.hold_own_copy(id, message);
@@ -550,6 +551,8 @@ impl Quorums {
         if verdict == Verdict::Reached && answer.is_some() {
             state.stats.sloppy_writes += u64::from(op.votes.is_sloppy());
             self.spare_copies.note_acknowledged(op, state);
+            op.queue_for_regions(state);
+            op.unqueued = 0;
         }
         // Remove the operation first, because delivering the answer may start other operations.
         let ended = if complete { self.operations.remove(id) } else { None };
@@ -595,7 +598,8 @@ impl Quorums {
         if op.admitted.atomic.is_some() && op.votes.got() == 0 {
             return;
         }
-        for owner in op.votes.lacking() {
+        op.queue_for_regions(state);
+        for owner in op.votes.lacking(|owner| state.remote_region_of(owner).is_some()) {
             if !state.placement.owners_to_have(&op.admitted.target).contains(&owner) {
                 continue;
             }

@@ -30,6 +30,7 @@
 //! | `removal` | handing over the data of a node that was removed while it was away |
 //! | `handoff` | hints and write retries for owners that missed writes |
 //! | `passing_on` | passing repairs from another region to the local owners |
+//! | `region_queues` | the writes for the owners in other data centres |
 
 mod atomic_write;
 mod candidates;
@@ -51,6 +52,7 @@ mod orphans;
 mod passing_on;
 mod recent;
 mod refusal;
+mod region_queues;
 mod removal;
 mod shrink;
 mod sibling;
@@ -84,6 +86,7 @@ use loads::Loads;
 use objects::ObjectListing;
 use orphans::LastWrites;
 use recent::RecentVersions;
+use region_queues::RegionQueues;
 use removal::Removal;
 
 /// The state of this node's replica, including its hints and write retries.
@@ -99,6 +102,7 @@ pub struct Replica {
     last_writes: LastWrites,
     hints: Ledger,
     write_retries: WriteRetries,
+    region_queues: RegionQueues,
     leftovers: Leftovers,
     /// The hand-over, if this node was removed while it may have held the only copy of some data.
     removal: Option<Box<Removal>>,
@@ -124,6 +128,7 @@ impl Replica {
             last_writes: LastWrites::default(),
             hints: Ledger::new(),
             write_retries: WriteRetries::default(),
+            region_queues: RegionQueues::default(),
             leftovers: Leftovers::stored(none_left),
             removal: None,
             sent: SlabMap::new(),
@@ -135,7 +140,12 @@ impl Replica {
     /// The earliest start time of anything that this replica may still send: write retries, hints,
     /// and incoming objects that are waiting for a disk read.
     pub fn oldest(&self) -> Option<Hlc> {
-        let sources = [self.write_retries.oldest(), self.hints.oldest(), self.oldest_load()];
+        let sources = [
+            self.write_retries.oldest(),
+            self.region_queues.oldest(),
+            self.hints.oldest(),
+            self.oldest_load(),
+        ];
         sources.into_iter().flatten().min()
     }
 

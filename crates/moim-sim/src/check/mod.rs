@@ -125,6 +125,8 @@ pub enum Property {
     ClocksAreSmall,
     /// Members do not consider a running member down while several of them receive its heartbeats.
     TheHeardAreNotDown,
+    /// A region has each acknowledged write that is older than the lag that it reports.
+    LagIsNotTooLow,
     /// Without crashes, an acknowledged write reaches every owner without a read.
     CopiesArrive,
     /// After healing, hints are delivered within a bounded time.
@@ -194,6 +196,7 @@ impl Property {
             Self::CopiesConverge => "copies converge",
             Self::TreesAgree => "trees agree",
             Self::ClocksAreSmall => "clocks are small",
+            Self::LagIsNotTooLow => "the replication lag is never too low",
             Self::TheHeardAreNotDown => "members with heartbeats are not declared down",
             Self::CopiesArrive => "copies arrive everywhere",
             Self::HintsAreHandedOver => "hints are handed over",

@@ -204,6 +204,7 @@ impl World {
         let expected = self.entry(request.0).is_none_or(|entry| entry.coordinator == node);
         assert!(expected, "n{node} answered a request that it did not receive");
         self.check_held(request.0, &outcome);
+        self.watch_lag_of(node, request.0, &outcome);
         if matches!(&outcome, Outcome::Failed(failure) if failure.is_for_want_of_room()) {
             self.count("writes refused for want of room");
         }

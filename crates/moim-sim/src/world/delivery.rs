@@ -69,6 +69,7 @@ impl World {
         }
         self.watch_fallbacks(node);
         self.watch_time(node);
+        self.check_lag(node);
         if let (LongTurn::Next(lasts_us), true) = (self.servers[node].long_turn, has_inputs) {
             self.count_fault("long turns");
             (self.servers[node].long_turn, self.stirred_us) = (LongTurn::Running, self.now_us);

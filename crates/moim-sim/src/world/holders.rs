@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::clock::Hlc;
 use moim_core::object::{Context, Object};
 use moim_core::ring::{Copies, Ring};
 use moim_protocol::{Outcome, keyspace};
@@ -15,8 +16,28 @@ use super::World;
 use super::clients::namespace;
 use super::server::Server;
 use crate::check::cart;
+use crate::history::Key;
 
 impl World {
+    /// Whether a copy includes an acknowledged write, or a version that replaces it.
+    pub(super) fn has_write(
+        &self,
+        copy: &Object,
+        key: &Key,
+        context: &Context,
+        version: Hlc,
+    ) -> bool {
+        match (context, copy.context()) {
+            (Context::Siblings(written), Context::Siblings(held)) => {
+                let earlier = self.history.iter().filter(|operation| operation.key == *key);
+                let is_old = cart::are_old(earlier, self.now_us);
+                let pairs_max = self.common.options.clock_pairs_max;
+                held.descends(&cart::without_pruned(written, &held, pairs_max, &is_old))
+            }
+            _ => copy.base().is_some_and(|base| base.written >= version),
+        }
+    }
+
     /// Checks that W owners have synced a write, or a version that replaces it, before the client
     /// gets the acknowledgement. Old clock pairs are ignored, because owners prune them at
     /// different times. A fallback counts if it has also synced its hint.
@@ -27,9 +48,6 @@ impl World {
         if self.disk_lost_us.is_some_and(|lost_us| lost_us >= entry.start.at_us) {
             return;
         }
-        let of_key = &entry.key;
-        let earlier = self.history.iter().filter(|operation| operation.key == *of_key);
-        let pairs_max = self.common.options.clock_pairs_max;
         let (namespace, key) = (namespace(&entry.key), Bytes::from(entry.key.name.clone()));
         let Some(latest) = self.latest_record() else { return };
         let partition = latest.partition_of(namespace, &key);
@@ -41,13 +59,7 @@ impl World {
         let holds = |node: &NodeId| {
             let held = synced(node, Family::Data);
             let object = held.and_then(|held| Object::decode(held).ok());
-            object.is_some_and(|object| match (context, object.context()) {
-                (Context::Siblings(written), Context::Siblings(held)) => {
-                    let is_old = cart::are_old(earlier.clone(), self.now_us);
-                    held.descends(&cart::without_pruned(written, &held, pairs_max, &is_old))
-                }
-                _ => object.base().is_some_and(|base| base.written >= *version),
-            })
+            object.is_some_and(|object| self.has_write(&object, &entry.key, context, *version))
         };
         let mut nodes = self.servers.iter().filter_map(|server| server.node.as_ref());
         let policy = nodes

@@ -37,6 +37,7 @@
 //! | `backup` | reading backups during faults |
 //! | `availability` | checking whether a failed request should have succeeded |
 //! | `holders` | checking that acknowledged writes are on enough disks |
+//! | `lag` | checking that the replication lag is never too low |
 //! | `bundles` | looking up keys that were written together |
 //! | `rows` | checking how large collections are stored |
 //! | `fallbacks` | finding the requests that fallbacks took part in |
@@ -64,6 +65,7 @@ mod faults;
 mod fenced;
 mod holders;
 mod kinds;
+mod lag;
 mod leases;
 mod lifetimes;
 mod logged;
@@ -192,6 +194,7 @@ pub(crate) struct World {
     servers: Vec<Server>,
     common: Common,
     watch: Watch,
+    lag: lag::LagCheck,
     network: Network,
     /// When each machine is first due to start and to dial the others.
     first_start_us: Vec<u64>,
@@ -329,6 +332,7 @@ impl World {
                 lowest,
             },
             watch: Watch::default(),
+            lag: lag::LagCheck::default(),
             network: Network::new(random.fork("network"), manners, wan),
             first_start_us: Vec::new(),
             banned_until_us: std::collections::BTreeMap::new(),

@@ -76,9 +76,14 @@ impl Comparisons {
     /// only once the slices that it skipped have passed. Until then, one node may hold a value in them that the other
     /// has deleted.
     pub fn equal_since(&self, peer: NodeId, partition: Partition) -> Option<Hlc> {
+        self.equal_at(peer, partition, self.passed_ms)
+    }
+
+    /// The same if the slices up to `passed_ms` no longer matter.
+    pub fn equal_at(&self, peer: NodeId, partition: Partition, passed_ms: u64) -> Option<Hlc> {
         let peers = self.by_partition.get(usize::from(partition.get()))?;
         let (_, kept) = peers.iter().find(|&&(of, _)| of == peer)?;
-        let counting = kept.iter().filter(|equal| equal.horizon_ms <= self.passed_ms);
+        let counting = kept.iter().filter(|equal| equal.horizon_ms <= passed_ms);
         counting.map(|equal| equal.since).max()
     }
 }

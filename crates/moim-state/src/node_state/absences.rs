@@ -35,6 +35,11 @@ impl NodeState {
         self.absences.contains_key(&node)
     }
 
+    /// The monotonic time since which a member has been absent.
+    pub fn absent_mono_ms(&self, node: NodeId) -> Option<u64> {
+        self.absences.get(&node).map(|absence| absence.since_mono_ms)
+    }
+
     /// Returns a time after which no write has gone to an absent member, if there is such a member.
     pub fn absent_since(&self) -> Option<Hlc> {
         self.absences.values().map(|absence| absence.since).max()

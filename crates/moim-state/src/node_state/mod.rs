@@ -31,6 +31,7 @@
 //! | `fetches` | the large collections that this node is fetching |
 //! | `clock_reports` | the peers' monotonic clocks, and the members that they cannot reach |
 //! | `absences` | since when no peer has reached a member |
+//! | `regions` | the data centres of peers, and the links that have a backlog |
 //! | `scans` | pages of summaries, and the rate of background scans |
 //! | `task` | requests from one part to another |
 //! | `timer` | timers and deadlines |
@@ -57,6 +58,7 @@ mod patience;
 mod peer_clocks;
 mod prefetch;
 mod read_latches;
+mod regions;
 mod request_deadline;
 pub mod ring_waits;
 mod scans;
@@ -86,7 +88,7 @@ pub use limits::Victim;
 use peer_clocks::PeerClocks;
 pub use read_latches::expires_between;
 pub use request_deadline::Deadline;
-pub use task::{CreatedSibling, NewSibling, Task};
+pub use task::{CreatedSibling, NewSibling, RemoteWrite, Task};
 pub use timer::Timer;
 
 use moim_protocol::api::{
@@ -149,6 +151,7 @@ pub struct NodeState {
     pub peers: Peers,
     clock_reports: ClockReports,
     absences: absences::Absences,
+    pub regions: regions::Regions,
     small_writes: paging::SmallWrites,
     pub late: late::LatePeers,
     slow_disk: slow_disk::SlowDisk,
@@ -298,6 +301,7 @@ impl NodeState {
             peers: Peers::default(),
             clock_reports: ClockReports::default(),
             absences: absences::Absences::default(),
+            regions: regions::Regions::default(),
             small_writes: paging::SmallWrites::default(),
             fetches: fetches::Fetches::default(),
             late: late::LatePeers::default(),

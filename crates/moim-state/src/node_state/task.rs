@@ -10,7 +10,7 @@ use moim_protocol::message::OpId;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 
-use crate::admitted::{AdmittedRequest, NewVersion};
+use crate::admitted::{AdmittedRequest, AtomicWriteId, NewVersion};
 
 /// A request from one part of the node to another.
 #[derive(Debug)]
@@ -25,6 +25,8 @@ pub enum Task {
     /// Asks the replica to retry a write that an owner missed. The time is the start of the
     /// request.
     RetryWrite(NodeId, Box<(Target, StoredObject, Hlc)>),
+    /// Asks the replica to queue a write for the data centre of this owner.
+    SendToRegion(NodeId, Box<RemoteWrite>),
     /// Asks the replica for the elements of a stub that a read has got from this holder. The time is the read's deadline.
     Fetch(OpId, NodeId, Box<(Target, Collection, u64)>),
     /// Gives the coordinator those elements.
@@ -64,4 +66,17 @@ pub struct CreatedSibling {
     /// The context that the client gets back, with which it can replace exactly this version.
     pub context: Context,
     pub batch: BatchId,
+}
+
+/// A write for the owners in another data centre.
+#[derive(Debug)]
+pub struct RemoteWrite {
+    pub target: Target,
+    pub stored: StoredObject,
+    /// The start of the request.
+    pub begun: Hlc,
+    /// The step whose writes the owners store together.
+    pub atomic: Option<AtomicWriteId>,
+    /// Whether the owners may store the write in the margin of a full disk.
+    pub uses_margin: bool,
 }

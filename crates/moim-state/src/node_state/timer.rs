@@ -66,6 +66,8 @@ pub enum Timer {
     Sweep,
     /// Continue any pending ring change.
     RingChange,
+    /// Resume the queues for other data centres, which had used up their turn's budget.
+    RegionQueues,
     /// Resend the write retries for an owner.
     WriteRetry(NodeId),
     /// Start the anti-entropy exchanges that are due.

@@ -357,6 +357,12 @@ impl Placement {
         found.map_or_else(Owners::new, |(owners, _)| Owners::from_slice(owners))
     }
 
+    /// The current and next owners of a tree, in the order of the ring.
+    pub fn owner_sets_of(&self, place: Place) -> Option<(&[NodeId], OwnerSets)> {
+        let (owners, sets) = self.table_of(place)?.of(place.partition)?;
+        Some((owners, *sets))
+    }
+
     /// The owners that must receive a key: all except those that are permanently gone.
     pub fn owners_to_have(&self, target: &Target) -> Owners {
         let mut owners = self.owners_of(target);

@@ -173,14 +173,14 @@ fn the_number_of_reads_sharing_a_quorum_read_is_limited() {
 }
 
 #[test]
-fn a_write_is_relayed_to_a_data_centre_outside_its_level() {
+fn a_write_leaves_a_data_centre_outside_its_level_to_the_queue() {
     let numbered = Namespace {
         n: "near:3,far:3".parse().expect("copies"),
         w: Level::LocalQuorum,
         ..Namespace::new("0")
     };
     let namespaces = Namespaces::new(&numbered, Vec::new()).expect("the numbered ones");
-    for (w, sent) in [(None, 2 + 1), (Some(Level::Quorum), 5), (Some(Level::EachQuorum), 5)] {
+    for (w, sent) in [(None, 2), (Some(Level::Quorum), 5), (Some(Level::EachQuorum), 5)] {
         let (mut coordinator, mut state) = (Coordinator::new(1), turn_of(6, namespaces.clone()));
         coordinator.delivery_mut().on_request(RequestId(9), Request { w, ..put("k") }, &mut state);
         state.end_batch();

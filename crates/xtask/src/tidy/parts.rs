@@ -9,9 +9,10 @@ use super::code::{identifier, without_comment};
 use super::tree::Tree;
 
 /// The parts of a node: the crate, the module, and the struct with its state.
-const PARTS: [(&str, &str, &str); 17] = [
+const PARTS: [(&str, &str, &str); 18] = [
     ("replication", "anti_entropy", "AntiEntropy"),
     ("replication", "eviction", "Eviction"),
+    ("replication", "lag", "Lag"),
     ("replication", "leases", "Leases"),
     ("replication", "metering", "Metering"),
     ("replication", "quorums", "Quorums"),

@@ -20,6 +20,8 @@ pub(crate) enum Vote {
     Stored,
     Superseded,
     Failed(ReplicaError),
+    /// The owner is not asked, because the queue of its data centre delivers the write.
+    Queued,
 }
 
 impl Vote {
@@ -338,7 +340,7 @@ impl Votes {
                 why,
                 ReplicaError::NoAnswer(_) | ReplicaError::Unreachable | ReplicaError::NotReady
             ),
-            Vote::Waiting | Vote::Stored | Vote::Superseded => false,
+            Vote::Waiting | Vote::Stored | Vote::Superseded | Vote::Queued => false,
         };
         let counts = self.fill(node, vote);
         self.doubtful |= counts && !refused;
@@ -349,6 +351,15 @@ impl Votes {
     pub(crate) fn skip(&mut self, owner: NodeId, why: ReplicaError) {
         let was_awaited = self.fill(owner, Vote::Failed(why));
         debug_assert!(was_awaited, "an owner was skipped after it voted");
+    }
+
+    /// Expects no votes from the owners in a bit mask.
+    pub(crate) fn leave_to_queues(&mut self, owners: u32) {
+        for (at, entry) in self.by_owner.iter_mut().enumerate() {
+            if owners >> at & 1 == 1 {
+                entry.vote = Vote::Queued;
+            }
+        }
     }
 
     fn fill(&mut self, node: NodeId, vote: Vote) -> bool {
@@ -432,7 +443,10 @@ impl Votes {
     pub(crate) fn vacant(&self, short: u32) -> impl Iterator<Item = NodeId> {
         let away = |entry: &OwnerVote| match entry.vote {
             // An owner with a full disk still answers reads, which would miss a write that a fallback holds for it.
-            Vote::Stored | Vote::Superseded | Vote::Failed(ReplicaError::DiskFull) => false,
+            Vote::Stored
+            | Vote::Superseded
+            | Vote::Queued
+            | Vote::Failed(ReplicaError::DiskFull) => false,
             Vote::Failed(_) => true,
             Vote::Waiting => self.late,
         };
@@ -480,7 +494,7 @@ impl Votes {
     pub(crate) fn missing(&self) -> impl Iterator<Item = (NodeId, ReplicaError)> {
         let owners = self.by_owner.iter().filter_map(|entry| match &entry.vote {
             Vote::Failed(why) => Some((entry.owner, why.clone())),
-            Vote::Waiting | Vote::Stored | Vote::Superseded => None,
+            Vote::Waiting | Vote::Stored | Vote::Superseded | Vote::Queued => None,
         });
         owners.chain(self.refused.iter().cloned())
     }
@@ -497,15 +511,23 @@ impl Votes {
         })
     }
 
-    /// The owners that lack the write and have no fallback that stored it.
-    pub(crate) fn lacking(&self) -> Vec<NodeId> {
+    /// The owners that lack the write and have no fallback that stored it. A fallback does not
+    /// count for a remote owner, because the replication lag relies on the queue.
+    pub(crate) fn lacking(&self, is_remote: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let lacks = |entry: &&OwnerVote| match entry.vote {
             // An owner that rejects the version as forgotten knows that it was replaced.
-            Vote::Stored | Vote::Superseded | Vote::Failed(ReplicaError::Forgotten) => false,
+            Vote::Stored
+            | Vote::Superseded
+            | Vote::Queued
+            | Vote::Failed(ReplicaError::Forgotten) => false,
             Vote::Failed(_) | Vote::Waiting => true,
         };
         let kept = |entry: &&OwnerVote| matches!(entry.fallback, Some((_, Vote::Stored)));
-        let lacking = self.by_owner.iter().filter(lacks).filter(|entry| !kept(entry));
+        let lacking = self
+            .by_owner
+            .iter()
+            .filter(lacks)
+            .filter(|entry| !kept(entry) || is_remote(entry.owner));
         lacking.map(|entry| entry.owner).collect()
     }
 }

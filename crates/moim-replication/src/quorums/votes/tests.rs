@@ -36,7 +36,7 @@ fn fallbacks_are_wanted_only_when_owners_do_not_suffice() {
     assert!(votes.vote(NodeId(3), Vote::Stored));
     assert_eq!(votes.standing().verdict, Verdict::Reached);
     assert!(votes.is_sloppy());
-    assert_eq!(votes.lacking(), [NodeId(2)], "a hint replaces the retry for node 1");
+    assert_eq!(votes.lacking(|_| false), [NodeId(2)], "a hint replaces the retry for node 1");
 }
 
 #[test]

@@ -92,18 +92,30 @@ impl Replica {
 
     /// The numbers of write retries and of hints for an owner.
     pub fn owed_to(&self, owner: NodeId) -> (u64, u64) {
-        (self.write_retries.count_for(owner), self.hints.count_for(owner))
+        let queued = self.region_queues.waiting_for(|members| members.contains(&owner));
+        (self.write_retries.count_for(owner) + queued, self.hints.count_for(owner))
     }
 
     /// The oldest `limit` write retries, oldest first.
-    pub fn write_retries(&self, limit: usize) -> Vec<WriteRetryView> {
-        self.write_retries.views(limit)
+    pub fn write_retries(&self, limit: usize, state: &NodeState) -> Vec<WriteRetryView> {
+        let mut views = self.write_retries.views(limit);
+        let queued = self.region_queues.views(limit, state);
+        if !queued.is_empty() {
+            views.extend(queued);
+            views.sort_by_key(|view| view.created_ms);
+            views.truncate(limit);
+        }
+        views
     }
 
-    /// The number of objects that this node still has to deliver to other nodes.
-    pub fn owed(&self) -> u64 {
+    /// The number of objects that this node must deliver before it leaves. No acknowledgement
+    /// depends on a write retry, so the node does not wait until a full owner accepts one.
+    pub fn owed(&self, state: &NodeState) -> u64 {
         let unread = u64::from(!self.hints.is_read());
-        self.hints.count() + self.write_retries.count() + unread
+        let blocked: u64 = state.full_peers().map(|it| self.write_retries.count_for(it)).sum();
+        let have_room = |members: &[NodeId]| state.full_peers().all(|it| !members.contains(&it));
+        let queued = self.region_queues.waiting_for(have_room);
+        self.hints.count() + self.write_retries.count() - blocked + queued + unread
     }
 
     /// The subset of `namespaces` for which this node has hints or write retries. It is `None`
@@ -116,6 +128,7 @@ impl Replica {
         let partitions = state.placement.ring().filter(|_| self.hints.is_read())?.partitions();
         let is_owed = |&namespace: &NamespaceId| {
             self.write_retries.has_any_of(namespace)
+                || self.region_queues.iter().any(|queue| queue.items.has_any_of(namespace))
                 || partitions
                     .all()
                     .any(|partition| self.hints.has_any_in(Place { partition, namespace }))
@@ -133,6 +146,7 @@ impl Replica {
         self.write_retries.keep_for(|target, owner| {
             !is_excluded && state.placement.owners_to_have(target).contains(&owner)
         });
+        self.region_queues.ring_changed(before, is_excluded, state);
         let members = state.placement.other_members();
         self.hints.wait_only_for(&members);
         let mut deserted = BTreeSet::new();
@@ -190,13 +204,14 @@ impl Replica {
 
     /// The number of hints and write retries in flight.
     pub fn load(&self) -> usize {
-        self.sent.len()
+        self.sent.len() + self.region_queues.in_flight()
     }
 
     /// Fills in the gauges for hints and write retries.
     pub fn count_owed(&self, stats: &mut NodeStats, wall_ms: u64) {
         let age_ms = |created_ms| wall_ms.saturating_sub(created_ms);
-        (stats.tasks, stats.tasks_bytes) = (self.write_retries.count(), self.write_retries.bytes());
+        stats.tasks = self.write_retries.count() + self.region_queues.waiting_for(|_| true);
+        stats.tasks_bytes = self.write_retries.bytes() + self.region_queues.bytes();
         (stats.hints, stats.hints_bytes) = (self.hints.count(), self.hints.bytes());
         stats.hints_oldest_ms = self.hints.oldest_ms().map_or(0, age_ms);
     }
@@ -221,6 +236,9 @@ impl Replica {
         result: &WriteResult,
         state: &mut NodeState,
     ) {
+        if self.on_region_reply(from, id, std::iter::once(result), state) {
+            return;
+        }
         if self.sent.get(&id).is_none_or(|sent| sent.owner() != from) {
             return self.on_removal_reply(id, result, state);
         }
@@ -243,6 +261,7 @@ impl Replica {
 
     /// Fails everything in flight, because the node has halted.
     pub fn end_all(&mut self, state: &mut NodeState) {
+        self.region_queues.give_up_on(|_| true, state);
         for id in self.sent.keys().copied().collect::<Vec<_>>() {
             self.delivery_failed(id, state);
         }
@@ -250,6 +269,7 @@ impl Replica {
 
     /// Fails everything in flight to `node`, which will send no more replies.
     pub fn give_up_on(&mut self, node: NodeId, state: &mut NodeState) {
+        self.region_queues.give_up_on(|it| it == node, state);
         let given_up = self.sent.iter().filter(|(_, sent)| sent.owner() == node);
         for id in given_up.map(|(&id, _)| id).collect::<Vec<_>>() {
             self.delivery_failed(id, state);
@@ -258,6 +278,7 @@ impl Replica {
 
     /// Sends a reachable owner its write retries and hints.
     pub fn deliver(&mut self, owner: NodeId, state: &mut NodeState) {
+        self.region_queues.resume_for(owner);
         self.offer_write_retries(owner, state);
         self.hand_off(owner, state);
     }

@@ -1,4 +1,5 @@
 //! Write retries: resends a write to an owner that had not stored it when the write ended.
+//! An owner in another data centre gets it through `region_queues` instead.
 //!
 //! A retry is repeated with exponential back-off until the owner has the object. A retry that fails
 //! moves behind the owner's other retries. Retries live only in memory and have a size limit. Above
@@ -29,7 +30,7 @@ use moim_protocol::options::Options;
 use moim_protocol::status::{NodeStats, WriteRetryView};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
-use moim_state::node_state::{NodeState, Timer};
+use moim_state::node_state::{NodeState, RemoteWrite, Timer};
 use moim_storage::Reclaim;
 
 use super::Delivery;
@@ -253,8 +254,8 @@ impl WriteRetries {
     }
 
     /// Drops the oldest retries until the size limit is met.
-    pub(crate) fn trim(&mut self, options: &Options, stats: &mut NodeStats) {
-        while self.bytes > options.tasks_bytes_max {
+    pub(crate) fn trim(&mut self, limit_bytes: u64, stats: &mut NodeStats) {
+        while self.bytes > limit_bytes {
             let Some(&(_, node, id)) = self.by_begun.first() else { return };
             self.remove(node, id);
             stats.tasks_dropped += 1;
@@ -396,6 +397,10 @@ impl Replica {
         (target, mut stored, begun): (Target, StoredObject, Hlc),
         state: &mut NodeState,
     ) {
+        if state.remote_region_of(node).is_some() {
+            let write = RemoteWrite { target, stored, begun, atomic: None, uses_margin: false };
+            return self.queue_for_region(node, &write, state);
+        }
         // The retries of a cache would displace those of other namespaces, and flood the owner with evicted keys.
         if state.evicts(target.namespace) {
             return;
@@ -411,7 +416,7 @@ impl Replica {
             stored.header = Header::Collection(large.to_stub(location));
         }
         self.write_retries.add(node, &target, stored, state.now.wall_ms, begun);
-        self.write_retries.trim(&state.options, &mut state.stats);
+        self.write_retries.trim(self.retry_bytes_max(state), &mut state.stats);
         self.offer_later(node, state.options.task_retry_ms, state);
     }
 
@@ -441,7 +446,7 @@ impl Replica {
     }
 
     /// Strips the expired values that compaction would reclaim anyway.
-    fn without_given_back(encoded: Bytes, state: &NodeState) -> Bytes {
+    pub(in crate::replica) fn without_given_back(encoded: Bytes, state: &NodeState) -> Bytes {
         let grace_ms = state.options.max_clock_skew_ms.saturating_mul(RETRY_GRACES);
         match keyspace::reclaim(&encoded, state.passed_ms(), grace_ms) {
             Reclaim::Replace(header) => header.into(),
@@ -456,11 +461,8 @@ impl Replica {
         let mut offers = Vec::new();
         for _ in 0..OUTLIVED_ROUNDS_MAX {
             let next = self.write_retries.offers(node, &state.options);
-            let (outlived, kept): (Vec<_>, Vec<_>) = next.into_iter().partition(|offer| {
-                let written = moim_core::object::hlc_of(&offer.encoded);
-                Self::is_outlived(offer.target.namespace, written, state)
-                    || Self::is_in_no_tree(&offer.encoded, state)
-            });
+            let (outlived, kept): (Vec<_>, Vec<_>) =
+                next.into_iter().partition(|it| Self::is_outdated(&it.target, &it.encoded, state));
             offers.extend(kept);
             if outlived.is_empty() {
                 return offers;
@@ -471,6 +473,16 @@ impl Replica {
         }
         self.offer_later(node, 1, state);
         offers
+    }
+
+    /// Whether an object is in no Merkle tree any more, or older than its namespace's maximum TTL.
+    pub(in crate::replica) fn is_outdated(
+        target: &Target,
+        encoded: &Bytes,
+        state: &NodeState,
+    ) -> bool {
+        let written = moim_core::object::hlc_of(encoded);
+        Self::is_outlived(target.namespace, written, state) || Self::is_in_no_tree(encoded, state)
     }
 
     /// Whether the object is an expired string or collection whose slice has passed on every clock.
@@ -569,7 +581,7 @@ mod tests {
 
     #[test]
     fn the_oldest_retries_are_dropped_regardless_of_attempts() {
-        let mut options = Options::default();
+        let options = Options::default();
         let (mut retries, mut stats) = (WriteRetries::default(), NodeStats::default());
         (1..=3).for_each(|number| add(&mut retries, number));
         for (id, number) in offered(&mut retries, &options) {
@@ -577,8 +589,7 @@ mod tests {
                 retries.failed(OWNER, id, &options);
             }
         }
-        options.tasks_bytes_max = retries.bytes() - 1;
-        retries.trim(&options, &mut stats);
+        retries.trim(retries.bytes() - 1, &mut stats);
         assert_eq!((retries.count(), retries.oldest()), (2, Some(Hlc::from_millis(2))));
     }
 }

@@ -4,6 +4,7 @@
 
 mod messages;
 mod repair;
+mod queue;
 mod requests;
 
 use std::ops::Range;

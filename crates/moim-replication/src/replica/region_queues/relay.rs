@@ -1,0 +1,112 @@
+//! Sends an item across the link once, and passes it on to the other owners there.
+
+use bytes::Bytes;
+use moim_core::{NamespaceId, NodeId};
+use moim_protocol::membership::FeatureLevel;
+use moim_protocol::message::regions::RelayedStep;
+use moim_protocol::message::{AtomicWrite, KeyWrite, Message, OpId, RelayedWrite};
+use moim_protocol::stored::StoredObject;
+use moim_state::node_state::NodeState;
+use moim_state::owners::Owners;
+
+use super::items::Item;
+use crate::replica::Replica;
+
+/// The bytes that a write takes on the link in addition to its key and object.
+const FRAME_BYTES: usize = 64;
+
+/// Chooses the relay among the reachable owners. The first attempts of a key share one relay, so
+/// they stay in order.
+pub(super) fn choose(owners: &[NodeId], attempts: u32, state: &NodeState) -> NodeId {
+    let reaches_all = |&relay: &NodeId| {
+        state.is_linked(relay) && owners.iter().all(|&owner| state.are_linked(relay, owner))
+    };
+    let best: Owners = owners.iter().copied().filter(reaches_all).collect();
+    let candidates = if best.is_empty() { owners } else { &best[..] };
+    candidates[attempts as usize % candidates.len()]
+}
+
+/// Sends an item to the `lacking` owners. Returns its bytes on the link.
+pub(super) fn send(
+    op: OpId,
+    item: &Item,
+    relay: NodeId,
+    lacking: &[NodeId],
+    state: &mut NodeState,
+) -> u64 {
+    let asker = state.own();
+    let namespace = item.target().namespace;
+    let budget_ms = state.options.request_timeout_max_ms;
+    let pass_to: Vec<NodeId> = lacking.iter().copied().filter(|&owner| owner != relay).collect();
+    let writes = item.writes.iter().map(|(target, object)| {
+        let object = Replica::without_given_back(object.clone(), state);
+        KeyWrite { op, key: target.shared_key(), object }
+    });
+    let mut writes: Vec<KeyWrite> = writes.collect();
+    let bytes = writes.iter().map(|it| (FRAME_BYTES + it.key.len() + it.object.len()) as u64).sum();
+    let uses_margin = item.uses_margin;
+    if writes.len() == 1 && !uses_margin {
+        let KeyWrite { key, object, .. } = writes.remove(0);
+        let write = Box::new(RelayedWrite { asker, pass_to, namespace, key, object, budget_ms });
+        state.send_plain(relay, Message::Relay { op, write });
+        return bytes;
+    }
+    let step = AtomicWrite { namespace, fallback_for: None, uses_margin, writes, budget_ms };
+    if state.feature_level() >= FeatureLevel::FIVE {
+        let relayed = Box::new(RelayedStep { asker, pass_to, step });
+        state.send_plain(relay, Message::RelayStep(relayed));
+        return bytes;
+    }
+    // Version 0.5.0 relays only single keys.
+    let reachable: Owners = lacking.iter().copied().filter(|&it| state.can_ask(it)).collect();
+    for &owner in &reachable {
+        state.send_plain(owner, Message::AtomicWrite(Box::new(step.clone())));
+    }
+    bytes * reachable.len() as u64
+}
+
+impl Replica {
+    /// Handles a write from another region: passes it on to the local owners, and stores it.
+    pub fn on_relay(&mut self, op: OpId, mut write: RelayedWrite, state: &mut NodeState) {
+        for owner in std::mem::take(&mut write.pass_to) {
+            if state.can_ask(owner) {
+                state.send_plain(owner, Message::Relay { op, write: Box::new(write.clone()) });
+            } else {
+                self.pass_on_later(owner, write.namespace, &write.key, &write.object, state);
+            }
+        }
+        let asker = state.asker(write.asker, op, write.budget_ms);
+        self.on_write(asker, (write.namespace, &write.key), write.object, state);
+    }
+
+    /// The same for the writes of a step.
+    pub fn on_relayed_step(&mut self, mut relayed: RelayedStep, state: &mut NodeState) {
+        for owner in std::mem::take(&mut relayed.pass_to) {
+            if state.can_ask(owner) {
+                state.send_plain(owner, Message::RelayStep(Box::new(relayed.clone())));
+                continue;
+            }
+            for write in &relayed.step.writes {
+                self.pass_on_later(owner, relayed.step.namespace, &write.key, &write.object, state);
+            }
+        }
+        self.on_atomic_write(relayed.asker, &relayed.step, state);
+    }
+
+    /// Keeps a write retry for an unreachable owner, so that the write need not cross again.
+    fn pass_on_later(
+        &mut self,
+        owner: NodeId,
+        namespace: NamespaceId,
+        key: &[u8],
+        object: &[u8],
+        state: &mut NodeState,
+    ) {
+        if let Ok(target) = Self::hinted_target(namespace, key, state)
+            && state.placement.owners_to_have(&target).contains(&owner)
+            && let Ok(stored) = StoredObject::decode(Bytes::copy_from_slice(object))
+        {
+            self.add_write_retry(owner, (target, stored, state.clock.last()), state);
+        }
+    }
+}
