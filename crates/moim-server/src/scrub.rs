@@ -46,6 +46,9 @@ struct Saved {
     scrub: Scrub,
     /// The index of the family that is being read, and its next key.
     position: (usize, Vec<u8>),
+    /// Whether another scrub follows, because the tables before the position may be damaged by now.
+    #[serde(default)]
+    repeats: bool,
 }
 
 impl Saved {
@@ -53,6 +56,17 @@ impl Saved {
     fn read(directory: &Path) -> Self {
         let file = fs::read(directory.join(FILE)).unwrap_or_default();
         serde_json::from_slice(&file).unwrap_or_default()
+    }
+
+    /// Ends a scrub that has read the last table.
+    fn finish(&mut self, wall_ms: u64) {
+        self.position = (0, Vec::new());
+        self.scrub.running = std::mem::take(&mut self.repeats);
+        if self.scrub.running {
+            self.scrub.read_bytes = 0;
+        } else {
+            self.scrub.finished_ms = Some(wall_ms);
+        }
     }
 
     fn write(&self, directory: &Path) {
@@ -63,14 +77,16 @@ impl Saved {
     }
 }
 
-/// Makes the node begin a scrub when it starts, unless it has an unfinished one.
+/// Makes the node run a whole scrub when it starts. An unfinished scrub ends first.
 pub(super) fn request(directory: &Path) {
     let mut saved = Saved::read(directory);
-    if !saved.scrub.running {
-        saved.scrub.running = true;
+    if saved.position == (0, Vec::new()) {
         saved.scrub.read_bytes = 0;
-        saved.write(directory);
+    } else {
+        saved.repeats = true;
     }
+    saved.scrub.running = true;
+    saved.write(directory);
 }
 
 pub(super) struct Scrubber {
@@ -152,12 +168,11 @@ impl Scrubber {
             ))
             .await;
         }
-        self.saved.position = (0, Vec::new());
-        self.saved.scrub.running = false;
-        self.saved.scrub.finished_ms = Some(self.handle.now().wall_ms);
+        let bytes = self.saved.scrub.read_bytes;
+        self.saved.finish(self.handle.now().wall_ms);
         self.save().await;
         self.publish(None);
-        info!(bytes = self.saved.scrub.read_bytes, "the scrub has read all tables");
+        info!(bytes, "the scrub has read all tables");
     }
 
     /// Reports a read that has failed this often, and waits until it should be retried.
@@ -240,4 +255,25 @@ pub(super) fn metric(handle: &NodeHandle, created_ms: u64) -> Metric {
         "Time since the last complete scrub, or since the node was created; 0 without a disk.",
         count(age_ms(handle, created_ms)) / 1_000.0,
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_repeats_only_a_scrub_that_has_passed_some_tables() {
+        let directory = tempfile::tempdir().unwrap();
+        for (key, repeats) in [(vec![], false), (vec![7], true)] {
+            Saved { position: (0, key.clone()), ..Saved::default() }.write(directory.path());
+            request(directory.path());
+            let mut saved = Saved::read(directory.path());
+            assert!(saved.scrub.running);
+            assert_eq!(saved.position.1, key);
+            saved.finish(1);
+            assert_eq!(saved.scrub.running, repeats);
+            saved.finish(2);
+            assert!(!saved.scrub.running);
+        }
+    }
 }
