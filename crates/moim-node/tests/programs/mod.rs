@@ -12,13 +12,18 @@ use moim_protocol::api::Action;
 use moim_protocol::program::{Program, Watched};
 
 /// Runs scripts whose text is a number: the script increments its key and claims to have taken that many milliseconds.
-/// The text `follow` runs [`follow`]. Any other text is a key that the script sets without declaring it.
+/// The text `follow` runs [`follow`], and `many` increments 4,000 keys of one slot.
+/// Any other text is a key that the script sets without declaring it.
 pub(crate) struct SlowScripts;
 
 impl ScriptEngine for SlowScripts {
     fn run(&mut self, call: &ScriptCall<'_>, keys: &mut Keys, _seed: u64) -> Reply {
         if call.script == b"follow" {
             return follow(call.keys().next().expect("a key"), keys);
+        }
+        if call.script == b"many" {
+            let add = |number| strings::add(keys, format!("{{k}}{number}").as_bytes(), 1);
+            return Reply::Integer((0..4_000).flat_map(add).sum());
         }
         let Some(took_ms) = number::integer(call.script) else {
             let set = OwnedArguments::gather([&b"set"[..], call.script, b"script"].into_iter());

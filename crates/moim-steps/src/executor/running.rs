@@ -30,6 +30,10 @@ const STEP_BYTES: u64 = 4 << 20;
 const KEY_NS: u64 = 10_000;
 const FEW_KEYS: u64 = 1_024;
 
+fn commit_ns(keys: usize) -> u64 {
+    (keys as u64).saturating_sub(FEW_KEYS) * KEY_NS
+}
+
 impl Step {
     /// Runs the next program of a request, or its update.
     fn run_one(
@@ -78,12 +82,15 @@ impl Step {
         let run =
             runner.run(work, (&mut self.keys, &mut waiter.wanted), &is_unchanged, scripts, state);
         *spent_ns += self.keys.spent_ns();
-        // The server pings the peers while a script runs.
-        if let StepKind::Fenced(fenced) = &mut self.kind
-            && !waiter.next_program().is_some_and(Program::has_script)
-        {
-            let keys = waiter.next_program().map_or(0, |it| it.keys.len() as u64);
-            fenced.work_ns += self.keys.spent_ns() + keys.saturating_sub(FEW_KEYS) * KEY_NS;
+        if let StepKind::Fenced(fenced) = &mut self.kind {
+            if waiter.next_program().is_some_and(Program::has_script) {
+                // The server pings the peers while a script runs, but not during its commit. A
+                // script need not declare its keys, so all keys of the step count.
+                fenced.work_ns = fenced.work_ns.max(commit_ns(self.key_reads.len()));
+            } else {
+                let keys = waiter.next_program().map_or(0, |it| it.keys.len());
+                fenced.work_ns += self.keys.spent_ns() + commit_ns(keys);
+            }
         }
         self.unless_too_large(run, waiter)
     }
