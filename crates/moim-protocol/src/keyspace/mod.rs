@@ -428,9 +428,27 @@ pub fn decode_partitions(bits: &[u8]) -> impl Iterator<Item = Partition> {
     })
 }
 
-/// Encodes how far a node is complete: a fingerprint of the namespaces that this applies to,
-/// followed by ranges of partitions that are complete up to the same time.
-pub fn encode_complete(namespaces: u64, reached: impl Iterator<Item = (Partition, Hlc)>) -> Bytes {
+/// The partition number of the range that holds [`CompleteTimes::shared`]. No partition has it.
+const SHARED_RANGE: u16 = u16::MAX;
+
+/// The value of [`META_COMPLETE`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct CompleteTimes {
+    /// A fingerprint of the namespaces that the times apply to.
+    pub namespaces: u64,
+    /// The time up to which this node is complete in each partition.
+    pub reached: BTreeMap<Partition, Hlc>,
+    /// All owners of those partitions have been complete up to this time. It is zero below feature
+    /// level 5.
+    pub shared: Hlc,
+}
+
+/// Encodes the fields of [`CompleteTimes`]. Neighbouring partitions with one time share a range.
+pub fn encode_complete(
+    namespaces: u64,
+    reached: impl Iterator<Item = (Partition, Hlc)>,
+    shared: Hlc,
+) -> Bytes {
     let mut runs: Vec<(u16, u16, Hlc)> = Vec::new();
     for (partition, until) in reached {
         let at = partition.get();
@@ -443,6 +461,9 @@ pub fn encode_complete(namespaces: u64, reached: impl Iterator<Item = (Partition
             _ => runs.push((at, at, until)),
         }
     }
+    if shared > Hlc::ZERO {
+        runs.push((SHARED_RANGE, SHARED_RANGE, shared));
+    }
     let mut bytes = BytesMut::with_capacity(8 + runs.len() * 12);
     bytes.put_u64(namespaces);
     for (first, last, until) in runs {
@@ -454,15 +475,20 @@ pub fn encode_complete(namespaces: u64, reached: impl Iterator<Item = (Partition
 }
 
 /// Decodes the output of [`encode_complete`].
-pub fn decode_complete(bytes: &Bytes) -> Result<(u64, BTreeMap<Partition, Hlc>), DecodeError> {
+pub fn decode_complete(bytes: &Bytes) -> Result<CompleteTimes, DecodeError> {
     let mut reader = Reader::new(bytes.clone());
-    let (namespaces, mut reached) = (reader.u64("namespaces")?, BTreeMap::new());
+    let mut times =
+        CompleteTimes { namespaces: reader.u64("namespaces")?, ..CompleteTimes::default() };
     while reader.remaining() > 0 {
         let (first, last) = (reader.u16("first partition")?, reader.u16("last partition")?);
         let until = Hlc::from_u64(reader.u64("time")?);
-        reached.extend((first..=last).filter_map(partition).map(|partition| (partition, until)));
+        if first == SHARED_RANGE {
+            times.shared = until;
+        } else {
+            times.reached.extend((first..=last).filter_map(partition).map(|it| (it, until)));
+        }
     }
-    Ok((namespaces, reached))
+    Ok(times)
 }
 
 /// Rebuilds the Merkle trees from their entries on disk, before the node starts. It also notes whether deadline rows
@@ -635,14 +661,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn complete_times_round_trip(reached: BTreeMap<u8, bool>, namespaces: u64) {
+        fn complete_times_round_trip(reached: BTreeMap<u8, bool>, namespaces: u64, is_shared: bool) {
             let until = |late| Hlc::from_millis(7 + u64::from(late));
             let reached = reached.into_iter().filter_map(|(at, late)| {
                 Some((partition(u16::from(at))?, until(late)))
             });
             let reached: BTreeMap<_, _> = reached.collect();
-            let bytes = encode_complete(namespaces, reached.clone().into_iter());
-            prop_assert_eq!(decode_complete(&bytes), Ok((namespaces, reached)));
+            let shared = Hlc::from_millis(is_shared.into());
+            let bytes = encode_complete(namespaces, reached.clone().into_iter(), shared);
+            let times = CompleteTimes { namespaces, reached, shared };
+            prop_assert_eq!(decode_complete(&bytes), Ok(times));
         }
 
         #[test]

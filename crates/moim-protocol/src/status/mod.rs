@@ -343,6 +343,8 @@ pub struct NodeStats {
     /// Times that a vector clock stayed above `clock_pairs_max` because its oldest pairs were not
     /// stable.
     pub clocks_above_max: u64,
+    /// Expired collections that were shrunk to their heads while a member was absent.
+    pub collections_shrunk: u64,
     /// Stored objects that could not be decoded.
     pub undecodable: u64,
     /// Disk reads that failed.

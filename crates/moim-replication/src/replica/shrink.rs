@@ -13,8 +13,10 @@
 //! not grow with its length. The present owners must have compared their copies after the deadline.
 //! Fallbacks shrink nothing, and neither do the owners of a moving partition.
 
+use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_core::object::{Header, Object};
+use moim_core::ring::Partition;
 use moim_protocol::membership::FeatureLevel;
 use moim_protocol::rule::Safeguard;
 use moim_protocol::stored::StoredObject;
@@ -57,10 +59,7 @@ impl Replica {
         {
             return;
         }
-        // This node's own complete time is not enough. It may cover a write that arrived after the
-        // last comparison with the absent member.
-        let progress = state.completeness.progress.get(&target.partition);
-        let is_shared = progress.is_some_and(|it| collection.written() <= it.shared);
+        let is_shared = is_on_all_owners(target.partition, collection.written(), state);
         // The base of a cached key does not show its age. A cache may evict the key anyway.
         let is_dated = collection.lists_all_writes()
             || state.evicts(target.namespace)
@@ -69,6 +68,32 @@ impl Replica {
         if is_shared || is_new || !state.keeps(Safeguard::AllOrNoWrites) {
             let shrunk = collection.shrunk(is_shared && state.keeps(Safeguard::HiddenElements));
             state.store.put(target.data_key.clone(), StoredObject::new(Object::Collection(shrunk)));
+            state.stats.collections_shrunk += 1;
         }
+    }
+}
+
+/// Whether all owners have the writes up to `written`. This node's own complete time is not enough.
+/// It may cover a write that arrived after the last comparison with the absent member.
+fn is_on_all_owners(partition: Partition, written: Hlc, state: &NodeState) -> bool {
+    state.completeness.progress.get(&partition).is_some_and(|it| written <= it.shared)
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_protocol::keyspace;
+    use moim_state::completeness::Progress;
+
+    use super::*;
+
+    #[test]
+    fn the_own_complete_time_does_not_make_a_write_shared() {
+        let state = &mut NodeState::first_of_three();
+        let partition = keyspace::partition(0).unwrap();
+        let mut progress = Progress::complete_up_to(Hlc::from_millis(50));
+        progress.shared = Hlc::from_millis(20);
+        state.completeness.progress.insert(partition, progress);
+        assert!(is_on_all_owners(partition, Hlc::from_millis(20), state));
+        assert!(!is_on_all_owners(partition, Hlc::from_millis(21), state));
     }
 }

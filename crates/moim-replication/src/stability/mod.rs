@@ -72,6 +72,7 @@ use moim_core::maps::VecMap;
 use moim_core::ring::Partition;
 use moim_protocol::api::BatchId;
 use moim_protocol::keyspace;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::Message;
 use moim_protocol::options::Options;
 use moim_protocol::status::StabilityView;
@@ -250,9 +251,14 @@ impl Stability {
 
     /// Stores the progress, which is valid only with the current version of the record.
     pub fn write_completeness(&mut self, state: &mut NodeState) {
+        let shared = if state.feature_level() >= FeatureLevel::FIVE {
+            state.completeness.progress.values().map(|it| it.shared).min().unwrap_or_default()
+        } else {
+            Hlc::ZERO
+        };
         let partitions = state.completeness.progress.iter_mut();
         let reached = partitions.map(|(&at, progress)| (at, progress.keep()));
-        let value = keyspace::encode_complete(state.placement.fingerprint(), reached);
+        let value = keyspace::encode_complete(state.placement.fingerprint(), reached, shared);
         let (family, key) = (Family::Meta, Bytes::from_static(keyspace::META_COMPLETE));
         self.kept_batch = state.store.write(Write::Put { family, key, value });
     }
@@ -330,4 +336,24 @@ fn members_low_watermark(pending: Hlc, state: &NodeState) -> Hlc {
     let read_ms = u64::from(state.options.request_timeout_ms);
     let millis = least.millis().saturating_sub(lost_bound_ms + read_ms);
     Hlc::from_millis(millis)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shared_time_is_the_lowest_complete_time_of_all_owners() {
+        let stability = &mut Stability::default();
+        let state = &mut NodeState::first_of_three();
+        let partition = keyspace::partition(0).unwrap();
+        state.completeness.rejoin_check = None;
+        let own = Progress::complete_up_to(Hlc::from_millis(50));
+        state.completeness.progress.insert(partition, own);
+        for (owner, complete_ms, shared_ms) in [(2, 70, 0), (3, 20, 20), (3, 60, 50)] {
+            stability.on_complete(NodeId(owner), Hlc::from_millis(complete_ms), state);
+            stability.advance_partition(partition, &[NodeId(2), NodeId(3)], Hlc::ZERO, state);
+            assert_eq!(state.completeness.progress[&partition].shared.millis(), shared_ms);
+        }
+    }
 }

@@ -76,6 +76,8 @@ struct Pass {
     bookmark_mono_ms: u64,
     /// The value of [`changes`] at the start.
     changes: u64,
+    /// The value of [`removals`] at the start.
+    removals: u64,
     /// A checksum of the eviction times at the start.
     evictions: u64,
     /// A checksum of the times up to which trees had been cleared at the start.
@@ -110,6 +112,7 @@ impl Pass {
             began_mono_ms: state.now.mono_ms,
             bookmark_mono_ms: state.now.mono_ms + BOOKMARK_MS,
             changes: changes(state),
+            removals: removals(state),
             evictions: checksum(state, |time| time.until.as_u64()),
             clearings: checksum(state, |time| time.cleared.as_u64()),
             next_slice_ms: slices.map(|(slice, _)| slice.end_ms()).min().unwrap_or(u64::MAX),
@@ -124,7 +127,7 @@ impl Pass {
         if self.from.is_some() || age_ms < u64::from(state.options.sweep_period_ms) {
             return false;
         }
-        let removals = self.candidates.min(changes(state) - self.changes);
+        let removals = self.candidates.min(removals(state) - self.removals);
         let useless_bytes = self.cost_bytes.saturating_sub(removals * BYTES_PER_REMOVAL);
         age_ms >= useless_bytes / IDLE_BYTES_PER_MS
             || (age_ms >= useless_bytes / USELESS_BYTES_PER_MS
@@ -295,6 +298,11 @@ fn changes(state: &NodeState) -> u64 {
     state.store.written() + state.stats.forgotten
 }
 
+/// Returns the number of objects and clock pairs that this node has forgotten or shrunk.
+fn removals(state: &NodeState) -> u64 {
+    state.stats.forgotten + state.stats.collections_shrunk + state.stats.clock_pairs_pruned
+}
+
 /// Returns a number that changes whenever this field of an eviction time does.
 fn checksum(state: &NodeState, field: fn(EvictionTime) -> u64) -> u64 {
     state.store.evicted.all().fold(0, |sum, (_, time)| field(time).wrapping_add(sum))
@@ -313,6 +321,7 @@ mod tests {
     use moim_core::clock::Hlc;
     use moim_core::object::Object;
     use moim_protocol::limits::tombstone;
+    use moim_protocol::stored::StoredObject;
     use moim_protocol::summary::SUMMARY_RULE;
 
     use super::*;
@@ -353,6 +362,24 @@ mod tests {
         assert_eq!(sweep(it, 10_000, REMOVABLE, state), None, "the replica has kept the key");
         state.stats.forgotten += 1;
         assert_eq!(sweep(it, 1_000, REMOVABLE, state), Some(1));
+    }
+
+    #[test]
+    fn writes_of_clients_do_not_shorten_the_wait_after_a_useless_pass() {
+        let state = &mut NodeState::first_of_three();
+        let cost_bytes = 60_000 * USELESS_BYTES_PER_MS;
+        let pass = Pass { from: None, cost_bytes, candidates: 2_000, ..Pass::new(state) };
+        let key = keyspace::data_key(keyspace::partition(0).unwrap(), NamespaceId(0), b"key");
+        state.store.note_loaded(&key, None, true);
+        for ms in 1..=pass.candidates {
+            let object = Object::Lww(tombstone(Hlc::from_millis(ms)));
+            state.store.put(key.clone(), StoredObject::new(object));
+        }
+        assert_eq!(changes(state) - pass.changes, pass.candidates);
+        state.now.mono_ms += 30_000;
+        assert!(!pass.is_outdated(REMOVABLE, state));
+        state.stats.collections_shrunk += pass.candidates;
+        assert!(pass.is_outdated(REMOVABLE, state));
     }
 
     #[test]

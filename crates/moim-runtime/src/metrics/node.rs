@@ -109,6 +109,7 @@ node_metrics! {
         gauge("moim_settled_lag_milliseconds", "The same as moim_settled_lag_seconds, in milliseconds.");
     forgotten_refused => counter("moim_forgotten_refused_total", "Versions rejected because they were superseded and reclaimed long ago.");
     clock_pairs_pruned => counter("moim_clock_pairs_pruned_total", "Pairs pruned from vector clocks that exceeded their size limit.");
+    collections_shrunk => counter("moim_collections_shrunk_total", "Expired collections whose elements this node dropped while a member was absent.");
     clocks_above_max => counter("moim_clocks_above_max_total", "Times that a vector clock stayed above its size limit because its oldest pairs were not stable yet.");
 
     // Fenced steps.

@@ -250,12 +250,15 @@ impl Completeness {
             self.progress.is_empty(),
             "persisted progress would overwrite newer progress"
         );
-        let Some(Ok((namespaces, reached))) = stored.map(keyspace::decode_complete) else { return };
-        if namespaces != placement.fingerprint() {
+        let Some(Ok(times)) = stored.map(keyspace::decode_complete) else { return };
+        if times.namespaces != placement.fingerprint() {
             return;
         }
-        let held = reached.into_iter().filter(|&(at, _)| !self.lacks(at));
+        let held = times.reached.into_iter().filter(|&(at, _)| !self.lacks(at));
         self.progress = held.map(|(at, until)| (at, Progress::complete_up_to(until))).collect();
+        for progress in self.progress.values_mut() {
+            progress.shared = times.shared;
+        }
     }
 
     /// Starts refilling every partition that this node owns, because its disk has lost some or all of its data. Returns

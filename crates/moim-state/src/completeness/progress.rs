@@ -59,7 +59,7 @@ impl Track {
 pub struct Progress {
     /// This node has every version up to this time that was live at any owner.
     pub complete: Hlc,
-    /// All owners have been complete up to this time. A restart resets it to zero.
+    /// All owners have been complete up to this time. The disk has the lowest of all partitions.
     pub shared: Hlc,
     /// The value of `complete` that has been written to disk.
     kept: Hlc,

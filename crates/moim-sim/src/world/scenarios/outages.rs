@@ -64,6 +64,34 @@ fn a_server_that_was_down_brings_no_element_back() {
 }
 
 #[test]
+fn restarted_servers_shrink_the_collections_from_before_the_outage() {
+    let world = &mut three(None);
+    call(world, "0", Level::All, "hset session a 1");
+    call(world, "0", Level::All, "expire session 70");
+    wait(world, SHARED_US + 10 * SECOND_US);
+    world.crash_now(2, false);
+    for node in 0..2 {
+        wait(world, 3 * SECOND_US);
+        world.crash_now(node, false);
+        world.start(node);
+    }
+    assert!(poll(world, 120, |it| it.shrunk_copies() == 2));
+}
+
+#[test]
+fn a_restart_during_the_outage_loses_no_refresh() {
+    let world = &mut three(None);
+    let begin = |world: &mut World| {
+        world.cut_off(2, LONG_US);
+        world.crash_now(1, false);
+        world.start(1);
+        wait(world, 5 * SECOND_US);
+    };
+    assert_eq!(world.expire_during(begin, 0, Some(2), SHRUNK_US), Ok(()));
+    assert_reached(world, 13);
+}
+
+#[test]
 fn a_server_with_shards_loses_no_refresh() {
     let world = &mut founded_in_shards(1, 3, 2);
     assert_eq!(play_cut(world, 0), Ok(()));
