@@ -32,6 +32,9 @@ const OWED_RUNS_MAX: u64 = 4;
 /// The second price assumes that at least this fraction of a run still fits.
 const ROOM_PART_MIN: u64 = 4;
 
+/// Deleting a file counts as compacting this fraction of it.
+const DELETION_PART: u64 = 8;
+
 /// The work that waits in a version of the tables.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Backlog {
@@ -108,6 +111,12 @@ impl Pacer {
         self.work = Some(work);
     }
 
+    /// Records the deletion of a table. A compaction of level 0 deletes all its runs at its end,
+    /// which can take a second. Writers must keep moving meanwhile.
+    pub(super) fn note_deletion(&mut self, bytes: u64) {
+        self.owed_bytes = self.owed_bytes.saturating_sub(bytes / DELETION_PART);
+    }
+
     /// Records that no compaction runs, either for lack of work or after an error.
     pub(super) fn note_standstill(&mut self) {
         self.owed_bytes = 0;
@@ -149,5 +158,25 @@ impl<F: Files> Store<F> {
             }
         }
         backlog
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_deleted_run_lets_a_waiting_writer_continue_briefly() {
+        let run_bytes = 1 << 20;
+        let mut pacer = Pacer::new(run_bytes);
+        pacer.note_backlog(Backlog { excess_bytes: EXCESS_RUNS * run_bytes, crowded: None });
+        pacer.note_progress(0, Work { runs_of: None, left_bytes: 0 });
+        pacer.charge(run_bytes / CREDIT_PART);
+        for _ in 0..RUNS_URGENT {
+            pacer.charge(run_bytes / DELETION_PART);
+            assert!(pacer.must_wait());
+            pacer.note_deletion(run_bytes);
+            assert!(!pacer.must_wait());
+        }
     }
 }

@@ -296,6 +296,7 @@ impl<F: Files> Store<F> {
             // If this fails, the next start removes the file.
             drop(self.files.remove(&table::name(table.number)));
             table.release();
+            self.schedule.with_pacer(|pacer| pacer.note_deletion(table.bytes));
         }
         for number in discarded {
             drop(self.files.remove(&table::name(number)));
