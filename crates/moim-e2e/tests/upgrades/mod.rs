@@ -5,10 +5,12 @@
 //! | `previous_release` | clusters that this version shares with the release before it |
 //! | `stopped_clusters` | the stopped cluster of each earlier release |
 //! | `killed_cluster` | a cluster of release 4 that was killed under load |
+//! | `old_tables` | the sorted tables of the previous release |
 //! | `load` | clients that write during an upgrade |
 
 mod killed_cluster;
 mod load;
+mod old_tables;
 mod previous_release;
 mod stopped_clusters;
 
