@@ -296,7 +296,10 @@ impl Collection {
                 visible.replace(rank, element);
             }
         }
-        let contents = Contents::read(kind, visible, self.expires_ms(), stored);
+        let mut contents = Contents::read(kind, visible, self.expires_ms(), stored);
+        if contents.len() < of_kind.len() {
+            contents.ordinal = of_kind.iter().map(|it| it.ordinal()).max().unwrap_or(0);
+        }
         if kind == Kind::Stream {
             stream::reconcile(contents, &of_kind)
         } else {

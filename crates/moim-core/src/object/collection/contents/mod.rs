@@ -39,8 +39,8 @@ pub struct Contents {
     /// The elements in the order of a scan. This index is also built at its first use.
     by_hash: Arc<OnceLock<Elements>>,
     bytes: u64,
-    /// The highest ordinal of a field.
-    ordinal: u64,
+    /// The highest ordinal of a field, including the fields that concurrent writes hide.
+    pub(super) ordinal: u64,
     /// The number of fields that have a deadline of their own.
     pub(super) expiring: usize,
     expires_ms: u64,
