@@ -251,7 +251,7 @@ fn earlier(reader: &mut Reader, later: Hlc, field: &'static str) -> Result<Hlc, 
     time.map(Hlc::from_u64).ok_or(DecodeError::Invalid(field))
 }
 
-fn put_head(bytes: &mut Vec<u8>, head: &Head) {
+pub(super) fn put_head(bytes: &mut Vec<u8>, head: &Head) {
     put_rank(bytes, head.mark);
     bytes.put_varint(head.writers.len() as u64);
     let mut previous = head.mark.map(|mark| mark.base);
@@ -269,7 +269,7 @@ fn put_head(bytes: &mut Vec<u8>, head: &Head) {
 }
 
 /// Accepts only the bytes that [`put_head`] writes, so their hash is the digest.
-fn head(reader: &mut Reader) -> Result<Head, DecodeError> {
+pub(super) fn head(reader: &mut Reader) -> Result<Head, DecodeError> {
     // Most collections have one writer, and caches keep the head.
     let mut head = Head { mark: rank(reader)?, writers: Vec::with_capacity(1) };
     let mut base = head.mark.map(|mark| mark.base);

@@ -10,7 +10,7 @@ use super::super::element::WriteId;
 use super::super::head::Head;
 use super::super::paged::{Lineage, Paged};
 use super::super::tree::keeps_few;
-use super::super::{Collection, Element, encoding, rename};
+use super::super::{Collection, Element, Outline, encoding, rename};
 use super::Size;
 use crate::NodeId;
 use crate::codec::{DecodeError, Put, Reader};
@@ -95,6 +95,18 @@ impl Assembly {
         let size = Size { elements: elements.len() as u64, bytes };
         Ok(Collection::derived(head, stub.0.outline, elements, lineage, false)
             .with_size(size, node))
+    }
+
+    /// Returns the result of a merge, whose outline no stub has. Returns `None` if it cannot be large.
+    pub(super) fn finish_merge(self, node: NodeId) -> Option<Collection> {
+        let Self { mut head, elements, bytes, lineage, .. } = self;
+        head.prune();
+        let paged = lineage.map(|it| Paged::new(elements.clone(), it));
+        let outline = paged.as_ref().map_or_else(|| Outline::of(&elements), Paged::outline);
+        let size = Size { elements: elements.len() as u64, bytes };
+        let lineage = paged.as_ref().map(Paged::lineage);
+        let merged = Collection::derived(head, outline, elements, lineage, false);
+        merged.can_be_large().then(|| merged.with_size(size, node))
     }
 
     pub(super) fn insert(&mut self, element: impl Into<Arc<Element>>) -> Result<(), DecodeError> {

@@ -10,9 +10,11 @@
 //! | `page` | pages from another node, which leave out the elements that the receiver has |
 //! | `rows` | one row on disk for each element |
 //!
+//! `changes` merges a delta into a copy with concurrent writes.
 //! `damaged` merges copies that may have lost rows.
 
 mod assembly;
+mod changes;
 mod damaged;
 mod delta;
 mod page;

@@ -49,7 +49,7 @@ impl Paged {
         })
     }
 
-    pub(super) fn outline(&self) -> Outline {
+    pub(in crate::object::collection) fn outline(&self) -> Outline {
         let (mut outline, current) = (Outline::default(), restart::current(&self.elements));
         let mut start = 0;
         while let Some(first) = current.get(start)

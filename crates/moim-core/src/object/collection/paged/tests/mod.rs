@@ -3,6 +3,7 @@
 mod background;
 mod costs;
 mod damage;
+mod deltas;
 mod renames;
 mod rules;
 mod tails;
