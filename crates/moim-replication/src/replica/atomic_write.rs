@@ -41,6 +41,17 @@ impl AtomicWrites {
         }
     }
 
+    /// Lets a coordinator's write wait until this time. Returns false for any other write.
+    pub(super) fn extend(&mut self, number: u64, until_mono_ms: u64) -> bool {
+        let Some(atomic) = self.waiting.get_mut(&number) else { return false };
+        let is_merging =
+            matches!(atomic.writes, Writes::Sent { sender: Sender::Coordinator { .. }, .. });
+        if is_merging {
+            atomic.until_mono_ms = until_mono_ms;
+        }
+        is_merging
+    }
+
     /// Returns all keys of this coordinator's waiting writes that include `key`, each with the number of its write.
     pub(super) fn targets_beside(
         &self,
@@ -249,28 +260,35 @@ impl Replica {
         atomic: &mut WaitingWrite,
         state: &mut NodeState,
     ) -> Option<(usize, Target, Need, usize)> {
-        let Writes::Sent { objects, .. } = &mut atomic.writes else { return None };
+        let Writes::Sent { objects, sender } = &mut atomic.writes else { return None };
+        let may_merge = matches!(sender, Sender::Coordinator { .. });
         if objects.iter().any(|(.., it)| it.header.large().is_some_and(Collection::is_renamed)) {
             let writes = objects.iter_mut().map(|(_, target, write)| (&target.data_key, write));
             state.store.begin_renames(&mut writes.collect::<Vec<_>>());
-            let first = self.first_need_of(objects, &mut atomic.kept, state)?;
+            let first = self.first_need_of(objects, &mut atomic.kept, may_merge, state)?;
             state.store.pages.end_renames();
             // A job runs without the renames. If the write needs nothing then, its job would end at once and start again.
             // That write uses the old volume, so the renamed collections are copied instead.
             if self
-                .first_need_of(&mut objects[first.0..=first.0], &mut BTreeMap::new(), state)
+                .first_need_of(
+                    &mut objects[first.0..=first.0],
+                    &mut BTreeMap::new(),
+                    may_merge,
+                    state,
+                )
                 .is_some()
             {
                 return Some(first);
             }
         }
-        self.first_need_of(objects, &mut atomic.kept, state)
+        self.first_need_of(objects, &mut atomic.kept, may_merge, state)
     }
 
     fn first_need_of(
         &self,
         objects: &mut [(OpId, Target, StoredObject)],
         kept: &mut BTreeMap<usize, Header>,
+        may_merge: bool,
         state: &mut NodeState,
     ) -> Option<(usize, Target, Need, usize)> {
         let (mut first, mut bytes) = (None, 0);
@@ -280,7 +298,7 @@ impl Replica {
             if let Some(filled) = held.as_ref().and_then(|held| state.store.large.filled(held)) {
                 kept.insert(at, filled);
             }
-            let need = Need::of_join(key, held.as_ref(), incoming, state);
+            let need = Need::of_join(key, held.as_ref(), incoming, may_merge, state);
             first = first.or_else(|| need.map(|need| (at, target.clone(), need)));
             bytes += incoming.encoded.len();
         }

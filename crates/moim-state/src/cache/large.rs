@@ -202,6 +202,37 @@ impl LargeCollections {
         Ok(whole.inspect(|whole| self.keep_unstored(key, whole)))
     }
 
+    /// Like [`Self::complete`], but returns the join with the copy `held`, if that copy has concurrent
+    /// writes and the delta merges into it.
+    pub fn merge_or_complete(
+        &mut self,
+        key: &Bytes,
+        held: Option<&Header>,
+        stub: &Collection,
+        base: &mut Option<Collection>,
+    ) -> Result<Option<Collection>, Miss> {
+        if !stub.has_mergeable_delta() {
+            return self.complete(key, stub, base);
+        }
+        let is_concurrent = |it: &Collection| stub.digest_before_delta() != Some(it.digest());
+        let copy = base.take_if(|it| is_concurrent(it)).or_else(|| match held? {
+            Header::Collection(own) if own.has_elements() => Some(own.clone()),
+            own => self.find(own.stub()?.digest()),
+        });
+        if let Some(copy) = copy.filter(|it| is_concurrent(it) && !it.has_seen(stub)) {
+            let mut allowance = Allowance::deferring(u64::MAX).with_background();
+            match allowance.attempt(|| stub.merge_delta(&copy, self.node)) {
+                Ok(Some(merged)) => return Ok(Some(merged)),
+                Err(Miss::Later) => {
+                    *base = Some(copy);
+                    return Err(Miss::Later);
+                }
+                Ok(None) | Err(_) => {}
+            }
+        }
+        self.complete(key, stub, base)
+    }
+
     /// Returns the assembled collection, unless its elements do not match its stub.
     pub fn finish(&self, assembly: Assembly) -> Option<Collection> {
         let is_unchecked = self.bugs.has(Mutation::DeltaOnAnyState)
@@ -245,8 +276,14 @@ impl LargeCollections {
         key: &Bytes,
         revised: &Collection,
         before: Option<&Collection>,
+        is_mergeable: bool,
     ) -> StoredObject {
-        let (whole, encoded) = revised.large_after(before, self.node, self.delta_bytes_max);
+        let (whole, encoded) = match before {
+            Some(before) if is_mergeable => {
+                revised.mergeable_after(before, self.node, self.delta_bytes_max)
+            }
+            _ => revised.large_after(before, self.node, self.delta_bytes_max),
+        };
         self.keep_unstored(key, &whole);
         StoredObject { header: Header::Collection(whole), encoded }
     }

@@ -8,6 +8,7 @@
 //! - The garbage of a version is deleted only when that version is stored, and no earlier one is in use.
 //! - A volume that no stub names has a marker, like staged rows. It is deleted when none of its versions is in use.
 //! - A renamed collection takes over the volume of its old key only in the batch that replaces that key.
+//! - A volume that is staged under the [`side_key`] of a key survives the writes of that key.
 //! - Only the stored version has a tail. Its pages are written with a later write, or alone while no version is staged.
 //!
 //! The volumes of a consistent group change only through its entries. `consensus` has their rules. They have no tails.
@@ -102,6 +103,11 @@ struct Rename {
 /// Returns the prefix of the volume that a stub on this node's disk names.
 pub fn prefix_of(key: &[u8], stub: &Collection) -> Option<Bytes> {
     stub.location().filter(|it| it.is_paged).map(|it| keyspace::rows_prefix(key, it.rows).into())
+}
+
+/// Returns the name under which a second volume of `key` is staged. It is no data key.
+pub fn side_key(key: &[u8]) -> Bytes {
+    keyspace::row_key(&keyspace::rows_prefix(key, 0), key)
 }
 
 /// Returns the id by which a stub names the volume of a version.
@@ -290,6 +296,14 @@ impl Pages {
             *until_ms = mono_ms + STAGED_MS;
         }
         !self.locked.contains(key) && self.can_follow(key, None, base)
+    }
+
+    /// Replaces the staged versions of a key with those of its [`side_key`].
+    pub fn adopt_side_volume(&mut self, key: &Bytes, writes: &mut Vec<Write>) {
+        if let Some(staged) = self.staged.remove(&side_key(key)) {
+            self.end_staging(key, None, writes);
+            self.staged.insert(key.clone(), staged);
+        }
     }
 
     /// Stores a salvaged collection of a consistent group, if it is paged. Returns the id of its

@@ -220,6 +220,13 @@ impl Placement {
         self.namespaces.get(namespace)
     }
 
+    /// Whether a namespace asks for copies in several data centres, whose writes merge.
+    pub fn merges_across_centres(&self, namespace: NamespaceId) -> bool {
+        let copies = self.policy(namespace).map(|policy| &policy.n);
+        matches!(copies, Some(Copies::Within(centres)) if centres.len() > 1)
+            && !self.is_consistent(namespace)
+    }
+
     /// The deleted namespaces, each with the record version that deleted it.
     pub fn deleted(&self) -> impl Iterator<Item = (NamespaceId, u64)> {
         self.record.iter().flat_map(|record| record.deleted())

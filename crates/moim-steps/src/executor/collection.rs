@@ -9,6 +9,7 @@ use moim_core::object::{
     Amount, Author, Collection, Contents, Header, Increment, Increments, ItemMeta, Kind, Object,
     Stamp,
 };
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::mutations::collections::revised_wrongly;
 use moim_protocol::stored::StoredObject;
@@ -131,10 +132,13 @@ pub(super) fn revised(
             || becomes_large(state))
     {
         let before = held.and_then(Header::large).filter(|_| !contents.is_new());
+        let is_mergeable = state.feature_level() >= FeatureLevel::FIVE
+            && state.placement.merges_across_centres(step_key.target.namespace);
         return state.store.large.encode_write(
             key,
             &collection.indexed_after(contents.clone()),
             before,
+            is_mergeable,
         );
     }
     let collection = collection.resident();

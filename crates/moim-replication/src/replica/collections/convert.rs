@@ -12,6 +12,7 @@ use moim_protocol::mutations::{Mutation, PageMutation};
 use moim_protocol::stored::StoredObject;
 use moim_state::node_state::NodeState;
 
+use super::QueueId;
 use super::build::start_for;
 use super::stage::is_disk_behind;
 use crate::replica::Replica;
@@ -105,7 +106,7 @@ impl Replica {
     pub(super) fn advance_conversion(&mut self, state: &mut NodeState) {
         let Some(conversion) = &mut self.collection_transfers.conversion else { return };
         // A transfer of the same key uses its staged versions too.
-        if self.collection_transfers.keys.contains_key(&conversion.key)
+        if self.collection_transfers.keys.contains_key(&QueueId::local(&conversion.key))
             || self.loads.has(&conversion.key)
         {
             self.collection_transfers.tick_within(super::TICK_MS, state);

@@ -11,12 +11,12 @@ use moim_core::object::{Assembly, Collection, PageResult};
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::{CatchUpMessage, ChunkRequest, ElementChunk, Message, OpId};
 use moim_protocol::mutations::Mutation;
+use moim_protocol::status::PeerState;
 use moim_protocol::target::Target;
 use moim_state::node_state::NodeState;
 
-use super::progress::Source;
 use super::room::Reservation;
-use super::{Transfer, encode, stub_of};
+use super::{CatchUp, QueueId, Transfer, encode, stub_of};
 use crate::replica::Replica;
 
 /// How long a node waits for one chunk, in milliseconds. The source may first have to load the collection.
@@ -27,6 +27,10 @@ const UNREACHABLE_MS: u64 = 2_000;
 
 /// The interval at which a request is repeated, in milliseconds.
 const REPEAT_MS: u64 = 500;
+
+/// A background fetch from another data centre waits this many times longer, and doubles its
+/// interval. On a slow link a chunk takes seconds, and each repeat would send it once more.
+const PATIENCE: u64 = 10;
 
 /// How long the elements of a failed fetch wait for the next one, in milliseconds.
 const INTERRUPTED_MS: u64 = 120_000;
@@ -69,15 +73,22 @@ impl Request {
     pub(super) fn is_due(
         &mut self,
         source: NodeId,
+        is_awaited: bool,
         state: &NodeState,
     ) -> Result<bool, ReplicaError> {
         let now_ms = state.now.mono_ms;
-        if now_ms
-            >= self.first_mono_ms + if state.can_supply(source) { CHUNK_MS } else { UNREACHABLE_MS }
-        {
+        let is_patient = !is_awaited && !state.is_near(source);
+        let limit_ms = match state.peers.state(source) {
+            PeerState::Up => CHUNK_MS,
+            PeerState::Silent | PeerState::Skipped if is_patient => PATIENCE * UNREACHABLE_MS,
+            _ => UNREACHABLE_MS,
+        };
+        if now_ms >= self.first_mono_ms + limit_ms {
             return Err(ReplicaError::CatchUp);
         }
-        let is_due = now_ms >= self.last_mono_ms + REPEAT_MS;
+        let waited_ms = self.last_mono_ms - self.first_mono_ms;
+        let interval_ms = if is_patient { PATIENCE * REPEAT_MS + waited_ms } else { REPEAT_MS };
+        let is_due = now_ms >= self.last_mono_ms + interval_ms;
         if is_due {
             self.last_mono_ms = now_ms;
         }
@@ -150,7 +161,6 @@ impl Fetch {
     }
 
     fn ask_next(&mut self, target: &Target, state: &mut NodeState) {
-        state.fetches.begin(target, state.now.mono_ms);
         self.request = Request::new(state);
         self.ask(target, state);
     }
@@ -197,18 +207,20 @@ impl Replica {
     /// Starts to fetch the elements of `stub`, if there is memory for them.
     pub(super) fn begin_fetch(
         &mut self,
-        key: &Bytes,
+        queue: &QueueId,
         source: NodeId,
         stub: &Collection,
         state: &mut NodeState,
     ) {
+        let key = &queue.key;
         let start = state.store.large.latest(key).filter(Collection::is_resident);
         let shared_bytes = start.as_ref().map_or(0, |start| start.size().memory_bytes());
         let memory = Reservation::for_fetch(
             stub.size().memory_bytes().saturating_sub(shared_bytes),
             state.options.cache_bytes,
+            queue.is_remote,
         );
-        let Some(catch_up) = self.collection_transfers.keys.get(key) else { return };
+        let Some(catch_up) = self.collection_transfers.keys.get(queue) else { return };
         if !self.collection_transfers.room.reserve(key, memory, false, state.now.mono_ms) {
             return;
         }
@@ -221,44 +233,57 @@ impl Replica {
             }
             _ => Box::new(Fetch::new(source, stub, start)),
         };
+        catch_up.note_fetch(state);
         fetch.ask_next(&catch_up.target, state);
-        self.collection_transfers.progress.note(key, Source::Peer, 0, state.now.mono_ms);
-        self.collection_transfers.begin(key, Transfer::Fetch(fetch), memory, state);
+        self.collection_transfers.progress.note(key, queue.source(), 0, state.now.mono_ms);
+        self.collection_transfers.begin(queue, Transfer::Fetch(fetch), memory, state);
         self.look_for_left_over_rows(state);
     }
 
-    fn fetch_of(&mut self, key: &Bytes) -> Option<(&mut Fetch, &Target)> {
-        let catch_up = self.collection_transfers.keys.get_mut(key)?;
+    fn fetch_of(&mut self, queue: &QueueId) -> Option<(&mut Fetch, &Target)> {
+        let catch_up = self.collection_transfers.keys.get_mut(queue)?;
         let Some((Transfer::Fetch(fetch), _)) = &mut catch_up.transfer else { return None };
         Some((fetch, &catch_up.target))
     }
 
     /// Repeats a request that may have been lost, or gives up.
-    pub(super) fn watch_fetch(&mut self, key: &Bytes, state: &mut NodeState) {
-        let Some((fetch, target)) = self.fetch_of(key) else { return };
-        match fetch.request.is_due(fetch.source, state) {
+    pub(super) fn watch_fetch(&mut self, queue: &QueueId, state: &mut NodeState) {
+        let is_awaited = self.collection_transfers.keys.get(queue).is_some_and(CatchUp::is_awaited);
+        let Some((fetch, target)) = self.fetch_of(queue) else { return };
+        match fetch.request.is_due(fetch.source, is_awaited, state) {
             Ok(true) => fetch.ask(target, state),
             Ok(false) => {}
-            Err(_) => self.interrupt_fetch(key, state),
+            Err(_) => self.interrupt_fetch(queue, state),
         }
     }
 
     /// Fails a fetch, and keeps its elements for the next one.
-    fn interrupt_fetch(&mut self, key: &Bytes, state: &mut NodeState) {
-        if let Some(Transfer::Fetch(fetch)) = self.collection_transfers.end(key, state)
+    fn interrupt_fetch(&mut self, queue: &QueueId, state: &mut NodeState) {
+        let key = &queue.key;
+        if let Some(Transfer::Fetch(fetch)) = self.collection_transfers.end(queue, state)
             && fetch.assembly.added_bytes() > 0
         {
             self.collection_transfers.interrupted.keep(key, fetch, state);
             self.collection_transfers.make_room(key, state);
         }
-        self.fail_transfer(key, ReplicaError::CatchUp, state);
+        self.fail_transfer(queue, ReplicaError::CatchUp, state);
     }
 
-    pub(super) fn fail_transfer(&mut self, key: &Bytes, why: ReplicaError, state: &mut NodeState) {
-        self.collection_transfers.end(key, state);
-        self.collection_transfers.progress.fail(key, Source::Peer, state.now.mono_ms);
-        self.end_job(key, Err(why), state);
-        self.continue_catch_up(key, state);
+    pub(super) fn fail_transfer(
+        &mut self,
+        queue: &QueueId,
+        why: ReplicaError,
+        state: &mut NodeState,
+    ) {
+        let key = &queue.key;
+        self.collection_transfers.end(queue, state);
+        self.collection_transfers.progress.fail(key, queue.source(), state.now.mono_ms);
+        if queue.is_remote {
+            self.fail_remote_fetch(queue, &why, state);
+        } else {
+            self.end_job(queue, Err(why), state);
+        }
+        self.continue_catch_up(queue, state);
     }
 
     /// Handles the answer to a request for a chunk.
@@ -272,41 +297,42 @@ impl Replica {
         let asked = self.collection_transfers.keys.iter().find(|(_, it)| {
             matches!(&it.transfer, Some((Transfer::Fetch(it), _)) if (it.source, it.request.op) == (from, op))
         });
-        let Some(key) = &asked.map(|(key, _)| key.clone()) else {
+        let Some(queue) = &asked.map(|(queue, _)| queue.clone()) else {
             return self.on_spans(from, op, chunk, state);
         };
-        let Some((fetch, target)) = self.fetch_of(key) else { return };
+        let key = &queue.key;
+        let Some((fetch, target)) = self.fetch_of(queue) else { return };
         let Some(chunk) = chunk else {
             if fetch.follow_source() {
                 return fetch.ask_next(target, state);
             }
-            return self.interrupt_fetch(key, state);
+            return self.interrupt_fetch(queue, state);
         };
         let stops_early = state.has_bug(Mutation::ChunksUnaccounted);
         match fetch.add(chunk) {
-            None => return self.fail_transfer(key, ReplicaError::CatchUp, state),
+            None => return self.fail_transfer(queue, ReplicaError::CatchUp, state),
             Some(PageResult::More) if stops_early => {}
             Some(PageResult::More | PageResult::Unaccounted) => {
                 fetch.ask_next(target, state);
                 let rank = fetch.assembly.next_rank() as u64;
                 return self.collection_transfers.progress.note(
                     key,
-                    Source::Peer,
+                    queue.source(),
                     rank,
                     state.now.mono_ms,
                 );
             }
             Some(PageResult::Complete) => {}
         }
-        let Some(Transfer::Fetch(fetch)) = self.collection_transfers.end(key, state) else {
+        let Some(Transfer::Fetch(fetch)) = self.collection_transfers.end(queue, state) else {
             return;
         };
         let added_bytes = fetch.assembly.added_bytes();
         let Some(whole) = state.store.large.finish(fetch.assembly) else {
-            return self.fail_transfer(key, ReplicaError::CatchUp, state);
+            return self.fail_transfer(queue, ReplicaError::CatchUp, state);
         };
         state.stats.collections_fetched += 1;
-        self.collection_transfers.progress.succeed(key, Source::Peer);
-        self.take_fetched(key, whole, added_bytes, state);
+        self.collection_transfers.progress.succeed(key, queue.source());
+        self.take_fetched(queue, whole, added_bytes, state);
     }
 }

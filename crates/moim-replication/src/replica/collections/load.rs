@@ -17,10 +17,10 @@ use moim_state::node_state::NodeState;
 use moim_state::store::ChangedRows;
 use moim_storage::Family;
 
-use super::Transfer;
 use super::progress::Source;
 use super::room::Reservation;
 use super::stage::LeftOverRows;
+use super::{QueueId, Transfer};
 use crate::replica::Replica;
 
 /// A page of rows is assumed to have this many bytes for each row.
@@ -199,7 +199,12 @@ impl Replica {
         };
         self.collection_transfers.reads.insert(load.read_page(state), key.clone());
         self.collection_transfers.progress.note(key, Source::Disk, 0, state.now.mono_ms);
-        self.collection_transfers.begin(key, Transfer::Load(Box::new(load)), memory, state);
+        self.collection_transfers.begin(
+            &QueueId::local(key),
+            Transfer::Load(Box::new(load)),
+            memory,
+            state,
+        );
         self.look_for_left_over_rows(state);
     }
 
@@ -221,7 +226,8 @@ impl Replica {
     }
 
     fn add_rows(&mut self, key: &Bytes, page: Option<ListedPage>, state: &mut NodeState) {
-        let Some(Transfer::Load(load)) = self.collection_transfers.transfer(key) else { return };
+        let queue = &QueueId::local(key);
+        let Some(Transfer::Load(load)) = self.collection_transfers.transfer(queue) else { return };
         let (held, now_ms) = (state.store.peek_header(key), state.now.mono_ms);
         let added = load.add(page, held.as_ref().and_then(Header::large), state);
         if let Added::More = added {
@@ -229,7 +235,9 @@ impl Replica {
             self.collection_transfers.reads.insert(id, key.clone());
             return self.collection_transfers.progress.note(key, Source::Disk, rows_read, now_ms);
         }
-        let Some(Transfer::Load(load)) = self.collection_transfers.end(key, state) else { return };
+        let Some(Transfer::Load(load)) = self.collection_transfers.end(queue, state) else {
+            return;
+        };
         state.store.unwatch_rows(&load.prefix);
         let is_complete = matches!(added, Added::Complete);
         if let Some(whole) = is_complete.then(|| state.store.large.finish(load.assembly)).flatten()
@@ -238,21 +246,22 @@ impl Replica {
         }
         state.stats.undecodable += u64::from(is_complete);
         self.collection_transfers.progress.fail(key, Source::Disk, now_ms);
-        if let Some(catch_up) = self.collection_transfers.keys.get_mut(key) {
+        if let Some(catch_up) = self.collection_transfers.keys.get_mut(queue) {
             catch_up.is_unreadable = !matches!(added, Added::Replaced);
         }
-        self.continue_catch_up(key, state);
+        self.continue_catch_up(queue, state);
     }
 
     fn keep_loaded(&mut self, key: &Bytes, whole: Collection, state: &mut NodeState) {
         state.stats.collections_loaded += 1;
         state.store.large.keep_stored(key, &whole);
         self.collection_transfers.progress.succeed(key, Source::Disk);
+        let queue = &QueueId::local(key);
         let first =
-            self.collection_transfers.keys.get(key).and_then(|catch_up| catch_up.jobs.front());
+            self.collection_transfers.keys.get(queue).and_then(|catch_up| catch_up.jobs.front());
         if first.is_some_and(|job| job.until_mono_ms <= state.now.mono_ms) {
             self.collection_transfers.holds.hold_for_retry(key, whole, state.now.mono_ms);
         }
-        self.continue_catch_up(key, state);
+        self.continue_catch_up(queue, state);
     }
 }

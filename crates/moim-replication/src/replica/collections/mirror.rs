@@ -35,7 +35,6 @@ impl Mirroring {
     }
 
     pub(super) fn ask_next(&mut self, target: &Target, state: &mut NodeState) {
-        state.fetches.begin(target, state.now.mono_ms);
         let op = self.request.insert(Request::new(state)).op;
         self.ask(op, target, state);
     }
@@ -59,10 +58,11 @@ impl Mirroring {
     pub(super) fn watch(
         &mut self,
         target: &Target,
+        is_awaited: bool,
         state: &mut NodeState,
     ) -> Result<(), ReplicaError> {
         if let Some(request) = &mut self.request
-            && request.is_due(self.source, state)?
+            && request.is_due(self.source, is_awaited, state)?
         {
             let op = request.op;
             self.ask(op, target, state);
@@ -115,15 +115,15 @@ impl Replica {
         answer: Option<ElementChunk>,
         state: &mut NodeState,
     ) {
-        let asked = self.collection_transfers.keys.iter_mut().find_map(|(key, catch_up)| {
+        let asked = self.collection_transfers.keys.iter_mut().find_map(|(queue, catch_up)| {
             let Some((Transfer::Build(build), _)) = &mut catch_up.transfer else { return None };
             let Goal::Fetch(it) = &mut build.goal else { return None };
-            ((it.source, it.request.as_ref()?.op) == (from, op)).then(|| (key.clone(), it))
+            ((it.source, it.request.as_ref()?.op) == (from, op)).then(|| (queue.clone(), it))
         });
-        let Some((key, mirroring)) = asked else { return };
+        let Some((queue, mirroring)) = asked else { return };
         match mirroring.add(answer) {
-            Some(()) => self.advance_build(&key, state),
-            None => self.fail_transfer(&key, ReplicaError::CatchUp, state),
+            Some(()) => self.advance_build(&queue, state),
+            None => self.fail_transfer(&queue, ReplicaError::CatchUp, state),
         }
     }
 }

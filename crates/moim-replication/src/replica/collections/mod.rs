@@ -8,6 +8,8 @@
 //! A transfer can outlast the request that caused it. It is finished anyway, and its result is cached. The deltas that
 //! have arrived meanwhile apply to that result in order, so a node catches up even while the key is being written.
 //!
+//! Work that needs elements from another data centre moves to a second queue of the key (`remote`).
+//!
 //! A fetch starts again after a restart of its receiver.
 //!
 //! | file | contents |
@@ -17,6 +19,7 @@
 //! | `fetch`, `supply` | asking another node for chunks, and answering such requests |
 //! | `stage` | writing the rows of a fetched collection |
 //! | `build`, `mirror` | fetching and merging paged collections in bounded memory |
+//! | `remote`, `side_volume` | fetching from another data centre while the key stays available |
 //! | `convert` | turning rows into pages while the key stays available |
 //! | `holds` | getting a collection into memory before a step writes it |
 //! | `room` | the memory for transfers, and the order in which they start |
@@ -30,7 +33,9 @@ mod load;
 mod mirror;
 mod needs;
 mod progress;
+mod remote;
 mod room;
+mod side_volume;
 mod stage;
 mod supply;
 
@@ -54,6 +59,7 @@ use holds::Holds;
 use load::Load;
 pub(super) use needs::Need;
 use progress::Progress;
+use remote::{Background, QueueId};
 use room::{Reservation, Room};
 use stage::LeftOverRows;
 
@@ -72,13 +78,15 @@ const COMPUTED_MS: u64 = 1_000;
 /// The transfers of large collections, and the work that waits for them.
 #[derive(Debug, Default)]
 pub(super) struct CollectionTransfers {
-    keys: BTreeMap<Bytes, CatchUp>,
+    keys: BTreeMap<QueueId, CatchUp>,
     /// The keys whose rows are being read.
     reads: SlabMap<ReadId, Bytes>,
     /// The states that other nodes are fetching, each with the time until which it is kept for them.
     lent: SlabMap<u128, (Collection, u64)>,
     /// The bytes of the messages that wait.
     waiting_bytes: u64,
+    /// The part of them that is in remote queues.
+    remote_bytes: u64,
     room: Room,
     holds: Holds,
     interrupted: Interrupted,
@@ -99,7 +107,21 @@ struct CatchUp {
     /// Whether the rows of this node's copy could not be read.
     is_unreadable: bool,
     /// Whether a write has outdated a build, so that the next one must hold up the writes from its start.
+    /// A remote queue uses a side volume instead.
     was_outdated: bool,
+}
+
+impl CatchUp {
+    /// Records that the first job begins a fetch, if a step may be waiting for it.
+    fn note_fetch(&self, state: &mut NodeState) {
+        if self.is_awaited() {
+            state.fetches.begin(&self.target, state.now.mono_ms);
+        }
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.jobs.iter().any(|job| job.background.is_none())
+    }
 }
 
 #[derive(Debug)]
@@ -121,6 +143,15 @@ struct Job {
     /// The version of the cluster record when it arrived.
     record: u64,
     bytes: u64,
+    /// Set if the job is a write from another data centre that may outlive its request.
+    background: Option<Background>,
+}
+
+/// The reason that a job leaves its queue.
+enum Exit {
+    Ended(JobResult),
+    /// It belongs in the other queue of its key.
+    Moved,
 }
 
 /// The work that continues when a job ends.
@@ -141,7 +172,44 @@ type JobResult = Result<Option<Collection>, ReplicaError>;
 impl CollectionTransfers {
     /// When the oldest job arrived.
     pub(super) fn oldest(&self) -> Option<Hlc> {
-        self.keys.values().filter_map(|it| Some(it.jobs.front()?.arrived)).min()
+        self.keys.values().filter_map(|it| it.jobs.iter().map(|job| job.arrived).min()).min()
+    }
+
+    /// Appends a job to a queue, and returns whether it is the first.
+    fn push(&mut self, queue: &QueueId, target: &Target, job: Job, state: &mut NodeState) -> bool {
+        self.waiting_bytes += job.bytes;
+        if queue.is_remote {
+            self.remote_bytes += job.bytes;
+        }
+        self.tick_within(TICK_MS, state);
+        let catch_up = self.keys.entry(queue.clone()).or_insert_with(|| {
+            state.store.pin(&target.data_key);
+            CatchUp {
+                target: target.clone(),
+                jobs: VecDeque::new(),
+                transfer: None,
+                is_advancing: false,
+                is_unreadable: false,
+                was_outdated: false,
+            }
+        });
+        catch_up.jobs.push_back(job);
+        catch_up.jobs.len() == 1
+    }
+
+    /// Takes the first job of a queue.
+    fn pop(&mut self, queue: &QueueId) -> Option<(Job, &mut CatchUp)> {
+        let catch_up = self.keys.get_mut(queue)?;
+        let job = catch_up.jobs.pop_front()?;
+        self.waiting_bytes -= job.bytes;
+        if queue.is_remote {
+            self.remote_bytes -= job.bytes;
+        }
+        Some((job, catch_up))
+    }
+
+    fn first_job(&mut self, queue: &QueueId) -> Option<&mut Job> {
+        self.keys.get_mut(queue)?.jobs.front_mut()
     }
 
     fn tick_within(&mut self, wait_ms: u64, state: &mut NodeState) {
@@ -152,11 +220,11 @@ impl CollectionTransfers {
         }
     }
 
-    /// Lets the first job of a key try again soon. The job outlasts a background computation, so that a retry of its
+    /// Lets the first job of a queue try again soon. The job outlasts a background computation, so that a retry of its
     /// write finds the result.
-    fn defer(&mut self, key: &Bytes, state: &mut NodeState) {
+    fn defer(&mut self, queue: &QueueId, state: &mut NodeState) {
         if state.store.pages.pager.is_computing()
-            && let Some(job) = self.keys.get_mut(key).and_then(|it| it.jobs.front_mut())
+            && let Some(job) = self.first_job(queue)
         {
             job.until_mono_ms = job.until_mono_ms.max(state.now.mono_ms + COMPUTED_MS);
         }
@@ -166,12 +234,13 @@ impl CollectionTransfers {
     /// Starts a transfer whose memory has been reserved.
     fn begin(
         &mut self,
-        key: &Bytes,
+        queue: &QueueId,
         transfer: Transfer,
         memory: Reservation,
         state: &mut NodeState,
     ) {
-        let catch_up = self.keys.get_mut(key).expect("a job has asked for the transfer");
+        let key = &queue.key;
+        let catch_up = self.keys.get_mut(queue).expect("a job has asked for the transfer");
         catch_up.transfer = Some((transfer, memory));
         self.make_room(key, state);
     }
@@ -181,14 +250,17 @@ impl CollectionTransfers {
         state.store.large.reserve(key, self.room.reserved_bytes() + self.interrupted.bytes());
     }
 
-    fn transfer(&mut self, key: &Bytes) -> Option<&mut Transfer> {
-        self.keys.get_mut(key)?.transfer.as_mut().map(|(transfer, _)| transfer)
+    fn transfer(&mut self, queue: &QueueId) -> Option<&mut Transfer> {
+        self.keys.get_mut(queue)?.transfer.as_mut().map(|(transfer, _)| transfer)
     }
 
-    fn end(&mut self, key: &Bytes, state: &mut NodeState) -> Option<Transfer> {
-        let (transfer, memory) = self.keys.get_mut(key)?.transfer.take()?;
+    fn end(&mut self, queue: &QueueId, state: &mut NodeState) -> Option<Transfer> {
+        let key = &queue.key;
+        let (transfer, memory) = self.keys.get_mut(queue)?.transfer.take()?;
         self.room.release(memory);
-        state.store.pages.locked.remove(key);
+        if !queue.is_remote {
+            state.store.pages.locked.remove(key);
+        }
         self.make_room(key, state);
         // Another key may wait for the memory.
         self.tick_within(1, state);
@@ -258,48 +330,53 @@ impl Replica {
     ) {
         let (arrived, record) = (state.clock.last(), state.placement.version());
         let bytes = (bytes + size_of::<Job>() + size_of::<Work>()) as u64;
-        let job = Job { need, waiter, until_mono_ms, arrived, record, bytes, base: None };
+        let job = Job {
+            need,
+            waiter,
+            until_mono_ms,
+            arrived,
+            record,
+            bytes,
+            base: None,
+            background: None,
+        };
         if self.collection_transfers.waiting_bytes >= state.options.catch_up_waiting_bytes_max {
             return self.resume_job(target, job, Err(ReplicaError::Overloaded), state);
         }
-        self.collection_transfers.waiting_bytes += bytes;
-        let catch_up =
-            self.collection_transfers.keys.entry(target.data_key.clone()).or_insert_with(|| {
-                state.store.pin(&target.data_key);
-                CatchUp {
-                    target: target.clone(),
-                    jobs: VecDeque::new(),
-                    transfer: None,
-                    is_advancing: false,
-                    is_unreadable: false,
-                    was_outdated: false,
-                }
-            });
-        catch_up.jobs.push_back(job);
-        let is_first = catch_up.jobs.len() == 1;
-        self.collection_transfers.tick_within(TICK_MS, state);
-        if is_first {
-            self.continue_catch_up(&target.data_key, state);
+        let queue = &QueueId::local(&target.data_key);
+        if self.collection_transfers.push(queue, target, job, state) {
+            self.continue_catch_up(queue, state);
         }
     }
 
-    /// Runs the jobs of a key as soon as its header is in memory, unless a transfer is in progress.
-    fn continue_catch_up(&mut self, key: &Bytes, state: &mut NodeState) {
+    /// Runs the jobs of a queue as soon as its key's header is in memory, unless a transfer is in progress.
+    fn continue_catch_up(&mut self, queue: &QueueId, state: &mut NodeState) {
         let is_idle = |it: &&CatchUp| it.transfer.is_none() && !it.is_advancing;
-        if let Some(catch_up) = self.collection_transfers.keys.get(key).filter(is_idle) {
+        if let Some(catch_up) = self.collection_transfers.keys.get(queue).filter(is_idle) {
             self.work(Work::CatchUp { target: catch_up.target.clone() }, state);
         }
     }
 
-    /// Runs the jobs of a key whose header is in memory, until one has to wait.
+    /// Runs the jobs of a key whose header is in memory.
     pub(super) fn advance_catch_up(&mut self, key: &Bytes, state: &mut NodeState) {
-        while let Some(catch_up) = self.collection_transfers.keys.get(key)
+        for queue in QueueId::both(key) {
+            self.advance_queue(&queue, state);
+        }
+    }
+
+    /// Runs the jobs of a queue until one has to wait.
+    fn advance_queue(&mut self, queue: &QueueId, state: &mut NodeState) {
+        let key = &queue.key;
+        while let Some(catch_up) = self.collection_transfers.keys.get(queue)
             && catch_up.transfer.is_none()
             && !catch_up.is_advancing
         {
             if catch_up.jobs.is_empty() {
-                state.fetches.end(&catch_up.target);
-                self.collection_transfers.keys.remove(key);
+                let other = self.collection_transfers.keys.get(&queue.other());
+                if !other.is_some_and(CatchUp::is_awaited) {
+                    state.fetches.end(&catch_up.target);
+                }
+                self.collection_transfers.keys.remove(queue);
                 return state.store.unpin(key);
             }
             // The header is gone if its partition has been dropped. The next tick reads it again.
@@ -307,34 +384,39 @@ impl Replica {
                 return;
             }
             let held = self.current_header(key, state);
-            let Some(result) = self.try_job(key, held.as_ref(), state) else { return };
-            self.end_job(key, result, state);
+            match self.try_job(queue, held.as_ref(), state) {
+                Some(Exit::Ended(result)) => self.end_job(queue, result, state),
+                Some(Exit::Moved) => self.move_job(queue, state),
+                None => return,
+            }
         }
     }
 
-    /// Returns the result of a key's first job, or starts the transfer that it needs.
+    /// Returns how the first job leaves its queue, or starts the transfer that it needs.
     fn try_job(
         &mut self,
-        key: &Bytes,
+        queue: &QueueId,
         held: Option<&Header>,
         state: &mut NodeState,
-    ) -> Option<JobResult> {
+    ) -> Option<Exit> {
+        let key = &queue.key;
         let opened = self.open_own(key, held, state);
         if opened == Err(Miss::Later) {
-            self.collection_transfers.defer(key, state);
+            self.collection_transfers.defer(queue, state);
             return None;
         }
-        let mut base = self.collection_transfers.keys.get_mut(key)?.jobs.front_mut()?.base.take();
-        let catch_up = self.collection_transfers.keys.get(key)?;
+        let mut base = self.collection_transfers.first_job(queue)?.base.take();
+        let catch_up = self.collection_transfers.keys.get(queue)?;
         let job = catch_up.jobs.front()?;
         let (is_read, own) = (matches!(job.waiter, Waiter::Read(..)), state.own());
         let wanted = if let Need::Incoming(stub) = &job.need { Some(stub.clone()) } else { None };
         let location = wanted.as_ref().and_then(Collection::location);
         let named = location.map_or(own, |it| it.node);
-        let source = match job.waiter {
-            Waiter::Atomic(number, _) => self.atomic_writes.source_of(number).unwrap_or(named),
-            _ => named,
+        let voted_source = match job.waiter {
+            Waiter::Atomic(number, _) => self.atomic_writes.source_of(number),
+            _ => None,
         };
+        let source = voted_source.unwrap_or(named);
         let is_expired = job.until_mono_ms <= state.now.mono_ms;
         let own_stub = held.and_then(Header::stub);
         let loaded = own_stub.and_then(|it| state.store.large.find(it.digest()));
@@ -342,62 +424,85 @@ impl Replica {
         let is_unreadable = catch_up.is_unreadable || opened.is_err();
         // Comparing sums later takes less memory than keeping the pages of many late deltas.
         if is_expired && location.is_some_and(|it| it.is_paged) {
-            return Some(Ok(None));
+            return Some(Exit::Ended(Ok(None)));
         }
         // A later write needs this node's elements, even if the wanted state does not.
         let needs_own = matches!(job.waiter, Waiter::Load(_)) && unloaded.is_some();
         if let Some(stub) = wanted.as_ref().filter(|_| !needs_own) {
-            match state.store.large.complete(key, stub, &mut base) {
-                Ok(Some(whole)) => return Some(Ok(Some(whole))),
+            let copy = if voted_source.is_none() { held } else { None };
+            match state.store.large.merge_or_complete(key, copy, stub, &mut base) {
+                Ok(Some(whole)) => return Some(Exit::Ended(Ok(Some(whole)))),
                 Err(Miss::Later) => {
-                    self.collection_transfers.keys.get_mut(key)?.jobs.front_mut()?.base = base;
-                    self.collection_transfers.defer(key, state);
+                    self.collection_transfers.first_job(queue)?.base = base;
+                    self.collection_transfers.defer(queue, state);
                     return None;
                 }
                 Err(_) | Ok(None) => {}
             }
             if !is_read && held.is_some_and(|it| it.covers(&Header::Collection(stub.clone()))) {
-                return Some(Ok(None));
+                return Some(Exit::Ended(Ok(None)));
             }
             // Like any source, this node may supply a later state.
             let is_logged = is_read && arrives_by_log(&catch_up.target, stub, state);
             let may_supply = is_logged || (is_read && source == own);
             if may_supply && loaded.as_ref().is_some_and(|it| it.has_seen(stub)) {
-                return Some(Ok(loaded));
+                return Some(Exit::Ended(Ok(loaded)));
             } else if is_logged && source != own {
                 let is_late = state.now.wall_ms >= job.arrived.millis() + LOG_WAIT_MS;
-                return is_late.then_some(Err(ReplicaError::CatchUp));
+                return is_late.then_some(Exit::Ended(Err(ReplicaError::CatchUp)));
             }
         }
-        match (unloaded, wanted) {
-            (Some(_), _) if is_expired => return Some(Ok(None)),
-            (Some(stub), _) if !is_unreadable => self.begin_row_load(key, stub, state),
-            (Some(_), _) if !is_read || source == own => return Some(Err(ReplicaError::Disk)),
-            (_, None) if !is_expired && let Need::Join(incoming) = &job.need => {
-                return self.begin_join(key, held, &incoming.clone(), state);
+        let needs_load = unloaded.is_some() && !is_unreadable;
+        let result = match (unloaded, wanted) {
+            _ if is_expired => Ok(None),
+            // Only the local queue loads rows. A read can do without them.
+            _ if needs_load && queue.is_remote && !is_read => return Some(Exit::Moved),
+            (Some(stub), _) if needs_load && !queue.is_remote => {
+                self.begin_row_load(key, stub, state);
+                return None;
             }
-            (_, None) => return Some(Ok(None)),
-            (_, Some(_)) if is_expired => return Some(Ok(None)),
-            (_, Some(_)) if source == own || !state.can_supply(source) => {
-                return Some(Err(ReplicaError::CatchUp));
+            (Some(_), _) if !is_read || source == own => Err(ReplicaError::Disk),
+            (_, None) if let Need::Join(incoming) = &job.need => {
+                self.begin_join(queue, held, &incoming.clone(), state)?
             }
-            (_, Some(stub)) if is_mirrored(&catch_up.target, &stub, is_read, state) => {
-                return self.begin_mirror(key, held, source, &stub, state);
+            (_, None) => Ok(None),
+            _ if !queue.is_remote && remote::is_remote(&catch_up.target, source, state) => {
+                return Some(Exit::Moved);
             }
-            (_, Some(stub)) => self.begin_fetch(key, source, &stub, state),
+            (_, Some(stub)) => self.begin_any_fetch(queue, held, source, &stub, state)?,
+        };
+        Some(Exit::Ended(result))
+    }
+
+    /// Starts to fetch a stub that the node `named` has. Returns the job's result if it cannot wait.
+    fn begin_any_fetch(
+        &mut self,
+        queue: &QueueId,
+        held: Option<&Header>,
+        named: NodeId,
+        stub: &Collection,
+        state: &mut NodeState,
+    ) -> Option<JobResult> {
+        let source = self.collection_transfers.next_source(queue, named, state)?;
+        if source == state.own() || !state.can_supply(source) {
+            return Some(Err(ReplicaError::CatchUp));
         }
+        let catch_up = self.collection_transfers.keys.get(queue)?;
+        let is_read = matches!(catch_up.jobs.front()?.waiter, Waiter::Read(..));
+        if is_mirrored(&catch_up.target, stub, is_read, state) {
+            return self.begin_mirror(queue, held, source, stub, state);
+        }
+        self.begin_fetch(queue, source, stub, state);
         None
     }
 
-    /// Ends the first job of a key, and runs the work that has waited for it.
-    fn end_job(&mut self, key: &Bytes, result: JobResult, state: &mut NodeState) {
-        let Some(catch_up) = self.collection_transfers.keys.get_mut(key) else { return };
-        let Some(job) = catch_up.jobs.pop_front() else { return };
-        self.collection_transfers.waiting_bytes -= job.bytes;
+    /// Ends the first job of a queue, and runs the work that has waited for it.
+    fn end_job(&mut self, queue: &QueueId, result: JobResult, state: &mut NodeState) {
+        let Some((job, catch_up)) = self.collection_transfers.pop(queue) else { return };
         catch_up.is_advancing = true;
         let target = catch_up.target.clone();
         self.resume_job(&target, job, result, state);
-        if let Some(catch_up) = self.collection_transfers.keys.get_mut(key) {
+        if let Some(catch_up) = self.collection_transfers.keys.get_mut(queue) {
             catch_up.is_advancing = false;
         }
     }
@@ -410,11 +515,13 @@ impl Replica {
         state: &mut NodeState,
     ) {
         let is_idle = |it: &&CatchUp| it.transfer.is_none() && !it.is_advancing;
-        let Some(catch_up) = self.collection_transfers.keys.get(key).filter(is_idle) else {
-            return;
-        };
-        for _ in 0..catch_up.jobs.len() {
-            self.end_job(key, Err(why.clone()), state);
+        for queue in QueueId::both(key) {
+            let Some(catch_up) = self.collection_transfers.keys.get(&queue).filter(is_idle) else {
+                continue;
+            };
+            for _ in 0..catch_up.jobs.len() {
+                self.end_job(&queue, Err(why.clone()), state);
+            }
         }
         self.advance_catch_up(key, state);
     }
@@ -433,14 +540,16 @@ impl Replica {
         if self.collection_transfers.interrupted.drop_expired(now_ms) {
             self.collection_transfers.make_room(&Bytes::new(), state);
         }
-        let mut keys: Vec<Bytes> = self.collection_transfers.keys.keys().cloned().collect();
+        let mut keys: Vec<Bytes> =
+            self.collection_transfers.keys.keys().map(|it| it.key.clone()).collect();
+        keys.dedup();
         self.collection_transfers.room.reopen(&mut keys, now_ms);
-        for key in keys {
-            match self.collection_transfers.transfer(&key) {
-                Some(Transfer::Fetch(_)) => self.watch_fetch(&key, state),
-                Some(Transfer::Staging(_)) => self.stage(&key, state),
-                Some(Transfer::Build(_)) => self.advance_build(&key, state),
-                None if !self.loads.has(&key) => self.continue_catch_up(&key, state),
+        for queue in keys.iter().flat_map(QueueId::both) {
+            match self.collection_transfers.transfer(&queue) {
+                Some(Transfer::Fetch(_)) => self.watch_fetch(&queue, state),
+                Some(Transfer::Staging(_)) => self.stage(&queue, state),
+                Some(Transfer::Build(_)) => self.advance_build(&queue, state),
+                None if !self.loads.has(&queue.key) => self.continue_catch_up(&queue, state),
                 Some(Transfer::Load(_)) | None => {}
             }
         }

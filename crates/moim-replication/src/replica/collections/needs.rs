@@ -10,12 +10,12 @@ use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::node_state::{NodeState, Task};
 
-use super::{Job, JobResult, Waiter};
+use super::{Job, JobResult, QueueId, Waiter};
 use crate::replica::{Replica, Work};
 
 /// A repair of a paged collection goes on for this many milliseconds after its exchange has stopped waiting. The next exchange
 /// would not wait long enough either.
-const REPAIR_MS: u64 = 24 * 3_600_000;
+pub(super) const REPAIR_MS: u64 = 24 * 3_600_000;
 
 /// The elements that must be in memory.
 #[derive(Debug)]
@@ -30,10 +30,12 @@ pub(in crate::replica) enum Need {
 
 impl Need {
     /// Returns what joining `incoming` into `held` has to wait for. Gives `incoming` its elements if they are at hand.
+    /// If it `may_merge`, it can become its join with `held` instead. A vote needs the exact state.
     pub(in crate::replica) fn of_join(
         key: &Bytes,
         held: Option<&Header>,
         incoming: &mut StoredObject,
+        may_merge: bool,
         state: &mut NodeState,
     ) -> Option<Self> {
         if incoming
@@ -49,7 +51,9 @@ impl Need {
             if held.is_some_and(|held| held.covers(&incoming.header)) {
                 return None;
             }
-            let Ok(Some(whole)) = state.store.large.complete(key, stub, &mut None) else {
+            let copy = if may_merge { held } else { None };
+            let Ok(Some(whole)) = state.store.large.merge_or_complete(key, copy, stub, &mut None)
+            else {
                 return Some(Self::Incoming(stub.clone()));
             };
             incoming.header = Header::Collection(whole);
@@ -101,7 +105,7 @@ impl Replica {
         else {
             return Some(work);
         };
-        let Some(need) = Need::of_join(&target.data_key, held, incoming, state) else {
+        let Some(need) = Need::of_join(&target.data_key, held, incoming, true, state) else {
             return Some(work);
         };
         if is_repair
@@ -127,7 +131,7 @@ impl Replica {
             let jobs = self
                 .collection_transfers
                 .keys
-                .get(&target.data_key)
+                .get(&QueueId::local(&target.data_key))
                 .into_iter()
                 .flat_map(|it| &it.jobs);
             jobs.filter(|job| matches!(job.need, Need::Join(_))).map(|job| &job.waiter)

@@ -14,6 +14,8 @@ const RETRIED_MS: u64 = 45_000;
 pub(super) enum Source {
     Disk,
     Peer,
+    /// A peer that supplies the remote queue of the key.
+    Remote,
 }
 
 /// The transfers that have begun and have not succeeded yet.
@@ -46,9 +48,9 @@ impl Progress {
         }
     }
 
-    /// Returns the most elements that a transfer from a peer has had.
-    pub(super) fn furthest(&self, key: &Bytes) -> u64 {
-        self.0.get(&(key.clone(), Source::Peer)).map_or(0, |it| it.furthest)
+    /// Returns the most elements that a transfer from this source has had.
+    pub(super) fn furthest(&self, key: &Bytes, source: Source) -> u64 {
+        self.0.get(&(key.clone(), source)).map_or(0, |it| it.furthest)
     }
 
     pub(super) fn fail(&mut self, key: &Bytes, source: Source, now_ms: u64) {

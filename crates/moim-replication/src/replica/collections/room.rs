@@ -20,6 +20,8 @@ enum Pool {
     /// A load never waits for a fetch, because two nodes that fetch from each other would wait forever.
     Loads,
     Fetches,
+    /// A fetch within this data centre never waits for one from another.
+    RemoteFetches,
 }
 
 /// The memory that one transfer reserves.
@@ -43,17 +45,18 @@ impl Reservation {
         Self { pool, pool_bytes, bytes: bytes.min(cache_bytes) }
     }
 
-    pub(super) fn for_fetch(bytes: u64, cache_bytes: u64) -> Self {
-        Self { pool: Pool::Fetches, pool_bytes: cache_bytes / 2, bytes: bytes.min(cache_bytes) }
+    pub(super) fn for_fetch(bytes: u64, cache_bytes: u64, is_remote: bool) -> Self {
+        let (pool, part) = if is_remote { (Pool::RemoteFetches, 4) } else { (Pool::Fetches, 2) };
+        Self { pool, pool_bytes: cache_bytes / part, bytes: bytes.min(cache_bytes) }
     }
 }
 
 /// The reserved memory, and the keys that wait for some.
 #[derive(Debug, Default)]
 pub(super) struct Room {
-    reserved_bytes: [u64; 3],
+    reserved_bytes: [u64; 4],
     /// Whether a key waits for each pool, so that no later key may start.
-    has_line: [bool; 3],
+    has_line: [bool; 4],
     /// The place of each key in its line, and the time until which it keeps that place.
     tickets: SlabMap<Bytes, (u64, u64)>,
     last_ticket: u64,
@@ -100,7 +103,7 @@ impl Room {
 
     /// Dissolves the lines. The caller must let the keys ask again, in the order into which this sorts them.
     pub(super) fn reopen(&mut self, keys: &mut [Bytes], now_ms: u64) {
-        self.has_line = [false; 3];
+        self.has_line = [false; 4];
         self.tickets.retain(|_, (_, until_ms)| *until_ms > now_ms);
         keys.sort_by_cached_key(|key| self.tickets.get(key).map_or(u64::MAX, |it| it.0));
     }

@@ -1,16 +1,14 @@
 //! Stages the rows of a fetched collection, and deletes the rows that an earlier run has staged. Staging takes many turns,
 //! so that other keys are served meanwhile.
 
-use bytes::Bytes;
 use moim_core::object::{Collection, Header};
 use moim_protocol::api::{DiskRoom, Effect, ListedPage, ReadId, ReplicaError};
 use moim_protocol::keyspace;
 use moim_state::node_state::{NodeState, Purpose};
 use moim_storage::Family;
 
-use super::progress::Source;
 use super::room::Reservation;
-use super::{Transfer, Waiter};
+use super::{QueueId, Transfer, Waiter};
 use crate::replica::Replica;
 
 /// The rows of a fetched collection are staged if its new elements take more than this many chunks.
@@ -66,12 +64,13 @@ impl Replica {
     /// will store many new rows, it stages them first.
     pub(super) fn take_fetched(
         &mut self,
-        key: &Bytes,
+        queue: &QueueId,
         whole: Collection,
         added_bytes: u64,
         state: &mut NodeState,
     ) {
-        let Some(catch_up) = self.collection_transfers.keys.get(key) else { return };
+        let key = &queue.key;
+        let Some(catch_up) = self.collection_transfers.keys.get(queue) else { return };
         let is_read = catch_up.jobs.front().is_some_and(|it| matches!(it.waiter, Waiter::Read(..)));
         let gets_pages = state.store.pages.replaces_rows() && state.may_convert();
         let gets_rows =
@@ -84,29 +83,30 @@ impl Replica {
                 Ok(()) => {
                     state.store.write_rows(|rows, out| rows.begin_staging(key, whole.clone(), out));
                     self.collection_transfers.begin(
-                        key,
+                        queue,
                         Transfer::Staging(whole),
                         Reservation::NONE,
                         state,
                     );
                     self.collection_transfers.progress.note(
                         key,
-                        Source::Peer,
+                        queue.source(),
                         0,
                         state.now.mono_ms,
                     );
-                    return self.stage(key, state);
+                    return self.stage(queue, state);
                 }
                 Err(_) if is_read => {}
                 Err(why) => result = Err(why),
             }
         }
-        self.end_job(key, result, state);
-        self.continue_catch_up(key, state);
+        self.end_job(queue, result, state);
+        self.continue_catch_up(queue, state);
     }
 
     /// Stages the next chunk of rows, if the disk keeps up.
-    pub(super) fn stage(&mut self, key: &Bytes, state: &mut NodeState) {
+    pub(super) fn stage(&mut self, queue: &QueueId, state: &mut NodeState) {
+        let key = &queue.key;
         let is_full = state.disk_room == DiskRoom::Exhausted;
 
         let limits = (state.options.catch_up_chunk_bytes, state.now.mono_ms);
@@ -118,17 +118,17 @@ impl Replica {
             // Staging never repeats a chunk, so the time can stand for its position.
             self.collection_transfers.progress.note(
                 key,
-                Source::Peer,
+                queue.source(),
                 state.now.mono_ms,
                 state.now.mono_ms,
             );
             return self.collection_transfers.tick_within(1, state);
         }
-        self.collection_transfers.progress.succeed(key, Source::Peer);
-        if let Some(Transfer::Staging(whole)) = self.collection_transfers.end(key, state) {
+        self.collection_transfers.progress.succeed(key, queue.source());
+        if let Some(Transfer::Staging(whole)) = self.collection_transfers.end(queue, state) {
             let result = if is_full { Err(ReplicaError::DiskFull) } else { Ok(Some(whole)) };
-            self.end_job(key, result, state);
-            self.continue_catch_up(key, state);
+            self.end_job(queue, result, state);
+            self.continue_catch_up(queue, state);
         }
     }
 }

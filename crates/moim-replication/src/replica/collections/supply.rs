@@ -11,8 +11,11 @@ use moim_protocol::target::{Asker, Target};
 use moim_state::node_state::{NOTHING, NodeState};
 
 use super::build::Goal;
-use super::{Need, TICK_MS, Transfer, Waiter, encode, stub_of};
+use super::{Need, QueueId, TICK_MS, Transfer, Waiter, encode, stub_of};
 use crate::replica::{Replica, Work};
+
+/// A snapshot is kept this many times longer for another data centre, whose link may be slow.
+const REMOTE_LOAN_FACTOR: u64 = 4;
 
 impl Replica {
     pub(super) fn on_chunk_request(
@@ -54,7 +57,7 @@ impl Replica {
             return self.supply(asker, &request, (collection, batch), state);
         }
         // A load would wait for this node's own fetch, which may wait for the asker.
-        let transfer = self.collection_transfers.transfer(&target.data_key);
+        let transfer = self.collection_transfers.transfer(&QueueId::local(&target.data_key));
         let is_mirroring =
             matches!(transfer, Some(Transfer::Build(it)) if matches!(it.goal, Goal::Fetch(_)));
         if opened == Err(Miss::Unreadable) || is_mirroring {
@@ -94,7 +97,9 @@ impl Replica {
             reveals,
             state,
         );
-        let until_mono_ms = state.now.mono_ms + u64::from(state.options.exchange_answer_ms);
+        let factor = if state.is_near(asker.node) { 1 } else { REMOTE_LOAN_FACTOR };
+        let until_mono_ms =
+            state.now.mono_ms + factor * u64::from(state.options.exchange_answer_ms);
         self.collection_transfers.lent.insert(collection.digest(), (collection, until_mono_ms));
         self.collection_transfers.tick_within(TICK_MS, state);
     }

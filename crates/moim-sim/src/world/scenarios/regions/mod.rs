@@ -5,6 +5,7 @@
 mod messages;
 mod repair;
 mod queue;
+mod collections;
 mod requests;
 
 use std::ops::Range;
