@@ -195,6 +195,8 @@ pub struct Seen {
     pub version: Hlc,
     /// The timestamp of the blind write from which this version derives. A blind write has its own.
     pub base: Hlc,
+    /// For a refresh, the timestamp of the last change of the value.
+    pub changed: Option<Hlc>,
     /// Its deadline, 0 for none.
     pub expires_ms: u64,
     /// The id of the write.

@@ -125,6 +125,7 @@ pub fn mutation_name(mutation: moim_protocol::mutations::Mutation) -> &'static s
         Mutation::RevisionsAsWrites => "revisions-as-writes",
         Mutation::RevisionsOfNothingFirst => "revisions-of-nothing-first",
         Mutation::RevisionsTold => "revisions-told",
+        Mutation::RefreshesAsChanges => "refreshes-as-changes",
         Mutation::DisplacedForgotten => "displaced-forgotten",
         Mutation::LaterUndated => "later-undated",
         Mutation::RestampAtOnce => "restamp-at-once",

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
-use moim_core::object::{Content, ItemMeta, Stamp};
+use moim_core::object::{Ancestors, Content, ItemMeta};
 use moim_core::quorum::Level;
 use moim_protocol::api::{Failure, Intent, Outcome, ReplicaError};
 use moim_protocol::message::Message;
@@ -189,8 +189,8 @@ pub struct NewVersion<V = Bytes> {
     pub content: Content<V>,
     /// The expiry time in Unix milliseconds, or 0 for never.
     pub expires_ms: u64,
-    /// For a revision, the blind write on which it is based.
-    pub base: Option<Stamp>,
+    /// For a revision, the earlier writes by which it ranks.
+    pub base: Option<Ancestors>,
     /// For a deletion that found nothing, the time of the last write that changed the key.
     pub unchanged_since: Option<Hlc>,
     /// The value's Memcached flags and nonce.

@@ -32,6 +32,12 @@ impl Value {
         Some(Self { bytes, expires_ms: version.expires_ms, item: version.item, implied_nonce })
     }
 
+    /// Whether no command has written the bytes since they were loaded. A value from another node
+    /// has no implied nonce, so only its `increments` can show that.
+    pub fn is_unchanged(&self, increments: Option<Increments>) -> bool {
+        self.implied_nonce != 0 || increments == Some(Increments::default())
+    }
+
     /// Its Memcached CAS token.
     pub fn cas_token(&self) -> u64 {
         self.item_with_nonce().cas_token(&self.bytes)
@@ -278,6 +284,14 @@ pub struct Edit {
     pub changed: bool,
     /// The increments that lead from the loaded state to the new string, if no other write changed its bytes.
     pub increments: Option<Increments>,
+}
+
+impl Edit {
+    /// Whether the edit changes only the deadline of the loaded string.
+    pub fn is_refresh(&self) -> bool {
+        !self.independent
+            && matches!(&self.value, NewValue::String(it) if it.is_unchanged(self.increments))
+    }
 }
 
 /// The value that an [`Edit`] gives to its key.

@@ -7,7 +7,8 @@ use bytes::{BufMut, Bytes};
 
 use super::collection::{KIND_COLLECTION, KIND_LARGE};
 use super::{
-    Collection, Content, Header, ItemMeta, Object, SIBLINGS_MAX, Siblings, Stamp, Version,
+    Ancestors, Collection, Content, Header, ItemMeta, Object, SIBLINGS_MAX, Siblings, Stamp,
+    Version,
 };
 use crate::NodeId;
 use crate::clock::{Actor, Dot, Epoch, Hlc, VersionVector};
@@ -33,6 +34,11 @@ const KIND_REVISED_DROPPED: u8 = 6;
 /// A value and a revised value whose header ends with an [`ItemMeta`].
 pub(super) const KIND_ITEM: u8 = 7;
 const KIND_REVISED_ITEM: u8 = 8;
+/// The kinds of refreshes, from feature level 5 on. The last change of the value follows the base.
+const KIND_REFRESHED_VALUE: u8 = 9;
+const KIND_REFRESHED_DELETED: u8 = 10;
+const KIND_REFRESHED_DROPPED: u8 = 11;
+const KIND_REFRESHED_ITEM: u8 = 12;
 /// Siblings without the ages of context pairs, as the first version wrote them. This kind is read but no longer
 /// written.
 const KIND_SIBLINGS_AGELESS: u8 = 16;
@@ -45,14 +51,17 @@ const _: () = assert!(
     "format, kind, expiry, identity, creation"
 );
 
-/// The size of a revision's header, which adds the identity of its base.
-const REVISED_HEADER_BYTES: usize = LWW_HEADER_BYTES + IDENTITY_BYTES;
+/// The number of further stamps in a header: one for a revision, and two for a refresh.
+#[inline]
+fn ancestor_count<V>(version: &Version<V>) -> usize {
+    usize::from(version.is_revision()) + usize::from(version.is_refresh())
+}
 
 /// The size of the header that precedes a value.
 #[inline]
-fn header_bytes(is_revision: bool, has_item: bool) -> usize {
+fn header_bytes(ancestor_count: usize, has_item: bool) -> usize {
     let item_bytes = if has_item { ItemMeta::BYTES } else { 0 };
-    item_bytes + if is_revision { REVISED_HEADER_BYTES } else { LWW_HEADER_BYTES }
+    LWW_HEADER_BYTES + ancestor_count * IDENTITY_BYTES + item_bytes
 }
 
 /// Returns the expiry field of an encoded object without decoding it, in Unix milliseconds. For siblings this is the
@@ -78,6 +87,8 @@ pub fn is_plain_value(encoded: &[u8]) -> bool {
                 | KIND_REVISED_VALUE
                 | KIND_ITEM
                 | KIND_REVISED_ITEM
+                | KIND_REFRESHED_VALUE
+                | KIND_REFRESHED_ITEM
                 | KIND_COLLECTION
                 | KIND_LARGE)
         )
@@ -122,7 +133,7 @@ impl Object {
         let expires_ms = reader.u64("object expiry")?;
         let written = Hlc::from_u64(reader.u64("object time")?);
         match kind {
-            KIND_VALUE..=KIND_REVISED_ITEM => Err(DecodeError::Truncated("object header")),
+            KIND_VALUE..=KIND_REFRESHED_ITEM => Err(DecodeError::Truncated("object header")),
             KIND_SIBLINGS | KIND_SIBLINGS_AGELESS => decode_siblings(reader, kind, written),
             KIND_COLLECTION..=KIND_LARGE => {
                 Collection::decode(reader, kind, expires_ms, written).map(Self::Collection)
@@ -168,7 +179,7 @@ impl Version<()> {
     /// Returns the number of bytes before the value in its encoding.
     #[inline]
     pub fn header_bytes(&self) -> usize {
-        header_bytes(self.is_revision(), self.item != ItemMeta::NONE)
+        header_bytes(ancestor_count(self), self.item != ItemMeta::NONE)
     }
 
     /// Returns the version with its value, sliced from `encoded`. This header must have been decoded from those bytes.
@@ -187,31 +198,30 @@ impl Version<()> {
 /// The header bytes of an encoded last-writer-wins object, laid out as [`encode_lww`] writes them.
 struct LwwHeader<'encoded> {
     header: &'encoded [u8; LWW_HEADER_BYTES],
-    /// The identity of the base, if the version is a revision.
-    base: Option<&'encoded [u8; IDENTITY_BYTES]>,
+    /// The base of a revision, and then the last change before a refresh.
+    ancestors: &'encoded [[u8; IDENTITY_BYTES]],
     item: Option<ItemMeta>,
 }
 
 impl<'encoded> LwwHeader<'encoded> {
     fn of(encoded: &'encoded [u8]) -> Option<Self> {
         let (header, rest) = encoded.split_first_chunk::<LWW_HEADER_BYTES>()?;
-        let (base, item) = match (header[0], header[1]) {
-            (FORMAT, KIND_VALUE | KIND_DELETED | KIND_DROPPED) => (None, None),
-            (FORMAT, KIND_REVISED_VALUE | KIND_REVISED_DELETED | KIND_REVISED_DROPPED) => {
-                (Some(rest.first_chunk()?), None)
-            }
-            (FORMAT, KIND_ITEM) => (None, Some(ItemMeta(*rest.first_chunk()?))),
-            (FORMAT, KIND_REVISED_ITEM) => {
-                let (base, rest) = rest.split_first_chunk()?;
-                (Some(base), Some(ItemMeta(*rest.first_chunk()?)))
-            }
+        let (ancestor_count, has_item) = match (header[0], header[1]) {
+            (FORMAT, KIND_VALUE..=KIND_DROPPED) => (0, false),
+            (FORMAT, KIND_REVISED_VALUE..=KIND_REVISED_DROPPED) => (1, false),
+            (FORMAT, KIND_REFRESHED_VALUE..=KIND_REFRESHED_DROPPED) => (2, false),
+            (FORMAT, KIND_ITEM) => (0, true),
+            (FORMAT, KIND_REVISED_ITEM) => (1, true),
+            (FORMAT, KIND_REFRESHED_ITEM) => (2, true),
             _ => return None,
         };
-        Some(Self { header, base, item })
+        let (ancestors, rest) = rest.split_at_checked(ancestor_count * IDENTITY_BYTES)?;
+        let item = if has_item { Some(ItemMeta(*rest.first_chunk()?)) } else { None };
+        Some(Self { header, ancestors: ancestors.as_chunks().0, item })
     }
 
     fn bytes(&self) -> usize {
-        header_bytes(self.base.is_some(), self.item.is_some())
+        header_bytes(self.ancestors.len(), self.item.is_some())
     }
 
     /// Decodes the object. If it has a value, `value` is called with the value's offset. `bytes` is the length of the
@@ -223,27 +233,31 @@ impl<'encoded> LwwHeader<'encoded> {
     ) -> Result<Object<V>, DecodeError> {
         let header_bytes = self.bytes();
         let content = match self.header[1] {
-            KIND_ITEM | KIND_REVISED_ITEM if self.item == Some(ItemMeta::NONE) => {
+            _ if self.item == Some(ItemMeta::NONE) => {
                 return Err(DecodeError::Invalid("item without flags or nonce"));
             }
-            KIND_VALUE | KIND_REVISED_VALUE | KIND_ITEM | KIND_REVISED_ITEM => {
-                Content::Value(value(header_bytes))
-            }
+            KIND_VALUE | KIND_REVISED_VALUE | KIND_REFRESHED_VALUE | KIND_ITEM
+            | KIND_REVISED_ITEM | KIND_REFRESHED_ITEM => Content::Value(value(header_bytes)),
             _ if bytes > header_bytes => {
                 return Err(DecodeError::Trailing(bytes - header_bytes));
             }
-            KIND_DELETED | KIND_REVISED_DELETED => Content::Deleted,
+            KIND_DELETED | KIND_REVISED_DELETED | KIND_REFRESHED_DELETED => Content::Deleted,
             _ => Content::Dropped,
         };
         let identity = self.header[10..].first_chunk().expect("the header goes on behind it");
         let Stamp { written, dot } = stamp(identity)?;
+        let base = self.ancestors.first().map(stamp).transpose()?;
+        let changed = self.ancestors.get(1).map(stamp).transpose()?;
+        if changed.is_some_and(|it| it.written >= written) {
+            return Err(DecodeError::Invalid("last change before a refresh"));
+        }
         Ok(Object::Lww(Version {
             written,
             dot,
             created_ms: fixed_u64(self.header, 46),
             expires_ms: fixed_u64(self.header, 2),
             content,
-            base: self.base.map(stamp).transpose()?.map(Box::new),
+            base: base.map(|base| Box::new(Ancestors { base, changed })),
             item: self.item.unwrap_or_default(),
         }))
     }
@@ -268,11 +282,15 @@ pub(super) fn read_stamp(reader: &mut Reader) -> Result<Stamp, DecodeError> {
 fn encode_lww(version: &Version) -> Bytes {
     let value = version.value().map_or(&[][..], |value| value);
     let has_item = version.value().is_some() && version.item != ItemMeta::NONE;
-    let mut bytes = Vec::with_capacity(header_bytes(true, has_item) + value.len());
+    let mut bytes =
+        Vec::with_capacity(header_bytes(ancestor_count(version), has_item) + value.len());
     put_lww_header(&mut bytes, version);
     assert_eq!(bytes.len(), LWW_HEADER_BYTES, "the header's length is part of the format");
-    if let Some(base) = version.base.as_deref() {
-        put_stamp(&mut bytes, *base);
+    if version.is_revision() {
+        put_stamp(&mut bytes, version.base());
+    }
+    if version.is_refresh() {
+        put_stamp(&mut bytes, version.changed());
     }
     if has_item {
         bytes.put_slice(&version.item.0);
@@ -281,19 +299,18 @@ fn encode_lww(version: &Version) -> Bytes {
     bytes.into()
 }
 
-/// Writes the header fields that every version has. The caller appends a revision's base, and then the item.
+/// Writes the header fields that every version has. The caller appends the ancestors, and then the item.
 pub(super) fn put_lww_header<V>(bytes: &mut impl BufMut, version: &Version<V>) {
     bytes.put_u8(FORMAT);
-    bytes.put_u8(match (&version.content, version.is_revision()) {
-        (Content::Value(_), false) if version.item != ItemMeta::NONE => KIND_ITEM,
-        (Content::Value(_), true) if version.item != ItemMeta::NONE => KIND_REVISED_ITEM,
-        (Content::Value(_), false) => KIND_VALUE,
-        (Content::Deleted, false) => KIND_DELETED,
-        (Content::Dropped, false) => KIND_DROPPED,
-        (Content::Value(_), true) => KIND_REVISED_VALUE,
-        (Content::Deleted, true) => KIND_REVISED_DELETED,
-        (Content::Dropped, true) => KIND_REVISED_DROPPED,
-    });
+    let kinds = match version.content {
+        Content::Value(_) if version.item != ItemMeta::NONE => {
+            [KIND_ITEM, KIND_REVISED_ITEM, KIND_REFRESHED_ITEM]
+        }
+        Content::Value(_) => [KIND_VALUE, KIND_REVISED_VALUE, KIND_REFRESHED_VALUE],
+        Content::Deleted => [KIND_DELETED, KIND_REVISED_DELETED, KIND_REFRESHED_DELETED],
+        Content::Dropped => [KIND_DROPPED, KIND_REVISED_DROPPED, KIND_REFRESHED_DROPPED],
+    };
+    bytes.put_u8(kinds[ancestor_count(version)]);
     bytes.put_u64(version.expires_ms);
     put_stamp(bytes, version.stamp());
     bytes.put_u64(version.created_ms);

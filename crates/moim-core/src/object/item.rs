@@ -80,7 +80,7 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
 
-    use super::super::{Content, Draft, Header, Object, Stamp, is_plain_value};
+    use super::super::{Ancestors, Content, Draft, Header, Object, Stamp, is_plain_value};
     use super::*;
     use crate::NodeId;
     use crate::clock::{Actor, Dot, Epoch, Hlc};
@@ -95,11 +95,14 @@ mod tests {
         fn flags_and_nonce_survive_encoding(
             value in proptest::collection::vec(any::<u8>(), 0..20),
             (flags, nonce, is_revision) in (any::<u32>(), 1..=NONCE_MAX, any::<bool>()),
+            is_refresh in any::<bool>(),
         ) {
             let item = ItemMeta::new(flags, nonce);
             prop_assert_eq!((item.flags(), item.nonce()), (flags, nonce));
             let plain = version(1, &value);
-            let base = is_revision.then(|| Box::new(Stamp { written: Hlc::ZERO, dot: plain.dot }));
+            let base = Stamp { written: Hlc::ZERO, dot: plain.dot };
+            let changed = is_refresh.then_some(base);
+            let base = is_revision.then(|| Box::new(Ancestors { base, changed }));
             let version = Version { base, item, ..plain };
             let encoded = Object::Lww(version.clone()).encode();
             prop_assert!(is_plain_value(&encoded));

@@ -171,7 +171,10 @@ fn lww((time, node, kind, life): (u8, u8, u8, u8)) -> Object {
     let is_revision = (time + node) % 2 == 1;
     if is_revision {
         let written = Hlc::from_millis(u64::from(time / 3));
-        version.base = Some(Box::new(Stamp { written, dot: dot(u64::from(node / 2), 1) }));
+        let base = Stamp { written, dot: dot(u64::from(node / 2), 1) };
+        let changed = Stamp { written: Hlc::from_millis(u64::from(time / 2)), ..base };
+        let is_refresh = time % 3 == 2;
+        version.base = Some(Box::new(Ancestors { base, changed: is_refresh.then_some(changed) }));
     }
     version.expires_ms = u64::from(time) * 1_000;
     if kind % 2 == 0 && life % 2 == 0 {
@@ -185,7 +188,7 @@ fn revision(old: u8, late: u8, node: u8) -> Object {
     let stamp = |at: u8| Hlc::from_millis(u64::from(at));
     let base = Stamp { written: stamp(old), dot: dot(7, 1) };
     let written = Version::of_value(stamp(old + late), dot(u64::from(node), 2), value("old"));
-    Object::Lww(Version { base: Some(Box::new(base)), ..written })
+    Object::Lww(Version { base: Some(base.into()), ..written })
 }
 
 fn check_laws(a: &Object, b: &Object, c: &Object) -> Result<(), TestCaseError> {
@@ -244,6 +247,27 @@ proptest! {
         let refreshed = revision(old, late, node);
         prop_assert_eq!(joined(&saved, &refreshed), saved.clone());
         prop_assert_eq!(joined(&refreshed, &saved), saved);
+    }
+
+    #[test]
+    fn versions_of_releases_keep_their_order(picks: [(u8, u8, u8, u8); 2]) {
+        let [a, b] = picks.map(|pick| {
+            let version = lww(pick).versions()[0].without_value();
+            Version { base: Some(version.base().into()), ..version }
+        });
+        prop_assert_eq!(a.outranks(&b), (a.base(), a.stamp()) > (b.base(), b.stamp()));
+    }
+
+    #[test]
+    fn a_refresh_does_not_change_which_value_wins(picks: [(u8, u8, u8, u8); 2]) {
+        let [read, other] = picks.map(lww);
+        let ancestors = Ancestors { base: read.base().unwrap(), changed: read.changed() };
+        let late = Version::of_value(Hlc::from_millis(99), dot(1, 2), value("v"));
+        let refresh = Object::Lww(Version { base: Some(Box::new(ancestors)), ..late });
+        prop_assert!(refresh.covers(&read));
+        for refresh in [refresh.emptied(), refresh] {
+            prop_assert_eq!(joined(&refresh, &other).changed(), joined(&read, &other).changed());
+        }
     }
 
     #[test]

@@ -2,8 +2,9 @@
 //!
 //! There are three kinds of object. A namespace chooses between `lww` and `siblings` when it is created:
 //!
-//! - A single [`Version`] (`lww`). The latest independent write wins, and among its revisions the latest wins. Versions
-//!   are ordered by hybrid time and then by dot, and the winner replaces the whole value.
+//! - A single [`Version`] (`lww`). The latest independent write wins, then its latest change of the
+//!   value, and then the latest refresh of that value. Writes are ordered by hybrid time and then
+//!   by dot, and the winner replaces the whole value.
 //! - A [`Collection`] (`lww`): a hash, set, sorted set, list, stream or counter. Collections merge by element, and a
 //!   later version replaces them.
 //! - [`Siblings`] (`siblings`). Every write that no other write has seen is kept, under one causal context. This uses
@@ -40,15 +41,15 @@ pub use collection::{
     RowName, Size, WeakCollection,
 };
 pub use collection::{
-    Amount, Author, Bitmap, BlockWrite, Collection, Contents, Element, Increment, Increments, Kind,
-    Merge, count_ones, stream,
+    Amount, Author, Bitmap, BlockWrite, Collection, Contents, Element, History, Increment,
+    Increments, Kind, Merge, count_ones, stream,
 };
 pub use context::Context;
 pub use draft::Draft;
 pub use encoding::{OBJECT_BYTES_MAX, expiry_of, hlc_of, is_plain_value};
 pub use item::ItemMeta;
 pub use siblings::{SIBLINGS_MAX, Siblings};
-pub use version::{Content, Stamp, Version};
+pub use version::{Ancestors, Content, Stamp, Version};
 
 use bytes::Bytes;
 
@@ -145,6 +146,15 @@ impl<V> Object<V> {
             Self::Collection(it) => {
                 Some(it.kind().into_iter().fold(it.base(), collection::bitmap::separated))
             }
+            Self::Siblings(_) => None,
+        }
+    }
+
+    /// Returns the last change of the value, which a refresh of this object inherits.
+    pub fn changed(&self) -> Option<Stamp> {
+        match self {
+            Self::Lww(version) => Some(version.changed()),
+            Self::Collection(collection) => Some(collection.changed()),
             Self::Siblings(_) => None,
         }
     }

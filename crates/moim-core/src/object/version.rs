@@ -27,6 +27,10 @@ pub struct Stamp {
 }
 
 impl Stamp {
+    pub(super) fn moment(self) -> Moment {
+        (self.written, self.dot.actor.node)
+    }
+
     /// Returns the lowest stamp above this one. No write has it, because an actor's next write has a later time.
     #[must_use]
     pub(super) fn next(self) -> Self {
@@ -41,6 +45,50 @@ impl Stamp {
     /// Whether this base stands for that write. A string's base is raised slightly when it becomes a bitmap in blocks.
     pub fn is_based_on(self, write: Self) -> bool {
         (self.written, self.dot.actor) == (write.written, write.dot.actor) && self >= write
+    }
+}
+
+/// Identifies a write by its time and node.
+pub(super) type Moment = (Hlc, NodeId);
+
+/// The earlier writes by which a revision ranks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ancestors {
+    /// The independent write that the revision derives from.
+    pub base: Stamp,
+    /// For a *refresh*, the write that last changed the value. A refresh changes only the deadline.
+    /// Below feature level 5 it lacks this stamp, and ranks like a change of the value.
+    pub changed: Option<Stamp>,
+}
+
+impl From<Stamp> for Box<Ancestors> {
+    fn from(base: Stamp) -> Self {
+        Self::new(Ancestors { base, changed: None })
+    }
+}
+
+/// The order of the writes to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    /// The base comes first, so a revision never undoes a newer independent write.
+    pub(super) base: Stamp,
+    /// The last change of the value comes next, so a refresh never undoes a newer change.
+    pub(super) changed: Moment,
+    pub(super) own: Stamp,
+}
+
+impl Rank {
+    /// Returns the rank of a write that changes the value. Such writes rank by their two stamps.
+    pub(super) fn of_change(base: Stamp, own: Stamp) -> Self {
+        Self { base, changed: own.moment(), own }
+    }
+
+    pub(super) fn of<V>(version: &Version<V>) -> Self {
+        Self { base: version.base(), changed: version.changed().moment(), own: version.stamp() }
+    }
+
+    pub(super) fn is_refresh(self) -> bool {
+        self.changed != self.own.moment()
     }
 }
 
@@ -59,10 +107,10 @@ pub struct Version<V = Bytes> {
     pub expires_ms: u64,
     /// The value, or the reason that there is none.
     pub content: Content<V>,
-    /// In `lww`, the independent write that a *revision* derives from. A revision is a write whose result depends on
+    /// In `lww`, the writes that a *revision* derives from. A revision is a write whose result depends on
     /// the version that it replaces, such as `EXPIRE`, `INCR` or `SET NX`. The field is `None` for an independent
     /// write, and is boxed because most writes are independent.
-    pub base: Option<Box<Stamp>>,
+    pub base: Option<Box<Ancestors>>,
     /// The value's Memcached flags and nonce. Siblings and versions without a value have none.
     pub item: ItemMeta,
 }
@@ -97,7 +145,17 @@ impl<V> Version<V> {
 
     /// Returns the stamp of the independent write that a revision derives from, or the version's own stamp otherwise.
     pub fn base(&self) -> Stamp {
-        self.base.as_deref().copied().unwrap_or_else(|| self.stamp())
+        self.base.as_ref().map_or_else(|| self.stamp(), |it| it.base)
+    }
+
+    /// Returns the stamp of the write that last changed or deleted the value.
+    pub fn changed(&self) -> Stamp {
+        self.base.as_ref().and_then(|it| it.changed).unwrap_or_else(|| self.stamp())
+    }
+
+    /// Whether the write is marked as a change of only the deadline.
+    pub fn is_refresh(&self) -> bool {
+        self.base.as_ref().is_some_and(|it| it.changed.is_some())
     }
 
     /// Returns the version without its value.
@@ -157,10 +215,9 @@ impl<V> Version<V> {
         self.value().is_some() && !self.is_expired(wall_ms)
     }
 
-    /// Returns the key by which `lww` picks a winner. The base comes first, so that a revision of an old write never
-    /// beats a newer independent write, however late the revision is. The version's own stamp comes next. Between
-    /// copies of the same version, the one whose value has been dropped wins.
-    pub(super) fn precedence(&self) -> (Stamp, Stamp, bool) {
-        (self.base(), self.stamp(), matches!(self.content, Content::Dropped))
+    /// Returns the key by which `lww` picks a winner. Between copies of the same version, the one
+    /// whose value has been dropped wins.
+    pub(super) fn precedence(&self) -> (Rank, bool) {
+        (Rank::of(self), matches!(self.content, Content::Dropped))
     }
 }

@@ -2,7 +2,8 @@
 
 use moim_core::clock::{Dot, Hlc};
 use moim_core::object::{
-    Author, Collection, Content, Contents, Header, JoinResult, Kind, Object, Stamp, Version,
+    Author, Collection, Content, Contents, Header, History, JoinResult, Kind, Object, Stamp,
+    Version,
 };
 
 use crate::mutations::Mutation;
@@ -14,27 +15,31 @@ pub fn revised_wrongly(
     held: Option<&Header>,
     contents: &Contents,
     mut author: Author,
-    mut stable: Option<Hlc>,
+    mut history: Option<History>,
 ) -> Collection {
     match (mutation, held) {
         (Mutation::CollectionsOutrank, _) => author.independent |= contents.is_new(),
         (Mutation::Evicting(EvictionRule::Mark), Some(Header::Lww(held))) if held.is_eviction() => {
-            return Collection::revise_with_history(None::<&Header>, contents, &author, stable);
+            return Collection::revise_with_history(None::<&Header>, contents, &author, history);
         }
-        (Mutation::HistoryUnrecorded, _) => stable = None,
+        (Mutation::HistoryUnrecorded, _) => history = None,
         (Mutation::CompleteUnrecorded, _) => author.complete = Hlc::ZERO,
         (Mutation::SharesUndated | Mutation::SharesAlwaysContinued, _) => {
             let first = if mutation == Mutation::SharesUndated { Hlc::ZERO } else { author.time };
             let mut contents = contents.clone();
             contents.continue_any_share(author.fresh.node, first, author.time);
-            return Collection::revise_with_history(held, &contents, &author, stable);
+            return Collection::revise_with_history(held, &contents, &author, history);
         }
         (Mutation::ExpiredElementsRemoved, Some(Header::Collection(_))) => author.wall_ms = 0,
         (Mutation::RestartStampedLate, Some(Header::Collection(held)))
             if held.summary().is_expired(author.wall_ms) =>
         {
-            let deletion =
-                Version { written: author.time, content: Content::Deleted, ..held.summary() };
+            let deletion = Version {
+                written: author.time,
+                content: Content::Deleted,
+                base: Some(held.base().into()),
+                ..held.summary()
+            };
             return Collection::revise(Some(&Header::Lww(deletion)), contents, &author);
         }
         (Mutation::EpochAlwaysContinued, Some(Header::Collection(held))) => {
@@ -48,12 +53,12 @@ pub fn revised_wrongly(
             let empty =
                 Collection::revise(None::<&Header>, &Contents::new(contents.kind()), &raise);
             if let Ok(JoinResult::Merged(raised)) = held.join(&Header::Collection(empty)) {
-                return Collection::revise_with_history(Some(&raised), contents, &author, stable);
+                return Collection::revise_with_history(Some(&raised), contents, &author, history);
             }
         }
         _ => {}
     }
-    Collection::revise_with_history(held, contents, &author, stable)
+    Collection::revise_with_history(held, contents, &author, history)
 }
 
 /// The deliberate bug [`Mutation::ForgottenByElement`]. It joins a collection with an empty one that has seen all writes

@@ -82,6 +82,8 @@ pub enum Mutation {
     /// A revision of a version that a newer write has replaced is reported as superseded, as a
     /// blind write would be, and is decided again.
     RevisionsTold,
+    /// A change of only the deadline ranks like a change of the value, and so undoes earlier ones.
+    RefreshesAsChanges,
     /// Owners forget replaced versions at once, and report a write as superseded although they had
     /// stored it.
     DisplacedForgotten,
@@ -195,7 +197,7 @@ impl Mutation {
 }
 
 /// The mutations that affect available namespaces.
-pub const MUTATIONS: [Mutation; 66] = [
+pub const MUTATIONS: [Mutation; 67] = [
     Mutation::AckBeforeSync,
     Mutation::ReuseEpoch,
     Mutation::WriteQuorumShort,
@@ -224,6 +226,7 @@ pub const MUTATIONS: [Mutation; 66] = [
     Mutation::RevisionsAsWrites,
     Mutation::RevisionsOfNothingFirst,
     Mutation::RevisionsTold,
+    Mutation::RefreshesAsChanges,
     Mutation::DisplacedForgotten,
     Mutation::LaterUndated,
     Mutation::RestampAtOnce,

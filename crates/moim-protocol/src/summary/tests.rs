@@ -3,7 +3,7 @@
 use moim_core::NodeId;
 use moim_core::clock::{Actor, Dot, Epoch, VersionVector};
 use moim_core::merkle::Slice;
-use moim_core::object::{Author, Content, Contents, Object, Siblings, Stamp};
+use moim_core::object::{Ancestors, Author, Content, Contents, Object, Siblings, Stamp};
 use moim_storage::Reclaim;
 use moim_storage::summary::{Due, NEVER};
 use proptest::prelude::*;
@@ -58,7 +58,10 @@ fn siblings(deadlines: &[u64]) -> Object {
 }
 
 fn objects() -> Vec<Object> {
+    let base = Stamp { written: Hlc::ZERO, dot: Dot::LAST };
+    let refreshed = Box::new(Ancestors { base, changed: Some(base) });
     let mut all = vec![
+        Object::Lww(Version { base: Some(refreshed), ..string(1, LATER_MS) }),
         Object::Lww(string(1, 0)),
         Object::Lww(string(1, LATER_MS)),
         Object::Lww(Version { base: Some(string(9, 0).stamp().into()), ..string(1, LATER_MS) }),

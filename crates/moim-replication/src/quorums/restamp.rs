@@ -15,7 +15,8 @@
 //! timestamp the value could appear twice. With its own timestamp it could lose to an earlier write.
 //!
 //! Two kinds of writes are not restamped. A revision, which depends on the value that was read, is
-//! decided again (`executor`). A read whose write-back is superseded reads again.
+//! decided again (`executor`). A read whose write-back is superseded reads again. A refresh whose
+//! step cannot run again counts as stored before the version that outranks it.
 
 use std::collections::BTreeSet;
 
@@ -71,7 +72,7 @@ impl Quorums {
             Some(_) => op.intent == Intent::Read && state.has_bug(Mutation::ReadsContent),
         };
         let is_content = matches!(self.operations.get(id), Some(Operation::Write(op))
-            if is_content(op) || op.came_first(held_ms, state));
+            if is_content(op) || op.is_final_refresh() || op.came_first(held_ms, state));
         self.write_vote(id, node, if is_content { Vote::Stored } else { Vote::Superseded }, state);
         if state.has_bug(Mutation::RestampAtOnce) && !is_content {
             self.begin_anew(id, state);
@@ -214,6 +215,14 @@ const CLOCKS_APART_MS: u64 = 3;
 const LEASE_DRIFT_PART: u64 = 6;
 
 impl WriteOp {
+    /// Whether this is a refresh whose step cannot run again. No timestamp would put it above a
+    /// change of the value.
+    fn is_final_refresh(&self) -> bool {
+        self.intent == Intent::Write
+            && matches!(self.origin, Some(Origin::Step(key_id)) if !key_id.runs_again)
+            && matches!(&self.stored.header, Header::Lww(version) if version.is_refresh())
+    }
+
     /// Moves the default deadline of a client's request once. Only the last owner can break the tie between two others, and
     /// its slow disk must not fail the request.
     fn wait_for_slow_owner(&mut self, state: &NodeState) {

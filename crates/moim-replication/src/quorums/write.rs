@@ -259,7 +259,7 @@ impl Quorums {
         state: &mut NodeState,
     ) -> Version<V> {
         let written = state.stamp();
-        let is_later = base.is_none_or(|base| base.written < written);
+        let is_later = base.is_none_or(|it| it.base.written < written);
         debug_assert!(is_later, "a revision must be stamped later than its base");
         let dot = self.next_lww_dot(state);
         self.lww_counter += 1;

@@ -214,7 +214,7 @@ mod tests {
     }
 
     fn revision(base: u64, counter: u64) -> Version {
-        Version { base: Some(Box::new(stamp(base))), ..version(counter) }
+        Version { base: Some(stamp(base).into()), ..version(counter) }
     }
 
     fn stamps<V>(version: &Version<V>) -> (Stamp, Stamp) {

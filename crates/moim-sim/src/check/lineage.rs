@@ -200,7 +200,15 @@ mod tests {
         tell(&mut story);
         let Answer::Written { version, context } = written(1) else { unreachable!() };
         let bytes = Bytes::copy_from_slice(text);
-        let seen = Seen { value: None, bytes, version, base: version, expires_ms: 0, dot: dot() };
+        let seen = Seen {
+            value: None,
+            bytes,
+            version,
+            base: version,
+            changed: None,
+            expires_ms: 0,
+            dot: dot(),
+        };
         let seen = if text.is_empty() { vec![] } else { vec![seen] };
         let read = story.tell((100, 101), Call::Read, Answer::Read { seen, version, context });
         let healed_from = read.id;

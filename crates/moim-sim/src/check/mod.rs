@@ -488,6 +488,7 @@ pub(crate) mod tests {
                 bytes: value.bytes(),
                 version,
                 base: version,
+                changed: None,
                 expires_ms,
                 dot: dot(),
             }

@@ -65,7 +65,7 @@ pub fn check_versions(operations: &[&Operation], levels: Levels, findings: &mut 
 /// Whether the two versions may go back to different writes with the same timestamp. The writers' ids then decide the order, and
 /// clients do not see those. The check by real time still applies.
 fn is_tied(operations: &[&Operation], earlier: &Operation, base: Hlc, other: Hlc) -> bool {
-    let wrote_then = |of: &Operation| reported(of) == Some(((base, base), false));
+    let wrote_then = |of: &Operation| reported(of) == Some(((base, base, base), false));
     if base != other {
         return false;
     }
@@ -76,15 +76,16 @@ fn is_tied(operations: &[&Operation], earlier: &Operation, base: Hlc, other: Hlc
 }
 
 /// Returns the sort key of the version that a request reports, and whether the request is a read.
-/// Versions sort by the blind write from which they derive, then by their own time. A version that
-/// is gone reports only the latter.
-fn reported(operation: &Operation) -> Option<((Hlc, Hlc), bool)> {
+/// Versions sort by the blind write from which they derive, then by the last change of their
+/// value, then by their own time. A version that is gone reports only its own time.
+fn reported(operation: &Operation) -> Option<((Hlc, Hlc, Hlc), bool)> {
     match &operation.answer {
         Answer::Read { seen, version, .. } => {
             let base = seen.first().map_or(*version, |seen| seen.base);
-            Some(((base, *version), true))
+            let changed = seen.first().and_then(|seen| seen.changed).unwrap_or(*version);
+            Some(((base, changed, *version), true))
         }
-        Answer::Written { version, .. } => Some(((*version, *version), false)),
+        Answer::Written { version, .. } => Some(((*version, *version, *version), false)),
         _ => None,
     }
 }
@@ -363,6 +364,25 @@ mod tests {
         assert_eq!((then(20, 20), then(10, 60)), (vec![], vec![]));
         let back = vec![Property::ReadsNeverGoBack];
         assert_eq!((then(10, 40), then(9, 60)), (back.clone(), back));
+    }
+
+    #[test]
+    fn a_refresh_is_ordered_by_the_last_change_of_its_value() {
+        let reads = |versions: [(u64, Option<u64>); 2]| {
+            judge(|story| {
+                for (value, (version, changed)) in (1..).zip(versions) {
+                    story.tell((0, 9), put(value, &[]), unknown());
+                    let read = story.read((2 * value, 2 * value + 1), value, version);
+                    let Answer::Read { seen, .. } = &mut read.answer else { unreachable!() };
+                    seen[0].base = Hlc::from_u64(10);
+                    seen[0].changed = changed.map(Hlc::from_u64);
+                }
+            })
+        };
+        let change = (20, None);
+        let refresh = (30, Some(10));
+        assert_eq!(reads([refresh, change]), []);
+        assert_eq!(reads([change, refresh]), [Property::ReadsNeverGoBack]);
     }
 
     #[test]

@@ -217,7 +217,15 @@ mod tests {
         let Answer::Written { version, context } = written(1) else { unreachable!() };
         let bytes = Bytes::copy_from_slice(text);
         Answer::Read {
-            seen: vec![Seen { value: None, bytes, version, base: version, expires_ms, dot: dot() }],
+            seen: vec![Seen {
+                value: None,
+                bytes,
+                version,
+                base: version,
+                changed: None,
+                expires_ms,
+                dot: dot(),
+            }],
             version,
             context,
         }

@@ -552,7 +552,8 @@ fn found_answer(Found { context, versions, .. }: Found) -> Answer {
         let bytes = version.value().cloned().unwrap_or_default();
         let (base, expires_ms) = (version.base().written, version.expires_ms);
         let (value, dot) = (Value::of_bytes(&bytes), version.dot);
-        Seen { value, bytes, version: version.written, base, expires_ms, dot }
+        let changed = version.is_refresh().then(|| version.changed().written);
+        Seen { value, bytes, version: version.written, base, changed, expires_ms, dot }
     });
     let version = match context {
         Some(Context::Lww(written)) => written,

@@ -6,8 +6,8 @@
 use moim_commands::{Edit, NewValue};
 use moim_core::clock::{Actor, Dot, Hlc};
 use moim_core::object::{
-    Amount, Author, Collection, Contents, Header, Increment, Increments, ItemMeta, Kind, Object,
-    Stamp,
+    Amount, Author, Collection, Contents, Header, History, Increment, Increments, ItemMeta, Kind,
+    Object, Stamp,
 };
 use moim_protocol::membership::FeatureLevel;
 use moim_protocol::mutations::Mutation;
@@ -15,7 +15,7 @@ use moim_protocol::mutations::collections::revised_wrongly;
 use moim_protocol::stored::StoredObject;
 use moim_state::node_state::NodeState;
 
-use super::ranks::floor_of;
+use super::ranks::{floor_of, marks_refreshes};
 use super::step::StepKey;
 
 /// Returns the counter that stores the edit of a string, if the edit can merge with concurrent ones.
@@ -36,7 +36,12 @@ pub(super) fn counter(held: Option<&Header>, edit: &Edit, state: &NodeState) -> 
         }
         _ => return None,
     };
-    Contents::counter(held, increments, (value.bytes.clone(), value.expires_ms), wall_ms)
+    let mut counter =
+        Contents::counter(held, increments, (value.bytes.clone(), value.expires_ms), wall_ms)?;
+    if edit.is_refresh() && marks_refreshes(state) {
+        counter.mark_counter_refreshed();
+    }
+    Some(counter)
 }
 
 /// Returns the increment of an ordinary counter that the edit makes, which needs no [`counter`].
@@ -109,10 +114,11 @@ pub(super) fn revised(
 ) -> StoredObject {
     let (key, held, node) = (&step_key.target.data_key, step_key.held.as_ref(), state.own());
     let author = author(step_key, independent, state);
-    let stable = Some(state.stable_until(step_key.target.place()));
+    let stable = state.stable_until(step_key.target.place());
+    let history = Some(History { stable, marks_refreshes: marks_refreshes(state) });
     let collection = match state.options.bugs().enabled() {
-        None => Collection::revise_with_history(held, contents, &author, stable),
-        Some(mutation) => revised_wrongly(mutation, held, contents, author, stable),
+        None => Collection::revise_with_history(held, contents, &author, history),
+        Some(mutation) => revised_wrongly(mutation, held, contents, author, history),
     };
     state.epochs.note_write((key, node), &collection);
     if state.has_bug(Mutation::OwnCopyAssumed) {

@@ -1,12 +1,19 @@
-//! The base of a revision, by which it ranks against the blind writes of its key.
+//! The earlier writes by which a revision ranks against the other writes of its key.
 
 use moim_core::clock::{Dot, Hlc};
 use moim_core::merkle::Place;
 use moim_core::object::{Header, Stamp};
 use moim_protocol::limits::is_eviction;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::Safeguard;
 use moim_state::node_state::NodeState;
+
+/// Whether a change of only the deadline ranks at the last change of the value. Version 0.5.0
+/// cannot read such a write.
+pub(super) fn marks_refreshes(state: &NodeState) -> bool {
+    state.feature_level() >= FeatureLevel::FIVE && !state.has_bug(Mutation::RefreshesAsChanges)
+}
 
 /// The blind write on which a revision of `held` is based. If the key was missing, the base is
 /// above every forgotten deletion and below every write in progress.

@@ -3,7 +3,7 @@
 use moim_commands::{Contents, Edit, NewValue};
 use moim_core::clock::Hlc;
 use moim_core::object::paged::attempt;
-use moim_core::object::{Content, Header, Object, Stamp};
+use moim_core::object::{Ancestors, Content, Header, Object, Stamp};
 use moim_protocol::api::Outcome;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::stored::StoredObject;
@@ -15,7 +15,7 @@ use moim_state::node_state::NodeState;
 
 use super::collection;
 use super::queues::Queues;
-use super::ranks::base_of;
+use super::ranks::{base_of, marks_refreshes};
 use super::step::{Step, StepKey};
 use crate::runner::{adds_data, outcome_of_miss};
 
@@ -127,8 +127,10 @@ impl Queues {
                     Self::wide_base(step, &edit, held.and_then(Header::base), quorums, state)
             {
                 // The collection follows a deletion with that base.
-                let deletion =
-                    NewVersion { base: Some(base), ..NewVersion::independent(Content::Deleted, 0) };
+                let deletion = NewVersion {
+                    base: Some(Ancestors { base, changed: None }),
+                    ..NewVersion::independent(Content::Deleted, 0)
+                };
                 let held = Some(Header::Lww(quorums.new_version(target, deletion, state)));
                 let step_key = StepKey { target: target.clone(), held, revised: None, ..*step_key };
                 return collection::revised(&step_key, contents, false, state);
@@ -142,8 +144,10 @@ impl Queues {
         let base = base_of(target.place(), &edit.key, held, complete, state);
         let base = Self::wide_base(step, &edit, base, quorums, state)
             .or_else(|| base.filter(|_| !edit.independent));
+        let is_refresh = edit.is_refresh() && marks_refreshes(state);
+        let changed = if is_refresh { held.and_then(Header::changed) } else { None };
         let new = NewVersion {
-            base,
+            base: base.map(|base| Ancestors { base, changed }),
             unchanged_since: (!edit.changed).then(|| unchanged_since(held)),
             ..version_of(edit.value)
         };

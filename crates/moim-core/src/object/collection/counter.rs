@@ -6,7 +6,7 @@
 //! A small bitmap or `HyperLogLog` is stored in the same way. Its [`Merge`] is a union instead of a sum.
 //!
 //! Every write of a counter replaces its element, even one that only changes the deadline. The element also carries a
-//! copy of the deadline. So if a concurrent version outranks the earlier writes, the latest write is still a whole
+//! copy of the deadline. So if a concurrent version outranks the earlier writes, a later increment is still a whole
 //! string.
 
 use std::sync::Arc;
@@ -169,7 +169,7 @@ impl Collection {
                 Body::Counter { value, created_ms, .. } => Some((value.clone(), *created_ms)),
                 _ => None,
             })?;
-        let base = Some(Box::new(self.base()));
+        let base = Some(self.ancestors());
         Some(Version { created_ms, base, ..self.summary_without_base().with_value(|| value) })
     }
 
@@ -218,9 +218,15 @@ impl Contents {
         }
         // Nodes that turn the same string into a counter give it the same origin, so their increments add up.
         if let Some(Object::Lww(string)) = start {
-            contents.change_sum(|sum| sum.origin = (string.written, string.dot.actor.node));
+            contents.change_sum(|sum| sum.origin = string.changed().moment());
         }
         Some(contents)
+    }
+
+    /// Marks the result of [`Self::counter`] as a change of only the deadline. That needs feature
+    /// level 5. Otherwise the write counts as an increment by zero.
+    pub fn mark_counter_refreshed(&mut self) {
+        self.change_sum(|sum| _ = sum.take_pending());
     }
 
     /// A deliberate bug for the simulator. It credits a counter's new increments to the latest share of `node`, even if
@@ -282,6 +288,7 @@ mod tests {
     fn a_write_that_outlives_a_concurrent_revision_keeps_its_value_and_deadline() {
         let after = |later: Write| {
             let mut cluster = cluster_after(&[Incr(1), Expire(90)]);
+            cluster.marks_refreshes = false;
             cluster.write(0, Assign);
             cluster.write(1, later);
             (cluster.healed(), deadline(&cluster))

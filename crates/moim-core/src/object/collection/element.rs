@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::counter::Merge;
 use super::place::Place;
-use super::sum::Sum;
+use super::sum::{Moment, Sum};
 use crate::clock::{Actor, Dot, Hlc};
 use crate::object::Stamp;
 
@@ -120,9 +120,11 @@ pub(super) enum Body {
         seen: Hlc,
         expired_ms: u64,
     },
-    /// The deadline of the whole key in Unix milliseconds, or 0 for none.
+    /// The deadline of the whole key in Unix milliseconds, or 0 for none. The module `refresh`
+    /// explains `changed`.
     Deadline {
         expires_ms: u64,
+        changed: Option<Moment>,
     },
 }
 

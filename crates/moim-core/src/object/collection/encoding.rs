@@ -27,11 +27,18 @@ const KIND_REMNANT: u8 = 20;
 pub(in crate::object) const KIND_LARGE: u8 = 21;
 
 /// A shrunk collection has the kind of a remnant, and continues with this byte plus the position of
-/// its rule in [`REWRITES`]. Other remnants continue with a lower byte.
+/// its rule in [`REWRITES`]. Other remnants continue with a rank.
 const FORM_SHRUNK: u8 = 3;
 const REWRITES: [Rewrite; 3] = [Rewrite::Delete, Rewrite::Remove, Rewrite::Hide];
 
-/// The low five bits of an element's tag are its type. The other types and the highest bit are not assigned yet.
+/// The first byte of a refresh's rank. Other ranks start with the number of their stamps.
+const RANK_OF_REFRESH: u8 = 8;
+
+/// The flags of a writer. The second exists from feature level 5 on.
+const HAS_OWN_BASE: u8 = 1;
+const HAS_REFRESHED: u8 = 2;
+
+/// The low five bits of an element's tag are its type. The other types are not assigned yet.
 pub(super) const TAG_FIELD: u8 = 1;
 pub(super) const TAG_MEMBER: u8 = 2;
 pub(super) const TAG_SCORED: u8 = 3;
@@ -46,6 +53,8 @@ const TAG_RECEIPT: u8 = 10;
 const TAG_RESTART: u8 = 11;
 const TAG_BLOCK: u8 = 12;
 pub(super) const TAG_HAS_SUM: u8 = 1 << 5;
+/// A refresh has written the element. This bit exists from feature level 5 on.
+pub(super) const TAG_REFRESHED: u8 = 1 << 7;
 /// A field with a deadline of its own.
 const TAG_EXPIRING_FIELD: u8 = TAG_FIELD | 1 << 6;
 
@@ -142,7 +151,8 @@ impl Collection {
         expires_ms: u64,
         written: Hlc,
     ) -> Result<Self, DecodeError> {
-        let is_shrunk = kind == KIND_REMNANT && reader.clone().u8("remnant form")? >= FORM_SHRUNK;
+        let is_shrunk = kind == KIND_REMNANT
+            && (FORM_SHRUNK..RANK_OF_REFRESH).contains(&reader.clone().u8("remnant form")?);
         let collection = if is_shrunk {
             let rewrite = REWRITES.get(usize::from(reader.u8("remnant form")? - FORM_SHRUNK));
             let rewrite = *rewrite.ok_or(DecodeError::Invalid("remnant form"))?;
@@ -198,17 +208,21 @@ pub(super) fn validate_from(
     offset: usize,
     mut outline: Outline,
 ) -> Result<Outline, DecodeError> {
-    let (mut reader, mut has_restart) = (Reader::new(encoded.slice(offset..)), false);
+    let mut reader = Reader::new(encoded.slice(offset..));
+    let mut has_refresh = false;
+    let mut may_hide = false;
     let mut previous = None::<Element>;
     while reader.remaining() > 0 {
         let (writer, element) = element(&mut reader, head)?;
         check(previous.is_none_or(|it| it.storage_order(&element).is_lt()), "order of elements")?;
         head.writers[writer].elements += 1;
         outline.note(&element);
-        has_restart |= matches!(element.body, Body::Restart { .. });
+        has_refresh |= element.inherited_change().is_some();
+        may_hide |= matches!(element.body, Body::Restart { .. })
+            || (has_refresh && matches!(element.body, Body::Receipt { .. }));
         previous = Some(element);
     }
-    Ok(if has_restart { Outline::of(&decode_elements(head, encoded.clone())) } else { outline })
+    Ok(if may_hide { Outline::of(&decode_elements(head, encoded.clone())) } else { outline })
 }
 
 pub(super) fn decode_elements(head: &Head, validated: Bytes) -> Elements {
@@ -222,7 +236,13 @@ pub(super) fn decode_elements(head: &Head, validated: Bytes) -> Elements {
 }
 
 fn put_rank(bytes: &mut Vec<u8>, rank: Option<Rank>) {
-    let Some(Rank { base, own }) = rank else { return bytes.put_u8(0) };
+    let Some(rank @ Rank { base, changed, own }) = rank else { return bytes.put_u8(0) };
+    if rank.is_refresh() {
+        bytes.put_u8(RANK_OF_REFRESH);
+        put_stamp(bytes, base);
+        put_stamp(bytes, own);
+        return put_moment(bytes, changed, own.written);
+    }
     bytes.put_u8(if base == own { 1 } else { 2 });
     put_stamp(bytes, base);
     if base != own {
@@ -231,14 +251,19 @@ fn put_rank(bytes: &mut Vec<u8>, rank: Option<Rank>) {
 }
 
 fn rank(reader: &mut Reader) -> Result<Option<Rank>, DecodeError> {
-    let stamps = reader.count("stamps of a rank", 2)?;
+    let stamps = reader.u8("stamps of a rank")?;
     if stamps == 0 {
         return Ok(None);
     }
     let base = read_stamp(reader)?;
-    let own = if stamps == 2 { read_stamp(reader)? } else { base };
-    check(stamps == 1 || own != base, "stamps of a rank")?;
-    Ok(Some(Rank { base, own }))
+    let own = if stamps == 1 { base } else { read_stamp(reader)? };
+    if stamps == RANK_OF_REFRESH {
+        let changed = moment(reader, own.written)?;
+        check(changed < own.moment(), "rank of a refresh")?;
+        return Ok(Some(Rank { base, changed, own }));
+    }
+    check(stamps == 1 || (stamps == 2 && own != base), "stamps of a rank")?;
+    Ok(Some(Rank::of_change(base, own)))
 }
 
 /// Writes a time as its distance from a later one.
@@ -258,13 +283,17 @@ pub(super) fn put_head(bytes: &mut Vec<u8>, head: &Head) {
     for writer in &head.writers {
         put_actor(bytes, writer.actor);
         let has_own_base = previous.replace(writer.base) != Some(writer.base);
-        bytes.put_u8(has_own_base.into());
+        let base_flag = if has_own_base { HAS_OWN_BASE } else { 0 };
+        bytes.put_u8(base_flag | writer.changed.map_or(0, |_| HAS_REFRESHED));
         if has_own_base {
             put_stamp(bytes, writer.base);
         }
         bytes.put_u64(writer.newest.as_u64());
         put_earlier(bytes, writer.first, writer.newest);
         put_earlier(bytes, writer.complete, writer.newest);
+        if let Some(changed) = writer.changed {
+            put_moment(bytes, changed, writer.newest);
+        }
     }
 }
 
@@ -275,7 +304,9 @@ pub(super) fn head(reader: &mut Reader) -> Result<Head, DecodeError> {
     let mut base = head.mark.map(|mark| mark.base);
     for _ in 0..reader.varint("writer count")? {
         let actor = actor(reader)?;
-        if reader.count("writer flag", 1)? == 1 {
+        let flags = reader.u8("writer flags")?;
+        check(flags <= (HAS_OWN_BASE | HAS_REFRESHED), "writer flags")?;
+        if flags & HAS_OWN_BASE != 0 {
             let own = read_stamp(reader)?;
             check(base.replace(own) != Some(own), "writer base")?;
         }
@@ -283,7 +314,8 @@ pub(super) fn head(reader: &mut Reader) -> Result<Head, DecodeError> {
         let newest = Hlc::from_u64(reader.u64("writer time")?);
         let first = earlier(reader, newest, "writer's first time")?;
         let complete = earlier(reader, newest, "writer's complete time")?;
-        let writer = Writer { actor, base, first, newest, complete, elements: 0 };
+        let changed = inherited_change(reader, flags & HAS_REFRESHED != 0, newest)?;
+        let writer = Writer { actor, base, first, newest, complete, changed, elements: 0 };
         check(complete < newest && Some(writer.rank()) > head.mark, "writer")?;
         check(head.writers.last().is_none_or(|last| last.actor < actor), "order of writers")?;
         head.writers.push(writer);
@@ -325,10 +357,14 @@ fn tag_of(element: &Element) -> u8 {
         Body::Restart { .. } => TAG_RESTART,
         Body::Deadline { .. } => TAG_DEADLINE,
     };
+    let tag = tag | element.inherited_change().map_or(0, |_| TAG_REFRESHED);
     if element.sum.is_some() { tag | TAG_HAS_SUM } else { tag }
 }
 
 fn put_element_body(bytes: &mut Vec<u8>, element: &Element) {
+    if let Some(changed) = element.inherited_change() {
+        put_moment(bytes, changed, element.id.time);
+    }
     match &element.body {
         Body::Field { name, value, ordinal, expires_ms } => {
             bytes.put_length_prefixed(name);
@@ -365,7 +401,7 @@ fn put_element_body(bytes: &mut Vec<u8>, element: &Element) {
             put_earlier(bytes, *seen, element.id.time);
             bytes.put_varint(*expired_ms);
         }
-        Body::Deadline { expires_ms } => bytes.put_varint(*expires_ms),
+        Body::Deadline { expires_ms, .. } => bytes.put_varint(*expires_ms),
     }
     if let Some(sum) = &element.sum {
         put_sum(bytes, sum, &element.body, element.id.time);
@@ -378,9 +414,10 @@ pub(super) fn element(reader: &mut Reader, head: &Head) -> Result<(usize, Elemen
     let at = reader.count("element writer", head.writers.len() - 1)?;
     let writer = &head.writers[at];
     let id = WriteId { time: earlier(reader, writer.newest, "element time")?, actor: writer.actor };
-    check(writer.could_add(id.time, head.mark), "element time")?;
+    let changed = inherited_change(reader, tag & TAG_REFRESHED != 0, id.time)?;
+    check(writer.could_add(id.time, changed, head.mark), "element time")?;
     let has_sum = tag & TAG_HAS_SUM != 0;
-    let body = match (tag & !TAG_HAS_SUM, has_sum) {
+    let body = match (tag & !(TAG_HAS_SUM | TAG_REFRESHED), has_sum) {
         (tag @ (TAG_FIELD | TAG_EXPIRING_FIELD), _) => Body::Field {
             name: reader.slice("field name")?,
             value: reader.slice("field value")?,
@@ -423,11 +460,30 @@ pub(super) fn element(reader: &mut Reader, head: &Head) -> Result<(usize, Elemen
             check(seen < id.time, "time in a restart")?;
             Body::Restart { seen, expired_ms: reader.varint("deadline in a restart")? }
         }
-        (TAG_DEADLINE, false) => Body::Deadline { expires_ms: reader.varint("deadline")? },
+        (TAG_DEADLINE, false) => Body::Deadline { expires_ms: reader.varint("deadline")?, changed },
         _ => return Err(DecodeError::Invalid("element tag")),
     };
     let sum = has_sum.then(|| sum(reader, &body, id.time).map(Box::new)).transpose()?;
-    Ok((at, Element { id, body, sum }))
+    let mut element = Element { id, body, sum };
+    if changed.is_some() {
+        element.inherit_change(changed);
+        check(element.inherited_change() == changed, "element tag")?;
+    }
+    Ok((at, element))
+}
+
+/// Reads the last change before a write at `time`, if that write is a refresh.
+#[inline]
+fn inherited_change(
+    reader: &mut Reader,
+    is_refresh: bool,
+    time: Hlc,
+) -> Result<Option<Moment>, DecodeError> {
+    if !is_refresh {
+        return Ok(None);
+    }
+    let changed = moment(reader, time)?;
+    check(changed.0 < time, "last change before a refresh").map(|()| Some(changed))
 }
 
 fn field_deadline(reader: &mut Reader) -> Result<u64, DecodeError> {

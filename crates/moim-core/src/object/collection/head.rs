@@ -4,24 +4,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::element::WriteId;
+use super::element::{Element, WriteId};
 use super::pool::is_pool;
 use super::tree::{Tree, writer_hash};
 use crate::clock::{Actor, Hlc};
-use crate::object::{Stamp, Version};
-
-/// The order of writes to a key: first by the independent write that they derive from, then by their own stamp.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rank {
-    pub(super) base: Stamp,
-    pub(super) own: Stamp,
-}
-
-impl Rank {
-    pub(super) fn of<V>(version: &Version<V>) -> Self {
-        Self { base: version.base(), own: version.stamp() }
-    }
-}
+use crate::object::Stamp;
+use crate::object::version::Moment;
+pub(super) use crate::object::version::Rank;
 
 /// One node in one epoch. Each of its writes has seen all of its earlier writes. See `pool` for the exception.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,23 +23,31 @@ pub(super) struct Writer {
     pub(super) newest: Hlc,
     /// Its latest write had seen every write to the key up to this time. It is less than `newest`.
     pub(super) complete: Hlc,
+    /// If its latest write was a refresh, the last change of the collection that it had seen.
+    pub(super) changed: Option<Moment>,
     /// The number of its elements in the collection. It is not encoded.
     pub(super) elements: usize,
 }
 
 impl Writer {
-    /// Returns the rank of its write at `time`.
-    fn rank_at(&self, time: Hlc) -> Rank {
-        Rank { base: self.base, own: WriteId { time, actor: self.actor }.stamp() }
+    /// Returns the rank of its write at `time`. `changed` is set for a refresh.
+    fn rank_at(&self, time: Hlc, changed: Option<Moment>) -> Rank {
+        let own = WriteId { time, actor: self.actor }.stamp();
+        Rank { base: self.base, changed: changed.unwrap_or(own.moment()), own }
     }
 
     pub(super) fn rank(&self) -> Rank {
-        self.rank_at(self.newest)
+        self.rank_at(self.newest, self.changed)
     }
 
     /// Whether a collection with this mark can hold an element that the writer added at `time`.
-    pub(super) fn could_add(&self, time: Hlc, mark: Option<Rank>) -> bool {
-        time <= self.newest && Some(self.rank_at(time)) > mark
+    pub(super) fn could_add(&self, time: Hlc, changed: Option<Moment>, mark: Option<Rank>) -> bool {
+        time <= self.newest && Some(self.rank_at(time, changed)) > mark
+    }
+
+    /// Whether a collection with this mark can hold this element of the writer.
+    pub(super) fn could_hold(&self, element: &Element, mark: Option<Rank>) -> bool {
+        self.could_add(element.id.time, element.inherited_change(), mark)
     }
 }
 
@@ -103,9 +100,13 @@ impl Head {
         }
     }
 
-    /// Returns the highest base and the latest stamp of all writers, which may belong to different writers.
+    /// Returns the highest base, change and stamp, which may belong to different writers.
     pub(super) fn rank(&self) -> Rank {
-        let highest = |a: Rank, b: Rank| Rank { base: a.base.max(b.base), own: a.own.max(b.own) };
+        let highest = |a: Rank, b: Rank| Rank {
+            base: a.base.max(b.base),
+            changed: a.changed.max(b.changed),
+            own: a.own.max(b.own),
+        };
         self.writers.iter().map(Writer::rank).reduce(highest).expect("a collection has a writer")
     }
 
@@ -131,8 +132,15 @@ impl Head {
     /// Returns the higher mark, and the later state of each writer.
     pub(super) fn union(&self, other: &Self) -> Self {
         let mut writers = [&self.writers[..], &other.writers].concat();
-        writers.sort_by_key(|writer| (writer.actor, Reverse(writer.rank())));
-        writers.dedup_by_key(|writer| writer.actor);
+        writers.sort_by_key(|writer| (writer.actor, Reverse((writer.base, writer.newest))));
+        writers.dedup_by(|earlier, later| {
+            let is_same = earlier.actor == later.actor;
+            // A write to a pool need not have seen the earlier ones.
+            if is_same && earlier.newest < later.newest {
+                later.changed = later.changed.map(|it| it.max(earlier.rank().changed));
+            }
+            is_same
+        });
         Self { mark: self.mark.max(other.mark), writers }
     }
 

@@ -49,11 +49,12 @@ impl<'a> Increment<'a> {
             }
             _ => (Box::new(Sum::new(MISSING)), author.wall_ms),
         };
-        let (at, id) = author.begin_write(&mut head, base);
+        let (at, id) = author.begin_write(&mut head, base, None);
         sum.add_pending(self.amount, 0.0);
         sum.assign(id, head.writers[at].first, head.writers[at].complete);
         if expires_ms != self.held.map_or(0, |(held, _)| held.expires_ms()) {
-            deadline = Some(Element { id, body: Body::Deadline { expires_ms }, sum: None });
+            deadline =
+                Some(Element { id, body: Body::Deadline { expires_ms, changed: None }, sum: None });
         }
         let body = Body::Counter { value, created_ms, expires_ms, merge: Merge::Sum };
         let counter = Element { id, body, sum: Some(sum) };
@@ -75,7 +76,7 @@ mod tests {
 
     use super::super::laws::{Event, any_write, history, play};
     use super::super::testing::Write;
-    use super::super::{Amount, Contents};
+    use super::super::{Amount, Contents, History};
     use super::*;
     use crate::NodeId;
     use crate::clock::{Actor, Dot, Epoch};
@@ -132,8 +133,8 @@ mod tests {
                 let (counter, encoded) = increment.write(value.clone(), expires_ms, &author);
 
                 let contents = Contents::counter(held, increments, (value, expires_ms), wall_ms).unwrap();
-                let stable = Some(Hlc::from_millis(stable_ms));
-                let expected = Collection::revise_with_history(held, &contents, &author, stable);
+                let history = History { stable: Hlc::from_millis(stable_ms), marks_refreshes: true };
+                let expected = Collection::revise_with_history(held, &contents, &author, Some(history));
                 prop_assert_eq!(&encoded, &expected.encode());
                 let stored = Object::decode(encoded).unwrap();
                 prop_assert_eq!(format!("{:?}", <Object>::Collection(counter)), format!("{stored:?}"));

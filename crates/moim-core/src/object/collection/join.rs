@@ -98,7 +98,7 @@ impl Collection {
     /// one of the two stays whole.
     fn prevails_over(&self, other: &Self) -> bool {
         let order = |it: &Self| {
-            let Rank { base, own } = it.0.rank;
+            let Rank { base, own, .. } = it.0.rank;
             (own, it.is_remnant(), base, it.0.head.mark, it.expires_ms(), it.digest())
         };
         let is_outranked = |it: &Self, by: &Self| Some(it.0.rank) <= by.0.head.mark;
@@ -174,7 +174,7 @@ impl Collection {
         head.clear_counts();
         elements.retain(|element| {
             let Ok(at) = head.position(element.id.actor) else { return false };
-            let stays = head.writers[at].could_add(element.id.time, mark);
+            let stays = head.writers[at].could_hold(element, mark);
             if stays {
                 head.writers[at].elements += 1;
             }

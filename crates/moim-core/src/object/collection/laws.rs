@@ -16,6 +16,8 @@ pub(super) enum Event {
     Shrink(usize, bool),
     Wait(u64),
     LimitWriters(usize),
+    /// Chooses between the writes of feature levels 4 and 5.
+    MarkRefreshes(bool),
 }
 
 impl Event {
@@ -29,6 +31,7 @@ impl Event {
             Self::Shrink(at, is_shared) => cluster.shrink(at, is_shared),
             Self::Wait(ms) => cluster.now_ms += ms,
             Self::LimitWriters(count) => cluster.writers_max = count,
+            Self::MarkRefreshes(marks) => cluster.marks_refreshes = marks,
         }
     }
 }
@@ -39,6 +42,8 @@ pub(super) fn any_write() -> impl Strategy<Value = Write> {
         1 => Just(Write::Set),
         2 => Just(Write::Del),
         1 => Just(Write::Assign),
+        1 => Just(Write::Remove),
+        1 => Just(Write::Touch),
         1 => Just(Write::Take),
         1 => (0_u8..128).prop_map(Write::SetBits),
         2 => (0_usize..20_000).prop_map(Write::SetBit),
@@ -69,6 +74,7 @@ pub(super) fn history(write: impl Strategy<Value = Write>) -> impl Strategy<Valu
         2 => (0_usize..3, any::<bool>()).prop_map(|(at, is_shared)| Event::Shrink(at, is_shared)),
         1 => (0_u64..3_000).prop_map(Event::Wait),
         1 => (0_usize..3).prop_map(Event::LimitWriters),
+        1 => any::<bool>().prop_map(Event::MarkRefreshes),
     ];
     prop::collection::vec(event, 1..40)
 }

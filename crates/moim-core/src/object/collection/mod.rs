@@ -27,6 +27,7 @@
 //! | `bitmap` | large bitmaps, which are stored in blocks |
 //! | `overwrite` | merging concurrent blocks |
 //! | `receipt` | the increments that a removal has taken |
+//! | `refresh` | ranking the writes that change only deadlines |
 //! | `restart` | hiding the elements of an expired key that was written again |
 //! | `shrunk` | dropping the elements of an expired key while a member is absent |
 //! | `field_expiry` | the deadlines of single fields of a hash |
@@ -55,6 +56,7 @@ pub mod paged;
 mod place;
 mod pool;
 mod receipt;
+mod refresh;
 mod rename;
 mod restart;
 mod revise;
@@ -67,6 +69,8 @@ mod union;
 
 #[cfg(test)]
 mod laws;
+#[cfg(test)]
+mod refresh_tests;
 #[cfg(test)]
 mod split_tests;
 #[cfg(test)]
@@ -84,7 +88,7 @@ pub use large::{
     AddedRow, Assembly, DamagedCopies, Location, MergeProgress, PageResult, Row, RowChanges,
     RowName, Size, WeakCollection,
 };
-pub use revise::Author;
+pub use revise::{Author, History};
 pub use sum::Amount;
 
 use std::sync::Arc;
@@ -132,6 +136,11 @@ enum Storage {
     Shrunk(shrunk::Rewrite),
 }
 
+/// Returns the elements that no restart or receipt hides.
+fn current(stored: &Elements) -> Elements {
+    receipt::without_removed_refreshes(restart::unexpired(stored))
+}
+
 /// The type and the deadline, as the elements determine them.
 #[derive(Clone, Copy, Debug, Default)]
 struct Outline {
@@ -144,7 +153,8 @@ struct Outline {
 impl Outline {
     /// Returns the outline of these elements. Only a hash, or a mixture of kinds, needs a look at each of them.
     fn of(elements: &Elements) -> Self {
-        let (mut outline, elements) = (Self::default(), restart::current(elements));
+        let mut outline = Self::default();
+        let elements = current(elements);
         let deadlines = elements.partition_point(|element| element.kind().is_some());
         let kind_at = |rank| elements.get(rank).and_then(|element| element.kind());
         let last = deadlines.saturating_sub(1);
@@ -157,7 +167,7 @@ impl Outline {
 
     /// Takes an element into account. Elements must be noted in storage order, in which the latest deadline is last.
     fn note(&mut self, element: &Element) {
-        let kind = element.kind().map(|kind| (element.id, kind));
+        let kind = element.kind().map(|kind| (element.ranked_id(), kind));
         // Readers add the bits of a small bitmap to concurrent blocks.
         let joins_blocks =
             element.merge() == Merge::Bitmap && matches!(self.kind, Some((_, Kind::Bitmap)));
@@ -167,7 +177,7 @@ impl Outline {
                 if let Body::Counter { expires_ms, .. } = element.body { expires_ms } else { 0 };
         }
         self.fields.note(element);
-        if let Body::Deadline { expires_ms } = element.body {
+        if let Body::Deadline { expires_ms, .. } = element.body {
             self.expires_ms = expires_ms;
         }
     }
@@ -231,7 +241,7 @@ impl Collection {
     /// Describes the collection as one version, for code that only counts or compares objects. The dot is derived from
     /// the digest, so the stamp changes whenever the collection does. An empty collection appears as a tombstone.
     pub fn summary(&self) -> Version<()> {
-        Version { base: Some(Box::new(self.base())), ..self.summary_without_base() }
+        Version { base: Some(self.ancestors()), ..self.summary_without_base() }
     }
 
     /// Like [`Self::summary`], but allocates nothing. The result must not be ranked against other versions.
@@ -281,7 +291,7 @@ impl Collection {
             return paged.contents(kind, self.expires_ms(), self.digest()).clone();
         }
         let stored = self.elements();
-        let current = restart::current(&stored);
+        let current = current(&stored);
         let start = current.partition_point(|it| it.kind().is_some_and(|other| other < kind));
         let end = current.partition_point(|it| it.kind().is_some_and(|other| other <= kind));
         let of_kind = current.slice(start..end);

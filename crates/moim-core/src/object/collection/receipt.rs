@@ -10,6 +10,10 @@
 //! - the writes of the receipt's own node from `origin` until the receipt, so that repeated removals need no more space;
 //! - the listed shares, up to their listed totals. A write that set the value is listed as an empty share.
 //!
+//! A receipt also hides a refreshed field or counter if it covers the whole value. The value may
+//! have been overwritten before the removal. So the receipt of a field lists the newest write that
+//! it has seen of each recent node, as an empty share that starts at time zero.
+//!
 //! Joins treat a receipt like any other element. A later write removes it once it is stable.
 
 use std::cmp::Reverse;
@@ -22,7 +26,8 @@ use bytes::Bytes;
 use super::contents::{Elements, find, ranks_with};
 use super::counter::Merge;
 use super::element::{Body, Element, Float, Key, Kind};
-use super::head::Writer;
+use super::head::{Head, Writer};
+use super::pool::is_reserved;
 use super::restart::Restarts;
 use super::sum::{self, MISSING, Moment, Share, Sum, origin_of};
 use crate::clock::Hlc;
@@ -34,8 +39,12 @@ pub(super) const BYTES_MAX: u64 = 32 << 10;
 /// is often emptied change its form with every write.
 pub(super) const REFILLED_BYTES_MAX: u64 = 12 << 10;
 
-/// A number that was never incremented gets a receipt only if the collection has fewer receipts than this.
+/// A field that was never incremented gets a receipt only if the hash has fewer recent receipts.
 pub(super) const UNCOUNTED_MAX: usize = 64;
+
+/// The same limit for a text in a hash without field deadlines. Few such hashes ever get one, and
+/// every write of a small hash carries its receipts.
+pub(super) const UNDATED_MAX: usize = 4;
 
 /// The most shares that a receipt lists. It keeps the latest.
 const SHARES_MAX: usize = 64;
@@ -81,6 +90,22 @@ impl<'a> Receipts<'a> {
     /// Whether the value that was set at `origin` was removed.
     pub(super) fn cover(&self, origin: Moment) -> bool {
         origin != MISSING && self.taken(&Share::new(origin)).is_some()
+    }
+
+    /// Whether the sum belongs to a refresh of a value that was removed with all its increments.
+    pub(super) fn hide(&self, sum: &Sum) -> bool {
+        let (time, node) = sum.origin;
+        let has_seen_origin = |it: &Share| it.first == (Hlc::ZERO, node) && it.newest >= time;
+        let is_origin_removed = || {
+            if sum.origin == MISSING {
+                return !sum.shares.is_empty();
+            }
+            self.cover(sum.origin)
+                || self.0.iter().flat_map(|(_, it)| &it.shares).any(has_seen_origin)
+        };
+        let is_taken =
+            |share: &Share| self.taken(share).is_some_and(|it| it.newest >= share.newest);
+        sum.changed.is_some() && is_origin_removed() && sum.shares.iter().all(is_taken)
     }
 
     fn affect(&self, sum: &Sum) -> bool {
@@ -155,13 +180,29 @@ fn latest_shares(shares: impl Iterator<Item = Share>) -> Vec<Share> {
     latest.into_values().collect()
 }
 
+/// Returns the shares that tell how far `writer` has seen the recent writes of the other writers.
+pub(super) fn seen_writes(head: &Head, writer: &Writer) -> Vec<Share> {
+    let others =
+        head.writers.iter().filter(|it| it.actor != writer.actor && !is_reserved(it.actor));
+    let recent = others.filter(|it| it.newest > writer.complete);
+    recent.map(|it| Share { newest: it.newest, ..Share::new((Hlc::ZERO, it.actor.node)) }).collect()
+}
+
 /// Returns the sum of a receipt by `writer`, for the `removed` elements and the writer's `earlier` receipt.
-pub(super) fn covering(removed: &[Arc<Element>], earlier: &[Arc<Element>], writer: &Writer) -> Sum {
+pub(super) fn covering(
+    removed: &[Arc<Element>],
+    earlier: &[Arc<Element>],
+    seen: Vec<Share>,
+    writer: &Writer,
+) -> Sum {
     let sums = || removed.iter().chain(earlier).filter_map(|it| it.sum.as_deref());
     let folded = sums().map(|sum| sum.folded).fold(writer.complete, Hlc::max);
     let origins = removed.iter().map(|it| origin_of(it)).filter(|origin| origin.0 > folded);
     let mut shares = latest_shares(
-        sums().flat_map(|sum| sum.shares.iter().copied()).chain(origins.map(Share::new)),
+        sums()
+            .flat_map(|sum| sum.shares.iter().copied())
+            .chain(origins.map(Share::new))
+            .chain(seen),
     );
     shares.retain(|share| share.first.1 != writer.actor.node || share.first.0 < writer.first);
     shares.sort_by_key(|share| Reverse(share.newest));
@@ -171,7 +212,8 @@ pub(super) fn covering(removed: &[Arc<Element>], earlier: &[Arc<Element>], write
 }
 
 /// Returns the ranks of the receipts that are stable or beyond `bytes_max`. The receipts of one key are dropped
-/// together, and only if readers do not need them for the stored elements.
+/// together, and only if readers do not need them for the stored elements. The refreshes that they
+/// hide are dropped with them.
 pub(super) fn obsolete(
     elements: &Elements,
     restarts: &Restarts,
@@ -190,28 +232,64 @@ pub(super) fn obsolete(
             && corrected(group[0].1, elements, restarts).is_none()
         {
             obsolete.extend(group.iter().map(|&(rank, _)| rank));
+            obsolete.extend(removed_refreshes(group[0].1, elements, restarts));
         }
     }
     obsolete.sort_unstable();
     obsolete
 }
 
+fn all(elements: &Elements) -> impl Iterator<Item = &Arc<Element>> {
+    let has_any = elements.bound().is_some_and(|last| last.kind().is_none());
+    elements.range(if has_any { ranks(elements) } else { 0..0 })
+}
+
+/// Returns the key of the elements that a receipt is about.
+fn subject(receipt: &Element) -> Key<'_> {
+    match receipt.key() {
+        Key::Receipt(Kind::Hash, name) => Key::Field(name),
+        Key::Receipt(Kind::SortedSet, name) => Key::Scored(name),
+        _ => Key::Counter,
+    }
+}
+
+fn is_removed_refresh(element: &Element, elements: &Elements, restarts: &Restarts) -> bool {
+    let refreshed = element.sum.as_deref().filter(|sum| sum.changed.is_some());
+    refreshed.is_some_and(|sum| Receipts::of(element, elements, restarts).hide(sum))
+}
+
+/// Returns the ranks of the refreshed elements that the receipts with this one's key hide.
+fn removed_refreshes(receipt: &Element, elements: &Elements, restarts: &Restarts) -> Vec<usize> {
+    let ranks = match subject(receipt) {
+        Key::Scored(_) => 0..0,
+        key => ranks_with(elements, key),
+    };
+    let is_removed = |it: &Arc<Element>| is_removed_refresh(it, elements, restarts);
+    ranks.filter(|&rank| elements.get(rank).is_some_and(is_removed)).collect()
+}
+
+/// Drops the refreshed fields and counters that a concurrent write has removed.
+pub(super) fn without_removed_refreshes(mut unexpired: Elements) -> Elements {
+    let hidden_by = |it: &Arc<Element>| removed_refreshes(it, &unexpired, &Restarts::default());
+    let mut ranks: Vec<_> = all(&unexpired).flat_map(hidden_by).collect();
+    if !ranks.is_empty() {
+        ranks.sort_unstable();
+        ranks.dedup();
+        unexpired.remove_ranks(&ranks, |_| {});
+    }
+    unexpired
+}
+
 /// Returns the elements that readers see in place of `current` ones whose increments were removed.
 pub(super) fn corrections(current: &Elements) -> impl Iterator<Item = Arc<Element>> {
-    let has_any = current.bound().is_some_and(|last| last.kind().is_none());
-    let receipts = current.range(if has_any { ranks(current) } else { 0..0 });
-    receipts.filter_map(|receipt| corrected(receipt, current, &Restarts::default()))
+    all(current).filter_map(|receipt| corrected(receipt, current, &Restarts::default()))
 }
 
 /// Returns the element that readers see for a receipt's key, if the receipts change it.
 fn corrected(receipt: &Element, elements: &Elements, restarts: &Restarts) -> Option<Arc<Element>> {
-    let key = match receipt.key() {
-        Key::Receipt(Kind::Hash, name) => Key::Field(name),
-        Key::Receipt(Kind::SortedSet, name) => Key::Scored(name),
-        _ => Key::Counter,
-    };
-    let stored = elements.range(ranks_with(elements, key));
-    let stored: Vec<_> = stored.filter(|it| !restarts.hides(it)).cloned().collect();
+    let is_hidden = |it: &Element| restarts.hides(it) || is_removed_refresh(it, elements, restarts);
+    let stored = elements.range(ranks_with(elements, subject(receipt)));
+    let stored: Vec<_> = stored.filter(|it| !is_hidden(it)).cloned().collect();
     let element = Receipts::of(stored.first()?, elements, restarts).resolve(&stored);
     (element != sum::resolve(&stored)).then_some(element)
 }

@@ -12,7 +12,7 @@ use super::head::Head;
 use super::large::rename_delta;
 use super::paged::{Lineage, Paged};
 
-use super::{Collection, Contents, Element, Outline, Size, receipt, restart};
+use super::{Collection, Contents, Element, Outline, Size, current, receipt};
 
 impl Collection {
     /// Returns the collection of the new key. `head` includes the write `id`.
@@ -40,11 +40,11 @@ fn without_history(stored: &Elements, contents: &Contents, id: WriteId) -> Eleme
     let (changes, mut elements) = (stored.changes_to(&contents.elements), stored.clone());
     changes.removed.into_iter().rev().for_each(|ranks| elements.cut(ranks));
     // A resolved or corrected element has the write of a stored one, so the comparison does not notice its value.
-    let corrected: Vec<_> = receipt::corrections(&restart::current(stored)).collect();
+    let corrected: Vec<_> = receipt::corrections(&current(stored)).collect();
     let resolved = stored.concurrent_keys().into_iter().chain(&corrected);
     let resolved = resolved.filter_map(|it| find(&contents.elements, it.key()).1);
     let expires_ms = contents.expires_ms();
-    let deadline = (expires_ms != 0).then_some(Body::Deadline { expires_ms });
+    let deadline = (expires_ms != 0).then_some(Body::Deadline { expires_ms, changed: None });
     for mut body in resolved.chain(changes.added).map(|it| it.body.clone()).chain(deadline) {
         if let Body::Item { place, .. } = &mut body {
             place.assign(id.tiebreak());
@@ -79,6 +79,6 @@ pub(super) fn label(
         let (elements, lineage) = lineage.labelled(elements, id);
         return (elements, Some(lineage));
     }
-    let copies = elements.iter().map(|it| Arc::new(Element { id, ..Element::clone(it) }));
+    let copies = elements.iter().map(|it| Arc::new(Element::clone(it).labelled(id)));
     (copies.collect::<Vec<_>>().into(), None)
 }

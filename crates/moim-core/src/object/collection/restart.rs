@@ -67,7 +67,7 @@ impl Restarts {
 }
 
 /// Returns the elements that no restart hides.
-pub(super) fn current(elements: &Elements) -> Elements {
+pub(super) fn unexpired(elements: &Elements) -> Elements {
     let restarts = Restarts::of(elements);
     let mut current = elements.clone();
     if restarts.latest.is_some() {
@@ -80,7 +80,7 @@ pub(super) fn current(elements: &Elements) -> Elements {
 fn last_deadline(elements: &Elements, time: Hlc) -> Option<(Hlc, u64)> {
     let candidates = elements.range(find(elements, Key::Counter).0..elements.len());
     candidates.rev().filter(|it| it.id.time < time).find_map(|it| match it.body {
-        Body::Deadline { expires_ms } | Body::Counter { expires_ms, .. } => {
+        Body::Deadline { expires_ms, .. } | Body::Counter { expires_ms, .. } => {
             Some((it.id.time, expires_ms))
         }
         _ => None,

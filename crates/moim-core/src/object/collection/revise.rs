@@ -13,7 +13,7 @@ use super::head::{Head, Rank, Writer};
 use super::paged::Paged;
 use super::receipt::{self, Receipts};
 use super::restart::{KEPT_BYTES_MAX, Restarts};
-use super::sum::{self, MISSING, moment};
+use super::sum::{self, MISSING, Moment, moment};
 use super::tree::{is_many, keeps_few};
 use super::{Collection, Contents, Element, Kind, Outline, bitmap};
 use crate::clock::{Actor, Dot, Hlc};
@@ -49,22 +49,45 @@ pub struct Author {
     pub writers_max: Option<usize>,
 }
 
+/// The records that a write keeps for a merge with concurrent writes.
+#[derive(Clone, Copy, Debug)]
+pub struct History {
+    /// The write drops the records up to this time, because all owners have them.
+    pub stable: Hlc,
+    /// Whether a change of only deadlines is marked as a refresh. That needs feature level 5.
+    pub marks_refreshes: bool,
+}
+
 impl Author {
     /// Returns the author with a time that is later than the object which it has read.
     pub(super) fn after(&self, written: Hlc) -> Self {
         Self { time: self.time.max(written.max(self.complete).next()), ..*self }
     }
 
-    /// Records the write in a head. Returns the position of its writer, and its id.
-    pub(super) fn begin_write(&self, head: &mut Head, base: Stamp) -> (usize, WriteId) {
+    /// Records the write in a head. Returns the position of its writer, and its id. `changed` is
+    /// set for a refresh.
+    pub(super) fn begin_write(
+        &self,
+        head: &mut Head,
+        base: Stamp,
+        changed: Option<Moment>,
+    ) -> (usize, WriteId) {
         let time = self.time;
         let complete = head.claimable(self.complete);
         let kept = self.kept.and_then(|actor| head.writer(actor)).filter(|kept| kept.base == base);
         let writer = match kept {
-            Some(kept) => Writer { newest: time, complete: complete.max(kept.complete), ..*kept },
-            None => {
-                Writer { actor: self.fresh, base, first: time, newest: time, complete, elements: 0 }
+            Some(kept) => {
+                Writer { newest: time, complete: complete.max(kept.complete), changed, ..*kept }
             }
+            None => Writer {
+                actor: self.fresh,
+                base,
+                first: time,
+                newest: time,
+                complete,
+                changed,
+                elements: 0,
+            },
         };
         (head.put(writer), WriteId { time, actor: writer.actor })
     }
@@ -77,50 +100,52 @@ impl Collection {
         Self::revise_with_history(held, contents, author, None)
     }
 
-    /// Like [`Self::revise`]. If `stable` is given, the write records removed increments and keeps expired elements, for a
-    /// merge with concurrent writes. It drops such records up to that time.
+    /// Like [`Self::revise`]. With a `history`, the write records removals and keeps expired
+    /// elements, for a merge with concurrent writes.
     pub fn revise_with_history<V>(
         held: Option<&Object<V>>,
         contents: &Contents,
         author: &Author,
-        stable: Option<Hlc>,
+        history: Option<History>,
     ) -> Self {
         let author = author.after(held.map_or(Hlc::ZERO, Object::written));
+        let records = Records::of(held, contents, &author, history);
         if let Some(origin) = contents.origin.as_ref().filter(|_| contents.is_renamed) {
             let time = author.time.max(contents.stored().summary().newest.next());
             let Revision { head, id, .. } =
-                Revision::restarting(held, contents.kind(), &Author { time, ..author }, stable);
+                Revision::restarting(held, contents.kind(), &Author { time, ..author }, records);
             return Self::renamed(head, id, contents, origin);
         }
         let mut lineage = contents.origin.as_ref().map(|origin| origin.lineage.clone());
         let (mut revision, delta) = match (held, &contents.delta) {
             (Some(Object::Collection(held)), Some(delta)) if !held.is_remnant() => {
                 let start = (held.0.head.clone(), held.base());
-                let revision = Revision::new(start, delta.stored.clone(), &author, stable);
+                let revision = Revision::new(start, delta.stored.clone(), &author, records);
                 (revision.pooled(author.writers_max), Some(delta))
             }
             _ => {
-                let revision = Revision::replacing(held, contents, &author, stable);
+                let revision = Revision::replacing(held, contents, &author, records);
                 lineage = match held {
                     Some(Object::Collection(held)) if revision.is_some() => {
                         held.paged().map(Paged::lineage)
                     }
                     _ => None,
                 };
-                let restart = || Revision::restarting(held, contents.kind(), &author, stable);
+                let restart = || Revision::restarting(held, contents.kind(), &author, records);
                 (revision.unwrap_or_else(restart), None)
             }
         };
         match delta {
             Some(delta) => revision.apply(delta, contents),
-            None => contents.elements.iter().for_each(|element| revision.add(element)),
+            None => contents.elements.iter().for_each(|it| revision.add(it, records.changed)),
         }
         let expires_ms = contents.expires_ms();
         if delta.map_or(expires_ms != 0, |delta| delta.sets_deadline) {
             revision.remove(ranks_with(&revision.elements, Key::Deadline));
-            revision.add(&Element::pending(Body::Deadline { expires_ms }));
+            let deadline = Element::pending(Body::Deadline { expires_ms, changed: None });
+            revision.add(&deadline, records.changed);
         }
-        if let Some(stable) = stable {
+        if let Some(stable) = records.stable {
             let bytes_max =
                 if contents.is_new() { receipt::REFILLED_BYTES_MAX } else { receipt::BYTES_MAX };
             let obsolete =
@@ -148,7 +173,7 @@ pub(super) fn restart<V>(held: Option<&Object<V>>, kind: Kind, author: &Author) 
     if author.independent {
         let own = Stamp { written: author.time, dot: Dot { actor: author.fresh, counter: 1 } };
         let base = held_base.map_or(own, |base| base.max(own));
-        return (marked(Some(Rank { base, own })), base);
+        return (marked(Some(Rank::of_change(base, own))), base);
     }
     let head = match held {
         // A counter or bitmap goes on from a live string, so it keeps the string's base like any revision.
@@ -164,7 +189,7 @@ pub(super) fn restart<V>(held: Option<&Object<V>>, kind: Kind, author: &Author) 
         Some(Object::Collection(held)) if held.has_expired(author.wall_ms) => {
             let deadline = Hlc::from_millis(held.0.outline.expires_ms).min(author.time);
             let written = Hlc::from_u64(deadline.as_u64().saturating_sub(1)).max(held.written());
-            marked(Some(Rank { base: held.base(), own: Stamp { written, dot: Dot::LAST } }))
+            marked(Some(Rank::of_change(held.base(), Stamp { written, dot: Dot::LAST })))
         }
         Some(Object::Collection(held)) => {
             let mut head = held.0.head.clone();
@@ -180,6 +205,31 @@ pub(super) fn pairs(cuts: &Elements) -> impl Iterator<Item = (&Arc<Element>, &Ar
     cuts.iter().zip(cuts.iter().skip(1)).step_by(2)
 }
 
+/// The [`History`] of one write.
+#[derive(Clone, Copy)]
+struct Records {
+    stable: Option<Hlc>,
+    marks_refreshes: bool,
+    /// If the whole write is a refresh, the last change of the key.
+    changed: Option<Moment>,
+}
+
+impl Records {
+    fn of<V>(
+        held: Option<&Object<V>>,
+        contents: &Contents,
+        author: &Author,
+        history: Option<History>,
+    ) -> Self {
+        let marks_refreshes = history.is_some_and(|it| it.marks_refreshes);
+        let may_be_refresh = marks_refreshes && !author.independent && !contents.is_renamed;
+        let refreshed =
+            held.filter(|held| may_be_refresh && contents.is_refresh_of(held, author.wall_ms));
+        let changed = refreshed.and_then(Object::changed).map(Stamp::moment);
+        Self { stable: history.map(|it| it.stable), marks_refreshes, changed }
+    }
+}
+
 /// A write in progress.
 struct Revision {
     head: Head,
@@ -190,7 +240,7 @@ struct Revision {
     holder: usize,
     restarts: Restarts,
     wall_ms: u64,
-    stable: Option<Hlc>,
+    records: Records,
 }
 
 impl Revision {
@@ -198,12 +248,12 @@ impl Revision {
         (mut head, base): (Head, Stamp),
         elements: Elements,
         author: &Author,
-        stable: Option<Hlc>,
+        records: Records,
     ) -> Self {
-        let (holder, id) = author.begin_write(&mut head, base);
+        let (holder, id) = author.begin_write(&mut head, base, records.changed);
         let (writer, restarts) = (head.writers[holder], Restarts::default());
         let mut revision =
-            Self { head, elements, id, writer, holder, restarts, wall_ms: author.wall_ms, stable };
+            Self { head, elements, id, writer, holder, restarts, wall_ms: author.wall_ms, records };
         revision.settle_restarts();
         revision
     }
@@ -223,10 +273,10 @@ impl Revision {
         held: Option<&Object<V>>,
         kind: Kind,
         author: &Author,
-        stable: Option<Hlc>,
+        records: Records,
     ) -> Self {
         let (head, base) = restart(held, kind, author);
-        Self::new((head, bitmap::separated(base, kind)), Elements::default(), author, stable)
+        Self::new((head, bitmap::separated(base, kind)), Elements::default(), author, records)
     }
 
     /// Starts a write of new contents that keeps the history of `held`. Returns `None` if the history cannot be kept.
@@ -234,12 +284,16 @@ impl Revision {
         held: Option<&Object<V>>,
         contents: &Contents,
         author: &Author,
-        stable: Option<Hlc>,
+        records: Records,
     ) -> Option<Self> {
         let Object::Collection(held) = held? else { return None };
         let restartable = held.restartable(author);
         let held = restartable.as_ref().unwrap_or(held);
-        if stable.is_none() || author.independent || held.is_remnant() || !held.has_elements() {
+        if records.stable.is_none()
+            || author.independent
+            || held.is_remnant()
+            || !held.has_elements()
+        {
             return None;
         }
         if held.is_paged() && held.size().memory_bytes() > REPLACED_BYTES_MAX {
@@ -253,7 +307,7 @@ impl Revision {
             held.whole().0.head.clone(),
             bitmap::separated(held.base().max(author.floor), contents.kind()),
         );
-        let mut revision = Self::new(start, held.elements(), author, stable);
+        let mut revision = Self::new(start, held.elements(), author, records);
         if !has_expired {
             revision.remove(ranks_with(&revision.elements, Key::Deadline));
             let removed = revision.remove(0..receipt::ranks(&revision.elements).start);
@@ -265,7 +319,7 @@ impl Revision {
             return None;
         }
         let (seen, expired_ms) = (held.written(), held.0.outline.expires_ms);
-        revision.add(&Element::pending(Body::Restart { seen, expired_ms }));
+        revision.add(&Element::pending(Body::Restart { seen, expired_ms }), None);
         revision.restarts = Restarts::of(&revision.elements);
         revision.restarts.latest.is_some().then_some(revision)
     }
@@ -274,7 +328,7 @@ impl Revision {
     fn settle_restarts(&mut self) {
         let restarts = Restarts::of(&self.elements);
         self.remove_ranks(&restarts.void);
-        if restarts.latest.is_none() || restarts.latest > self.stable {
+        if restarts.latest.is_none() || restarts.latest > self.records.stable {
             self.restarts = restarts;
             return;
         }
@@ -285,21 +339,29 @@ impl Revision {
         self.remove_ranks(&ranks);
     }
 
-    /// Adds a receipt for each `removed` number that `contents` do not continue.
+    /// Whether a removed field without increments gets a receipt, beside `count` recent ones.
+    fn has_room_for_receipt(&self, field: &Element, contents: &Contents, count: usize) -> bool {
+        let may_be_refreshed =
+            count < receipt::UNDATED_MAX || field.expires_ms() != 0 || contents.expiring > 0;
+        count < receipt::UNCOUNTED_MAX
+            && ((self.records.marks_refreshes && may_be_refreshed)
+                || sum::number(field.value()).is_some())
+    }
+
+    /// Adds a receipt for each `removed` field or number that `contents` do not continue.
     fn add_receipts(&mut self, removed: &[Arc<Element>], contents: &Contents) {
-        let Some(stable) = self.stable else { return };
-        let (mut count, mut bytes) = (receipt::ranks(&self.elements).len(), 0);
+        let Some(stable) = self.records.stable else { return };
+        let receipts = self.elements.range(receipt::ranks(&self.elements));
+        let mut count = receipts.filter(|it| it.id.time > stable).count();
+        let mut bytes = 0;
         for old in removed.chunk_by(|a, b| a.key() == b.key()) {
             let last = &old[old.len() - 1];
             let Some(kind) = last.kind() else { continue };
             let is_incremented = old.iter().any(|it| it.is_incremented());
-            let is_number = || {
-                kind == Kind::Hash
-                    && count < receipt::UNCOUNTED_MAX
-                    && sum::number(last.value()).is_some()
-            };
+            let has_room =
+                || kind == Kind::Hash && self.has_room_for_receipt(last, contents, count);
             // Another node may have refreshed an expired field, which must then keep its count.
-            if !(is_incremented || is_number()) || (1..=self.wall_ms).contains(&last.expires_ms()) {
+            if !(is_incremented || has_room()) || (1..=self.wall_ms).contains(&last.expires_ms()) {
                 continue;
             }
             let pending = moment(WriteId::pending());
@@ -323,7 +385,12 @@ impl Revision {
                 ranks.filter(|&rank| self.elements.get(rank).is_some_and(is_replaced)).collect();
             let mut earlier = self.remove_ranks(&ranks);
             earlier.retain(|it| it.id.time > stable);
-            new.sum = Some(Box::new(receipt::covering(old, &earlier, &self.writer)));
+            let seen = if self.records.marks_refreshes && kind == Kind::Hash {
+                receipt::seen_writes(&self.head, &self.writer)
+            } else {
+                Vec::new()
+            };
+            new.sum = Some(Box::new(receipt::covering(old, &earlier, seen, &self.writer)));
             (count, bytes) = (count + 1, bytes + new.bytes());
             self.insert(new);
             if bytes >= receipt::BYTES_MAX {
@@ -355,9 +422,23 @@ impl Revision {
         self.add_receipts(&removed, contents);
         for touched in delta.touched.iter().filter(|touched| touched.is_pending()) {
             if let (_, Some(element)) = find(&contents.elements, touched.key()) {
-                self.add(element);
+                self.add(element, self.inherited_change(element, &removed));
             }
         }
+    }
+
+    /// Returns the last change of an element's value, if the write changes only its deadline.
+    fn inherited_change(&self, element: &Element, removed: &[Arc<Element>]) -> Option<Moment> {
+        if !self.records.marks_refreshes || !element.keeps_value() {
+            return None;
+        }
+        // A counter is the key's whole value, so it must stay as long as its writer does.
+        if element.kind() == Some(Kind::Counter) {
+            return self.records.changed;
+        }
+        let start = removed.partition_point(|it| it.key() < element.key());
+        let replaced = removed[start..].iter().take_while(|it| it.key() == element.key());
+        replaced.map(|it| it.changed()).max()
     }
 
     /// Takes the result of a trim. Its collection has one kind and no restart, so the write has changed no element yet.
@@ -379,7 +460,7 @@ impl Revision {
     /// the pages that have such members.
     fn incremented_within(&self, cuts: &Elements) -> Vec<Arc<Element>> {
         let elements = &self.elements;
-        let wants_any = self.stable.is_some() && elements.summary().has_incremented();
+        let wants_any = self.records.stable.is_some() && elements.summary().has_incremented();
         let (left_bytes, mut ranks) =
             (Cell::new(if wants_any { receipt::BYTES_MAX } else { 0 }), BTreeSet::new());
         for (first, last) in pairs(cuts).take_while(|_| left_bytes.get() > 0) {
@@ -485,16 +566,18 @@ impl Revision {
         removed
     }
 
-    fn add(&mut self, element: &Element) {
+    /// Adds an element. `changed` is set if the write only refreshes it.
+    fn add(&mut self, element: &Element, changed: Option<Moment>) {
         let writer = self.writer;
         let mut element = Element { id: self.id, ..element.clone() };
+        element.inherit_change(changed);
         if let Body::Item { place, .. } = &mut element.body {
             place.assign(self.id.tiebreak());
         }
         if let Some(mut sum) = element.sum.take() {
             let receipts = Receipts::of(&element, &self.elements, &self.restarts);
             // The value has outlived its removal, because a concurrent write changed its deadline. It counts as set again.
-            if receipts.cover(sum.origin) {
+            if receipts.cover(sum.origin) || receipts.hide(&sum) {
                 sum.origin = moment(self.id);
             }
             // Readers compare the shares with the receipts, so no share is folded while there is a receipt.
@@ -505,8 +588,8 @@ impl Revision {
             );
             sum.settle_overwrites(
                 self.id,
-                self.stable.unwrap_or(self.id.time).min(writer.complete),
-                self.stable.is_some(),
+                self.records.stable.unwrap_or(self.id.time).min(writer.complete),
+                self.records.stable.is_some(),
             );
             element.sum = Some(sum);
         }

@@ -9,11 +9,12 @@ use bytes::Bytes;
 
 use super::element::{Body, WriteId};
 use super::encoding::{
-    self, TAG_BITMAP, TAG_COUNTER, TAG_DEADLINE, TAG_FIELD, TAG_HAS_SUM, TAG_MEMBER, TAG_SCORED,
-    TAG_SKETCH,
+    self, TAG_BITMAP, TAG_COUNTER, TAG_DEADLINE, TAG_FIELD, TAG_HAS_SUM, TAG_MEMBER, TAG_REFRESHED,
+    TAG_SCORED, TAG_SKETCH,
 };
 use super::head::Head;
 use super::{Collection, Contents, Element, Kind, Outline, Storage};
+use crate::NodeId;
 use crate::clock::Hlc;
 use crate::codec::{Reader, varint_in};
 
@@ -68,13 +69,15 @@ fn write_in(head: &Head, (position, distance): (u64, u64)) -> Option<(usize, Wri
     let at = usize::try_from(position).ok()?;
     let writer = head.writers.get(at)?;
     let time = Hlc::from_u64(writer.newest.as_u64().checked_sub(distance)?);
-    writer.could_add(time, head.mark).then_some((at, WriteId { time, actor: writer.actor }))
+    writer.could_add(time, None, head.mark).then_some((at, WriteId { time, actor: writer.actor }))
 }
 
 /// The element of a counter within encoded bytes.
 struct Counter<'a> {
     is_number: bool,
     write: (u64, u64),
+    /// After a refresh, the distance of the last change from the write, and that change's node.
+    changed: Option<(u64, u64)>,
     value: &'a [u8],
     created_ms: u64,
     expires_ms: u64,
@@ -85,10 +88,17 @@ struct Counter<'a> {
 impl<'a> Counter<'a> {
     fn first_of(bytes: &'a [u8]) -> Option<Self> {
         let (&tag, mut rest) = bytes.split_first()?;
+        let is_refreshed = tag & TAG_REFRESHED != 0;
+        let tag = tag & !TAG_REFRESHED;
         matches!(tag ^ TAG_HAS_SUM, TAG_COUNTER | TAG_BITMAP | TAG_SKETCH).then_some(())?;
         Some(Self {
             is_number: tag == TAG_COUNTER | TAG_HAS_SUM,
             write: (varint(&mut rest)?, varint(&mut rest)?),
+            changed: if is_refreshed {
+                Some((varint(&mut rest)?, varint(&mut rest)?))
+            } else {
+                None
+            },
             value: slice(&mut rest)?,
             created_ms: varint(&mut rest)?,
             expires_ms: varint(&mut rest)?,
@@ -107,15 +117,24 @@ impl<'a> Counter<'a> {
             let (_integer, float) = (next()?, f64::from_bits(next()?.swap_bytes()));
             (float.is_finite() && previous.replace(first) < Some(first)).then_some(())?;
         }
-        rest.first().is_none_or(|&tag| tag == TAG_DEADLINE).then_some(rest)
+        rest.first().is_none_or(|&tag| tag & !TAG_REFRESHED == TAG_DEADLINE).then_some(rest)
     }
 }
 
 /// Like [`validate_simple`], for a counter that only deadlines follow.
 fn validate_counter(head: &mut Head, encoded: &[u8], outline: &mut Outline) -> Option<usize> {
     let counter = Counter::first_of(encoded)?;
-    let (at, id) = write_in(head, counter.write)?;
+    let (at, mut id) = write_in(head, counter.write)?;
     let deadlines = counter.deadlines(id.time.as_u64())?;
+    if let Some((distance, node)) = counter.changed {
+        let time = Hlc::from_u64(id.time.as_u64().checked_sub(distance)?);
+        if distance == 0
+            || !head.writers[at].could_add(id.time, Some((time, NodeId(node))), head.mark)
+        {
+            return None;
+        }
+        id.time = time;
+    }
     head.writers[at].elements += 1;
     outline.kind = Some((id, Kind::Counter));
     outline.expires_ms = counter.expires_ms;
@@ -158,7 +177,7 @@ impl Collection {
             }
             rest = element.rest;
         }
-        self.has_only_deadlines(Reader::new(encoded.slice_ref(rest))).then_some(())?;
+        self.has_only_metadata(Reader::new(encoded.slice_ref(rest))).then_some(())?;
         let element = self.next_element(&mut Reader::new(encoded.slice(found.unwrap_or(0)..)))?;
         Some(Contents::of(kind, vec![Arc::new(element)].into(), self.expires_ms()))
     }
@@ -187,12 +206,15 @@ impl Collection {
         encoding::element(reader, &self.0.head).ok().map(|(_, element)| element)
     }
 
-    /// Deadlines come last in the storage order, so only the next element has to be decoded.
-    fn has_only_deadlines(&self, mut reader: Reader) -> bool {
-        reader.remaining() == 0
-            || self
-                .next_element(&mut reader)
-                .is_some_and(|it| matches!(it.body, Body::Deadline { .. }))
+    /// Whether only receipts and deadlines are left. Neither affects a simple element.
+    fn has_only_metadata(&self, mut reader: Reader) -> bool {
+        while reader.remaining() > 0 {
+            let body = self.next_element(&mut reader).map(|it| it.body);
+            if !matches!(body, Some(Body::Receipt { .. } | Body::Deadline { .. })) {
+                return false;
+            }
+        }
+        true
     }
 }
 

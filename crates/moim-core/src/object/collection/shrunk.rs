@@ -127,8 +127,16 @@ impl Collection {
         let newest = newest.max(first);
         let actor = self.reserved_actor(serial);
         let base = self.base();
-        head.put(Writer { actor, base, first, newest, complete: Hlc::ZERO, elements: 0 });
-        let body = Body::Deadline { expires_ms: self.expires_ms() };
+        head.put(Writer {
+            actor,
+            base,
+            first,
+            newest,
+            complete: Hlc::ZERO,
+            changed: None,
+            elements: 0,
+        });
+        let body = Body::Deadline { expires_ms: self.expires_ms(), changed: None };
         let deadline = Element { id: WriteId { time: first, actor }, body, sum: None };
         Self::normalized(head, vec![Arc::new(deadline)])
     }

@@ -22,7 +22,7 @@ fn a_removed_count_does_not_come_back() {
     assert_eq!(split(&counted, &[HDel("n")], &more), "n=1");
     assert_eq!(split(&counted, &[HSet("n", "x"), HDel("n")], &more), "n=1");
     assert_eq!(split(&counted, &[HDel("n"), HSet("n", "7")], &more), "n=7");
-    assert_eq!(split(&counted, &[HDel("n")], &[HExpire("n", 90)]), "n=0@90");
+    assert_eq!(split(&counted, &[HDel("n")], &[HExpire("n", 90)]), "");
     assert_eq!(split(&[HSet("n", "10")], &more, &[HDel("n"), HIncr("n", 5)]), "n=6");
     assert_eq!(split(&[ZIncr("m", 10.0)], &[ZIncr("m", 0.5)], &[ZRem("m")]), "m=0.5");
     assert_eq!(split(&[Set, Incr(1)], &[Incr(2)], &[Take, Incr(4)]), "6");

@@ -15,6 +15,7 @@ use super::overwrite::{self, Overwrite};
 use super::union;
 use crate::NodeId;
 use crate::clock::Hlc;
+pub(super) use crate::object::version::Moment;
 
 /// The amount of an increment.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -24,9 +25,6 @@ pub enum Amount {
     /// Concurrent floats add up with the rounding errors of 64-bit floats.
     Float(f64),
 }
-
-/// Identifies a write by its time and node.
-pub(super) type Moment = (Hlc, NodeId);
 
 /// The origin of a value that started at zero because it was missing.
 pub(super) const MISSING: Moment = (Hlc::ZERO, NodeId(0));
@@ -69,6 +67,8 @@ pub(super) struct Sum {
     pub(super) shares: Vec<Share>,
     /// The recent overwrites of a block. Other elements have none.
     pub(super) overwrites: Vec<Overwrite>,
+    /// If a refresh has written the element, the last change of its value.
+    pub(super) changed: Option<Moment>,
 }
 
 impl Sum {
@@ -76,7 +76,13 @@ impl Sum {
     pub(super) const TYPICAL_BYTES: u64 = 48;
 
     pub(super) fn new(origin: Moment) -> Self {
-        Self { origin, folded: Hlc::ZERO, shares: Vec::new(), overwrites: Vec::new() }
+        Self {
+            origin,
+            folded: Hlc::ZERO,
+            shares: Vec::new(),
+            overwrites: Vec::new(),
+            changed: None,
+        }
     }
 
     /// Returns the bytes that it adds to its element.
@@ -106,6 +112,7 @@ impl Sum {
         let mut share = self.take_pending().unwrap_or_else(|| Share::new(pending));
         share.add(integer, float);
         self.shares.push(share);
+        self.changed = None;
     }
 
     /// Returns the sum of an element that replaces `old` and keeps its value. It keeps the origin, so that a concurrent
@@ -191,7 +198,12 @@ pub(super) fn origin_of(element: &Element) -> Moment {
 /// Returns the element that readers see in place of concurrent elements with the same key.
 pub(super) fn resolve(concurrent: &[Arc<Element>]) -> Arc<Element> {
     let order = |element: &&Arc<Element>| {
-        (origin_of(element), element.sum.as_ref().map(|sum| sum.folded), element.id)
+        (
+            origin_of(element),
+            element.sum.as_ref().map(|sum| sum.folded),
+            element.ranked_id(),
+            element.id,
+        )
     };
     let winner = concurrent.iter().max_by_key(order).expect("a key has at least one element");
     let Some(mut sum) = winner.sum.clone().filter(|_| concurrent.len() > 1) else {
@@ -203,6 +215,9 @@ pub(super) fn resolve(concurrent: &[Arc<Element>]) -> Arc<Element> {
     let related = concurrent.iter().filter(is_related);
     for other in related.clone().filter_map(|element| element.sum.as_deref()) {
         sum.absorb(other, &mut gain);
+    }
+    if sum.changed.is_some() {
+        sum.changed = related.clone().map(|element| element.changed()).max();
     }
     let values = related.clone().map(|element| element.value());
     let mut body = winner.body.clone();

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use super::{Amount, Author, Collection, Contents, Increments, Kind, Merge};
+use super::{Amount, Author, Collection, Contents, History, Increments, Kind, Merge};
 use crate::NodeId;
 use crate::clock::{Actor, Dot, Epoch, Hlc, HlcClock};
 use crate::merkle::Slice;
-use crate::object::{Content, JoinResult, Object, Stamp, Version};
+use crate::object::{Ancestors, Content, ItemMeta, JoinResult, Object, Stamp, Version};
 
 /// A write. Positions in a list wrap around.
 #[derive(Clone, Copy, Debug)]
@@ -16,6 +16,10 @@ pub(super) enum Write {
     Del,
     /// `GETSET` to 50, which is a revision.
     Assign,
+    /// A deletion that is a revision, as in `RENAME`.
+    Remove,
+    /// Memcached's `touch` without a deadline. It stores a nonce, so the string becomes plain.
+    Touch,
     Incr(i64),
     /// `GETDEL` of a counter.
     Take,
@@ -49,6 +53,8 @@ impl Write {
             Self::Set
             | Self::Del
             | Self::Assign
+            | Self::Remove
+            | Self::Touch
             | Self::Incr(_)
             | Self::Take
             | Self::SetBits(_)
@@ -70,6 +76,8 @@ impl Write {
             Self::Set
             | Self::Del
             | Self::Assign
+            | Self::Remove
+            | Self::Touch
             | Self::Incr(_)
             | Self::Take
             | Self::SetBits(_)
@@ -127,6 +135,7 @@ pub(super) struct Cluster {
     pub(super) replicas: [Replica; 3],
     pub(super) now_ms: u64,
     pub(super) writers_max: usize,
+    pub(super) marks_refreshes: bool,
     serial: u32,
 }
 
@@ -137,7 +146,13 @@ impl Cluster {
             let clock = HlcClock::starting_above(Hlc::ZERO);
             Replica { object: None, clock, actor, complete: Hlc::ZERO }
         };
-        Self { replicas: [1, 2, 3].map(replica), now_ms: 1, writers_max: usize::MAX, serial: 0 }
+        Self {
+            replicas: [1, 2, 3].map(replica),
+            now_ms: 1,
+            writers_max: usize::MAX,
+            marks_refreshes: true,
+            serial: 0,
+        }
     }
 
     /// Makes a write at one replica, and checks that the new object shows exactly what the command left.
@@ -168,13 +183,23 @@ impl Cluster {
             let new = self.store(at, &contents, false);
             return Some((contents, new));
         }
-        if let Write::Set | Write::Del | Write::Assign = write {
+        if let Write::Set | Write::Del | Write::Assign | Write::Remove | Write::Touch = write {
             let (content, base) = match write {
                 Write::Set => (Content::Value("100".into()), None),
                 Write::Assign => {
                     let held = self.replicas[at].object.as_ref();
                     let held = held.filter(|held| held.created_ms(self.now_ms).is_some())?;
-                    (Content::Value("50".into()), held.base().map(Box::new))
+                    (Content::Value("50".into()), held.base().map(Into::into))
+                }
+                Write::Remove => {
+                    (Content::Deleted, self.replicas[at].object.as_ref()?.base().map(Into::into))
+                }
+                Write::Touch => {
+                    let held = self.replicas[at].object.as_ref()?;
+                    let counter = held.collection(self.now_ms).and_then(Collection::as_string);
+                    let string = counter.or_else(|| held.live(self.now_ms).next().cloned())?;
+                    let ancestors = Ancestors { base: held.base()?, changed: held.changed() };
+                    (string.content, Some(Box::new(ancestors)))
                 }
                 _ => (Content::Deleted, None),
             };
@@ -187,7 +212,7 @@ impl Cluster {
                 expires_ms: 0,
                 content,
                 base,
-                item: crate::object::ItemMeta::NONE,
+                item: ItemMeta::new(0, matches!(write, Write::Touch).into()),
             };
             self.take(at, &Object::Lww(version));
             return None;
@@ -255,12 +280,13 @@ impl Cluster {
                 return Contents::counter(held, start.merging(Merge::Bitmap)?, new, self.now_ms);
             }
             Write::Expire(at_ms) => {
-                return Contents::counter(
-                    held,
-                    start,
-                    (string?.value()?.clone(), at_ms),
-                    self.now_ms,
-                );
+                let string = string.filter(|it| it.item == ItemMeta::NONE)?;
+                let new = (string.value()?.clone(), at_ms);
+                let mut counter = Contents::counter(held, start, new, self.now_ms)?;
+                if self.marks_refreshes {
+                    counter.mark_counter_refreshed();
+                }
+                return Some(counter);
             }
             _ => {}
         }
@@ -303,7 +329,7 @@ impl Cluster {
             replica.object.as_ref(),
             contents,
             &author,
-            Some(complete),
+            Some(History { stable: complete, marks_refreshes: self.marks_refreshes }),
         );
         replica.actor = new.writers().max_by_key(|&(_, newest)| newest).unwrap().0;
         replica.object = Some(Object::Collection(new.clone()));

@@ -82,7 +82,7 @@ fn the_deadline_of_a_field_belongs_to_its_value() {
     assert_eq!(split(&before, &[HSet("n", "2")], &expire), "n=2");
     assert_eq!(split(&before, &[HIncr("n", 5)], &expire), "n=6@90");
     assert_eq!(split(&before, &expire, &[HIncr("n", 5)]), "n=6");
-    assert_eq!(split(&before, &[HDel("n")], &expire), "n=1@90");
+    assert_eq!(split(&before, &[HDel("n")], &expire), "");
 }
 
 #[test]
@@ -232,6 +232,7 @@ fn a_write_shares_the_elements_that_it_does_not_change() {
 #[test]
 fn the_encoding_is_stable() {
     let mut cluster = cluster_after(&[Del]);
+    cluster.marks_refreshes = false;
     for (at, write) in [(0, HIncr("n", -2)), (1, ZIncr("m", 0.5)), (2, Push("a")), (2, Expire(900))]
     {
         cluster.write(at, write);

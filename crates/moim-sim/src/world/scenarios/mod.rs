@@ -23,6 +23,7 @@ mod outages;
 mod paged;
 mod pipelines;
 mod regions;
+mod refreshes;
 mod ring_changes;
 mod routers;
 mod staged_copies;

@@ -80,25 +80,41 @@ impl KeyWrite {
             self.store(keys, NewValue::String(value), Some(increments));
             return Ok(());
         }
+        // A refresh never wins against a change of the value, whichever of them is this write.
+        let is_last_change = !keys.is_changed(&self.key)
+            && current.and_then(Header::changed).is_none_or(|it| it.written <= diverged.ran);
         match (&self.change, held) {
+            (Change::String(value, increments), held)
+                if value.is_unchanged(*increments)
+                    && self.has_lost_value(&held, current, keys.now_ms()) => {}
             (Change::Staged(..), _) => return self.apply(keys),
-            (Change::Collection(..), Held::Value(_)) if !is_last => {}
+            (Change::Collection(..), Held::Value(_)) if !is_last_change => {}
             (Change::Collection(patch, _), held) => {
                 return self.store_patched(keys, held, patch, Some(diverged));
             }
             (Change::Delete, Held::Collection(mut contents))
-                if !is_last && contents.kind() <= Kind::Stream =>
+                if !is_last_change && contents.kind() <= Kind::Stream =>
             {
                 contents.remove_written_until(diverged.read);
                 self.store(keys, NewValue::Collection(contents), None);
             }
-            _ if !is_last => {}
+            _ if !is_last_change => {}
             (Change::Delete, _) => self.store(keys, NewValue::Deleted, None),
             (Change::String(value, _), _) => {
                 self.store(keys, NewValue::String(value.clone()), None);
             }
         }
         Ok(())
+    }
+
+    /// Whether another write has changed or deleted the string that this write has read.
+    fn has_lost_value(&self, held: &Held, current: Option<&Header>, now_ms: u64) -> bool {
+        let has_expired = self.seen.is_some_and(|it| (1..=now_ms).contains(&it.expires_ms));
+        match (&self.change, held) {
+            (Change::String(read, _), Held::Value(held)) => read.bytes != held.bytes,
+            // The replica forgets an expired string, which the refresh must bring back.
+            _ => current.is_some() || !has_expired,
+        }
     }
 
     /// Returns the string that has both the changes in `held` and those of this write, if there is one.
@@ -113,7 +129,7 @@ impl KeyWrite {
             let is_same = current.and_then(counter_of)?.created_ms == created_ms;
             let taken = if is_same { taken } else { Increments::default() };
             let bytes = taken.applied_to(&held.bytes, &held.bytes)?;
-            return Some((Value { bytes, ..held.clone() }, taken));
+            return Some((Value { bytes, implied_nonce: 0, ..held.clone() }, taken));
         }
         let Change::String(ref value, Some(mut increments)) = self.change else { return None };
         let read_ms = self.seen.filter(|_| !increments.from_zero).map_or(0, |it| it.expires_ms);
@@ -126,7 +142,7 @@ impl KeyWrite {
         let sets_deadline = value.expires_ms != read_ms && (is_last || held.expires_ms == read_ms);
         let expires_ms = if sets_deadline { value.expires_ms } else { held.expires_ms };
         let bytes = increments.applied_to(&held.bytes, &value.bytes)?;
-        Some((Value { bytes, expires_ms, ..held }, increments))
+        Some((Value { bytes, expires_ms, implied_nonce: 0, ..held }, increments))
     }
 }
 

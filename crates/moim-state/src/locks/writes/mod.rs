@@ -135,7 +135,15 @@ impl KeyWrite {
         match &self.change {
             Change::Delete => self.store(keys, NewValue::Deleted, None),
             Change::String(value, increments) => {
-                self.store(keys, NewValue::String(value.clone()), *increments);
+                let mut value = value.clone();
+                // A string with Memcached flags has no increments that would reveal a refresh.
+                if let Some(Held::Value(held)) = keys.stored(&self.key)
+                    && value.item != ItemMeta::NONE
+                    && (held.item, &held.bytes) == (value.item, &value.bytes)
+                {
+                    value.implied_nonce = held.implied_nonce;
+                }
+                self.store(keys, NewValue::String(value), *increments);
             }
             Change::Collection(patch, is_new) => {
                 // The key may have expired since the programs ran, and they may have moved its deadline.
@@ -157,10 +165,14 @@ impl KeyWrite {
         patch: &Bytes,
         diverged: Option<Diverged>,
     ) -> Result<(), Reply> {
+        let is_string = matches!(held, Held::Value(_));
         let base = if let Held::Collection(contents) = held { Some(contents) } else { None };
         let contents = Contents::patched(base, patch, diverged)
             .map_err(|error| keys.refuse_with(format!("ERR {error}")))?;
-        self.store(keys, NewValue::Collection(contents), None);
+        // A patch that adds no element leaves a string which has replaced its collection.
+        if !(is_string && contents.is_empty()) {
+            self.store(keys, NewValue::Collection(contents), None);
+        }
         Ok(())
     }
 

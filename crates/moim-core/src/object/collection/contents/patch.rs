@@ -86,7 +86,8 @@ impl Contents {
         for _ in 0..reader.varint("removed elements")? {
             let (rank, old) = find(&contents.elements, take_key(&mut reader, kind)?.key());
             ranks.extend(
-                old.filter(|old| diverged.is_none_or(|it| old.id.time <= it.read)).map(|_| rank),
+                old.filter(|old| diverged.is_none_or(|it| old.changed().0 <= it.read))
+                    .map(|_| rank),
             );
         }
         ranks.sort_unstable();
@@ -109,7 +110,7 @@ impl Contents {
         reader.finish().map(|()| contents)
     }
 
-    /// Removes the elements that were last written at or before this time. A stream keeps its counters and groups, as after
+    /// Removes the elements that were last changed at or before this time. A stream keeps its counters and groups, as after
     /// `XTRIM`. Pages that have no later element are cut out whole.
     pub fn remove_written_until(&mut self, time: Hlc) {
         let ranks = stream::Stream::of(self.clone()).map_or(0..self.len(), |it| it.entry_records());
@@ -129,14 +130,14 @@ impl Contents {
         }
     }
 
-    /// Returns the ranges within `ranks` that were last written at or before this time, in ascending order.
+    /// Returns the ranges within `ranks` that were last changed at or before this time, in ascending order.
     fn written_until(&self, ranks: Range<usize>, time: Hlc) -> Vec<Range<usize>> {
         let (mut ranges, Range { mut start, end }) = (Vec::new(), ranks);
         self.elements.search(
             start..end,
             |it| it.newest <= time,
             |rank, it| {
-                if it.id.time > time {
+                if it.changed().0 > time {
                     ranges.push(start..rank);
                     start = rank + 1;
                 }
@@ -186,9 +187,17 @@ impl Contents {
                 ..Element::clone(&sum::resolve(&both))
             });
         }
+        if element.keeps_value() {
+            // The deadline belongs to the value that the commands have read.
+            let origin = sum::origin_of(&element);
+            if old.is_some_and(|old| sum::origin_of(&old) == origin && old.id.time <= ran) {
+                self.set_field_deadline(element.name(), element.expires_ms());
+            }
+            return;
+        }
         let continued = element.sum.take().filter(|it| it.origin != sum::moment(element.id));
         let Some(gain) = continued.and_then(|mut it| it.take_pending()) else {
-            if old.is_none_or(|old| old.id.time <= ran) {
+            if old.is_none_or(|old| old.changed().0 <= ran) {
                 self.put_pending(element);
             }
             return;

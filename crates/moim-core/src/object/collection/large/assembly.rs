@@ -197,7 +197,7 @@ fn head_after(stub: &Collection, earlier: Option<&Head>) -> (Head, bool) {
 }
 
 pub(in crate::object::collection) fn allows(head: &Head, element: &Element) -> bool {
-    head.writer(element.id.actor).is_some_and(|it| it.could_add(element.id.time, head.mark))
+    head.writer(element.id.actor).is_some_and(|it| it.could_hold(element, head.mark))
 }
 
 /// Decodes one element. It gets an allocation of its own, so that it does not keep a whole message in memory.

@@ -110,6 +110,7 @@ impl RowCodec {
             first: time,
             newest: time,
             complete,
+            changed: None,
             elements: 0,
         });
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::super::contents::PagedOrigin;
 use super::super::tree::Tree;
-use super::super::{Contents, Kind, Outline, bitmap, receipt, restart, stream};
+use super::super::{Contents, Kind, Outline, bitmap, current, receipt, stream};
 use super::{Paged, Trees, scan_index};
 
 fn ranks_of(kind: Kind, tree: &Tree) -> Range<usize> {
@@ -17,7 +17,7 @@ impl Paged {
     /// Returns the elements that readers see. The result is kept.
     pub(crate) fn contents(&self, kind: Kind, expires_ms: u64, digest: u128) -> &Contents {
         self.contents.get_or_init(|| {
-            let current = restart::current(&self.elements);
+            let current = current(&self.elements);
             let mut trees = self.trees().with_elements(&current);
             if current.summary().has_several_kinds() {
                 for tree in [&mut trees.elements, &mut trees.by_score] {
@@ -50,7 +50,7 @@ impl Paged {
     }
 
     pub(in crate::object::collection) fn outline(&self) -> Outline {
-        let (mut outline, current) = (Outline::default(), restart::current(&self.elements));
+        let (mut outline, current) = (Outline::default(), current(&self.elements));
         let mut start = 0;
         while let Some(first) = current.get(start)
             && let Some(kind) = first.kind().filter(|&kind| kind != Kind::Counter)

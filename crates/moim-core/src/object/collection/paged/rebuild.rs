@@ -245,7 +245,6 @@ impl Rebuild {
     #[must_use]
     pub fn merging(mut self, other: &Header) -> Self {
         let (ours, old) = (self.head.clone(), self.passes[0].new.clone());
-        let oldest = old.summary().oldest;
         match other {
             Header::Collection(other) => {
                 let other = other.mergeable();
@@ -259,10 +258,11 @@ impl Rebuild {
         }
         let mark = self.head.mark;
         self.head.writers.retain(|writer| Some(writer.rank()) > mark);
+        // A refreshed element ranks below its own time, so only a higher base proves that it stays.
+        let is_above_mark = |it: &Writer| mark.is_none_or(|mark| it.base > mark.base);
         let keeps_all = |own: &Writer| {
             let writer = self.head.writer(own.actor).filter(|it| it.base == own.base);
-            own.elements == 0
-                || writer.is_some_and(|it| mark == ours.mark || it.could_add(oldest, mark))
+            own.elements == 0 || writer.is_some_and(|it| mark == ours.mark || is_above_mark(it))
         };
         self.unfiltered =
             (!ours.writers.iter().all(keeps_all) && Rule::DeletionFilters.holds()).then_some(0);

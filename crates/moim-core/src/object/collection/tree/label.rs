@@ -71,7 +71,7 @@ impl Labeller {
         let id = self.label.write;
         Tree::of(match tree.node() {
             Node::Leaf(items) => Node::Leaf(
-                items.iter().map(|it| Arc::new(Element { id, ..Element::clone(it) })).collect(),
+                items.iter().map(|it| Arc::new(Element::clone(it).labelled(id))).collect(),
             ),
             Node::Branch(children) => {
                 Node::Branch(children.iter().map(|it| self.label_changed(it)).collect())

@@ -102,7 +102,10 @@ impl PageReader {
                 Node::Leaf(items) => {
                     reader.varint("length of an element")?;
                     let element = codec.take_next(&mut reader)?;
-                    items.push(Arc::new(Element { id: write.unwrap_or(element.id), ..element }));
+                    items.push(Arc::new(match write {
+                        Some(id) => element.labelled(id),
+                        None => element,
+                    }));
                 }
                 Node::Branch(children) => {
                     let entry = reader.slice("entry of a page")?;

@@ -49,7 +49,7 @@ fn a_concurrent_revision_of_the_key_removes_the_earlier_elements() {
         let (mut cluster, start) = filled(Kind::Hash, 9);
         let later = changed(&mut cluster, 0, &start, |it| put(it, 20, 0));
         let string = Version::of_value(start.written(), Dot::LAST, Bytes::new());
-        let revision = Version { base: Some(Box::new(start.base())), ..string.header() };
+        let revision = Version { base: Some(start.base().into()), ..string.header() };
         let merged = Disk::with(&later, SMALLEST).merge(&Header::Lww(revision));
         assert_eq!(merged.contents().len(), 1);
     });
