@@ -30,6 +30,7 @@
 //! | `removal` | handing over the data of a node that was removed while it was away |
 //! | `handoff` | hints and write retries for owners that missed writes |
 //! | `passing_on` | passing repairs from another region to the local owners |
+//! | `link_window` | the bytes that may be on the link to another data centre |
 //! | `region_queues` | the writes for the owners in other data centres |
 
 mod atomic_write;
@@ -45,6 +46,7 @@ mod handoff;
 mod join;
 mod latched;
 mod leftovers;
+mod link_window;
 mod listing;
 mod loads;
 mod objects;
@@ -59,10 +61,10 @@ mod sibling;
 mod work;
 
 use bytes::Bytes;
-use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
-use moim_core::maps::SlabMap;
+use moim_core::maps::{SlabMap, VecMap};
 use moim_core::object::Header;
+use moim_core::{NamespaceId, NodeId};
 
 pub use handoff::HintRequest;
 pub use work::{LoadResult, Work};
@@ -101,6 +103,8 @@ pub struct Replica {
     recent: RecentVersions,
     last_writes: LastWrites,
     hints: Ledger,
+    /// The windows of the owners in other data centres that have been sent hints.
+    hint_windows: VecMap<NodeId, link_window::Window>,
     write_retries: WriteRetries,
     region_queues: RegionQueues,
     leftovers: Leftovers,
@@ -127,6 +131,7 @@ impl Replica {
             recent: RecentVersions::default(),
             last_writes: LastWrites::default(),
             hints: Ledger::new(),
+            hint_windows: VecMap::new(),
             write_retries: WriteRetries::default(),
             region_queues: RegionQueues::default(),
             leftovers: Leftovers::stored(none_left),

@@ -1,6 +1,6 @@
 //! Delivers hints to an owner once it is reachable again. The oldest hints go first, a few at a
 //! time, paced by the rate limiter for background work. A failed delivery is retried with
-//! exponential back-off.
+//! exponential back-off. For an owner in another data centre, the replies pace the hints too.
 
 use bytes::Bytes;
 use moim_core::NodeId;
@@ -16,7 +16,11 @@ use moim_state::rate_limiter::Grant;
 use moim_storage::{Family, Write};
 
 use super::Delivery;
+use crate::replica::link_window::Window;
 use crate::replica::{Replica, Work};
+
+/// So many times more hints than usual may be in flight to another data centre.
+const REMOTE_FACTOR: usize = 16;
 
 /// A hinted object that is being sent to an owner.
 #[derive(Clone, Debug)]
@@ -24,6 +28,8 @@ pub struct HintTransfer {
     pub(crate) owner: NodeId,
     pub(crate) target: Target,
     generation: u64,
+    /// The bytes that it holds of a remote owner's window, and since when.
+    reserved: Option<(u64, u64)>,
 }
 
 impl Replica {
@@ -49,10 +55,11 @@ impl Replica {
         if !state.can_ask(owner) {
             return self.hand_off_later(owner, state.options.task_retry_max_ms, state);
         }
-        loop {
-            let Some(next) = self.hints.next(owner, state.options.hints_in_flight_max) else {
-                return;
-            };
+        let is_remote = state.remote_region_of(owner).is_some();
+        let in_flight_max =
+            state.options.hints_in_flight_max * if is_remote { REMOTE_FACTOR } else { 1 };
+        while self.hint_windows.get(&owner).is_none_or(Window::is_open) {
+            let Some(next) = self.hints.next(owner, in_flight_max) else { return };
             let Some(target) = state.placement.target_of(&next.key) else { return };
             // A large collection may be offered several times, while its owner fetches it only once.
             let bytes = next.bytes.min(PAIR_BYTES_MAX);
@@ -61,12 +68,16 @@ impl Replica {
                 return self.hand_off_later(owner, wait_ms, state);
             }
             self.hints.take_off(owner);
-            let handoff = HintTransfer { owner, target, generation: next.generation };
+            let reserved = is_remote.then_some((bytes, state.now.mono_ms));
+            let handoff = HintTransfer { owner, target, generation: next.generation, reserved };
             if state.has_bug(Mutation::DropHints) {
                 // The deliberate bug drops the hint without sending it.
                 self.hints.land(owner);
                 self.work(Work::Release { target: handoff.target }, state);
                 continue;
+            }
+            if let Some((bytes, mono_ms)) = reserved {
+                self.hint_windows.entry(owner).or_insert_with(Window::new).reserve(bytes, mono_ms);
             }
             self.work(Work::HandOff(handoff), state);
         }
@@ -101,6 +112,14 @@ impl Replica {
         result: &WriteResult,
         state: &mut NodeState,
     ) {
+        if let Some((window, (bytes, sent_ms))) = self.window_of(handoff) {
+            window.on_reply(
+                bytes,
+                sent_ms,
+                state.now.mono_ms,
+                state.options.tasks_in_flight_bytes_max,
+            );
+        }
         match result {
             // An owner that rejects the version as forgotten knows that it was replaced.
             WriteResult::Stored
@@ -110,8 +129,15 @@ impl Replica {
         }
     }
 
+    fn window_of(&mut self, handoff: &HintTransfer) -> Option<(&mut Window, (u64, u64))> {
+        self.hint_windows.get_mut(&handoff.owner).zip(handoff.reserved)
+    }
+
     fn handed_over(&mut self, handoff: &HintTransfer, state: &mut NodeState) {
-        let HintTransfer { owner, target, generation } = handoff;
+        if let Some((window, (bytes, _))) = self.window_of(handoff) {
+            window.release(bytes);
+        }
+        let HintTransfer { owner, target, generation, .. } = handoff;
         let owners = state.placement.handoff_targets(target);
         let next = self.hints.acknowledge(*owner, &target.data_key, *generation, &owners);
         if next.is_empty() {
@@ -125,6 +151,10 @@ impl Replica {
 
     /// Schedules a retry after the owner rejected a hint or did not answer.
     pub(crate) fn handoff_failed(&mut self, handoff: &HintTransfer, state: &mut NodeState) {
+        if let Some((window, (bytes, sent_ms))) = self.window_of(handoff) {
+            window.shrink(sent_ms, state.now.mono_ms);
+            window.release(bytes);
+        }
         let wall_ms = state.now.wall_ms;
         let failures = self.hints.fail(handoff.owner, &handoff.target.data_key, wall_ms);
         let doublings = failures.clamp(1, 10) - 1;

@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //!
-//! - Replies pace the queue, so little waits in a socket. An item has no deadline.
+//! - Replies pace the queue (`link_window`), so little waits in a socket. An item has no deadline.
 //! - A queued item holds back the low watermark and the lag.
 //! - Dropping an undelivered item leaves a *gap*. The lag then waits for later comparisons.
 //! - The first attempts of a key's items leave in order, because a delta needs its predecessor.
@@ -16,13 +16,11 @@
 //! |---|---|
 //! | `items` | the queued writes, their order and their memory |
 //! | `queue` | sending items, and handling replies and silence |
-//! | `window` | the bytes that may be on the link |
 //! | `relay` | the receiving side |
 
 mod items;
 mod queue;
 mod relay;
-mod window;
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;

@@ -13,8 +13,8 @@ use moim_state::owners::{Owners, meets_every_majority};
 
 use super::items::{Item, Items};
 use super::relay;
-use super::window::Window;
 use crate::replica::Replica;
+use crate::replica::link_window::Window;
 
 /// The most items that one turn examines.
 const TURN_ITEMS_MAX: usize = 512;

@@ -2,10 +2,10 @@
 //!
 //! The regions are named `dc0`, `dc1` and `dc2`. Node `n` is in the region `n % regions`.
 
-mod messages;
-mod repair;
-mod queue;
 mod collections;
+mod messages;
+mod queue;
+mod repair;
 mod requests;
 
 use std::ops::Range;

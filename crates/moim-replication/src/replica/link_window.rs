@@ -1,4 +1,4 @@
-//! Limits the bytes that a queue has on its link, by the time that replies take.
+//! Limits the bytes that a sender has on the link to another region, by the time that replies take.
 //!
 //! The window doubles in each round trip while replies are quick. It grows slowly once they wait a
 //! little, and halves when they wait longer. So the link is full, and pings still pass in time.
