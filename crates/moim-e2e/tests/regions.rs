@@ -112,6 +112,9 @@ fn catch_up(fault: Fault, sessions: u32) -> Result<()> {
     }
     let other_client = local_client(&cluster, &others, "other");
     ensure!(received(&cluster)? == 0, "sessions have passed the cut");
+    for server in RECEIVERS {
+        eventually("the receiver reports a lag", || cluster.metric(server, LAG).map(drop))?;
+    }
     let cut_seconds = first_write.elapsed().as_secs_f64().floor();
     let lags = RECEIVERS.map(|server| cluster.metric(server, LAG));
 

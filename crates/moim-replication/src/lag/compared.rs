@@ -58,7 +58,7 @@ fn owner_lists(state: &NodeState) -> impl Iterator<Item = (&Namespace, Partition
     })
 }
 
-/// Returns a time after which this node has compared a partition with all owners that are present,
+/// Returns a time after which this node has compared a partition with the owners that it reaches,
 /// and with one owner of every quorum that the senders can have used.
 fn of_partition(
     policy: &Namespace,
@@ -78,15 +78,18 @@ fn of_partition(
     let all: SmallVec<[_; 9]> = owners.iter().map(|&owner| (owner, with(owner))).collect();
     let with_quorums_of = |is_voter: &dyn Fn(NodeId) -> bool| {
         let times = all.iter().filter(|(owner, _)| is_voter(*owner)).map(|&(_, time)| time);
-        let copies = u8::try_from(times.clone().count()).ok()?;
+        let copies = u8::try_from(times.clone().count()).ok().filter(|&it| it > 0)?;
         nth_earliest(times, policy.w.resolve(copies).min(majority(copies)).into())
     };
     let has_local_levels = matches!(policy.n, Copies::Within(_));
     let local = with_quorums_of(&|it| has_local_levels && senders.binary_search(&it).is_ok());
     let is_local = policy.w.is_local() && local.is_some();
     let global = if is_local { None } else { with_quorums_of(&|_| true) };
-    let present = all.iter().filter(|(owner, _)| !state.is_absent(*owner));
-    present.map(|&(_, time)| time).chain(local).chain(global).fold(now, Moment::min)
+    let may_count = |it: NodeId| {
+        !is_local || senders.binary_search(&it).is_ok() || state.remote_region_of(it).is_none()
+    };
+    let reached = all.iter().filter(|&&(owner, _)| state.is_linked(owner) && may_count(owner));
+    reached.map(|&(_, time)| time).chain(local).chain(global).fold(now, Moment::min)
 }
 
 /// Returns the time up to which a partition is complete (see `stability`). It survives a restart.

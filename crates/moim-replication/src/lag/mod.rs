@@ -11,7 +11,7 @@
 //! - It also reports its last *gap*: a dropped item, a restart, or the removal of a neighbour.
 //!   The lag does not pass a gap until later comparisons have covered all partitions.
 //! - An absent member counts no longer once comparisons after its absence have done so. The lag
-//!   therefore omits a write below the namespace's level while all its copies are on absent members.
+//!   therefore omits a write below the namespace's level while all its copies are unreachable.
 //!
 //! The same reports tell anti-entropy whether a link has a backlog.
 //!
@@ -93,7 +93,11 @@ impl Lag {
         let has_reports = state.feature_level() >= FeatureLevel::FIVE;
         let is_congested = |region: &&Region| {
             state.keeps(Safeguard::QueuesFirst)
-                && (has_backlog(&region.name, state) || (has_reports && !region.is_idle(state)))
+                && if has_reports {
+                    !region.is_idle(state)
+                } else {
+                    has_backlog(&region.name, state)
+                }
         };
         let congested = self.others.iter().filter(is_congested).map(|it| it.name.clone());
         state.regions.congested = congested.collect();

@@ -131,7 +131,7 @@ impl Region {
     pub(super) fn needs_comparisons(&self, state: &NodeState) -> bool {
         let is_open = |&member: &NodeId| {
             !self.is_replaced(member, state)
-                && (state.is_absent(member) || !self.is_gap_closed(self.report_of(member), state))
+                && (!state.is_linked(member) || !self.is_gap_closed(self.report_of(member), state))
         };
         self.members.iter().any(is_open) || self.members.iter().all(|&it| state.is_absent(it))
     }
@@ -142,7 +142,7 @@ impl Region {
         // Comparisons do not find the writes that only fallbacks hold.
         let hinted_since = |&member: &NodeId| {
             let report = self.report_of(member);
-            (!state.is_absent(member) || report.unhinted < report.asked).then_some(report.unhinted)
+            (state.is_linked(member) || report.unhinted < report.asked).then_some(report.unhinted)
         };
         let compared = self.members.iter().filter_map(hinted_since).fold(compared, Moment::min);
         self.compared = self.compared.max(compared);
@@ -151,11 +151,16 @@ impl Region {
 
     /// Advances [`Self::covered`] and [`Self::idle`] as far as the reports allow.
     pub(super) fn update(&mut self, local: &[NodeId], state: &NodeState) {
-        let covered_of = |member: NodeId| match self.reports.get(&member) {
-            Some(&report) if self.is_gap_closed(report, state) => report.delivered,
-            Some(report) => report.delivered.min(self.compared),
-            None if state.is_absent(member) => self.compared,
-            None => Moment::NEVER,
+        let covered_of = |member: NodeId| {
+            let report = self.report_of(member);
+            let is_closed = self.is_gap_closed(report, state);
+            match (is_closed, state.is_linked(member)) {
+                (true, true) => report.delivered,
+                (false, true) => report.delivered.min(self.compared),
+                // Only comparisons with its neighbours bring the later writes of such a member.
+                (true, false) => report.delivered.max(self.compared),
+                (false, false) => self.compared,
+            }
         };
         let senders = self.members.iter().copied().filter(|&it| !self.is_replaced(it, state));
         let margin_ms = if senders.clone().count() < self.members.len() { RETURN_MS } else { 0 };

@@ -1,13 +1,15 @@
 //! Leaves the owners in other data centres out of a write whose level does not count them.
 //!
 //! The write enters the queues of those data centres once it is acknowledged
-//! (`replica/region_queues`). So it never waits for them, and they see only its last timestamp.
+//! (`replica/region_queues`). So it never waits for them.
 
 use moim_core::quorum::Level;
+use moim_protocol::message::OpId;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::{NodeState, RemoteWrite, Task};
 
 use super::write::WriteOp;
+use super::{Operation, Quorums};
 
 /// A bit for each owner in another data centre that the write's level does not count.
 pub(super) fn uncounted_owners(admitted: &AdmittedRequest) -> u32 {
@@ -24,6 +26,24 @@ pub(super) fn fewest_readers(admitted: &AdmittedRequest) -> u8 {
         groups.iter().map(|voters| level.resolve(voters.count())).sum::<u8>()
     };
     readers(admitted.usual.0).min(readers(admitted.r))
+}
+
+impl Quorums {
+    /// Queues an acknowledged write, together with the other writes of its step.
+    pub(super) fn queue_acknowledged(&mut self, id: OpId, state: &mut NodeState) {
+        let step_of =
+            |it: &Operation| if let Operation::Write(op) = it { op.admitted.atomic } else { None };
+        let ids = match self.operations.get(id).and_then(step_of) {
+            None => vec![id],
+            step => self.operations.ids_where(|it| step_of(it) == step),
+        };
+        for id in ids {
+            if let Some(Operation::Write(op)) = self.operations.get_mut(id) {
+                op.queue_for_regions(state);
+                op.unqueued = 0;
+            }
+        }
+    }
 }
 
 impl WriteOp {

@@ -551,8 +551,9 @@ impl Quorums {
         if verdict == Verdict::Reached && answer.is_some() {
             state.stats.sloppy_writes += u64::from(op.votes.is_sloppy());
             self.spare_copies.note_acknowledged(op, state);
-            op.queue_for_regions(state);
-            op.unqueued = 0;
+            if op.unqueued != 0 {
+                self.queue_acknowledged(id, state);
+            }
         }
         // Remove the operation first, because delivering the answer may start other operations.
         let ended = if complete { self.operations.remove(id) } else { None };

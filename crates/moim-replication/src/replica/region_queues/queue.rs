@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::{OpId, WriteResult};
 use moim_protocol::rule::Safeguard;
@@ -12,15 +13,12 @@ use moim_state::node_state::{NodeState, RemoteWrite, Timer};
 use moim_state::owners::{Owners, meets_every_majority};
 
 use super::items::{Item, Items};
-use super::relay;
+use super::relay::{self, SLOWEST_BYTES_PER_MS};
 use crate::replica::Replica;
 use crate::replica::link_window::Window;
 
 /// The most items that one turn examines.
 const TURN_ITEMS_MAX: usize = 512;
-
-/// A reply may take a millisecond longer for this many bytes of its message.
-const SLOWEST_BYTES_PER_MS: u64 = 10;
 
 /// A stub leaves the window after this long, because its owners may be fetching elements.
 const STUB_MS: u64 = 500;
@@ -57,7 +55,9 @@ pub(in crate::replica) struct RegionQueue {
     flights: BTreeMap<u64, Flight>,
     first_attempts: u64,
     stub_flights: VecDeque<u64>,
-    /// When a reply last ended the oldest attempt. The next one has been behind it until then.
+    /// The latest attempt through each relay that has got a reply. All earlier ones have arrived.
+    answered: VecMap<NodeId, u64>,
+    /// When the oldest attempt last got a reply. The next one has been behind it until then.
     progress_mono_ms: u64,
     window: Window,
     pub(super) gap_mono_ms: Option<u64>,
@@ -77,6 +77,7 @@ impl RegionQueue {
             flights: BTreeMap::new(),
             first_attempts: 0,
             stub_flights: VecDeque::new(),
+            answered: VecMap::new(),
             progress_mono_ms: 0,
             window: Window::new(),
             gap_mono_ms: None,
@@ -172,19 +173,30 @@ impl RegionQueue {
     ) {
         let number = flight_number(op, state);
         let now_ms = state.now.mono_ms;
+        if self.flights.first_key_value().is_some_and(|(&first, _)| first == number) {
+            self.progress_mono_ms = now_ms;
+        }
         let Some(flight) = self.flights.get_mut(&number) else { return };
+        let answered = self.answered.entry(flight.relay).or_default();
+        *answered = number.max(*answered);
         let Some(item) = self.items.get_mut(flight.item) else { return };
-        // An owner that rejects a version as forgotten knows that it was replaced.
+        // An owner that rejects a version as forgotten knows that it was replaced. An owner that
+        // has refilled only from its own region serves local reads.
         let refusal = results.find_map(|result| match result {
-            WriteResult::Refused(why) if *why != ReplicaError::Forgotten => Some(why),
-            _ => None,
+            WriteResult::Stored
+            | WriteResult::Superseded { .. }
+            | WriteResult::Refused(ReplicaError::Forgotten | ReplicaError::Regional(_)) => None,
+            WriteResult::Refused(why) => Some(why),
         });
         match refusal {
             None if !item.stored_by.contains(&from) => item.stored_by.push(from),
             Some(ReplicaError::TooLarge | ReplicaError::CatchUp) => flight.is_hopeless = true,
             _ => {}
         }
-        if refusal.is_none() && !std::mem::replace(&mut flight.has_reply, true) {
+        // Only overload is a reason to send less to the other owners too.
+        if refusal != Some(&ReplicaError::Overloaded)
+            && !std::mem::replace(&mut flight.has_reply, true)
+        {
             let bytes_max = state.options.tasks_in_flight_bytes_max;
             self.window.on_reply(flight.bytes, flight.sent_mono_ms, now_ms, bytes_max);
             self.window.release(std::mem::take(&mut flight.reserved_bytes));
@@ -194,9 +206,6 @@ impl RegionQueue {
         if flight.awaited.is_empty()
             || self.items.get(id).is_some_and(|item| self.is_delivered(item, state))
         {
-            if self.flights.first_key_value().is_some_and(|(&first, _)| first == number) {
-                self.progress_mono_ms = now_ms;
-            }
             self.end_flight(number, state);
         }
     }
@@ -242,9 +251,11 @@ impl RegionQueue {
             // A link may be slower than any reply has shown yet.
             let attempts = self.items.get(flight.item).map_or(1, |item| item.attempts.min(4));
             let waited_ms = state.now.mono_ms - flight.sent_mono_ms.max(self.progress_mono_ms);
+            let has_arrived = self.answered.get(&flight.relay).is_some_and(|&it| it >= number);
+            let transit_ms = if has_arrived { 0 } else { flight.bytes / SLOWEST_BYTES_PER_MS };
             let allowed_ms = usual_ms * u64::from(attempts)
                 + self.window.latest_ms().min(4 * usual_ms)
-                + flight.bytes / SLOWEST_BYTES_PER_MS;
+                + transit_ms;
             let is_heard = state.peers.is_up(flight.relay) || state.can_supply(flight.relay);
             if waited_ms < allowed_ms && is_heard {
                 return;
@@ -361,9 +372,11 @@ impl RegionQueue {
         })
     }
 
+    /// Whether items wait for a working link. Without a link, only repair can deliver them.
     pub(super) fn has_backlog(&self, state: &NodeState) -> bool {
         let first = self.items.first_fresh();
         first.is_some_and(|item| item.queued_mono_ms + BACKLOG_MS <= state.now.mono_ms)
+            && self.is_reachable(state)
     }
 
     pub(super) fn members(&self) -> &[NodeId] {

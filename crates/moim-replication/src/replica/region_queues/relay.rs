@@ -15,6 +15,9 @@ use crate::replica::Replica;
 /// The bytes that a write takes on the link in addition to its key and object.
 const FRAME_BYTES: usize = 64;
 
+/// A message may take a millisecond longer for this many bytes.
+pub(super) const SLOWEST_BYTES_PER_MS: u64 = 10;
+
 /// Chooses the relay among the reachable owners. The first attempts of a key share one relay, so
 /// they stay in order.
 pub(super) fn choose(owners: &[NodeId], attempts: u32, state: &NodeState) -> NodeId {
@@ -36,14 +39,16 @@ pub(super) fn send(
 ) -> u64 {
     let asker = state.own();
     let namespace = item.target().namespace;
-    let budget_ms = state.options.request_timeout_max_ms;
     let pass_to: Vec<NodeId> = lacking.iter().copied().filter(|&owner| owner != relay).collect();
     let writes = item.writes.iter().map(|(target, object)| {
         let object = Replica::without_given_back(object.clone(), state);
         KeyWrite { op, key: target.shared_key(), object }
     });
     let mut writes: Vec<KeyWrite> = writes.collect();
-    let bytes = writes.iter().map(|it| (FRAME_BYTES + it.key.len() + it.object.len()) as u64).sum();
+    let bytes: u64 =
+        writes.iter().map(|it| (FRAME_BYTES + it.key.len() + it.object.len()) as u64).sum();
+    let transit_ms = u32::try_from(bytes / SLOWEST_BYTES_PER_MS).unwrap_or(u32::MAX);
+    let budget_ms = state.options.request_timeout_max_ms.saturating_add(transit_ms);
     let uses_margin = item.uses_margin;
     if writes.len() == 1 && !uses_margin {
         let KeyWrite { key, object, .. } = writes.remove(0);

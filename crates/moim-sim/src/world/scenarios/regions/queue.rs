@@ -7,6 +7,7 @@ use moim_protocol::rule::Safeguard;
 use super::super::put;
 use super::{SECOND_US, SESSION_BYTES, founded, planned, poll, started, wait};
 use crate::world::World;
+use crate::world::network::Cut;
 
 fn founded_with(queue_bytes: u64, without: Option<Safeguard>) -> World {
     let mut world = planned(2, |_| {});
@@ -183,4 +184,27 @@ fn the_lag_behind_a_lost_region_survives_restarts() {
         let (least, most) = lags_ms(&world);
         assert!(range.contains(&least) && range.contains(&most), "{least} to {most}");
     }
+}
+
+#[test]
+fn repair_delivers_the_writes_of_a_sender_without_a_long_link() {
+    let mut world = founded(2);
+    for far in world.nodes_in(1) {
+        world.network.cut((0, far), Cut::Lose);
+        world.network.cut((far, 0), Cut::Lose);
+    }
+    world.write_sessions(0, 0..45, 1);
+    assert!(lags_ms(&world).1 < 30_000, "{:?}", lags_ms(&world));
+    assert_eq!(world.sessions_in(1, 0..25), 25);
+}
+
+#[test]
+fn a_value_that_takes_over_a_minute_to_cross_does_not_block_the_queue() {
+    let mut world = founded(2);
+    world.set_bandwidth(18_000);
+    let client = world.connect(0, NamespaceId(0)).unwrap();
+    let write = format!("set session:0 {}", "v".repeat(1_000_000));
+    assert!(!world.call(&client, &[&write])[0].is_error());
+    world.write_sessions(0, 1..4, 10);
+    assert!(poll(&mut world, 100, |it| it.sessions_in(1, 0..4) == 4));
 }
