@@ -400,7 +400,21 @@ impl World {
         self.count("disconnects");
         let until_us = self.now_us + self.chance.dials.between(500_000, 2_000_000);
         self.banned_until_us.insert((node.min(peer), node.max(peer)), until_us);
-        self.close((node, peer), false, (0, 5_000));
+        let link = (node, peer);
+        match (self.network.connection(link), self.network.wan.delay_us(link)) {
+            (Some(connection), delay_us @ 1..) => {
+                self.queue.plan(self.now_us, Event::Down { node, peer, connection });
+                self.queue
+                    .plan(self.now_us + delay_us + 100_000, Event::Close { link, connection });
+            }
+            _ => self.close(link, false, (0, 5_000)),
+        }
+    }
+
+    pub(super) fn end_disconnect(&mut self, link: Link, connection: Connection) {
+        if self.network.connection(link) == Some(connection) {
+            self.close(link, false, (0, 5_000));
+        }
     }
 
     pub(super) fn compact(&mut self) {

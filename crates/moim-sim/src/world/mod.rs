@@ -162,6 +162,8 @@ enum Event {
     Dial { link: Link },
     /// A cut connection times out.
     Break { link: Link, connection: Connection },
+    /// The end of a connection reaches another region, behind the last messages.
+    Close { link: Link, connection: Connection },
     /// A request reaches its coordinator.
     Ask { operation: u64, request: Box<Request> },
     /// An answer reaches its client.
@@ -481,6 +483,7 @@ impl World {
             }
             Event::Dial { link } => self.dial(link),
             Event::Break { link, connection } => self.break_off(link, connection),
+            Event::Close { link, connection } => self.end_disconnect(link, connection),
             Event::Ask { operation, request } => self.ask(operation, *request),
             Event::Answer { operation, outcome } => self.answer(operation, *outcome),
             Event::GiveUp { operation } => self.give_up(operation),

@@ -86,7 +86,6 @@ fn a_link_that_is_too_slow_stays_useful_and_lets_pings_pass() {
     let mut world = founded(2);
     let mut percent = 0;
     let cost = world.wan_cost(|world| percent = useful_percent(world));
-    eprintln!("DBG {percent} {cost:?}");
     assert!(percent >= 80 && cost.longest_wait_ms <= 1_000, "{percent} %, {cost:?}");
     assert!((8_000..25_000).contains(&lags_ms(&world).0), "{:?}", lags_ms(&world));
     assert!(poll(&mut world, 40, is_current));
