@@ -607,6 +607,14 @@ impl Plan {
         if let Some(bytes) = self.large_collection_bytes {
             (options.large_collection_bytes, options.catch_up_chunk_bytes) = (bytes, PAGE_BYTES);
         }
+        if self.workload == Workload::Collections
+            && self.profile == Profile::Centres
+            && self.large_collection_bytes.is_some()
+        {
+            // A fetch takes a round trip for each chunk. With the tiny chunks of a local network, no
+            // distant owner could fetch even a small stream within a request.
+            options.catch_up_chunk_bytes *= (self.distance.trip_us / 5_000).max(1);
+        }
         if self.workload == Workload::Cache {
             (options.eviction_margin_bytes, options.sweep_page_keys) = (0, 8);
             (options.exchange_interval_ms, options.sweep_period_ms) = (1_500, 2_000);
