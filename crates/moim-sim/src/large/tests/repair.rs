@@ -61,7 +61,7 @@ fn count_objects(cluster: &mut Cluster) -> Rc<RefCell<[usize; 6]>> {
     let counted = Rc::clone(&counts);
     cluster.filter = Some(Box::new(move |from, to, message| {
         counted.borrow_mut()[from] += match message {
-            Message::Write { .. } => return to != FAR,
+            Message::Write { .. } | Message::Relay { .. } => return to != FAR,
             Message::Exchange { ask, .. } => {
                 matches!(**ask, ExchangeQuestion::Object { .. }).into()
             }
