@@ -40,7 +40,11 @@ pub fn check_versions(operations: &[&Operation], levels: Levels, findings: &mut 
             // to exist.
             let forgotten =
                 Observed::by(later) == Observed::Nothing && levels.may_forget(later, earlier);
-            if before <= version || forgotten || is_tied(operations, earlier, before.0, version.0) {
+            if before <= version
+                || forgotten
+                || is_old_absence(operations, earlier, later, levels)
+                || is_tied(operations, earlier, before.0, version.0)
+            {
                 continue;
             }
             let (property, promised) = match (was_read, is_read) {
@@ -60,6 +64,21 @@ pub fn check_versions(operations: &[&Operation], levels: Levels, findings: &mut 
             findings.add(promised, property, what, &[earlier, later]);
         }
     }
+}
+
+/// Whether both requests found no value, and the version that the earlier one reported is old enough
+/// to be forgotten. Reading a tombstone does not extend its life.
+fn is_old_absence(
+    operations: &[&Operation],
+    earlier: &Operation,
+    later: &Operation,
+    levels: Levels,
+) -> bool {
+    let version = |of: &Operation| reported(of).map(|(version, _)| version);
+    [earlier, later].map(Observed::by) == [Observed::Nothing; 2]
+        && operations
+            .iter()
+            .any(|it| version(it) == version(earlier) && levels.may_forget(later, it))
 }
 
 /// Whether the two versions may go back to different writes with the same timestamp. The writers' ids then decide the order, and
