@@ -33,6 +33,12 @@ use super::redundancy::partitions_of;
 /// The time that a peer's report of its clock may take to arrive, in milliseconds.
 const REPORT_DELAY_MS: u64 = 1_000;
 
+/// A cut-off node examines only a sample of a ring with more partitions, because its clients wait.
+const EXAMINED_MAX: usize = 1_024;
+
+/// The distance between the sampled partitions. It is prime, so that they have different owners.
+const SAMPLE_STEP: usize = 37;
+
 /// Returns the reason why this node cannot serve, if there is one.
 pub(crate) fn outage(state: &NodeState) -> Option<Outage> {
     let record = state.record()?;
@@ -80,11 +86,13 @@ impl Reach<'_> {
         let mut counted =
             policies.into_iter().filter(|policy| has_met_others || policy.name == "0");
         counted.any(|policy| {
-            let served = partitions(policy).filter(|&partition| {
+            let step = if partitions(policy).count() > EXAMINED_MAX { SAMPLE_STEP } else { 1 };
+let examined = || partitions(policy).step_by(step);
+let served = examined().filter(|&partition| {
                 self.reaches_level(policy, partition, Intent::Read)
                     && self.reaches_level(policy, partition, Intent::Write)
             });
-            2 * served.count() > partitions(policy).count()
+            2 * served.count() > examined().count()
         })
     }
 
