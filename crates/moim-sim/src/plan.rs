@@ -394,6 +394,7 @@ impl Plan {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "each field takes a line")]
     fn draw_cluster(settings: &Settings, random: &mut Random) -> Self {
         // Always draw a profile, so that naming the seed's own profile does not change its run.
         let profile = settings.profile_or(Profile::draw(random));

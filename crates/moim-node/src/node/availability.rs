@@ -87,8 +87,8 @@ impl Reach<'_> {
             policies.into_iter().filter(|policy| has_met_others || policy.name == "0");
         counted.any(|policy| {
             let step = if partitions(policy).count() > EXAMINED_MAX { SAMPLE_STEP } else { 1 };
-let examined = || partitions(policy).step_by(step);
-let served = examined().filter(|&partition| {
+            let examined = || partitions(policy).step_by(step);
+            let served = examined().filter(|&partition| {
                 self.reaches_level(policy, partition, Intent::Read)
                     && self.reaches_level(policy, partition, Intent::Write)
             });

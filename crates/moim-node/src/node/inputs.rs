@@ -195,6 +195,7 @@ impl Node {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of message")]
     pub(super) fn on_message(&mut self, from: NodeId, message: Message) {
         let state = &mut self.state;
         match message {

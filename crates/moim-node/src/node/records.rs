@@ -96,15 +96,7 @@ impl Node {
         if record.version <= before {
             return;
         }
-        debug_assert!(
-            record.version <= self.kept_record,
-            "a record is stored before it is adopted"
-        );
-        debug_assert!(
-            self.record().is_none_or(|it| it.level <= record.level),
-            "the feature level never goes down"
-        );
-        debug_assert!(record.level <= self.stored_level(), "the directory was not marked");
+        self.check_adoption(&record);
         self.lag.follow_record(&self.state);
         let ring_before = self.state.placement.ring().map(Ring::version);
         let cause = self.refill_cause(&record);
@@ -165,6 +157,18 @@ impl Node {
         self.members_moved(&moved);
         self.restore_known_addresses();
         self.take_early();
+    }
+
+    fn check_adoption(&self, record: &ClusterRecord) {
+        debug_assert!(
+            record.version <= self.kept_record,
+            "a record is stored before it is adopted"
+        );
+        debug_assert!(
+            self.record().is_none_or(|it| it.level <= record.level),
+            "the feature level never goes down"
+        );
+        debug_assert!(record.level <= self.stored_level(), "the directory was not marked");
     }
 
     /// Records the time if a new record changes the owners, or belongs to a ring change.

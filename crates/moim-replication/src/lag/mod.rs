@@ -137,7 +137,7 @@ impl Lag {
                     && state.peers.record_of(node) == self.record
                     && self.members().all(reaches))
         };
-        self.local.iter().copied().find(is_suitable).unwrap_or(state.own())
+        self.local.iter().copied().find(is_suitable).unwrap_or_else(|| state.own())
     }
 
     /// Answers a node in another region.
@@ -217,7 +217,7 @@ impl Lag {
             let covered = region.covered.minus(state.options.ping_interval_ms.into());
             let known_ms = if is_refilled { None } else { covered.age_ms(state) };
             let is_overdue = state.now.mono_ms >= region.first_mono_ms + UNKNOWN_MS;
-            let lag_ms = known_ms.or(is_overdue.then_some(state.now.wall_ms))?;
+            let lag_ms = known_ms.or_else(|| is_overdue.then_some(state.now.wall_ms))?;
             Some(ReplicationLag { from: region.name.clone(), lag_ms })
         };
         self.others.iter().filter_map(view).collect()

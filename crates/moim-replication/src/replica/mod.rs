@@ -255,7 +255,7 @@ impl Replica {
         let purpose = if is_rescue { Purpose::Rescue } else { Purpose::Ordinary };
         match Self::admit(asker, at, object, purpose, state) {
             Ok((target, incoming)) => {
-                self.work(Work::Merge { asker, target, incoming, passes_on }, state)
+                self.work(Work::Merge { asker, target, incoming, passes_on }, state);
             }
             Err(why) => Self::answer_exchange(asker, Err(why), NOTHING, state),
         }

@@ -296,6 +296,7 @@ impl World {
     }
 
     /// The same with a plan that a scenario has adjusted.
+    #[expect(clippy::too_many_lines, reason = "each field takes a line")]
     fn with_plan(settings: &Settings, plan: Plan) -> Self {
         let random = Random::new(settings.seed);
         let (usual_us, longest_us) = plan.latency_us;

@@ -169,7 +169,7 @@ impl Collection {
                 Body::Counter { value, created_ms, .. } => Some((value.clone(), *created_ms)),
                 _ => None,
             })?;
-        let base = Some(self.ancestors());
+        let base = Some(Box::new(self.ancestors()));
         Some(Version { created_ms, base, ..self.summary_without_base().with_value(|| value) })
     }
 

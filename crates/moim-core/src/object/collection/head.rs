@@ -33,7 +33,7 @@ impl Writer {
     /// Returns the rank of its write at `time`. `changed` is set for a refresh.
     fn rank_at(&self, time: Hlc, changed: Option<Moment>) -> Rank {
         let own = WriteId { time, actor: self.actor }.stamp();
-        Rank { base: self.base, changed: changed.unwrap_or(own.moment()), own }
+        Rank { base: self.base, changed: changed.unwrap_or_else(|| own.moment()), own }
     }
 
     pub(super) fn rank(&self) -> Rank {

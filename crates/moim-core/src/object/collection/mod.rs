@@ -241,7 +241,7 @@ impl Collection {
     /// Describes the collection as one version, for code that only counts or compares objects. The dot is derived from
     /// the digest, so the stamp changes whenever the collection does. An empty collection appears as a tombstone.
     pub fn summary(&self) -> Version<()> {
-        Version { base: Some(self.ancestors()), ..self.summary_without_base() }
+        Version { base: Some(Box::new(self.ancestors())), ..self.summary_without_base() }
     }
 
     /// Like [`Self::summary`], but allocates nothing. The result must not be ranked against other versions.

@@ -101,8 +101,8 @@ impl Collection {
     }
 
     /// Returns the ancestors of a version that ranks like the collection.
-    pub(super) fn ancestors(&self) -> Box<Ancestors> {
+    pub(super) fn ancestors(&self) -> Ancestors {
         let is_refresh = self.changed().written < self.written();
-        Box::new(Ancestors { base: self.base(), changed: is_refresh.then(|| self.changed()) })
+        Ancestors { base: self.base(), changed: is_refresh.then(|| self.changed()) }
     }
 }

@@ -153,7 +153,7 @@ impl Items {
     /// The item that goes next.
     pub(super) fn next(&self) -> Option<u64> {
         let due = if self.is_paused { None } else { self.due.first() };
-        due.or(self.fresh.first()).copied()
+        due.or_else(|| self.fresh.first()).copied()
     }
 
     /// Takes an item that the caller sends, parks or removes.
