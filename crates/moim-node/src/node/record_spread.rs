@@ -16,6 +16,9 @@ const FETCH_AGAIN_MS: u64 = 200;
 /// A peer gets the record unasked when it has been behind for this many milliseconds. It may have missed the announcements.
 const UNASKED_MS: u64 = 5_000;
 
+/// The same after this node has rejected one of its requests.
+const REJECTED_MS: u64 = 500;
+
 #[derive(Debug, Default)]
 pub(super) struct RecordFetch {
     /// The highest version that this node has asked for, and when it last asked.
@@ -75,6 +78,15 @@ impl Node {
         } else if self.state.founding.is_none() {
             let message = MembershipMessage::Adopted { version: own };
             self.state.send_plain(peer, Message::Membership(message));
+        }
+    }
+
+    /// Handles a peer whose request was rejected for its older record. If only its announcement was
+    /// lost, the peer has no reason to fetch a record.
+    pub(super) fn on_outdated_request(&mut self, peer: NodeId) {
+        self.compare_records(peer);
+        if let Some(due_ms) = self.record_fetch.behind.get_mut(&peer) {
+            *due_ms = (*due_ms).min(self.state.now.mono_ms + REJECTED_MS);
         }
     }
 

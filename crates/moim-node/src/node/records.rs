@@ -221,7 +221,7 @@ impl Node {
         if is_mutated || self.is_asked_rightly(&message, theirs) {
             return Some(message);
         }
-        self.compare_records(from);
+        self.on_outdated_request(from);
         // The coordinator restarts reads and writes under the later record.
         let Message::Overview(message) = message else { return None };
         let refusal = message.refusal(ReplicaError::NotReady)?;

@@ -12,7 +12,9 @@ use moim_protocol::rule::Safeguard;
 
 use super::lifetimes::{calm, founded_plainly};
 use super::{SECOND_US, wait};
+use crate::plan::Settings;
 use crate::random::Random;
+use crate::regions::Regions;
 use crate::world::routers::{Received, RedisConnection};
 use crate::world::server::Part;
 use crate::world::{SLOPPY, World};
@@ -194,4 +196,14 @@ fn no_request_fails_while_shards_are_added() {
 #[test]
 fn requests_fail_without_retries() {
     assert!(!failures(1, 2, Growth::Servers(1), Some(Safeguard::RingRetries)).is_empty());
+}
+
+/// In this run of ten nodes, one announcement of the first record is lost.
+#[test]
+fn a_lost_announcement_does_not_fail_requests_for_seconds() {
+    let settings =
+        Settings { operations: 150, regions: Regions::Drawn, ..Settings::of_seed(510_834) };
+    let report = crate::run::run(settings);
+    assert_eq!((report.servers, report.shards), (5, 2));
+    assert!(report.violations.is_empty(), "{:?}", report.violations);
 }
