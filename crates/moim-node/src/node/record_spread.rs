@@ -16,6 +16,9 @@ const FETCH_AGAIN_MS: u64 = 200;
 /// A peer gets the record unasked when it has been behind for this many milliseconds. It may have missed the announcements.
 const UNASKED_MS: u64 = 5_000;
 
+/// Every peer sends a copy then, so a smaller cluster waits only this long for each peer.
+const UNASKED_MS_PER_PEER: u64 = 125;
+
 /// The same after this node has rejected one of its requests.
 const REJECTED_MS: u64 = 500;
 
@@ -112,9 +115,10 @@ impl Node {
     fn offer_to_laggards(&mut self, peers: &[NodeId]) {
         let (before, now_ms) =
             (std::mem::take(&mut self.record_fetch.behind), self.state.now.mono_ms);
+        let wait_ms = UNASKED_MS.min(UNASKED_MS_PER_PEER * self.state.peers.iter().count() as u64);
         for &peer in peers {
             if self.state.peers.record_of(peer) < self.own_record() {
-                match before.get(&peer).copied().unwrap_or(now_ms + UNASKED_MS) {
+                match before.get(&peer).copied().unwrap_or(now_ms + wait_ms) {
                     due_ms if due_ms <= now_ms => self.offer_record(peer),
                     due_ms => drop(self.record_fetch.behind.insert(peer, due_ms)),
                 }

@@ -198,12 +198,18 @@ fn requests_fail_without_retries() {
     assert!(!failures(1, 2, Growth::Servers(1), Some(Safeguard::RingRetries)).is_empty());
 }
 
-/// In this run of ten nodes, one announcement of the first record is lost.
+/// These runs have more than eight nodes, and lose one announcement of the first record.
 #[test]
 fn a_lost_announcement_does_not_fail_requests_for_seconds() {
-    let settings =
-        Settings { operations: 150, regions: Regions::Drawn, ..Settings::of_seed(510_834) };
-    let report = crate::run::run(settings);
-    assert_eq!((report.servers, report.shards), (5, 2));
-    assert!(report.violations.is_empty(), "{:?}", report.violations);
+    for (seed, leases) in [(510_834, false), (511_101, true)] {
+        let settings = Settings {
+            operations: 150,
+            regions: Regions::Drawn,
+            leases,
+            ..Settings::of_seed(seed)
+        };
+        let report = crate::run::run(settings);
+        assert!(report.servers * report.shards > 8);
+        assert!(report.violations.is_empty(), "{:?}", report.violations);
+    }
 }
