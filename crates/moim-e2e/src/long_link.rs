@@ -46,6 +46,7 @@ impl LongLink {
             let index = usize::from(number - 1);
             cluster.configure(number, |server| {
                 server.found.clone_from(&link.proxies);
+                server.set("node.encrypt_peer_links", false);
                 server.set("node.advertise_peer_port", link.proxies[index].port());
             });
             listener.set_nonblocking(true)?;
