@@ -33,7 +33,7 @@ use super::redundancy::partitions_of;
 /// The time that a peer's report of its clock may take to arrive, in milliseconds.
 const REPORT_DELAY_MS: u64 = 1_000;
 
-/// A cut-off node examines only a sample of a ring with more partitions, because its clients wait.
+/// In a ring with more partitions, a unanimous sample decides, because the node's clients wait.
 const EXAMINED_MAX: usize = 1_024;
 
 /// The distance between the sampled partitions. It is prime, so that they have different owners.
@@ -86,13 +86,17 @@ impl Reach<'_> {
         let mut counted =
             policies.into_iter().filter(|policy| has_met_others || policy.name == "0");
         counted.any(|policy| {
-            let step = if partitions(policy).count() > EXAMINED_MAX { SAMPLE_STEP } else { 1 };
-            let examined = || partitions(policy).step_by(step);
-            let served = examined().filter(|&partition| {
+            let serves = |&partition: &Partition| {
                 self.reaches_level(policy, partition, Intent::Read)
                     && self.reaches_level(policy, partition, Intent::Write)
-            });
-            2 * served.count() > examined().count()
+            };
+            let count = partitions(policy).count();
+            let sample = || partitions(policy).step_by(SAMPLE_STEP);
+            let served = sample().filter(serves).count();
+            if count > EXAMINED_MAX && (served == 0 || served == sample().count()) {
+                return served > 0;
+            }
+            2 * partitions(policy).filter(serves).count() > count
         })
     }
 
