@@ -17,6 +17,7 @@ about 10 %, while throughput can vary by a factor of two.
     make bench ARGS="--failures --libraries"       only its 18 Redis clients, through restarts and failures: three minutes
     make bench ARGS="--regions"                    instead: sessions in two data centres: five minutes
     make bench ARGS="--ycsb"                       instead: YCSB beside Cassandra, Kvrocks and Valkey: 15 minutes
+    make bench ARGS="--mix"                        instead: the cost and latency of sessions, beside Valkey and Kvrocks: as root
     make bench ARGS="--sessions"                   instead: disk writes of sessions, and a check of `moim plan`: five minutes
     make bench ARGS="--misses"                     instead: GETs of more data than the object cache holds
     make bench ARGS="--costs"                      instead: common commands and small keys, beside Valkey and Kvrocks: five minutes
@@ -28,7 +29,7 @@ Each round is saved in a file. An interrupted run continues from that file, unle
 import argparse, hashlib, os, shlex, sys
 
 import alternatives, consistent, costs, data_types, document, engine, machine, report
-import failures.command, regions.command, sessions.command, ycsb.command
+import failures.command, mix.command, regions.command, sessions.command, ycsb.command
 from packages import provide
 from plan import CLIENTS, SIZE, SWEEPS, Planner
 from processes import Trouble, leave_on_signals
@@ -143,7 +144,7 @@ def command(arguments):
 def main():
     leave_on_signals()
     for flag, benchmark in (("--failures", failures.command), ("--regions", regions.command), ("--ycsb", ycsb.command),
-                            ("--sessions", sessions.command)):
+                            ("--sessions", sessions.command), ("--mix", mix.command)):
         if flag in sys.argv:
             return benchmark.main(sys.argv[1:])
     options = parse(sys.argv[1:])

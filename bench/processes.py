@@ -32,8 +32,10 @@ class Trouble(Exception):
 class Processes:
     """All that was started. A context: leaving it stops everything and removes the directories."""
 
-    def __init__(self, under):
+    def __init__(self, under, prefix=()):
         self.under = under
+        # The words that go before each command.
+        self.prefix = prefix
         self.children = []
         self.given = set()
 
@@ -52,7 +54,7 @@ class Processes:
         libc = ctypes.CDLL(None)
         with open(log, "ab") as out:
             child = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True,
+                [*self.prefix, *command], stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True,
                 env={**os.environ, **(environment or {})},
                 preexec_fn=lambda: libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL))
         child.log, child.environment = log, environment
@@ -63,7 +65,7 @@ class Processes:
         """Waits until a server has ended, and starts it again with the same data. Returns the new process."""
         child.wait()
         self.children.remove(child)
-        return self.start(child.args, child.log, child.environment)
+        return self.start(child.args[len(self.prefix):], child.log, child.environment)
 
     def stop(self, children):
         """Asks them to end, and kills those that do not; all that are left at once, should this be interrupted."""

@@ -1,0 +1,1 @@
+"""The benchmark of the session mix on whole processes. `command` describes it."""
