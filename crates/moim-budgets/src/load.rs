@@ -46,6 +46,8 @@ pub(crate) struct Load {
     pub(crate) pauses: bool,
     /// The most that a request should cost.
     pub(crate) aims: &'static [(Count, f64)],
+    /// A special count that the guard checks although it has no aim.
+    pub(crate) guarded: Option<Count>,
 }
 
 impl Load {
@@ -66,6 +68,7 @@ impl Load {
             entry: Entry::Any,
             pauses: false,
             aims: &[],
+            guarded: None,
         }
     }
 
@@ -136,19 +139,25 @@ impl Load {
         Self { aims, ..self }
     }
 
+    pub(crate) const fn guards(self, count: Count) -> Self {
+        Self { guarded: Some(count), ..self }
+    }
+
     /// Whether the load runs under Callgrind.
     pub(crate) fn counts_instructions(&self) -> bool {
         self.elements <= PROFILED_ELEMENTS_MAX
     }
 
-    /// Whether the report has this count. The special counts appear only if the load has an aim for them.
+    /// Whether the report has this count. A special count needs an aim or [`Self::guards`].
     pub(crate) fn reports(&self, count: Count) -> bool {
         match count {
             Count::MessagesBeforeReply
             | Count::ReplicaRequests
             | Count::UnbatchedPercent
             | Count::CacheBytes
-            | Count::PageInstructions => self.aims.iter().any(|(aimed, _)| *aimed == count),
+            | Count::PageInstructions => {
+                self.guarded == Some(count) || self.aims.iter().any(|(aimed, _)| *aimed == count)
+            }
             _ => true,
         }
     }

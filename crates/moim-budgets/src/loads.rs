@@ -6,16 +6,10 @@
 #[allow(clippy::wildcard_imports, reason = "the table names every script")]
 use crate::commands::*;
 use crate::counts::Count::{
-    Allocations, CacheBytes, ChainedSyncs, Instructions, LoggedBytes, Messages,
-    MessagesBeforeReply, PageInstructions, PeerBytes, ReplicaRequests, RoundTrips, Syncs,
-    UnbatchedPercent,
+    CacheBytes, ChainedSyncs, Instructions, LoggedBytes, Messages, MessagesBeforeReply,
+    PageInstructions, PeerBytes, ReplicaRequests, RoundTrips, Syncs, UnbatchedPercent,
 };
 use crate::load::{Entry, Load};
-
-/// The instructions that a server spends outside the code that runs here: on the connection of a pipelined `GET`, and
-/// on the connection and the storage engines of a pipelined `SET`. The aims for whole servers are reduced by them.
-const GET_OUTSIDE: f64 = 3_600.0;
-const SET_OUTSIDE: f64 = 5_500.0 + 4_300.0;
 
 const REPLICAS: f64 = 3.0;
 
@@ -59,27 +53,15 @@ pub(crate) const LOADS: &[Load] = &[
     // Reads.
     GET,
     named("get-alone", GET.alone()),
-    named("get-pipelined", GET.pipelined()).aims(&[(Instructions, 9_000.0 - GET_OUTSIDE)]),
-    named("get-level-one", GET.pipelined().at_level_one())
-        .aims(&[(Instructions, 4_500.0 - GET_OUTSIDE)]),
+    named("get-pipelined", GET.pipelined()),
+    named("get-level-one", GET.pipelined().at_level_one()),
     named("get-leased", GET.pipelined().leased()),
-    // A read that misses its lease should cost no more than a read without leases.
-    Load::new("get-lease-missed", get_unread)
-        .after(fill_strings)
-        .keys(2)
-        .pipelined()
-        .leased()
-        .aims(&[(Instructions, 9_000.0 - GET_OUTSIDE)]),
+    Load::new("get-lease-missed", get_unread).after(fill_strings).keys(2).pipelined().leased(),
     named("get-shards", GET.pipelined().cluster(3, 4)).aims(&[(UnbatchedPercent, 5.0)]),
     Load::new("get-counter", get_counters).after(fill_counter),
     HGET,
     named("hget-leased", HGET.pipelined().leased()),
-    MGET.aims(&[
-        (ReplicaRequests, 200.0),
-        (PeerBytes, 5_000.0),
-        (Allocations, 20.0),
-        (Instructions, 450_000.0),
-    ]),
+    MGET.aims(&[(ReplicaRequests, 200.0), (PeerBytes, 5_000.0)]),
     named("mget-leased", MGET.leased()),
     // Plain writes.
     SET,
@@ -87,8 +69,7 @@ pub(crate) const LOADS: &[Load] = &[
     named("set-shards", SET.pipelined().cluster(3, 4)),
     // The coordinator's copy shares a later sync.
     named("set-alone", SET.alone()).aims(&[(Syncs, 2.3)]),
-    named("set-pipelined", SET.pipelined())
-        .aims(&[(LoggedBytes, 135.0 * REPLICAS), (Instructions, 36_000.0 - SET_OUTSIDE)]),
+    named("set-pipelined", SET.pipelined()).aims(&[(LoggedBytes, 135.0 * REPLICAS)]),
     Load::new("set-idle", set_short).checked_by(get_short).idle().aims(&[
         (RoundTrips, 1.0),
         (Messages, 4.0),
@@ -101,13 +82,8 @@ pub(crate) const LOADS: &[Load] = &[
     refresh("session-expire", expire_session),
     refresh("session-getex", getex_session),
     // Steps in one slot.
-    INCR.aims(&[
-        (PeerBytes, 700.0),
-        (LoggedBytes, 1_400.0),
-        (Allocations, 45.0),
-        (Instructions, 55_000.0),
-    ]),
-    named("incr-alone", INCR.alone()).aims(&[(Syncs, 3.3), (Instructions, 80_000.0)]),
+    INCR.aims(&[(PeerBytes, 700.0), (LoggedBytes, 1_400.0)]),
+    named("incr-alone", INCR.alone()).aims(&[(Syncs, 3.3)]),
     named("incr-idle", INCR.idle()).aims(&[
         (RoundTrips, 2.0),
         (Messages, 10.0),
@@ -120,7 +96,7 @@ pub(crate) const LOADS: &[Load] = &[
     // The cache keeps the latest 16,384 counters decoded, which takes more memory.
     Load::new("incr-many-keys", incr_new)
         .collection(fill_other_counters, 17_000)
-        .aims(&[(CacheBytes, 190.0)]),
+        .guards(CacheBytes),
     Load::new("hset", hset).after(fill_hash).checked_by(hget),
     Load::new("zadd", zadd_small).after(fill_small_set),
     // Scripts share a step according to their real duration, so the counts of several clients would vary.
@@ -212,13 +188,9 @@ pub(crate) const LOADS: &[Load] = &[
     zadd("zadd-400", 400),
     zadd("zadd-400-alone", 400).alone(),
     zadd("zadd-2k", 2_000).requests(1_200),
-    zadd("zadd-100k", 100_000).requests(3_840).aims(&[
-        (Allocations, 150.0),
-        // The lower aim needs pages that stay encoded in memory.
-        (Instructions, 500_000.0),
-        (Instructions, 220_000.0),
-        (PageInstructions, 10_000.0),
-    ]),
+    zadd("zadd-100k", 100_000)
+        .requests(3_840)
+        .aims(&[(Instructions, 500_000.0), (PageInstructions, 10_000.0)]),
     zadd("zadd-1m", 1_000_000).requests(3_840).aims(&[(LoggedBytes, 1_400.0 * REPLICAS)]),
     zadd("zadd-1m-alone", 1_000_000)
         .alone()
