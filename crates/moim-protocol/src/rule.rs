@@ -320,6 +320,35 @@ rules! {
 }
 
 rules! {
+    /// A rule of the groups within a region. [`Mutation::Regional`](crate::mutations::Mutation) switches it off.
+    RegionRule:
+    /// A write leaves its region only when it is chosen, or when a second node there has it.
+    ChosenFirst "region-chosen-first",
+    /// A takeover queues the entry that it finishes for the other regions.
+    TakeoverQueues "region-takeover-queues",
+    /// A hidden key names its region. Other regions neither obey nor recover it.
+    OwnLocks "region-own-locks",
+    /// A write from another region waits for read latches.
+    RemoteWaits "region-remote-waits",
+    /// No step waits behind a fetch from another region.
+    RemoteFetches "region-remote-fetches",
+    /// Only one region generates stream ids in the first owner's lane.
+    OneLane "region-one-lane",
+    /// A step leaves the event `expired` to an examiner in another region.
+    OneAnnouncer "region-one-announcer",
+    /// A request that may have run asks the voters that it was sent to, even if they have changed.
+    FormerVoters "region-former-voters",
+    /// After a change of the voters, requests wait until the former groups have finished.
+    Regroup "region-regroup",
+    /// Recoveries and repair reads ask the voters of their group.
+    OwnVoters "region-own-voters",
+    /// A region with fewer than three copies has no groups, because one failure would stop them.
+    SmallRegions "region-small-regions",
+    /// An update from a region without copies runs in the group of the region that receives it.
+    ForwardedSteps "region-forwarded-steps",
+}
+
+rules! {
     /// A rule of read leases. [`Mutation::Lease`](crate::mutations::Mutation) switches it off.
     LeaseRule:
     /// A holder answers alone only if the promised copy equals its own.

@@ -3,6 +3,8 @@
 //! All partitions of a namespace that have the same owners form one group. A disk from below feature level 4 has a
 //! group for each partition. A group is identified by its partitions and not by its owners, so it survives a ring change that
 //! moves all of them together.
+//!
+//! A *regional* group has only the owners in one data centre. Its id never leaves that data centre.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,6 +15,7 @@ use moim_core::merkle::Place;
 use moim_core::ring::{Partition, SLOTS};
 
 use crate::keyspace;
+use crate::route::Voting;
 
 /// Identifies a fenced group. The groups of a namespace sort together, and those with one partition come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,13 +26,28 @@ pub struct GroupId {
     pub scope: u64,
     /// The group's first partition.
     pub first: Partition,
+    /// Whether only the owners in this data centre vote.
+    pub is_regional: bool,
 }
 
 impl GroupId {
     /// The group that has only this partition.
     #[inline]
     pub fn of_one(place: Place) -> Self {
-        Self { namespace: place.namespace, scope: 0, first: place.partition }
+        Self { namespace: place.namespace, scope: 0, first: place.partition, is_regional: false }
+    }
+
+    /// The group of the same partitions with these voters.
+    #[inline]
+    #[must_use]
+    pub fn with_voting(self, voting: Voting) -> Self {
+        Self { is_regional: voting == Voting::Regional, ..self }
+    }
+
+    /// The group's voters.
+    #[inline]
+    pub fn voting(self) -> Voting {
+        if self.is_regional { Voting::Regional } else { Voting::Global }
     }
 
     /// Whether the group has only one partition.
@@ -48,7 +66,8 @@ impl GroupId {
     pub fn range(namespace: NamespaceId, scope: u64) -> std::ops::RangeInclusive<Self> {
         let [first, last] =
             [0, SLOTS - 1].map(|it| keyspace::partition(it).expect("a slot can be a partition"));
-        Self { namespace, scope, first }..=Self { namespace, scope: u64::MAX, first: last }
+        let start = Self { namespace, scope, first, is_regional: false };
+        start..=Self { namespace, scope: u64::MAX, first: last, is_regional: true }
     }
 }
 
@@ -73,10 +92,10 @@ impl Scope {
         scope
     }
 
-    /// The id of the group that has this scope in a namespace.
+    /// The id of the global group that has this scope in a namespace.
     #[inline]
     pub fn id(&self, namespace: NamespaceId) -> GroupId {
-        GroupId { namespace, scope: self.hash, first: self.partitions[0] }
+        GroupId { namespace, scope: self.hash, first: self.partitions[0], is_regional: false }
     }
 
     /// The partitions.

@@ -8,6 +8,7 @@ use moim_core::{NamespaceId, NodeId};
 
 use crate::ids::OpId;
 use crate::keyspace;
+use crate::route::Voting;
 
 /// The size of the buffers that the keys of one turn share. Each holds about a hundred keys.
 const KEYS_BYTES: usize = 4 << 10;
@@ -108,6 +109,6 @@ pub enum Passage {
     Plain,
     /// Those of dropped votes, which the request repairs.
     Repair,
-    /// All, because the request belongs to a step.
-    Step,
+    /// All, because the request belongs to a step with these voters.
+    Step(Voting),
 }

@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 
 use moim_protocol::api::Action;
 use moim_protocol::namespace::{Namespace, NamespaceOrder};
-use moim_protocol::route::Replication;
 use moim_protocol::rule::Safeguard;
 
 use crate::dispatch::Queued;
@@ -81,7 +80,7 @@ impl Connection {
     fn may_join_run(&self, Job { request, .. }: &Job) -> bool {
         let node = &self.router.node;
         let has_runs = |policy: &Namespace| {
-            let configured = Replication::of(policy, policy.n.total());
+            let configured = self.configured(policy);
             // With single copies on several servers, each run would lock its slots.
             configured.copies > 1
                 && configured.has_fenced_steps()

@@ -10,7 +10,7 @@ use moim_protocol::api::{Action, Request};
 use moim_protocol::namespace::Namespace;
 use moim_protocol::program::{ATOMIC_SLOTS_MAX, Program, has_many_slots};
 use moim_protocol::route::{
-    Command, Facts, Kind, Reason, Refusal, Replication, Route, Size, Spread, choose,
+    Command, Facts, Kind, Reason, Refusal, Replication, Route, Size, Spread, Voting, choose,
 };
 
 use crate::order::LaneId;
@@ -34,11 +34,40 @@ impl Connection {
 
     /// The facts about a small request across slots, or `None` if its namespace does not exist.
     pub(crate) fn facts_across_slots(&self, template: &Request, kind: Kind) -> Option<Facts> {
-        let of_policy = |policy: &Namespace| facts_of(policy, template, kind);
+        let of_policy = |policy: &Namespace| self.facts_of(policy, template, kind);
         let mut facts =
             self.router.node.namespaces(|all| all.get(template.namespace).map(of_policy))?;
         self.add_cluster(&mut facts);
         Some(facts)
+    }
+
+    /// The facts about a small request across slots, in a cluster that has room for all copies.
+    #[inline]
+    fn facts_of(&self, policy: &Namespace, template: &Request, kind: Kind) -> Facts {
+        Facts {
+            is_consistent: policy.is_consistent(),
+            r: template.r,
+            w: template.w,
+            spread: Spread::Unknown,
+            ..Facts::new(self.configured(policy), kind)
+        }
+    }
+
+    /// The replication of a namespace with all copies that it asks for.
+    #[inline]
+    pub(crate) fn configured(&self, policy: &Namespace) -> Replication {
+        let node = &self.router.node;
+        let replication = Replication::of(policy, policy.n.total());
+        if replication.has_centres
+            && let Some(record) = node.borrow_record()
+        {
+            return Replication::configured_in(
+                policy,
+                &node.borrow_node().info().member.dc,
+                record.level,
+            );
+        }
+        replication
     }
 
     /// Adds the facts that depend on the ring. This allocates, so small commands do without them.
@@ -49,7 +78,14 @@ impl Connection {
         facts.replication.copies = copies.max(1);
         facts.is_one_server = servers == 1;
         facts.is_ring_changing = record.next.is_some();
-        if record.members.len() == usize::from(copies) && !facts.is_ring_changing {
+        let has_one_group = if facts.voting() == Voting::Regional {
+            let node = self.router.node.borrow_node();
+            let local = record.members.iter().filter(|it| it.member.dc == node.info().member.dc);
+            local.count() == usize::from(facts.replication.region_copies)
+        } else {
+            record.members.len() == usize::from(copies)
+        };
+        if has_one_group && !facts.is_ring_changing {
             facts.spread = Spread::OnlyGroup;
         }
     }
@@ -103,18 +139,6 @@ pub(crate) fn is_wide(action: &Action) -> bool {
     }
 }
 
-/// The facts about a small request across slots, in a cluster that has room for all copies.
-#[inline]
-fn facts_of(policy: &Namespace, template: &Request, kind: Kind) -> Facts {
-    Facts {
-        is_consistent: policy.is_consistent(),
-        r: template.r,
-        w: template.w,
-        spread: Spread::Unknown,
-        ..Facts::new(Replication::of(policy, policy.n.total()), kind)
-    }
-}
-
 /// Chooses the route of a command on several keys. Returns the reason if it must be divided.
 pub(crate) fn division_of(
     call: &Call<'_>,
@@ -141,7 +165,7 @@ pub(crate) fn division_of(
             n: policy.n.total(),
             keys_max: if is_bulk { connection.atomic_keys_max() } else { KEYS_MAX },
         }),
-        ..facts_of(policy, template, kind)
+        ..connection.facts_of(policy, template, kind)
     })?;
     if is_one_slot {
         facts.spread = Spread::Slot;

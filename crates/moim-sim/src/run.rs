@@ -167,6 +167,7 @@ pub fn mutation_name(mutation: moim_protocol::mutations::Mutation) -> &'static s
         Mutation::OwnersLoadLate => "owners-load-late",
         Mutation::Without(rule) => rule.name(),
         Mutation::Lease(rule) => rule.name(),
+        Mutation::Regional(rule) => rule.name(),
         Mutation::Unguarded(rule) => rule.name(),
         Mutation::Unfenced(rule) => rule.name(),
         Mutation::Evicting(rule) => rule.name(),

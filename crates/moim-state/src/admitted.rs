@@ -13,7 +13,7 @@ use moim_protocol::api::{Failure, Intent, Outcome, ReplicaError};
 use moim_protocol::message::Message;
 use moim_protocol::message::fence::{FenceMessage, Pass};
 use moim_protocol::namespace::Conflict;
-use moim_protocol::route::Replication;
+use moim_protocol::route::{Replication, Voting};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use smallvec::SmallVec;
@@ -32,6 +32,9 @@ pub struct AdmittedRequest {
     pub sets: OwnerSets,
     /// The owners in each data centre, if the namespace counts data centres.
     pub centres: Centres,
+    /// The owners that vote on its steps.
+    pub voting: Voting,
+    pub placing: Placing,
     pub conflict: Conflict,
     /// Whether fallbacks may stand in for owners.
     pub sloppy: bool,
@@ -69,6 +72,38 @@ pub struct AdmittedRequest {
     /// Set for the reads of a step that latches its keys, and for the reads that repair a dropped
     /// vote.
     pub pass: Option<Arc<Pass>>,
+}
+
+/// The facts from which a request gets its voters and its list of owners (`quorums/voting`).
+#[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
+pub struct Placing {
+    /// The namespace's copies and levels under the request's record.
+    pub replication: Replication,
+    pub rule: VotingRule,
+    /// Whether the client has set a local write level, or the request only reads at a local level.
+    pub has_local_level: bool,
+    /// Whether all levels that the request uses are local.
+    pub is_all_local: bool,
+    /// Whether the request is on its way to a group or in one. It then keeps its voters.
+    pub is_in_group: bool,
+    /// Whether the list has only the owners in this data centre. The request then runs as in a
+    /// cluster of one region.
+    pub is_narrow: bool,
+    /// The read and write levels that a regional group has replaced with local ones.
+    pub wider_levels: Option<(Level, Level)>,
+}
+
+/// How a request gets its voters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VotingRule {
+    /// From the levels.
+    Levels,
+    /// It uses a hidden key that all regions share, for a wide step that is fenced or merges.
+    SharedKey {
+        is_merging: bool,
+    },
+    Fixed(Voting),
 }
 
 /// Whether a read or a plain write has met the lock of a wide step.
@@ -121,24 +156,24 @@ impl AdmittedRequest {
     /// The copies in force, and the namespace's default levels.
     #[inline]
     pub fn replication(&self) -> Replication {
-        Replication {
-            conflict: self.conflict,
-            copies: self.sets.in_force,
-            has_centres: !self.centres.is_empty(),
-            r: self.usual.0,
-            w: self.usual.1,
-        }
+        self.placing.replication
     }
 
-    /// Whether a group decides the steps at this request's write level.
+    /// Whether a group decides the request's steps.
     pub fn has_fenced_steps(&self) -> bool {
-        self.replication().has_fenced_steps_at(self.w)
+        self.voting != Voting::Merging
+    }
+
+    /// Whether the request's owners are exactly the voters of a group.
+    #[inline]
+    pub fn asks_voters(&self) -> bool {
+        self.voting == Voting::Global || self.placing.is_narrow
     }
 
     /// Whether the namespace counts data centres and has owners in this one. Without local owners,
     /// local levels mean the plain ones.
     pub fn has_near_owners(&self) -> bool {
-        self.centres.first().is_some_and(|&own| own != 0)
+        self.placing.is_narrow || self.centres.first().is_some_and(|&own| own != 0)
     }
 
     /// The owners that a read may ask: all of them, or those in this data centre.

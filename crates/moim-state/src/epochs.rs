@@ -41,7 +41,8 @@ pub struct Epochs {
     /// last removed.
     removed: BTreeMap<Partition, u32>,
     /// The last write of each collection that this node's own copy does not have yet, by the key's hash.
-    unconfirmed: BTreeMap<(Place, u32), WriteId>,
+    /// The flag says that it builds on another such write.
+    unconfirmed: BTreeMap<(Place, u32), (WriteId, bool)>,
 }
 
 impl Epochs {
@@ -85,9 +86,11 @@ impl Epochs {
             Header::Lww(_) | Header::Siblings(_) => None,
         };
         let (read, forgotten) = (last_in(read), self.last_forgotten(key));
-        let is_last = match self.unconfirmed.remove(&hash_of(key)?) {
-            Some(unconfirmed) if Some(unconfirmed) == read => true,
+        let hash = hash_of(key)?;
+        let is_last = match self.unconfirmed.get(&hash) {
+            Some(&(unconfirmed, _)) if Some(unconfirmed) == read => true,
             Some(_) => {
+                self.unconfirmed.remove(&hash);
                 self.forget(key);
                 false
             }
@@ -111,12 +114,21 @@ impl Epochs {
         {
             self.forget_mark(hash as usize % MARKS);
         }
-        self.unconfirmed.extend(hash_of(key).map(|hash| (hash, write)));
+        if let Some(hash) = hash_of(key) {
+            self.unconfirmed
+                .entry(hash)
+                .and_modify(|it| *it = (write, true))
+                .or_insert((write, false));
+        }
     }
 
-    /// Records that no node will ever store this node's last write to a key, so that its epoch can continue.
-    pub fn discard_write(&mut self, key: &Bytes) {
-        if let Some(hash) = hash_of(key) {
+    /// Records that no node will ever store this write, so that its epoch can continue. The write of
+    /// another queue may still be unconfirmed, and the next write must not claim to have seen it.
+    pub fn discard_write(&mut self, key: &Bytes, node: NodeId, collection: &Collection) {
+        if let Some(hash) = hash_of(key)
+            && self.unconfirmed.get(&hash).copied()
+                == last_write(collection, node).map(|it| (it, false))
+        {
             self.unconfirmed.remove(&hash);
         }
     }
@@ -127,7 +139,7 @@ impl Epochs {
             && self
                 .unconfirmed
                 .get(&hash)
-                .is_some_and(|&write| Some(write) == last_write(collection, node))
+                .is_some_and(|&(write, _)| Some(write) == last_write(collection, node))
         {
             self.unconfirmed.remove(&hash);
         }

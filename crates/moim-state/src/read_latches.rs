@@ -73,6 +73,9 @@ struct GroupLatches {
     /// The group's partitions, while [`Reason::Restart`] latches all their keys.
     restarted: Option<Scope>,
     is_overdue: bool,
+    /// Whether the namespace usually has other voters. Their requests must not depend on this group,
+    /// so they ignore its overdue latches.
+    is_secondary: bool,
 }
 
 /// The keys whose waiting writes must run again.
@@ -198,6 +201,13 @@ impl ReadLatches {
         is_new
     }
 
+    /// Records whether the namespace of a group usually has other voters.
+    pub(crate) fn set_secondary(&mut self, group: GroupId, is_secondary: bool) {
+        if let Some(latches) = self.groups.get_mut(&group) {
+            latches.is_secondary = is_secondary;
+        }
+    }
+
     /// The reasons of a group's latches on single keys, each with the time at which it began.
     pub fn reasons(&self, group: GroupId) -> impl Iterator<Item = (Reason, u64)> {
         let sets = self.groups.get(&group).into_iter().flat_map(|latches| &latches.sets);
@@ -216,6 +226,9 @@ impl ReadLatches {
     pub fn hold(&self, target: &Target, hold_for: impl Fn(Reason, bool) -> Hold) -> Hold {
         let (latch, mut hold) = (latch_of(target), Hold::None);
         for latches in self.in_namespace(target.namespace) {
+            if latches.is_overdue && latches.is_secondary {
+                continue;
+            }
             let sets = latches.sets.iter().filter(|set| set.has(latch));
             let restarted = latches.restarted.iter().filter(|it| it.contains(target.partition));
             for reason in sets.map(|set| set.reason).chain(restarted.map(|_| Reason::Restart)) {

@@ -23,6 +23,7 @@ pub(crate) fn within_slot(
     };
     Facts {
         is_consistent: state.placement.is_consistent(request.namespace),
+        voting: Some(admitted.voting),
         r: request.r,
         w: request.w,
         refusal: (!state.keeps(FenceRule::Fence)).then_some(Refusal::Group(Reason::Owners)),
@@ -37,7 +38,7 @@ pub(crate) fn across_slots(
     state: &NodeState,
 ) -> Facts {
     let mut facts = within_slot(request, admitted, state);
-    facts.spread = state.placement.spread_of(request, admitted.target.place());
+    facts.spread = state.placement.spread_of(request, admitted.target.place(), admitted.voting);
     facts.is_one_server = state.placement.has_one_server();
     for program in request.action.programs() {
         let bytes = program.code.weight();

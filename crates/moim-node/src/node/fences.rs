@@ -50,6 +50,8 @@ impl Node {
             }
             FenceMessage::Wide(message) => self.coordinator.on_wide_message(from, message, state),
             FenceMessage::Finished(rounds) => self.fence.on_finished(rounds, state),
+            FenceMessage::Regroups(version) => self.on_regroups(from, version),
+            FenceMessage::Regrouped(version) => self.on_regrouped(from, version),
             FenceMessage::VotesLost(loss) => self.fence.on_votes_lost(from, loss, state),
             FenceMessage::NoEarlierVotes(loss) => self.fence.on_no_earlier_votes(from, loss, state),
         }
@@ -60,7 +62,7 @@ impl Node {
         let state = &mut self.state;
         // A read that has waited for the disk comes from this node itself.
         let (from, passage) = match pass {
-            Pass::Step(_, step) => (step.ballot.node, Passage::Step),
+            Pass::Step(group, step) => (step.ballot.node, Passage::Step(group.voting())),
             Pass::Repair => (from, Passage::Repair),
         };
         let asker = |op, budget_ms| Asker { passage, ..state.asker(from, op, budget_ms) };
@@ -96,7 +98,7 @@ impl Node {
     /// Handles a replica's reply about a key whose step is not settled.
     fn on_unsettled(&mut self, from: NodeId, reply: Message) {
         let (quorums, state) = (self.coordinator.quorums_mut(), &mut self.state);
-        match answered_op(&reply).filter(|&op| quorums.needs_settled_replies(op, state)) {
+        match answered_op(&reply).filter(|&op| quorums.needs_settled_replies(op, from, state)) {
             Some(op) => drop(quorums.refused(op, from, ReplicaError::NotReady, state)),
             None => self.on_message(from, reply),
         }

@@ -7,7 +7,7 @@ use moim_core::hidden::is_hidden;
 use moim_core::quorum::Level;
 use moim_protocol::api::{Found, Now};
 use moim_protocol::lease::LocalRead;
-use moim_protocol::route::Route;
+use moim_protocol::route::{Route, Voting};
 use moim_protocol::rule::LeaseRule;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
@@ -60,7 +60,8 @@ impl Node {
         let now = self.certain_time(machine)?;
         let r = self.local_level(read).filter(|_| self.state.has_leases(read.namespace))?;
         let n = self.state.placement.policy(read.namespace)?.n.total();
-        let r = if r.is_local() || r.resolve(n) < majority(n) { Level::Quorum } else { r };
+        let of_group = self.state.placement.usual_voting(read.namespace).majority();
+        let r = if r.is_local() || r.resolve(n) < majority(n) { of_group } else { r };
         let (mut copies, mut has_all) = (Vec::with_capacity(keys.size_hint().0), true);
         // The loop continues after a miss, so that it asks for all missing promises.
         for key in keys {
@@ -119,7 +120,12 @@ impl Node {
     fn promises_needed(&self, target: &Target, r: Level) -> Option<(Owners, usize)> {
         let state = &self.state;
         let policy = state.placement.policy(target.namespace)?;
-        let (owners, sets) = state.placement.owners_for(target.partition, policy);
+        let voting = if r.is_local() {
+            state.placement.replication(policy).voting(true)
+        } else {
+            Voting::Global
+        };
+        let (owners, sets) = state.placement.voters_of(target.partition, policy, voting);
         let serves =
             state.halted.is_none() && state.completeness.serves(target.partition, target.namespace);
         if !serves || sets.is_moving() || !owners.contains(&state.own()) || r == Level::EachQuorum {

@@ -23,6 +23,7 @@
 //! | `old_disk` | noticing that the disk is an old copy, and remembering the disks of peers |
 //! | `settings` | comparing cluster settings with peers, and adopting them when joining |
 //! | `records` | reacting to a new cluster record |
+//! | `regrouping` | holding requests while the voters of a namespace change |
 //! | `record_spread` | sending and fetching the record |
 //! | `recovery` | forced recovery, and excluding the lost members |
 //! | `changes` | checking a ring change before it starts, cancelling it, and explaining why it waits |
@@ -51,6 +52,7 @@ mod record_spread;
 mod records;
 mod recovery;
 mod redundancy;
+mod regrouping;
 pub mod salvage;
 mod settings;
 mod shards;
@@ -70,6 +72,7 @@ use moim_protocol::membership::{
 };
 use moim_protocol::message::Message;
 use moim_protocol::pubsub::Subscriptions;
+use moim_protocol::rule::RegionRule;
 use moim_replication::anti_entropy::AntiEntropy;
 use moim_replication::eviction::Eviction;
 use moim_replication::lag::Lag;
@@ -103,6 +106,7 @@ pub struct Node {
     anti_entropy: AntiEntropy,
     stability: Stability,
     lag: Lag,
+    regrouping: Option<Box<regrouping::Regrouping>>,
     metering: Metering,
     eviction: Eviction,
     ring_change: RingChange,
@@ -156,6 +160,7 @@ impl Node {
             anti_entropy: AntiEntropy::default(),
             stability: Stability::default(),
             lag: Lag::default(),
+            regrouping: None,
             metering: Metering::default(),
             eviction: Eviction::default(),
             ring_change: RingChange::new(votes),
@@ -189,7 +194,10 @@ impl Node {
         node.keep_disk_history();
         node.know_members();
         node.state.follow_time_sources();
-        node.state.store.locks = moim_state::locks::LockIndex::restore(&mut fences);
+        if !node.state.keeps(RegionRule::SmallRegions) {
+            node.state.placement.region_copies_min = 1;
+        }
+        node.state.restore_locks(&mut fences);
         node.fence.restore(fences, &mut node.state);
         node.replica.read_hints(&mut node.state);
         node.set_clocks(seed);
@@ -261,6 +269,7 @@ impl Node {
         self.coordinator.delivery_mut().hand_over_keys(&mut self.state);
         self.announce_drain();
         self.continue_changes();
+        self.advance_regrouping();
         self.replica.advance_region_queues(&mut self.state);
         self.replica.drop_leftovers(&mut self.state);
         self.state.keep_refill();

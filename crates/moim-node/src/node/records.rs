@@ -102,6 +102,7 @@ impl Node {
         let cause = self.refill_cause(&record);
         let previous = self.state.placement.record().cloned();
         let former_co_owners = self.state.placement.co_owners().to_vec();
+        let former_voting = self.usual_voting();
         let OwnershipChange { gained, dropped } = self.state.placement.set_record(record.clone());
         self.state.forget_prefetched();
         if let Some(previous) = &previous {
@@ -114,6 +115,7 @@ impl Node {
         let mono_ms = self.state.now.mono_ms;
         self.state.peers.part_from_others(|node| record.member(node).is_some(), mono_ms);
         self.know_members();
+        self.begin_regrouping(&former_voting);
         // A new user or library must not restart a transfer that has run for hours.
         let alike = previous.as_ref().filter(|previous| has_same_owners(previous, &record));
         let is_replacement = alike.is_some_and(|it| it.replacements != record.replacements);
@@ -324,6 +326,7 @@ impl Node {
         self.recovery.ask_again(&mut self.state);
         self.advance_restore();
         self.fence.ask_for_earlier_votes(&mut self.state);
+        self.coordinator.delivery_mut().delete_abandoned_keys(&mut self.state);
         let owed = self.replica.owed(&self.state);
         self.check_switches();
         self.state.votes_moving =

@@ -25,8 +25,11 @@ pub const META_FENCE_LOCKS: &[u8] = b"fence/w";
 pub const META_FENCES: Range<&[u8]> = b"fence/"..b"fence0";
 
 /// The meta key of one kind of record of a fenced group.
-pub fn fence_key(kind: &[u8], (first, scope): (Place, u64)) -> Bytes {
+pub fn fence_key(kind: &[u8], (first, scope): (Place, u64), is_regional: bool) -> Bytes {
     let hash = scope.to_be_bytes();
+    if is_regional {
+        return [kind, &place_bytes(first), &hash, &[1]].concat().into();
+    }
     [kind, &place_bytes(first), if scope == 0 { &[] } else { &hash }].concat().into()
 }
 

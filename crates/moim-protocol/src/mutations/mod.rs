@@ -8,7 +8,7 @@ mod switch;
 
 pub use self::pages::PageMutation;
 pub use self::switch::{Bugs, ProtocolRule};
-use crate::rule::{EvictionRule, FenceRule, LeaseRule, Rule, Safeguard, WideRule};
+use crate::rule::{EvictionRule, FenceRule, LeaseRule, RegionRule, Rule, Safeguard, WideRule};
 
 /// Deliberate bugs that the simulator enables one at a time, to prove that its checkers catch them.
 /// No configuration can enable them, and `xtask tidy` checks that the server does not refer to
@@ -176,6 +176,8 @@ pub enum Mutation {
     Evicting(EvictionRule),
     /// Read leases break this rule.
     Lease(LeaseRule),
+    /// The groups within a region break this rule.
+    Regional(RegionRule),
     /// A node lacks this safeguard.
     Unguarded(Safeguard),
 }
@@ -190,6 +192,7 @@ impl Mutation {
             .chain(PageMutation::ALL.iter().copied().map(Self::Pages))
             .chain(of_fences)
             .chain(LeaseRule::ALL.iter().copied().map(Self::Lease))
+            .chain(RegionRule::ALL.iter().copied().map(Self::Regional))
             .chain(EvictionRule::ALL.iter().copied().map(Self::Evicting))
             .chain(WideRule::ALL.iter().copied().map(Self::Unlocked))
             .chain(Safeguard::ALL.iter().copied().map(Self::Unguarded))

@@ -1,7 +1,7 @@
 //! Tells the node's code whether a deliberate bug is enabled.
 
 use super::Mutation;
-use crate::rule::{EvictionRule, FenceRule, LeaseRule, Rule, Safeguard, WideRule};
+use crate::rule::{EvictionRule, FenceRule, LeaseRule, RegionRule, Rule, Safeguard, WideRule};
 
 /// A copy of [`Options::mutation`](crate::options::Options::mutation), for the types that have no access to the options.
 #[derive(Clone, Copy, Debug, Default)]
@@ -52,6 +52,13 @@ impl ProtocolRule for EvictionRule {
     #[inline]
     fn broken(self) -> Mutation {
         Mutation::Evicting(self)
+    }
+}
+
+impl ProtocolRule for RegionRule {
+    #[inline]
+    fn broken(self) -> Mutation {
+        Mutation::Regional(self)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use moim_core::quorum::Level;
 
-use super::{Reason, Replication};
+use super::{Reason, Replication, Voting};
 use crate::program::{ATOMIC_SLOTS_MAX, GROUP_BYTES_MAX, GROUP_KEYS_MAX};
 
 /// The most keys of a step across groups that is still quick if it must lock each slot.
@@ -15,6 +15,8 @@ const ACROSS_GROUPS_KEYS_MAX: usize = 4_096;
 pub struct Facts {
     /// The namespace's copies and default levels.
     pub replication: Replication,
+    /// The voters, if the node has chosen them already.
+    pub voting: Option<Voting>,
     /// Whether the namespace is consistent.
     pub is_consistent: bool,
     /// The read level, if the client has set one.
@@ -127,6 +129,7 @@ impl Facts {
     pub fn new(replication: Replication, kind: Kind) -> Self {
         Self {
             replication,
+            voting: None,
             is_consistent: false,
             r: None,
             w: None,
@@ -186,7 +189,7 @@ impl Facts {
     }
 
     #[inline]
-    pub(super) fn read_level(&self) -> Level {
+    fn read_level(&self) -> Level {
         self.r.unwrap_or(self.replication.r)
     }
 
@@ -195,15 +198,23 @@ impl Facts {
         self.w.unwrap_or(self.replication.w)
     }
 
+    /// The owners that vote on the request's steps.
+    #[inline]
+    pub fn voting(&self) -> Voting {
+        let has_local_level =
+            || self.write_level().is_local() || (self.is_read() && self.read_level().is_local());
+        self.voting.unwrap_or_else(|| self.replication.voting(has_local_level()))
+    }
+
     #[inline]
     pub(super) fn has_fenced_steps(&self) -> bool {
-        !self.is_consistent && self.replication.has_fenced_steps_at(self.write_level())
+        !self.is_consistent && self.voting() != Voting::Merging
     }
 
     /// Whether one step of a group suits a request across slots. A weak read needs no leader.
     pub(super) fn fits_group_step(&self) -> bool {
         let r = self.read_level();
-        let is_weak_read = self.is_read() && (r.is_local() || self.replication.is_weak(r));
+        let is_weak_read = self.is_read() && self.replication.is_weak(r);
         matches!(self.spread, Spread::OnlyGroup | Spread::Group)
             && self.has_fenced_steps()
             && self.largest.fits_group()
@@ -211,12 +222,15 @@ impl Facts {
             && !self.has_staged_copy
     }
 
-    /// A majority commits a part, and a read at a local level does not wait for a part.
+    /// A majority commits a part, and only the reads of the same voters wait for it.
     pub(super) fn levels_allow_parts(&self) -> bool {
         let replication = self.replication;
+        let waits = |r: Level| {
+            replication.voting(r.is_local() || self.write_level().is_local()) == self.voting()
+        };
         self.has_fenced_steps()
             && !replication.exceeds_majority(self.write_level())
-            && !replication.is_local(self.read_level())
-            && !replication.is_local(replication.r)
+            && waits(self.read_level())
+            && waits(replication.r)
     }
 }

@@ -7,7 +7,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `facts` | the inputs of the choice |
-//! | `replication` | a namespace's copies and levels, and whether its steps are fenced |
+//! | `replication` | a namespace's copies and levels, and the voters of its steps |
 //! | `counts` | the names and counters of the routes |
 //! | `table` | the tests, which also generate the tables of `docs/reference/routes.md` |
 
@@ -21,7 +21,7 @@ use moim_commands::{KEYS_MAX, WRITTEN_BYTES_MAX};
 
 pub use self::counts::RouteCounts;
 pub use self::facts::{Command, Facts, Kind, Refusal, Size, Spread};
-pub use self::replication::Replication;
+pub use self::replication::{REGION_COPIES_MIN, Replication, Voting};
 use crate::namespace::Conflict;
 use crate::program::GROUP_BYTES_MAX;
 
@@ -80,14 +80,13 @@ pub fn choose(facts: &Facts) -> Route {
 
 #[inline]
 fn within_slot(facts: &Facts) -> Route {
-    let is_local_read = || facts.is_read() && facts.replication.is_local(facts.read_level());
     if facts.is_consistent {
         Route::Log
     } else if facts.kind == Kind::Plain {
         Route::Plain
     } else if facts.replication.conflict == Conflict::Siblings {
         Route::Merging(Reason::Namespace)
-    } else if !facts.has_fenced_steps() || is_local_read() {
+    } else if !facts.has_fenced_steps() {
         Route::Merging(Reason::Level)
     } else if facts.refusal.is_some() {
         Route::Merging(Reason::Owners)

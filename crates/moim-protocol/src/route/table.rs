@@ -32,6 +32,10 @@ const ONE_SLOT: &[Row] = &[
             "update w=ALL",
             "read r=ONE",
             "update w=LOCAL_QUORUM",
+            "update regions W=LOCAL_QUORUM",
+            "update regions W=LOCAL_QUORUM w=EACH_QUORUM",
+            "update regions w=LOCAL_QUORUM",
+            "read regions r=LOCAL_ONE",
             "update one-server W=ONE",
             "mset keys=65536",
         ],
@@ -47,11 +51,13 @@ const ONE_SLOT: &[Row] = &[
         &["update siblings", "del siblings"],
     ),
     (
-        "The namespace's W is below a majority, or the request's level is local",
+        "The namespace's W is below a majority, or the level is local and the data centre has fewer \
+         than three copies",
         Merging(Level),
         &[
             "update W=ONE",
             "update W=ONE w=ALL",
+            "update regions W=LOCAL_ONE",
             "update centres W=LOCAL_QUORUM",
             "update centres w=LOCAL_QUORUM",
             "read centres r=LOCAL_ONE",
@@ -82,6 +88,8 @@ const SEVERAL_SLOTS: &[Row] = &[
             "update group n=1",
             "update group w=ALL",
             "update group unfit",
+            "mset only-group regions W=LOCAL_QUORUM R=LOCAL_QUORUM",
+            "mget only-group regions W=LOCAL_QUORUM R=LOCAL_QUORUM",
         ],
     ),
     (
@@ -104,6 +112,7 @@ const SEVERAL_SLOTS: &[Row] = &[
             "update groups w=QUORUM",
             "update groups w=ONE",
             "update group locked",
+            "update groups regions W=LOCAL_QUORUM R=LOCAL_QUORUM",
             "blocking groups",
             "command unknown key-by-key",
         ],
@@ -119,6 +128,8 @@ const SEVERAL_SLOTS: &[Row] = &[
         &[
             "update groups w=ALL",
             "update groups W=ALL",
+            "update groups regions R=LOCAL_QUORUM",
+            "update groups regions W=LOCAL_QUORUM w=QUORUM",
             "update groups centres w=EACH_QUORUM",
             "update groups centres r=LOCAL_ONE",
             "update groups centres R=LOCAL_QUORUM r=QUORUM",
@@ -145,7 +156,8 @@ const SEVERAL_SLOTS: &[Row] = &[
         &["update groups unfit", "update groups one-server unfit"],
     ),
     (
-        "An update if the namespace's W is below a majority, or the request's W is local",
+        "An update if the namespace's W is below a majority, or W is local and the data centre \
+         has fewer than three copies",
         Merging(Level),
         &["update group W=ONE", "update groups centres w=LOCAL_QUORUM"],
     ),
@@ -160,8 +172,8 @@ const SEVERAL_SLOTS: &[Row] = &[
         &["command unknown siblings", "mget only-group key-by-key"],
     ),
     (
-        "`MSET` or a relative, if the namespace's W or the connection's level is local or below \
-         a majority of `n`",
+        "`MSET` or a relative, if the namespace's W or the connection's level is below a majority \
+         of `n`, or is local in a data centre with fewer than three copies",
         Divided(Level),
         &[
             "mset unknown w=ONE",
@@ -308,6 +320,11 @@ fn add_fact(word: &str, facts: &mut Facts, command: &mut Command) {
         "consistent" => facts.is_consistent = true,
         "siblings" => facts.replication.conflict = namespace::Conflict::Siblings,
         "centres" => facts.replication.has_centres = true,
+        "regions" => {
+            facts.replication =
+                Replication { has_centres: true, copies: 6, region_copies: 3, ..facts.replication };
+            command.n = 6;
+        }
         "key-by-key" => command.prefers_key_by_key = true,
         "only-group" => facts.spread = Spread::OnlyGroup,
         "group" => facts.spread = Spread::Group,

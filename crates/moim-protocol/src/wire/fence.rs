@@ -18,6 +18,9 @@ use crate::message::fence::{
 use crate::message::{Message, OpId};
 use crate::scope::{GroupId, Scope};
 
+/// Precedes the tag of a message about a regional group.
+const REGIONAL: u8 = 58;
+
 pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
     out.put_u8(kind::FENCE);
     match message {
@@ -44,6 +47,7 @@ pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
         }
         FenceMessage::Passing(pass, request) => {
             if let Pass::Step(group, step) = pass {
+                out.extend(group.is_regional.then_some(REGIONAL));
                 out.put_u8(8);
                 put_group_id(out, *group);
                 put_round(out, *step);
@@ -62,24 +66,38 @@ pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
         }
         FenceMessage::VotesLost(loss) => put_loss(out, 56, *loss),
         FenceMessage::NoEarlierVotes(loss) => put_loss(out, 57, *loss),
+        FenceMessage::Regroups(version) => put_version(out, 60, *version),
+        FenceMessage::Regrouped(version) => put_version(out, 61, *version),
         FenceMessage::Busy(busy_ms) => {
             out.put_u8(4);
             out.put_u32(*busy_ms);
         }
         FenceMessage::Late(message) => put_late(out, *message),
-        FenceMessage::Finished(rounds) => {
-            let are_single = rounds.iter().all(|(group, _)| group.is_single());
-            out.put_u8(if are_single { 3 } else { 7 });
-            put_list(out, rounds, |out, (group, round)| {
-                if are_single {
-                    put_place(out, group.place());
-                } else {
-                    put_group_id(out, *group);
-                }
-                put_round(out, *round);
-            });
-        }
+        FenceMessage::Finished(rounds) => put_finished(out, rounds),
     }
+}
+
+fn put_finished(out: &mut Vec<u8>, rounds: &[(GroupId, RoundId)]) {
+    let has_regional = rounds.iter().any(|(group, _)| group.is_regional);
+    let are_single = !has_regional && rounds.iter().all(|(group, _)| group.is_single());
+    out.extend(has_regional.then_some(REGIONAL));
+    out.put_u8(if are_single { 3 } else { 7 });
+    put_list(out, rounds, |out, (group, round)| {
+        if has_regional {
+            out.put_u8(group.is_regional.into());
+        }
+        if are_single {
+            put_place(out, group.place());
+        } else {
+            put_group_id(out, *group);
+        }
+        put_round(out, *round);
+    });
+}
+
+fn put_version(out: &mut Vec<u8>, tag: u8, version: u64) {
+    out.put_u8(tag);
+    out.put_varint(version);
 }
 
 fn put_loss(out: &mut Vec<u8>, tag: u8, loss: VoteLoss) {
@@ -97,6 +115,7 @@ fn loss(reader: &mut Reader) -> Result<VoteLoss, DecodeError> {
 
 /// Encodes the kind of a group's message, and the group. A group of one partition has the encoding of feature level 3.
 fn put_group_ref(out: &mut Vec<u8>, group: &GroupRef) {
+    out.extend(group.id.is_regional.then_some(REGIONAL));
     if group.id.is_single() {
         out.put_u8(2);
         put_place(out, group.id.place());
@@ -142,8 +161,31 @@ fn enclosed(reader: &mut Reader, kinds: &[u8]) -> Result<Box<Message>, DecodeErr
 const PASSING_KINDS: [u8; 3] = [kind::READ, kind::WRITE, kind::WRITE_BACK];
 
 pub(super) fn take(reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
+    let tag = reader.u8("fence message")?;
+    if tag != REGIONAL {
+        return take_tagged(tag, reader);
+    }
+    let tag = reader.u8("fence message")?;
+    if tag == 7 {
+        let finished = |reader: &mut Reader| {
+            let is_regional = flag(reader)?;
+            Ok((GroupId { is_regional, ..group_id(reader)? }, round(reader)?))
+        };
+        return list(reader, finished).map(FenceMessage::Finished);
+    }
+    let mut message = take_tagged(tag, reader)?;
+    let (FenceMessage::Group(GroupRef { id, .. }, ..)
+    | FenceMessage::Passing(Pass::Step(id, _), _)) = &mut message
+    else {
+        return Err(DecodeError::Invalid("message of a regional group"));
+    };
+    id.is_regional = true;
+    Ok(message)
+}
+
+fn take_tagged(tag: u8, reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
     let single = |reader: &mut Reader| place(reader).map(GroupId::of_one);
-    Ok(match reader.u8("fence message")? {
+    Ok(match tag {
         0 => FenceMessage::Pulse(clock(reader)?, list(reader, node)?),
         1 => FenceMessage::Call(call(reader)?),
         2 => FenceMessage::Group(single(reader)?.into(), round(reader)?, group(reader)?),
@@ -171,6 +213,8 @@ pub(super) fn take(reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
         48 => FenceMessage::Wide(super::wide::take(reader)?),
         56 => FenceMessage::VotesLost(loss(reader)?),
         57 => FenceMessage::NoEarlierVotes(loss(reader)?),
+        60 => FenceMessage::Regroups(reader.varint("record version")?),
+        61 => FenceMessage::Regrouped(reader.varint("record version")?),
         _ => return Err(DecodeError::Invalid("fence message")),
     })
 }
@@ -244,7 +288,7 @@ fn calls(reader: &mut Reader) -> Result<Vec<Call>, DecodeError> {
 fn put_body(out: &mut Vec<u8>, body: &CallBody) {
     match body {
         CallBody::Attempt(attempt) => {
-            out.put_u8(0);
+            out.put_u8(if attempt.is_regional { 4 } else { 0 });
             put_attempt(out, attempt);
         }
         CallBody::Poll(place, id) => {
@@ -263,7 +307,7 @@ fn put_body(out: &mut Vec<u8>, body: &CallBody) {
 
 fn body(reader: &mut Reader) -> Result<CallBody, DecodeError> {
     Ok(match reader.u8("call")? {
-        0 => CallBody::Attempt(Box::new(attempt(reader)?)),
+        tag @ (0 | 4) => CallBody::Attempt(Box::new(attempt(reader, tag == 4)?)),
         1 => CallBody::Poll(place(reader)?, RequestKey::take(reader)?),
         2 => CallBody::Answer(clock(reader)?, answer(reader)?),
         3 => CallBody::Undeliverable,
@@ -287,7 +331,7 @@ fn put_attempt(out: &mut Vec<u8>, attempt: &Attempt) {
     request::put(out, &attempt.request);
 }
 
-fn attempt(reader: &mut Reader) -> Result<Attempt, DecodeError> {
+fn attempt(reader: &mut Reader, is_regional: bool) -> Result<Attempt, DecodeError> {
     let doubt = |reader: &mut Reader| {
         Ok(Doubt { age_ms: reader.u32("age")?, record: reader.varint("record version")? })
     };
@@ -301,6 +345,7 @@ fn attempt(reader: &mut Reader) -> Result<Attempt, DecodeError> {
         doubt: option(reader, doubt)?,
         checks_expiry: flag(reader)?,
         insists: flag(reader)?,
+        is_regional,
         request: request::take(reader)?,
     };
     let is_step = attempt.request.action.is_serialised();

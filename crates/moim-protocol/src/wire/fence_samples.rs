@@ -31,6 +31,36 @@ const SEAL: Accept = Accept {
     check: None,
 };
 
+fn of_regions(single: GroupId) -> Vec<FenceMessage> {
+    let regional = GroupId { is_regional: true, ..single };
+    let mut all: Vec<FenceMessage> = of_level_4(single).into_iter().collect();
+    for message in &mut all {
+        if let FenceMessage::Group(GroupRef { id, .. }, ..)
+        | FenceMessage::Passing(Pass::Step(id, _), _) = message
+        {
+            id.is_regional = true;
+        }
+    }
+    for mut body in call_bodies(single.place()) {
+        if let CallBody::Attempt(attempt) = &mut body {
+            attempt.is_regional = true;
+            all.push(FenceMessage::Call(Call {
+                from: NodeId(1),
+                to: NodeId(2),
+                op: OpId(3),
+                body,
+            }));
+        }
+    }
+    all.extend([
+        FenceMessage::Group(regional.into(), ROUND, GroupMessage::Prepare),
+        FenceMessage::Finished(vec![(single, ROUND), (regional, ROUND)]),
+        FenceMessage::Regroups(7),
+        FenceMessage::Regrouped(7),
+    ]);
+    all
+}
+
 pub(super) fn messages() -> Vec<Message> {
     let place = Place { partition: keyspace::partition(9).unwrap(), namespace: NamespaceId(3) };
     let single = GroupId::of_one(place);
@@ -53,8 +83,10 @@ pub(super) fn messages() -> Vec<Message> {
     let groups =
         group_messages().into_iter().map(|it| FenceMessage::Group(single.into(), ROUND, it));
     let all = call_bodies(place).map(call).chain(groups).chain(others);
-    let all =
-        all.chain([call(CallBody::Answer(CLOCK, Answer::SpansGroups))]).chain(of_level_4(single));
+    let all = all
+        .chain([call(CallBody::Answer(CLOCK, Answer::SpansGroups))])
+        .chain(of_level_4(single))
+        .chain(of_regions(single));
     all.map(|message| Message::Fence(Box::new(message))).collect()
 }
 
@@ -72,6 +104,7 @@ fn call_bodies(place: Place) -> impl Iterator<Item = CallBody> {
         doubt: Some(Doubt { age_ms: 400, record: 11 }),
         checks_expiry: false,
         insists: true,
+        is_regional: false,
     };
     let failure = Failure::Timeout { node: NodeId(4), waited_ms: 5 };
     let answers = [

@@ -4,18 +4,19 @@
 
 use moim_core::object::Context;
 use moim_core::quorum::Level;
-use moim_core::ring::Partition;
 use moim_protocol::api::{Action, Failure, Intent, NotReady, Queue, Request};
 use moim_protocol::consistent::{Operation as ConsistentOperation, Watch};
 use moim_protocol::mutations::Mutation;
-use moim_protocol::namespace::{Namespace, PAIR_BYTES_MAX};
+use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::program::Program;
+use moim_protocol::route::Voting;
 use moim_protocol::target::Target;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::NodeState;
-use moim_state::owners::{OwnerSets, Owners, Voters, majority};
+use moim_state::owners::{Centres, OwnerSets, Owners, Voters, majority};
 use smallvec::SmallVec;
 
+use super::voting;
 use super::{Operation, Quorums};
 
 /// The size of a write's value or commands.
@@ -72,21 +73,19 @@ impl Quorums {
         }
         let unfounded = Failure::NotReady(NotReady::Stopping);
         let target = target.ok_or(unfounded)?;
-        let (owners, sets) = Self::owners(target.partition, policy, state);
-        let level = |asked: Option<Level>, usual| {
-            asked.filter(|_| !policy.is_consistent()).unwrap_or(usual)
-        };
-        let (r, w) = (level(request.r, policy.r), level(request.w, policy.w));
-        check_levels(&request.action, r, w, sets)?;
-        let centres = state.placement.centres(&owners, policy);
-        Ok(AdmittedRequest {
+        let (r, w) = voting::levels_of(request, policy);
+        let placing = voting::placing_of(request, policy, state);
+        check_levels(&request.action, r, w, placing.replication.copies)?;
+        let mut admitted = AdmittedRequest {
             record: state.placement.version(),
-            centres,
+            centres: Centres::new(),
+            voting: Voting::Merging,
+            placing,
             usual: (policy.r, policy.w),
             pair_bytes_max,
             target,
-            owners,
-            sets,
+            owners: Owners::new(),
+            sets: OwnerSets::at_rest(0),
             conflict: policy.conflict,
             sloppy: policy.sloppy,
             r,
@@ -104,7 +103,9 @@ impl Quorums {
             rereads: 0,
             lock: moim_state::admitted::LockState::Unseen,
             pass: None,
-        })
+        };
+        voting::place(&mut admitted, policy, state);
+        Ok(admitted)
     }
 
     /// How many replicas must hold a joined version before a read may return it, for each group of
@@ -131,6 +132,20 @@ impl Quorums {
             return sets.map(|set| (set, lasting(set.count()))).collect();
         }
         groups.into_iter().map(|readers| (readers, readers.threshold(lasting))).collect()
+    }
+
+    /// The further quota of a read across regions, so that the steps of this region see its result.
+    pub(super) fn local_write_back(
+        admitted: &AdmittedRequest,
+        state: &NodeState,
+    ) -> Option<(Voters, u8)> {
+        if admitted.voting != Voting::Regional || admitted.placing.is_narrow {
+            return None;
+        }
+        let local = admitted.sets.voters_for(Level::LocalQuorum, &admitted.centres)[0];
+        local
+            .is_reached(Level::Quorum, &admitted.owners, |it| state.can_ask(it))
+            .then(|| (local, local.threshold(majority)))
     }
 
     /// The number of current owners that must hold a version before a read may have returned it.
@@ -180,15 +195,6 @@ impl Quorums {
         }
     }
 
-    fn owners(partition: Partition, policy: &Namespace, state: &NodeState) -> (Owners, OwnerSets) {
-        let (mut owners, sets) = state.placement.owners_for(partition, policy);
-        if !state.has_bug(Mutation::NextOwnersIgnored) {
-            return (owners, sets);
-        }
-        owners.truncate(usize::from(sets.in_force));
-        (owners, OwnerSets { next: 0, ..sets })
-    }
-
     /// Updates the owners of a request if the ring has changed while the request was waiting.
     pub fn follow_ring(admitted: &mut AdmittedRequest, state: &NodeState) {
         if admitted.record != state.placement.version() {
@@ -199,15 +205,14 @@ impl Quorums {
     /// Looks up the owners of an admitted request again.
     pub fn place_anew(admitted: &mut AdmittedRequest, state: &NodeState) {
         let Some(policy) = state.placement.policy(admitted.target.namespace) else { return };
-        let (owners, sets) = Self::owners(admitted.target.partition, policy, state);
-        admitted.centres = state.placement.centres(&owners, policy);
+        admitted.placing.replication = state.placement.replication(policy);
+        voting::place(admitted, policy, state);
         admitted.usual = (if admitted.is_fenced { admitted.usual.0 } else { policy.r }, policy.w);
         debug_assert!(
             admitted.record <= state.placement.version(),
             "the record version moved backwards"
         );
         admitted.record = state.placement.version();
-        (admitted.owners, admitted.sets) = (owners, sets);
     }
 }
 
@@ -250,8 +255,7 @@ fn check_pair(limit_bytes: u64, key: &[u8], value_bytes: u64) -> Result<(), Fail
 }
 
 /// Rejects a level that needs more replicas than exist, before anything is written.
-fn check_levels(action: &Action, r: Level, w: Level, sets: OwnerSets) -> Result<(), Failure> {
-    let copies = sets.in_force;
+fn check_levels(action: &Action, r: Level, w: Level, copies: u8) -> Result<(), Failure> {
     let asked = match action {
         Action::Get | Action::Peek | Action::Fetch | Action::GetEach(_) => {
             [Some((Intent::Read, r)), None]

@@ -38,7 +38,7 @@ impl WriteOp {
         let applies = self.intent == Intent::Write
             && !matches!(self.origin, Some(Origin::Step(_)))
             && self.votes.needed() > 1
-            && self.admitted.has_fenced_steps()
+            && self.admitted.asks_voters()
             && state.keeps(FenceRule::OwnLast);
         if applies {
             self.own_copy = OwnCopy::Last(None);

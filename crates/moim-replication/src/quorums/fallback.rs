@@ -40,7 +40,7 @@ impl ReadOp {
     pub(super) fn distrusts_fallbacks(&self, state: &NodeState) -> bool {
         let admitted = self.admitted();
         if self.holders.last().is_none_or(|last| !last.is_fallback)
-            || !(self.is_sloppy() && admitted.has_fenced_steps() && admitted.sets.in_force > 1)
+            || !(self.is_sloppy() && admitted.asks_voters() && admitted.sets.in_force > 1)
             || !state.keeps(FenceRule::Consent)
         {
             return false;
@@ -96,8 +96,12 @@ impl Quorums {
         }
         let mut fallbacks = state.placement.fallbacks_of(&admitted.target);
         // A request that began under an earlier ring may count one of today's fallbacks as an owner.
-        fallbacks
-            .find(|&node| state.can_ask(node) && !admitted.owners.contains(&node) && !asked(node))
+        fallbacks.find(|&node| {
+            state.can_ask(node)
+                && (!admitted.placing.is_narrow || state.remote_region_of(node).is_none())
+                && !admitted.owners.contains(&node)
+                && !asked(node)
+        })
     }
 
     /// Sets the timer after which a request treats silent owners as late.

@@ -24,6 +24,7 @@
 //! | `unsettled` | replies about keys whose steps cannot be settled |
 //! | `ring_retries` | repeating operations that a ring change has held up |
 //! | `full_disks` | keeping keys readable while owners have full disks |
+//! | `voting` | choosing the voters and the owners of a request |
 //! | `remote_owners` | leaving the owners in other data centres to their queues |
 //! | `read` | quorum reads, write-back and read repair |
 //! | `batched_reads` | the short path of reads whose two copies are cached and equal |
@@ -73,6 +74,7 @@ mod spare_copies;
 mod staleness;
 mod unsettled;
 mod votes;
+mod voting;
 mod write;
 
 pub use admission::check_limit;
@@ -87,6 +89,7 @@ pub use owners_first::is_witness;
 pub use sharing::READERS_MAX;
 pub use sibling_write::seen_in;
 pub(crate) use staleness::Staleness;
+pub use voting::needs_other_regions;
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -8,6 +8,7 @@ use moim_core::NodeId;
 use moim_core::quorum::Level;
 use moim_protocol::message::OpId;
 use moim_protocol::rule::FenceRule;
+use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::{NodeState, Timer};
 use moim_state::owners::{Owners, majority};
 
@@ -31,8 +32,8 @@ pub(super) struct Repeats {
 }
 
 /// The reachable peers on other machines.
-fn witnesses(state: &NodeState) -> impl Iterator<Item = NodeId> {
-    state.peers.iter().map(|(peer, _)| peer).filter(|&peer| is_witness(peer, state))
+fn witnesses(admitted: &AdmittedRequest, state: &NodeState) -> impl Iterator<Item = NodeId> {
+    state.peers.iter().map(|(peer, _)| peer).filter(|&peer| is_witness(peer, admitted, state))
 }
 
 impl WriteOp {
@@ -41,7 +42,7 @@ impl WriteOp {
         let admitted = &self.admitted;
         let (copies, voters, owners) =
             (admitted.sets.in_force, admitted.sets.voters(), &admitted.owners);
-        let applies = admitted.has_fenced_steps()
+        let applies = admitted.asks_voters()
             && !matches!(self.origin, Some(Origin::Step(_)))
             // With two copies, one failure already leaves no majority.
             && copies > majority(copies)
@@ -64,7 +65,8 @@ impl WriteOp {
             (is_lost && !state.peer_reaches(witness, owner))
                 || (is_settled(witness, state) && is_settled(owner, state))
         };
-        (is_lost || self.repeats.are_owners_stalled) && witnesses(state).any(is_confirmed_by)
+        (is_lost || self.repeats.are_owners_stalled)
+            && witnesses(&self.admitted, state).any(is_confirmed_by)
     }
 
     /// Schedules another try of the owners. Returns whether it is worth waiting for, which it is not on an isolated node.
@@ -72,7 +74,7 @@ impl WriteOp {
         if !std::mem::replace(&mut self.repeats.is_timer_set, true) {
             state.timers.set(state.now.mono_ms + 1, Timer::WriteAgain(id));
         }
-        witnesses(state).next().is_some()
+        witnesses(&self.admitted, state).next().is_some()
     }
 
     /// Sends a superseded write again if a short outage may have lost it: when its awaited owners return, or after a timeout.
@@ -137,8 +139,11 @@ impl Quorums {
     }
 }
 
-/// Whether a peer is reachable, and would not be cut off together with this node.
-pub fn is_witness(peer: NodeId, state: &NodeState) -> bool {
+/// Whether a peer is reachable, and would not be cut off together with this node. A request with
+/// a narrow list of owners must not depend on another region.
+pub fn is_witness(peer: NodeId, admitted: &AdmittedRequest, state: &NodeState) -> bool {
     let machine = state.peers.info_of(peer).map(|info| info.member.machine);
-    machine.is_some_and(|it| it != state.info.member.machine) && state.is_linked(peer)
+    machine.is_some_and(|it| it != state.info.member.machine)
+        && state.is_linked(peer)
+        && (!admitted.placing.is_narrow || state.is_near(peer))
 }

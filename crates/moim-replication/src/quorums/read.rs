@@ -598,7 +598,11 @@ impl Quorums {
             let voters = Voters { in_force, next: 0 };
             (needed > 0).then_some(Quota { voters, needed, needed_next: needed, shown: needed })
         };
-        Self::write_back(admitted, state).into_iter().filter_map(quota).collect()
+        Self::write_back(admitted, state)
+            .into_iter()
+            .chain(Self::local_write_back(admitted, state))
+            .filter_map(quota)
+            .collect()
     }
 
     /// A deliberate bug for the simulator: if the copies differ, a live value wins and gets a new

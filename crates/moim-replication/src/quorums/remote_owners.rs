@@ -50,16 +50,22 @@ impl WriteOp {
     /// Queues the write for the data centres that it has left out.
     pub(super) fn queue_for_regions(&self, state: &mut NodeState) {
         let admitted = &self.admitted;
+        if self.unqueued == 0 {
+            return;
+        }
+        let write = RemoteWrite {
+            target: admitted.target.clone(),
+            stored: self.stored.clone(),
+            begun: admitted.begun,
+            atomic: admitted.atomic,
+            uses_margin: self.uses_margin,
+        };
+        if admitted.placing.is_narrow {
+            return state.send_to_regions(&write);
+        }
         for centre in admitted.centres.iter().filter(|&centre| centre & self.unqueued != 0) {
-            let write = RemoteWrite {
-                target: admitted.target.clone(),
-                stored: self.stored.clone(),
-                begun: admitted.begun,
-                atomic: admitted.atomic,
-                uses_margin: self.uses_margin,
-            };
             let owner = admitted.owners[centre.trailing_zeros() as usize];
-            state.tasks.push_back(Task::SendToRegion(owner, Box::new(write)));
+            state.tasks.push_back(Task::SendToRegion(owner, Box::new(write.clone())));
         }
     }
 }

@@ -16,7 +16,7 @@ use moim_protocol::api::{BatchId, Expiry, Failure, Intent, Outcome, Queue, Repli
 use moim_protocol::message::{Message, OpId, WriteBack, WriteResult};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::{Conflict, Namespace};
-use moim_protocol::rule::Safeguard;
+use moim_protocol::rule::{RegionRule, Safeguard};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::admitted::{AdmittedRequest, NewVersion, passing, unavailable};
@@ -58,6 +58,7 @@ pub(crate) struct WriteOp {
     pub(super) own_copy: OwnCopy,
     pub(super) repeats: Repeats,
     /// A bit for each owner that was left out, until its queue has the write (`remote_owners`).
+    /// A narrow list of owners sets all bits.
     pub(super) unqueued: u32,
 }
 
@@ -375,7 +376,8 @@ impl Quorums {
         let parts = std::iter::repeat_n(parts, owners.len());
         let budget_ms = state.budget_ms(op.admitted.deadline_mono_ms);
         let remote = uncounted_owners(&op.admitted);
-        op.unqueued = remote;
+        let is_narrow = op.admitted.placing.is_narrow && op.intent == Intent::Write;
+        op.unqueued = if is_narrow { u32::MAX } else { remote };
         if remote != 0 {
             op.votes.leave_to_queues(remote);
         }
@@ -590,6 +592,9 @@ impl Quorums {
         // The client was told that the write was rejected, so it must not be retried.
         if op.votes.hints_full().is_some() {
             return;
+        }
+        if !state.keeps(RegionRule::ChosenFirst) {
+            op.queue_for_regions(state);
         }
         // No node is known to have the write, so a retry would make it take effect late.
         if let OwnCopy::Last(_) = op.own_copy {

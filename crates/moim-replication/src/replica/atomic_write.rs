@@ -16,10 +16,14 @@ use moim_protocol::api::{BatchId, ReplicaError};
 use moim_protocol::limits::tombstone;
 use moim_protocol::message::fence::StepWrite;
 use moim_protocol::message::{AtomicWrite, KeyWrite, Message, OpId, WriteResult};
+use moim_protocol::route::Voting;
+use moim_protocol::rule::RegionRule;
 use moim_protocol::stored::StoredObject;
+use moim_protocol::target::Passage;
 use moim_protocol::target::{Asker, Target};
 use moim_state::fence_tasks::{FenceTask, VoteRef};
 use moim_state::node_state::{NOTHING, NewSibling, NodeState, Purpose};
+use moim_state::read_latches::Hold;
 
 use super::collections::{Need, Waiter};
 use super::entries::entry_refusal;
@@ -65,6 +69,10 @@ impl AtomicWrites {
         including.flat_map(|(&number, atomic)| atomic.writes.targets().map(move |it| (number, it)))
     }
 
+    pub(super) fn waits_for_latches(&self, number: u64) -> bool {
+        self.waiting.get(&number).is_some_and(|it| it.waits_for_latches)
+    }
+
     /// When the oldest atomic write arrived.
     pub(super) fn oldest(&self) -> Option<Hlc> {
         self.waiting.first_key_value().map(|(_, atomic)| atomic.arrived)
@@ -77,6 +85,8 @@ struct WaitingWrite {
     /// The atomic write's deadline, on the monotonic clock.
     until_mono_ms: u64,
     arrived: Hlc,
+    /// Whether it comes from the step of another region, and so waits for the steps of this one.
+    waits_for_latches: bool,
     /// The number of keys that are being read.
     awaited: usize,
     /// The copies that are large collections. The atomic write keeps their elements in memory until it is stored.
@@ -151,8 +161,20 @@ impl Replica {
         writes.targets().for_each(|target| state.store.pin(&target.data_key));
         self.atomic_writes.last += 1;
         let (number, arrived) = (self.atomic_writes.last, state.clock.last());
-        let atomic =
-            WaitingWrite { writes, until_mono_ms, arrived, awaited: 0, kept: BTreeMap::new() };
+        let is_remote = matches!(writes, Writes::Sent { sender: Sender::Coordinator { node, .. }, .. } if state.remote_region_of(node).is_some());
+        let has_own_steps =
+            |it: &Target| state.placement.usual_voting(it.namespace) == Voting::Regional;
+        let waits_for_latches = is_remote
+            && writes.targets().next().is_some_and(has_own_steps)
+            && state.keeps(RegionRule::RemoteWaits);
+        let atomic = WaitingWrite {
+            writes,
+            waits_for_latches,
+            until_mono_ms,
+            arrived,
+            awaited: 0,
+            kept: BTreeMap::new(),
+        };
         self.atomic_writes.waiting.insert(number, atomic);
         self.advance_atomic(number, state);
     }
@@ -224,7 +246,10 @@ impl Replica {
             return self.refuse_atomic(number, &ReplicaError::NotReady, state);
         }
         let is_absent = |target: &&Target| {
-            self.loads.has(&target.data_key) || !state.store.knows(&target.data_key)
+            self.loads.has(&target.data_key)
+                || !state.store.knows(&target.data_key)
+                || (atomic.waits_for_latches
+                    && state.write_hold(target, Passage::Plain) == Hold::Waits)
         };
         let absent: Vec<Target> = atomic.writes.targets().filter(is_absent).cloned().collect();
         atomic.awaited = absent.len();

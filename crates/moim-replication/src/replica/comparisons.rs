@@ -9,10 +9,10 @@ use moim_core::hidden::is_hidden;
 use moim_core::ring::Slot;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::fence::Check;
+use moim_protocol::route::Voting;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_state::fence_tasks::{FenceTask, ReplicaJob};
-use moim_state::locks::table_key;
 use moim_state::node_state::{NOTHING, NodeState};
 
 use super::{Replica, Work};
@@ -52,14 +52,15 @@ impl Comparison {
 }
 
 /// Whether this replica knows a lock on a key, and the step has not read the lock's table or part.
-fn misses_lock(target: &Target, read_locks: &[&[u8]], state: &NodeState) -> bool {
+fn misses_lock(target: &Target, voting: Voting, read_locks: &[&[u8]], state: &NodeState) -> bool {
     if state.store.locks.is_empty() {
         return false;
     }
     let (namespace, key) = (target.namespace, target.key());
     let is_unread = |lock: &[u8]| read_locks.binary_search(&lock).is_err();
-    (state.store.locks.is_in_table(namespace, key) && is_unread(&table_key(Slot::of_key(key))))
-        || state.parts_locking(namespace, key).any(|((_, part), _)| is_unread(part))
+    (state.store.locks.is_in_table(namespace, key, voting)
+        && is_unread(&state.table_key(voting, Slot::of_key(key))))
+        || state.parts_locking_for(namespace, key, voting).any(|((_, part), _)| is_unread(part))
 }
 
 impl Replica {
@@ -118,7 +119,7 @@ impl Replica {
             };
             reveals = reveals.max(batch);
             if !state.confirms((target, held.as_ref()), read, ran_wall_ms)
-                || misses_lock(target, &read_locks, state)
+                || misses_lock(target, it.job.vote.group.voting(), &read_locks, state)
             {
                 differing.push(at);
             }

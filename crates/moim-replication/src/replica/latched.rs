@@ -8,7 +8,7 @@ use moim_core::object::Header;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::Message;
 use moim_protocol::message::fence::FenceMessage;
-use moim_protocol::rule::FenceRule;
+use moim_protocol::rule::{FenceRule, RegionRule};
 use moim_protocol::target::Passage;
 use moim_state::node_state::NodeState;
 use moim_state::read_latches::Hold;
@@ -46,6 +46,15 @@ impl Replica {
     ) -> Option<(Work, bool)> {
         let hold = match &work {
             _ if state.read_latches.is_empty() => Hold::None,
+            Work::Join { asker, .. }
+                if !state.keeps(RegionRule::RemoteWaits)
+                    && state.remote_region_of(asker.node).is_some() =>
+            {
+                Hold::None
+            }
+            Work::AtomicKey { number, target } if self.atomic_writes.waits_for_latches(*number) => {
+                state.write_hold(target, Passage::Plain)
+            }
             Work::Join { asker, target, .. } | Work::Merge { asker, target, .. } => {
                 state.write_hold(target, asker.passage)
             }
@@ -81,7 +90,7 @@ impl Replica {
             state.read_latches.steps_of(target).filter(|it| it.ballot.node == author).count();
         // A step's write-back never carries that step's own write.
         let may_be_of_step = if asker.node == author {
-            asker.passage == Passage::Step && steps > 1
+            matches!(asker.passage, Passage::Step(_)) && steps > 1
         } else {
             steps > 0
         };

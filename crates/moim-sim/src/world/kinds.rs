@@ -121,6 +121,8 @@ impl Kind {
                 FenceMessage::Passing(..) => Self::Plain,
                 FenceMessage::Unsettled(_)
                 | FenceMessage::VotesLost(_)
+                | FenceMessage::Regroups(_)
+                | FenceMessage::Regrouped(_)
                 | FenceMessage::NoEarlierVotes(_) => return false,
                 _ if self == Self::Consensus => return true,
                 FenceMessage::Call(call) => Self::of_call(&call.body),

@@ -22,7 +22,7 @@ mod run;
 mod table;
 mod writes;
 
-pub use self::index::LockIndex;
+pub use self::index::{LockIndex, voting_of};
 pub use self::request::{KeyValue, LockReply, LockRequest, Values, Verb, claim_of, turn_of};
 pub use self::run::Host;
 pub use self::table::{Lock, State, Table, hidden_edit, key_with_id, remove, table_key};

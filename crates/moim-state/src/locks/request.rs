@@ -6,7 +6,7 @@ use moim_commands::{KeySet, Keys, OwnedArguments};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
-use moim_core::hidden::Hidden;
+use moim_core::hidden::{Hidden, Region};
 use moim_core::ring::Slot;
 use moim_protocol::api::Outcome;
 use moim_protocol::consensus::RequestKey;
@@ -106,22 +106,22 @@ impl LockRequest {
         )
     }
 
-    pub(super) fn record_key(&self) -> Bytes {
-        key_with_id(Hidden::Record, self.lock.home, self.lock.id)
+    pub(super) fn record_key(&self, region: Option<Region>) -> Bytes {
+        key_with_id(Hidden::Record, region, self.lock.home, self.lock.id)
     }
 
     /// Returns the program for a slot. Its keys are the table, then `named`, and then the keys that it writes.
-    pub fn to_program(&self, slot: Slot, named: &[Bytes]) -> Program {
-        let mut keys = vec![table_key(slot)];
+    pub fn to_program(&self, region: Option<Region>, slot: Slot, named: &[Bytes]) -> Program {
+        let mut keys = vec![table_key(region, slot)];
         keys.extend_from_slice(named);
         keys.extend(self.writes().into_iter().flat_map(|it| &it.writes).flat_map(KeyWrite::keys));
         let uses_record = match &self.verb {
             Verb::Commit { record, .. } => needs_key(record),
             verb => matches!(verb, Verb::Close { .. } | Verb::Forget { has_key: true }),
         };
-        keys.extend(uses_record.then(|| self.record_key()));
+        keys.extend(uses_record.then(|| self.record_key(region)));
         if let Verb::Commit { adopts: Some(id), .. } = self.verb {
-            keys.push(part_key(slot, id));
+            keys.push(part_key(region, slot, id));
         }
         let name = if matches!(self.verb, Verb::Wait | Verb::Read { .. }) {
             LOCK_READS
@@ -158,6 +158,16 @@ impl LockRequest {
             writes.put(&mut out);
         }
         out
+    }
+
+    /// Whether a program carries the request of a merging step. This does not decode its writes.
+    pub fn is_merging_in(program: &Program) -> bool {
+        let is_merging = |command: &OwnedArguments| {
+            Lock::peek_is_merging(&mut Reader::new(command.shared(1))).unwrap_or(false)
+        };
+        program.is_lock_request()
+            && !PartRequest::is_in(program)
+            && program.code.commands.first().is_some_and(is_merging)
     }
 
     /// Returns the request that a program carries. A malformed one runs as an unknown command.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use moim_commands::program::ProgramResult;
 use moim_commands::{Held, KeySet, Keys, NewValue, Reply, Value};
-use moim_core::hidden::Hidden;
+use moim_core::hidden::{Hidden, Region};
 use moim_core::object::Header;
 use moim_core::ring::Slot;
 use moim_protocol::api::Outcome;
@@ -36,6 +36,12 @@ pub struct Host<'a> {
     pub eviction_end: Option<moim_core::clock::Hlc>,
     pub own: moim_core::NodeId,
     pub options: &'a Options,
+}
+
+impl Host<'_> {
+    fn region(&self) -> Option<Region> {
+        Region::of_key(self.table)
+    }
 }
 
 impl LockRequest {
@@ -85,7 +91,9 @@ impl LockRequest {
                 return Ok(LockReply::Closed);
             }
             Verb::Commit { writes, record, adopts } => {
-                if adopts.is_some_and(|id| !finish_part(&part_key(self.lock.home, id), keys)) {
+                if adopts.is_some_and(|id| {
+                    !finish_part(&part_key(host.region(), self.lock.home, id), keys)
+                }) {
                     return Ok(LockReply::Closed);
                 }
                 writes.write(keys, host)?;
@@ -107,7 +115,7 @@ impl LockRequest {
                 }
             }
             Verb::Close { .. } if let Some(it) = table.find(id, State::Committed) => {
-                return self.record(it, keys);
+                return self.record(it, keys, host);
             }
             Verb::Close { has_ended } => {
                 if *has_ended || !keeps(WideRule::ClosedMark) {
@@ -119,7 +127,7 @@ impl LockRequest {
             }
             Verb::Forget { has_key } => {
                 if *has_key {
-                    keys.apply(hidden_edit(self.record_key(), NewValue::Deleted));
+                    keys.apply(hidden_edit(self.record_key(host.region()), NewValue::Deleted));
                 }
                 table::remove(keys, host.table, id);
             }
@@ -144,7 +152,7 @@ impl LockRequest {
         let mut entry = self.lock.in_state(State::Committed);
         if needs_key(record) {
             keys.apply(hidden_edit(
-                self.record_key(),
+                self.record_key(host.region()),
                 NewValue::String(Value::new(record.clone(), 0)),
             ));
         } else {
@@ -153,11 +161,11 @@ impl LockRequest {
         table::store(keys, host.table, &entry);
     }
 
-    fn record(&self, entry: &Lock, keys: &mut Keys) -> Result<LockReply, Reply> {
+    fn record(&self, entry: &Lock, keys: &mut Keys, host: &Host<'_>) -> Result<LockReply, Reply> {
         if !entry.record.is_empty() {
             return Ok(LockReply::Record(entry.record.clone()));
         }
-        let held = keys.stored_value(&self.record_key(), 0)?;
+        let held = keys.stored_value(&self.record_key(host.region()), 0)?;
         Ok(LockReply::Record(if let Held::Value(it) = held { it.bytes } else { Bytes::new() }))
     }
 

@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes};
 use moim_commands::{Contents, Edit, Held, KeySet, Keys, Kind, NewValue};
 use moim_core::codec::{DecodeError, Put, Reader};
-use moim_core::hidden::{Hidden, is_hidden};
+use moim_core::hidden::{Hidden, Region, is_hidden};
 use moim_core::object::Header;
 use moim_core::ring::Slot;
 use moim_protocol::consensus::RequestKey;
@@ -100,6 +100,14 @@ impl Lock {
         })
     }
 
+    /// Whether the encoded lock at the start of these bytes is that of a merging step.
+    pub(super) fn peek_is_merging(reader: &mut Reader) -> Result<bool, DecodeError> {
+        RequestKey::take(reader)?;
+        slot(reader)?;
+        reader.varint("age of a lock")?;
+        Ok(reader.count("kind of a lock", 1)? == 1)
+    }
+
     /// The same step in another state, without keys.
     #[must_use]
     pub fn in_state(&self, state: State) -> Self {
@@ -111,15 +119,15 @@ pub(super) fn slot(reader: &mut Reader) -> Result<Slot, DecodeError> {
     Slot::new(reader.u16("slot")?).ok_or(DecodeError::Invalid("slot"))
 }
 
-pub fn table_key(slot: Slot) -> Bytes {
-    Hidden::Locks.key(slot, &[])
+pub fn table_key(region: Option<Region>, slot: Slot) -> Bytes {
+    Hidden::Locks.key_in(region, slot, &[])
 }
 
 /// Returns the key of a commit record or a receipt.
-pub fn key_with_id(kind: Hidden, slot: Slot, id: RequestKey) -> Bytes {
+pub fn key_with_id(kind: Hidden, region: Option<Region>, slot: Slot, id: RequestKey) -> Bytes {
     let mut name = Vec::new();
     id.put(&mut name);
-    kind.key(slot, &name)
+    kind.key_in(region, slot, &name)
 }
 
 pub fn hidden_edit(key: Bytes, value: NewValue) -> Edit {

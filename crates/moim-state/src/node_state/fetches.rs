@@ -39,7 +39,9 @@ impl NodeState {
     pub fn has_slow_fetch(&self, place: Place) -> bool {
         let slow_ms = u64::from(self.options.request_timeout_ms / SLOW_PART);
         let is_slow = |&since_ms: &u64| since_ms + slow_ms <= self.now.mono_ms;
-        let is_in_group = |other| self.placement.group_of(other) == self.placement.group_of(place);
+        let group_of =
+            |it: Place| self.placement.group_of(it, self.placement.usual_voting(it.namespace));
+        let is_in_group = |other| group_of(other) == group_of(place);
         self.fetches.0.iter().any(|(&at, keys)| is_in_group(at) && keys.values().any(is_slow))
             && self.keeps(FenceRule::SlowFetch)
     }

@@ -1,17 +1,28 @@
 //! The queries and messages of wide steps that several parts use.
 
+use bytes::Bytes;
+use moim_core::hidden::Region;
 use moim_core::object::{Collection, Location};
+use moim_core::ring::Slot;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::message::Message;
 use moim_protocol::message::fence::FenceMessage;
 use moim_protocol::message::wide::{WideMessage, marked};
-use moim_protocol::rule::WideRule;
+use moim_protocol::route::Voting;
+use moim_protocol::rule::{RegionRule, WideRule};
 use moim_protocol::target::{Passage, Target};
 
 use super::NodeState;
 use crate::locks::parts::{PartId, StoredPart};
+use crate::locks::{LockIndex, table_key, voting_of};
 
 impl NodeState {
+    /// Takes the copies of the lock tables and parts out of the meta keys of a starting node.
+    pub fn restore_locks(&mut self, stored: &mut Vec<(Bytes, Bytes)>) {
+        let name = if self.keeps(RegionRule::OwnLocks) { &self.info.member.dc } else { "" };
+        self.store.locks = LockIndex::restore(stored, Region::named(name));
+    }
+
     pub fn send_wide(&mut self, to: NodeId, message: WideMessage) {
         self.send_fence(to, FenceMessage::Wide(message));
     }
@@ -25,10 +36,10 @@ impl NodeState {
     /// Marks the reply to a read if its key is locked. A step also learns whether a part locks the key.
     #[inline]
     pub fn with_locks(&self, reply: Message, target: &Target, passage: Passage) -> Message {
-        let is_locked = self.is_locked(target);
+        let Passage::Step(voting) = passage else { return marked(reply, self.is_locked(target)) };
+        let is_locked = self.store.locks.is_locked_for(target.namespace, target.key(), voting);
         if is_locked
-            && passage == Passage::Step
-            && self.parts_locking(target.namespace, target.key()).next().is_some()
+            && self.parts_locking_for(target.namespace, target.key(), voting).next().is_some()
         {
             return Message::Fence(Box::new(FenceMessage::Wide(WideMessage::Prepared(
                 reply.into(),
@@ -61,13 +72,34 @@ impl NodeState {
         parts.filter_map(|id| Some((id, self.locking_part(id)?)))
     }
 
+    /// Those among them that a step with these voters waits for.
+    pub fn parts_locking_for(
+        &self,
+        namespace: NamespaceId,
+        key: &[u8],
+        voting: Voting,
+    ) -> impl Iterator<Item = (&PartId, &StoredPart)> + use<'_> {
+        self.parts_locking(namespace, key).filter(move |(id, _)| voting_of(&id.1) == voting)
+    }
+
+    /// The key of the lock table that a step with these voters reads.
+    pub fn table_key(&self, voting: Voting, slot: Slot) -> Bytes {
+        table_key(self.store.locks.region_of(voting), slot)
+    }
+
     /// The number of parts that keep a ring change from ending. The next owners of their keys may not know them.
+    /// The tables of a region that loses its copies count too, because no other region recovers them.
     pub fn parts_before_move(&self) -> u64 {
         let is_moving = |(_, part): &(&PartId, &StoredPart)| {
             part.partitions(self.partitions_in_force()).any(|it| self.placement.is_moving(it))
                 && self.keeps(WideRule::MovesWait)
         };
-        self.locking_parts().filter(is_moving).count() as u64
+        let leaving = self.store.locks.tables().filter(|&(place, _, voting, _)| {
+            voting == Voting::Regional
+                && self.placement.owns_place(place)
+                && self.placement.is_region_leaving(place.namespace)
+        });
+        (self.locking_parts().filter(is_moving).count() + leaving.count()) as u64
     }
 
     /// Whether neither this node nor any peer that it reaches can reach `node`.

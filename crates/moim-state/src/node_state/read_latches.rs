@@ -35,7 +35,7 @@ impl NodeState {
 
     #[inline]
     fn hold(&self, target: &Target, passage: Passage, waits_for_steps: impl Fn() -> bool) -> Hold {
-        if !self.read_latches.may_have(target) || passage == Passage::Step {
+        if !self.read_latches.may_have(target) || matches!(passage, Passage::Step(_)) {
             return Hold::None;
         }
         self.read_latches.hold(target, |reason, is_overdue| match reason {
@@ -56,6 +56,9 @@ impl NodeState {
 
     /// Records whether a group's latches are overdue. Requests do not wait for such latches.
     pub fn set_latches_overdue(&mut self, group: GroupId, is_overdue: bool) {
+        if is_overdue {
+            self.read_latches.set_secondary(group, !self.placement.is_usual(group));
+        }
         if self.read_latches.set_overdue(group, is_overdue) && self.read_latches.waiting > 0 {
             self.queue_fence(FenceTask::Unlatched);
         }

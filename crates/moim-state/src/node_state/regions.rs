@@ -1,16 +1,24 @@
 //! The data centres of peers, and the facts that the queues, the lag and anti-entropy share.
 
-use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::hidden::Region;
+use moim_core::{NamespaceId, NodeId};
+use moim_protocol::rule::RegionRule;
 
-use super::NodeState;
+use super::{NodeState, RemoteWrite, Task};
+use crate::admitted::AdmittedRequest;
 use crate::completeness::Track;
+use crate::owners::Owners;
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
 pub struct Regions {
     /// The data centres whose links have a backlog of writes, in either direction.
     pub congested: Vec<String>,
+    /// The last version of the record that has changed the voters of a namespace.
+    pub regrouped_in: u64,
+    /// The namespaces whose requests wait for their former groups (`node/regrouping`).
+    pub regrouping: Vec<NamespaceId>,
     /// The monotonic time plus one millisecond at recent readings of the hybrid clock.
     readings: Track,
 }
@@ -29,6 +37,30 @@ impl NodeState {
         let mut members: Vec<NodeId> = within.map(|info| info.member.node).collect();
         members.sort_unstable();
         members
+    }
+
+    /// Queues a write of this region for all others. They do not use its hidden keys.
+    pub fn send_to_regions(&mut self, write: &RemoteWrite) {
+        if Region::of_key(write.target.key()).is_some() && self.keeps(RegionRule::OwnLocks) {
+            return;
+        }
+        let mut receivers = Owners::new();
+        for &owner in self.placement.owner_sets_of(write.target.place()).map_or(&[][..], |it| it.0)
+        {
+            let region = self.remote_region_of(owner);
+            if region.is_some() && receivers.iter().all(|&it| self.remote_region_of(it) != region) {
+                receivers.push(owner);
+            }
+        }
+        self.tasks.extend(
+            receivers.into_iter().map(|it| Task::SendToRegion(it, Box::new(write.clone()))),
+        );
+    }
+
+    /// Whether a step generates stream ids in the first owner's lane.
+    pub fn has_first_lane(&self, step: &AdmittedRequest) -> bool {
+        self.placement.is_first_leader(step.target.place(), step.voting)
+            || (step.is_fenced && !self.keeps(RegionRule::OneLane))
     }
 
     /// Whether writes are waiting for the link to a peer's data centre.

@@ -69,7 +69,7 @@ pub struct CreatedSibling {
 }
 
 /// A write for the owners in another data centre.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct RemoteWrite {
     pub target: Target,
     pub stored: StoredObject,

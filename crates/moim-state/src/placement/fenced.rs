@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::ring::{Partition, PartitionCount, Slot};
-use moim_core::{MachineId, NodeId};
+use moim_core::{MachineId, NamespaceId, NodeId};
 use moim_protocol::api::Request;
+use moim_protocol::membership::ClusterRecord;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::program::Program;
-use moim_protocol::route::{Replication, Spread};
+use moim_protocol::route::{Spread, Voting};
 use moim_protocol::scope::{GroupId, Scope};
 use moim_protocol::target::Target;
 
@@ -37,8 +38,28 @@ struct Group {
 }
 
 impl FencedGroups {
+    pub(super) fn of_record(
+        record: &ClusterRecord,
+        list_of: &[u16],
+        lists: &[(Owners, OwnerSets)],
+    ) -> Self {
+        let machines =
+            record.members.iter().map(|it| (it.member.node, it.member.machine)).collect();
+        Self::new(record.ring.partitions(), list_of, lists, &machines)
+    }
+
+    /// The namespaces take turns, so that the databases of three nodes have different leaders.
+    #[inline]
+    pub(super) fn leaders_of(&self, place: Place) -> Option<Owners> {
+        let group = self.of(place.partition).filter(|it| it.in_force > 1)?;
+        let in_force = usize::from(group.in_force);
+        let mut leaders = group.leaders.clone();
+        leaders[..in_force].rotate_left(place.namespace.0 as usize % in_force);
+        Some(leaders)
+    }
+
     /// `lists` has the distinct lists of owners, and `list_of` has each partition's index into it.
-    pub(super) fn new(
+    fn new(
         count: PartitionCount,
         list_of: &[u16],
         lists: &[(Owners, OwnerSets)],
@@ -108,54 +129,89 @@ fn balance(groups: &mut [Group], machines: &VecMap<NodeId, MachineId>) {
     }
 }
 
-/// Whether groups decide the steps of a namespace whose keys have this many copies.
-pub fn has_fenced_steps(policy: &Namespace, copies: u8) -> bool {
-    !policy.is_consistent() && Replication::of(policy, copies).has_fenced_steps()
-}
-
 impl Placement {
-    /// The group of a partition, unless each partition of the namespace is a group by itself.
+    /// The groups of a namespace, unless each of its partitions is a group by itself.
     #[inline]
-    fn owner_set(&self, place: Place) -> Option<&Group> {
-        let policy = self.policy(place.namespace).filter(|it| it.only_slot().is_none())?;
-        self.table(policy)?.fenced.of(place.partition)
+    fn fenced_groups(&self, namespace: NamespaceId, voting: Voting) -> Option<&FencedGroups> {
+        let table = self.table(self.policy(namespace).filter(|it| it.only_slot().is_none())?)?;
+        Some(if voting == Voting::Regional {
+            &self.own_region(table)?.fenced
+        } else {
+            &table.fenced
+        })
+    }
+
+    #[inline]
+    fn owner_set(&self, place: Place, voting: Voting) -> Option<&Group> {
+        self.fenced_groups(place.namespace, voting)?.of(place.partition)
     }
 
     /// The fenced group of a partition.
     #[inline]
-    pub fn group_of(&self, place: Place) -> GroupId {
-        self.owner_set(place)
+    pub fn group_of(&self, place: Place, voting: Voting) -> GroupId {
+        self.owner_set(place, voting)
             .map_or_else(|| GroupId::of_one(place), |it| it.scope.id(place.namespace))
+            .with_voting(voting)
     }
 
-    /// The partitions of that group.
-    pub fn scope_of(&self, place: Place) -> Scope {
-        self.owner_set(place).map_or_else(|| Scope::new(&[place.partition]), |it| it.scope.clone())
+    /// Whether the adopted record has this group.
+    pub fn is_current(&self, id: GroupId) -> bool {
+        self.group_of(id.place(), id.voting()) == id
     }
 
-    /// The owners of a partition in the order in which they lead its group, if that differs from the ring's order. The
-    /// namespaces take turns, so that the databases of three nodes have different leaders.
+    /// Whether a group has the voters of its namespace's default write level.
+    pub fn is_usual(&self, id: GroupId) -> bool {
+        self.usual_voting(id.namespace) == id.voting()
+    }
+
+    /// The partitions of a partition's group.
+    pub fn scope_of(&self, place: Place, voting: Voting) -> Scope {
+        self.owner_set(place, voting)
+            .map_or_else(|| Scope::new(&[place.partition]), |it| it.scope.clone())
+    }
+
+    /// The voters of a partition in the order in which they lead its group, if that differs from the
+    /// ring's order.
     #[inline]
-    pub fn leaders_of(&self, place: Place) -> Option<Owners> {
-        let (group, policy) = (self.owner_set(place)?, self.policy(place.namespace)?);
-        if group.in_force <= 1 || !has_fenced_steps(policy, group.in_force) {
+    pub fn leaders_of(&self, place: Place, voting: Voting) -> Option<Owners> {
+        if voting == Voting::Merging || self.is_consistent(place.namespace) {
             return None;
         }
-        let in_force = usize::from(group.in_force);
-        let mut leaders = group.leaders.clone();
-        leaders[..in_force].rotate_left(place.namespace.0 as usize % in_force);
-        Some(leaders)
+        self.fenced_groups(place.namespace, voting)?.leaders_of(place)
     }
 
-    /// The owners of a key, in the order in which they run its steps.
+    /// The owners of a key, in the order in which they run this node's steps.
     pub fn step_owners(&self, target: &Target) -> Owners {
-        self.leaders_of(target.place()).unwrap_or_else(|| self.owners_of(target))
+        self.leaders_of(target.place(), self.usual_voting(target.namespace))
+            .unwrap_or_else(|| self.owners_of(target))
     }
 
-    /// Whether this node runs a partition's steps while all owners are reachable.
-    pub fn is_first_leader(&self, place: Place) -> bool {
-        self.leaders_of(place)
-            .map_or_else(|| self.is_first_of(place.partition), |it| it[0] == self.own)
+    /// The owners of a key in the order in which they examine its deadline. All regions agree on it.
+    pub fn examiners(&self, target: &Target) -> Owners {
+        let mut order: Owners = self.regional_leaders(target.place()).collect();
+        if order.is_empty() {
+            return self.step_owners(target);
+        }
+        for owner in self.owners_of(target) {
+            if !order.contains(&owner) {
+                order.push(owner);
+            }
+        }
+        order
+    }
+
+    /// Whether this node runs a partition's steps while all owners are reachable. Among regional
+    /// groups, that holds only for the leader in the first region.
+    pub fn is_first_leader(&self, place: Place, voting: Voting) -> bool {
+        let Some(policy) = self.policy(place.namespace) else { return false };
+        if policy.w.is_local()
+            && let Some(first) = self.regional_leaders(place).next()
+        {
+            return first == self.own && voting == Voting::Regional;
+        }
+        let leaders = self.leaders_of(place, self.replication(policy).voting(false));
+        voting != Voting::Regional
+            && leaders.map_or_else(|| self.is_first_of(place.partition), |it| it[0] == self.own)
     }
 
     /// Whether the programs of a request name keys of several slots of its namespace.
@@ -169,8 +225,8 @@ impl Placement {
     }
 
     /// The groups of a request across slots, whose first key is at `place`.
-    pub fn spread_of(&self, request: &Request, place: Place) -> Spread {
-        let (Some(group), Some(ring)) = (self.owner_set(place), self.ring()) else {
+    pub fn spread_of(&self, request: &Request, place: Place, voting: Voting) -> Spread {
+        let (Some(group), Some(ring)) = (self.owner_set(place, voting), self.ring()) else {
             return Spread::Groups;
         };
         let mut keys = request.action.programs().iter().flat_map(|program| &program.keys);
@@ -183,9 +239,9 @@ impl Placement {
         }
     }
 
-    /// Whether all keys that a request names are in the same group as `place`.
-    pub fn is_within_group(&self, request: &Request, place: Place) -> bool {
-        self.spread_of(request, place) != Spread::Groups
+    /// Whether all keys that a request names are in this current group.
+    pub fn is_within_group(&self, request: &Request, id: GroupId) -> bool {
+        self.spread_of(request, id.place(), id.voting()) != Spread::Groups
     }
 }
 

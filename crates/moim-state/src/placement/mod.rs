@@ -13,6 +13,7 @@ mod fenced;
 mod groups;
 mod moved;
 mod owner_table;
+mod regional;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,10 +27,10 @@ use moim_core::{NamespaceId, NodeId};
 use moim_protocol::keyspace;
 use moim_protocol::membership::{ClusterRecord, MemberInfo};
 use moim_protocol::namespace::{Namespace, Namespaces};
+use moim_protocol::route::REGION_COPIES_MIN;
 use moim_protocol::target::Target;
 use smallvec::SmallVec;
 
-pub use self::fenced::has_fenced_steps;
 use self::moved::{Move, Ownership, moved, moves};
 use self::owner_table::OwnerTable;
 use crate::owners::{Centres, OwnerSets, Owners, nearest_first};
@@ -61,6 +62,8 @@ pub struct Placement {
     /// The other members on this node's machine.
     other_shards: Vec<NodeId>,
     has_one_server: bool,
+    /// The fewest copies with which a region has groups. Only a mutation lowers it.
+    pub region_copies_min: u8,
 }
 
 impl Placement {
@@ -80,6 +83,7 @@ impl Placement {
             co_owners: Vec::new(),
             other_shards: Vec::new(),
             has_one_server: false,
+            region_copies_min: REGION_COPIES_MIN,
         };
         if let Some(record) = record {
             placement.set_record(record);

@@ -9,6 +9,7 @@ use moim_protocol::membership::ClusterRecord;
 use moim_protocol::namespace::Factors;
 
 use super::fenced::FencedGroups;
+use super::regional::Regions;
 use crate::owners::{OwnerSets, Owners};
 
 const WORD_BITS: usize = u64::BITS as usize;
@@ -20,15 +21,17 @@ pub(super) struct OwnerTable {
     next: Copies,
     /// Each partition's index into `lists`. A small cluster has few distinct lists, so they stay in
     /// the CPU cache.
-    by_partition: Vec<u16>,
-    lists: Vec<(Owners, OwnerSets)>,
+    pub(super) by_partition: Vec<u16>,
+    pub(super) lists: Vec<(Owners, OwnerSets)>,
     /// One bit per partition, set if this node is an owner. A replica needs nothing more.
     own: Vec<u64>,
     pub(super) fenced: FencedGroups,
+    pub(super) regions: Regions,
 }
 
 impl OwnerTable {
     pub(super) fn new(own: NodeId, record: &ClusterRecord, factors: Factors<'_>) -> Self {
+        let regions = Regions::new(own, record);
         let mut lists = Vec::new();
         let mut known: BTreeMap<_, u16> = BTreeMap::new();
         let mut list_of = |partition| {
@@ -43,10 +46,20 @@ impl OwnerTable {
         let word = |some: &[u16]| some.iter().rfold(0, |word, list| word << 1 | bit(list));
         let own = by_partition.chunks(WORD_BITS).map(word).collect();
         let (in_force, next) = (factors.in_force.clone(), factors.next.clone());
-        let machines =
-            record.members.iter().map(|it| (it.member.node, it.member.machine)).collect();
-        let fenced = FencedGroups::new(record.ring.partitions(), &by_partition, &lists, &machines);
-        Self { in_force, next, by_partition, lists, own, fenced }
+        let fenced = FencedGroups::of_record(record, &by_partition, &lists);
+        Self { in_force, next, by_partition, lists, own, fenced, regions }
+    }
+
+    /// The number of current owners of each partition.
+    #[inline]
+    pub(super) fn copies(&self) -> u8 {
+        self.lists[0].1.in_force
+    }
+
+    /// The index of a partition's list of owners.
+    #[inline]
+    pub(super) fn list_of(&self, partition: Partition) -> Option<usize> {
+        self.by_partition.get(usize::from(partition.get())).map(|&it| it.into())
     }
 
     pub(super) fn factors(&self) -> Factors<'_> {
@@ -56,8 +69,7 @@ impl OwnerTable {
     /// The current owners in preference order, then the next owners. `None` if the ring has no such
     /// partition.
     pub(super) fn of(&self, partition: Partition) -> Option<&(Owners, OwnerSets)> {
-        let list = self.by_partition.get(usize::from(partition.get()))?;
-        self.lists.get(usize::from(*list))
+        self.lists.get(self.list_of(partition)?)
     }
 
     /// Whether a node is a current or next owner.

@@ -142,7 +142,11 @@ impl Store {
     #[inline]
     pub(super) fn note_locks(&mut self, key: &[u8], stored: Option<&StoredObject>) {
         let name = key.get(keyspace::PREFIX_BYTES..).unwrap_or_default();
-        if Hidden::Part.matches(name) {
+        if self.locks.is_foreign(name) {
+            // A receipt expires by itself.
+            let is_live = !Hidden::Receipt.matches(name) && stored.is_some_and(|it| it.is_live(0));
+            self.batch.extend(self.locks.note_foreign(key, is_live));
+        } else if Hidden::Part.matches(name) {
             let head = stored.and_then(|it| PartHead::of(&it.whole()));
             self.batch.extend(self.locks.parts.note(key, head));
         } else if Hidden::Locks.matches(name) {

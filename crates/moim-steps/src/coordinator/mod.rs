@@ -12,11 +12,12 @@
 //! This module has the calls that concern several of them.
 
 use moim_commands::program::ScriptEngine;
-use moim_core::NodeId;
 use moim_core::object::Collection;
+use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::OpId;
 use moim_protocol::message::wide::WideMessage;
+use moim_protocol::route::Voting;
 use moim_replication::quorums::{Quorums, Referral, WideEvent};
 use moim_state::node_state::NodeState;
 
@@ -76,6 +77,11 @@ impl Coordinator {
         !self.queues().is_empty() || self.wide.is_busy()
     }
 
+    /// Whether an update with such a namespace and such voters is queued or running on this node.
+    pub fn has_updates_in(&self, is_such: impl Fn(NamespaceId, Voting) -> bool) -> bool {
+        self.delivery.has_work_in(&is_such) || self.wide.has_work_in(&is_such)
+    }
+
     /// Called when a turn begins.
     pub fn begin_turn(&mut self, state: &mut NodeState) {
         self.quorums_mut().begin_turn(state);
@@ -119,6 +125,7 @@ impl Coordinator {
             Some(Referral::LockedRead(job)) => {
                 Wide::read_after_lock(job, &mut Cx { delivery, state });
             }
+            Some(Referral::PriorRead(op, failure)) => delivery.on_prior_read(op, failure, state),
             None => return false,
         }
         true

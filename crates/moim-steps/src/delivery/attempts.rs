@@ -12,8 +12,8 @@ use moim_protocol::consensus::RequestKey;
 use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody, Doubt};
-use moim_protocol::route::{Reason, Refusal, choose};
-use moim_protocol::rule::FenceRule;
+use moim_protocol::route::{Reason, Refusal, Voting, choose};
+use moim_protocol::rule::{FenceRule, RegionRule};
 use moim_replication::quorums::{Job, Origin, Quorums, Referral, is_witness};
 use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::node_state::{NodeState, Timer};
@@ -57,6 +57,8 @@ pub(crate) struct AttemptOp {
     has_able_owner: bool,
     insists: bool,
     retries: u32,
+    /// The version of the record under which the request has got its voters.
+    voters_record: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -100,7 +102,8 @@ impl AttemptOp {
     }
 
     fn next_route(&self, state: &NodeState) -> Option<Sent> {
-        let leaders = state.placement.leaders_of(self.job.admitted.target.place());
+        let leaders =
+            state.placement.leaders_of(self.job.admitted.target.place(), self.job.admitted.voting);
         let owners = leaders.as_ref().unwrap_or(&self.job.admitted.owners);
         let is_candidate =
             |it: &NodeId| !self.declined.contains(it) && !state.placement.is_gone(*it);
@@ -117,11 +120,14 @@ impl AttemptOp {
     fn relay_to(&self, owner: NodeId, state: &NodeState) -> Option<NodeId> {
         let owners = &self.job.admitted.owners;
         // In a large cluster, only the other owners notice soon that an owner has failed.
-        let owners_know = state.peers.is_large() && owners.iter().any(|&it| is_witness(it, state));
+        let owners_know = state.peers.is_large()
+            && owners.iter().any(|&it| is_witness(it, &self.job.admitted, state));
         let others = state.peers.iter().map(|(peer, _)| peer).take_while(|_| !owners_know);
         let others = others.filter(|peer| !owners.contains(peer));
         // A joining node without a record relays nothing, and reports no lost peer.
-        let may_relay = |&peer: &NodeId| is_witness(peer, state) && state.peers.record_of(peer) > 0;
+        let may_relay = |&peer: &NodeId| {
+            is_witness(peer, &self.job.admitted, state) && state.peers.record_of(peer) > 0
+        };
         let peers = owners.iter().copied().chain(others).filter(may_relay);
         let reaches = |&peer: &NodeId| {
             state.are_linked(peer, owner) && !self.dead_ends.contains(&(peer, owner))
@@ -161,6 +167,30 @@ impl AttemptOp {
             && !state.peers.speaks(admitted.owners[0], FeatureLevel::FIVE.protocol())
     }
 
+    /// Gives the request the voters of the adopted record.
+    fn choose_voters(&mut self, state: &NodeState) {
+        let former = self.job.admitted.voting;
+        self.leave_group(state);
+        let voting = self.job.admitted.voting;
+        Quorums::enter_group(&mut self.job.admitted, voting, state);
+        self.voters_record = state.placement.version();
+        if voting != former {
+            self.declined.clear();
+        }
+    }
+
+    fn leave_group(&mut self, state: &NodeState) {
+        Quorums::choose_voters_again(&mut self.job.admitted, &self.request, state);
+    }
+
+    /// Whether the namespace's former voters may still run steps. If so, the request gets more time.
+    fn waits_for_former_groups(&mut self, state: &NodeState) -> bool {
+        let admitted = &mut self.job.admitted;
+        state.regions.regrouping.contains(&self.request.namespace)
+            && admitted.voting == admitted.replication().voting(false)
+            && admitted.wait_for_ring(self.request.is_patient(&state.options), state)
+    }
+
     /// Whether the request may run without a leader.
     fn may_merge(&self, state: &NodeState) -> bool {
         if let Origin::Recovery(_) = self.job.origin {
@@ -170,8 +200,12 @@ impl AttemptOp {
         let copies = admitted.sets.in_force;
         let level = if is_read { admitted.r } else { admitted.w };
         let has_fallback = || Quorums::next_fallback(admitted, |_| false, state).is_some();
-        let has_company = || state.peers.iter().any(|(peer, _)| is_witness(peer, state));
+        let has_company =
+            || state.peers.iter().any(|(peer, _)| is_witness(peer, &self.job.admitted, state));
+        // A level that counts all regions alike does not need a majority of this one.
+        let wider = admitted.placing.wider_levels.map(|(r, w)| if is_read { r } else { w });
         level.resolve(copies) < majority(copies)
+            || matches!(wider, Some(Level::Quorum | Level::Count(_)))
             || (is_read && state.is_any_full() && self.may_read_without_vote())
             || (has_fallback() && has_company())
             || (admitted.sloppy && self.has_lost_majority(state))
@@ -276,18 +310,27 @@ impl AttemptOp {
         let why_not =
             |it| if state.can_ask(it) { ReplicaError::NotReady } else { state.why_not(it) };
         let missing = owners.iter().map(|&owner| (owner, why_not(owner)));
-        unavailable(Intent::Read, Level::Quorum, (majority(sets.in_force), 0), missing)
+        unavailable(
+            Intent::Read,
+            self.job.admitted.voting.majority(),
+            (majority(sets.in_force), 0),
+            missing,
+        )
     }
 }
 
 impl Delivery {
     /// Starts a request whose step is fenced.
-    pub(super) fn begin_attempts(&mut self, job: Job, request: Request, state: &mut NodeState) {
+    pub(super) fn begin_attempts(&mut self, mut job: Job, request: Request, state: &mut NodeState) {
         // The step will know only this node, and not the client's.
         if let Origin::Forwarded(from, _) = job.origin {
             self.queues.note_waiting(from, &request, state);
         }
+        let voters_record = job.admitted.record;
+        let voting = job.admitted.voting;
+        Quorums::enter_group(&mut job.admitted, voting, state);
         let op = AttemptOp {
+            voters_record,
             job,
             request,
             id: self.next_request_key(state),
@@ -314,8 +357,18 @@ impl Delivery {
             return self.attempts_deadline(*op, state);
         }
         Quorums::follow_ring(&mut op.job.admitted, state);
-        if op.has_owner_without_group(state) {
+        // A request that may have run must ask the same voters again.
+        if op.voters_record != state.placement.version()
+            && (op.doubted.is_none() || !state.keeps(RegionRule::FormerVoters))
+        {
+            op.choose_voters(state);
+        }
+        if !op.job.admitted.has_fenced_steps() || op.has_owner_without_group(state) {
             return self.run_without_group(*op, state);
+        }
+        if op.waits_for_former_groups(state) {
+            self.wait_for_attempt(op, PAUSE_MS, state);
+            return;
         }
         let Some(sent) = op.next_route(state) else { return self.no_leader(op, state) };
         let (heard, sent_mono_ms) = state.clock_of(sent.owner);
@@ -334,6 +387,7 @@ impl Delivery {
             doubt,
             checks_expiry: op.job.origin.is_deadline(),
             insists: op.insists,
+            is_regional: op.job.admitted.voting == Voting::Regional,
         };
         op.sent = Some(sent);
         let id = self.wait_for_attempt(op, POLL_MS, state);
@@ -407,12 +461,14 @@ impl Delivery {
     }
 
     /// Passes a request that its group has refused to the wide steps, which choose its next route.
-    fn go_wide(&mut self, op: AttemptOp, reason: Reason, state: &mut NodeState) {
+    fn go_wide(&mut self, mut op: AttemptOp, reason: Reason, state: &mut NodeState) {
+        op.leave_group(state);
         self.quorums.refer(Referral::Wide(op.job, op.request, Some(reason)), state);
     }
 
     /// Runs a request in a merging step, because its slot has no leader.
-    fn merge(&mut self, op: AttemptOp, state: &mut NodeState) {
+    fn merge(&mut self, mut op: AttemptOp, state: &mut NodeState) {
+        op.leave_group(state);
         if op.job.origin.is_of_client() {
             let facts = route_facts::within_slot(&op.request, &op.job.admitted, state);
             state.routes.add(choose(&facts.after(Refusal::NoMajority)), 1);

@@ -6,11 +6,13 @@ use moim_protocol::api::{
     Action, Failure, Intent, NotReady, Outcome, Queue, ReplicaError, Request, RequestId,
 };
 use moim_protocol::namespace::PAIR_BYTES_MAX;
-use moim_protocol::route::{Refusal, Route, choose};
+use moim_protocol::route::{Refusal, Route, Voting, choose};
+use moim_protocol::rule::RegionRule;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Job, Origin, QueueId, Referral, check_limit};
 use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::fence_tasks::Admitted;
+use moim_state::locks::voting_of;
 use moim_state::node_state::NodeState;
 
 use super::Delivery;
@@ -37,7 +39,7 @@ impl Delivery {
     pub(crate) fn coordinate(
         &mut self,
         origin: Origin,
-        mut request: Request,
+        request: Request,
         allowed_bytes: u64,
         state: &mut NodeState,
     ) {
@@ -55,9 +57,20 @@ impl Delivery {
             Err(failure) => return self.quorums.finish(origin, Outcome::Failed(failure), state),
         };
         debug_assert!(admitted.sets.in_force > 0, "the request has no owner");
+        let job = Job { origin, admitted };
         if let Action::GetEach(_) = request.action {
-            return self.get_each(Job { origin, admitted }, request, state);
+            self.get_each(job, request, state);
+        } else if super::prior_reads::are_needed(&job, &request) {
+            self.begin_prior_reads(job, request, state);
+        } else {
+            self.route(job, request, state);
         }
+    }
+
+    /// Chooses the route of an admitted request, and starts it there.
+    #[inline]
+    pub(super) fn route(&mut self, job: Job, mut request: Request, state: &mut NodeState) {
+        let Job { origin, admitted } = job;
         let route = if origin.is_of_client() && request.action.is_of_key() {
             state.heat.count(&admitted.target);
             let route = route_for_client(&mut request, &admitted, state);
@@ -183,7 +196,7 @@ impl Delivery {
         let others = if is_own { 0 } else { self.operations.len() + self.queues.len() };
         match self.quorums.admit(&request, pair_bytes_max, others, state) {
             Ok(mut admitted) => {
-                use_majority(&mut admitted, state);
+                use_majority(&mut admitted, ticket.group.voting(), state);
                 admitted.is_use = !ticket.checks_expiry;
                 self.queues.drop_deposed_step(
                     QueueId::of(&origin, &admitted.target, state),
@@ -199,7 +212,11 @@ impl Delivery {
 
     /// Reads a key that a lost peer has written here, so that the read repairs the other owners.
     pub fn repair_orphan(&mut self, target: &Target, state: &mut NodeState) {
-        let (namespace, key, r) = (target.namespace, target.shared_key(), Some(Level::Quorum));
+        let namespace = target.namespace;
+        let key = target.shared_key();
+        let voting =
+            if is_hidden(&key) { voting_of(&key) } else { state.placement.usual_voting(namespace) };
+        let r = Some(super::recovery::own_voters(voting, state).majority());
         let request =
             Request { namespace, key, action: Action::Peek, r, w: None, timeout_ms: None };
         if state.admission().is_ok()
@@ -247,9 +264,14 @@ pub(super) fn route_in_slot(
 ) -> Route {
     let mut facts = route_facts::within_slot(request, admitted, state);
     // A node forwards an update only if it has found no leader. But the steps may merge in its
-    // older ring, and version 0.5.0 seeks no leader for a single copy.
+    // older ring, and version 0.5.0 seeks no leader for a single copy. Nor does a region without
+    // copies.
     if let Origin::Forwarded(from, _) = *origin
         && request.action.is_serialised()
+        && state.peers.record_of(from) >= state.regions.regrouped_in
+        && (admitted.voting != Voting::Regional
+            || state.is_near(from)
+            || !state.keeps(RegionRule::ForwardedSteps))
         && state.placement.is_known_at(state.peers.record_of(from), admitted.target.partition)
         && (admitted.sets.in_force > 1 || admitted.owners[0] != state.own())
     {

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `entry` | admitting a request, and choosing its route |
 //! | `pipelines` | choosing between one wide step and several ordinary steps for a pipeline |
+//! | `prior_reads` | reading keys in other regions before a regional step |
 //! | `probes` | starting the puts, deletes and expiry checks that cause keyspace notifications |
 //! | `selection`, `forward` | choosing the node that serves a slot, and forwarding requests to it |
 //! | `handover` | returning slots to a node that has restarted |
@@ -28,17 +29,19 @@ mod handover;
 mod leaders;
 mod operations;
 mod pipelines;
+mod prior_reads;
 mod probes;
 mod recovery;
 mod selection;
 mod snapshot_reads;
 mod submission;
 
-use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Failure, ReplicaError, Request};
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::Answer;
+use moim_protocol::route::Voting;
 use moim_replication::quorums::Quorums;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::{NodeState, Timer};
@@ -124,6 +127,12 @@ impl Delivery {
         self.quorums.ring_changed(before, state);
     }
 
+    /// Whether a request with such a namespace and such voters waits for its leader, or for a step here.
+    pub(crate) fn has_work_in(&self, is_such: impl Fn(NamespaceId, Voting) -> bool) -> bool {
+        let waits = |it: &Operation| matches!(it, Operation::Attempt(op) if is_such(op.job.admitted.target.namespace, op.job.admitted.voting));
+        !self.operations.ids_where(waits).is_empty() || self.queues.has_work_in(is_such)
+    }
+
     /// Whether this request waits for another node.
     pub(crate) fn has_operation(&self, id: OpId) -> bool {
         self.operations.get(id).is_some()
@@ -136,6 +145,7 @@ impl Delivery {
             Some(Operation::Submission(op)) => self.submission_deadline(*op, state),
             Some(Operation::Attempt(op)) => self.attempts_deadline(*op, state),
             Some(Operation::Snapshot(op)) => self.on_late_snapshot(id, op, state),
+            Some(Operation::PriorRead(op)) => self.end_prior_reads(op.job, state),
             None => return self.quorums.on_deadline(id, state),
         }
         true
@@ -160,7 +170,7 @@ impl Delivery {
             Some(Operation::Submission(_)) => self.submission_lost(id, state),
             Some(Operation::Attempt(_)) => self.on_attempt_answer(id, Answer::Unknown, state),
             Some(Operation::Snapshot(_)) => self.give_up_snapshot(id, state),
-            None => return false,
+            Some(Operation::PriorRead(_)) | None => return false,
         }
         true
     }
@@ -173,6 +183,7 @@ impl Delivery {
                 Some(Operation::Submission(op)) => op.waits_for(node),
                 Some(Operation::Attempt(op)) => op.waits_for(node),
                 Some(Operation::Snapshot(op)) => op.peer == node,
+                Some(Operation::PriorRead(_)) => false,
                 None => self.quorums.waits_for(id, node),
             };
             if waits {

@@ -30,9 +30,10 @@ pub(super) fn shorten(
     }
     let has_groups = admitted.has_fenced_steps();
     let group_of = |slot| {
-        state
-            .placement
-            .group_of(Place { partition: state.partitions_in_force().of(slot), namespace })
+        state.placement.group_of(
+            Place { partition: state.partitions_in_force().of(slot), namespace },
+            admitted.voting,
+        )
     };
     let share_step = |one: &Program, other: &Program| {
         if one.spans_slots() || other.spans_slots() {

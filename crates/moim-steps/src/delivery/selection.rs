@@ -130,6 +130,10 @@ impl Delivery {
         action: &Action,
         state: &NodeState,
     ) -> bool {
+        // Only its own region may change a lock table or a part.
+        if action.is_serialised() && state.store.locks.is_foreign(admitted.target.key()) {
+            return false;
+        }
         let is_owner = admitted.owners.contains(&state.own());
         match admitted.conflict {
             _ if !is_owner || (action.is_read() && !action.is_serialised()) => true,

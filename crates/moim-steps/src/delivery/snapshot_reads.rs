@@ -128,7 +128,7 @@ impl SnapshotOp {
     /// Returns the persisted keys, if all are valid and have the same owners.
     fn keys(&self, state: &NodeState) -> Option<SnapshotKeys> {
         let (admitted, namespace) = (&self.job.admitted, self.request.namespace);
-        let scope = state.placement.scope_of(admitted.target.place());
+        let scope = state.placement.scope_of(admitted.target.place(), admitted.voting);
         let has_all = scope.partitions().len() == usize::from(state.placement.partition_count());
         let locate = |key: &[u8]| {
             let partition = state.placement.partition_of(namespace, key)?;
@@ -277,7 +277,7 @@ impl Delivery {
     /// Starts an [`Action::GetEach`].
     pub(super) fn get_each(&mut self, job: Job, request: Request, state: &mut NodeState) {
         if job.admitted.needs_r() == 2
-            && job.admitted.has_fenced_steps()
+            && job.admitted.asks_voters()
             && !state.placement.is_consistent(request.namespace)
             && let Some(peer) = self.peer_for(&job, &request, state)
         {

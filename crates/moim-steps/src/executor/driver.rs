@@ -32,7 +32,8 @@ impl Queues {
         let id = QueueId::of(&origin, &admitted.target, state);
         let limit = state.options.updates_per_slot_max;
         // The leader limits the requests of a group.
-        if !matches!(id.1, Lane::Group(_)) && self.by_id.get(&id).map_or(0, StepQueue::len) >= limit
+        if !matches!(id.1, Lane::Group(..))
+            && self.by_id.get(&id).map_or(0, StepQueue::len) >= limit
         {
             let failure = Failure::Overloaded { queue: Queue::UpdatesPerSlot, limit: limit as u64 };
             return quorums.finish(origin, Outcome::Failed(failure), state);
@@ -158,7 +159,7 @@ impl Queues {
             }
             // A group's ballot keeps two leaders apart, so it needs no handover.
             let is_held = !self.released
-                && !matches!(id.1, Lane::Group(_))
+                && !matches!(id.1, Lane::Group(..))
                 && first.admitted.owners.contains(&state.own());
             if is_held || (first.is_late && !queue.aside.is_empty()) {
                 return None;

@@ -143,7 +143,7 @@ impl Fenced {
                 && !state.has_slow_commit());
         Box::new(Self {
             group,
-            scope: state.placement.scope_of(target.place()),
+            scope: state.placement.scope_of(target.place(), group.voting()),
             step,
             reading: if is_checked { Reads::Checked } else { Reads::Majority },
             reads: Vec::new(),

@@ -35,7 +35,7 @@ impl Step {
     pub(super) fn want_locks(&mut self, slot: Slot, state: &NodeState) {
         let table = &mut self.locks.slots.entry(slot).or_default().table;
         if table.is_none() {
-            let key = table.insert(locks::table_key(slot)).clone();
+            let key = table.insert(state.table_key(self.admitted.voting, slot)).clone();
             self.want(&key, state);
         }
     }
@@ -73,7 +73,8 @@ impl Step {
 
     /// Whether this is a merging step of a namespace whose steps are usually fenced.
     pub(super) fn lacks_majority(&self) -> bool {
-        !self.kind.is_fenced() && self.admitted.replication().has_fenced_steps()
+        !self.kind.is_fenced()
+            && (self.admitted.has_fenced_steps() || self.admitted.replication().has_fenced_steps())
     }
 
     /// Tells the commands which keys are locked.
@@ -93,18 +94,26 @@ impl Step {
 
     /// The transaction coordinator of the step that has locked a key, if this node knows it.
     pub(super) fn holder_of(&self, key: &[u8], state: &NodeState) -> Option<NodeId> {
-        if let Some((_, part)) = state.parts_locking(self.queue.0, key).next() {
+        if let Some((_, part)) =
+            state.parts_locking_for(self.queue.0, key, self.admitted.voting).next()
+        {
             return Some(part.head.id.origin.0);
         }
-        let table = Table::read(&self.keys, &locks::table_key(Slot::of_key(key)));
+        let table = self.table_of(key);
         table.blocking(false).find(|it| it.keys.contains(key)).map(|it| it.id.origin.0)
     }
 
     /// Whether a locked key has no other lock than this wide step's entry in the table.
     pub(super) fn is_locked_only_by(&self, id: RequestKey, key: &[u8]) -> bool {
-        let table = Table::read(&self.keys, &locks::table_key(Slot::of_key(key)));
+        let table = self.table_of(key);
         !self.locks.prepared.contains(key)
             && table.blocking(false).all(|it| it.id == id || !it.keys.contains(key))
+    }
+
+    /// The lock table of a key's slot. It is empty if the step has not read it.
+    fn table_of(&self, key: &[u8]) -> Table {
+        let table = self.locks.slots.get(&Slot::of_key(key)).and_then(|it| it.table.as_ref());
+        table.map(|it| Table::read(&self.keys, it)).unwrap_or_default()
     }
 
     /// The keys of the lock tables that the step has read.
@@ -169,7 +178,7 @@ impl Step {
             has_earlier_waiters: locks.has_released && locks.has_parked,
             claimed: &locks.claimed,
             prepared: &self.locks.prepared,
-            is_first_owner: state.placement.is_first_leader(waiter.admitted.target.place()),
+            is_first_owner: state.has_first_lane(&waiter.admitted),
             headers: Some(&|key| self.key_reads[*self.positions.get(key)?].held.as_ref()),
             eviction_end: state.limits.ended.get(&self.queue.0).copied(),
             own: state.own(),
@@ -196,8 +205,8 @@ impl Step {
     ///
     /// A fenced step reads that part too, which tells the other owners that it knows the lock.
     pub(super) fn want_parts(&mut self, at: usize, first: usize, state: &NodeState) {
-        for ((_, name), part) in state.parts_locking(self.queue.0, self.key_reads[at].target.key())
-        {
+        let key = self.key_reads[at].target.key();
+        for ((_, name), part) in state.parts_locking_for(self.queue.0, key, self.admitted.voting) {
             self.note_prepared(at);
             let position = self.key_reads.len();
             self.want(name, state);

@@ -88,7 +88,7 @@ impl Step {
         state: &NodeState,
     ) -> PartReply {
         // The next owners of a key would not get a part that is anchored in another partition.
-        let is_first_owner = state.placement.is_first_leader(self.admitted.target.place());
+        let is_first_owner = state.has_first_lane(&self.admitted);
         if self.admitted.sets.is_moving() || (conditions.needs_first_owner && !is_first_owner) {
             return PartReply::Unfit;
         }

@@ -4,8 +4,10 @@
 use moim_commands::Edit;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::hidden::Region;
 use moim_core::quorum::Level;
 use moim_protocol::message::fence::{Check, FenceMessage, Replies, StepWrite};
+use moim_protocol::route::Voting;
 use moim_protocol::wire::FRAME_BYTES_MAX;
 use moim_protocol::wire::submission::encode_outcome;
 use moim_replication::quorums::{Job, Origin, Quorums};
@@ -30,10 +32,10 @@ const BUSY_FACTOR: u64 = 10;
 
 impl Step {
     /// Whether the next step of the group may begin while this one waits for further copies. It could replace the state
-    /// of a large collection that an owner still has to fetch.
+    /// of a large collection that an owner still has to fetch. But no step waits for another region.
     pub(super) fn may_leave_queue(&self) -> bool {
         let is_small = |write: &StepWrite| write.stored.header.large().is_none();
-        self.kind.fenced().is_some_and(|it| it.writes.iter().all(is_small))
+        self.kind.fenced().is_some_and(|it| it.group.is_regional || it.writes.iter().all(is_small))
     }
 
     /// Tells the peers if making and storing the step's objects will take long, so that they do not depose this node.
@@ -60,16 +62,17 @@ impl Waiter {
 }
 
 /// Makes a request read and load at a majority of the owners, or more. Fallbacks do not know the finished entries.
-pub(crate) fn use_majority(admitted: &mut AdmittedRequest, state: &NodeState) {
+pub(crate) fn use_majority(admitted: &mut AdmittedRequest, voting: Voting, state: &NodeState) {
+    Quorums::enter_group(admitted, voting, state);
     let copies = admitted.sets.in_force;
     let AdmittedRequest { owners, sets, centres, r, .. } = &*admitted;
     let needs_fallbacks =
         admitted.sloppy && !sets.is_reached(*r, centres, owners, |it| state.can_ask(it));
     if needs_fallbacks || r.is_local() || r.resolve(copies) < majority(copies) {
-        admitted.r = Level::Quorum;
+        admitted.r = voting.majority();
     }
     if admitted.w.is_local() || admitted.w.resolve(copies) < majority(copies) {
-        admitted.w = Level::Quorum;
+        admitted.w = voting.majority();
     }
     // The step builds on what it reads, so a majority must keep that, even if the namespace's reads are weak.
     if !admitted.is_strong(copies) {
@@ -140,7 +143,10 @@ impl Queues {
         let key_id = step.key_id(0, false);
         let admitted = &step.admitted;
         let fenced = step.kind.fenced_mut().expect("a step keeps its kind");
-        if admitted.sets.is_single() {
+        if admitted.placing.wider_levels.is_some_and(|(_, w)| !w.is_local()) {
+            let shared = writes.iter().filter(|it| Region::of_key(it.target.key()).is_none());
+            fenced.writes = shared.cloned().collect();
+        } else if admitted.sets.is_single() {
             let large = writes.iter().filter(|it| it.stored.header.large().is_some());
             fenced.large_keys = large.map(|it| it.target.shared_key()).collect();
         } else if !admitted.sets.majority_reaches(admitted.w, &admitted.centres) {
@@ -175,30 +181,48 @@ impl Queues {
         state: &mut NodeState,
     ) -> bool {
         let StepKind::Fenced(fenced) = &mut step.kind else { return false };
-        let writes = std::mem::take(&mut fenced.writes);
+        let mut writes = std::mem::take(&mut fenced.writes);
+        let is_regional = fenced.group.is_regional;
+        if writes.is_empty() {
+            return false;
+        }
+        Quorums::widen(&mut step.admitted, state);
         let Phase::Decided(holders) = step.phase() else { return false };
         let AdmittedRequest { owners, sets, centres, w, .. } = &step.admitted;
-        if writes.is_empty() || sets.is_reached(*w, centres, owners, |it| holders.contains(&it)) {
+        if sets.is_reached(*w, centres, owners, |it| holders.contains(&it)) {
             return false;
         }
         step.enter(Phase::Completing);
-        let atomic = (writes.len() > 1).then(|| quorums.next_atomic_write());
         step.awaited = writes.len();
-        for (at, StepWrite { target, stored, frees_room, .. }) in writes.into_iter().enumerate() {
-            let counts_misses = at == 0;
-            let admitted = AdmittedRequest {
-                target,
-                atomic,
-                frees_room,
-                counts_misses,
-                ..step.admitted.clone()
-            };
-            quorums.begin_write(
-                Job { origin: Origin::Step(step.key_id(0, false)), admitted },
-                stored,
-                None,
-                state,
-            );
+        // The keys of a regional group can have different owners in the other regions.
+        let owners_of = |it: &StepWrite, state: &NodeState| {
+            is_regional.then(|| state.placement.group_of(it.target.place(), Voting::Global))
+        };
+        writes.sort_by_key(|it| owners_of(it, state));
+        let together: Vec<_> = writes
+            .chunk_by(|one, other| owners_of(one, state) == owners_of(other, state))
+            .collect();
+        let mut counts_misses = true;
+        for writes in together {
+            let atomic = (writes.len() > 1).then(|| quorums.next_atomic_write());
+            for StepWrite { target, stored, frees_room, .. } in writes.iter().cloned() {
+                let mut admitted = AdmittedRequest {
+                    target,
+                    atomic,
+                    frees_room,
+                    counts_misses: std::mem::take(&mut counts_misses),
+                    ..step.admitted.clone()
+                };
+                if is_regional {
+                    Quorums::place_anew(&mut admitted, state);
+                }
+                quorums.begin_write(
+                    Job { origin: Origin::Step(step.key_id(0, false)), admitted },
+                    stored,
+                    None,
+                    state,
+                );
+            }
         }
         true
     }

@@ -8,6 +8,7 @@ use moim_core::ring::Slot;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{BatchId, Outcome, Request};
 use moim_protocol::message::OpId;
+use moim_protocol::route::Voting;
 use moim_protocol::target::Target;
 use moim_replication::quorums::{Lane, Origin, QueueId, Quorums, StepEvent, StepKeyId};
 use moim_state::admitted::AdmittedRequest;
@@ -128,6 +129,14 @@ impl Queues {
             || self.unsynced.iter().any(|it| it.queue.0 == namespace)
     }
 
+    /// Whether a request with such a namespace and such voters waits or runs.
+    pub(crate) fn has_work_in(&self, is_such: impl Fn(NamespaceId, Voting) -> bool) -> bool {
+        let mut queues = self.by_id.keys().chain(self.parked.keys().map(|(id, _)| id));
+        queues.any(|id| {
+            is_such(id.0, if let Lane::Group(_, it) = id.1 { it } else { Voting::Merging })
+        })
+    }
+
     pub(crate) fn has_any_between(&self, namespace: NamespaceId, first: Slot, last: Slot) -> bool {
         let [first, last] = [first, last].map(|slot| QueueId(namespace, Lane::Slot(slot)));
         self.by_id.range(first..=last).next().is_some()
@@ -159,7 +168,7 @@ impl Queues {
 
     /// Whether any slot whose owners match `is_such` has a waiting or running request.
     pub(crate) fn has_any(&self, is_such: impl Fn(&[NodeId]) -> bool) -> bool {
-        let is_of_slot = |id: &QueueId| !matches!(id.1, Lane::Group(_));
+        let is_of_slot = |id: &QueueId| !matches!(id.1, Lane::Group(..));
         let parked = self.parked.iter().filter(|((id, _), _)| is_of_slot(id));
         parked.flat_map(|(_, it)| &it.waiters).any(|waiter| is_such(&waiter.admitted.owners))
             || self.by_id.iter().filter(|(id, _)| is_of_slot(id)).any(|(_, queue)| {

@@ -9,6 +9,7 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
 use moim_core::object::Header;
+use moim_core::object::stream::IdLane;
 use moim_core::ring::Slot;
 use moim_protocol::api::Outcome;
 use moim_protocol::message::OpId;
@@ -181,9 +182,12 @@ impl Step {
         share: Share,
         state: &NodeState,
     ) -> Self {
-        let is_first = state.placement.is_first_leader(admitted.target.place())
-            || state.has_bug(Mutation::IdsShareLane);
-        let keys = runner::new_keys((queue.0, admitted.target.key()), is_first, |it| it, state);
+        let is_first = state.has_first_lane(&admitted) || state.has_bug(Mutation::IdsShareLane);
+        let mut keys = runner::new_keys((queue.0, admitted.target.key()), is_first, |it| it, state);
+        // This node may run a step of the usual voters at the same time.
+        if admitted.voting != admitted.replication().voting(false) {
+            keys = keys.with_id_lane(IdLane::of_substitute(NodeId(state.run ^ u64::from(number))));
+        }
         Self {
             queue,
             number,

@@ -9,6 +9,7 @@ use moim_protocol::message::fence::StepId;
 use moim_protocol::namespace::Conflict;
 use moim_protocol::program::Program;
 use moim_replication::quorums::{Lane, Origin, QueueId, Quorums};
+use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::NodeState;
 
 use super::budget::Share;
@@ -61,7 +62,8 @@ impl Step {
             let is_spared = it.is_lock_request() && state.is_any_full();
             // The reads of a single voter must not wait for the sync of other keys.
             let syncs = is_of_group && it.admitted.sets.is_single() && it.may_write();
-            (it.admitted.r, it.admitted.w, it.ballot(), is_spared, syncs)
+            let AdmittedRequest { r, w, voting, placing, .. } = it.admitted;
+            (r, w, voting, placing.wider_levels, it.ballot(), is_spared, syncs)
         };
         let first_terms = terms(first);
         let mut skipped = Vec::new();

@@ -220,7 +220,7 @@ impl Waiter {
     /// Whether a ring change has replaced the request's group. A step would then not read all keys of its requests.
     pub(super) fn has_lost_group(&self, state: &NodeState) -> bool {
         matches!(&self.origin, Origin::Fenced(it) if it.ballot.record < state.placement.version()
-            && it.group != state.placement.group_of(self.admitted.target.place()))
+            && it.group != state.placement.group_of(self.admitted.target.place(), it.group.voting()))
     }
 
     /// The id under which the entry keeps the request's reply. A request that has changed nothing
@@ -276,8 +276,10 @@ mod tests {
             let (origin, task) = (Origin::Fenced(Box::new(ticket)), Task::Pipeline(Vec::new()));
             Waiter::new(origin, admitted.clone(), task, &state).has_lost_group(&state)
         };
-        let (current, version) =
-            (state.placement.group_of(admitted.target.place()), state.placement.version());
+        let (current, version) = (
+            state.placement.group_of(admitted.target.place(), admitted.voting),
+            state.placement.version(),
+        );
         assert!(!has_lost(current, version));
         assert!(!has_lost(current, version - 1));
         assert!(has_lost(GroupId { scope: 7, ..current }, version - 1));

@@ -11,10 +11,11 @@ use moim_protocol::consensus::RequestKey;
 use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody};
+use moim_protocol::route::Voting;
 use moim_protocol::rule::{FenceRule, Safeguard};
+use moim_replication::quorums::Quorums;
 use moim_state::fence_tasks::{Admitted, FenceTask, Ticket};
 use moim_state::node_state::{Deadline, NodeState};
-use moim_state::placement::has_fenced_steps;
 
 use super::group::FencedGroup;
 use super::{Context, Fence};
@@ -58,7 +59,12 @@ impl Fence {
         let is_outdated = attempt.record < state.placement.version();
         let taken =
             state.placement.partition_of(namespace, &attempt.request.key).and_then(|partition| {
-                let id = state.placement.group_of(Place { partition, namespace });
+                // The caller's region has lost its copies, and its groups with them.
+                if attempt.is_regional && state.remote_region_of(caller.node).is_some() {
+                    return None;
+                }
+                let voting = if attempt.is_regional { Voting::Regional } else { Voting::Global };
+                let id = state.placement.group_of(Place { partition, namespace }, voting);
                 self.open_group(id.into(), state);
                 self.with_group(id, state, |group, cx| group.on_attempt(caller, attempt, cx))
             });
@@ -72,9 +78,13 @@ impl Fence {
 
     /// Tells the sender of an attempt if the attempt or its answer was lost.
     pub fn on_poll(&self, caller: Caller, place: Place, id: RequestKey, state: &mut NodeState) {
-        let group = self.groups.get(state.placement.group_of(place));
-        let pending = group.and_then(|it| it.lead.as_ref()?.pending.get(&id));
-        if pending.is_none_or(|pending| pending.caller.op != caller.op) {
+        let is_pending = |voting| {
+            let group = self.groups.get(state.placement.group_of(place, voting));
+            group
+                .and_then(|it| it.lead.as_ref()?.pending.get(&id))
+                .is_some_and(|it| it.caller.op == caller.op)
+        };
+        if !is_pending(Voting::Global) && !is_pending(Voting::Regional) {
             caller.answer(Answer::Unknown, state);
         }
     }
@@ -238,6 +248,7 @@ impl FencedGroup {
 
     /// Continues with a pending request as soon as the takeover is complete.
     pub(super) fn admit(&mut self, attempt: Attempt, cx: &mut Context<'_>) {
+        let may_leave = attempt.doubt.is_some() && self.must_return(&attempt, cx.state);
         let Some(lead) = &mut self.lead else { return };
         let Some(led_ms) = lead.since_mono_ms else { return lead.waiting.push(attempt) };
         let writes = !attempt.request.action.is_read();
@@ -245,6 +256,12 @@ impl FencedGroup {
             || !writes
             || !cx.state.keeps(FenceRule::FreshAttempts);
         if !is_fresh || attempt.heard.run != cx.state.run {
+            return self.answer(attempt.id, Answer::Again, cx.state);
+        }
+        // Until the group is sealed, a takeover could still adopt a vote for an earlier attempt.
+        if may_leave && !lead.is_sealed {
+            lead.wants_seal = true;
+            cx.shared.ready.push(self.id);
             return self.answer(attempt.id, Answer::Again, cx.state);
         }
         match attempt.doubt {
@@ -264,14 +281,14 @@ impl FencedGroup {
         let Some(lead) = &self.lead else { return };
         assert!(lead.since_mono_ms.is_some(), "no request runs before the takeover is complete");
         if self.must_return(&attempt, state) {
-            // A sender with an older record would not know that the steps merge.
+            // A sender with an older record would not know the new voters.
             let is_current = attempt.record == state.placement.version();
             let answer = if is_current { Answer::SpansGroups } else { Answer::Again };
             return self.answer(attempt.id, answer, state);
         }
         // A ring change has come between an earlier attempt and this one.
         if state.placement.spans_slots(&attempt.request)
-            && !state.placement.is_within_group(&attempt.request, self.id.place())
+            && !state.placement.is_within_group(&attempt.request, self.id)
         {
             return self.answer(attempt.id, Answer::SpansGroups, state);
         }
@@ -309,13 +326,14 @@ impl FencedGroup {
         state.queue_fence(FenceTask::Run(Admitted { ticket, request, pair_bytes_max }));
     }
 
-    /// Whether a request must go back to its sender, because the steps of its namespace merge by
-    /// now. They would not be isolated from this group's steps. Version 0.5.0 cannot take a request
-    /// back.
+    /// Whether a request must go back to its sender, because it has other voters by now, or none.
+    /// Their steps would not be isolated from this group's. Version 0.5.0 cannot take a request back.
     fn must_return(&self, attempt: &Attempt, state: &NodeState) -> bool {
         let (sender, _) = attempt.id.origin;
-        let policy = state.placement.policy(self.id.namespace);
-        policy.is_some_and(|it| !has_fenced_steps(it, self.voters.sets.in_force))
+        // A retry stays, because the new groups wait for it and could not recognise its other attempts.
+        let leaves =
+            |it| it == Voting::Merging || (it != self.id.voting() && attempt.doubt.is_none());
+        Quorums::voting_for(&attempt.request, state).is_some_and(leaves)
             && state.peers.speaks(sender, FeatureLevel::FIVE.protocol())
             && state.keeps(FenceRule::ReturnRetries)
     }

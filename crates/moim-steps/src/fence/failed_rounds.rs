@@ -147,10 +147,11 @@ impl FencedGroup {
             lead.pending.entry(id).and_modify(|pending| pending.is_proposed = false);
         }
         // A collection would otherwise gain a writer with each refusal.
-        for write in
-            batch.writes.iter().filter(|it| matches!(it.stored.header, Header::Collection(_)))
-        {
-            state.epochs.discard_write(&write.target.data_key);
+        let own = state.own();
+        for write in &batch.writes {
+            if let Header::Collection(it) = &write.stored.header {
+                state.epochs.discard_write(&write.target.data_key, own, it);
+            }
         }
     }
 

@@ -76,7 +76,7 @@ impl FencedGroup {
     pub(super) fn new(id: GroupId, scope: Scope, state: &NodeState) -> Self {
         Self {
             id,
-            is_current: state.placement.group_of(id.place()) == id,
+            is_current: state.placement.is_current(id),
             overlaps: BTreeSet::new(),
             voters: Voters::of(id, &scope, state),
             scope,

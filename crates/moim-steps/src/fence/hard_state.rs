@@ -69,6 +69,7 @@ fn decode(key: &Bytes, value: Bytes) -> Result<(GroupRef, Stored), DecodeError> 
     let mut group = GroupRef::from(GroupId::of_one(consensus::place(&mut name)?));
     if name.remaining() > 0 {
         group.id.scope = name.u64("scope")?;
+        group.id.is_regional = name.remaining() > 0;
     }
     if key.starts_with(META_FENCE_VOTE) {
         let (round, entry, values) = stored_vote::decode(value)?;
@@ -154,7 +155,7 @@ impl FencedGroup {
     }
 
     fn key(&self, kind: &[u8]) -> Bytes {
-        keyspace::fence_key(kind, (self.id.place(), self.id.scope))
+        keyspace::fence_key(kind, (self.id.place(), self.id.scope), self.id.is_regional)
     }
 
     pub(super) fn delete_hard_state(&self, state: &mut NodeState) {

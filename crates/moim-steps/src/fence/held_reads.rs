@@ -11,6 +11,7 @@ use moim_core::merkle::Place;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::fence::GroupMessage;
 use moim_protocol::message::{Message, ReadPart, ReadResult};
+use moim_protocol::route::Voting;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::GroupId;
 use moim_protocol::target::{Asker, Target};
@@ -34,22 +35,24 @@ pub(super) struct HeldRead {
 impl Fence {
     /// Whether a step that this owner has not stored may write a partition.
     pub fn has_open_step(&self, place: Place, state: &NodeState) -> bool {
-        self.shared.open.contains(&GroupId::of_one(place)) || state.read_latches.has_any_in(place)
+        self.shared.open.range(groups_of_one(place)).next().is_some()
+            || state.read_latches.has_any_in(place)
     }
 
-    /// The group in which this owner has voted for a write of a key, and has not stored it.
+    /// The group in which this owner has voted for a write of a key, and has not stored it. The
+    /// latest vote counts, because the former voters of an earlier one may be unreachable.
     fn open_vote_on(&self, place: Place, key: &[u8]) -> Option<GroupId> {
         let open = &self.shared.open;
-        let single = open.get(&GroupId::of_one(place));
+        let single = open.range(groups_of_one(place));
         let writes_key = |&id: &GroupId| {
             let group = self.groups.get(id).filter(|it| it.scope.contains(place.partition));
             group.and_then(|it| it.vote.as_ref()).is_some_and(|vote| vote.entry.writes_key(key))
         };
         single
-            .into_iter()
             .chain(open.range(GroupId::range(place.namespace, 1)))
             .copied()
-            .find(writes_key)
+            .filter(writes_key)
+            .max_by_key(|&id| Some(self.groups.get(id)?.vote.as_ref()?.serial))
     }
 
     /// Whether this owner has voted for a write of a key, and has not stored it.
@@ -153,6 +156,12 @@ impl FencedGroup {
             refuse(read.asker, ReplicaError::ReadAgain, cx.state);
         }
     }
+}
+
+/// The global and the regional group that have only this partition.
+fn groups_of_one(place: Place) -> std::ops::RangeInclusive<GroupId> {
+    let global = GroupId::of_one(place);
+    global..=global.with_voting(Voting::Regional)
 }
 
 /// Rejects a read.

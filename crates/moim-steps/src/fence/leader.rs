@@ -12,7 +12,7 @@ use moim_protocol::consensus::{Ballot, RequestKey};
 use moim_protocol::message::fence::{
     Accept, Attempt, Entry, GroupMessage, Previous, RoundId, StepWrite,
 };
-use moim_protocol::rule::FenceRule;
+use moim_protocol::rule::{FenceRule, RegionRule};
 use moim_state::fence_tasks::{Decision, Proposal};
 use moim_state::node_state::{NOTHING, NodeState};
 use moim_state::owners::Owners;
@@ -20,6 +20,7 @@ use moim_state::owners::Owners;
 use super::attempts::Pending;
 use super::failed_rounds::deposed;
 use super::group::FencedGroup;
+use super::other_regions::queue_chosen;
 use super::publications::publish_adopted;
 use super::read_latches::Releases;
 use super::recall::Retries;
@@ -205,6 +206,9 @@ impl FencedGroup {
             return;
         }
         let batch = lead.take_batch(cx.state);
+        if !cx.state.keeps(RegionRule::ChosenFirst) {
+            queue_chosen(self.id, &batch, cx.state);
+        }
         let seals = wants_seal || (!lead.is_sealed && cx.state.keeps(FenceRule::Seal));
         let is_vote = batch.entry.is_some() || seals;
         self.enter(if is_vote { Phase::Voting(batch) } else { Phase::Confirming(batch) }, cx);
@@ -369,10 +373,14 @@ impl FencedGroup {
             Phase::Confirming(batch) => self.end_round(&batch, Owners::new(), cx),
             Phase::Voting(batch) if batch.entry.is_none() => self.finish_entry(batch, cx),
             Phase::Voting(batch) if !batch.replies_early => {
+                queue_chosen(self.id, &batch, cx.state);
                 self.finish_unfinished(cx);
                 self.enter(Phase::Storing(batch), cx);
             }
-            Phase::Voting(batch) if batch.stored_in.is_some() => self.reply_early(batch, cx),
+            Phase::Voting(batch) if batch.stored_in.is_some() => {
+                queue_chosen(self.id, &batch, cx.state);
+                self.reply_early(batch, cx);
+            }
             // The next step builds on the leader's copies.
             phase @ Phase::Voting(_) => lead.phase = phase,
             Phase::Storing(batch) => self.finish_entry(batch, cx),

@@ -37,6 +37,7 @@
 //! | `failed_rounds` | rounds that get no majority |
 //! | `unfinished` | finishing an entry whose clients have their replies |
 //! | `stragglers` | owners that have not stored a finished entry |
+//! | `other_regions` | queueing the entries of a regional group for the other data centres |
 //! | `publications` | the order of published messages at a takeover |
 //! | `recall`, `memory` | finding out whether an earlier attempt of a request has run |
 //! | `ownership` | following the cluster record and this node's disk |
@@ -55,6 +56,7 @@ mod latching_reads;
 mod leader;
 mod lost_votes;
 mod memory;
+mod other_regions;
 mod overlaps;
 mod ownership;
 mod parts;
@@ -74,10 +76,11 @@ mod voters;
 
 use std::collections::BTreeSet;
 
-use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
+use moim_core::{NamespaceId, NodeId};
 use moim_protocol::message::fence::{GroupMessage, GroupRef, RoundId};
+use moim_protocol::route::Voting;
 use moim_protocol::scope::{GroupId, Scope};
 use moim_state::node_state::{NodeState, Timer};
 
@@ -139,9 +142,11 @@ impl Fence {
         let scope = match scope {
             Some(scope) => scope,
             None if id.is_single() => Scope::new(&[id.first]),
-            None => state.placement.scope_of(id.place()),
+            None => state.placement.scope_of(id.place(), id.voting()),
         };
-        if scope.id(id.namespace) == id && ownership::owns_any(id, &scope, state) {
+        if scope.id(id.namespace).with_voting(id.voting()) == id
+            && ownership::owns_any(id, &scope, state)
+        {
             self.groups.insert(FencedGroup::new(id, scope, state));
         }
     }
@@ -273,6 +278,15 @@ impl Fence {
     /// When the oldest step began whose objects this node may still send or store.
     pub fn oldest(&self) -> Option<Hlc> {
         self.busy_groups().filter_map(FencedGroup::oldest).min()
+    }
+
+    /// Whether such a group has a request, a vote, or an owner that may lack its last entry.
+    pub fn has_work_in(&self, is_such: impl Fn(NamespaceId, Voting) -> bool) -> bool {
+        self.busy_groups().any(|group| {
+            is_such(group.id.namespace, group.id.voting())
+                && (group.oldest().is_some()
+                    || group.lead.as_ref().is_some_and(|lead| !lead.is_idle()))
+        })
     }
 
     /// The number of votes whose entries this node has not stored.

@@ -151,7 +151,7 @@ impl FencedGroup {
     }
 
     fn follow_record(&mut self, cx: &mut Context<'_>) {
-        self.is_current = cx.state.placement.group_of(self.id.place()) == self.id;
+        self.is_current = cx.state.placement.is_current(self.id);
         self.voters = Voters::of(self.id, &self.scope, cx.state);
         (self.candidate, self.waiting_prepare, self.settled_by_mono_ms) = (None, None, None);
         self.vote.iter_mut().for_each(|vote| vote.settling = Settling::default());
@@ -182,7 +182,10 @@ mod tests {
         let (mut fence, mut state) = (Fence::default(), NodeState::first_of_three());
         state.completeness.rejoin_check = None;
         let partition = PartitionCount::DEFAULT.of(Slot::of_key(b"k"));
-        let id = state.placement.group_of(Place { partition, namespace: NamespaceId(0) });
+        let id = state.placement.group_of(
+            Place { partition, namespace: NamespaceId(0) },
+            moim_protocol::route::Voting::Global,
+        );
         let may_vote = [0, 1].map(|disk| {
             fence.follow(disk, &mut state);
             state.now.mono_ms += 3_600_000;
@@ -196,7 +199,10 @@ mod tests {
     fn a_leader_that_has_lost_its_votes_takes_a_higher_ballot() {
         let partition = PartitionCount::DEFAULT.of(Slot::of_key(b"k"));
         let (mut fence, mut state) = (Fence::default(), NodeState::first_of_three());
-        let id = state.placement.group_of(Place { partition, namespace: NamespaceId(0) });
+        let id = state.placement.group_of(
+            Place { partition, namespace: NamespaceId(0) },
+            moim_protocol::route::Voting::Global,
+        );
         let [before, after] = [0, 1].map(|disk| {
             state.now.mono_ms += 10;
             fence.follow(disk, &mut state);

@@ -98,7 +98,7 @@ mod tests {
         let (mut fence, mut state) = (Fence::default(), NodeState::first_of_three());
         state.completeness.rejoin_check = None;
         let key = state.placement.locate(NamespaceId(0), b"k").unwrap();
-        let group = state.placement.group_of(key.place());
+        let group = state.placement.group_of(key.place(), moim_protocol::route::Voting::Global);
         for number in 1..=3 {
             let outcome = Outcome::Ran(ProgramResult::Done {
                 reply: ":1\r\n".into(),

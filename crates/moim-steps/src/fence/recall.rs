@@ -15,6 +15,7 @@ use moim_protocol::message::fence::{
 };
 use moim_protocol::rule::FenceRule;
 use moim_protocol::wire::submission::decode_outcome;
+use moim_replication::quorums::needs_other_regions;
 use moim_state::node_state::{NOTHING, NodeState};
 use moim_state::owners::Owners;
 
@@ -230,6 +231,10 @@ impl Question {
         let Some(policy) = state.placement.policy(request.namespace) else { return false };
         let (w, centres) =
             (request.w.unwrap_or(policy.w), state.placement.centres(&voters.owners, policy));
+        // The other regions have not answered the question.
+        if self.attempt.is_regional && needs_other_regions(w, voters.sets.in_force) {
+            return false;
+        }
         // One holder proves that the entry is chosen, so a majority has it or has voted for it.
         !holders.is_empty()
             && (voters.sets.majority_reaches(w, &centres)

@@ -68,7 +68,8 @@ impl Fence {
         }
         let mut by_group = BTreeMap::<GroupId, Vec<Target>>::new();
         for key in keys.into_iter().filter(|it| state.placement.owns(it)) {
-            by_group.entry(state.placement.group_of(key.place())).or_default().push(key);
+            let voting = state.placement.usual_voting(key.namespace);
+            by_group.entry(state.placement.group_of(key.place(), voting)).or_default().push(key);
         }
         for (id, keys) in by_group {
             self.with_group(id, state, |group, cx| {
@@ -118,8 +119,12 @@ impl Fence {
 
 impl FencedGroup {
     pub(super) fn hold_after_restart(&mut self, cx: &mut Context<'_>) {
-        // The steps that a single voter had latched have ended with its run.
-        if !self.has_single_voter() && cx.state.keeps(FenceRule::Restart) {
+        // The steps that a single voter had latched have ended with its run. The namespace's
+        // requests must not wait for a group with other voters.
+        if !self.has_single_voter()
+            && cx.state.placement.is_usual(self.id)
+            && cx.state.keeps(FenceRule::Restart)
+        {
             cx.shared.last_serial += 1;
             self.recoveries.push(Recovery::new(cx.shared.last_serial, None, cx.state));
             cx.state.read_latches.add_all(self.id, self.scope.clone());
@@ -229,7 +234,7 @@ mod tests {
         let mut fence = Fence::default();
         let mut state = NodeState::first_of_three();
         let key = state.placement.locate(NamespaceId(0), b"k").unwrap();
-        let id = state.placement.group_of(key.place());
+        let id = state.placement.group_of(key.place(), moim_protocol::route::Voting::Global);
         fence.open_group(id.into(), &state);
         let repairs = fence.with_group(id, &mut state, |group, cx| {
             for steps in 1..20 {
@@ -247,7 +252,7 @@ mod tests {
         (state.completeness.rejoin_check, state.options.operations_max) = (None, 12);
         let locate = |at: u8| state.placement.locate(NamespaceId(0), &[b'{', b'k', b'}', at]);
         let keys: Vec<Target> = (0..20).filter_map(locate).collect();
-        let id = state.placement.group_of(keys[0].place());
+        let id = state.placement.group_of(keys[0].place(), moim_protocol::route::Voting::Global);
         fence.open_group(id.into(), &state);
         fence.with_group(id, &mut state, |group, cx| {
             for serial in 1..=3 {

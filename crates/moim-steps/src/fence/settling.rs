@@ -90,7 +90,8 @@ impl FencedGroup {
         let mut owners: Owners = self.voters.all().filter(|&it| state.is_linked(it)).collect();
         // A leader whose round is only slow must not ask another owner to depose it.
         let is_last = |owner| owner == state.own() && self.lead.is_none() && is_cut_off();
-        let leaders = state.placement.leaders_of(self.id.place()).unwrap_or_default();
+        let leaders =
+            state.placement.leaders_of(self.id.place(), self.id.voting()).unwrap_or_default();
         let rank = |owner| leaders.iter().position(|&it| it == owner).unwrap_or(leaders.len());
         owners
             .sort_by_key(|&owner| (is_last(owner), (owner == leader) == is_bypassed, rank(owner)));

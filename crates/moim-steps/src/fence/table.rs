@@ -36,7 +36,10 @@ impl Groups {
         let id = group.id;
         debug_assert!(self.get(id).is_none(), "a group has only one promise and one vote");
         let wide = self.wide.range(GroupId::range(id.namespace, 1)).copied();
-        let others = wide.chain(group.scope.places(id.namespace).map(GroupId::of_one));
+        let single =
+            group.scope.places(id.namespace).map(|it| GroupId::of_one(it).with_voting(id.voting()));
+        // Global and regional groups have separate promises and votes.
+        let others = wide.filter(|it| it.is_regional == id.is_regional).chain(single);
         let overlaps =
             |&other: &GroupId| self.get(other).is_some_and(|it| it.scope.overlaps(&group.scope));
         group.overlaps = others.filter(overlaps).collect();

@@ -6,6 +6,7 @@ use moim_core::NodeId;
 use moim_core::merkle::Place;
 use moim_core::quorum::Level;
 use moim_protocol::api::{Failure, Intent, ReplicaError};
+use moim_protocol::route::Voting;
 use moim_protocol::scope::{GroupId, Scope};
 use moim_state::node_state::NodeState;
 use moim_state::owners::{OwnerSets, Owners, majority};
@@ -21,6 +22,7 @@ pub(super) struct Voters {
     /// The other sets of owners.
     others: Vec<(Owners, OwnerSets)>,
     all: Owners,
+    voting: Voting,
 }
 
 impl Voters {
@@ -28,12 +30,16 @@ impl Voters {
         let placement = &state.placement;
         let (mut known, mut others, mut all) = (BTreeSet::new(), Vec::new(), Owners::new());
         let is_new = |&place: &Place| {
-            !placement.is_abandoned(place) && known.insert(placement.group_of(place))
+            !placement.is_abandoned(place) && known.insert(placement.group_of(place, id.voting()))
         };
-        let sets_max = if placement.group_of(id.place()) == id { 1 } else { usize::MAX };
+        let sets_max = if placement.is_current(id) { 1 } else { usize::MAX };
         if let Some(policy) = placement.policy(id.namespace) {
             let places = scope.places(id.namespace).filter(is_new).take(sets_max);
-            others.extend(places.map(|place| placement.owners_for(place.partition, policy)));
+            others.extend(
+                places.map(|place| placement.voters_of(place.partition, policy, id.voting())),
+            );
+            // A region can lose all its copies of some partitions.
+            others.retain(|(owners, _): &(Owners, OwnerSets)| !owners.is_empty());
         }
         for &owner in others.iter().flat_map(|(owners, _)| owners) {
             if !all.contains(&owner) {
@@ -46,7 +52,7 @@ impl Voters {
             others.remove(0)
         };
         others.shrink_to_fit();
-        Self { owners, sets, others, all }
+        Self { owners, sets, others, all, voting: id.voting() }
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = NodeId> {
@@ -104,6 +110,6 @@ impl Voters {
         let missing: Vec<_> = self.all().filter_map(|it| Some((it, why_not(it)?))).collect();
         let needed = self.sets.voters().threshold(majority);
         let got = u8::try_from(self.all.len() - missing.len()).unwrap_or(u8::MAX);
-        Failure::Unavailable { intent, level: Level::Quorum, needed, got, missing }
+        Failure::Unavailable { intent, level: self.voting.majority(), needed, got, missing }
     }
 }

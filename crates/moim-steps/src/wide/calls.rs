@@ -5,7 +5,6 @@ use moim_commands::KeySet;
 use moim_core::clock::Hlc;
 use moim_core::hidden::is_hidden;
 use moim_core::object::{Collection, Header};
-use moim_core::quorum::Level;
 use moim_core::ring::Slot;
 use moim_protocol::api::{Action, Failure, Outcome};
 use moim_protocol::namespace::PAIR_BYTES_MAX;
@@ -67,7 +66,7 @@ impl Wide {
         match admitted {
             Ok(mut admitted) => {
                 if matches!(step.mode(), Mode::Parts | Mode::LockFirst) {
-                    use_majority(&mut admitted, cx.state);
+                    use_majority(&mut admitted, step.txn.terms.voting, cx.state);
                 }
                 admitted.counts_misses = step.txn.awaited == 1;
                 cx.delivery.quorums_mut().begin_read(Job { origin, admitted }, cx.state);
@@ -232,8 +231,8 @@ impl Transaction {
         // A level above a majority matters only for the clients' writes.
         let has_writes = request.writes().is_some_and(|it| !it.writes.is_empty());
         if locks_first && request.releases() && !has_writes {
-            terms.r = Some(Level::Quorum);
-            terms.w = Some(Level::Quorum);
+            terms.r = Some(terms.voting.majority());
+            terms.w = Some(terms.voting.majority());
         }
         terms.send(slot, &[], &request, origin, cx);
     }

@@ -1,6 +1,7 @@
 //! Handles the messages and timeouts of delegated requests (`delegation`).
 
 use moim_core::NodeId;
+use moim_core::hidden::Region;
 use moim_protocol::api::Outcome;
 use moim_protocol::message::OpId;
 use moim_protocol::message::wide::{Delegation, WideMessage};
@@ -33,7 +34,11 @@ impl Wide {
         let sender = Sender::Node(from, op);
         let work =
             admitted.map(|it| Work::new(sender, request, &it, Some(Reason::Conflict), cx.state));
-        let Some(mut work) = work.filter(|it| matches!(it.route, Route::Parts | Route::Locks(_)))
+        // Both coordinators must lock the receipt in the same group.
+        let has_same_voters =
+            |it: &Work| it.terms(cx.state).region(cx.state) == Region::of_key(&receipt);
+        let Some(mut work) = work
+            .filter(|it| matches!(it.route, Route::Parts | Route::Locks(_)) && has_same_voters(it))
         else {
             return cx.state.send_wide(from, WideMessage::Declined(op, None));
         };

@@ -16,6 +16,7 @@ use moim_core::NodeId;
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::ClockReading;
 use moim_protocol::message::wide::WideMessage;
+use moim_protocol::route::Voting;
 use moim_protocol::rule::WideRule;
 use moim_state::node_state::NodeState;
 
@@ -107,8 +108,11 @@ impl Delegations {
     pub(super) fn coordinator_of(&self, work: &Work, state: &NodeState) -> Option<NodeId> {
         let keys = work.keys.iter().take_while(|_| !self.hints.is_empty());
         let hints = keys.filter_map(|key| self.hints.get(&work.key_hash(key)));
-        let usable = hints
-            .filter(|&&(node, until_ms)| state.now.mono_ms < until_ms && state.is_linked(node));
+        let usable = hints.filter(|&&(node, until_ms)| {
+            state.now.mono_ms < until_ms
+                && state.is_linked(node)
+                && (work.facts.voting() != Voting::Regional || state.is_near(node))
+        });
         usable.map(|&(node, _)| node).min_by_key(|&node| rank(node, work))
     }
 

@@ -94,6 +94,7 @@ impl Wide {
             (&admitted.target, admitted.waited_ms(admitted.deadline_mono_ms).saturating_mul(2));
         let terms = Terms {
             namespace: target.namespace,
+            voting: admitted.voting,
             r: Some(admitted.r),
             w: Some(admitted.w),
             timeout_ms: Some(timeout_ms),

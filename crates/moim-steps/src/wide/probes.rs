@@ -6,6 +6,7 @@ use moim_core::maps::SlabMap;
 use moim_core::ring::Slot;
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::wide::WideMessage;
+use moim_protocol::route::Voting;
 use moim_state::node_state::NodeState;
 use moim_state::owners::{Owners, majority};
 
@@ -129,22 +130,37 @@ impl Watch {
     }
 }
 
-pub(super) fn owners_of(namespace: NamespaceId, slot: Slot, state: &NodeState) -> Owners {
+pub(super) fn owners_of(
+    namespace: NamespaceId,
+    voting: Voting,
+    slot: Slot,
+    state: &NodeState,
+) -> Owners {
     let Some(policy) = state.placement.policy(namespace) else { return Owners::new() };
     let (mut owners, sets) =
-        state.placement.owners_for(state.partitions_in_force().of(slot), policy);
+        state.placement.voters_of(state.partitions_in_force().of(slot), policy, voting);
     owners.truncate(sets.in_force.into());
     owners
 }
 
-pub(super) fn is_first_linked_owner(namespace: NamespaceId, slot: Slot, state: &NodeState) -> bool {
-    owners_of(namespace, slot, state).into_iter().find(|&it| state.is_linked(it))
+pub(super) fn is_first_linked_owner(
+    namespace: NamespaceId,
+    voting: Voting,
+    slot: Slot,
+    state: &NodeState,
+) -> bool {
+    owners_of(namespace, voting, slot, state).into_iter().find(|&it| state.is_linked(it))
         == Some(state.own())
 }
 
 /// Whether most owners of a slot are on this side of a split, or can be reached through a peer.
-pub(super) fn has_majority(namespace: NamespaceId, slot: Slot, state: &NodeState) -> bool {
-    let owners = owners_of(namespace, slot, state);
+pub(super) fn has_majority(
+    namespace: NamespaceId,
+    voting: Voting,
+    slot: Slot,
+    state: &NodeState,
+) -> bool {
+    let owners = owners_of(namespace, voting, slot, state);
     let reached = owners.iter().filter(|&&owner| !state.is_cut_off(owner)).count();
     reached >= majority(u8::try_from(owners.len()).unwrap_or(u8::MAX)).into()
 }

@@ -66,7 +66,7 @@ impl Transaction {
         if !self.may_have_lost(self.lock.home, state) {
             return;
         }
-        for (_, slot, table) in
+        for (_, slot, _, table) in
             state.store.locks.tables().filter(|it| self.slots.contains_key(&it.1))
         {
             if let Some(lock) = table.find(self.lock.id, State::Held) {

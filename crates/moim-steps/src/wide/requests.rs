@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use moim_commands::program::StepLimit;
 use moim_commands::{KeySet, Refusal, Reply};
+use moim_core::hidden::Region;
 use moim_core::quorum::Level;
 use moim_core::ring::Slot;
 use moim_core::{NamespaceId, NodeId};
@@ -12,6 +13,8 @@ use moim_protocol::api::{Action, Failure, Intent, Outcome, Request};
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::outcome::outcome_of;
+use moim_protocol::route::Voting;
+use moim_protocol::rule::RegionRule;
 use moim_replication::quorums::{Origin, WideReceiver};
 use moim_state::locks::{Lock, LockReply, LockRequest, Verb};
 use moim_state::node_state::NodeState;
@@ -40,14 +43,31 @@ pub(crate) struct Cx<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Terms {
     pub(super) namespace: NamespaceId,
+    /// The voters with which the step began.
+    pub(super) voting: Voting,
     pub(super) r: Option<Level>,
     pub(super) w: Option<Level>,
     pub(super) timeout_ms: Option<u32>,
 }
 
 impl Terms {
+    /// The terms of requests that need a majority of these voters.
+    pub(super) fn of_majority(namespace: NamespaceId, voting: Voting, state: &NodeState) -> Self {
+        let level = Some(if state.keeps(RegionRule::OwnVoters) {
+            voting.majority()
+        } else {
+            Level::Quorum
+        });
+        Self { namespace, voting, r: level, w: level, timeout_ms: None }
+    }
+
+    /// The region that the step's hidden keys name.
+    pub(super) fn region(self, state: &NodeState) -> Option<Region> {
+        state.store.locks.region_of(self.voting)
+    }
+
     pub(super) fn request(self, key: Bytes, action: Action) -> Request {
-        let Self { namespace, r, w, timeout_ms } = self;
+        let Self { namespace, r, w, timeout_ms, .. } = self;
         Request { namespace, key, action, r, w, timeout_ms }
     }
 
@@ -59,7 +79,7 @@ impl Terms {
         origin: Origin,
         cx: &mut Cx<'_>,
     ) {
-        let program = Box::new(request.to_program(slot, named));
+        let program = Box::new(request.to_program(self.region(cx.state), slot, named));
         let request = self.request(program.keys[0].clone(), Action::Run(program));
         cx.delivery.coordinate(origin, request, PAIR_BYTES_MAX, cx.state);
     }

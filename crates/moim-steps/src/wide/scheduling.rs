@@ -293,8 +293,12 @@ impl Wide {
             self.delegations.answer(node, op, WideMessage::Declined(op, Some(coordinator)), state);
             return None;
         }
-        let receipt =
-            key_with_id(Hidden::Receipt, Slot::of_key(&work.keys[0]), self.next_id(state));
+        let receipt = key_with_id(
+            Hidden::Receipt,
+            work.terms(state).region(state),
+            Slot::of_key(&work.keys[0]),
+            self.next_id(state),
+        );
         let op = state.next_op();
         let delegation = Delegation {
             request: work.request.clone(),

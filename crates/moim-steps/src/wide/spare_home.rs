@@ -42,7 +42,12 @@ impl Wide {
             neighbours.find(|&it| partitions.of(it) == partitions.of(home) && !used.contains(&it))
         {
             step.txn.lock.home = spare;
-            step.unlocked.insert(key_with_id(Hidden::Receipt, spare, step.txn.lock.id));
+            step.unlocked.insert(key_with_id(
+                Hidden::Receipt,
+                step.txn.terms.region(state),
+                spare,
+                step.txn.lock.id,
+            ));
         }
     }
 

@@ -7,6 +7,7 @@ use moim_core::maps::SlabMap;
 use moim_core::ring::Slot;
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::OpId;
+use moim_protocol::route::Voting;
 use moim_replication::quorums::{WideCall, WideEvent, WideReceiver};
 use moim_state::locks::parts::PartId;
 use moim_state::node_state::{NodeState, Timer};
@@ -62,6 +63,23 @@ impl Wide {
             || self.queue.len() > 0
             || !self.delegations.is_idle()
             || !self.ended_parts.is_empty()
+    }
+
+    /// Whether a request or a step has such a namespace and such voters.
+    pub(crate) fn has_work_in(&self, is_such: impl Fn(NamespaceId, Voting) -> bool) -> bool {
+        let Queue { new, blocked, waiting, gathered, failed, .. } = &self.queue;
+        let delegated = self.delegations.sent.values().map(|it| &it.work);
+        let mut works = new
+            .iter()
+            .chain(blocked)
+            .chain(waiting.values())
+            .chain(gathered)
+            .chain(failed)
+            .chain(delegated);
+        let mut running =
+            self.steps.values().map(|it| &it.txn).chain(self.recoveries.values().map(|it| &it.txn));
+        works.any(|it| is_such(it.request.namespace, it.facts.voting()))
+            || running.any(|it| is_such(it.terms.namespace, it.terms.voting))
     }
 
     /// Issues the id of a step or a receipt.

@@ -13,9 +13,10 @@ use moim_core::maps::SlabMap;
 use moim_core::quorum::Level;
 use moim_core::ring::Slot;
 use moim_protocol::consensus::RequestKey;
+use moim_protocol::route::Voting;
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::{Origin, WideCall};
-use moim_state::locks::{Lock, LockRequest, State, Verb, table_key};
+use moim_state::locks::{Lock, LockRequest, State, Verb};
 use moim_state::node_state::NodeState;
 
 use super::probes::{HOME_MS_MAX, SECOND_MS, Watch, has_majority, is_first_linked_owner};
@@ -35,6 +36,7 @@ const REPAIRS_MAX: usize = 256;
 #[derive(Debug)]
 struct Entries {
     namespace: NamespaceId,
+    voting: Voting,
     lock: Lock,
     /// The slots that this node owns.
     owned: Vec<Slot>,
@@ -44,10 +46,11 @@ struct Entries {
 
 fn entries_by_step(state: &NodeState) -> SlabMap<RequestKey, Entries> {
     let mut steps = SlabMap::new();
-    for (place, slot, table) in state.store.locks.tables() {
+    for (place, slot, voting, table) in state.store.locks.tables() {
         for lock in &table.0 {
             let entries = steps.entry(lock.id).or_insert_with(|| Entries {
                 namespace: place.namespace,
+                voting,
                 lock: lock.in_state(State::Held),
                 owned: Vec::new(),
                 blocking: Vec::new(),
@@ -115,7 +118,11 @@ impl Wide {
         }
         for &slot in entries.owned.iter().take(REPAIRS_MAX.min(*repairs_left)) {
             *repairs_left -= 1;
-            if let Some(target) = cx.state.placement.locate(entries.namespace, &table_key(slot)) {
+            if let Some(target) = cx
+                .state
+                .placement
+                .locate(entries.namespace, &cx.state.table_key(entries.voting, slot))
+            {
                 cx.delivery.repair_orphan(&target, cx.state);
             }
         }
@@ -129,18 +136,21 @@ impl Wide {
         repairs_left: &mut usize,
         cx: &mut Cx<'_>,
     ) {
-        let Entries { namespace, ref lock, .. } = *entries;
-        let is_first = |&slot: &Slot| is_first_linked_owner(namespace, slot, cx.state);
+        let Entries { namespace, voting, ref lock, .. } = *entries;
+        let is_first = |&slot: &Slot| is_first_linked_owner(namespace, voting, slot, cx.state);
         if abandoned_ms < SECOND_MS && !entries.owned.iter().any(is_first) {
             return;
         }
-        let level = (!lock.is_merging).then_some(Level::Quorum);
-        let mut terms = Terms { namespace, r: level, w: level, timeout_ms: None };
+        let mut terms = Terms::of_majority(namespace, voting, cx.state);
+        if lock.is_merging {
+            terms.r = None;
+            terms.w = None;
+        }
         let is_sloppy = cx.state.placement.policy(namespace).is_some_and(|it| it.sloppy);
         let must_wait = if lock.is_merging {
             !watch.is_settled(&entries.owned, cx.state) && cx.state.keeps(WideRule::Settle)
         } else {
-            !has_majority(namespace, lock.home, cx.state)
+            !has_majority(namespace, voting, lock.home, cx.state)
         };
         if must_wait || entries.owned.is_empty() {
             let is_split = must_wait
@@ -148,7 +158,8 @@ impl Wide {
                 && abandoned_ms >= SECOND_MS
                 && cx.state.keeps(WideRule::Suspend);
             for &slot in &entries.blocking {
-                if lock.is_merging || (is_split && has_majority(namespace, slot, cx.state)) {
+                if lock.is_merging || (is_split && has_majority(namespace, voting, slot, cx.state))
+                {
                     let request = LockRequest { lock: lock.clone(), verb: Verb::Suspend };
                     terms.send(slot, &[], &request, Origin::Nobody, cx);
                 }

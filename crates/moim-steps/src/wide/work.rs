@@ -9,7 +9,7 @@ use moim_core::ring::Slot;
 use moim_protocol::api::{Action, Failure, Outcome, Request};
 use moim_protocol::message::OpId;
 use moim_protocol::program::Program;
-use moim_protocol::route::{Facts, Kind, Reason, Refusal, Route, choose};
+use moim_protocol::route::{Facts, Kind, Reason, Refusal, Route, Voting, choose};
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::Origin;
 use moim_state::admitted::AdmittedRequest;
@@ -113,7 +113,7 @@ impl Work {
         facts.has_unfit_owner = facts.kind == Kind::Update
             && !facts.is_consistent
             && !programs.iter().any(|it| it.code.wants_wake_up)
-            && !are_groups_fit(&request, facts.total.keys, state);
+            && !are_groups_fit(&request, admitted.voting, facts.total.keys, state);
         facts.refusal = Some(match (&sender, facts.kind) {
             // A read is delegated only when it needs locks.
             (Sender::Node(..), Kind::Read) => Refusal::NeedsLocks(Reason::Conflict),
@@ -214,6 +214,7 @@ impl Work {
         let Request { namespace, r, w, timeout_ms, .. } = self.request;
         Terms {
             namespace,
+            voting: self.facts.voting(),
             r,
             w,
             timeout_ms: timeout_ms.filter(|&it| it > state.options.request_timeout_ms),
@@ -248,14 +249,15 @@ impl Work {
 }
 
 /// Whether the groups of a request with this many keys should get parts now.
-fn are_groups_fit(request: &Request, keys: usize, state: &NodeState) -> bool {
+fn are_groups_fit(request: &Request, voting: Voting, keys: usize, state: &NodeState) -> bool {
     let is_down = |&owner: &NodeId| {
         !state.is_linked(owner)
             && state.link_changed_mono_ms(owner).unwrap_or(0) + DOWN_MS <= state.now.mono_ms
     };
     let is_fit = |slot: Slot| {
         !state.placement.is_moving(state.partitions_in_force().of(slot))
-            && (keys > FEW_KEYS || !owners_of(request.namespace, slot, state).iter().any(is_down))
+            && (keys > FEW_KEYS
+                || !owners_of(request.namespace, voting, slot, state).iter().any(is_down))
     };
     let mut named = request.action.programs().iter().flat_map(|it| &it.keys);
     // Only its owner can store the abort record of a single copy, so a lost shard would keep the

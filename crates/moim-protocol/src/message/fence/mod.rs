@@ -53,6 +53,11 @@ pub enum FenceMessage {
     VotesLost(VoteLoss),
     /// Answers [`Self::VotesLost`] if the sender has no vote that is as old as the lost ones.
     NoEarlierVotes(VoteLoss),
+    /// The sender's requests wait, because this version of the record has changed their voters.
+    /// Only from feature level 5.
+    Regroups(u64),
+    /// Answers [`Self::Regroups`] once the sender has finished its work with the former voters.
+    Regrouped(u64),
 }
 
 /// The votes that a node has lost with its disk.
@@ -190,6 +195,8 @@ pub struct Attempt {
     pub checks_expiry: bool,
     /// Whether all owners have declined the request once.
     pub insists: bool,
+    /// Whether the request is for a regional group. Only from feature level 5.
+    pub is_regional: bool,
 }
 
 /// Describes the first attempt of a request that may have run.

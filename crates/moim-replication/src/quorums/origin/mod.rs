@@ -34,6 +34,8 @@ pub enum Origin {
     Fenced(Box<Ticket>),
     /// This node's `fence`, which recovers from a restart or a dropped vote.
     Recovery(RecoveryRef),
+    /// A request that reads its keys in other regions before its step.
+    PriorRead(OpId),
     /// A step of a queue.
     Step(StepKeyId),
     /// A deletion that first has to read the versions that it deletes.
@@ -103,6 +105,8 @@ pub enum Referral {
     Wide(Job, Request, Option<Reason>),
     /// A plain read that must wait until its key is unlocked.
     LockedRead(Job),
+    /// The end of a read for [`Origin::PriorRead`], with its failure.
+    PriorRead(OpId, Option<Failure>),
 }
 
 impl Quorums {
@@ -113,7 +117,10 @@ impl Quorums {
         }
         match &outcome {
             // The client's node counts the failure.
-            _ if matches!(origin, Origin::Fenced(_) | Origin::Recovery(_) | Origin::Wide(_)) => {}
+            _ if matches!(
+                origin,
+                Origin::Fenced(_) | Origin::Recovery(_) | Origin::Wide(_) | Origin::PriorRead(_)
+            ) => {}
             Outcome::Failed(Failure::Unavailable { .. }) => state.stats.unavailable += 1,
             Outcome::Failed(
                 Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. },
@@ -142,6 +149,10 @@ impl Quorums {
                 state.queue_fence(FenceTask::Recovered(recovery, is_done));
             }
             Origin::Step(key_id) => self.note_step(key_id, StepEvent::Ended(outcome)),
+            Origin::PriorRead(op) => {
+                let failure = if let Outcome::Failed(it) = outcome { Some(it) } else { None };
+                self.refer(Referral::PriorRead(op, failure), state);
+            }
             Origin::DeleteOfRead(job) => self.finish(job.origin, outcome, state),
             Origin::Notifying(notifying) => self.finish_notifying(*notifying, outcome, state),
             Origin::Wide(receiver) => self.note_wide(*receiver, WideEvent::Ended(outcome)),

@@ -7,6 +7,7 @@ use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::ring::{Partition, Slot};
 use moim_protocol::api::{BatchId, Outcome};
+use moim_protocol::route::Voting;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 use moim_state::fence_tasks::OwnCopy;
@@ -26,7 +27,7 @@ pub enum Lane {
     /// One slot, whose steps merge.
     Slot(Slot),
     /// The fenced group that begins with this partition.
-    Group(Partition),
+    Group(Partition, Voting),
 }
 
 impl QueueId {
@@ -41,7 +42,9 @@ impl QueueId {
     #[inline]
     pub fn of(origin: &Origin, target: &Target, state: &NodeState) -> Self {
         match origin {
-            Origin::Fenced(ticket) => Self(target.namespace, Lane::Group(ticket.group.first)),
+            Origin::Fenced(ticket) => {
+                Self(target.namespace, Lane::Group(ticket.group.first, ticket.group.voting()))
+            }
             _ => Self::of_slot(target, state),
         }
     }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::object::Collection;
 use moim_protocol::api::ReplicaError;
+use moim_protocol::rule::RegionRule;
 use moim_protocol::target::{Passage, Target};
 use moim_state::node_state::NodeState;
 use moim_state::owners::Owners;
@@ -69,6 +70,7 @@ pub(super) fn is_remote(target: &Target, source: NodeId, state: &NodeState) -> b
     source != state.own()
         && !state.is_near(source)
         && state.placement.merges_across_centres(target.namespace)
+        && state.keeps(RegionRule::RemoteFetches)
 }
 
 impl Job {

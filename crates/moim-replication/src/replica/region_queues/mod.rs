@@ -151,6 +151,15 @@ impl Replica {
         true
     }
 
+    /// Whether the reachable regions have all queued writes that began up to this time.
+    pub fn has_delivered_to_regions(&self, until: Hlc, state: &NodeState) -> bool {
+        let mut reachable = self
+            .region_queues
+            .iter()
+            .filter(|queue| queue.members().iter().any(|&it| state.is_linked(it)));
+        reachable.all(|queue| queue.items.oldest().is_none_or(|item| item.begun > until))
+    }
+
     /// The state of the queue for a region.
     pub fn queue_progress(&self, region: &str, state: &NodeState) -> QueueProgress {
         let queue = self.region_queues.iter().find(|queue| queue.region == region);

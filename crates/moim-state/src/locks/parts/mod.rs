@@ -14,7 +14,7 @@ mod request;
 use bytes::{BufMut, Bytes};
 use moim_commands::{Held, Keys, NewValue, Value};
 use moim_core::codec::{DecodeError, Put, Reader};
-use moim_core::hidden::Hidden;
+use moim_core::hidden::{Hidden, Region};
 use moim_core::object::Object;
 use moim_core::ring::Slot;
 use moim_protocol::consensus::RequestKey;
@@ -59,8 +59,8 @@ pub struct PartHead {
 }
 
 /// Returns the hidden key of a part.
-pub fn part_key(anchor: Slot, id: RequestKey) -> Bytes {
-    key_with_id(Hidden::Part, anchor, id)
+pub fn part_key(region: Option<Region>, anchor: Slot, id: RequestKey) -> Bytes {
+    key_with_id(Hidden::Part, region, anchor, id)
 }
 
 impl PartHead {

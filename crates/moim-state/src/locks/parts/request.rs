@@ -7,7 +7,7 @@ use moim_commands::OwnedArguments;
 use moim_commands::program::{Code, ProgramResult};
 use moim_core::NodeId;
 use moim_core::codec::{DecodeError, Put, Reader};
-use moim_core::hidden::Hidden;
+use moim_core::hidden::{Hidden, Region};
 use moim_core::object::Header;
 use moim_core::ring::Slot;
 use moim_protocol::api::Outcome;
@@ -73,8 +73,8 @@ impl Expected {
 
 impl PartRequest {
     /// Returns the program for the part with this anchor. Its first key is the part's own.
-    pub fn into_program(mut self, anchor: Slot) -> Program {
-        let (mut keys, mut out) = (vec![part_key(anchor, self.head.id)], Vec::new());
+    pub fn into_program(mut self, region: Option<Region>, anchor: Slot) -> Program {
+        let (mut keys, mut out) = (vec![part_key(region, anchor, self.head.id)], Vec::new());
         keys.append(&mut self.head.keys);
         self.head.put(&mut out);
         let only_reads = matches!(self.verb, PartVerb::Confirm(_));

@@ -12,6 +12,7 @@
 //! When `expired` is switched on, a scan adds the rows of the values that are already stored.
 
 mod announced;
+mod deferred;
 mod window;
 
 use std::collections::BTreeSet;
@@ -90,6 +91,7 @@ pub struct Deadlines {
     next_pass_mono_ms: u64,
     scan: Option<Scan>,
     announced: Announced,
+    deferred: deferred::Deferred,
     /// When this node began to serve.
     serving_since: Option<Now>,
     paused_until_mono_ms: u64,
@@ -116,6 +118,7 @@ impl Deadlines {
             next_pass_mono_ms: 0,
             scan: stored.lacks_deadlines.then(Scan::default),
             announced: Announced::default(),
+            deferred: deferred::Deferred::default(),
             serving_since: None,
             paused_until_mono_ms: 0,
             timer_mono_ms: 0,
@@ -202,7 +205,7 @@ impl NodeState {
     pub fn announce_expiry(&mut self, target: &Target, deadline_ms: u64) {
         let Some(notifier) = self.notifier(target.namespace) else { return };
         let row = keyspace::deadline_row(deadline_ms, &target.data_key);
-        if self.is_unannounced(&row, target, deadline_ms) {
+        if self.is_unannounced(&row, target, deadline_ms) && !self.defers_expiry(&row, target) {
             self.end_row(row, target);
             self.outbox.publish(notifier.messages(Class::Expired, "expired", target.key()));
         }
@@ -326,6 +329,7 @@ impl NodeState {
     /// [`Self::end_check`].
     pub fn take_due_rows(&mut self) -> Vec<(Bytes, Target)> {
         self.share_expiries();
+        self.announce_deferred();
         let Deadlines { window, scan, serving_since, .. } = &self.deadlines;
         let is_idle = window.is_empty() && scan.is_none() && serving_since.is_some();
         let is_starting = self.completeness.is_rejoining() || self.lacks_time();
@@ -355,7 +359,7 @@ impl NodeState {
     fn duty_for(&mut self, row: &Bytes) -> Duty {
         let (deadline_ms, data_key) = keyspace::split_deadline_row(row);
         let Some(target) = self.placement.target_of(&data_key) else { return Duty::Drop };
-        let examiner = self.deadline_examiner(&self.placement.step_owners(&target));
+        let examiner = self.deadline_examiner(&self.placement.examiners(&target));
         let is_examiner =
             examiner == Some(self.own()) || self.has_bug(Mutation::ExpiryByEveryOwner);
         if self.shares_expiries(target.namespace) {

@@ -61,7 +61,7 @@ impl Batch {
         if Hidden::Locks.matches(key) {
             self.locks.has_tables = true;
         } else if !index.is_empty() && index.has_locks(self.place.namespace, Slot::of_key(key)) {
-            self.want(&locks::table_key(Slot::of_key(key)), cx);
+            self.want(&locks::table_key(None, Slot::of_key(key)), cx);
         }
     }
 
@@ -71,7 +71,7 @@ impl Batch {
         if !self.locks.has_tables || !state.keeps(WideRule::StepsWait) {
             return KeySet::default();
         }
-        let table = self.keys.get(&locks::table_key(Slot::of_key(key)));
+        let table = self.keys.get(&locks::table_key(None, Slot::of_key(key)));
         Table::of_header(table.and_then(Key::header)).locked(false)
     }
 

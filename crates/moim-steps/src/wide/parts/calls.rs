@@ -42,7 +42,10 @@ impl Transaction {
             anchors: if may_create { parts.keys().copied().collect() } else { Vec::new() },
             keys: if reads { parts[&anchor].keys.clone() } else { Vec::new() },
         };
-        let program = Box::new(PartRequest { head, verb: verb.clone() }.into_program(anchor));
+        let program = Box::new(
+            PartRequest { head, verb: verb.clone() }
+                .into_program(self.terms.region(cx.state), anchor),
+        );
         let request = self.terms.request(program.keys[0].clone(), Action::Run(program));
         cx.delivery.coordinate(origin, request, PAIR_BYTES_MAX, cx.state);
     }

@@ -1,11 +1,11 @@
 //! Ends a step by the verdict of its parts.
 
 use moim_commands::program::{Access, ProgramResult};
-use moim_core::quorum::Level;
 use moim_protocol::api::{Action, Outcome};
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_replication::quorums::Origin;
 use moim_state::locks::parts::{PartReply, part_key};
+use moim_state::locks::voting_of;
 use moim_state::node_state::NodeState;
 
 use super::state::Verdict;
@@ -69,7 +69,10 @@ impl Wide {
             if let Some(PartReply::Divided(writes)) = part.reply {
                 self.adopt(txn, anchor, writes, state);
             } else if may_forget && (part.is_held || part.reply == Some(PartReply::Finished)) {
-                self.ended_parts.push((txn.terms.namespace, part_key(anchor, txn.lock.id)));
+                self.ended_parts.push((
+                    txn.terms.namespace,
+                    part_key(txn.terms.region(state), anchor, txn.lock.id),
+                ));
             }
         }
         txn.enter(Phase::Ending);
@@ -78,7 +81,7 @@ impl Wide {
     /// Deletes the parts of the steps that have ended. A plain write suffices, and those of one tick share a sync.
     pub(in crate::wide) fn forget_parts(&mut self, cx: &mut Cx<'_>) {
         for (namespace, key) in std::mem::take(&mut self.ended_parts) {
-            let terms = Terms { namespace, r: None, w: Some(Level::Quorum), timeout_ms: None };
+            let terms = Terms::of_majority(namespace, voting_of(&key), cx.state);
             let request = terms.request(key, Action::Delete { context: None });
             cx.delivery.coordinate(Origin::Nobody, request, PAIR_BYTES_MAX, cx.state);
         }

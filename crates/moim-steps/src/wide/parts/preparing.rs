@@ -64,9 +64,10 @@ impl Step {
         if self.is_bulk() && !has_writes {
             self.keys.clear();
         }
+        let voting = self.txn.terms.voting;
         let group_of = |slot: Slot| {
             let partition = state.partitions_in_force().of(slot);
-            state.placement.group_of(Place { partition, namespace })
+            state.placement.group_of(Place { partition, namespace }, voting)
         };
         let bulk = self.is_bulk().then(|| Bulk::new(&writes, self.is_blind(), group_of));
         let part_of = |key: &[u8]| {

@@ -5,14 +5,13 @@
 //! which aborts the step.
 
 use moim_core::maps::{SlabMap, VecMap};
-use moim_core::quorum::Level;
 use moim_core::ring::Slot;
 use moim_protocol::api::Effect;
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::WideCall;
-use moim_state::locks::Lock;
 use moim_state::locks::parts::{Outlook, PartId, PartReply, PartVerb};
+use moim_state::locks::{Lock, voting_of};
 use moim_state::node_state::NodeState;
 
 use super::state::{Parts, PartsPhase, SentPart, Verdict, is_prepared};
@@ -41,13 +40,14 @@ fn is_over(watch: &Watch, state: &NodeState) -> bool {
 /// Tells the requests that wait for a part whether that is worthwhile.
 fn update_outlook(id: &PartId, watch: &Watch, state: &mut NodeState) {
     let (namespace, anchor) = (id.0, Slot::of_key(&id.1));
+    let voting = voting_of(&id.1);
     // A coordinator that cannot reach the part's leader may keep trying for a minute.
     let oldest_ms = GUARD_TIMEOUTS * u64::from(state.options.request_timeout_ms);
     let is_overdue =
         watch.is_overdue(state) || watch.since_mono_ms + oldest_ms <= state.now.mono_ms;
-    let is_full = || state.has_full_disk(owners_of(namespace, anchor, state).into_iter());
+    let is_full = || state.has_full_disk(owners_of(namespace, voting, anchor, state).into_iter());
     let outlook = match () {
-        () if !has_majority(namespace, anchor, state) || (is_overdue && is_full()) => {
+        () if !has_majority(namespace, voting, anchor, state) || (is_overdue && is_full()) => {
             Outlook::CutOff
         }
         () if is_overdue => Outlook::Stuck,
@@ -100,6 +100,7 @@ impl Wide {
         cx: &mut Cx<'_>,
     ) {
         let (namespace, is_over) = (held[0].0, is_over(watch, cx.state));
+        let voting = voting_of(&held[0].1);
         let heads = || held.iter().filter_map(|id| Some(&cx.state.store.locks.parts.get(id)?.head));
         let Some(head) = heads().find(|it| is_over || it.state.is_open()) else { return };
         let head = head.in_state(head.state);
@@ -111,15 +112,15 @@ impl Wide {
         }
         let is_due = |(_, key): &PartId| {
             let anchor = Slot::of_key(key);
-            has_majority(namespace, anchor, cx.state)
-                && (abandoned_ms >= SECOND_MS || is_first_linked_owner(namespace, anchor, cx.state))
+            has_majority(namespace, voting, anchor, cx.state)
+                && (abandoned_ms >= SECOND_MS
+                    || is_first_linked_owner(namespace, voting, anchor, cx.state))
         };
         if !held.iter().any(is_due) {
             return;
         }
         watch.step = self.next_id(cx.state).number;
-        let level = Some(Level::Quorum);
-        let terms = Terms { namespace, r: level, w: level, timeout_ms: None };
+        let terms = Terms::of_majority(namespace, voting, cx.state);
         let lock = Lock::new(head.id, Slot::of_key(&held[0].1), 0, false);
         let lock = Lock { recoveries: head.recoveries, ..lock };
         let mut txn = Transaction::new(watch.step, lock, terms, cx.state);
@@ -130,7 +131,7 @@ impl Wide {
             let keys = own.map(|it| it.head.keys.clone()).unwrap_or_default();
             let part = SentPart { keys, is_held: own.is_some(), ..SentPart::default() };
             by_anchor.insert(anchor, part);
-            if has_majority(namespace, anchor, cx.state) {
+            if has_majority(namespace, voting, anchor, cx.state) {
                 txn.calls
                     .push_back(WideCall::Part(anchor, PartVerb::Ask { records_abort: !is_over }));
             }
