@@ -28,7 +28,7 @@ from mix.tables import KVROCKS, MOIM, OTHER, TABLES, VALKEY
 
 MARKERS = "<!-- mix: begin -->", "<!-- mix: end -->"
 # The sessions and the large sorted set fit into the object cache.
-MEMORY_BYTES = 2 << 30
+MEMORY_BYTES = 4 << 30
 LEGEND = (f"The mix has ten reads, one save and one `EXPIRE` of 2 KB sessions. It is *saturated* with {client.CONNECTIONS} "
           f"busy connections,\nand *moderate* at {loads.MODERATE_RATE:,} requests a second. A load of one command has "
           f"{loads.UPDATE_RATE} a second. Disk bytes are for one copy of a write.\n"
