@@ -45,7 +45,7 @@ help:
 	@echo 'make test          everything that must pass: format, lints, licences, docs, tests, comparison with Redis, simulation'
 	@echo 'make e2e           every feature and kind of fault on real processes, at small sizes; ARGS=crashes selects by name'
 	@echo 'make release-check the scenarios of e2e, and also their full sizes, applications, Kubernetes, a fresh clone and availability'
-	@echo 'make availability  count failed and slow requests through an hour of faults and planned changes; needs root'
+	@echo 'make availability  rehearse a session store in two regions through an hour of faults and planned changes; needs root'
 	@echo 'make lint          checks that need the internet or extra tools: advisories, unused dependencies, spelling'
 	@echo 'make reference     regenerate docs/reference and the API schemas from the code'
 	@echo 'make sim           long tests, measurements and a long sweep of the simulator; SEEDS=20000 OPERATIONS=2000'

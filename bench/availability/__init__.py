@@ -1,5 +1,6 @@
-"""The availability run: a session store on five servers, with one fault or planned change every minute.
+"""The rehearsal: a session store in two regions, through an hour of faults and planned changes.
 
-`network` makes the machines, and `cluster` runs the servers on them. `events` disturbs the servers while `sessions` sends
-requests. `ledger` counts the outcomes, and `summary` turns them into a table and a verdict.
+`network` makes the machines, and `cluster` runs the servers on them. `schedule` runs the `events`, while `application` sends
+the requests of the `users` through three `libraries`. `history` decides what a read may return, `ledger` counts the
+outcomes, and `audit` reads the sessions back. `monitor` samples the servers. `summary` and `chart` present the results.
 """

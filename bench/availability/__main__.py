@@ -1,6 +1,10 @@
-"""Counts the failed and slow requests of a session store through an hour of faults and planned changes. Needs root.
+"""Rehearses a session store in two regions, through an hour of faults and planned changes. Needs root.
 
-An interrupted run resumes. The exit code is 0 if the run passed, 1 if it is complete but failed, and 2 if it could not run.
+    make availability ARGS="--events lost-region --rounds 1 --again"
+    make availability ARGS="--events deliberate-loss --rounds 1 --data-times 0.02 --rate 50 --seconds 20"
+
+The exit code is 0 if the run passed, 1 if it failed, and 2 if it could not run. A complete or failed run keeps its result
+until --again. docs/internals/session-benchmarks.md describes the load and the checks.
 """
 import argparse
 import hashlib
@@ -14,13 +18,16 @@ import document
 import installers
 import machine
 import packages
+import volumes
 from processes import Trouble, leave_on_signals
 
-from . import summary
-from .events import EVENTS
+from . import chart, libraries, record, summary
+from .cluster import ROUND_TRIP_MS
+from .events import DELIBERATE_LOSS, EVENTS
+from .schedule import RESULTS, Schedule, plan, stored_sessions
 
-REDIS_PY = "8.2.1"
 MARKERS = "<!-- availability: begin -->", "<!-- availability: end -->"
+CHART = "performance-availability.svg"
 
 
 def positive(text: str) -> int:
@@ -30,55 +37,78 @@ def positive(text: str) -> int:
 
 
 def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="make availability", description=__doc__)
-    parser.add_argument("--binary", required=True, type=os.path.abspath, help="the moim program")
-    parser.add_argument("--events", nargs="+", choices=EVENTS, default=list(EVENTS), metavar="EVENT",
-                        help="some of %(choices)s")
-    parser.add_argument("--rounds", type=positive, default=5, help="how often each event happens (%(default)s)")
-    parser.add_argument("--seconds", type=positive, default=60, help="the time between events (%(default)s)")
-    parser.add_argument("--fault-seconds", type=positive, default=20, help="the length of a fault (%(default)s)")
-    parser.add_argument("--rate", type=positive, default=150, help="requests a second (%(default)s)")
-    parser.add_argument("--directory", help="where the servers store their data")
-    parser.add_argument("--again", action="store_true", help="discard the saved results of this run")
-    parser.add_argument("--document", action="store_true", help="write the table into docs/performance.md")
-    return parser.parse_args()
-
-
-def install() -> None:
-    packages.provide({"ip": "iproute2", "nsenter": "util-linux"})
-    installers.provide_python_package(f"redis=={REDIS_PY}")
+    parser = argparse.ArgumentParser(prog="make availability", description=__doc__,
+                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument
+    add("--binary", required=True, type=os.path.abspath, help="the moim program")
+    add("--events", nargs="+", choices=EVENTS, default=[name for name in EVENTS if name != DELIBERATE_LOSS], metavar="EVENT",
+        help="some of %(choices)s; the last one runs only if it is named, and must fail")
+    add("--rounds", type=positive, default=2, help="how often each event but the long outage happens (%(default)s)")
+    add("--seconds", type=positive, default=75, help="the least time between the starts of events (%(default)s)")
+    add("--fault-seconds", type=positive, default=20, help="the length of a fault (%(default)s)")
+    add("--outage-seconds", type=positive, default=600, help="the length of the long outage (%(default)s)")
+    add("--rate", type=positive, default=300, help="requests a second (%(default)s)")
+    add("--memory-mib", type=positive, default=64, help="the memory budget of a server (%(default)s)")
+    add("--data-times", type=float, default=5, help="a server's data as a multiple of that budget (%(default)s)")
+    add("--directory", default=volumes.IN_MEMORY, help="where the servers store their data (%(default)s)")
+    add("--again", action="store_true", help="discard the saved results of this run")
+    add("--document", action="store_true", help="write the table and the plot into docs/performance.md")
+    options = parser.parse_args()
+    if options.data_times <= 0:
+        parser.error("--data-times must be above 0")
+    return options
 
 
 def results_directory(options: argparse.Namespace) -> Path:
     """Each binary and schedule has its own results and logs."""
-    run = machine.fingerprint(options.binary), options.events, options.seconds, options.fault_seconds, options.rate
-    directory = Path(installers.DIRECTORY, f"availability-{hashlib.sha256(repr(run).encode()).hexdigest()[:10]}")
-    if options.again:
-        shutil.rmtree(directory, ignore_errors=True)
-    directory.mkdir(parents=True, exist_ok=True)
-    return directory
+    run = vars(options) | {"binary": machine.fingerprint(options.binary), "again": None, "document": None}
+    return Path(installers.DIRECTORY, f"availability-{hashlib.sha256(repr(run).encode()).hexdigest()[:10]}")
+
+
+def rehearse(options: argparse.Namespace, directory: Path) -> record.Record:
+    packages.provide({"ip": "iproute2", "tc": "iproute2", "nsenter": "util-linux", "gcc": "gcc"})
+    programs = libraries.install()
+    # Otherwise redis-py would parse all of the system's authorities for each new connection, here and in its relays.
+    os.environ["SSL_CERT_FILE"] = os.devnull
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir(parents=True)
+    place = options.directory
+    with volumes.with_journal(place) as mounted:
+        options.directory = mounted
+        facts = machine.facts(options, {}) | {"clients": ", ".join(programs)}
+        facts["disk"] += f" in {place}, with {volumes.SYNC_MS} ms added to each sync"
+        del facts["peers"], facts["rounds"]
+        results = record.Record(facts=facts)
+        Schedule(options, programs, directory, results).run()
+    return results
 
 
 def main() -> int:
     options = parse()
     leave_on_signals()
-    install()
-    from .schedule import Schedule  # This import needs the installed redis-py.
-
-    facts = machine.facts(options, {})
-    del facts["peers"], facts["rounds"]
-    schedule = Schedule(options, results_directory(options))
-    print(f"The servers' logs and the failed and slow requests are in {schedule.directory}.", flush=True)
-    while not schedule.is_complete():
-        schedule.run_on_new_cluster()
-    violations = summary.violations(schedule.tallies)
-    load = (f"redis-py {REDIS_PY} sent {options.rate} requests a second. An event began every "
-            f"{options.seconds} s, and a fault lasted {options.fault_seconds} s.")
-    method = document.method("make availability", facts)
-    report = "\n".join([summary.table(schedule.tallies), "", *violations, load, method])
+    directory = results_directory(options)
+    print(f"The plot, the servers' logs, and the failed, slow and wrong requests are in {directory}.", flush=True)
+    results = record.load(directory / RESULTS)
+    # An interrupted run starts over, because growth shows only on one cluster. But it must not forget a loss.
+    has_failed = any(tally.wrong_sessions or tally.problem for tally in results.tallies)
+    if options.again or not (has_failed or len(results.tallies) == len(plan(options.events, options.rounds))):
+        results = rehearse(options, directory)
+    else:
+        print("These are saved results. --again repeats the run.")
+    violations = summary.violations(results)
+    load = (f"The regions were {ROUND_TRIP_MS} ms apart. Each server had {stored_sessions(options):,} sessions and a memory "
+            f"budget of {options.memory_mib} MiB.\nThe clients sent {options.rate} requests a second. A fault lasted "
+            f"{options.fault_seconds} s, and a long outage {options.outage_seconds} s.")
+    report = "\n".join([summary.table(results.tallies), "", *violations, *summary.figures(results), "", load,
+                        document.method("make availability", results.facts)])
     print(report)
+    if results.samples:
+        (directory / CHART).write_text(chart.draw(results))
     if options.document:
-        document.write_section(os.path.join(installers.ROOT, "docs", "performance.md"), MARKERS, report)
+        docs = Path(installers.ROOT, "docs")
+        shutil.copy(directory / CHART, docs)
+        image = f"![The latency, lag, memory and disk use through the events]({CHART})"
+        document.write_section(str(docs / "performance.md"), MARKERS, f"{image}\n\n{report}")
     return 1 if violations else 0
 
 

@@ -1,21 +1,24 @@
-"""Five servers and a spare machine, set up and operated as the manual describes."""
+"""Three servers and a spare machine in each region, set up and operated as the manual describes."""
 import http.client
 import json
 import secrets
+import ssl
 import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import volumes
 from processes import Processes, Trouble
 
-from .network import Host
+from .network import REGIONS, Host, Network
 
-SERVERS = 5
+SERVERS_PER_REGION = 3
+ROUND_TRIP_MS = 100
 REDIS_PORT, CLUSTER_PORT, HTTP_PORT, PEER_PORT = 6379, 6479, 7379, 8379
 # A step that takes this long is stuck. The run reports it, and continues on a new cluster.
-STEP_TIMEOUT_S = 240
+STEP_TIMEOUT_S = 600
 
 
 def wait_until(description: str, condition: Callable[[], bool]) -> None:
@@ -27,10 +30,13 @@ def wait_until(description: str, condition: Callable[[], bool]) -> None:
 
 
 class Cluster:
-    def __init__(self, binary: str, hosts: list[Host], processes: Processes, logs: Path) -> None:
+    def __init__(self, binary: str, network: Network, processes: Processes, logs: Path, memory_mib: int) -> None:
         self.binary = binary
-        self.members = hosts[:SERVERS]
-        self.spare = hosts[SERVERS]
+        self.network = network
+        self.memory_mib = memory_mib
+        self.machines = {region: hosts[:SERVERS_PER_REGION + 1] for region, hosts in network.hosts.items()}
+        # The regions alternate in this list.
+        self.members = [self.machines[region][at] for at in range(SERVERS_PER_REGION) for region in REGIONS]
         self.processes = processes
         self.logs = logs
         self.directory = Path(processes.directory)
@@ -39,6 +45,11 @@ class Cluster:
         for name, secret in (("password", self.password), ("secret", secrets.token_hex(32))):
             (self.directory / name).touch(0o600)
             (self.directory / name).write_text(secret)
+        addresses = ",".join(host.address for hosts in self.machines.values() for host in hosts)
+        subprocess.run([binary, "certificate", f"--dir={self.directory}", f"--host={addresses}"], check=True,
+                       stdout=subprocess.DEVNULL)
+        self.authority = str(self.directory / "ca.pem")
+        self.tls = ssl.create_default_context(cafile=self.authority)
 
     def found(self) -> None:
         for host in self.members:
@@ -50,10 +61,16 @@ class Cluster:
 
     def launch(self, host: Host, flag: str, peers: list[Host]) -> None:
         ports = {"redis": REDIS_PORT, "cluster": CLUSTER_PORT, "http": HTTP_PORT, "peer": PEER_PORT}
+        settings = {
+            "cluster.n": ",".join(f"{region}:{SERVERS_PER_REGION}" for region in REGIONS),
+            "cluster.r": "LOCAL_QUORUM", "cluster.w": "LOCAL_QUORUM", "node.far_delay_ms": ROUND_TRIP_MS // 2,
+            "node.peer_secret_file": self.directory / "secret", "node.memory_bytes": self.memory_mib << 20,
+            "node.experiments": "true", "node.disk_used_percent_max": 100}
         command = host.command(
-            self.binary, "server", f"--data={self.data(host)}", f"--password-file={self.directory / 'password'}",
-            f"--set=node.peer_secret_file={self.directory / 'secret'}", "--set=node.memory_bytes=512MiB",
-            "--set=node.experiments=true", "--set=node.disk_used_percent_max=100",
+            *volumes.slow_syncs(), self.binary, "server", f"--data={self.data(host)}", f"--dc={host.region}",
+            f"--password-file={self.directory / 'password'}", f"--tls-ca={self.authority}",
+            f"--tls-cert={self.directory / 'node.pem'}", f"--tls-key={self.directory / 'node.key'}",
+            *(f"--set={name}={value}" for name, value in settings.items()),
             *(f"--listen-{name}={host.address}:{port}" for name, port in ports.items()),
             flag, ",".join(f"{peer.address}:{PEER_PORT}" for peer in peers))
         self.servers[host] = self.processes.start(command, self.logs / f"{host.address}.log")
@@ -64,32 +81,44 @@ class Cluster:
     def others(self, host: Host) -> list[Host]:
         return [member for member in self.members if member != host]
 
+    def members_in(self, region: str) -> list[Host]:
+        return [member for member in self.members if member.region == region]
+
+    def spare(self, region: str) -> Host:
+        return next(host for host in self.machines[region] if host not in self.members)
+
+    def client(self, host: Host) -> Any:
+        """Returns a patient redis-py client for the operator."""
+        from redis import Redis
+        return Redis(host.address, REDIS_PORT, password=self.password, ssl=True, ssl_ca_certs=self.authority,
+                     socket_timeout=30, decode_responses=True, encoding_errors="replace")
+
     def stop(self, host: Host, signal: int) -> None:
         self.servers[host].send_signal(signal)
         self.servers[host].wait(STEP_TIMEOUT_S)
 
     def run(self, host: Host, *arguments: str) -> None:
         """Runs a command of `moim` against a server."""
-        access = [f"--addr={host.address}:{HTTP_PORT}", f"--password-file={self.directory / 'password'}"]
+        access = [f"--addr={host.address}:{HTTP_PORT}", f"--password-file={self.directory / 'password'}",
+                  f"--tls-ca={self.authority}"]
         ended = subprocess.run([self.binary, *arguments, *access], capture_output=True, text=True, check=False,
                                timeout=STEP_TIMEOUT_S)
         if ended.returncode:
             raise Trouble(f"moim {' '.join(arguments)} exited with {ended.returncode}: {ended.stderr.strip()}")
 
-    def request(self, host: Host, method: str, path: str) -> Any:
-        """Returns the JSON reply, or None if the request fails."""
-        connection = http.client.HTTPConnection(host.address, HTTP_PORT, timeout=10)
+    def request(self, host: Host, method: str, path: str, timeout_s: float = 10) -> str | None:
+        """Returns the reply, or None if the request fails."""
+        connection = http.client.HTTPSConnection(host.address, HTTP_PORT, timeout=timeout_s, context=self.tls)
         try:
             connection.request(method, path, headers={"Authorization": f"Bearer {self.password}"})
             reply = connection.getresponse()
-            return json.loads(reply.read() or "{}") if reply.status < 300 else None
+            return reply.read().decode() if reply.status < 300 else None
         except (OSError, http.client.HTTPException):
             return None
         finally:
             connection.close()
 
-    def delay_disk(self, host: Host, delay_ms: int) -> None:
-        path = f"/v1/dev/slow-disk?read={delay_ms}ms&commit={delay_ms}ms"
+    def post(self, host: Host, path: str) -> None:
         wait_until(f"{host.address} accepts {path}", lambda: self.request(host, "POST", path) is not None)
 
     def wait_until_healthy(self) -> None:
@@ -98,7 +127,7 @@ class Cluster:
     def is_healthy(self, host: Host) -> bool:
         if self.servers[host].poll() is not None:
             raise Trouble(f"the server at {host.address} exited with {self.servers[host].returncode}")
-        status = self.request(host, "GET", "/v1/status")
+        status = json.loads(self.request(host, "GET", "/v1/status") or "{}")
         return bool(status and status["ready"] and not status.get("ring_change")
                     and status["nodes"] == status["nodes_up"] == len(self.members)
                     and all(counts["complete"] == counts["partitions"] for counts in status["redundancy"]))

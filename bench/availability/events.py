@@ -1,20 +1,31 @@
 """The faults and planned changes. Each function returns when its fault or change has ended."""
+import contextlib
+import dataclasses
 import shutil
 import signal
+import subprocess
 import time
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
 
 from . import network
-from .cluster import PEER_PORT, STEP_TIMEOUT_S, Cluster
+from .application import Application
+from .audit import Auditor
+from .cluster import PEER_PORT, STEP_TIMEOUT_S, Cluster, wait_until
 from .network import Host
 
+# The servers can miss a snapshot from the last three seconds.
+SNAPSHOT_AGE_S_MIN = 5
+# The narrow link has this many bytes for each request of the load. That is about half of the bytes that the writes need.
+NARROW_BYTES_PER_REQUEST = 80
+NARROW_BYTES_PER_SECOND_MIN = 10_000
 
-@dataclass(frozen=True)
+
+@dataclasses.dataclass(frozen=True)
 class Target:
     cluster: Cluster
     host: Host
-    clients: list[Host]
+    application: Application
+    auditor: Auditor
     fault_s: float
 
 
@@ -24,23 +35,26 @@ def kill(target: Target) -> None:
     target.cluster.start(target.host)
 
 
-def pause_for(target: Target, seconds: float) -> None:
+@contextlib.contextmanager
+def paused(target: Target) -> Iterator[None]:
     server = target.cluster.servers[target.host]
     server.send_signal(signal.SIGSTOP)
     try:
-        time.sleep(seconds)
+        yield
     finally:
         server.send_signal(signal.SIGCONT)
 
 
 def pause(target: Target) -> None:
-    pause_for(target, target.fault_s)
+    with paused(target):
+        time.sleep(target.fault_s)
 
 
 def slow_down(target: Target) -> None:
     end = time.monotonic() + target.fault_s
     while time.monotonic() < end:
-        pause_for(target, 0.09)
+        with paused(target):
+            time.sleep(0.09)
         time.sleep(0.01)
 
 
@@ -51,7 +65,7 @@ def cut_from(target: Target, others: list[Host]) -> None:
 
 
 def unplug(target: Target) -> None:
-    cut_from(target, target.cluster.others(target.host) + target.clients)
+    cut_from(target, target.cluster.others(target.host) + target.application.machines(target.host.region))
 
 
 def isolate(target: Target) -> None:
@@ -59,13 +73,13 @@ def isolate(target: Target) -> None:
 
 
 def cut_link(target: Target) -> None:
-    cut_from(target, target.cluster.others(target.host)[:1])
+    cut_from(target, [it for it in target.cluster.members_in(target.host.region) if it != target.host][:1])
 
 
 def delay_disk(target: Target, delay_ms: int) -> None:
-    target.cluster.delay_disk(target.host, delay_ms)
+    target.cluster.post(target.host, f"/v1/dev/slow-disk?read={delay_ms}ms&commit={delay_ms}ms")
     time.sleep(target.fault_s)
-    target.cluster.delay_disk(target.host, 0)
+    target.cluster.post(target.host, "/v1/dev/slow-disk?read=0ms&commit=0ms")
 
 
 def lose_disk(target: Target) -> None:
@@ -85,39 +99,104 @@ def restart(target: Target) -> None:
 
 
 def replace(target: Target) -> None:
-    cluster, old, new = target.cluster, target.host, target.cluster.spare
-    cluster.members.insert(cluster.members.index(old), new)
+    cluster, old, new = target.cluster, target.host, target.cluster.spare(target.host.region)
     cluster.start(new)
+    cluster.members.insert(cluster.members.index(old), new)
     cluster.wait_until_healthy()
     cluster.run(new, "node", "leave", f"{old.address}:{PEER_PORT}")
     cluster.servers[old].wait(STEP_TIMEOUT_S)
     cluster.members.remove(old)
-    cluster.spare = old
     shutil.rmtree(cluster.data(old))
 
 
 def back_up(target: Target) -> None:
     target.cluster.run(target.host, "backup", "create", f"--to={target.cluster.directory / 'backups'}")
+    shutil.rmtree(target.cluster.directory / "backups")
 
 
-@dataclass(frozen=True)
+def shift_clock(target: Target) -> None:
+    for direction in ("ahead", "behind"):
+        target.cluster.post(target.host, f"/v1/dev/clock?{direction}=3600s")
+        time.sleep(target.fault_s / 2)
+    target.cluster.post(target.host, "/v1/dev/clock?ahead=0s")
+
+
+def restore_old_disk(target: Target) -> None:
+    data = target.cluster.data(target.host)
+    snapshot = target.cluster.directory / "snapshot"
+    with paused(target):
+        # A write that has entered the kernel still finishes.
+        time.sleep(0.1)
+        subprocess.run(["cp", "--archive", data, snapshot], check=True)
+    time.sleep(max(target.fault_s, SNAPSHOT_AGE_S_MIN))
+    target.cluster.stop(target.host, signal.SIGKILL)
+    shutil.rmtree(data)
+    snapshot.rename(data)
+    target.cluster.start(target.host)
+
+
+def restart_all(target: Target) -> None:
+    """Waits only for readiness between the servers, as the manual does."""
+    cluster = target.cluster
+    for host in cluster.members:
+        restart(dataclasses.replace(target, host=host))
+        wait_until("all servers are ready",
+                   lambda: all(cluster.request(it, "GET", "/readyz") is not None for it in cluster.members))
+
+
+def cut_long_link(target: Target) -> None:
+    target.cluster.network.set_forwarding(False)
+    time.sleep(target.fault_s)
+    target.cluster.network.set_forwarding(True)
+
+
+def narrow_long_link(target: Target) -> None:
+    target.cluster.network.narrow(max(NARROW_BYTES_PER_REQUEST * target.application.rate, NARROW_BYTES_PER_SECOND_MIN))
+    time.sleep(target.fault_s)
+    target.cluster.network.widen()
+
+
+def lose_region(target: Target) -> None:
+    """The region's users go to the other region at once, and return when the servers are healthy."""
+    hosts = target.cluster.members_in(target.host.region)
+    target.application.closed_region = target.host.region
+    for host in hosts:
+        target.cluster.servers[host].kill()
+    time.sleep(target.fault_s)
+    for host in hosts:
+        target.cluster.servers[host].wait()
+        target.cluster.start(host)
+    target.cluster.wait_until_healthy()
+    target.application.closed_region = None
+
+
+@dataclasses.dataclass(frozen=True)
 class Event:
     title: str
     run: Callable[[Target], None]
 
 
-# Twelve and five have no common factor, so in an hour each event happens once to each server.
+LONG_OUTAGE = "long-outage"
+DELIBERATE_LOSS = "deliberate-loss"
 EVENTS = {
-    "kill": Event("is killed", kill),
-    "pause": Event("is paused", pause),
-    "slow": Event("runs for 10 ms in every 100", slow_down),
-    "unplug": Event("loses its network", unplug),
-    "isolate": Event("reaches only its clients", isolate),
-    "link": Event("loses the link to one other server", cut_link),
-    "slow-disk": Event("has a disk that takes 200 ms", lambda target: delay_disk(target, 200)),
-    "hung-disk": Event("has a disk that takes 10 s", lambda target: delay_disk(target, 10_000)),
-    "lost-disk": Event("loses its disk and is refilled", lose_disk),
-    "restart": Event("is restarted", restart),
-    "replace": Event("leaves after a new server has joined", replace),
-    "backup": Event("serves a backup", back_up),
+    "kill": Event("A server is killed", kill),
+    "pause": Event("A server is paused", pause),
+    "slow": Event("A server runs for 10 ms in every 100", slow_down),
+    "unplug": Event("A server loses its network", unplug),
+    "isolate": Event("A server reaches only its clients", isolate),
+    "link": Event("A server loses the link to one other server", cut_link),
+    "slow-disk": Event("A server has a disk that takes 200 ms", lambda target: delay_disk(target, 200)),
+    "hung-disk": Event("A server has a disk that takes 10 s", lambda target: delay_disk(target, 10_000)),
+    "lost-disk": Event("A server loses its disk and is refilled", lose_disk),
+    "restart": Event("A server is restarted", restart),
+    "replace": Event("A server leaves after a new server has joined", replace),
+    "backup": Event("A server serves a backup", back_up),
+    "clock": Event("A clock is an hour ahead, and then behind", shift_clock),
+    "old-disk": Event("A server returns with an old disk", restore_old_disk),
+    "rolling-restart": Event("All servers restart in turn", restart_all),
+    "cut-regions": Event("The long link is cut", cut_long_link),
+    "narrow-link": Event("The long link is too narrow", narrow_long_link),
+    "lost-region": Event("A region is down", lose_region),
+    LONG_OUTAGE: Event("A server has a long outage", kill),
+    DELIBERATE_LOSS: Event("Three sessions are damaged on purpose", lambda target: target.auditor.damage(target.host)),
 }

@@ -1,12 +1,14 @@
-"""Counts the outcomes of requests, and checks each read against the acknowledged saves."""
-import hashlib
+"""Records the requests of all threads, and counts their outcomes."""
+import math
 import threading
 import time
 from dataclasses import dataclass, field
+from typing import Any
+
+from .history import DAMAGED, MISSING, PRESENT, Action, Finding, Request, Session
 
 SLOW_S = 1.0
-SESSION_BYTES = 2000
-# The number of failed, slow and wrong requests that are described for each event.
+# For each event, this many failed or slow requests are described, and as many wrong sessions.
 DETAILS_MAX = 200
 
 
@@ -19,68 +21,102 @@ class Tally:
     failed: int = 0
     slow: int = 0
     lost: int = 0
+    returned: int = 0
+    early: int = 0
+    stale: int = 0
     longest_s: float = 0
+    begun_s: float = field(default_factory=time.monotonic, compare=False)
     details: list[str] = field(default_factory=list)
+    wrong_sessions: list[str] = field(default_factory=list)
     # Why the event did not end with a healthy cluster.
     problem: str = ""
 
 
-def session(key: str, version: int) -> bytes:
-    return b"%010d" % version + hashlib.shake_128(f"{key} {version}".encode()).digest(SESSION_BYTES - 10)
-
-
-def version_of(key: str, value: bytes | None) -> int:
-    """Returns 0 for a missing or damaged session."""
-    version = int(value[:10]) if value and value[:10].isdigit() else 0
-    return version if value == session(key, version) else 0
-
-
 class Ledger:
-    """Each session has one writer, which saves rising versions. A failed save may or may not take effect."""
-
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.tally = Tally()
-        self.acknowledged: dict[str, int] = {}
-        self.unaudited: set[str] = set()
-        self.lost: set[tuple[str, int]] = set()
+        # The monitor keeps the `Request.horizon_s` of each region here.
+        self.horizons_s: dict[str, float] = {}
+        # Both regions have reported that they have all writes before this time. A later, higher lag does not undo that.
+        self.replicated_s = -math.inf
+        self.sessions: set[Session] = set()
+        self.unaudited: set[Session] = set()
+        self.counted: set[tuple[Session, Finding, int]] = set()
+        self.waits_s: dict[str, list[float]] = {}
+        # Whether the cluster has recovered from the last event.
+        self.is_quiet = False
+        self.quiet_reads_s: list[float] = []
 
-    def count(self, request: str, waited_s: float, error: str | None) -> None:
+    def begin(self, session: Session, action: Action, region: str) -> Request:
+        with self.lock:
+            horizon_s = max(self.horizons_s.get(region, -math.inf), self.replicated_s)
+            request = Request(action, region, time.monotonic(), horizon_s)
+            session.begin(request)
+            if action is not Action.READ:
+                self.sessions.add(session)
+                self.unaudited.add(session)
+        return request
+
+    def acknowledge(self, session: Session, request: Request, reply: Any) -> bool:
+        """Checks a reply, and returns whether the request has found or written its session."""
+        found = session.version_in(reply) if request.action in (Action.READ, Action.REFRESH) else PRESENT
+        with self.lock:
+            request.ended_s = time.monotonic()
+            finding = session.acknowledge(request, found)
+            if finding and (session, finding, request.version) not in self.counted:
+                setattr(self.tally, finding.value, getattr(self.tally, finding.value) + 1)
+                if finding is not Finding.STALE:
+                    self.counted.add((session, finding, request.version))
+                    append(self.tally.wrong_sessions, f"{finding.value}: {explain(session, request, found)}")
+        return found != MISSING
+
+    def count(self, action: Action, description: str, waited_s: float, error: str | None) -> None:
         with self.lock:
             self.tally.requests += 1
             self.tally.failed += error is not None
             self.tally.slow += waited_s > SLOW_S
             self.tally.longest_s = max(self.tally.longest_s, waited_s)
+            self.waits_s.setdefault("reads" if action is Action.READ else "writes", []).append(waited_s)
+            if self.is_quiet and action is Action.READ:
+                self.quiet_reads_s.append(waited_s)
             if error is not None or waited_s > SLOW_S:
-                self.describe(f"{request} took {waited_s:.2f} s: {error or 'OK'}")
+                append(self.tally.details, f"{description} took {waited_s:.2f} s: {error or 'OK'}")
 
-    def acknowledge(self, key: str, version: int) -> None:
+    def take_unaudited(self) -> set[Session]:
         with self.lock:
-            self.acknowledged[key] = version
-            self.unaudited.add(key)
+            sessions = self.unaudited
+            self.unaudited = set()
+        return sessions
 
-    def check(self, key: str, expected: int, value: bytes | None) -> None:
-        """`expected` is the version that was acknowledged before the read began."""
-        found = version_of(key, value)
+    def take_waits_s(self) -> dict[str, list[float]]:
         with self.lock:
-            if found < expected and (key, expected) not in self.lost:
-                self.lost.add((key, expected))
-                self.tally.lost += 1
-                self.describe(f"{key} has version {found}, but {expected} was acknowledged")
-
-    def describe(self, text: str) -> None:
-        if len(self.tally.details) < DETAILS_MAX:
-            self.tally.details.append(f"{clock()} {text}")
-
-    def take_unaudited(self) -> set[str]:
-        with self.lock:
-            keys, self.unaudited = self.unaudited, set()
-        return keys
+            waits_s = self.waits_s
+            self.waits_s = {}
+        return waits_s
 
     def take_tally(self) -> Tally:
         with self.lock:
-            tally, self.tally = self.tally, Tally()
+            tally = self.tally
+            self.tally = Tally()
         return tally
+
+
+def explain(session: Session, read: Request, found: int) -> str:
+    state = {MISSING: "nothing", DAMAGED: "a damaged value", PRESENT: "the key"}.get(found, f"version {found}")
+    writes = (f"{it.action.name} of version {it.version} in {it.region} from {it.sent_s - read.sent_s:.2f} to "
+              f"{it.ended_s - read.sent_s:.2f} s{'' if it.is_certain else ' (uncertain)'}" for it in session.writes)
+    return (f"a {read.action.name} of {session.key} in {read.region} found {state}. The lifetime is {session.ttl_s} s, and "
+            f"the lag at most {read.sent_s - read.horizon_s:.2f} s. The writes: {'; '.join(writes)}")
+
+
+def append(details: list[str], text: str) -> None:
+    if len(details) < DETAILS_MAX:
+        details.append(f"{clock()} {text}")
+
+
+def quantile(values: list[float], share: float) -> float:
+    return sorted(values)[int(share * len(values))]
 
 
 def clock() -> str:

@@ -1,4 +1,4 @@
-"""Machines as network namespaces on one private bridge. No packet leaves these namespaces."""
+"""Machines as network namespaces on a private bridge for each region. No packet leaves these namespaces."""
 import ctypes
 import os
 import subprocess
@@ -6,6 +6,11 @@ from dataclasses import dataclass
 
 from processes import Trouble
 
+SUBNETS = {"east": "10.0.1", "west": "10.0.2"}
+REGIONS = list(SUBNETS)
+# The last bytes of two addresses in each subnet.
+ROUTER = 254
+DEAD_ROUTER = 253
 CLONE_NEWNET = 0x40000000
 # No interface has this address, so frames that are sent to it vanish without an error.
 UNUSED_MAC = "02:00:00:00:ff:ff"
@@ -17,6 +22,7 @@ class Host:
     """A machine. Its namespace exists until this process ends."""
 
     address: str
+    region: str
     descriptor: int
 
     def path(self) -> str:
@@ -26,7 +32,10 @@ class Host:
         return ["nsenter", f"--net={self.path()}", *arguments]
 
     def ip(self, *commands: str) -> None:
-        subprocess.run(self.command("ip", "-batch", "-"), input="\n".join(commands) + "\n", text=True, check=True)
+        self.batch("ip", *commands)
+
+    def batch(self, program: str, *commands: str) -> None:
+        subprocess.run(self.command(program, "-batch", "-"), input="\n".join(commands) + "\n", text=True, check=True)
 
     def enter(self) -> None:
         """Moves the calling thread to this machine."""
@@ -34,35 +43,60 @@ class Host:
             raise Trouble(f"cannot enter a network namespace: {os.strerror(ctypes.get_errno())}")
 
 
-def enter_new_host(number: int) -> Host:
+def enter_new_host(address: str, region: str) -> Host:
     if LIBC.unshare(CLONE_NEWNET):
         raise Trouble(f"cannot create a network namespace: {os.strerror(ctypes.get_errno())}; run this as root")
-    return Host(f"10.0.0.{number}", os.open("/proc/thread-self/ns/net", os.O_RDONLY))
+    return Host(address, region, os.open("/proc/thread-self/ns/net", os.O_RDONLY))
 
 
-def create(count: int) -> list[Host]:
-    """Returns connected machines. The calling thread moves to one more, which is the operator's."""
-    hosts = [enter_new_host(number) for number in range(1, count + 1)]
-    operator = enter_new_host(254)
-    operator.ip("link add name hub address 02:00:00:00:00:fe type bridge", f"addr add {operator.address}/24 dev hub",
-                "link set dev hub up")
-    for number, host in enumerate(hosts):
-        operator.ip(f"link add name port{number} type veth peer name eth0 netns {host.path()}",
-                    f"link set dev port{number} master hub up")
-        host.ip(f"addr add {host.address}/24 dev eth0", "link set dev eth0 up", "link set dev lo up")
-    return hosts
+class Network:
+    """The calling thread moves to the router between the regions. From there it always reaches every machine."""
+
+    def __init__(self, hosts_per_region: int) -> None:
+        self.hosts = {region: [enter_new_host(f"{subnet}.{number + 1}", region) for number in range(hosts_per_region)]
+                      for region, subnet in SUBNETS.items()}
+        self.router = enter_new_host("", "")
+        for region, subnet in SUBNETS.items():
+            self.router.ip(f"link add name {region} address 02:00:00:00:00:fe type bridge",
+                           f"addr add {subnet}.{ROUTER}/24 dev {region}", f"link set dev {region} up")
+            for number, host in enumerate(self.hosts[region]):
+                self.router.ip(f"link add name {region}{number} type veth peer name eth0 netns {host.path()}",
+                               f"link set dev {region}{number} master {region} up")
+                host.ip(f"addr add {host.address}/24 dev eth0", "link set dev eth0 up", "link set dev lo up",
+                        f"route add default via {subnet}.{ROUTER}",
+                        f"neigh add {subnet}.{DEAD_ROUTER} lladdr {UNUSED_MAC} dev eth0 nud permanent")
+        self.set_forwarding(True)
+
+    def set_forwarding(self, forwards: bool) -> None:
+        """Without forwarding, the router silently drops all packets between the regions."""
+        subprocess.run(self.router.command("sh", "-c", f"echo {forwards:d} > /proc/sys/net/ipv4/ip_forward"), check=True)
+
+    def narrow(self, bytes_per_second: int) -> None:
+        """Limits each direction between the regions. The router queues the packets of half a second."""
+        for region in REGIONS:
+            self.router.batch(
+                "tc", f"qdisc add dev {region} root handle 1: htb",
+                f"class add dev {region} parent 1: classid 1:1 htb rate {8 * bytes_per_second}bit quantum 1500",
+                f"qdisc add dev {region} parent 1:1 bfifo limit {bytes_per_second // 2}",
+                f"filter add dev {region} parent 1: protocol ip u32 match ip src {SUBNETS[other(region)]}.0/24 flowid 1:1")
+
+    def widen(self) -> None:
+        self.router.batch("tc", *(f"qdisc del dev {region} root" for region in REGIONS))
+
+
+def other(region: str) -> str:
+    return REGIONS[1 - REGIONS.index(region)]
 
 
 def cut(host: Host, others: list[Host]) -> None:
     """Silently drops all packets between a machine and the others."""
-    change_both_ends(host, others, f"neigh replace {{}} lladdr {UNUSED_MAC} dev eth0 nud permanent")
+    change_dead_routes(host, others, "add")
 
 
 def heal(host: Host, others: list[Host]) -> None:
-    change_both_ends(host, others, "neigh del {} dev eth0")
+    change_dead_routes(host, others, "del")
 
 
-def change_both_ends(host: Host, others: list[Host], command: str) -> None:
-    host.ip(*(command.format(other.address) for other in others))
-    for other in others:
-        other.ip(command.format(host.address))
+def change_dead_routes(host: Host, others: list[Host], verb: str) -> None:
+    for source, targets in [(host, others), *((it, [host]) for it in others)]:
+        source.ip(*(f"route {verb} {it.address} via {SUBNETS[source.region]}.{DEAD_ROUTER}" for it in targets))

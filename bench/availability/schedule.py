@@ -1,7 +1,8 @@
 """Runs the events one after the other, and saves the outcomes after each."""
 import argparse
+import contextlib
 import dataclasses
-import json
+import math
 import shutil
 import subprocess
 import time
@@ -9,76 +10,121 @@ from pathlib import Path
 
 from processes import Processes, Trouble
 
-from . import network
-from .cluster import SERVERS, Cluster
-from .events import EVENTS, Target
-from .ledger import Tally, clock
-from .sessions import Application
+from . import summary
+from .application import Application
+from .audit import Auditor
+from .cluster import Cluster
+from .events import EVENTS, LONG_OUTAGE, Target
+from .history import SESSION_BYTES
+from .ledger import Ledger, clock, quantile
+from .monitor import Monitor
+from .network import Network
+from .record import Record
+from .users import Users
 
-CLIENT_MACHINES = 20
+# The application chooses its machines among those that run no server.
+HOSTS_PER_REGION = 32
+# Each event is followed by a quiet time of at least this share of `--seconds`.
+QUIET_SHARE_MIN = 0.1
+RESULTS = "events.json"
+
+
+def plan(names: list[str], rounds: int) -> list[tuple[str, int]]:
+    """Returns the events with the numbers of their servers. Each round moves an event to the other region.
+
+    The long outage happens once, in the middle, so that the halves of the run are alike.
+    """
+    repeated = [name for name in names if name != LONG_OUTAGE]
+    events = [(name, at + number) for number in range(rounds) for at, name in enumerate(repeated)]
+    if LONG_OUTAGE in names:
+        events.insert(len(events) // 2, (LONG_OUTAGE, 0))
+    return events
+
+
+def stored_sessions(options: argparse.Namespace) -> int:
+    return math.ceil(options.data_times * (options.memory_mib << 20) / SESSION_BYTES)
 
 
 class Schedule:
-    def __init__(self, options: argparse.Namespace, directory: Path) -> None:
+    def __init__(self, options: argparse.Namespace, libraries: dict[str, list[str]], directory: Path, record: Record) -> None:
         self.options = options
-        self.events = options.rounds * options.events
+        self.libraries = libraries
+        self.events = plan(options.events, options.rounds)
         self.directory = directory
-        # A build during the run must not change the program.
-        self.binary = directory / "moim"
-        shutil.copy(options.binary, self.binary)
-        self.file = directory / "events.json"
-        self.tallies = [Tally(**saved) for saved in json.loads(self.file.read_text())] if self.file.exists() else []
+        self.record = record
 
     def is_complete(self) -> bool:
-        return len(self.tallies) >= len(self.events)
+        return len(self.record.tallies) >= len(self.events)
 
-    def run_on_new_cluster(self) -> None:
+    def run(self) -> None:
+        # A build during the run must not change the program.
+        binary = self.directory / "moim"
+        shutil.copy(self.options.binary, binary)
+        try:
+            while not self.is_complete():
+                self.run_on_new_cluster(str(binary))
+        finally:
+            binary.unlink()
+
+    def run_on_new_cluster(self, binary: str) -> None:
         """Runs the remaining events. Returns early if an event leaves the cluster unhealthy."""
-        hosts = network.create(SERVERS + 1 + CLIENT_MACHINES)
-        servers, clients = hosts[:-CLIENT_MACHINES], hosts[-CLIENT_MACHINES:]
-        with Processes(self.options.directory) as processes:
-            cluster = Cluster(str(self.binary), servers, processes, self.directory)
+        with Processes(self.options.directory) as processes, contextlib.ExitStack() as stack:
+            cluster = Cluster(binary, Network(HOSTS_PER_REGION), processes, self.directory, self.options.memory_mib)
             cluster.found()
-            application = Application(clients, servers, cluster.password)
-            try:
-                application.start(self.options.rate)
-                while not self.is_complete():
-                    host = cluster.members[len(self.tallies) % SERVERS]
-                    self.save(self.run_event(Target(cluster, host, clients, self.options.fault_seconds), application))
-                    if self.tallies[-1].problem:
-                        return
-            finally:
-                application.stop()
-                # A resumed run must not forget a loss.
-                if application.ledger.tally.lost:
-                    self.save(dataclasses.replace(application.ledger.take_tally(), event=self.events[len(self.tallies)],
-                                                  problem="the run was interrupted"))
+            ledger = Ledger()
+            monitor = Monitor(cluster, ledger, self.record.samples)
+            stack.callback(monitor.stop)
+            stack.callback(self.save_unfinished_loss, ledger)
+            users = Users(stored_sessions(self.options))
+            auditor = Auditor(cluster, ledger)
+            print(f"{clock()} storing {len(users.idle):,} sessions", flush=True)
+            auditor.fill(users.idle)
+            application = Application(cluster, self.libraries, users, ledger, self.options.rate)
+            stack.callback(application.stop)
+            time.sleep(QUIET_SHARE_MIN * self.options.seconds)
+            for name, server in self.events[len(self.record.tallies):]:
+                host = cluster.members[server % len(cluster.members)]
+                fault_s = self.options.outage_seconds if name == LONG_OUTAGE else self.options.fault_seconds
+                problem = self.run_event(name, Target(cluster, host, application, auditor, fault_s), ledger)
+                for thread in (application.thread, monitor.thread):
+                    if thread.done():
+                        thread.result()
+                self.save(ledger, problem)
+                if problem:
+                    return
 
-    def run_event(self, target: Target, application: Application) -> Tally:
-        number, ledger = len(self.tallies) + 1, application.ledger
-        name, problem = self.events[number - 1], ""
-        end = time.monotonic() + self.options.seconds
-        # The clients of a new cluster connect in this time.
-        time.sleep(1)
-        print(f"{clock()} [{number}/{len(self.events)}] {target.host.address} {EVENTS[name].title}", flush=True)
+    def run_event(self, name: str, target: Target, ledger: Ledger) -> str:
+        """Returns why the event did not finish, or an empty string."""
+        number = len(self.record.tallies) + 1
+        print(f"{clock()} [{number}/{len(self.events)}] {name}, at {target.host.address} in {target.host.region}", flush=True)
+        ledger.tally.begun_s = time.monotonic()
         try:
             EVENTS[name].run(target)
             target.cluster.wait_until_healthy()
-            time.sleep(max(0, end - time.monotonic()))
-            application.audit(ledger.take_unaudited())
+            target.auditor.audit(ledger.take_unaudited())
+            ledger.is_quiet = True
+            left_s = ledger.tally.begun_s + self.options.seconds - time.monotonic()
+            time.sleep(max(left_s, QUIET_SHARE_MIN * self.options.seconds))
+            ledger.is_quiet = False
             if number == len(self.events):
-                application.stop()
-                application.audit(ledger.acknowledged)
+                target.application.stop()
+                target.auditor.audit(ledger.sessions)
         except (Trouble, OSError, subprocess.SubprocessError) as error:
-            problem = f"{error}; its saves were not audited"
-            application.stop()
-        application.check_threads()
-        return dataclasses.replace(ledger.take_tally(), event=name, problem=problem)
+            target.application.stop()
+            return f"{error}; its saves were not audited"
+        return ""
 
-    def save(self, tally: Tally) -> None:
-        self.tallies.append(tally)
-        draft = self.file.with_suffix(".new")
-        draft.write_text(json.dumps([dataclasses.asdict(tally) for tally in self.tallies], indent=1))
-        draft.replace(self.file)
-        print(f"  {tally.requests} requests, {tally.failed} failed, {tally.slow} over 1 s, {tally.lost} saves lost, "
-              f"longest wait {tally.longest_s * 1000:.0f} ms {tally.problem}", flush=True)
+    def save_unfinished_loss(self, ledger: Ledger) -> None:
+        if ledger.tally.wrong_sessions:
+            self.save(ledger, "the run was interrupted")
+
+    def save(self, ledger: Ledger, problem: str) -> None:
+        name, _ = self.events[len(self.record.tallies)]
+        tally = dataclasses.replace(ledger.take_tally(), event=name, problem=problem)
+        self.record.tallies.append(tally)
+        if ledger.quiet_reads_s:
+            self.record.quiet_reads = len(ledger.quiet_reads_s)
+            self.record.quiet_p999_ms = 1000 * quantile(ledger.quiet_reads_s, 0.999)
+        self.record.save(self.directory / RESULTS)
+        counts = ", ".join(f"{title.lower()}: {getattr(tally, count)}" for count, title in summary.COUNTS.items())
+        print(f"  {counts}, longest wait: {tally.longest_s * 1000:.0f} ms {problem}", flush=True)

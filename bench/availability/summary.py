@@ -1,31 +1,61 @@
 """The table and the verdict of a run."""
+import statistics
+
 from .events import EVENTS
 from .ledger import Tally
+from .monitor import Sample
+from .record import Record
 
 # An availability of 99.999 % allows one failure in this many requests.
 REQUESTS_PER_FAILURE = 100_000
+COUNTS = {"requests": "Requests", "failed": "Failed", "slow": "Over 1 s", "lost": "Lost saves", "returned": "Returned",
+          "early": "Ended early", "stale": "Stale reads"}
+FORBIDDEN = {"lost": "An acknowledged save was lost.", "returned": "An ended session returned.",
+             "early": "A session ended early."}
+RESOURCES = {"memory_mib": "Memory", "disk_mib": "Disk use"}
+# Flushes, compactions and restarts move both figures, so only a rise above this factor counts as growth.
+GROWTH_MAX = 1.1
+# In a shorter run, the caches and logs are still filling.
+GROWTH_RUN_S_MIN = 1800
 
 
 def row(title: str, tallies: list[Tally]) -> str:
-    counts = [sum(getattr(tally, name) for tally in tallies) for name in ("requests", "failed", "slow", "lost")]
+    counts = [sum(getattr(tally, name) for tally in tallies) for name in COUNTS]
     cells = " | ".join(f"{count:,}" for count in [len(tallies), *counts])
     return f"| {title} | {cells} | {max(tally.longest_s for tally in tallies) * 1000:,.0f} ms |"
 
 
 def table(tallies: list[Tally]) -> str:
-    lines = ["| One server | Events | Requests | Failed | Over 1 s | Lost saves | Longest wait |", "|---|" + 6 * "---:|"]
+    lines = [f"| Event | Times | {' | '.join(COUNTS.values())} | Longest wait |", "|---|" + (len(COUNTS) + 2) * "---:|"]
     for name, event in EVENTS.items():
         if selected := [tally for tally in tallies if tally.event == name]:
             lines.append(row(event.title, selected))
     return "\n".join([*lines, row("**Total**", tallies)])
 
 
-def violations(tallies: list[Tally]) -> list[str]:
+def halves(samples: list[Sample]) -> dict[str, tuple[float, float]]:
+    """Returns the median of the largest server's use of each resource, in each half of a run that is long enough."""
+    if not samples or samples[-1].time_s - samples[0].time_s < GROWTH_RUN_S_MIN:
+        return {}
+    middle = len(samples) // 2
+    largest = {title: [max(getattr(sample, name).values()) for sample in samples] for name, title in RESOURCES.items()}
+    return {title: (statistics.median(it[:middle]), statistics.median(it[middle:])) for title, it in largest.items()}
+
+
+def figures(record: Record) -> list[str]:
+    growth = [f"{title} of the largest server had a median of {first:,.0f} MiB in the first half, and {second:,.0f} MiB in "
+              "the second." for title, (first, second) in halves(record.samples).items()]
+    return [f"The {record.quiet_reads:,} reads outside the events had a p99.9 of {record.quiet_p999_ms:.1f} ms.",
+            *(growth or ["The run is too short to check the growth of memory and disk use."])]
+
+
+def violations(record: Record) -> list[str]:
     """Returns the reasons why the run fails."""
+    tallies = record.tallies
     found = [f"Event {number} ({tally.event}) did not finish: {tally.problem}."
              for number, tally in enumerate(tallies, 1) if tally.problem]
-    if any(tally.lost for tally in tallies):
-        found.append("An acknowledged save was lost.")
+    found += [text for name, text in FORBIDDEN.items() if any(getattr(tally, name) for tally in tallies)]
     if sum(tally.failed for tally in tallies) * REQUESTS_PER_FAILURE > sum(tally.requests for tally in tallies):
         found.append(f"More than one request in {REQUESTS_PER_FAILURE:,} failed.")
-    return found
+    return found + [f"{title} grew from the first half to the second."
+                    for title, (first, second) in halves(record.samples).items() if second > GROWTH_MAX * first]

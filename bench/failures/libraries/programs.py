@@ -15,8 +15,7 @@ VERSIONS = {"ioredis": "6.2.0", "node-redis": "6.4.0", "go-redis": "9.24.1", "Je
 CLIENTS = [f"{library}/{mode}" for library in VERSIONS for mode in ("plain", "Sentinel", "cluster")]
 
 
-def build_go() -> str:
-    source = HERE / "clients.go"
+def build_go(source: Path) -> str:
     home = Path(installers.DIRECTORY, f"go-redis-{VERSIONS['go-redis']}-{maven.digest(source.read_text())}").absolute()
     if not (home / "clients").exists():
         home.mkdir(parents=True, exist_ok=True)
@@ -38,4 +37,4 @@ def install() -> dict[str, list[str]]:
     return {"java": ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classes, "Clients"],
             "node": ["env", f"NODE_PATH={modules}", "node", str(HERE / "clients.js")],
             "python": ["env", f"PYTHONPATH={packages}", sys.executable, str(HERE / "python_clients.py")],
-            "go": [build_go()]}
+            "go": [build_go(HERE / "clients.go")]}

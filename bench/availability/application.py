@@ -1,0 +1,138 @@
+"""Sends the users' requests at a fixed rate. A user waits for each reply, and new users arrive meanwhile."""
+import collections
+import contextlib
+import dataclasses
+import heapq
+import itertools
+import json
+import os
+import queue
+import random
+import subprocess
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from processes import Trouble
+
+from .cluster import REDIS_PORT, Cluster
+from .history import Command, Request, Session
+from .ledger import Ledger
+from .network import REGIONS, Host, other
+from .users import Step, Users, Visit
+
+REPLY_TIMEOUT_S = 120
+
+
+class Relay:
+    """A client machine that runs one of the `libraries`."""
+
+    def __init__(self, cluster: Cluster, host: Host, library: str, command: list[str]) -> None:
+        self.host = host
+        self.name = f"{library} at {host.address}"
+        sentinels = [f"{it.address}:{REDIS_PORT}" for it in cluster.machines[host.region]]
+        with open(cluster.logs / "clients.log", "ab") as log:
+            self.child = subprocess.Popen(
+                host.command(*command, *sentinels), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True,
+                env={**os.environ, "PASSWORD": cluster.password, "AUTHORITY": cluster.authority}, start_new_session=True)
+        cluster.processes.children.append(self.child)
+        assert self.child.stdout
+        self.outcomes = map(json.loads, self.child.stdout)
+        self.send(0, [["PING"]])
+        if error := next(self.outcomes, {"error": "it has exited; see clients.log"}).get("error"):
+            raise Trouble(f"{self.name} cannot connect: {error}")
+
+    def send(self, number: int, commands: list[Command]) -> None:
+        print(json.dumps({"id": number, "commands": commands}), file=self.child.stdin, flush=True)
+
+    def forward(self, outcomes: queue.SimpleQueue[dict[str, Any]]) -> None:
+        for outcome in self.outcomes:
+            outcomes.put(outcome)
+
+
+def start_relays(cluster: Cluster, region: str, libraries: dict[str, list[str]]) -> list[Relay]:
+    """A client's address decides its master. Chooses machines so that each server has a client of each library."""
+    by_master = collections.defaultdict(list)
+    for host in cluster.network.hosts[region][len(cluster.machines[region]):]:
+        host.enter()
+        try:
+            with cluster.client(cluster.members_in(region)[0]) as sentinel:
+                by_master[str(sentinel.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"))].append(host)
+        finally:
+            cluster.network.router.enter()
+    return [Relay(cluster, host, *library) for hosts in by_master.values() for host, library in zip(hosts, libraries.items())]
+
+
+@dataclasses.dataclass(frozen=True)
+class Awaited:
+    visit: Visit
+    session: Session
+    request: Request
+    description: str
+
+
+class Application:
+    def __init__(self, cluster: Cluster, libraries: dict[str, list[str]], users: Users, ledger: Ledger, rate: int) -> None:
+        self.users = users
+        self.ledger = ledger
+        self.rate = rate
+        # The users of this region are sent to the other one.
+        self.closed_region: str | None = None
+        self.relays = {region: start_relays(cluster, region, libraries) for region in REGIONS}
+        self.outcomes: queue.SimpleQueue[dict[str, Any]] = queue.SimpleQueue()
+        for relay in itertools.chain(*self.relays.values()):
+            threading.Thread(target=relay.forward, args=[self.outcomes], daemon=True).start()
+        self.awaited: dict[int, Awaited] = {}
+        # A heap of the visits that pause, by the time of their next step.
+        self.pausing: list[tuple[float, int, Visit, Step]] = []
+        self.stopping = threading.Event()
+        self.thread = ThreadPoolExecutor(1).submit(self.run)
+
+    def machines(self, region: str) -> list[Host]:
+        return [relay.host for relay in self.relays[region]]
+
+    def stop(self) -> None:
+        """Waits for the running requests. Raises the error of the thread if it has crashed."""
+        self.stopping.set()
+        self.thread.result()
+
+    def run(self) -> None:
+        begun_s = time.monotonic()
+        for number in itertools.count():
+            while self.receive(begun_s + number / self.rate - time.monotonic()):
+                pass
+            if self.stopping.is_set():
+                break
+            self.send(number)
+        while self.awaited and self.receive(REPLY_TIMEOUT_S):
+            pass
+        for it in self.awaited.values():
+            self.ledger.count(it.request.action, it.description, time.monotonic() - it.request.sent_s, "no reply")
+
+    def send(self, number: int) -> None:
+        if self.pausing and self.pausing[0][0] <= time.monotonic():
+            _, _, visit, step = heapq.heappop(self.pausing)
+        else:
+            visit = self.users.visit()
+            step = next(visit)
+        region = other(step.region) if step.region == self.closed_region else step.region
+        relay = random.choice(self.relays[region])
+        request = self.ledger.begin(step.session, step.action, region)
+        commands = step.session.commands(step.action, request.version)
+        self.awaited[number] = Awaited(visit, step.session, request, f"{commands[0][0]} {step.session.key} of {relay.name}")
+        relay.send(number, commands)
+
+    def receive(self, timeout_s: float) -> bool:
+        try:
+            outcome = self.outcomes.get(timeout=max(0, timeout_s))
+        except queue.Empty:
+            return False
+        awaited = self.awaited.pop(outcome["id"])
+        awaited.request.ended_s = time.monotonic()
+        self.ledger.count(awaited.request.action, awaited.description, outcome["seconds"], outcome.get("error"))
+        is_found = "error" not in outcome and self.ledger.acknowledge(awaited.session, awaited.request, outcome["reply"])
+        with contextlib.suppress(StopIteration):
+            step = awaited.visit.send(is_found)
+            heapq.heappush(self.pausing, (time.monotonic() + step.pause_s, outcome["id"], awaited.visit, step))
+        return True

@@ -1,0 +1,75 @@
+"""Creates the stored sessions, and reads sessions back in both regions. These requests are checked, but not counted."""
+import contextlib
+import functools
+import math
+import time
+from collections.abc import Collection
+from typing import Any
+
+from .cluster import Cluster, wait_until
+from .history import Action, Session
+from .ledger import Ledger, clock
+from .network import REGIONS, Host
+from .users import MEMBER_TTL_S
+
+BATCH_SESSIONS = 50
+
+
+class Auditor:
+    def __init__(self, cluster: Cluster, ledger: Ledger) -> None:
+        self.cluster = cluster
+        self.ledger = ledger
+
+    def fill(self, sessions: list[Session]) -> None:
+        for region in REGIONS:
+            self.send([session for session in sessions if session.home == region], Action.SAVE, region)
+        self.ledger.take_unaudited()
+        self.wait_until_replicated()
+
+    def audit(self, sessions: Collection[Session]) -> None:
+        self.wait_until_replicated()
+        for region in REGIONS:
+            self.send(list(sessions), Action.READ, region)
+
+    def wait_until_replicated(self) -> None:
+        now_s = time.monotonic()
+        wait_until("both regions report that they have caught up",
+                   lambda: all(self.ledger.horizons_s.get(region, -math.inf) > now_s for region in REGIONS))
+        self.ledger.replicated_s = now_s
+
+    def send(self, sessions: list[Session], action: Action, region: str) -> None:
+        with contextlib.ExitStack() as stack:
+            clients = [stack.enter_context(self.cluster.client(host)) for host in self.cluster.members_in(region)]
+            for number, first in enumerate(range(0, len(sessions), BATCH_SESSIONS)):
+                batch = sessions[first:first + BATCH_SESSIONS]
+                wait_until(f"a {action.name} of {batch[0].key} succeeds in {region}",
+                           functools.partial(self.attempt, clients[number % len(clients)], batch, action, region))
+
+    def attempt(self, client: Any, sessions: list[Session], action: Action, region: str) -> bool:
+        from redis import RedisError
+        requests = {session: self.ledger.begin(session, action, region) for session in sessions}
+        pipeline = client.pipeline(transaction=False)
+        positions = {}
+        for session, request in requests.items():
+            positions[session] = len(pipeline)
+            for command in session.commands(action, request.version):
+                pipeline.execute_command(*command)
+        try:
+            replies = pipeline.execute()
+        except RedisError as error:
+            print(f"{clock()} the operator retries in {region}: {error}", flush=True)
+            return False
+        for session, request in requests.items():
+            self.ledger.acknowledge(session, request, replies[positions[session]])
+        return True
+
+    def damage(self, host: Host) -> None:
+        """Undoes a save, undoes a logout and deletes a session, without telling the ledger. The audit must find all three."""
+        lost, returned, early = (Session(f"{name}:{clock()}", False, MEMBER_TTL_S, host.region)
+                                 for name in ("lost", "returned", "early"))
+        self.send([lost, returned, early], Action.SAVE, host.region)
+        self.send([lost], Action.SAVE, host.region)
+        self.send([returned], Action.END, host.region)
+        with self.cluster.client(host) as client:
+            for session, action in ((lost, Action.SAVE), (returned, Action.SAVE), (early, Action.END)):
+                client.execute_command(*session.commands(action, version=1)[0])

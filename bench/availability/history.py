@@ -1,0 +1,130 @@
+"""The writes of one session, and the states that a read may return after them.
+
+A session has one user, who sends one request at a time. A failed write may or may not take effect. An acknowledged write
+must be visible at once in its own region, and in the other region after the lag that the servers have reported.
+"""
+import base64
+import dataclasses
+import enum
+import hashlib
+import math
+
+SESSION_BYTES = 2000
+FIELDS = 10
+# A server with a corrected clock may misplace a deadline by this much.
+CLOCK_MARGIN_S = 1
+# An attempt that the client has abandoned after its timeout can still run for `LATE_S`.
+CLIENT_TIMEOUT_S = 0.5
+LATE_S = 10
+# The versions of a missing session, of a damaged one, and of one whose reply shows only that it exists.
+MISSING, DAMAGED, PRESENT = 0, -1, -2
+
+Command = list[str]
+
+
+class Action(enum.Enum):
+    READ = enum.auto()
+    SAVE = enum.auto()
+    REFRESH = enum.auto()
+    END = enum.auto()
+
+
+class Finding(enum.Enum):
+    """Each value names a counter of `Tally`. Only a stale read is allowed."""
+
+    LOST = "lost"
+    RETURNED = "returned"
+    EARLY = "early"
+    STALE = "stale"
+
+
+@dataclasses.dataclass(slots=True)
+class Request:
+    action: Action
+    region: str
+    sent_s: float
+    # By the reported lag, the region has every write that was acknowledged before this time.
+    horizon_s: float = -math.inf
+    # The version of the session's latest save, including this request.
+    version: int = 0
+    ended_s: float = math.inf
+    # Whether the write has certainly taken effect.
+    is_certain: bool = False
+
+    def must_see(self, write: "Request") -> bool:
+        is_delivered = write.region == self.region or write.ended_s <= self.horizon_s
+        return write.is_certain and write.ended_s <= self.sent_s and is_delivered
+
+    def latest_effect_s(self) -> float:
+        is_prompt = self.is_certain and self.ended_s - self.sent_s < CLIENT_TIMEOUT_S
+        return self.ended_s + (CLOCK_MARGIN_S if is_prompt else LATE_S)
+
+
+@dataclasses.dataclass(eq=False, slots=True)
+class Session:
+    key: str
+    is_hash: bool
+    ttl_s: int
+    home: str
+    version: int = 0
+    writes: list[Request] = dataclasses.field(default_factory=list)
+
+    def text(self, version: int) -> str:
+        noise = hashlib.shake_128(f"{self.key} {version}".encode()).digest(SESSION_BYTES * 3 // 4)
+        return f"{version:010}{base64.b64encode(noise).decode()}"[:SESSION_BYTES]
+
+    def commands(self, action: Action, version: int = 0) -> list[Command]:
+        """Several commands form a transaction."""
+        ttl = str(self.ttl_s)
+        if action is Action.READ:
+            return [["HGETALL" if self.is_hash else "GET", self.key]]
+        if action is Action.REFRESH:
+            return [["EXPIRE", self.key, ttl] if self.is_hash or version % 2 else ["GETEX", self.key, "EX", ttl]]
+        if action is Action.END:
+            return [["DEL", self.key]]
+        text = self.text(version)
+        if not self.is_hash:
+            return [["SET", self.key, text, "EX", ttl]]
+        size = SESSION_BYTES // FIELDS
+        fields = (word for at in range(FIELDS) for word in (f"f{at}", text[at * size:][:size]))
+        return [["HSET", self.key, *fields], ["EXPIRE", self.key, ttl]]
+
+    def version_in(self, reply: str | dict[str, str] | int | None) -> int:
+        if reply in (None, 0, {}):
+            return MISSING
+        if isinstance(reply, int):
+            return PRESENT
+        text = "".join(reply[field] for field in sorted(reply)) if isinstance(reply, dict) else str(reply)
+        version = int(text[:10]) if text[:10].isdecimal() else DAMAGED
+        return version if text == self.text(version) else DAMAGED
+
+    def begin(self, request: Request) -> None:
+        self.version += request.action is Action.SAVE
+        request.version = self.version
+        if request.action is not Action.READ:
+            self.writes.append(request)
+
+    def acknowledge(self, request: Request, found: int) -> Finding | None:
+        """Records the success of a request that has ended. Checks the version that a read or refresh has found."""
+        if request.action in (Action.SAVE, Action.END):
+            request.is_certain = True
+            return None
+        if request.action is Action.REFRESH and found != MISSING:
+            # A save that arrives later keeps its own deadline.
+            request.is_certain = request.must_see([it for it in self.writes if it.action is Action.SAVE][-1])
+        if finding := self.violation(request, found):
+            return finding
+        return Finding.STALE if self.violation(dataclasses.replace(request, horizon_s=math.inf), found) else None
+
+    def violation(self, read: Request, found: int) -> Finding | None:
+        possible = [it for it in self.writes if it is not read and it.sent_s <= read.ended_s]
+        required = [it for it in possible if read.must_see(it)]
+        if found == MISSING:
+            may_have_ended = any(it.action is Action.END for it in possible)
+            must_live = any(read.ended_s < it.sent_s + self.ttl_s - CLOCK_MARGIN_S for it in required)
+            return Finding.EARLY if must_live and not may_have_ended else None
+        has_expired = all(read.sent_s > it.latest_effect_s() + self.ttl_s for it in possible)
+        if has_expired or any(it.action is Action.END for it in required):
+            return Finding.RETURNED
+        saved = max((it.version for it in required if it.action is Action.SAVE), default=1)
+        return Finding.LOST if found != PRESENT and found < saved else None
