@@ -167,7 +167,8 @@ mod tests {
 
     #[test]
     fn every_workload_draws_every_layout_with_and_without_joins() {
-        for workload in Workload::ALL {
+        // A run with several regions has no shards.
+        for workload in Workload::ALL.into_iter().filter(|&it| it != Workload::Regional) {
             let layout = |plan: Plan| (plan.servers().min(3), plan.shards, plan.spares > 0);
             let drawn: BTreeSet<_> = plans(workload).map(layout).collect();
             for servers in 1..=3 {

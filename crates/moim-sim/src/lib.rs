@@ -12,6 +12,7 @@
 //! | `settings` | the seed and the options that name a run |
 //! | [`layout`] | the servers and shards of a run |
 //! | [`regions`] | the regions of a run, and their distance |
+//! | [`regional`] | the parameters of a run in which one region must behave like one Redis |
 //! | [`groups`] | the parameters of a run on a consistent namespace |
 //! | `world` | machines, network, clients and faults, driven by one event queue |
 //! | `workload` | the requests that clients send |
@@ -49,6 +50,7 @@ pub mod nemesis;
 pub mod plan;
 pub mod profile;
 pub mod random;
+pub mod regional;
 pub mod regions;
 mod rescue;
 pub mod run;

@@ -13,6 +13,7 @@ use crate::layout;
 use crate::nemesis::{Fault, Nemesis};
 use crate::profile::{Profile, Shape};
 use crate::random::Random;
+use crate::regional::Regional;
 use crate::regions::Distance;
 pub use crate::settings::{LevelPlan, Settings, Workload};
 
@@ -174,6 +175,8 @@ pub struct Plan {
     pub distance: Distance,
     /// The consistent namespace, if the run has one.
     pub groups: Option<Groups>,
+    /// The further parameters of the workload [`Workload::Regional`].
+    pub regional: Option<Regional>,
 }
 
 /// Adds membership changes to the run, and sometimes changes of the number of copies.
@@ -294,6 +297,9 @@ fn needs_changes(profile: Profile) -> bool {
 impl Plan {
     /// Draws a plan.
     pub fn draw(settings: &Settings, random: &mut Random) -> Self {
+        if settings.workload == Some(Workload::Regional) {
+            return Regional::draw_plan(settings, random);
+        }
         if settings.workload == Some(Workload::Cache) {
             return Self::draw_cache(settings, random);
         }
@@ -466,6 +472,7 @@ impl Plan {
             background_removals_min: *random.fork("background removals").pick(&[1, 1, 2, 1_024]),
             leases: settings.leases,
             groups: None,
+            regional: None,
             shape,
             nemesis,
         }
@@ -508,7 +515,17 @@ impl Plan {
         if !self.counts_by_centre() {
             return self.shape.n.into();
         }
-        let centres = CENTRE_NAMES.into_iter().zip(self.by_centre).take(self.regions());
+        Self::copies_within(self.by_centre)
+    }
+
+    /// The copies at the founding. Only a regional run may begin with fewer than [`Self::copies`].
+    pub(crate) fn founding_copies(&self) -> Copies {
+        let by_centre = self.regional.map(|it| it.founding_copies(self.by_centre));
+        by_centre.map_or_else(|| self.copies(), Self::copies_within)
+    }
+
+    fn copies_within(by_centre: [u8; CENTRES]) -> Copies {
+        let centres = CENTRE_NAMES.into_iter().zip(by_centre).filter(|&(_, n)| n > 0);
         let centres = centres.map(|(centre, n)| (centre.to_owned(), u64::from(n)));
         Copies::within(centres).expect("a few copies in each")
     }
@@ -521,6 +538,7 @@ impl Plan {
     pub fn levels(&self) -> (Level, Level) {
         match self.profile {
             Profile::Centres => (Level::LocalQuorum, Level::LocalQuorum),
+            _ if self.regional.is_some() => (Level::LocalQuorum, Level::LocalQuorum),
             _ if self.is_small() => (Level::Quorum, Level::Quorum),
             _ => (Level::Count(self.shape.r), Level::Count(self.shape.w)),
         }
@@ -587,6 +605,10 @@ impl Plan {
     /// N-W+1 other owners, one of which has the write, so it returns before another disk may be
     /// lost. A single copy is lost with its disk, which breaks no promise.
     pub fn disks_lost_max(&self) -> u8 {
+        if let Some(regional) = self.regional {
+            // A disk must not take the only record of a merging step with it.
+            return (!regional.has_faulty_switch).into();
+        }
         let loses = self.nemesis.has_any(&[
             Fault::LostDisk,
             Fault::OldDisk,
@@ -608,13 +630,17 @@ impl Plan {
         if let Some(bytes) = self.large_collection_bytes {
             (options.large_collection_bytes, options.catch_up_chunk_bytes) = (bytes, PAGE_BYTES);
         }
-        if self.workload == Workload::Collections
-            && self.profile == Profile::Centres
-            && self.large_collection_bytes.is_some()
+        let shares_collections =
+            self.workload == Workload::Collections && self.profile == Profile::Centres;
+        if (shares_collections || self.regional.is_some()) && self.large_collection_bytes.is_some()
         {
             // A fetch takes a round trip for each chunk. With the tiny chunks of a local network, no
             // distant owner could fetch even a small stream within a request.
             options.catch_up_chunk_bytes *= (self.distance.trip_us / 5_000).max(1);
+        }
+        if self.regional.is_some() {
+            // The run is short, and repair must cross the long link during its faults.
+            options.exchange_interval_ms = 3_000;
         }
         if self.workload == Workload::Cache {
             (options.eviction_margin_bytes, options.sweep_page_keys) = (0, 8);

@@ -184,6 +184,7 @@ pub fn run(settings: Settings) -> Report {
             Workload::Consistent => stage.play_groups(&settings),
             Workload::Across => stage.play_across(&settings),
             Workload::Fenced => stage.play_fenced(&settings),
+            Workload::Regional => stage.play_regional(&settings),
             Workload::Cache => stage.play_cache(&settings),
             Workload::Usual | Workload::Rivals | Workload::Steps | Workload::Collections => {
                 stage.play();
@@ -317,6 +318,16 @@ impl Stage {
                 FencedAct::new(&mut self.world, Random::new(settings.seed).fork("requests"));
             let played = act.play();
             self.requests_in_groups = act.requests();
+            self.note_end(played);
+        }
+    }
+
+    /// Plays a whole run in which one region must behave like one Redis.
+    fn play_regional(&mut self, settings: &Settings) {
+        if self.found().is_some() {
+            let (played, requests) =
+                self.world.play_regional(Random::new(settings.seed).fork("requests"));
+            self.requests_in_groups = requests;
             self.note_end(played);
         }
     }

@@ -45,11 +45,13 @@ pub enum Workload {
     Across,
     /// They mostly read, under read leases.
     Leases,
+    /// They use one of several regions as if it were one Redis.
+    Regional,
 }
 
 impl Workload {
     /// Every workload.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Usual,
         Self::Rivals,
         Self::Steps,
@@ -59,6 +61,7 @@ impl Workload {
         Self::Cache,
         Self::Across,
         Self::Leases,
+        Self::Regional,
     ];
 
     /// Its name on the command line.
@@ -73,6 +76,7 @@ impl Workload {
             Self::Cache => "cache",
             Self::Across => "across",
             Self::Leases => "leases",
+            Self::Regional => "regional",
         }
     }
 }
@@ -90,7 +94,7 @@ impl FromStr for Workload {
         let found = Self::ALL.into_iter().find(|of| of.name() == name);
         found.ok_or_else(|| {
             format!(
-                "unknown workload '{name}': use usual, rivals, steps, collections, consistent, fenced, across, cache or leases"
+                "unknown workload '{name}': use usual, rivals, steps, collections, consistent, fenced, across, cache, leases or regional"
             )
         })
     }

@@ -198,6 +198,7 @@ impl Client {
             Workload::Usual => Self::usual_names(plan),
             Workload::Consistent
             | Workload::Leases
+            | Workload::Regional
             | Workload::Fenced
             | Workload::Cache
             | Workload::Across => Vec::new(),

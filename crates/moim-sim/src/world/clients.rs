@@ -214,7 +214,9 @@ impl World {
 
     pub(super) fn answer(&mut self, operation: u64, outcome: Outcome) {
         if operation >= LOOKS_FROM {
-            self.looked.insert(operation, outcome);
+            if !self.record_shared(operation, &outcome) {
+                self.looked.insert(operation, outcome);
+            }
         } else if let Some(entry) = self.entry(operation) {
             let answer = answer_to(entry, outcome);
             self.conclude(operation, answer);

@@ -16,6 +16,7 @@ use super::network::{Connection, Link};
 use super::routers::Routers;
 use super::server::LongTurn;
 use super::{Event, World, consistent};
+use crate::plan::Workload;
 use crate::step::CommandLists;
 
 /// The shortest delay of a wake-up, because a real loop takes time too.
@@ -292,7 +293,7 @@ impl World {
                     page.elements.len() as u64;
             }
         }
-        if self.plan.workload == crate::plan::Workload::Across
+        if matches!(self.plan.workload, Workload::Across | Workload::Regional)
             && let Message::Fence(it) = &message
             && let FenceMessage::Wide(wide) = &**it
         {

@@ -30,6 +30,7 @@
 //! | `fenced` | using one slot of an available namespace as if it were one Redis |
 //! | `cache` | using an evicting namespace during faults |
 //! | `across` | running programs across slots during faults |
+//! | `regional` | running those clients in one of several regions, while all regions write other keys |
 //! | `races` | racing plain requests, expiry and listings against the steps of `fenced` and `across` |
 //! | `expiry` | letting keys and fields expire while keyspace notifications are on |
 //! | `lifetimes` | changing `max_ttl_ms` around an outage |
@@ -79,6 +80,7 @@ mod pubsub;
 mod queue;
 mod queues;
 mod races;
+mod regional;
 mod routers;
 mod routes;
 mod rows;
@@ -180,6 +182,8 @@ enum Event {
     Sequel(Sequel),
     /// The operator tries to raise the feature level.
     Upgrade,
+    /// An event of a regional run is due.
+    Regional(regional::Due),
     /// Disks compact.
     Compact,
 }
@@ -214,6 +218,7 @@ pub(crate) struct World {
     values: u64,
     faults_on: bool,
     upgrade: Upgrade,
+    regional: regional::State,
     /// The power fails with the next acknowledgement that a client hears.
     power_cut_armed: bool,
     /// The nodes whose disks were lost or replaced, and that may not be refilled yet.
@@ -347,6 +352,7 @@ impl World {
             values: 0,
             faults_on: false,
             upgrade: Upgrade::of(plan.level),
+            regional: regional::State::new(&random),
             power_cut_armed: false,
             failed_copies: std::collections::BTreeSet::new(),
             old_disks: OldDisks::default(),
@@ -374,6 +380,7 @@ impl World {
             trace: if settings.trace { Trace::kept() } else { Trace::dropped() },
             plan,
         };
+        world.hold_back_new_region();
         world.begin();
         world
     }
@@ -499,6 +506,7 @@ impl World {
                 self.sequel(sequel);
             }
             Event::Upgrade => self.try_upgrade(),
+            Event::Regional(due) => self.regional_event(due),
             Event::Compact => self.compact(),
         }
     }
@@ -607,7 +615,7 @@ impl World {
 /// plan may add an idle namespace with more copies, and a consistent one.
 fn namespaces(plan: &Plan) -> Namespaces {
     let numbered = Namespace {
-        n: plan.copies(),
+        n: plan.founding_copies(),
         r: plan.levels().0,
         w: plan.levels().1,
         sloppy: false,

@@ -60,7 +60,6 @@ impl<T> Wan<T> {
         if self.carries(link) { self.distance.trip_us / 2 } else { 0 }
     }
 
-    #[cfg(test)]
     pub(crate) fn set_bandwidth(&mut self, now_us: u64, bytes_per_second: Option<u64>) {
         self.serve(now_us);
         self.distance.bytes_per_second = bytes_per_second;

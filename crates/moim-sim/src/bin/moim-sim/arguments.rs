@@ -39,9 +39,11 @@ Options:
                     (programs on several keys), collections (hashes, sets, sorted sets and lists),
                     across (programs on keys of several slots),
                     consistent (a consistent namespace), fenced (one slot as one Redis),
-                    cache (an evicting namespace) or leases (mostly reads under leases)
+                    cache (an evicting namespace), leases (mostly reads under leases) or
+                    regional (one of several regions as one Redis; ignores --profile and --layout)
                     [default: one of the first three, chosen by the seed; a sweep uses each of
-                    the others for every eighth or sixteenth seed].
+                    the others for every eighth or sixteenth seed, but regional only with
+                    --regions, for half of the seeds].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
   --level LEVEL     The feature level: 4, 5 or upgrade (raised from 4 to 5 during the faults)
@@ -215,9 +217,11 @@ impl Arguments {
     }
 
     /// The run of one seed in a sweep. Unless the options say otherwise, any sixteen consecutive seeds have every workload.
+    /// The exception is `regional`, which takes half of the seeds of `--regions`.
     /// A quarter of the seeds with collections or a consistent namespace have slow loads and long turns.
     pub(crate) fn settings_in_sweep(&self, seed: u64) -> Settings {
         let workload = match seed % 16 {
+            _ if self.regions == Regions::Always && seed % 32 >= 16 => Some(Workload::Regional),
             0 | 8 => Some(Workload::Collections),
             3 | 11 => Some(Workload::Across),
             4 | 12 => Some(Workload::Consistent),

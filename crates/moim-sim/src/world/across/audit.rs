@@ -8,7 +8,7 @@ use moim_protocol::keyspace;
 use moim_storage::Family;
 
 use super::requests::{AUDIT, Extra, REGISTER, in_round, number};
-use super::{Act, MS, Ordered, Verdict, texts, transaction};
+use super::{Act, CALM_US, MS, Ordered, Verdict, texts, transaction};
 use crate::check::{Property, appends};
 use crate::profile::Profile;
 use crate::run::SETTLING_US_MAX;
@@ -19,7 +19,7 @@ const RECOVERY_SECONDS_MAX: u64 = 240;
 
 impl World {
     /// Describes a lock table or a commit record that is still on a member's disk.
-    fn left_over(&self) -> Option<String> {
+    pub(in crate::world) fn left_over(&self) -> Option<String> {
         self.members().into_iter().find_map(|node| {
             let is_left = |(key, value): &(bytes::Bytes, bytes::Bytes)| {
                 keyspace::is_hidden(key)
@@ -39,7 +39,12 @@ impl Act<'_> {
     /// Heals all faults, and waits until no request, lock, record, hint or vote is left.
     pub(super) fn settle(&mut self, seconds_max: u64) -> Verdict {
         self.world.heal_all();
-        self.wait(4_000 * MS);
+        if self.world.plan.regional.is_some() {
+            self.wait(CALM_US);
+            self.world.converge_regions()?;
+        } else {
+            self.wait(4_000 * MS);
+        }
         if self.world.hour_off.is_some() {
             self.world.pass_an_hour();
         }
@@ -107,7 +112,7 @@ impl Act<'_> {
         let read = |command: &str| {
             let mut outcome = None;
             for _ in 0..15 {
-                let look = self.send_code(self.world.members()[0], transaction(command), None);
+                let look = self.send_code(self.world.home_members()[0], transaction(command), None);
                 outcome = self.outcome(look);
                 if let Some(reply) = outcome.as_ref().and_then(texts).and_then(|mut it| it.pop()) {
                     return Ok(reply);

@@ -97,6 +97,8 @@ impl<'world> Act<'world> {
             true => (sloppy, Ordered::None),
             false => (NamespaceId(0), Ordered::Writes),
         };
+        let (namespace, ordered) =
+            plan.regional.map_or((namespace, ordered), |it| (it.namespace, Ordered::All));
         let faults = if ordered == Ordered::All { Faults::Tolerated } else { Faults::Overlapping };
         let races = Races::new(&random, namespace, faults);
         let (rounds, open, faulty_until_us) = Default::default();
@@ -138,8 +140,7 @@ impl<'world> Act<'world> {
             if made % ROUND_REQUESTS == 0 {
                 self.rounds.push(Round::default());
             }
-            let founders = (0..self.world.plan.nodes).filter(|&it| self.world.servers[it].is_up());
-            let founders: Vec<usize> = founders.collect();
+            let founders = self.world.home_founders();
             if !founders.is_empty() {
                 let node = *self.random.pick(&founders);
                 self.begin_any(node);
@@ -157,7 +158,7 @@ impl<'world> Act<'world> {
             ]);
             let pause_us = self.random.between(0, longest_us);
             self.wait(pause_us);
-            if self.is_one_fault() && !self.open.is_empty() {
+            if self.is_one_fault() && self.world.plan.regional.is_none() && !self.open.is_empty() {
                 self.fail_one();
             }
         }
@@ -184,7 +185,7 @@ impl<'world> Act<'world> {
 
     fn send(&mut self, node: usize, key: impl Into<Bytes>, action: Action) -> u64 {
         let (namespace, timeout_ms) = (self.namespace, self.timeout_ms);
-        self.world.begin_request(
+        self.world.begin_home_request(
             node,
             Request { namespace, key: key.into(), action, r: None, w: self.w, timeout_ms },
         )
@@ -205,7 +206,7 @@ impl<'world> Act<'world> {
             let Some(look) = ended(self.world) else { return };
             if let Some(sent) = self.open.remove(&look) {
                 let outcome = self.world.looked.remove(&look).expect("the request has ended");
-                self.record(&sent, &outcome);
+                self.record(look, &sent, &outcome);
             } else if let Some(Failed { node, start_us, what }) =
                 self.races.record(self.world, look)
                 && self.must_serve(node, start_us)
@@ -217,6 +218,9 @@ impl<'world> Act<'world> {
 
     /// Whether a request that began at this node and time must succeed.
     fn must_serve(&self, node: usize, start_us: u64) -> bool {
+        if self.world.plan.regional.is_some() {
+            return !self.world.was_faulty(node, start_us);
+        }
         self.is_one_fault() && self.faulty_until_us.get(&node).is_none_or(|&it| it < start_us)
     }
 
@@ -228,7 +232,7 @@ impl<'world> Act<'world> {
 }
 
 /// A transaction of commands that are separated by semicolons.
-fn transaction(commands: &str) -> Code {
+pub(super) fn transaction(commands: &str) -> Code {
     Code::transaction(
         commands
             .split(';')
@@ -243,7 +247,7 @@ fn script(commands: &str, keys: [&str; 2]) -> Code {
 }
 
 /// The text of each reply of a transaction or script, or of the value that a read has found.
-fn texts(outcome: &Outcome) -> Option<Vec<String>> {
+pub(super) fn texts(outcome: &Outcome) -> Option<Vec<String>> {
     fn text(reply: &Reply) -> String {
         match reply {
             Reply::Bulk(it) | Reply::Simple(it) | Reply::Error(it) => {

@@ -192,9 +192,10 @@ impl Act<'_> {
         (look, appends, extra)
     }
 
-    pub(super) fn record(&mut self, sent: &Sent, outcome: &Outcome) {
-        let must_serve =
-            self.must_serve(sent.node, self.rounds[sent.round].history[sent.id].start_us);
+    pub(super) fn record(&mut self, look: u64, sent: &Sent, outcome: &Outcome) {
+        let must_serve = self
+            .must_serve(sent.node, self.rounds[sent.round].history[sent.id].start_us)
+            && !self.world.needs_faulty_link(look);
         let round = &mut self.rounds[sent.round];
         let transaction = &mut round.history[sent.id];
         transaction.end_us = Some(self.world.now_us);

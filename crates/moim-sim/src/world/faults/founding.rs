@@ -16,7 +16,8 @@ impl World {
         }
         let founders = self.plan.nodes;
         let has_record = |world: &Self| world.nodes().any(|node| node.record().is_some());
-        let have_met = |world: &Self| world.servers.iter().any(|it| it.peers.len() + 1 == founders);
+        let have_met =
+            |world: &Self| world.servers.iter().any(|it| it.peers.len() + 1 == world.common.nodes);
         self.run_until(limit_us, have_met);
         let is_early = self.chance.founding.chance(400);
         let wait_us = if is_early { self.chance.founding.delay(5_000, 500_000) } else { limit_us };

@@ -36,7 +36,8 @@ impl World {
     /// Cuts a node apart from one founder.
     pub(super) fn duel(&mut self, node: usize, lasts_us: u64) {
         self.count_fault("pairs cut apart");
-        let other = self.chance.faults.index(self.plan.nodes);
+        let drawn = self.chance.faults.index(self.plan.nodes);
+        let other = self.local_peer(node, drawn);
         let mut links = self.all_links();
         links.retain(|&link| link == (node, other) || link == (other, node));
         self.cut(links, lasts_us);
@@ -66,7 +67,8 @@ impl World {
     pub(super) fn one_way(&mut self, node: usize, lasts_us: u64) {
         self.count_fault("one-way cuts");
         let kind = self.chance.faults.index(3);
-        let other = self.chance.faults.index(self.servers.len());
+        let drawn = self.chance.faults.index(self.servers.len());
+        let other = self.local_peer(node, drawn);
         let links = self.all_links().into_iter().filter(|&(from, to)| match kind {
             0 => (from, to) == (node, other),
             1 => from == node,

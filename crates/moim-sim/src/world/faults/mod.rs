@@ -179,7 +179,7 @@ impl World {
         }
     }
 
-    fn plan_sequel(&mut self, lasts_us: u64, sequel: Sequel) {
+    pub(super) fn plan_sequel(&mut self, lasts_us: u64, sequel: Sequel) {
         self.queue.plan(self.now_us + lasts_us, Event::Sequel(sequel));
     }
 

@@ -141,7 +141,7 @@ impl World {
         })
     }
 
-    fn latest_node(&self) -> Option<&Node> {
+    pub(in crate::world) fn latest_node(&self) -> Option<&Node> {
         self.nodes().max_by_key(|node| node.record().map(|record| record.version))
     }
 

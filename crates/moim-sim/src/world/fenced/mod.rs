@@ -70,6 +70,7 @@ impl<'world> Act<'world> {
     pub(crate) fn new(world: &'world mut World, random: Random) -> Self {
         let is_one_fault = world.plan.profile == Profile::Calm;
         let namespace = if is_one_fault { Namespace::new(SLOPPY).id() } else { NamespaceId(0) };
+        let namespace = world.plan.regional.map_or(namespace, |it| it.namespace);
         let faults = if is_one_fault { Faults::Tolerated } else { Faults::Overlapping };
         let races = Races::new(&random, namespace, faults);
         let (slots, open, faulty_until_us) = Default::default();
@@ -103,8 +104,7 @@ impl<'world> Act<'world> {
             if made % REQUESTS_PER_SLOT == 0 {
                 self.slots.push(Vec::new());
             }
-            let founders = (0..self.world.plan.nodes).filter(|&it| self.world.servers[it].is_up());
-            let founders: Vec<usize> = founders.collect();
+            let founders = self.world.home_founders();
             if !founders.is_empty() {
                 let (node, call) = (*self.random.pick(&founders), self.random.weighted(&CALLS));
                 self.begin(node, call);
@@ -116,7 +116,9 @@ impl<'world> Act<'world> {
             let longest_us = *self.random.pick(&[2 * MS, 2 * MS, 8 * MS, 200 * MS]);
             let pause_us = self.random.between(0, longest_us);
             self.wait(pause_us);
-            if self.is_one_fault && self.world.plan.spares == 0 && pause_us < 8 * MS {
+            let plan = &self.world.plan;
+            if self.is_one_fault && plan.spares == 0 && plan.regional.is_none() && pause_us < 8 * MS
+            {
                 self.fail_one();
             }
         }
@@ -166,11 +168,11 @@ impl<'world> Act<'world> {
     }
 
     fn send(&mut self, node: usize, key: String, action: Action) -> u64 {
-        self.world.begin_request(node, self.request(key.into(), action))
+        self.world.begin_home_request(node, self.request(key.into(), action))
     }
 
     fn send_commands(&mut self, node: usize, slot: usize, commands: &[&str]) -> u64 {
-        self.world.begin_request(node, self.transaction(slot, commands))
+        self.world.begin_home_request(node, self.transaction(slot, commands))
     }
 
     /// A transaction whose commands name their keys without the slot's tag.
@@ -233,7 +235,10 @@ impl<'world> Act<'world> {
 
     /// With one fault at a time, only the clients of the faulty node may get an error.
     fn judge_error(&mut self, Failed { node, start_us, what }: Failed) {
-        if self.is_one_fault && self.faulty_until_us.get(&node).is_none_or(|&it| it < start_us) {
+        if self.is_one_fault
+            && !self.world.was_faulty(node, start_us)
+            && self.faulty_until_us.get(&node).is_none_or(|&it| it < start_us)
+        {
             self.needless_error.get_or_insert(what);
         }
     }
@@ -266,7 +271,7 @@ impl<'world> Act<'world> {
                     .collect(),
             ),
         };
-        if !matches!(request.end, End::Saw(_)) {
+        if !matches!(request.end, End::Saw(_)) && !self.world.needs_faulty_link(look) {
             let Request { node, start_us, .. } = *request;
             let what = format!("{request:?}: {outcome:?}");
             self.judge_error(Failed { node, start_us, what });
@@ -283,9 +288,15 @@ impl<'world> Act<'world> {
         self.world.looked.remove(&look)
     }
 
-    /// Heals all faults, and judges every slot.
-    fn audit(&mut self) -> Verdict {
+    /// Heals all faults, and waits until the cluster is at rest.
+    fn settle(&mut self) -> Verdict {
         self.world.heal_all();
+        if self.world.plan.regional.is_some() {
+            self.wait(CALM_US);
+            self.world.converge_regions()?;
+            self.wait(MS);
+            return Ok(());
+        }
         self.wait(PATIENCE_US);
         if self.world.hour_off.is_some() {
             self.world.pass_an_hour();
@@ -300,8 +311,23 @@ impl<'world> Act<'world> {
         if self.world.nodes().any(|node| node.stats().open_votes > 0) {
             return Err((Property::CopiesConverge, "a vote is still open".to_owned()));
         }
+        Ok(())
+    }
+
+    /// Whether a step has merged, although the faults did not allow that.
+    fn has_merged_needlessly(&self) -> bool {
+        let may_merge = self.world.plan.regional.is_some_and(|it| it.has_faulty_switch);
+        let mut nodes = (0..self.world.servers.len())
+            .filter(|&it| self.world.is_home(it))
+            .filter_map(|it| self.world.servers[it].node.as_ref());
+        self.is_one_fault && !may_merge && nodes.any(|node| node.stats().unfenced_requests > 0)
+    }
+
+    /// Heals all faults, and judges every slot.
+    fn audit(&mut self) -> Verdict {
+        self.settle()?;
         for slot in 0..self.slots.len() {
-            let node = self.world.members()[0];
+            let node = self.world.home_members()[0];
             self.begin_at(node, slot, Call::Audit);
             let look = self.send_commands(node, slot, &["lrange list 0 -1"]);
             let outcome = self.outcome(look);
@@ -315,7 +341,7 @@ impl<'world> Act<'world> {
                 .map_err(|what| (Property::AnswersHaveAnOrder, format!("slot {slot}: {what}")))?;
         }
         self.races.audit(self.world)?;
-        if self.is_one_fault && self.world.nodes().any(|node| node.stats().unfenced_requests > 0) {
+        if self.has_merged_needlessly() {
             return Err((
                 Property::ProgramsAreIsolated,
                 "one fault has caused a merging step".to_owned(),

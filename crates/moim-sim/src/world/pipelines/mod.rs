@@ -1,6 +1,7 @@
 //! The last act of some runs: it checks the order of one connection's commands while nodes crash and the network fails.
 //!
-//! The clients use a strict namespace at quorum, and judge only by their replies.
+//! The clients use a strict namespace at quorum, and judge only by their replies. In a regional run,
+//! they use the local levels of the home region, where a healthy server may return no error.
 //!
 //! - **Within a slot**, a pipeline gets the replies of one Redis, up to its first failure.
 //! - **Across slots**, a pipeline makes two changes whose order is promised. Another client reads the second key until it
@@ -47,7 +48,9 @@ impl World {
         let orders_updates = self.plan.is_fenced_throughout()
             && (self.plan.shape.n > 1 || self.plan.is_small())
             && self.routers.settings.pipeline_order == PipelineOrder::Update;
-        self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(600)).collect();
+        if self.plan.regional.is_none() {
+            self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(600)).collect();
+        }
         self.begin_faults();
         let mut act = Act { world: self, random, orders_updates };
         for round in 0..ROUNDS {
@@ -58,7 +61,9 @@ impl World {
                     act.check_priority(round, &writer, &observer)?;
                 }
             }
-            act.world.run_until(act.random.delay(30_000, 300_000), |_| false);
+            // A regional run needs the time for several faults, one after the other.
+            let usual_us = if act.world.plan.regional.is_some() { 200_000 } else { 30_000 };
+            act.world.run_until(act.random.delay(usual_us, 300_000), |_| false);
         }
         Ok(())
     }
@@ -66,11 +71,17 @@ impl World {
 
 impl Act<'_> {
     fn connect(&mut self) -> Option<Rc<RedisConnection>> {
-        let node = *self.random.pick(&self.world.members());
+        let world = &*self.world;
+        let nodes =
+            if world.plan.regional.is_some() { world.home_founders() } else { world.members() };
+        let node = *self.random.pick(&nodes);
         self.connect_to(node)
     }
 
     fn connect_to(&mut self, node: usize) -> Option<Rc<RedisConnection>> {
+        if let Some(regional) = self.world.plan.regional {
+            return self.world.connect(node, regional.namespace);
+        }
         let namespace = namespace(&self.world.key_now(&Key::strict(Use::Register, "")));
         self.world.connect(node, namespace).inspect(|it| it.set_level(Level::Quorum))
     }
@@ -78,11 +89,19 @@ impl Act<'_> {
     /// Waits for the replies to these commands. Returns those before the first failure.
     fn successes(&mut self, connection: &RedisConnection, lines: &[String]) -> Verdict<Vec<Reply>> {
         let mut replies = Vec::new();
+        let start_us = self.world.now_us;
+        if let Some(key) = lines.first().and_then(|line| line.split(' ').nth(1)) {
+            self.world.plan_local_fault(connection.node, key.as_bytes());
+        }
         for line in lines {
             self.world.run_until(REPLY_US_MAX, |_| connection.is_readable());
+            let may_fail = self.world.plan.regional.is_none()
+                || self.world.was_faulty(connection.node, start_us);
             match connection.receive() {
                 Some(Received::Closed { .. }) => break,
-                Some(Received::Reply(reply)) if !reply.is_error() || is_failure(&reply) => {
+                Some(Received::Reply(reply))
+                    if !reply.is_error() || (may_fail && is_failure(&reply)) =>
+                {
                     replies.push(reply);
                 }
                 other => {

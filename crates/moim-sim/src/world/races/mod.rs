@@ -112,8 +112,7 @@ struct Sender {
 impl Sender {
     /// A random founder that runs.
     fn pick_node(&mut self, world: &World) -> Option<usize> {
-        let up: Vec<usize> =
-            (0..world.plan.nodes).filter(|&it| world.servers[it].is_up()).collect();
+        let up = world.home_founders();
         (!up.is_empty()).then(|| *self.random.pick(&up))
     }
 
@@ -121,7 +120,7 @@ impl Sender {
         let (namespace, key) = (self.namespace, key.to_vec().into());
         let request =
             moim_protocol::Request { namespace, key, action, r: None, w: None, timeout_ms: None };
-        world.begin_request(node, request)
+        world.begin_home_request(node, request)
     }
 
     fn send_code(&self, world: &mut World, node: usize, code: Code) -> u64 {
@@ -258,7 +257,8 @@ impl Races {
             Outcome::Failed(_) => End::Unknown,
             _ => End::Replied(end, texts(&outcome)),
         };
-        let failed = matches!(outcome, Outcome::Failed(_)).then(|| Failed {
+        let is_error = matches!(outcome, Outcome::Failed(_)) && !world.needs_faulty_link(look);
+        let failed = is_error.then(|| Failed {
             node: request.node,
             start_us: request.start.at_us,
             what: format!("#{id} of race {race}, {request:?}: {outcome:?}"),
@@ -281,7 +281,7 @@ impl Races {
     fn read_last(&mut self, world: &mut World, race: usize) -> Verdict {
         let mut what = String::new();
         for _ in 0..LAST_READS_MAX {
-            let (node, call) = (world.members()[0], (Form::Program, vec![Command::GetAll]));
+            let (node, call) = (world.home_members()[0], (Form::Program, vec![Command::GetAll]));
             let look = self.send_to(world, node, race, call, Vec::new());
             world.run_until(PATIENCE_US, |world| world.looked.contains_key(&look));
             what = match world.looked.contains_key(&look).then(|| self.record(world, look)) {
