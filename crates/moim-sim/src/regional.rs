@@ -76,6 +76,9 @@ pub struct Regional {
     pub long_link: LongLink,
     /// The requests per thousand that set their own levels.
     pub own_levels: u32,
+    /// Whether the run lasts until every hidden key is deleted, which can take a minute. All runs
+    /// wait until no key is locked.
+    pub awaits_cleanup: bool,
 }
 
 impl Regional {
@@ -117,6 +120,7 @@ impl Regional {
             operation,
             long_link,
             own_levels: *random.pick(&[0, 0, 100]),
+            awaits_cleanup: random.chance(100),
         }
     }
 
@@ -165,6 +169,7 @@ impl Regional {
         plan.spares = has_spare.into();
         plan.clocks = plan.clocks.iter().copied().cycle().take(nodes + plan.spares).collect();
         plan.idle_copies = None;
+        plan.logged = false;
         plan.by_centre = [0; CENTRES];
         plan.by_centre[..regions].fill_with(|| of_regions.weighted(&[(10, 3), (1, 2), (1, 1)]));
         plan.by_centre[regional.home] = 3;

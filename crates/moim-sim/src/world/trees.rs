@@ -19,7 +19,10 @@ impl World {
             .filter_map(|server| Some((server.id(), server.node.as_ref()?.tree_roots(horizon_ms))))
             .collect();
         let (ring, copies) = (&self.latest_record()?.ring, self.plan.copies());
-        for place in roots.values().flat_map(BTreeMap::keys) {
+        // The routers of a regional run store scripts in a namespace that has other owners.
+        let is_used =
+            |place: &&Place| self.plan.regional.is_none_or(|it| it.namespace == place.namespace);
+        for place in roots.values().flat_map(BTreeMap::keys).filter(is_used) {
             let sum_at = |owner: NodeId| roots.get(&owner).and_then(|of| of.get(place)).copied();
             let owners = ring.holders_of(place.partition, &copies);
             let sums: Vec<_> = owners.map(|owner| (owner, sum_at(owner))).collect();

@@ -20,6 +20,9 @@ const RECOVERY_SECONDS_MAX: u64 = 240;
 impl World {
     /// Describes a lock table or a commit record that is still on a member's disk.
     pub(in crate::world) fn left_over(&self) -> Option<String> {
+        if self.plan.regional.is_some_and(|it| !it.awaits_cleanup) {
+            return None;
+        }
         self.members().into_iter().find_map(|node| {
             let is_left = |(key, value): &(bytes::Bytes, bytes::Bytes)| {
                 keyspace::is_hidden(key)
