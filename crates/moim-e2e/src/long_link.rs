@@ -2,7 +2,8 @@
 //!
 //! Each server advertises a proxy as its peer port. The connections between odd and even servers
 //! share one bandwidth for each direction, and send one packet each in turn. A proxy finds the
-//! dialling server's address in its hello, so the peers must not use TLS.
+//! dialling server's address in its hello, so the peers must not use TLS. The proxies can also cut
+//! the link between any two servers.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -30,6 +31,8 @@ pub struct LongLink {
     bytes_per_second: AtomicU32,
     /// When each data centre may send its next packet.
     free_at: [Mutex<Instant>; 2],
+    /// The two servers whose traffic is dropped.
+    cut: Mutex<Option<[u16; 2]>>,
 }
 
 impl LongLink {
@@ -41,6 +44,7 @@ impl LongLink {
             proxies: listeners.iter().map(TcpListener::local_addr).collect::<io::Result<_>>()?,
             bytes_per_second: AtomicU32::new(0),
             free_at: [Instant::now(); 2].map(Mutex::new),
+            cut: Mutex::new(None),
         });
         for (number, listener) in (1_u16..).zip(listeners) {
             let index = usize::from(number - 1);
@@ -52,7 +56,7 @@ impl LongLink {
             listener.set_nonblocking(true)?;
             let link = Arc::downgrade(&link);
             let target = cluster.addresses(number).peer;
-            thread::spawn(move || Self::accept(&link, &listener, target, index % 2));
+            thread::spawn(move || Self::accept(&link, &listener, target, number));
         }
         Ok(link)
     }
@@ -63,51 +67,69 @@ impl LongLink {
         self.bytes_per_second.store(bytes_per_second.unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Accepts connections for a server in a data centre, until the link is dropped.
-    fn accept(link: &Weak<Self>, listener: &TcpListener, target: SocketAddr, centre: usize) {
+    /// Silently drops the traffic between two servers. `None` lets their new connections work.
+    pub fn set_cut(&self, servers: Option<[u16; 2]>) {
+        step!("set the cut link to {servers:?}");
+        *self.cut.lock() = servers;
+    }
+
+    /// Accepts connections for a server, until the link is dropped.
+    fn accept(link: &Weak<Self>, listener: &TcpListener, target: SocketAddr, number: u16) {
         loop {
             thread::sleep(POLL_INTERVAL);
             let Some(link) = link.upgrade() else { return };
             if let Ok((dialler, _)) = listener.accept() {
-                thread::spawn(move || drop(link.connect(&dialler, target, centre)));
+                thread::spawn(move || drop(link.connect(&dialler, target, number)));
             }
         }
     }
 
-    fn connect(&self, dialler: &TcpStream, target: SocketAddr, centre: usize) -> io::Result<()> {
+    fn connect(&self, dialler: &TcpStream, target: SocketAddr, number: u16) -> io::Result<()> {
         let server = TcpStream::connect(target)?;
         dialler.set_nonblocking(false)?;
-        let is_far = OnceLock::new();
+        let peer = OnceLock::new();
         thread::scope(|scope| {
             scope.spawn(|| {
-                drop(self.forward(&server, dialler, centre, |_| is_far.get() == Some(&true)));
+                drop(self.forward(&server, dialler, |_| Some([number, (*peer.get()?)?])));
                 drop(dialler.shutdown(Shutdown::Both));
             });
-            let crosses = |bytes: &[u8]| *is_far.get_or_init(|| !self.is_hello_from(centre, bytes));
-            drop(self.forward(dialler, &server, 1 - centre, crosses));
+            let ends =
+                |bytes: &[u8]| Some([(*peer.get_or_init(|| self.sender_of(bytes)))?, number]);
+            drop(self.forward(dialler, &server, ends));
             server.shutdown(Shutdown::Both)
         })
     }
 
-    fn is_hello_from(&self, centre: usize, hello: &[u8]) -> bool {
+    fn sender_of(&self, hello: &[u8]) -> Option<u16> {
         let text = String::from_utf8_lossy(hello);
-        self.proxies.iter().skip(centre).step_by(2).any(|it| text.contains(&it.to_string()))
+        let found = (1..).zip(&self.proxies).find(|(_, proxy)| text.contains(&proxy.to_string()));
+        found.map(|(number, _)| number)
     }
 
     /// Copies one direction of a connection. Bytes that cross the link wait for their turn.
+    /// `ends` returns the sender and the receiver, once the hello has named them.
     fn forward(
         &self,
         mut source: &TcpStream,
         mut sink: &TcpStream,
-        centre: usize,
-        crosses: impl Fn(&[u8]) -> bool,
+        ends: impl Fn(&[u8]) -> Option<[u16; 2]>,
     ) -> Result<()> {
         sink.set_nodelay(true)?;
         let mut buffer = vec![0; BUFFER_BYTES];
         while let count @ 1.. = source.read(&mut buffer)? {
             let bytes = &buffer[..count];
+            let Some([from, to]) = ends(bytes) else {
+                sink.write_all(bytes)?;
+                continue;
+            };
+            let cut = *self.cut.lock();
+            if cut == Some([from, to]) || cut == Some([to, from]) {
+                io::copy(&mut source, &mut io::sink())?;
+                break;
+            }
+            let centre = usize::from(from % 2);
             let rate = self.bytes_per_second.load(Ordering::Relaxed);
-            if !crosses(bytes) || rate == 0 {
+            if from % 2 == to % 2 || rate == 0 {
                 sink.write_all(bytes)?;
                 continue;
             }

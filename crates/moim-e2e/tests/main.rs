@@ -66,6 +66,7 @@ mod presets;
 mod pubsub;
 mod read_leases;
 mod recovery;
+mod regional_groups;
 mod regions;
 mod repair_reads;
 mod replacements;
