@@ -38,6 +38,7 @@ pub(super) struct Load<'a> {
     /// The number of rounds that each client has completed, by its server and database.
     clients: BTreeMap<(u16, &'static str), AtomicI64>,
     replies: BTreeMap<&'static str, Mutex<Replies>>,
+    is_paced: AtomicBool,
     is_over: AtomicBool,
 }
 
@@ -50,6 +51,7 @@ impl<'a> Load<'a> {
             began: Instant::now(),
             clients: clients.map(|it| (it, AtomicI64::new(0))).collect(),
             replies: DATABASES.map(|it| (it, Mutex::default())).into(),
+            is_paced: AtomicBool::new(true),
             is_over: AtomicBool::new(false),
         }
     }
@@ -77,6 +79,16 @@ impl<'a> Load<'a> {
         self.replies.iter().try_for_each(|(database, replies)| {
             replies.lock().ensure_no_repeat().with_context(|| format!("database {database}"))
         })
+    }
+
+    /// Lets the clients run without pauses around `event`, so that it meets requests in flight.
+    pub(super) fn at_full_speed(&self, event: impl FnOnce() -> Result<()>) -> Result<()> {
+        self.is_paced.store(false, SeqCst);
+        self.await_rounds(2)?;
+        event()?;
+        self.await_rounds(8)?;
+        self.is_paced.store(true, SeqCst);
+        Ok(())
     }
 
     /// Waits until every client has completed `count` more rounds.
@@ -111,8 +123,10 @@ impl<'a> Load<'a> {
         let mut client = self.connect(server, database)?;
         let rounds = &self.clients[&(server, database)];
         while !self.is_over.load(SeqCst) {
-            let wait_ms = BEAT_MS - self.began.elapsed().subsec_millis() % BEAT_MS;
-            thread::sleep(Duration::from_millis(wait_ms.into()));
+            if self.is_paced.load(SeqCst) {
+                let wait_ms = BEAT_MS - self.began.elapsed().subsec_millis() % BEAT_MS;
+                thread::sleep(Duration::from_millis(wait_ms.into()));
+            }
             let suffix = format!("{}:{}", server % 2, self.began.elapsed().as_secs() % KEYS);
             let item = format!("item:{server}:{}", rounds.load(SeqCst));
             let round = run_round(&mut client, &suffix, &item)?;
@@ -192,7 +206,7 @@ impl Replies {
 
 /// Sends a command once, and fails on any error reply.
 fn call(client: &mut Connection, command: &str) -> Result<Reply> {
-    let reply = client.call(&command.split(' ').collect::<Vec<_>>())?;
+    let reply = client.call(&command.split(' ').collect::<Vec<_>>()).context(command.to_owned())?;
     ensure!(reply.error().is_none(), "{command}: {reply}");
     Ok(reply)
 }

@@ -43,8 +43,7 @@ fn cut_long_link(cluster: &Cluster) -> Result<()> {
 fn stop_leader(cluster: &Cluster, load: &Load<'_>, fault: impl Fn() -> Result<()>) -> Result<()> {
     load.during(|| {
         let before = total(cluster, &HEALTHY, TAKEOVERS)?;
-        fault()?;
-        load.await_rounds(8)?;
+        load.at_full_speed(fault)?;
         ensure!(total(cluster, &HEALTHY, TAKEOVERS)? > before, "no server has taken over");
         Ok(())
     })
@@ -63,9 +62,12 @@ fn survive_each_local_fault(is_long_link_cut: bool) -> Result<()> {
 
     let ends = [HEALTHY[0], FAULTY];
     load.during(|| {
-        links.set_cut(Some(ends));
+        load.at_full_speed(|| {
+            links.set_cut(Some(ends));
+            Ok(())
+        })?;
         cluster.await_connected(&ends, connected - 1)?;
-        load.await_rounds(10)?;
+        load.await_rounds(4)?;
         links.set_cut(None);
         cluster.await_connected(&ends, connected)
     })?;
@@ -121,8 +123,7 @@ fn local_levels_of_release_5_switch_to_groups_when_the_upgrade_is_finished() -> 
     load.during(|| {
         ensure!(total(&cluster, &ALL, GROUP_ROUTES)? < 1.0, "a group has run before the finish");
         ensure!(total(&cluster, &ALL, MERGING_ROUTES)? > 0.0, "no update has merged");
-        cluster.moim(&["upgrade", "finish"])?.successful()?;
-        load.await_rounds(5)?;
+        load.at_full_speed(|| cluster.moim(&["upgrade", "finish"])?.successful().map(drop))?;
         let merged = total(&cluster, &ALL, MERGING_ROUTES)?;
         load.await_rounds(5)?;
         ensure!(total(&cluster, &ALL, MERGING_ROUTES)? <= merged, "updates still merge");
