@@ -84,12 +84,12 @@ pub struct Regional {
 impl Regional {
     fn draw(settings: &Settings, regions: usize, random: &mut Random) -> Self {
         let mut switch = random.weighted(&[
-            (14, None),
+            (40, None),
             (3, Some(Switch::Levels)),
             (1, Some(Switch::Copies(0))),
             (1, Some(Switch::Copies(2))),
         ]);
-        if settings.level.is_some_and(|level| level != LevelPlan::Five) {
+        if settings.level.is_some_and(LevelPlan::is_upgrade) {
             switch = Some(Switch::Upgrade);
         }
         let drawn = random.weighted(&[
@@ -120,7 +120,7 @@ impl Regional {
             operation,
             long_link,
             own_levels: *random.pick(&[0, 0, 100]),
-            awaits_cleanup: random.chance(100),
+            awaits_cleanup: random.chance(50),
         }
     }
 
@@ -144,9 +144,9 @@ impl Regional {
     pub(crate) fn draw_plan(settings: &Settings, random: &mut Random) -> Plan {
         let of_regions = &mut random.fork("regional");
         let (regions, nodes) = of_regions.weighted(&[
-            (10, (2, 6)),
+            (16, (2, 6)),
             (4, (2, 7)),
-            (4, (2, 8)),
+            (3, (2, 8)),
             (1, (2, 9)),
             (2, (3, 9)),
         ]);
@@ -171,7 +171,7 @@ impl Regional {
         plan.idle_copies = None;
         plan.logged = false;
         plan.by_centre = [0; CENTRES];
-        plan.by_centre[..regions].fill_with(|| of_regions.weighted(&[(10, 3), (1, 2), (1, 1)]));
+        plan.by_centre[..regions].fill_with(|| of_regions.weighted(&[(16, 3), (1, 2), (1, 1)]));
         plan.by_centre[regional.home] = 3;
         let n = plan.by_centre.iter().sum();
         plan.shape = Shape { n, r: n / 2 + 1, w: n / 2 + 1, ..plan.shape };
@@ -184,5 +184,45 @@ impl Regional {
         plan.distance =
             Distance { trip_us: of_regions.pick(trips_ms) * 1_000, bytes_per_second: None };
         plan
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn settings(seed: u64) -> Settings {
+        Settings {
+            workload: Some(Workload::Regional),
+            operations: 1_000,
+            ..Settings::of_seed(seed)
+        }
+    }
+
+    #[test]
+    fn a_run_with_each_kind_of_clients_switch_and_operation_passes() {
+        let mut covered = BTreeSet::new();
+        for seed in 1..=300 {
+            let plan =
+                Plan::draw(&settings(seed).with_all_drawn(), &mut Random::new(seed).fork("plan"));
+            let Regional { clients, switch, operation, long_link, .. } = plan.regional.unwrap();
+            let before = covered.len();
+            covered.extend([
+                format!("{clients:?} {long_link:?}"),
+                format!("{switch:?} {operation:?}"),
+            ]);
+            if covered.len() > before {
+                let report = crate::run::run(settings(seed));
+                assert!(
+                    report.violations.is_empty(),
+                    "{}: {}",
+                    report.reproduce(),
+                    report.violations[0]
+                );
+            }
+        }
+        assert_eq!(covered.len(), 3 * 3 + 9, "{covered:?}");
     }
 }

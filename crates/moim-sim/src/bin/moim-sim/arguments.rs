@@ -40,7 +40,7 @@ Options:
                     across (programs on keys of several slots),
                     consistent (a consistent namespace), fenced (one slot as one Redis),
                     cache (an evicting namespace), leases (mostly reads under leases) or
-                    regional (one of several regions as one Redis; ignores --profile and --layout)
+                    regional (one of several regions as one Redis; ignores --profile, --layout and --level 4)
                     [default: one of the first three, chosen by the seed; a sweep uses each of
                     the others for every eighth or sixteenth seed, but regional only with
                     --regions, for half of the seeds].

@@ -29,6 +29,9 @@ use crate::random::Random;
 /// The pipelines of each kind.
 const ROUNDS: usize = 30;
 
+/// In a regional run, a round counts as this many operations.
+const OPERATIONS_PER_ROUND: usize = 60;
+
 /// How often the observer reads the second key before it gives up.
 const READS_MAX: usize = 12;
 
@@ -52,8 +55,10 @@ impl World {
             self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(600)).collect();
         }
         self.begin_faults();
+        let rounds =
+            if self.plan.regional.is_some() { self.budget / OPERATIONS_PER_ROUND } else { ROUNDS };
         let mut act = Act { world: self, random, orders_updates };
-        for round in 0..ROUNDS {
+        for round in 0..rounds {
             if let (Some(writer), Some(observer)) = (act.connect(), act.connect()) {
                 act.check_within_slot(round, &writer)?;
                 act.check_across_slots(round, &writer, &observer)?;

@@ -91,7 +91,7 @@ impl World {
         if let Err(violation) = self.switch() {
             return (Err(violation), self.regional.shared.requests());
         }
-        self.regional.next_operation_us = self.now_us + self.regional.random.between(0, 3_000 * MS);
+        self.regional.next_operation_us = self.now_us + self.regional.random.between(0, 1_500 * MS);
         // A request counts as several operations, because the cluster is large.
         let (played, (sent, answered)) = match self.regional_plan().clients {
             Clients::Fenced => {
@@ -116,7 +116,7 @@ impl World {
         match due {
             Due::Tick => {
                 let longest_us = *self.regional.random.pick(&[3 * MS, 30 * MS, 500 * MS]);
-                let pace = if self.regional.is_switching { 4 } else { 1 };
+                let pace = if self.regional.is_switching { 3 } else { 1 };
                 let pause_us = self.regional.random.between(0, longest_us / pace);
                 self.queue.plan(self.now_us + pause_us, Event::Regional(Due::Tick));
                 if self.faults_on {
@@ -191,6 +191,7 @@ impl World {
             if self.now_us >= end_us || self.broken.is_some() {
                 return Err(violation);
             }
+            self.trace.line(self.now_us, format_args!("unfinished: {}", violation.1));
             self.add_region();
             self.run_until(300 * MS, |_| false);
         }

@@ -15,7 +15,7 @@ use crate::world::World;
 use crate::world::server::Part;
 
 /// The faults of a switch end after this many microseconds, so that a blocked change can finish.
-const FAULTY_US_MAX: u64 = 6_000 * MS;
+const FAULTY_US_MAX: u64 = 3_000 * MS;
 
 /// A node waits at most this many microseconds for the former voters.
 const HOLD_US: u64 = 2_000 * MS;

@@ -104,7 +104,11 @@ impl World {
             commands.push(*random.pick(&TEXT_UPDATES));
         }
         let is_plain = keys.is_empty() && random.chance(500);
-        let level = random.chance(2 * plan.own_levels).then(|| *random.pick(&LEVELS));
+        // A switch without faults allows no error, but its merging steps would wait behind
+        // requests at higher levels.
+        let is_strict = self.regional.is_switching && !plan.has_faulty_switch;
+        let own_levels = if is_strict { 0 } else { 2 * plan.own_levels };
+        let level = random.chance(own_levels).then(|| *random.pick(&LEVELS));
         let element = self.next_element();
         let mut request = self.shared_request(&commands.join(";").replace('#', &element));
         if is_plain {
@@ -138,9 +142,16 @@ impl World {
         if is_switching && self.faults_on {
             self.plan_local_fault(node, &request.key);
         }
-        let has_copies = plan.founding_copies(self.plan.by_centre)[self.plan.region_of(node)] > 0
-            || self.has_planned_copies();
-        let is_local = has_copies && request.w.is_none_or(|it| it == Level::LocalQuorum);
+        let planned = self.plan.by_centre;
+        let copies =
+            if self.has_planned_copies() { planned } else { plan.founding_copies(planned) };
+        let is_independent = match copies[self.plan.region_of(node)] {
+            0 => false,
+            // A merging step waits behind the requests of its slot that cross the long link.
+            1 | 2 => plan.own_levels == 0 && plan.founding_copies(planned) == planned,
+            _ => true,
+        };
+        let is_local = is_independent && request.w.is_none_or(|it| it == Level::LocalQuorum);
         let must_succeed = is_local && !(is_switching && plan.has_faulty_switch);
         let look = self.begin_request(node, request);
         let shared = &mut self.regional.shared;
