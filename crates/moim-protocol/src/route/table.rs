@@ -123,7 +123,7 @@ const SEVERAL_SLOTS: &[Row] = &[
         &["update group consistent", "update groups n=1", "mset unknown consistent w=ONE"],
     ),
     (
-        "An update across groups with a W above a majority, or a local R",
+        "An update across groups with a W above a majority, or a local R beside a global W",
         Locks(Level),
         &[
             "update groups w=ALL",
@@ -235,7 +235,7 @@ const MANY_SLOTS: &[Row] = &[
         &["update bulk groups keys=4096 unfit"],
     ),
     (
-        "A write of that size with a W above a majority, or a local R",
+        "A write of that size with a W above a majority, or a local R beside a global W",
         Locks(Level),
         &[
             "update bulk groups keys=4096 W=ALL",

@@ -224,8 +224,12 @@ impl AttemptOp {
 
     /// Whether so many owners have lost their votes that no fenced step can run before a recovery.
     fn has_lost_majority(&self, state: &NodeState) -> bool {
-        let AdmittedRequest { sets, owners, .. } = &self.job.admitted;
-        let may_vote = |owner| !self.without_vote.contains(&owner);
+        let AdmittedRequest { sets, owners, voting, .. } = &self.job.admitted;
+        // A regional group cannot wait for such a vote, which may return only with another region.
+        let may_vote = |owner| {
+            !self.without_vote.contains(&owner)
+                && (*voting != Voting::Regional || state.is_linked(owner))
+        };
         !self.without_vote.is_empty()
             && !sets.voters().is_reached(Level::Quorum, owners, may_vote)
             && state.keeps(FenceRule::MergeWithoutVotes)

@@ -169,8 +169,17 @@ impl FencedGroup {
             return Some(cx.state.disk_full());
         }
         let own = cx.state.admission().err().map(|_| ReplicaError::NotReady);
+        // A copy that has refilled only from its own region has the data, but does not vote yet.
+        let has_data = own.is_none()
+            && self.id.is_regional
+            && cx.state.completeness.is_regional(self.id.place(), &cx.state.placement);
         let own = own.or_else(|| self.replica_inability(cx.state));
-        if own.is_none() && !cx.shared.ownership.may_vote(&self.voters, cx.state) {
+        let lacks_vote = if own.is_some() {
+            has_data
+        } else {
+            !cx.shared.ownership.may_vote(&self.voters, cx.state)
+        };
+        if lacks_vote {
             return Some(Failure::NotReady(NotReady::CatchingUp { groups: 0 }));
         }
         let state = &*cx.state;
