@@ -346,6 +346,10 @@ rules! {
     SmallRegions "region-small-regions",
     /// An update from a region without copies runs in the group of the region that receives it.
     ForwardedSteps "region-forwarded-steps",
+    /// All regions send the recovery of a merging wide step to the same node.
+    OneRecovery "region-one-recovery",
+    /// A retry that has run already gets its reply, once the other regions have its keys.
+    LevelOfRetries "region-level-of-retries",
 }
 
 rules! {

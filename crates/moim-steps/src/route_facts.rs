@@ -1,5 +1,6 @@
 //! Gathers the node's facts for [`moim_protocol::route::choose`].
 
+use moim_commands::program::ScriptCall;
 use moim_commands::transfer::copy::StagedCopy;
 use moim_protocol::api::Request;
 use moim_protocol::route::{Facts, Kind, Reason, Refusal};
@@ -52,4 +53,10 @@ pub(crate) fn across_slots(
         }
     }
     facts
+}
+
+/// Whether a request writes only the keys that it names. A script can write others.
+pub(crate) fn names_all_keys(request: &Request) -> bool {
+    let mut commands = request.action.programs().iter().flat_map(|it| &it.code.commands);
+    !commands.any(|it| ScriptCall::is_script(it.borrow()))
 }

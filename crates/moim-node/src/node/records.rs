@@ -325,6 +325,7 @@ impl Node {
         self.decide_recovery();
         self.recovery.ask_again(&mut self.state);
         self.advance_restore();
+        self.forget_former_voters();
         self.fence.ask_for_earlier_votes(&mut self.state);
         self.coordinator.delivery_mut().delete_abandoned_keys(&mut self.state);
         let owed = self.replica.owed(&self.state);

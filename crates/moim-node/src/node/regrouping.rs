@@ -70,6 +70,7 @@ impl Node {
                 regrouping.awaited.push(state.own());
                 state.regions.regrouped_in = state.placement.version();
                 state.regions.regrouping.push(namespace);
+                state.regions.has_former_voters = true;
             }
         }
     }
@@ -118,6 +119,19 @@ impl Node {
         }
         if !is_over {
             self.regrouping = Some(regrouping);
+        }
+    }
+
+    /// Notices when the last member has adopted the new voters. Called periodically.
+    pub(super) fn forget_former_voters(&mut self) {
+        let state = &mut self.state;
+        if state.regions.has_former_voters && self.regrouping.is_none() {
+            let is_behind = |it| {
+                state.peers.record_of(it) < state.regions.regrouped_in
+                    && !state.placement.is_gone(it)
+            };
+            state.regions.has_former_voters =
+                state.placement.other_members().into_iter().any(is_behind);
         }
     }
 

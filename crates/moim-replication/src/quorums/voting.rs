@@ -10,10 +10,11 @@ use moim_protocol::api::{Action, Request};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::route::Voting;
+use moim_protocol::rule::RegionRule;
 use moim_state::admitted::{AdmittedRequest, Placing, VotingRule};
 use moim_state::locks::LockRequest;
 use moim_state::node_state::NodeState;
-use moim_state::owners::majority;
+use moim_state::owners::{Owners, majority};
 
 use super::Quorums;
 
@@ -101,6 +102,16 @@ pub(super) fn place(admitted: &mut AdmittedRequest, policy: &Namespace, state: &
     }
     if !placing.is_narrow {
         (admitted.owners, admitted.sets) = state.placement.owners_for(partition, policy);
+        // The owners of all regions recover a merging step. One node must serialise their requests, or
+        // each region would deliver the step's writes.
+        if placing.rule == (VotingRule::SharedKey { is_merging: true })
+            && admitted.w == Level::All
+            && state.keeps(RegionRule::OneRecovery)
+            && let Some((owners, sets)) = state.placement.owner_sets_of(admitted.target.place())
+        {
+            admitted.owners = Owners::from_slice(owners);
+            admitted.sets = sets;
+        }
         admitted.centres = state.placement.centres(&admitted.owners, policy);
     }
     if state.has_bug(Mutation::NextOwnersIgnored) {

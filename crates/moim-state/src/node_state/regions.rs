@@ -2,7 +2,9 @@
 
 use moim_core::clock::Hlc;
 use moim_core::hidden::Region;
+use moim_core::object::stream::IdLane;
 use moim_core::{NamespaceId, NodeId};
+use moim_protocol::route::Voting;
 use moim_protocol::rule::RegionRule;
 
 use super::{NodeState, RemoteWrite, Task};
@@ -17,6 +19,8 @@ pub struct Regions {
     pub congested: Vec<String>,
     /// The last version of the record that has changed the voters of a namespace.
     pub regrouped_in: u64,
+    /// Whether a node may still run steps with the voters from before that version.
+    pub has_former_voters: bool,
     /// The namespaces whose requests wait for their former groups (`node/regrouping`).
     pub regrouping: Vec<NamespaceId>,
     /// The monotonic time plus one millisecond at recent readings of the hybrid clock.
@@ -61,6 +65,13 @@ impl NodeState {
     pub fn has_first_lane(&self, step: &AdmittedRequest) -> bool {
         self.placement.is_first_leader(step.target.place(), step.voting)
             || (step.is_fenced && !self.keeps(RegionRule::OneLane))
+    }
+
+    /// A lane that no other step uses, if steps with other voters may use the usual lanes at the same
+    /// time. `serial` must differ between the steps of this node.
+    pub fn private_lane(&self, voting: Voting, usual: Voting, serial: u64) -> Option<IdLane> {
+        (voting != usual || self.regions.has_former_voters)
+            .then(|| IdLane::of_substitute(NodeId(self.run ^ serial)))
     }
 
     /// Whether writes are waiting for the link to a peer's data centre.

@@ -26,7 +26,7 @@ use moim_core::ring::{Copies, Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::keyspace;
 use moim_protocol::membership::{ClusterRecord, MemberInfo};
-use moim_protocol::namespace::{Namespace, Namespaces};
+use moim_protocol::namespace::{Factors, Namespace, Namespaces};
 use moim_protocol::route::REGION_COPIES_MIN;
 use moim_protocol::target::Target;
 use smallvec::SmallVec;
@@ -302,7 +302,15 @@ impl Placement {
 
     #[inline(never)]
     fn table_among_several(&self, policy: &Namespace) -> Option<&OwnerTable> {
-        self.tables.iter().find(|table| table.factors() == policy.factors())
+        // Comparing the names of data centres is slow, and the form of the factors usually decides.
+        let form = |it: Factors<'_>| [it.in_force, it.next].map(std::mem::discriminant);
+        let factors = policy.factors();
+        let mut alike = self.tables.iter().filter(|table| form(table.factors()) == form(factors));
+        if alike.clone().count() == 1 {
+            alike.next()
+        } else {
+            alike.find(|table| table.factors() == factors)
+        }
     }
 
     /// The owners of a partition in a namespace: the current ones in preference order, then the

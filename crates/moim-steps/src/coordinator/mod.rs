@@ -125,7 +125,7 @@ impl Coordinator {
             Some(Referral::LockedRead(job)) => {
                 Wide::read_after_lock(job, &mut Cx { delivery, state });
             }
-            Some(Referral::PriorRead(op, failure)) => delivery.on_prior_read(op, failure, state),
+            Some(Referral::RemoteRead(op, failure)) => delivery.on_remote_read(op, failure, state),
             None => return false,
         }
         true

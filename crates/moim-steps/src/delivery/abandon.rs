@@ -26,7 +26,7 @@ impl Delivery {
                 Operation::Forward(op) => &op.job,
                 Operation::Submission(op) => &op.job,
                 Operation::Attempt(op) => &op.job,
-                Operation::PriorRead(op) => &op.job,
+                Operation::RemoteRead(op) => &op.job,
                 Operation::Snapshot(_) => return false,
             };
             job.origin.client().is_some_and(|id| requests.contains(&id))
@@ -36,7 +36,7 @@ impl Delivery {
                 Some(Operation::Forward(op)) => op.job,
                 Some(Operation::Submission(op)) => op.job,
                 Some(Operation::Attempt(op)) => op.job,
-                Some(Operation::PriorRead(op)) => op.job,
+                Some(Operation::RemoteRead(op)) => op.job,
                 Some(Operation::Snapshot(_)) | None => continue,
             };
             let waited_ms = job.admitted.waited_ms(state.now.mono_ms);

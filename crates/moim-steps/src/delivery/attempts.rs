@@ -503,6 +503,11 @@ impl Delivery {
             {
                 return self.go_wide(*op, Reason::Owners, state);
             }
+            Answer::Done(outcome)
+                if op.doubted.is_some() && op.job.admitted.placing.wider_levels.is_some() =>
+            {
+                return self.complete_retry(op.job, op.request, outcome, state);
+            }
             Answer::Done(outcome) => return self.quorums.finish(op.job.origin, outcome, state),
             Answer::Failed(failure) => return self.on_attempt_failed(op, failure, state),
             // Only this node still has the deadline row, so no other leader could announce the expiry.

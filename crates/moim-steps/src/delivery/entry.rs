@@ -60,8 +60,8 @@ impl Delivery {
         let job = Job { origin, admitted };
         if let Action::GetEach(_) = request.action {
             self.get_each(job, request, state);
-        } else if super::prior_reads::are_needed(&job, &request) {
-            self.begin_prior_reads(job, request, state);
+        } else if super::remote_reads::are_needed(&job, &request) {
+            self.begin_remote_reads(job, request, state);
         } else {
             self.route(job, request, state);
         }

@@ -70,7 +70,7 @@ impl Delivery {
         let is_held_up = |op: &Operation| match op {
             Operation::Attempt(op) => op.needs_other_route(state),
             Operation::Submission(op) => op.needs_other_route(state),
-            Operation::Forward(_) | Operation::Snapshot(_) | Operation::PriorRead(_) => false,
+            Operation::Forward(_) | Operation::Snapshot(_) | Operation::RemoteRead(_) => false,
         };
         for id in self.operations.ids_where(is_held_up) {
             self.on_lost(id, state);

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `entry` | admitting a request, and choosing its route |
 //! | `pipelines` | choosing between one wide step and several ordinary steps for a pipeline |
-//! | `prior_reads` | reading keys in other regions before a regional step |
+//! | `remote_reads` | reading keys in other regions before or after a regional step |
 //! | `probes` | starting the puts, deletes and expiry checks that cause keyspace notifications |
 //! | `selection`, `forward` | choosing the node that serves a slot, and forwarding requests to it |
 //! | `handover` | returning slots to a node that has restarted |
@@ -29,9 +29,9 @@ mod handover;
 mod leaders;
 mod operations;
 mod pipelines;
-mod prior_reads;
 mod probes;
 mod recovery;
+mod remote_reads;
 mod selection;
 mod snapshot_reads;
 mod submission;
@@ -145,7 +145,7 @@ impl Delivery {
             Some(Operation::Submission(op)) => self.submission_deadline(*op, state),
             Some(Operation::Attempt(op)) => self.attempts_deadline(*op, state),
             Some(Operation::Snapshot(op)) => self.on_late_snapshot(id, op, state),
-            Some(Operation::PriorRead(op)) => self.end_prior_reads(op.job, state),
+            Some(Operation::RemoteRead(op)) => self.fail_remote_reads(*op, None, state),
             None => return self.quorums.on_deadline(id, state),
         }
         true
@@ -170,7 +170,7 @@ impl Delivery {
             Some(Operation::Submission(_)) => self.submission_lost(id, state),
             Some(Operation::Attempt(_)) => self.on_attempt_answer(id, Answer::Unknown, state),
             Some(Operation::Snapshot(_)) => self.give_up_snapshot(id, state),
-            Some(Operation::PriorRead(_)) | None => return false,
+            Some(Operation::RemoteRead(_)) | None => return false,
         }
         true
     }
@@ -183,7 +183,7 @@ impl Delivery {
                 Some(Operation::Submission(op)) => op.waits_for(node),
                 Some(Operation::Attempt(op)) => op.waits_for(node),
                 Some(Operation::Snapshot(op)) => op.peer == node,
-                Some(Operation::PriorRead(_)) => false,
+                Some(Operation::RemoteRead(_)) => false,
                 None => self.quorums.waits_for(id, node),
             };
             if waits {

@@ -6,7 +6,7 @@ use moim_protocol::message::OpId;
 
 use super::attempts::AttemptOp;
 use super::forward::ForwardOp;
-use super::prior_reads::PriorReadOp;
+use super::remote_reads::RemoteReadOp;
 use super::snapshot_reads::SnapshotOp;
 use super::submission::SubmissionOp;
 
@@ -17,7 +17,7 @@ pub(super) enum Operation {
     Submission(Box<SubmissionOp>),
     Attempt(Box<AttemptOp>),
     Snapshot(Box<SnapshotOp>),
-    PriorRead(Box<PriorReadOp>),
+    RemoteRead(Box<RemoteReadOp>),
 }
 
 #[expect(

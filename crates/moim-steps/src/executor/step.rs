@@ -9,7 +9,6 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
 use moim_core::object::Header;
-use moim_core::object::stream::IdLane;
 use moim_core::ring::Slot;
 use moim_protocol::api::Outcome;
 use moim_protocol::message::OpId;
@@ -184,9 +183,9 @@ impl Step {
     ) -> Self {
         let is_first = state.has_first_lane(&admitted) || state.has_bug(Mutation::IdsShareLane);
         let mut keys = runner::new_keys((queue.0, admitted.target.key()), is_first, |it| it, state);
-        // This node may run a step of the usual voters at the same time.
-        if admitted.voting != admitted.replication().voting(false) {
-            keys = keys.with_id_lane(IdLane::of_substitute(NodeId(state.run ^ u64::from(number))));
+        let usual = admitted.replication().voting(false);
+        if let Some(lane) = state.private_lane(admitted.voting, usual, number.into()) {
+            keys = keys.with_id_lane(lane);
         }
         Self {
             queue,

@@ -13,7 +13,7 @@ use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::fence::{
     Answer, Attempt, Doubt, Entry, GroupMessage, Recollection, RoundId,
 };
-use moim_protocol::rule::FenceRule;
+use moim_protocol::rule::{FenceRule, RegionRule};
 use moim_protocol::wire::submission::decode_outcome;
 use moim_replication::quorums::needs_other_regions;
 use moim_state::node_state::{NOTHING, NodeState};
@@ -23,6 +23,7 @@ use super::Context;
 use super::group::FencedGroup;
 use super::leader::RESEND_MS;
 use super::voters::Voters;
+use crate::route_facts::names_all_keys;
 
 /// A leader gives up a question that has no majority after this many milliseconds. The client's node then retries.
 const ANSWER_MS: u64 = 500;
@@ -231,9 +232,11 @@ impl Question {
         let Some(policy) = state.placement.policy(request.namespace) else { return false };
         let (w, centres) =
             (request.w.unwrap_or(policy.w), state.placement.centres(&voters.owners, policy));
-        // The other regions have not answered the question.
+        // The client's node completes a level that counts other regions (`delivery/remote_reads`).
         if self.attempt.is_regional && needs_other_regions(w, voters.sets.in_force) {
-            return false;
+            return !holders.is_empty()
+                && (request.w.is_none() || names_all_keys(request))
+                && state.keeps(RegionRule::LevelOfRetries);
         }
         // One holder proves that the entry is chosen, so a majority has it or has voted for it.
         !holders.is_empty()

@@ -90,6 +90,10 @@ impl Step {
             across_slots,
             state,
         );
+        let usual = state.placement.usual_voting(self.txn.terms.namespace);
+        if let Some(lane) = state.private_lane(self.txn.terms.voting, usual, !self.txn.number) {
+            keys = keys.with_id_lane(lane);
+        }
         // In the last round the runner rejects a program that meets unread keys, so its writes must be undone.
         if self.rounds <= ROUNDS_FACTOR * runner::ROUNDS_MAX || self.has_time_for_rounds(state) {
             keys = keys.for_trial();

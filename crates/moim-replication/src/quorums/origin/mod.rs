@@ -34,8 +34,8 @@ pub enum Origin {
     Fenced(Box<Ticket>),
     /// This node's `fence`, which recovers from a restart or a dropped vote.
     Recovery(RecoveryRef),
-    /// A request that reads its keys in other regions before its step.
-    PriorRead(OpId),
+    /// A request that reads its keys in other regions, beside its step.
+    RemoteRead(OpId),
     /// A step of a queue.
     Step(StepKeyId),
     /// A deletion that first has to read the versions that it deletes.
@@ -105,8 +105,8 @@ pub enum Referral {
     Wide(Job, Request, Option<Reason>),
     /// A plain read that must wait until its key is unlocked.
     LockedRead(Job),
-    /// The end of a read for [`Origin::PriorRead`], with its failure.
-    PriorRead(OpId, Option<Failure>),
+    /// The end of a read for [`Origin::RemoteRead`], with its failure.
+    RemoteRead(OpId, Option<Failure>),
 }
 
 impl Quorums {
@@ -119,7 +119,7 @@ impl Quorums {
             // The client's node counts the failure.
             _ if matches!(
                 origin,
-                Origin::Fenced(_) | Origin::Recovery(_) | Origin::Wide(_) | Origin::PriorRead(_)
+                Origin::Fenced(_) | Origin::Recovery(_) | Origin::Wide(_) | Origin::RemoteRead(_)
             ) => {}
             Outcome::Failed(Failure::Unavailable { .. }) => state.stats.unavailable += 1,
             Outcome::Failed(
@@ -149,9 +149,9 @@ impl Quorums {
                 state.queue_fence(FenceTask::Recovered(recovery, is_done));
             }
             Origin::Step(key_id) => self.note_step(key_id, StepEvent::Ended(outcome)),
-            Origin::PriorRead(op) => {
+            Origin::RemoteRead(op) => {
                 let failure = if let Outcome::Failed(it) = outcome { Some(it) } else { None };
-                self.refer(Referral::PriorRead(op, failure), state);
+                self.refer(Referral::RemoteRead(op, failure), state);
             }
             Origin::DeleteOfRead(job) => self.finish(job.origin, outcome, state),
             Origin::Notifying(notifying) => self.finish_notifying(*notifying, outcome, state),
