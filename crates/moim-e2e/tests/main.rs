@@ -82,6 +82,7 @@ mod slot_tables;
 mod slow_disk;
 mod slow_loads;
 mod slow_scripts;
+mod small_hashes;
 mod split;
 mod status;
 mod stopping;

@@ -111,6 +111,12 @@ pub(crate) fn read(
 ) -> Option<Result<Reply, Outcome>> {
     let arguments = command.borrow();
     let Some(row) = moim_commands::table::find(arguments) else { return Some(Ok(mismatch())) };
+    let bytes_max = router.settings.output_bytes_max;
+    let limited =
+        |reply: Reply| if reply.weight() > bytes_max { reply_too_large(bytes_max) } else { reply };
+    if let Some(reply) = found.collection.as_ref().and_then(|it| row.read_encoded(it, arguments)) {
+        return Some(Ok(limited(reply)));
+    }
     let (mut keys, name) = (Keys::default(), row.looked_up(arguments));
     // A step may have extended a field since the read began.
     let mut wall_ms = if found.begun_ms > 0 { found.begun_ms } else { router.node.now().wall_ms };
@@ -122,13 +128,11 @@ pub(crate) fn read(
     }
     keys.begin(wall_ms);
     keys.seed(router.draw());
-    let bytes_max = router.settings.output_bytes_max;
     let reply =
         Allowance::deferring(PAGE_BYTES_MAX).attempt(|| row.call(&mut keys, arguments)).ok()?;
     Some(match keys.end() {
         Err(Unfinished::Refused(Refusal::Omitted)) => return None,
-        Ok(()) if reply.weight() > bytes_max => Ok(reply_too_large(bytes_max)),
-        Ok(()) => Ok(reply),
+        Ok(()) => Ok(limited(reply)),
         Err(Unfinished::Refused(refusal)) => Err(outcome_of(refusal)),
         Err(Unfinished::Unread(_)) => Ok(mismatch()),
     })

@@ -1,5 +1,7 @@
 //! Hash commands. The commands for the deadlines of fields are in `expiry`.
+//! `encoded` answers the reads of a small hash without decoding it.
 
+mod encoded;
 pub(crate) mod expiry;
 
 use bytes::Bytes;

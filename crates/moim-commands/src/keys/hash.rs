@@ -30,7 +30,7 @@ impl super::View for Hash {
 }
 
 /// The largest hash that keeps the order of insertion. This is the default of Redis's `hash-max-listpack-entries`.
-const ORDERED_FIELDS_MAX: usize = 512;
+pub(crate) const ORDERED_FIELDS_MAX: usize = 512;
 
 /// The most expired fields that one step removes from one hash. That takes about a millisecond.
 const REMOVED_FIELDS_MAX: usize = 1_024;

@@ -48,6 +48,7 @@ pub(crate) use bitmaps::{Bits, PartWrite};
 pub use collections::{View, WRITTEN_ELEMENTS_MAX};
 pub use full::Fullness;
 pub use hash::Hash;
+pub(crate) use hash::ORDERED_FIELDS_MAX;
 pub use list::List;
 pub use locked::KeySet;
 pub use look_ahead::Preview;

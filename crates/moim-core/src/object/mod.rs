@@ -41,8 +41,8 @@ pub use collection::{
     RowName, Size, WeakCollection,
 };
 pub use collection::{
-    Amount, Author, Bitmap, BlockWrite, Collection, Contents, Element, History, Increment,
-    Increments, Kind, Merge, count_ones, stream,
+    Amount, Author, Bitmap, BlockWrite, Collection, Contents, Element, EncodedField, History,
+    Increment, Increments, Kind, Merge, count_ones, stream,
 };
 pub use context::Context;
 pub use draft::Draft;

@@ -9,7 +9,12 @@ use std::collections::BTreeMap;
 use moim_core::clock::Actor;
 use moim_core::object::{Collection, Contents};
 
-/// Smaller collections are decoded for each use, which takes a few microseconds.
+/// The time to decode a collection depends on its number of elements. Fewer than these take a few
+/// microseconds, so they are decoded for each use.
+const ELEMENTS_MIN: usize = 32;
+
+/// A smaller collection is not indexed either. With many tiny elements, its index would take over
+/// ten times its own memory.
 const ENCODED_BYTES_MIN: usize = 2 << 10;
 
 /// The indexed collections, of which the least recently used is evicted first.
@@ -43,9 +48,16 @@ impl IndexedCollections {
 
     /// Returns an equal collection, which is indexed if that is worth it.
     pub(crate) fn get(&mut self, collection: &Collection, encoded_bytes: usize) -> Collection {
-        if encoded_bytes < ENCODED_BYTES_MIN || collection.is_large() {
+        if encoded_bytes < ENCODED_BYTES_MIN
+            || collection.is_large()
+            || collection.stored_elements() < ELEMENTS_MIN
+        {
             return collection.clone();
         }
+        self.index(collection, encoded_bytes)
+    }
+
+    fn index(&mut self, collection: &Collection, encoded_bytes: usize) -> Collection {
         let (indexed, source_bytes) = match self.take(collection) {
             Some(entry) => (entry.collection, entry.source_bytes),
             None => (collection.indexed(), encoded_bytes as u64),
@@ -175,7 +187,7 @@ mod tests {
             }
             let mut cache = IndexedCollections::new(1 << 20);
             for changes in steps {
-                let (mut cached, mut plain) = (cache.get(&stored, LARGE).contents(), stored.contents());
+                let (mut cached, mut plain) = (cache.index(&stored, LARGE).contents(), stored.contents());
                 let by_score = |it: &Contents| it.range_by_score(0..it.len()).cloned().collect::<Vec<_>>();
                 prop_assert!(cached.range(0..cached.len()).eq(plain.range(0..plain.len())));
                 prop_assert_eq!(cached.bytes(), plain.bytes());
@@ -190,8 +202,24 @@ mod tests {
                 stored = as_stored(&revised);
                 let digests: Vec<_> = cache.entries.values().map(|it| it.collection.digest()).collect();
                 prop_assert_eq!(digests, [stored.digest()]);
-                prop_assert_eq!(encode(&cache.get(&stored, LARGE)), encode(&stored));
+                prop_assert_eq!(encode(&cache.index(&stored, LARGE)), encode(&stored));
             }
+        }
+    }
+
+    #[test]
+    fn only_a_collection_with_many_elements_is_indexed() {
+        for (fields, value_bytes, is_indexed) in
+            [(10, 200, false), (31, 400, false), (32, 100, true), (100, 1, false)]
+        {
+            let mut contents = Contents::new(Kind::Hash);
+            for name in 0..fields {
+                contents.put_field(vec![name].into(), vec![0; value_bytes].into(), None);
+            }
+            let hash = as_stored(&write(None, &contents, 1));
+            let mut cache = IndexedCollections::new(1 << 20);
+            assert_eq!(cache.get(&hash, encode(&hash).len()).is_indexed(), is_indexed, "{fields}");
+            assert_eq!(cache.bytes() > 0, is_indexed, "{fields}");
         }
     }
 
@@ -200,11 +228,11 @@ mod tests {
         let mut cache = IndexedCollections::new(7_000);
         let sets = [1, 2, 3].map(|node| first_state(Kind::Set, node));
         for at in [0, 1, 0, 2] {
-            cache.get(&sets[at], LARGE);
+            cache.index(&sets[at], LARGE);
         }
         assert!(cache.entries.keys().map(|actor| actor.node.0).eq([1, 3]));
         assert!(cache.bytes() <= 7_000);
-        cache.get(&sets[1], 7_000);
+        cache.index(&sets[1], 7_000);
         assert_eq!(cache.entries.len(), 2, "a collection above the limit evicted others");
     }
 }

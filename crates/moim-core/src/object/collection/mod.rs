@@ -89,6 +89,7 @@ pub use large::{
     RowName, Size, WeakCollection,
 };
 pub use revise::{Author, History};
+pub use scan::EncodedField;
 pub use sum::Amount;
 
 use std::sync::Arc;

@@ -25,6 +25,9 @@ struct Simple<'a> {
     /// The position of its writer, and the distance of its time from that writer's newest.
     write: (u64, u64),
     name: &'a [u8],
+    /// Only a field has a value and an ordinal.
+    value: &'a [u8],
+    ordinal: u64,
     /// The bytes after the element.
     rest: &'a [u8],
 }
@@ -54,14 +57,28 @@ impl<'a> Simple<'a> {
             _ => return None,
         };
         let (write, name) = ((varint(&mut rest)?, varint(&mut rest)?), slice(&mut rest)?);
+        let mut value: &[u8] = &[];
+        let mut ordinal = 0;
         if kind == Kind::Hash {
-            let (_value, _ordinal) = (slice(&mut rest)?, varint(&mut rest)?);
+            value = slice(&mut rest)?;
+            ordinal = varint(&mut rest)?;
         } else if kind == Kind::SortedSet {
             (_, rest) =
                 rest.split_first_chunk().filter(|it| !f64::from_be_bytes(*it.0).is_nan())?;
         }
-        Some(Self { kind, write, name, rest })
+        Some(Self { kind, write, name, value, ordinal, rest })
     }
+}
+
+/// A field of a hash, within the bytes of its collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EncodedField<'a> {
+    /// The name.
+    pub name: &'a [u8],
+    /// The value.
+    pub value: &'a [u8],
+    /// See [`Element::ordinal`].
+    pub ordinal: u64,
 }
 
 /// Returns the position of an element's writer and the id of its write, if the head allows that write.
@@ -182,6 +199,32 @@ impl Collection {
         Some(Contents::of(kind, vec![Arc::new(element)].into(), self.expires_ms()))
     }
 
+    /// Returns the bytes of a hash's elements, and the fields in them, sorted by name. Returns
+    /// `None` if the caller must use [`Self::contents`].
+    pub fn encoded_fields(&self) -> Option<(&Bytes, Vec<EncodedField<'_>>)> {
+        let (Storage::Encoded(encoded), Some(Kind::Hash)) = (&self.0.storage, self.kind()) else {
+            return None;
+        };
+        let mut fields = Vec::<EncodedField<'_>>::with_capacity(self.stored_elements());
+        let mut rest = &encoded[..];
+        while let Some(element) = Simple::first_of(rest) {
+            let Simple { kind, name, value, ordinal, .. } = element;
+            // Concurrent writes can leave other kinds, and several fields with one name.
+            if kind != Kind::Hash || fields.last().is_some_and(|last| last.name == name) {
+                return None;
+            }
+            fields.push(EncodedField { name, value, ordinal });
+            rest = element.rest;
+        }
+        self.has_only_metadata(Reader::new(encoded.slice_ref(rest))).then_some((encoded, fields))
+    }
+
+    /// Returns the number of elements of a collection that is not large, without decoding them.
+    /// Deadlines and hidden elements count too.
+    pub fn stored_elements(&self) -> usize {
+        self.0.head.writers.iter().map(|writer| writer.elements).sum()
+    }
+
     /// Returns the value and the creation time of an encoded counter that has no concurrent or removed writes.
     pub(super) fn sole_counter(&self) -> Option<(Bytes, u64)> {
         let (encoded, counter) = self.encoded_counter()?;
@@ -197,7 +240,7 @@ impl Collection {
     fn encoded_counter(&self) -> Option<(&Bytes, Counter<'_>)> {
         let Storage::Encoded(encoded) = &self.0.storage else { return None };
         let counter = Counter::first_of(encoded)?;
-        let elements: usize = self.0.head.writers.iter().map(|writer| writer.elements).sum();
+        let elements = self.stored_elements();
         let is_sole = elements == 1 || (elements == 2 && counter.deadlines(u64::MAX).is_some());
         is_sole.then_some((encoded, counter))
     }
@@ -255,6 +298,21 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn encoded_fields_agree_with_the_contents(events in history(mostly_simple())) {
+            for collection in decoded(&events) {
+                prop_assert_eq!(collection.stored_elements(), collection.elements().len());
+                let Some((_, fields)) = collection.encoded_fields() else { continue };
+                let whole = collection.contents();
+                prop_assert_eq!(fields.len(), whole.len());
+                for (field, element) in fields.iter().zip(whole.range(0..whole.len())) {
+                    prop_assert_eq!(field.name, &element.name()[..]);
+                    prop_assert_eq!(field.value, &element.value()[..]);
+                    prop_assert_eq!((field.ordinal, 0), (element.ordinal(), element.expires_ms()));
+                }
+            }
+        }
+
         #[test]
         fn lookups_agree_with_the_contents(events in history(mostly_simple())) {
             for collection in decoded(&events) {
