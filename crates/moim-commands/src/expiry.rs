@@ -196,7 +196,8 @@ impl ExpiryCondition {
     }
 }
 
-/// Changes the expiry of a key if all conditions hold, and returns whether it did.
+/// Changes the expiry of a key if all conditions hold, and returns whether it did. A refresh that
+/// the namespace skips counts as a change.
 pub fn expire_if(
     keys: &mut Keys,
     key: &[u8],
@@ -208,6 +209,9 @@ pub fn expire_if(
     let holds = |condition: &ExpiryCondition| condition.allows(held, new);
     if (expiry == Expiry::Never && held == 0) || !conditions.iter().all(holds) {
         return Ok(false);
+    }
+    if keys.skips_refresh(key, held, new) {
+        return Ok(true);
     }
     keys.set_expiry(key, expiry)
 }

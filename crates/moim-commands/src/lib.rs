@@ -77,6 +77,8 @@ mod work;
 
 #[cfg(test)]
 mod size_tests;
+#[cfg(test)]
+mod slack_tests;
 
 pub use arguments::{Arguments, OwnedArguments};
 pub use content::Content;

@@ -67,6 +67,7 @@ mod pubsub;
 mod read_leases;
 mod recovery;
 mod regional_groups;
+mod refresh_slack;
 mod regions;
 mod repair_reads;
 mod replacements;

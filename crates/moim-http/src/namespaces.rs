@@ -449,6 +449,7 @@ pub(super) fn describe(policy: &Namespace) -> document::Namespace {
         read_leases: policy.read_leases,
         ttl_ms: policy.ttl_ms,
         max_ttl_ms: policy.max_ttl_ms,
+        refresh_slack_percent: Some(policy.refresh_slack_percent).filter(|&it| it > 0),
         max_pair_bytes: policy.pair_bytes_max(),
         max_bytes: policy.max_bytes,
         when_full: policy.is_bounded().then(|| when_full.to_string()),

@@ -173,6 +173,9 @@ pub struct Namespace {
     /// it, it also limits how long tombstones and the headers of expired values are kept (see
     /// [`crate::membership::Lifetime`]). Otherwise they are kept until every replica has them.
     pub max_ttl_ms: Option<u64>,
+    /// A refresh is skipped if it adds less than this share of its time to live. 0 skips none. The
+    /// setting applies from feature level 5 on.
+    pub refresh_slack_percent: u8,
     /// The size limit for key and value together, in bytes, or `None` for [`PAIR_BYTES_DEFAULT`].
     pub max_pair_bytes: Option<u64>,
     /// The size limit for one copy of all keys and values, in bytes.
@@ -230,6 +233,9 @@ const PAIR_BYTES_DEFAULT_BEFORE: u64 = 10_240;
 /// The largest limit that can be set: 16 MiB, so that a few siblings of that size still fit into one frame.
 pub const PAIR_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
+/// The highest [`Namespace::refresh_slack_percent`]. A refresh leaves at least half of its lifetime.
+pub const REFRESH_SLACK_PERCENT_MAX: u8 = 50;
+
 /// See [`Namespace::usual_value_bytes_max`].
 const USUAL_VALUE_BYTES_DEFAULT: u64 = 1 << 20;
 
@@ -265,6 +271,7 @@ impl Namespace {
             read_leases: false,
             ttl_ms: None,
             max_ttl_ms: None,
+            refresh_slack_percent: 0,
             max_pair_bytes: None,
             max_bytes: None,
             when_full: WhenFull::Reject,
@@ -451,6 +458,10 @@ impl Namespace {
         let name = match self.pipeline_order {
             NamespaceOrder::Default => name,
             order => format!("{name} pipeline_order={order}"),
+        };
+        let name = match self.refresh_slack_percent {
+            0 => name,
+            percent => format!("{name} refresh_slack_percent={percent}"),
         };
         let (ttl_ms, max_ttl_ms) = (ttl_ms.unwrap_or(0), max_ttl_ms.unwrap_or(0));
         let max_pair_bytes = max_pair_bytes.unwrap_or(PAIR_BYTES_DEFAULT_BEFORE);

@@ -10,6 +10,7 @@ use moim_core::object::paged::{Allowance, Miss};
 use moim_core::object::stream::IdLane;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Intent, Outcome, ReplicaError};
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::options::Options;
 use moim_protocol::outcome::outcome_of;
@@ -78,7 +79,13 @@ pub(crate) fn new_keys(
     state: &NodeState,
 ) -> Keys {
     let policy = state.placement.policy(namespace);
+    // A configuration file can set the slack before the cluster has reached its level.
+    let refresh_slack_percent = match policy {
+        Some(policy) if state.feature_level() >= FeatureLevel::FIVE => policy.refresh_slack_percent,
+        _ => 0,
+    };
     let rules = Rules {
+        refresh_slack_percent,
         collection_bytes_max: state.options.collection_bytes_max,
         renames_pages: true,
         fullness: state.fullness(namespace),

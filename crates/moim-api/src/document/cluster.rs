@@ -50,6 +50,9 @@ pub struct Namespace {
     pub ttl_ms: Option<u64>,
     /// The longest time to live that a value may have, in milliseconds.
     pub max_ttl_ms: Option<u64>,
+    /// A refresh is skipped if it adds less than this share of its time to live. It is omitted if 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refresh_slack_percent: Option<u8>,
     /// The size limit of a key and its value together, in bytes.
     pub max_pair_bytes: u64,
     /// The size limit for one copy of the whole namespace, in bytes. It is omitted if there is none.

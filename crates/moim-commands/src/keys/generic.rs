@@ -25,6 +25,21 @@ impl Keys {
         Ok(self.look(key)?.key_type())
     }
 
+    /// Whether the namespace's slack lets a key keep the deadline `held_ms`, although a client has
+    /// asked for `wanted_ms`. Both are 0 for never.
+    ///
+    /// `held_ms` is the stored deadline, so the errors of several skipped refreshes do not add up.
+    pub(crate) fn skips_refresh(&self, key: &[u8], held_ms: u64, wanted_ms: u64) -> bool {
+        if held_ms == 0 || wanted_ms < held_ms {
+            return false;
+        }
+        let added_ms = u128::from(wanted_ms - held_ms);
+        let ttl_ms = u128::from(wanted_ms.saturating_sub(self.now_ms()));
+        // If the program has written the key anyway, the exact deadline costs nothing.
+        added_ms * 100 < ttl_ms * u128::from(self.rules.refresh_slack_percent)
+            && !self.has_written(key)
+    }
+
     /// Changes the key's expiry and returns whether it has a value. An expiry in the past deletes the key.
     pub fn set_expiry(&mut self, key: &[u8], expiry: Expiry) -> Result<bool, Reply> {
         let expires_ms = self.deadline(expiry);

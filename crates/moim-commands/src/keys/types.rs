@@ -208,6 +208,8 @@ pub enum Collections {
 pub struct Rules {
     /// How long values live.
     pub ttl: TtlPolicy,
+    /// A refresh is skipped if it adds less than this share of its time to live. 0 skips none.
+    pub refresh_slack_percent: u8,
     /// The most bytes of a key together with its string, or with one element of its collection.
     pub pair_bytes_max: u64,
     /// The most memory that the decoded elements of one unpaged collection may take, in bytes.
@@ -231,6 +233,7 @@ impl Default for Rules {
         let ttl = TtlPolicy::default();
         Self {
             ttl,
+            refresh_slack_percent: 0,
             pair_bytes_max: 1 << 20,
             collection_bytes_max: u64::MAX,
             renames_pages: false,

@@ -100,7 +100,7 @@ impl Operation {
     /// Changes the deadline, if the operation has another one. As in memcached, the item keeps its token.
     fn touch(&self, keys: &mut Keys, key: &[u8], held: Value) -> Result<Answer, Reply> {
         let (earlier_ms, expires_ms) = (held.expires_ms, self.deadline_of(keys, &held));
-        if expires_ms == earlier_ms {
+        if expires_ms == earlier_ms || keys.skips_refresh(key, earlier_ms, expires_ms) {
             return Ok(self.answer_with(&held, Some(earlier_ms)));
         }
         if let (Some(Bits::Blocks(_)), Some(expiry)) = (keys.bits(key)?, self.expiry) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::ring::{Copies, Layout, MEMBERS_MAX, Member, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::membership::{BackupChange, Change, ClusterRecord, SHARED_WEIGHT};
+use moim_protocol::membership::{BackupChange, Change, ClusterRecord, FeatureLevel, SHARED_WEIGHT};
 use moim_protocol::namespace::{
     ENDING_ROUNDS, Factors, Namespace, NamespaceEntry, Namespaces, Slots, WhenFull, forget_deleted,
 };
@@ -227,6 +227,10 @@ fn check_namespace(
 fn check_settings(record: &ClusterRecord, policy: &Namespace) -> Result<(), String> {
     policy.check_eviction()?;
     policy.check_leases()?;
+    if policy.refresh_slack_percent > 0 && record.level < FeatureLevel::FIVE {
+        return Err("refresh_slack_percent needs feature level 5: run `moim upgrade finish` first"
+            .to_owned());
+    }
     let Copies::Within(centres) = &policy.n else { return Ok(()) };
     let members = wanted_members(record);
     let is_empty = |centre: &&String| members.iter().all(|member| member.dc != **centre);

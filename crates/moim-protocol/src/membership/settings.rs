@@ -131,6 +131,7 @@ pub(super) fn policy_values(policy: &Namespace) -> Vec<(&'static str, String)> {
         ("read_leases", policy.read_leases.to_string()),
         ("ttl_ms", policy.ttl_ms.unwrap_or(0).to_string()),
         ("max_ttl_ms", policy.max_ttl_ms.unwrap_or(0).to_string()),
+        ("refresh_slack_percent", policy.refresh_slack_percent.to_string()),
         (SIZE_LIMIT, policy.pair_bytes_max().to_string()),
         ("max_bytes", policy.max_bytes.unwrap_or(0).to_string()),
         ("when_full", policy.when_full.to_string()),

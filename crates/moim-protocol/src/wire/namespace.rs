@@ -15,7 +15,7 @@ use super::request::{level, level_code};
 use crate::membership::{RestoreMark, Settings};
 use crate::namespace::{
     ClientEviction, Conflict, DELETED_MAX, Mode, NAMESPACES_MAX, Namespace, NamespaceEntry,
-    NamespaceOrder, Namespaces, Slots, WhenFull,
+    NamespaceOrder, Namespaces, REFRESH_SLACK_PERCENT_MAX, Slots, WhenFull,
 };
 
 /// The maximum number of entries. It exceeds the limits on defined and deleted namespaces together.
@@ -34,6 +34,8 @@ const DEFINED: u8 = 1;
 const BOUNDED: u8 = 0x80;
 /// Another flag in that byte. If it is set, the next two bytes are a [`ClientEviction`].
 const CLIENT_EVICTION: u8 = 0x20;
+/// A third flag, from feature level 5 on. If it is set, `refresh_slack_percent` precedes the copies.
+const REFRESH_SLACK: u8 = 0x40;
 
 /// The flags of a policy.
 const SLOPPY: u8 = 0x01;
@@ -136,9 +138,13 @@ fn put_policy(out: &mut Vec<u8>, policy: &Namespace) {
         Conflict::Siblings => 1,
     };
     let kind = if policy.client_eviction.is_some() { kind | CLIENT_EVICTION } else { kind };
+    let kind = if policy.refresh_slack_percent > 0 { kind | REFRESH_SLACK } else { kind };
     out.put_u8(if policy.is_bounded() { kind | BOUNDED } else { kind });
     if let Some(eviction) = policy.client_eviction {
         out.extend([eviction.policy, eviction.made_cache.into()]);
+    }
+    if policy.refresh_slack_percent > 0 {
+        out.put_u8(policy.refresh_slack_percent);
     }
     put_copies(out, &policy.n);
     out.put_u8(u8::from(policy.next_n.is_some()));
@@ -199,13 +205,14 @@ pub(super) fn agreed(
 fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
     let (name, made) = (reader.text("namespace name")?, reader.u64("record version")?);
     let kind = reader.u8("conflict policy")?;
-    let (mode, conflict) = match kind & !(BOUNDED | CLIENT_EVICTION) {
+    let (mode, conflict) = match kind & !(BOUNDED | CLIENT_EVICTION | REFRESH_SLACK) {
         0 => (Mode::Available, Conflict::Lww),
         1 => (Mode::Available, Conflict::Siblings),
         2 => (Mode::Consistent, Conflict::Lww),
         _ => return Err(DecodeError::Invalid("conflict policy")),
     };
     let client_eviction = (kind & CLIENT_EVICTION != 0).then(|| eviction(reader)).transpose()?;
+    let refresh_slack_percent = if kind & REFRESH_SLACK == 0 { 0 } else { refresh_slack(reader)? };
     let n = copies(reader)?;
     let has_next = reader.u8("next copies")? != 0;
     let next_n = has_next.then(|| copies(reader)).transpose()?;
@@ -241,6 +248,7 @@ fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
         read_leases: flags & READ_LEASES != 0,
         ttl_ms,
         max_ttl_ms,
+        refresh_slack_percent,
         max_pair_bytes,
         max_bytes,
         when_full,
@@ -250,6 +258,13 @@ fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
         ..usual
     };
     policy.check_eviction().map(|()| policy).or(Err(DecodeError::Invalid("when full")))
+}
+
+fn refresh_slack(reader: &mut Reader) -> Result<u8, DecodeError> {
+    match reader.u8("refresh slack")? {
+        percent @ 1..=REFRESH_SLACK_PERCENT_MAX => Ok(percent),
+        _ => Err(DecodeError::Invalid("refresh slack")),
+    }
 }
 
 fn eviction(reader: &mut Reader) -> Result<ClientEviction, DecodeError> {
@@ -270,4 +285,19 @@ fn copies(reader: &mut Reader) -> Result<Copies, DecodeError> {
         }
     };
     copies.or(Err(invalid))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refresh_slack_is_decoded_only_within_its_range() {
+        for (refresh_slack_percent, is_valid) in [(0, true), (1, true), (50, true), (51, false)] {
+            let written = Namespace { refresh_slack_percent, ..Namespace::new("sessions") };
+            let mut bytes = Vec::new();
+            put_policy(&mut bytes, &written);
+            assert_eq!(policy(&mut Reader::new(bytes.into())).ok(), is_valid.then_some(written));
+        }
+    }
 }

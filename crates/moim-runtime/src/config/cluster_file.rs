@@ -52,6 +52,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_refresh_slack_is_stored_only_if_it_is_set() {
+        for percent in [0, 5] {
+            let text = format!("[cluster.namespaces.a]\nrefresh_slack_percent = {percent}");
+            let settings = parse_settings(&text).unwrap();
+            let stored = format_settings(&settings);
+            assert_eq!(stored.contains("refresh_slack_percent"), percent > 0);
+            assert_eq!(parse_settings(&stored), Ok(settings));
+        }
+    }
+
+    #[test]
     fn formatted_settings_parse_to_the_same_settings() {
         let text = "[cluster]\npartitions = 256\nn = { a = 2, b = 1 }\nr = 'ONE'\nmax_clock_skew_ms = 9\n\
                     max_pair_bytes = 77\n[cluster.namespaces.'a.b']\nconflict = 'siblings'\nn = 1\nttl_ms = 5\n\

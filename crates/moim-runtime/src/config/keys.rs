@@ -453,6 +453,10 @@ pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
         "The longest allowed time to live. Longer ones are shortened to it. 0 means no limit."
     ),
     key!(
+        refresh_slack_percent,
+        "EXPIRE, GETEX and their relatives write nothing if they would extend a deadline by less than this share of the new time to live. A key can then expire that much early, so do not use it for locks. 0 means that every refresh is written. It needs feature level 5."
+    ),
+    key!(
         max_pair_bytes,
         "The size limit for a key and its value together. 0 means max_pair_bytes of [cluster]."
     ),

@@ -29,6 +29,7 @@ pub struct NamespaceConfig {
     pub w: Option<Level>,
     pub ttl_ms: u64,
     pub max_ttl_ms: u64,
+    pub refresh_slack_percent: Option<u8>,
     pub max_pair_bytes: Option<u64>,
     pub max_bytes: Option<SizeLimit>,
     pub when_full: Option<WhenFull>,
@@ -65,6 +66,7 @@ impl NamespaceConfig {
             w: None,
             ttl_ms: 0,
             max_ttl_ms: 0,
+            refresh_slack_percent: None,
             max_pair_bytes: None,
             max_bytes: None,
             when_full: None,
@@ -84,6 +86,7 @@ impl NamespaceConfig {
             r: self.r.or(Some(cluster.r)),
             w: self.w.or(Some(cluster.w)),
             read_leases: self.read_leases.or(Some(false)),
+            refresh_slack_percent: self.refresh_slack_percent.or(Some(0)),
             max_pair_bytes: self.max_pair_bytes.or(Some(cluster.max_pair_bytes)),
             max_bytes: self.max_bytes.or(Some(SizeLimit(0))),
             when_full: Some(self.when_full.unwrap_or_default()),
@@ -110,6 +113,7 @@ impl NamespaceConfig {
             read_leases: self.read_leases.unwrap_or(false),
             ttl_ms: limit(self.ttl_ms),
             max_ttl_ms: limit(self.max_ttl_ms),
+            refresh_slack_percent: self.refresh_slack_percent.unwrap_or(0),
             max_pair_bytes: self
                 .max_pair_bytes
                 .and_then(limit)
@@ -151,6 +155,8 @@ impl NamespaceConfig {
             read_leases: policy.read_leases.then_some(true),
             ttl_ms: policy.ttl_ms.unwrap_or(0),
             max_ttl_ms: policy.max_ttl_ms.unwrap_or(0),
+            // Version 0.5.0 would reject this key in a file of adopted settings.
+            refresh_slack_percent: Some(policy.refresh_slack_percent).filter(|&it| it > 0),
             max_pair_bytes: policy.max_pair_bytes,
             max_bytes: policy.max_bytes.map(SizeLimit),
             when_full: policy.evicts().then_some(WhenFull::Evict),

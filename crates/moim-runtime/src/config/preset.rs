@@ -41,6 +41,7 @@ fn resets(known: &Namespace) -> Vec<(&'static str, Value)> {
         ("slots", "by-key".into()),
         ("when_full", "reject".into()),
         ("read_leases", false.into()),
+        ("refresh_slack_percent", 0.into()),
     ];
     if known.is_cache() {
         settings.push(("max_bytes", 0.into()));

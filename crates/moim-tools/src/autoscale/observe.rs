@@ -325,6 +325,7 @@ mod tests {
             read_leases: false,
             ttl_ms: None,
             max_ttl_ms: None,
+            refresh_slack_percent: None,
             max_pair_bytes: 0,
             max_bytes: None,
             when_full: None,

@@ -201,6 +201,7 @@ fn namespace(it: &document::Namespace) -> String {
     for (key, value) in [
         ("ttl_ms", it.ttl_ms),
         ("max_ttl_ms", it.max_ttl_ms),
+        ("refresh_slack_percent", it.refresh_slack_percent.map(u64::from)),
         ("max_pair_bytes", pair_bytes),
         ("max_bytes", it.max_bytes),
     ] {
@@ -249,6 +250,7 @@ mod tests {
             read_leases: false,
             ttl_ms: None,
             max_ttl_ms: None,
+            refresh_slack_percent: None,
             max_pair_bytes: 1,
             max_bytes: None,
             when_full: None,

@@ -119,19 +119,22 @@ fn rows(namespaces: &[document::Namespace]) -> Vec<Vec<String>> {
         "slots",
         "mode",
         "limit",
+        "refresh slack",
     ];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
     rows.extend(namespaces.iter().map(row));
-    // The last three columns are left out while they have only defaults, so scripts that read the table of
+    // The last four columns are left out while they have only defaults, so scripts that read the table of
     // release 2 go on working.
-    let unused = if namespaces.iter().any(|namespace| namespace.when_full.is_some()) {
+    let unused = if namespaces.iter().any(|namespace| namespace.refresh_slack_percent.is_some()) {
         0
-    } else if namespaces.iter().any(document::Namespace::is_consistent) {
+    } else if namespaces.iter().any(|namespace| namespace.when_full.is_some()) {
         1
-    } else if namespaces.iter().any(|namespace| namespace.slots == "one") {
+    } else if namespaces.iter().any(document::Namespace::is_consistent) {
         2
-    } else {
+    } else if namespaces.iter().any(|namespace| namespace.slots == "one") {
         3
+    } else {
+        4
     };
     for row in &mut rows {
         row.truncate(heading.len() - unused);
@@ -159,6 +162,7 @@ fn row(namespace: &document::Namespace) -> Vec<String> {
         namespace.slots.clone(),
         namespace.mode.clone(),
         limit(namespace),
+        namespace.refresh_slack_percent.map_or_else(|| "–".to_owned(), |it| format!("{it}%")),
     ]
 }
 

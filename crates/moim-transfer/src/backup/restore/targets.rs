@@ -91,6 +91,10 @@ impl<'a> Target<'a> {
             when_full: bound.when_full.clone(),
             client_eviction: bound.client_eviction.clone(),
             read_leases: existing.read_leases,
+            refresh_slack_percent: self
+                .policy
+                .refresh_slack_percent
+                .or(existing.refresh_slack_percent),
             n: existing.n.clone(),
             next_n: existing.next_n.clone(),
             conflict: existing.conflict.clone(),

@@ -1,0 +1,139 @@
+//! Refreshes that a namespace skips, because they would change little.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use anyhow::{Result, ensure};
+use moim_e2e::{Cluster, Connection, Server, eventually, moim_binary, needs};
+
+const ALL: [u16; 3] = [1, 2, 3];
+const SET_SLACK: [&str; 4] = ["namespace", "set", "0", "refresh_slack_percent=10"];
+
+/// Sends commands that are separated by semicolons, and returns the last reply.
+fn ask(client: &mut Connection, lines: &str) -> Result<String> {
+    let mut last = String::new();
+    for line in lines.split(';') {
+        last = client.expect(&line.split_whitespace().collect::<Vec<_>>())?.to_string();
+    }
+    Ok(last)
+}
+
+fn skips(client: &mut Connection) -> Result<bool> {
+    let before = ask(client, "SET probe v EX 86400; PEXPIRETIME probe")?;
+    Ok(ask(client, "EXPIRE probe 87000; PEXPIRETIME probe")? == before)
+}
+
+fn log_bytes(cluster: &Cluster) -> Result<f64> {
+    ALL.into_iter().map(|server| cluster.metric(server, "moim_storage_log_bytes_total")).sum()
+}
+
+#[test]
+fn a_skipped_refresh_logs_nothing() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.serve_memcached();
+    })?;
+    let client = &mut cluster.redis(1)?;
+    ensure!(!skips(client)?, "the slack is on by default");
+    cluster.moim(&SET_SLACK)?.successful()?;
+    ask(client, "SET s v EX 86400; HSET h f v; EXPIRE h 86400")?;
+    let deadlines = "MULTI; PEXPIRETIME s; PEXPIRETIME h; EXEC";
+    let before = ask(client, deadlines)?;
+    for server in ALL {
+        let client = &mut cluster.redis(server)?;
+        for (lines, expected) in [
+            ("EXPIRE s 87000", "(integer) 1"),
+            ("PEXPIRE h 87000000 GT", "(integer) 1"),
+            ("GETEX s EX 87000", r#""v""#),
+            ("EVAL return(redis.call('expire',KEYS[1],87000)) 1 h", "(integer) 1"),
+            ("MULTI; GETEX s EX 87000; EXPIRE h 87000; EXEC", r#"["v", (integer) 1]"#),
+        ] {
+            // The servers also log their own state now and then.
+            eventually(&format!("{lines} logs nothing"), || {
+                let logged = log_bytes(&cluster)?;
+                ensure!(ask(client, lines)? == expected);
+                ensure!(log_bytes(&cluster)? <= logged);
+                Ok(())
+            })?;
+        }
+    }
+    let mut memcached = TcpStream::connect(cluster.addresses(2).memcached())?;
+    memcached.write_all(b"touch s 87000\r\ngat 87000 s\r\nmg s T87000\r\nquit\r\n")?;
+    let mut replies = String::new();
+    memcached.read_to_string(&mut replies)?;
+    ensure!(replies == "TOUCHED\r\nVALUE s 0 1\r\nv\r\nEND\r\nHD\r\n", "{replies}");
+    ensure!(ask(client, deadlines)? == before);
+
+    let logged = log_bytes(&cluster)?;
+    ask(client, "EXPIRE h 100000")?;
+    ensure!(log_bytes(&cluster)? > logged && ask(client, deadlines)? != before);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_skipped_refresh_aborts_no_transaction_and_publishes_no_event() -> Result<()> {
+    for mode in ["available", "consistent"] {
+        let cluster = Cluster::start_with(3, |server| {
+            server.long_timeouts();
+            server.flag("--namespace", format!("0:mode={mode},refresh_slack_percent=10"));
+        })?;
+        let client = &mut cluster.redis(1)?;
+        ask(client, "SET s v EX 86400; CONFIG SET notify-keyspace-events Kg; WATCH s")?;
+        let subscriber = &mut cluster.redis(3)?;
+        ask(subscriber, "SUBSCRIBE __keyspace@0__:s")?;
+        cluster.call(2, &["EXPIRE", "s", "87000"])?;
+        ensure!(ask(client, "MULTI; PERSIST s; EXEC")? == "[(integer) 1]");
+        let event = subscriber.receive()?.to_string();
+        ensure!(event.contains("persist"), "{event}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn the_slack_survives_a_restart_and_a_preset_turns_it_off() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    for wrong in ["51", "-1", "0.5"] {
+        let body = format!(r#"{{"refresh_slack_percent": {wrong}}}"#);
+        ensure!(cluster.put(1, "/v1/namespaces/0", &body)?.status == 400, "{wrong}");
+    }
+    cluster.moim(&SET_SLACK)?.successful()?;
+    cluster.moim(&["namespace", "set", "0", "max_ttl_ms=30d"])?.successful()?;
+    cluster.kill(&[1])?;
+    cluster.restart(&[1])?;
+    ensure!(cluster.json(1, "/v1/namespaces/0")?["refresh_slack_percent"] == 10);
+    ensure!(skips(&mut cluster.redis(1)?)?);
+    cluster.call(1, &["DEL", "probe"])?;
+    cluster.moim(&["namespace", "set", "0", "--for", "sessions"])?.successful()?;
+    ensure!(!skips(&mut cluster.redis(1)?)?);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn the_slack_waits_for_feature_level_5() -> Result<()> {
+    let old = needs::previous_release()?;
+    let new = moim_binary()?;
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.program.clone_from(&old);
+    })?;
+    ALL.into_iter().try_for_each(|server| cluster.stop(server))?;
+    cluster.configure_all(|server| {
+        server.program.clone_from(&new);
+        server.flag("--namespace", "1:refresh_slack_percent=10");
+    });
+    cluster.restart(&ALL)?;
+    cluster.await_all_up(&ALL)?;
+    let refusal = cluster.put(1, "/v1/namespaces/0", r#"{"refresh_slack_percent": 10}"#)?;
+    ensure!(refusal.text().contains("needs feature level 5"), "{}", refusal.text());
+    let configured = &mut cluster.redis(1)?;
+    ask(configured, "SELECT 1")?;
+    ensure!(!skips(configured)?);
+
+    crate::upgrades::finish(&cluster)?;
+    cluster.moim(&SET_SLACK)?.successful()?;
+    ensure!(skips(configured)? && skips(&mut cluster.redis(2)?)?);
+    Ok(())
+}
