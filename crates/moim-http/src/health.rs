@@ -1,4 +1,7 @@
 //! `/metrics`: collects the metrics of all nodes of this server.
+//!
+//! Each node only takes a snapshot of its counters. Another thread reads `/proc` and formats the
+//! page, because that takes milliseconds with many shards or connections.
 
 use std::rc::Rc;
 
@@ -9,7 +12,7 @@ use moim_protocol::status::{CopyCounts, MemberState, MemberView};
 use moim_runtime::metrics::{self, Metric, MetricKind, Sample, count};
 
 use super::cluster::engine_stats;
-use super::problem::Refusal;
+use super::problem::{Kind, Refusal};
 use super::query::Query;
 use super::reply::{self, HttpResult};
 use super::site::Site;
@@ -18,22 +21,40 @@ use super::{neighbours, readiness};
 /// Answers `/metrics`.
 pub(super) async fn stats(site: &Rc<Site>, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
-    let _room = site.report()?;
-    let mut all = vec![build(), uptime(site)];
-    let several = site.context.shard.count() > 1;
+    let room = site.report()?;
+    let first = vec![build(), uptime(site)];
     let shards = neighbours::everywhere(site, |site| async move { of_shard(&site).await }).await;
-    for (number, metrics) in shards.into_iter().enumerate() {
-        // A shard that is not running has no metrics.
-        let Some((node, metrics)) = metrics.transpose()? else { continue };
+    let shards = shards.into_iter().map(Option::transpose).collect::<Result<_, _>>()?;
+    let mut last = vec![replication_lag(site).await, last_backup(site), restores(site)];
+    last.extend(traffic(site));
+    let page = tokio::task::spawn_blocking(move || {
+        // The work counts towards the limit on reports even if the client has left.
+        let _room = room;
+        format_page(first, shards, last)
+    });
+    let page = page.await.map_err(|error| {
+        Kind::Internal.because(format!("failed to format the metrics: {error}"))
+    })?;
+    Ok(reply::body(StatusCode::OK, metrics::CONTENT_TYPE, page))
+}
+
+/// Formats the metrics of the shards between those of the server. A shard that is not running has
+/// no metrics.
+fn format_page(
+    first: Vec<Metric>,
+    shards: Vec<Option<(String, Vec<Metric>)>>,
+    last: Vec<Metric>,
+) -> String {
+    let mut all = first;
+    let several = shards.len() > 1;
+    for (number, shard) in shards.into_iter().enumerate() {
+        let Some((node, metrics)) = shard else { continue };
         let labels = several.then(|| [("shard", number.to_string()), ("node", node)]);
         metrics::merge(&mut all, metrics, labels.as_ref().map_or(&[], |labels| labels.as_slice()));
     }
-    all.push(replication_lag(site).await);
-    all.push(last_backup(site));
-    all.push(restores(site));
-    all.extend(traffic(site));
+    all.extend(last);
     all.extend(metrics::of_process());
-    Ok(reply::body(StatusCode::OK, metrics::CONTENT_TYPE, metrics::print(all)))
+    metrics::print(all)
 }
 
 /// The id and the metrics of this thread's node.
@@ -268,4 +289,17 @@ fn traffic(site: &Site) -> Vec<Metric> {
             traffic.connections_refused.get(),
         ),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metrics_name_their_shard_if_the_server_has_several_even_if_only_one_runs() {
+        let shard = || Some(("ab".to_owned(), vec![Metric::gauge("moim_ready", "Ready.", 1.0)]));
+        let page = |shards| format_page(Vec::new(), shards, Vec::new());
+        assert!(page(vec![shard()]).contains("\nmoim_ready 1\n"));
+        assert!(page(vec![None, shard()]).contains("\nmoim_ready{shard=\"1\",node=\"ab\"} 1\n"));
+    }
 }
