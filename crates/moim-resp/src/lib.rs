@@ -25,7 +25,7 @@
 //! | `pubsub` | passing messages to subscribers |
 //! | `tracking` | client-side caching |
 //! | `health`, `departure` | the nodes that clients may be sent to; moving clients away before a stop |
-//! | `topology`, `slot_order`, `redirect` | the slot table for cluster clients; when they get `-MOVED` |
+//! | `topology`, `slot_order`, `slot_replies`, `redirect` | the slot table for cluster clients; when they get `-MOVED` |
 //! | `parse`, `encode` | reading and writing the protocol |
 //! | `command` | the commands about connections, the server and the cluster |
 //! | `memcached` | the Memcached port, which is another syntax on the same connections |
@@ -61,6 +61,7 @@ mod service;
 mod session;
 mod settings;
 mod slot_order;
+mod slot_replies;
 mod stats;
 #[cfg(test)]
 mod tests;

@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use moim_commands::EncodedReply;
 use moim_core::NodeId;
 use moim_core::ring::{Copies, Partition, PartitionCount, Slot};
 use moim_protocol::membership::{ClusterRecord, MemberInfo};
@@ -22,6 +21,7 @@ use moim_protocol::namespace::Namespace;
 use super::node::ServerNode;
 use super::redis_server::RedisServer;
 use super::slot_order;
+use super::slot_replies::SlotReplies;
 
 /// The newest slot table of a node.
 #[derive(Debug, Default)]
@@ -109,10 +109,7 @@ pub(crate) struct SlotTable {
     leaders: Vec<NodeId>,
     /// For each partition, whether this node leads it, or would lead it if it were healthy.
     is_own: Vec<bool>,
-    /// The reply to `CLUSTER SLOTS`, which is the same in both protocols.
-    pub(crate) slots_reply: OnceCell<EncodedReply>,
-    /// The replies to `CLUSTER SHARDS` in RESP2 and RESP3.
-    pub(crate) shards_replies: [OnceCell<EncodedReply>; 2],
+    replies: OnceCell<SlotReplies>,
     /// Counts this node's tables from 1.
     pub(crate) serial: u64,
     /// For each partition, the serial of the last table in which this node could not redirect it, or 0.
@@ -175,14 +172,18 @@ impl SlotTable {
             partitions: ring.partitions(),
             leaders,
             is_own,
-            slots_reply: OnceCell::new(),
-            shards_replies: Default::default(),
+            replies: OnceCell::new(),
             serial,
             last_led,
             epoch,
             node_epochs,
             arrivals,
         }
+    }
+
+    /// The table in the forms that clients read.
+    pub(crate) fn replies(&self) -> &SlotReplies {
+        self.replies.get_or_init(|| SlotReplies::new(self))
     }
 
     /// The epoch in which a node last gained or lost slots. The cluster scan of valkey-glide compares it before and after

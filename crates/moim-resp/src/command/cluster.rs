@@ -1,18 +1,16 @@
-//! `CLUSTER`: the slot table (see `topology`) in the forms that Redis Cluster clients read.
+//! `CLUSTER`: the commands of Redis Cluster clients. The slot table is in `topology`.
 
 use std::rc::Rc;
 
-use moim_commands::EncodedReply;
-use moim_core::NodeId;
 use moim_core::ring::{Partition, SLOTS, Slot};
-use moim_protocol::membership::MemberInfo;
 use moim_router::failure;
 use moim_router::keyspace::{Walk, keys_of_slot};
 
-use super::super::encode::{Protocol, Reply};
+use super::super::encode::Reply;
 use super::super::node::ServerNode;
 use super::super::redis_server::RedisServer;
-use super::super::topology::{SlotTable, host_and_port, is_name};
+use super::super::slot_replies::node_name;
+use super::super::topology::SlotTable;
 use super::{Call, Decided, Route};
 
 /// The names that rueidis and valkey-go give in `CLIENT SETINFO`. These libraries ask every server for its slot table,
@@ -33,27 +31,6 @@ pub(super) fn check_enabled(call: &Call<'_>) -> Result<(), Reply> {
         return Err(Reply::error("ERR This instance has cluster support disabled"));
     }
     Ok(())
-}
-
-/// A run of slots that one node leads.
-struct Lead {
-    first: u16,
-    last: u16,
-    node: NodeId,
-}
-
-/// All slots in order, neighbours with one leader together.
-fn leads(table: &SlotTable) -> Vec<Lead> {
-    let mut leads: Vec<Lead> = Vec::new();
-    for (partition, node) in table.leaders() {
-        let (first, last) = table.partitions().slots(partition);
-        match leads.last_mut() {
-            Some(lead) if lead.node == node => lead.last = last.get(),
-            _ => leads.push(Lead { first: first.get(), last: last.get(), node }),
-        }
-    }
-    assert_eq!(leads.last().map(|lead| lead.last), Some(SLOTS - 1), "every slot has a leader");
-    leads
 }
 
 /// The partitions this node leads; none before there is a ring.
@@ -88,96 +65,23 @@ fn table(call: &Call<'_>) -> Result<Rc<SlotTable>, Reply> {
     call.server().slot_table().ok_or_else(|| loading(&call.server().node))
 }
 
-/// A node's name in Redis Cluster: forty hexadecimal digits, of which ours are the first sixteen.
-fn node_name(node: NodeId) -> String {
-    format!("{node}{:024}", 0)
-}
-
 pub(super) fn slots(call: &Call<'_>) -> Decided {
-    let table = table(call)?;
-    let row = |lead: &Lead| {
-        let (host, port) =
-            table.member(lead.node).map_or(("", 0), |info| host_and_port(&info.cluster_address));
-        let node = vec![
-            Reply::copy(host.as_bytes()),
-            Reply::Integer(port),
-            Reply::text(node_name(lead.node)),
-            Reply::Array(Vec::new()),
-        ];
-        let (first, last) = (i64::from(lead.first), i64::from(lead.last));
-        Reply::Array(vec![Reply::Integer(first), Reply::Integer(last), Reply::Array(node)])
-    };
-    let reply = table.slots_reply.get_or_init(|| {
-        EncodedReply::of(&Reply::Array(leads(&table).iter().map(row).collect()), Protocol::Resp2)
-    });
-    Ok(Route::Done(Reply::Encoded(reply.clone())))
-}
-
-/// The members of the table, and the slots each leads.
-fn led_by(table: &SlotTable) -> Vec<(MemberInfo, Vec<(u16, u16)>)> {
-    let leads = leads(table);
-    let with_slots = |info: &MemberInfo| {
-        let own = leads.iter().filter(|lead| lead.node == info.member.node);
-        (info.clone(), own.map(|lead| (lead.first, lead.last)).collect())
-    };
-    table.members.iter().map(with_slots).collect()
+    Ok(Route::Done(Reply::Encoded(table(call)?.replies().slots().clone())))
 }
 
 pub(super) fn shards(call: &Call<'_>) -> Decided {
-    let table = table(call)?;
-    let shard = |(info, slots): (MemberInfo, Vec<(u16, u16)>)| {
-        let (host, port) = host_and_port(&info.cluster_address);
-        let slots = slots.into_iter().flat_map(|(first, last)| [first, last]);
-        let mut node = vec![
-            (Reply::word("id"), Reply::text(node_name(info.member.node))),
-            (Reply::word("port"), Reply::Integer(port)),
-            (Reply::word("ip"), Reply::copy(host.as_bytes())),
-            (Reply::word("endpoint"), Reply::copy(host.as_bytes())),
-            (Reply::word("role"), Reply::word("master")),
-            (Reply::word("replication-offset"), Reply::Integer(0)),
-            (Reply::word("health"), Reply::word("online")),
-        ];
-        if is_name(host) {
-            node.push((Reply::word("hostname"), Reply::copy(host.as_bytes())));
-        }
-        Reply::map([
-            ("slots", Reply::Array(slots.map(|slot| Reply::Integer(i64::from(slot))).collect())),
-            ("nodes", Reply::Array(vec![Reply::Map(node)])),
-        ])
-    };
-    let protocol = call.connection.protocol();
-    let reply = table.shards_replies[usize::from(protocol == Protocol::Resp3)].get_or_init(|| {
-        EncodedReply::of(&Reply::Array(led_by(&table).into_iter().map(shard).collect()), protocol)
-    });
-    Ok(Route::Done(Reply::Encoded(reply.clone())))
+    let reply = table(call)?.replies().shards(call.connection.protocol()).clone();
+    Ok(Route::Done(Reply::Encoded(reply)))
 }
 
 pub(super) fn nodes(call: &Call<'_>) -> Decided {
-    let table = table(call)?;
     let wall_ms = call.server().node.now().wall_ms;
-    let members = led_by(&table);
-    let line = |(info, slots): (MemberInfo, Vec<(u16, u16)>)| {
-        let (host, port) = host_and_port(&info.cluster_address);
-        let (_, bus) = host_and_port(&info.peer_address);
-        let name = if is_name(host) { format!(",{host}") } else { String::new() };
-        let own = info.member.node == table.own();
-        let (flags, heard_ms) = if own { ("myself,master", 0) } else { ("master", wall_ms) };
-        let epoch = table.epoch_of(info.member.node);
-        let slots = slots.iter().map(|(first, last)| {
-            if first == last { format!(" {first}") } else { format!(" {first}-{last}") }
-        });
-        format!(
-            "{} {host}:{port}@{bus}{name} {flags} - 0 {heard_ms} {epoch} connected{}\n",
-            node_name(info.member.node),
-            slots.collect::<String>()
-        )
-    };
-    Ok(Route::Done(Reply::Verbatim(members.into_iter().map(line).collect())))
+    Ok(Route::Done(Reply::Verbatim(table(call)?.replies().nodes(wall_ms))))
 }
 
 pub(super) fn info(call: &Call<'_>) -> Decided {
     let table = table(call)?;
-    let leading = led_by(&table).iter().filter(|(_, slots)| !slots.is_empty()).count();
+    let leading = table.replies().leading_nodes();
     let (epoch, own_epoch) = (table.epoch, table.epoch_of(table.own()));
     let node = &call.server().node;
     let state = if node.outage().is_some() { "fail" } else { "ok" };
@@ -249,15 +153,4 @@ pub(super) fn getkeysinslot(call: &Call<'_>) -> Decided {
             |keys: Vec<bytes::Bytes>| Reply::Array(keys.into_iter().map(Reply::Bulk).collect());
         keys.map_or_else(|error| error, list)
     })))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_has_a_name_of_forty_digits() {
-        assert_eq!(node_name(NodeId(0xab)).len(), 40);
-        assert!(node_name(NodeId(0xab)).starts_with("00000000000000ab"));
-    }
 }

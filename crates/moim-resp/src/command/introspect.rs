@@ -1,15 +1,40 @@
 //! `COMMAND`, and the `HELP` subcommand of other commands. All replies are generated from the command table.
 
-use moim_commands::MoreKeys;
+use std::sync::OnceLock;
 
-use super::super::encode::Reply;
+use moim_commands::{EncodedReply, MoreKeys};
+
+use super::super::encode::{Protocol, Reply};
 use super::super::glob::{Glob, PATTERN_BYTES_MAX};
 use super::Flag;
 use super::table::Command;
 use super::{Call, Decided, Route, syntax_error, table};
 
-pub(super) fn command(_call: &Call<'_>) -> Decided {
-    Ok(Route::Done(Reply::Array(table::top_level().map(describe).collect())))
+/// A large reply that never changes. The process encodes it once for each protocol, because many
+/// clients ask for it whenever they connect.
+struct FixedReply {
+    build: fn() -> Reply,
+    encoded: [OnceLock<EncodedReply>; 2],
+}
+
+impl FixedReply {
+    const fn new(build: fn() -> Reply) -> Self {
+        Self { build, encoded: [OnceLock::new(), OnceLock::new()] }
+    }
+
+    fn get(&self, protocol: Protocol) -> Reply {
+        let encoded = &self.encoded[usize::from(protocol == Protocol::Resp3)];
+        Reply::Encoded(encoded.get_or_init(|| EncodedReply::of(&(self.build)(), protocol)).clone())
+    }
+}
+
+static DESCRIPTIONS: FixedReply =
+    FixedReply::new(|| Reply::Array(table::top_level().map(describe).collect()));
+
+static DOCUMENTS: FixedReply = FixedReply::new(|| documents(table::top_level()));
+
+pub(super) fn command(call: &Call<'_>) -> Decided {
+    Ok(Route::Done(DESCRIPTIONS.get(call.connection.protocol())))
 }
 
 pub(super) fn count(_call: &Call<'_>) -> Decided {
@@ -115,14 +140,15 @@ fn key_specifications(command: &Command) -> Vec<Reply> {
 }
 
 pub(super) fn docs(call: &Call<'_>) -> Decided {
+    if call.len() == 2 {
+        return Ok(Route::Done(DOCUMENTS.get(call.connection.protocol())));
+    }
     check_names(call)?;
-    let document = |command: &'static Command| (Reply::word(command.name), document(command));
-    let documents = if call.len() == 2 {
-        table::top_level().map(document).collect()
-    } else {
-        call.arguments.skip(2).filter_map(table::named).map(document).collect()
-    };
-    Ok(Route::Done(Reply::Map(documents)))
+    Ok(Route::Done(documents(call.arguments.skip(2).filter_map(table::named))))
+}
+
+fn documents(commands: impl Iterator<Item = &'static Command>) -> Reply {
+    Reply::Map(commands.map(|command| (Reply::word(command.name), document(command))).collect())
 }
 
 fn document(command: &'static Command) -> Reply {
@@ -220,4 +246,24 @@ pub(super) fn help(call: &Call<'_>) -> Decided {
         lines.push(Reply::Simple(format!("    {}", command.summary).into()));
     }
     Ok(Route::Done(Reply::Array(lines)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lists_of_all_commands_are_encoded_once_for_each_protocol() {
+        for list in [&DESCRIPTIONS, &DOCUMENTS] {
+            for protocol in [Protocol::Resp2, Protocol::Resp3] {
+                let [Reply::Encoded(first), Reply::Encoded(second)] =
+                    [list.get(protocol), list.get(protocol)]
+                else {
+                    panic!("the reply is not encoded")
+                };
+                assert_eq!(first, EncodedReply::of(&(list.build)(), protocol));
+                assert_eq!(first.as_bytes().as_ptr(), second.as_bytes().as_ptr());
+            }
+        }
+    }
 }

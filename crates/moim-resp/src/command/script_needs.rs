@@ -67,7 +67,11 @@ pub(crate) async fn add_reply(
     // A later command of the pipeline may have selected another namespace.
     let selected =
         std::mem::replace(&mut connection.routing.session.borrow_mut().namespace, namespace);
+    // Some commands return encoded replies, and a script reads them as RESP3.
+    let protocol =
+        std::mem::replace(&mut connection.routing.session.borrow_mut().protocol, Protocol::Resp3);
     let route = call.run();
+    connection.routing.session.borrow_mut().protocol = protocol;
     connection.routing.session.borrow_mut().namespace = selected;
     let reply = moim_router::finish(&connection.routed(), route).await;
     answers.replies.push((question, EncodedReply::of(&reply, Protocol::Resp3)));

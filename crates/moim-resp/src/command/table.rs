@@ -261,7 +261,10 @@ pub(crate) fn top_level() -> impl Iterator<Item = &'static Command> + Clone {
 
 /// The subcommands of a command.
 pub(crate) fn subcommands(parent: &'static str) -> impl Iterator<Item = &'static Command> + Clone {
-    COMMANDS.iter().filter(move |command| command.parent() == Some(parent))
+    // Few commands have any, and `COMMAND` would otherwise search the table for each command.
+    let is_container = named(parent.as_bytes()).is_some_and(|it| it.has(Flag::CONTAINER));
+    let candidates = if is_container { &COMMANDS[..] } else { &[] };
+    candidates.iter().filter(move |command| command.parent() == Some(parent))
 }
 
 /// Returns the command at this index of the table.

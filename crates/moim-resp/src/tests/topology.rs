@@ -182,3 +182,29 @@ fn subscribers_hear_of_each_failed_master_but_not_of_a_return() {
         }
     });
 }
+
+#[test]
+fn the_slots_are_encoded_once_for_each_table() {
+    on_loop(async {
+        let (staged, ports, _client) = after_a_change().await;
+        let slots = || ports.server.slot_table().unwrap().replies().slots().clone();
+        staged.set_peer(3, PeerState::Up);
+        let before = slots();
+        assert!(before.decode().is_some());
+        assert_eq!(before.as_bytes().as_ptr(), slots().as_bytes().as_ptr());
+        staged.set_peer(3, PeerState::Unreachable);
+        assert_ne!(before, slots());
+    });
+}
+
+#[test]
+fn a_script_reads_encoded_replies_in_its_own_protocol() {
+    on_loop(async {
+        let ports = Ports::of_node(RespSettings::default()).await;
+        let mut client = Client::connect(ports.plain).await;
+        for value in ["redis.call('command','docs')", "redis.call('cluster','shards')[1]"] {
+            let is_map = format!("EVAL \"redis.setresp(3) return {value}.map and 1 or 0\" 0");
+            assert_eq!(client.ask(&[&is_map]).await, [":1"], "{value}");
+        }
+    });
+}
