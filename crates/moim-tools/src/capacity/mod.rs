@@ -5,6 +5,7 @@
 
 pub(crate) mod amount;
 mod availability;
+mod clients;
 mod disk_writes;
 mod figures;
 mod growth;
@@ -21,6 +22,7 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args};
 
 use self::availability::{Cycle, Failures, Placement, unavailable};
+use self::clients::Plans;
 use self::growth::Growth;
 use self::model::{Data, Machine, Model, Resource, SERVERS_MAX, Workload};
 use self::report::{Answer, Latency, Wanted};
@@ -201,6 +203,7 @@ impl Arguments {
             is_own_measurement: !reports.is_empty(),
             servers_needed,
             decided_by,
+            plans: Plans::of(&model),
             needs: model.needs(),
             usage,
             processors_used_without_a_zone: model.without_a_zone(&usage),
@@ -283,8 +286,10 @@ fn too_much(model: &Model, resource: Resource) -> Trouble {
             if let Some((clusters, servers)) = model.divided() {
                 let place = if model.data_centres > 1 { " in each data centre" } else { "" };
                 return Trouble::failed(format!(
-                    "{} servers are needed{place}, but {limit}: divide the keys among {clusters} clusters of {servers} servers",
-                    clusters * servers
+                    "{} servers are needed{place}, but {limit}: divide the keys among {clusters} clusters of {servers} servers. \
+                     The load takes {}",
+                    clusters * servers,
+                    Plans::of(model)
                 ));
             }
             format!("raise --cores-used, or plan for a part of the load; {limit}")
@@ -390,6 +395,32 @@ mod tests {
                 assert!((1.7..2.2).contains(&ratio), "{ratio} with {disk}{kind}");
             }
         }
+    }
+
+    #[test]
+    fn either_kind_of_clients_gets_the_plans_for_both() {
+        let line = "--keys 50M --reads 1M --writes 200k --cores 16 --disk 8TB";
+        let plain = plan(line).unwrap();
+        let cluster = plan(&format!("{line} --cluster-clients --servers 50")).unwrap();
+        assert!(cluster.servers_needed < plain.servers_needed);
+        for answer in [&plain, &cluster] {
+            let json = serde_json::to_value(answer).unwrap();
+            for (kind, servers) in
+                [("plain", plain.servers_needed), ("cluster", cluster.servers_needed)]
+            {
+                assert_eq!(json["plans"][format!("{kind}_clients")]["servers_needed"], servers);
+                assert!(answer.text().contains(&format!("{servers} servers with {kind} clients")));
+            }
+        }
+    }
+
+    #[test]
+    fn both_plans_are_shown_if_only_cluster_clients_fit_into_one_cluster() {
+        let mut lines = (1..100).map(|it| format!("--keys 1M --reads {it}M --cores 16"));
+        let line = lines.find(|line| plan(line).is_err()).unwrap();
+        let plans = plan(&format!("{line} --cluster-clients")).unwrap().plans;
+        assert!(plans.plain_clients.unwrap().clusters > 1);
+        assert!(plan(&line).unwrap_err().ends_with(&plans.to_string()));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use serde::Serialize;
 
 use super::amount::{show, show_bytes, show_count, show_seconds, show_share};
 use super::availability::{Cycle, Failures, Unavailable};
+use super::clients::Plans;
 use super::figures::Simulated;
 use super::growth::Growth;
 use super::measured::Seen;
@@ -20,6 +21,8 @@ const SERVERS_MEASURED: f64 = 3.0;
 pub(super) struct Answer {
     pub(super) servers_needed: u32,
     pub(super) decided_by: Resource,
+    /// The other fields describe only the plan for the chosen kind of clients.
+    pub(super) plans: Plans,
     pub(super) needs: Vec<Need>,
     /// The usage with the number of servers from `--servers`, or else with `servers_needed`.
     pub(super) usage: Usage,
@@ -74,6 +77,7 @@ impl Answer {
             self.disk_writes().map(|words| ("writes", words)),
             self.with_better_disks().map(|words| ("disks", words)),
             (self.has_load() || self.wanted.clients.is_some()).then(|| ("clients", self.clients())),
+            self.has_load().then(|| ("plans", self.plans.to_string())),
             self.distance().map(|words| ("distance", words)),
             self.growth().map(|words| ("growth", words)),
             Some(("settings", self.settings())),
