@@ -154,6 +154,35 @@ pub(crate) fn getex_session(inputs: &Inputs<'_>) -> Vec<Command> {
     one!("getex {key} ex 1800", "{value}")
 }
 
+fn session_field(field: u64, pass: u64) -> String {
+    format!("{:.<200}", format!("{field}:{pass}"))
+}
+
+fn write_session_hash(key: &str, pass: u64, added: u64) -> Vec<Command> {
+    let fields = joined(0..10, |field| format!("field{field} {}", session_field(field, pass)));
+    one!("hset {key} {fields}", ":{added}")
+}
+
+pub(crate) fn fill_session_hash(inputs: &Inputs<'_>) -> Vec<Command> {
+    write_session_hash(inputs.key(), 0, 10)
+}
+
+pub(crate) fn save_session_hash(inputs: &Inputs<'_>) -> Vec<Command> {
+    write_session_hash(inputs.key(), inputs.pass, 0)
+}
+
+pub(crate) fn get_first_field(inputs: &Inputs<'_>) -> Vec<Command> {
+    let key = inputs.key();
+    let value = bulk(&session_field(5, 0));
+    one!("hget {key} field5", "{value}")
+}
+
+pub(crate) fn get_saved_field(inputs: &Inputs<'_>) -> Vec<Command> {
+    let key = inputs.key();
+    let value = bulk(&session_field(5, 2));
+    one!("hget {key} field5", "{value}")
+}
+
 pub(crate) fn mset(inputs: &Inputs<'_>) -> Vec<Command> {
     let pairs = joined(inputs.keys, |key| format!("{key} {}", value(key, inputs.pass)));
     one!("mset {pairs}", "+OK")

@@ -6,7 +6,7 @@
 #[allow(clippy::wildcard_imports, reason = "the table names every script")]
 use crate::commands::*;
 use crate::counts::Count::{
-    CacheBytes, ChainedSyncs, Instructions, LoggedBytes, Messages, MessagesBeforeReply,
+    self, CacheBytes, ChainedSyncs, Instructions, LoggedBytes, Messages, MessagesBeforeReply,
     PageInstructions, PeerBytes, ReplicaRequests, RoundTrips, Syncs, UnbatchedPercent,
 };
 use crate::load::{Entry, Load};
@@ -38,11 +38,13 @@ const fn named(name: &'static str, load: Load) -> Load {
 }
 
 /// The refresh of a session should log no more than its `SET`.
+const REFRESH_LOG: (Count, f64) = (LoggedBytes, 2_183.0 * REPLICAS);
+
+/// A write of a hash should log its fields once.
+const HASH_LOG: (Count, f64) = (LoggedBytes, 2_900.0 * REPLICAS);
+
 const fn refresh(name: &'static str, request: Script) -> Load {
-    Load::new(name, request)
-        .after(set_session)
-        .checked_by(get_session)
-        .aims(&[(LoggedBytes, 2_183.0 * REPLICAS)])
+    Load::new(name, request).after(set_session).checked_by(get_session)
 }
 
 const fn zadd(name: &'static str, members: u64) -> Load {
@@ -79,8 +81,16 @@ pub(crate) const LOADS: &[Load] = &[
     Load::new("set-get-leased", set_and_get).leased(),
     // Sessions of 2 KB.
     Load::new("session-set", set_session).checked_by(get_session),
-    refresh("session-expire", expire_session),
-    refresh("session-getex", getex_session),
+    refresh("session-expire", expire_session).aims(&[(PeerBytes, 900.0), REFRESH_LOG]),
+    refresh("session-getex", getex_session).aims(&[(PeerBytes, 2_400.0), REFRESH_LOG]),
+    Load::new("session-hash-expire", expire_session)
+        .after(fill_session_hash)
+        .checked_by(get_first_field)
+        .aims(&[(PeerBytes, 900.0), HASH_LOG]),
+    Load::new("session-hash-save", save_session_hash)
+        .after(fill_session_hash)
+        .checked_by(get_saved_field)
+        .aims(&[HASH_LOG]),
     // Steps in one slot.
     INCR.aims(&[(PeerBytes, 700.0), (LoggedBytes, 1_400.0)]),
     named("incr-alone", INCR.alone()).aims(&[(Syncs, 3.3)]),

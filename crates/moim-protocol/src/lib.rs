@@ -6,6 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `boot` | the persisted state from which a node starts |
+//! | `abridged_entry` | an entry without the values that a voter has |
 //! | `stored_vote` | the record of a vote on a fenced step |
 //! | `wire` | the encoding of peer messages and of the cluster record |
 //! | `api` | the node's interface: inputs, effects and [`NodeApi`] |
@@ -37,6 +38,7 @@
 //! | `scope` | the partitions and the id of a fenced group |
 //! | `target` | a key with its namespace and partition |
 //! | `summary` | the description of an object without its values |
+//! | `abridged` | an object without the values that its receiver has |
 //! | `stored` | an object with its encoding |
 //! | `keyspace` | the layout of all persisted keys |
 //! | `limits` | the sizes and counters of namespaces |
@@ -45,6 +47,8 @@
 //! | `time` | the time of a turn |
 //! | `ids` | the numbers of requests, operations, batches and disk reads |
 
+pub mod abridged;
+pub mod abridged_entry;
 pub mod api;
 pub mod boot;
 pub mod consensus;

@@ -470,6 +470,10 @@ rules! {
     AbandonedRequests "guard-abandoned-requests",
     /// An owner settles a vote that a later round has replaced without a takeover.
     QuietSettling "guard-quiet-settling",
+    /// A node verifies the checksum of an object that it has restored from its own values.
+    RestoredValues "guard-restored-values",
+    /// A leader sends the whole entry to an owner that lacks an omitted value.
+    WholeEntries "guard-whole-entries",
     /// A fenced step repeats an unanswered read early.
     RepeatReads "guard-repeat-reads",
     /// A fenced step repeats an unanswered write-back.

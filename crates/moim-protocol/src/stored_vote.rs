@@ -14,7 +14,7 @@ use moim_core::object::Header;
 use crate::fields::{list, put_list};
 use crate::keyspace::{META_FENCE_VOTE, PREFIX_BYTES};
 use crate::message::fence::{Entry, RoundId};
-use crate::wire::fence;
+use crate::wire::{FRAME_BYTES_MAX, fence};
 
 /// An upper bound of the encoded size of a round.
 const ROUND_BYTES: usize = 48;
@@ -75,16 +75,13 @@ pub fn encode_borrowing(round: RoundId, entry: &Entry, loans: &[Loan]) -> Vec<u8
         out.put_varint(loan.write as u64);
         out.extend_from_slice(&loan.data_key[..PREFIX_BYTES]);
     });
-    put_list(&mut out, &gaps, |out, &(bytes_before, loan)| {
-        out.put_varint(bytes_before as u64);
-        out.put_varint(loan as u64);
-    });
+    fence::put_gaps(&mut out, &gaps);
     out
 }
 
 /// Removes the bulk strings that equal one of `values`. Returns the other bytes and the gaps. A gap has the number of bytes
 /// since the previous gap, and the position of its value.
-fn cut_values(replies: &[u8], values: &[&[u8]]) -> (Vec<u8>, Vec<(usize, usize)>) {
+pub(crate) fn cut_values(replies: &[u8], values: &[&[u8]]) -> (Vec<u8>, Vec<(usize, usize)>) {
     let (mut kept, mut gaps) = (Vec::new(), Vec::new());
     let mut by_hash = Vec::new();
     let (mut copied, mut searched) = (0, 0);
@@ -107,6 +104,26 @@ fn cut_values(replies: &[u8], values: &[&[u8]]) -> (Vec<u8>, Vec<(usize, usize)>
     }
     kept.extend_from_slice(&replies[copied..]);
     (kept, gaps)
+}
+
+/// Reverses [`cut_values`]. Returns `None` if the gaps are malformed.
+pub(crate) fn insert_values(
+    mut kept: &[u8],
+    gaps: &[(usize, usize)],
+    values: &[&[u8]],
+) -> Option<Bytes> {
+    let lengths = gaps.iter().map(|&(_, at)| Some(values.get(at)?.len()));
+    let bytes = kept.len() + lengths.sum::<Option<usize>>()?;
+    if bytes > FRAME_BYTES_MAX {
+        return None;
+    }
+    let mut replies = Vec::with_capacity(bytes);
+    for &(bytes_before, at) in gaps {
+        replies.extend_from_slice(kept.split_off(..bytes_before)?);
+        replies.extend_from_slice(values[at]);
+    }
+    replies.extend_from_slice(kept);
+    Some(replies.into())
 }
 
 /// Parses the bytes after a `$`. Returns the offset and the contents of the bulk string, if they begin one.
@@ -153,9 +170,7 @@ impl Borrowing {
             Ok(Loan { write, data_key: [&prefix[..], &entry.writes[write].key].concat().into() })
         };
         let loans = list(reader, loan).ok()?;
-        let gap =
-            |it: &mut Reader| Ok((it.count("gap", usize::MAX)?, it.count("loan", usize::MAX)?));
-        let gaps = list(reader, gap).ok()?;
+        let gaps = fence::gaps(reader).ok()?;
         Some(Self { round, entry, loans, gaps })
     }
 
@@ -173,14 +188,7 @@ impl Borrowing {
             write.object = [&write.object[..], value].concat().into();
             values.push(value);
         }
-        let mut rest = &self.entry.replies[..];
-        let mut replies = Vec::new();
-        for (bytes_before, loan) in self.gaps {
-            replies.extend_from_slice(rest.split_off(..bytes_before)?);
-            replies.extend_from_slice(values.get(loan)?);
-        }
-        replies.extend_from_slice(rest);
-        self.entry.replies = replies.into();
+        self.entry.replies = insert_values(&self.entry.replies, &self.gaps, &values)?;
         Some([&encode(self.round, Some(&self.entry))[..], FILLED].concat().into())
     }
 }

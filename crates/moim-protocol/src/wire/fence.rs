@@ -12,8 +12,8 @@ use crate::consensus::RequestKey;
 use crate::fields::{flag, list, option, put_list, put_option, time};
 use crate::message::fence::{
     Accept, Answer, Attempt, CALLS_MAX, Call, CallBody, Check, CheckedRead, ClockReading,
-    DiskReport, Doubt, Entry, FenceMessage, GroupMessage, GroupRef, LateMessage, Pass, Previous,
-    Promise, Recollection, RoundId, VoteLoss,
+    DiskReport, Doubt, Entry, FenceMessage, GroupMessage, GroupRef, LateMessage, Omissions, Pass,
+    Previous, Promise, Recollection, RoundId, VoteLoss,
 };
 use crate::message::{Message, OpId};
 use crate::scope::{GroupId, Scope};
@@ -436,6 +436,7 @@ fn put_group(out: &mut Vec<u8>, message: &GroupMessage) {
         GroupMessage::Awaited => out.put_u8(20),
         GroupMessage::Release => out.put_u8(21),
         GroupMessage::Unmark => out.put_u8(22),
+        GroupMessage::LacksValues => out.put_u8(31),
         GroupMessage::Recalled(id, Recollection::Ran(outcome)) => {
             out.put_u8(12);
             id.put(out);
@@ -475,10 +476,7 @@ fn group(reader: &mut Reader) -> Result<GroupMessage, DecodeError> {
             let id = RequestKey::take(reader)?;
             GroupMessage::Recalled(id, Recollection::NotWithin(index(reader)?))
         }
-        14 => {
-            let (previous, check) = (previous(reader)?, option(reader, check)?);
-            GroupMessage::Accept(Accept { previous, check, ..accept(reader)? })
-        }
+        14 => GroupMessage::Accept(checked_accept(reader)?),
         15 => GroupMessage::Recall(RequestKey::take(reader)?, Some(index(reader)?)),
         16 => GroupMessage::Compare(previous(reader)?, check(reader)?),
         17 => GroupMessage::Differs(list(reader, |it| it.u32("position of a read"))?),
@@ -487,6 +485,12 @@ fn group(reader: &mut Reader) -> Result<GroupMessage, DecodeError> {
         20 => GroupMessage::Awaited,
         21 => GroupMessage::Release,
         22 => GroupMessage::Unmark,
+        30 => {
+            let writes = list(reader, |it| it.count("position of a write", usize::MAX))?;
+            let omissions = Some(Arc::new(Omissions { writes, gaps: gaps(reader)? }));
+            GroupMessage::Accept(Accept { omissions, ..checked_accept(reader)? })
+        }
+        31 => GroupMessage::LacksValues,
         _ => return Err(DecodeError::Invalid("group message")),
     })
 }
@@ -517,10 +521,19 @@ pub(super) fn parts_of_large(message: &FenceMessage) -> Option<Vec<Bytes>> {
 }
 
 fn put_accept(out: &mut Vec<u8>, accept: &Accept, put: impl FnOnce(&mut Vec<u8>, &Entry)) {
-    if accept.previous == Previous::default() && accept.check.is_none() {
+    if accept.previous == Previous::default()
+        && accept.check.is_none()
+        && accept.omissions.is_none()
+    {
         out.put_u8(3);
     } else {
-        out.put_u8(14);
+        if let Some(omissions) = &accept.omissions {
+            out.put_u8(30);
+            put_list(out, &omissions.writes, |out, &at| out.put_varint(at as u64));
+            put_gaps(out, &omissions.gaps);
+        } else {
+            out.put_u8(14);
+        }
         put_previous(out, accept.previous);
         put_option(out, accept.check.as_deref(), put_check);
     }
@@ -537,7 +550,27 @@ fn accept(reader: &mut Reader) -> Result<Accept, DecodeError> {
         budget_ms: option(reader, |it| it.u32("budget"))?,
         previous: Previous::default(),
         check: None,
+        omissions: None,
     })
+}
+
+/// Decodes the fields that feature level 4 has.
+fn checked_accept(reader: &mut Reader) -> Result<Accept, DecodeError> {
+    let previous = previous(reader)?;
+    let check = option(reader, check)?;
+    Ok(Accept { previous, check, ..accept(reader)? })
+}
+
+/// Encodes the places at which the replies of an entry omit values.
+pub(crate) fn put_gaps(out: &mut Vec<u8>, gaps: &[(usize, usize)]) {
+    put_list(out, gaps, |out, &(bytes_before, value)| {
+        out.put_varint(bytes_before as u64);
+        out.put_varint(value as u64);
+    });
+}
+
+pub(crate) fn gaps(reader: &mut Reader) -> Result<Vec<(usize, usize)>, DecodeError> {
+    list(reader, |it| Ok((it.count("gap", usize::MAX)?, it.count("value", usize::MAX)?)))
 }
 
 fn put_previous(out: &mut Vec<u8>, previous: Previous) {

@@ -11,8 +11,8 @@ use crate::consensus::{Ballot, RequestKey};
 use crate::keyspace;
 use crate::message::fence::{
     Accept, Answer, Attempt, Call, CallBody, Check, CheckedRead, ClockReading, DiskReport, Doubt,
-    Entry, EntryWrite, FenceMessage, GroupMessage, GroupRef, LateMessage, Pass, Previous, Promise,
-    Recollection, RoundId, VoteLoss,
+    Entry, EntryWrite, FenceMessage, GroupMessage, GroupRef, LateMessage, Omissions, Pass,
+    Previous, Promise, Recollection, RoundId, VoteLoss,
 };
 use crate::message::wide::marked;
 use crate::message::{Message, OpId, ReadPart, WriteResult};
@@ -29,6 +29,7 @@ const SEAL: Accept = Accept {
     budget_ms: None,
     previous: Previous { chosen: 0, is_unfinished: false, released: None },
     check: None,
+    omissions: None,
 };
 
 fn of_regions(single: GroupId) -> Vec<FenceMessage> {
@@ -143,6 +144,11 @@ fn group_messages() -> Vec<GroupMessage> {
             ..SEAL
         }),
         GroupMessage::Accept(SEAL),
+        GroupMessage::Accept(Accept {
+            omissions: Some(Arc::new(Omissions { writes: vec![1], gaps: vec![(300, 0)] })),
+            ..SEAL
+        }),
+        GroupMessage::LacksValues,
         GroupMessage::Accepted,
         GroupMessage::Commit,
         GroupMessage::Stored,

@@ -47,7 +47,7 @@ impl Store {
                 && let Some(held) = self.peek_at(&target.data_key).filter(|it| !it.is_header())
                 && let Some((header, old)) = split_string(held.encoded())
                 && old == new
-                && let Ok(at) = entry.writes.binary_search_by(|it| it.key[..].cmp(target.key()))
+                && let Some(at) = entry.position_of(target.key())
             {
                 entry.writes[at].same_value_as = Some(header.digest());
             }

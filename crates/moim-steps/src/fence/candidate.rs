@@ -122,12 +122,16 @@ impl Fence {
 }
 
 impl FencedGroup {
-    pub(super) fn on_accept(&mut self, round: RoundId, accept: Accept, cx: &mut Context<'_>) {
+    pub(super) fn on_accept(&mut self, round: RoundId, mut accept: Accept, cx: &mut Context<'_>) {
         let is_old = round < self.voted && round.ballot == self.voted.ballot;
         if is_old || !self.admits(round, cx) {
             return;
         }
-        let Accept { entry, source, budget_ms, previous, check } = accept;
+        if !self.restore_values(&mut accept, cx.state) {
+            self.store_previous(round, accept.previous, false, cx);
+            return self.reply(round, NOTHING, GroupMessage::LacksValues, cx.state);
+        }
+        let Accept { entry, source, budget_ms, previous, check, .. } = accept;
         let source = source.unwrap_or_else(|| cx.state.own());
         if round == self.voted {
             debug_assert!(

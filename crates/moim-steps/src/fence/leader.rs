@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::maps::VecMap;
 use moim_protocol::api::BatchId;
 use moim_protocol::consensus::{Ballot, RequestKey};
 use moim_protocol::message::fence::{
@@ -58,6 +59,8 @@ pub(super) struct Lead {
     pub(super) retries: Retries,
     /// The steps that wait for the next round.
     pub(super) proposals: VecDeque<Proposal>,
+    /// The owners that have lacked an omitted value, and their last rounds with whole entries.
+    pub(super) whole_until: VecMap<NodeId, u64>,
 }
 
 /// When to repeat a question of this size that was first sent at `since_mono_ms`.
@@ -132,7 +135,8 @@ impl Lead {
 
     fn accept(&self, batch: &Batch, budget_ms: Option<u32>) -> GroupMessage {
         let (entry, source, check) = (batch.entry.clone(), batch.source, batch.check.clone());
-        GroupMessage::Accept(Accept { entry, source, budget_ms, previous: self.previous(), check })
+        let previous = self.previous();
+        GroupMessage::Accept(Accept { entry, source, budget_ms, previous, check, omissions: None })
     }
 
     /// The messages that ask the question of this phase.
@@ -294,9 +298,14 @@ impl FencedGroup {
     pub(super) fn ask_owners(&self, owners: &[NodeId], is_repeated: bool, state: &mut NodeState) {
         let Some(lead) = &self.lead else { return };
         let messages = lead.question(is_repeated, state);
+        let mut abridged = None;
         for &owner in owners {
             if state.can_ask(owner) {
-                for message in messages.iter().flatten() {
+                for mut message in messages.iter().flatten() {
+                    if !is_repeated && lead.abridges_for(owner, state) {
+                        let short = abridged.get_or_insert_with(|| lead.abridge(message, state));
+                        message = short.as_ref().unwrap_or(message);
+                    }
                     self.send((owner, lead.round.reveals), lead.round.id, message.clone(), state);
                 }
             }

@@ -33,6 +33,7 @@
 //! | `attempts` | admitting requests at the leader, and answering them |
 //! | `takeover` | becoming the leader, and choosing the entry to finish |
 //! | `leader`, `round` | the rounds of a leader, and the state of one round |
+//! | `omitted_values` | entries without the values that the owners have |
 //! | `single_voter` | the shortcuts of a group with one owner |
 //! | `failed_rounds` | rounds that get no majority |
 //! | `unfinished` | finishing an entry whose clients have their replies |
@@ -56,6 +57,7 @@ mod latching_reads;
 mod leader;
 mod lost_votes;
 mod memory;
+mod omitted_values;
 mod other_regions;
 mod overlaps;
 mod ownership;
@@ -218,6 +220,7 @@ impl Fence {
             GroupMessage::Accepted => group.on_accepted(from, round, cx),
             GroupMessage::Differs(positions) => group.on_differs(from, round, &positions, cx),
             GroupMessage::LacksPrevious => group.on_lacks_previous(from, round, cx),
+            GroupMessage::LacksValues => group.on_lacks_values(from, round, cx),
             GroupMessage::Commit => group.on_commit(round, cx),
             GroupMessage::Chosen(entry) => group.on_chosen(round, entry, cx),
             GroupMessage::Awaited => group.on_awaited(from, round, cx.state),

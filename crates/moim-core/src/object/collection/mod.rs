@@ -37,10 +37,12 @@
 //! | `rename` | giving a paged collection to another key |
 //! | `encoding` | the binary format |
 //! | `scan` | validating and searching encoded elements without building them |
+//! | `bodies` | finding the bytes of a hash that stay the same when it is written |
 //! | `large` | storing and sending the elements apart from the head |
 //! | `paged` | keeping the elements on disk |
 
 pub(super) mod bitmap;
+mod bodies;
 mod contents;
 mod counter;
 mod element;

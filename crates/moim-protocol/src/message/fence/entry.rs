@@ -37,6 +37,16 @@ pub struct EntryWrite {
     pub same_value_as: Option<u128>,
 }
 
+/// The values that an [abridged entry](crate::abridged_entry) omits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Omissions {
+    /// The positions of the writes whose objects are abridged.
+    pub writes: Vec<usize>,
+    /// The values that the replies omit. Each has the number of bytes since the previous gap, and a
+    /// position in `writes`.
+    pub gaps: Vec<(usize, usize)>,
+}
+
 /// The time and the node by which a version ranks. Both are zero for a missing key.
 pub type ReadRank = (Hlc, NodeId);
 
@@ -86,7 +96,12 @@ impl Entry {
 
     /// Whether the entry writes this key.
     pub fn writes_key(&self, key: &[u8]) -> bool {
-        self.writes.binary_search_by(|write| write.key[..].cmp(key)).is_ok()
+        self.position_of(key).is_some()
+    }
+
+    /// Returns the position of a key's write.
+    pub fn position_of(&self, key: &[u8]) -> Option<usize> {
+        self.writes.binary_search_by(|write| write.key[..].cmp(key)).ok()
     }
 
     /// Decodes the objects. Each gets its own allocation, so that the cache does not keep the whole entry in memory.

@@ -11,7 +11,7 @@ use moim_core::NodeId;
 use moim_core::merkle::Place;
 
 pub use check::{Check, CheckedRead, Pass, Previous, StepId};
-pub use entry::{Entry, EntryWrite, ReadRank, Replies, StepWrite};
+pub use entry::{Entry, EntryWrite, Omissions, ReadRank, Replies, StepWrite};
 
 use crate::consensus::{Ballot, RequestKey};
 use crate::failure::{Failure, ReplicaError};
@@ -275,6 +275,8 @@ pub enum GroupMessage {
     Differs(Vec<u32>),
     /// Answers [`Self::Accept`] if the owner lacks the unfinished entry of an earlier round.
     LacksPrevious,
+    /// Answers [`Self::Accept`] if the owner lacks a value that the entry omits.
+    LacksValues,
     /// Like [`Self::Commit`], but the leader's copy is durable, so the owner can end its vote. A repeat has the entry.
     Chosen(Option<Arc<Entry>>),
     /// A read waits for the entry of this round. Asks for [`Self::Commit`] as soon as the entry is chosen.
@@ -309,6 +311,8 @@ pub struct Accept {
     pub previous: Previous,
     /// The step that has made the entry. It is missing in the rounds of a takeover.
     pub check: Option<Arc<Check>>,
+    /// Set if the entry is abridged. Only from feature level 5.
+    pub omissions: Option<Arc<Omissions>>,
 }
 
 /// An owner's knowledge of a request.

@@ -4,6 +4,7 @@
 //! A, B and C own the slot, in this order. D and E do not. A leads the slot's group when a scenario begins.
 
 mod five_owners;
+mod omitted_values;
 mod plain_writes;
 mod single_voter;
 mod slow_disks;

@@ -1,0 +1,35 @@
+//! Finds the bytes of an encoded hash that stay the same when other elements are written.
+//!
+//! An element begins with its tag, its writer and its age. The age changes with every write of that
+//! writer. The remaining bytes are the element's *body*.
+
+use std::ops::Range;
+
+use super::encoding::element;
+use super::{Collection, Kind, Storage};
+use crate::codec::Reader;
+
+impl Collection {
+    /// Returns the places of the bodies in `encoded`, from which this hash was decoded. Returns
+    /// `None` for other collections, and if the average element is shorter than `bytes_min`.
+    pub fn bodies_in(&self, encoded: &[u8], bytes_min: usize) -> Option<Vec<Range<usize>>> {
+        let (Some(Kind::Hash), Storage::Encoded(elements)) = (self.kind(), &self.0.storage) else {
+            return None;
+        };
+        let count: usize = self.0.head.writers.iter().map(|writer| writer.elements).sum();
+        if !(count * bytes_min..encoded.len()).contains(&elements.len()) {
+            return None;
+        }
+        let mut bodies = Vec::with_capacity(count);
+        let mut reader = Reader::new(elements.clone());
+        while reader.remaining() > 0 {
+            let mut body = reader.clone();
+            body.u8("element tag").ok()?;
+            body.varint("element writer").ok()?;
+            body.varint("element time").ok()?;
+            element(&mut reader, &self.0.head).ok()?;
+            bodies.push(encoded.len() - body.remaining()..encoded.len() - reader.remaining());
+        }
+        Some(bodies)
+    }
+}

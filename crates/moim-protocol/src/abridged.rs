@@ -1,0 +1,124 @@
+//! An *abridged* object omits the values that its receiver already has, from feature level 5.
+//!
+//! A string has one value, and a small hash has one for each element. The receiver takes the
+//! omitted values from a *base*, which may be any version of the key. A checksum tells it whether
+//! the result is the sender's object.
+//!
+//! ```text
+//! abridged  XXH3:u64 of the whole object, count:varint, a step for each of the base's first
+//!           values, and the object's last bytes
+//! step      0 skips the value. Otherwise (length + 1):varint and the bytes before the value
+//! ```
+
+use std::ops::Range;
+
+use bytes::{BufMut, Bytes};
+use moim_core::codec::{Put, Reader};
+use moim_core::fingerprint;
+use moim_core::object::Header;
+use smallvec::SmallVec;
+
+use crate::stored::StoredObject;
+
+/// Searching many short elements costs more than sending them. The shortest object that is abridged
+/// may have this many.
+const ELEMENTS_OF_SHORTEST: usize = 16;
+
+/// Returns the places of an object's values.
+fn values(object: &StoredObject, element_bytes_min: usize) -> Option<SmallVec<[Range<usize>; 1]>> {
+    match &object.header {
+        Header::Lww(version) => {
+            version.value()?;
+            Some(std::iter::once(version.header_bytes()..object.encoded.len()).collect())
+        }
+        Header::Collection(hash) => {
+            Some(hash.bodies_in(&object.encoded, element_bytes_min)?.into())
+        }
+        Header::Siblings(_) => None,
+    }
+}
+
+/// Omits the values that `base` has at the same position. Returns `None` unless that saves more
+/// than half of `bytes_min`.
+pub fn abridge(object: &StoredObject, base: &StoredObject, bytes_min: usize) -> Option<Bytes> {
+    let own = values(object, bytes_min / ELEMENTS_OF_SHORTEST)?;
+    let held = values(base, 0)?;
+    let encoded = &object.encoded[..];
+    let mut out = Vec::with_capacity(256);
+    out.put_u64(0);
+    out.put_varint(own.len().min(held.len()) as u64);
+    let mut copied = 0;
+    let mut saved_bytes = 0;
+    for (own, held) in own.into_iter().zip(held) {
+        if encoded[own.clone()] == base.encoded[held] {
+            out.put_varint((own.start - copied + 1) as u64);
+            out.put_slice(&encoded[copied..own.start]);
+            copied = own.end;
+            saved_bytes += own.len();
+        } else {
+            out.put_u8(0);
+        }
+    }
+    if saved_bytes <= bytes_min / 2 {
+        return None;
+    }
+    out.put_slice(&encoded[copied..]);
+    out[..8].copy_from_slice(&fingerprint(encoded).to_be_bytes());
+    Some(out.into())
+}
+
+/// Returns the whole object, if `base` has the omitted values. Only a mutation clears `verifies`.
+pub fn restore(abridged: &Bytes, base: &StoredObject, verifies: bool) -> Option<Bytes> {
+    let held = values(base, 0)?;
+    let mut reader = Reader::new(abridged.clone());
+    let checksum = reader.u64("checksum").ok()?;
+    let count = reader.count("number of values", held.len()).ok()?;
+    let mut whole = Vec::with_capacity(abridged.len() + base.encoded.len());
+    for value in held.into_iter().take(count) {
+        if let Some(length) = reader.count("step", usize::MAX).ok()?.checked_sub(1) {
+            whole.put_slice(&reader.take("bytes before a value", length).ok()?);
+            whole.put_slice(&base.encoded[value]);
+        }
+    }
+    whole.put_slice(&reader.rest());
+    // Caches count the length of the bytes, so they must not have spare capacity.
+    (fingerprint(&whole) == checksum || !verifies).then(|| whole.into_boxed_slice().into())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use moim_core::NodeId;
+    use moim_core::clock::{Actor, Dot, Epoch, Hlc};
+    use moim_core::object::{Object, Version};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    pub(crate) fn string(written_ms: u64, byte: u8) -> StoredObject {
+        let actor = Actor { node: NodeId(7), epoch: Epoch { run: 9, serial: 0 } };
+        let dot = Dot { actor, counter: 1 };
+        let value = Bytes::from(vec![byte; 2_048]);
+        StoredObject::new(Object::Lww(Version::of_value(Hlc::from_millis(written_ms), dot, value)))
+    }
+
+    #[test]
+    fn any_version_with_the_same_value_restores_the_object() {
+        let object = string(3, 7);
+        let abridged = abridge(&object, &string(2, 7), 768).unwrap();
+        assert_eq!(abridged.len(), 64);
+        assert_eq!(restore(&abridged, &string(2, 8), true), None);
+        assert_eq!(restore(&abridged, &string(1, 7), true), Some(object.encoded));
+    }
+
+    #[test]
+    fn a_changed_value_is_not_omitted() {
+        assert_eq!(abridge(&string(3, 7), &string(2, 8), 0), None);
+    }
+
+    proptest! {
+        #[test]
+        fn malformed_bytes_are_rejected(bytes in prop::collection::vec(0_u8..4, 0..20)) {
+            prop_assert_eq!(restore(&bytes.into(), &string(1, 7), true), None);
+        }
+    }
+}
