@@ -10,7 +10,9 @@ use moim_core::object::paged::{Miss, Name, PageSource};
 use moim_protocol::Input;
 use moim_protocol::api::{BatchId, ListedPage, ReadId};
 use moim_protocol::keyspace::{self, META_BATCH, META_CLOCK_BOUND, META_COMPLETE, META_SEEN_RUNS};
+use moim_protocol::stored_vote::EXCERPT_RULE;
 use moim_protocol::summary::SummaryRead;
+use moim_storage::excerpt::Excerpts;
 use moim_storage::memory::MemoryEngine;
 use moim_storage::patch::patch_for;
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, Write};
@@ -39,6 +41,7 @@ impl PageSource for Pages {
 
 pub(crate) struct Disk {
     pages: Arc<Pages>,
+    excerpts: Excerpts,
     /// The last batch that is not synced yet.
     unsynced: Option<BatchId>,
     /// Whether requests have caused any of the unsynced batches.
@@ -48,7 +51,8 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn new() -> Self {
         let pages = Arc::new(Pages(MemoryEngine::new(None)));
-        Self { pages, unsynced: None, has_request_writes: false }
+        let excerpts = Excerpts::new(EXCERPT_RULE);
+        Self { pages, excerpts, unsynced: None, has_request_writes: false }
     }
 
     pub(crate) fn pages(&self) -> Arc<dyn PageSource> {
@@ -72,13 +76,21 @@ impl Disk {
     }
 
     /// A load is so short that the log still has the previous value of each key.
-    fn logged_bytes(&self, batch: &Batch) -> usize {
+    fn logged_bytes(&mut self, batch: &Batch) -> usize {
         let base_ends_with = |key: &[u8], end: &[u8]| matches!(self.pages.0.get(Family::Data, key), Ok(Some(base)) if base.ends_with(end));
+        let had_part = |key: &[u8], place: std::ops::Range<usize>, part: &[u8]| {
+            let source = self.pages.0.get(Family::Meta, key).ok().flatten();
+            source.is_some_and(|it| it.get(place) == Some(part))
+        };
         let bytes = |write: &Write| {
-            let patch = patch_for(write, keyspace::revised_value, base_ends_with);
+            let excerpt = self.excerpts.excerpt_for(write, had_part);
+            let patch =
+                excerpt.or_else(|| patch_for(write, keyspace::revised_value, base_ends_with));
             patch.as_ref().unwrap_or(write).bytes() + write.count() * WRITE_HEAD_BYTES
         };
-        batch.iter().map(bytes).sum()
+        let total = batch.iter().map(bytes).sum();
+        self.excerpts.end_record();
+        total
     }
 
     /// Syncs all committed batches as one group. Returns the last one, and whether the group has writes of requests.

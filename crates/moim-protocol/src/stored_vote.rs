@@ -4,14 +4,16 @@
 //! *borrows* the value from the key's object on the same disk, and leaves it out. The store replaces the record with a whole
 //! one before that object loses the value. A server calls [`fill_in`] before its node starts.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::codec::{DecodeError, Put as _, Reader};
 use moim_core::fingerprint;
 use moim_core::object::Header;
+use moim_storage::excerpt::ExcerptRule;
 
-use crate::fields::{list, put_list};
+use crate::fields::{list, option, put_list};
 use crate::keyspace::{META_FENCE_VOTE, PREFIX_BYTES};
 use crate::message::fence::{Entry, RoundId};
 use crate::wire::{FRAME_BYTES_MAX, fence};
@@ -21,6 +23,20 @@ const ROUND_BYTES: usize = 48;
 
 /// The end of a record whose values [`fill_in`] has put back: no loans, and no gaps.
 const FILLED: &[u8] = &[0, 0];
+
+/// Lets the commit log refer to the objects in a vote when they are stored.
+pub const EXCERPT_RULE: ExcerptRule =
+    ExcerptRule { key_prefix: META_FENCE_VOTE, parts: objects_in };
+
+/// Returns the places of the objects in a record.
+fn objects_in(record: &Bytes) -> Vec<Range<usize>> {
+    let reader = &mut Reader::new(record.clone());
+    fence::round(reader)
+        .and_then(|_| option(reader, |it| Entry::places_of_objects(it, record.len())))
+        .ok()
+        .flatten()
+        .unwrap_or_default()
+}
 
 /// A value that a record borrows.
 #[derive(Debug)]

@@ -273,6 +273,7 @@ impl TurnTask {
                 }
                 if mark.written >= Some(FeatureLevel::FIVE) {
                     self.disk.allow_summaries();
+                    self.disk.allow_excerpts();
                 }
             }
             self.act();

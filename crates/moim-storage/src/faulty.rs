@@ -143,6 +143,10 @@ impl<E: Engine> Engine for FaultyEngine<E> {
         self.inner.allow_patches(rule);
     }
 
+    fn allow_excerpts(&self, rule: crate::excerpt::ExcerptRule) {
+        self.inner.allow_excerpts(rule);
+    }
+
     fn allow_summaries(&self) {
         self.inner.allow_summaries();
     }

@@ -24,6 +24,7 @@ extern crate self as moim_storage;
 mod test_listing;
 
 mod crc;
+pub mod excerpt;
 pub mod faulty;
 pub mod files;
 pub mod format1;
@@ -418,6 +419,10 @@ pub trait Engine: Send + Sync {
 
     /// Lets the commit log store [patches](patch), which disk formats below 5 do not have. Only the first call has an effect.
     fn allow_patches(&self, _rule: patch::PatchRule) {}
+
+    /// Lets the commit log store [excerpts](excerpt), which disk formats below 6 do not have. Only
+    /// the first call has an effect.
+    fn allow_excerpts(&self, _rule: excerpt::ExcerptRule) {}
 
     /// Lets new tables store the results of their [`SummaryRule`], which disk formats below 6 do
     /// not have. This cannot be undone.

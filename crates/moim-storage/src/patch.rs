@@ -20,7 +20,7 @@ const KEY_PREFIX: &[u8] = b"\0patch/";
 pub(crate) const LOST_BASE: &str = "the commit log has lost a value that a later record refers to";
 
 /// The sizes of the values that may be patched. A replay copies the whole value for each patch.
-const VALUE_BYTES: std::ops::RangeInclusive<usize> = 256..=16 << 10;
+pub(crate) const VALUE_BYTES: std::ops::RangeInclusive<usize> = 256..=16 << 10;
 
 /// Returns the end of a value, if the key's previous value probably has the same end.
 pub type PatchRule = fn(&[u8]) -> Option<&[u8]>;
@@ -45,12 +45,11 @@ pub fn patch_for(
     })
 }
 
-/// The patches of a group, each with the positions of its batch and its write.
-#[derive(Default)]
+/// The patches and excerpts of a group, each with the positions of its batch and its write.
 pub(crate) struct Patches(Vec<(usize, usize, Write)>);
 
 impl Patches {
-    pub(crate) fn of(batches: &[Batch], patch: impl Fn(&Write) -> Option<Write>) -> Self {
+    pub(crate) fn of(batches: &[Batch], mut patch: impl FnMut(&Write) -> Option<Write>) -> Self {
         let mut patches = Vec::new();
         for (number, batch) in batches.iter().enumerate() {
             let writes = batch.iter().enumerate();

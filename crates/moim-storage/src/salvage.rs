@@ -25,7 +25,7 @@ use crate::files::interrupted::is_dir;
 use crate::log::Salvaged;
 use crate::lsm::{DiskLsm, LsmOptions};
 use crate::tables::TableOptions;
-use crate::{Batch, Durability, Engine, Family, StorageError, Write, log, patch, tables};
+use crate::{Batch, Durability, Engine, Family, StorageError, Write, excerpt, log, patch, tables};
 
 /// The most findings that a report describes in words.
 const FINDINGS_MAX: usize = 20;
@@ -188,6 +188,7 @@ pub fn salvage(
             }
         };
         has_bases &= patch::expand(&mut batch, |key| engine.get(Family::Data, key))?;
+        has_bases &= excerpt::expand(&mut batch, |key| engine.get(Family::Meta, key))?;
         guesses.extend(is_guess.then(|| Guess { range: None, writes: batch.clone() }));
         for write in &batch {
             note_meta(&mut meta, write);

@@ -213,6 +213,33 @@ fn wider_damage_with_the_checksum_of_one_bit_is_reported_as_a_guess() {
 }
 
 #[test]
+fn an_excerpt_is_lost_only_with_its_source() {
+    let original = tempfile::tempdir().unwrap();
+    let engine = disk::open_with(original.path(), options(), None).unwrap();
+    engine.allow_excerpts(moim_storage::excerpt::ExcerptRule {
+        key_prefix: b"vote",
+        parts: |source| std::iter::once(0..source.len()).collect(),
+    });
+    for (family, key, number) in
+        [(Family::Meta, "vote", 70), (Family::Meta, "vote", 71), (Family::Data, "session", 71)]
+    {
+        let put = Write::Put { family, key: key.into(), value: value(number) };
+        engine.apply(&[vec![put]], Durability::Synced).unwrap();
+    }
+    write(&engine, 90..92);
+    for (damaged, expected) in [(70, Some(value(71))), (71, None)] {
+        let home = disk::copy(original.path());
+        scribble(home.path(), damaged);
+        let new = tempfile::tempdir().unwrap();
+        let sizes = (&TableOptions::default(), options());
+        let (engine, report) =
+            salvage((home.path(), new.path()), sizes, Ending::Unknown, &mut Caller).unwrap();
+        assert_eq!(engine.get(Family::Data, b"session").unwrap(), expected);
+        assert!(!report.is_lossless());
+    }
+}
+
+#[test]
 fn a_patch_is_lost_with_its_base_and_reported_whole_as_a_guess() {
     let original = tempfile::tempdir().unwrap();
     let engine = disk::open_with(original.path(), options(), None).unwrap();

@@ -143,6 +143,10 @@ impl Engine for WatchedEngine {
         self.inner.allow_patches(rule);
     }
 
+    fn allow_excerpts(&self, rule: moim_storage::excerpt::ExcerptRule) {
+        self.inner.allow_excerpts(rule);
+    }
+
     fn allow_summaries(&self) {
         self.inner.allow_summaries();
     }

@@ -197,7 +197,9 @@ fn open(files: &MemoryFiles, reclaimed: &Reclaimed) -> Result<Subject, StorageEr
     });
     let tables = TableEngine::open(files.clone(), TABLES, Some(Arc::clone(&rule)))?;
     tables.allow_summaries();
-    LsmEngine::open(files.clone(), tables, OPTIONS, Some(rule))
+    let engine = LsmEngine::open(files.clone(), tables, OPTIONS, Some(rule))?;
+    engine.allow_excerpts(moim_protocol::stored_vote::EXCERPT_RULE);
+    Ok(engine)
 }
 
 fn expect<O>(outcome: Result<O, StorageError>) -> O {

@@ -52,6 +52,7 @@ pub use self::tables::{DueSearch, Run, SummaryView, Tables};
 
 use self::flush::{Flusher, Flushing};
 use self::view::EngineView;
+use crate::excerpt::{self, ExcerptRule, Excerpts};
 use crate::files::Files;
 use crate::log::CommitLog;
 use crate::memtable::{Lookup, Memtable};
@@ -73,6 +74,8 @@ struct Inner<F: Files, T: Tables> {
     options: LsmOptions,
     rule: Option<ReclaimRule>,
     patch_rule: OnceLock<PatchRule>,
+    /// Locked only by the holder of `writer`.
+    excerpts: OnceLock<Mutex<Excerpts>>,
     /// Locked before `memtables`, never after.
     writer: Mutex<Writer<F>>,
     /// Notified when a flush or a cleaning is requested, and when a flush ends or is abandoned.
@@ -137,8 +140,11 @@ impl<F: Files, T: Tables> LsmEngine<F, T> {
         let mut active = Memtable::new(options.hash_seed);
         let mut has_bases = true;
         let log = CommitLog::open(files, options.log(), |mut batch| {
-            let base_of = |key: &[u8]| Ok(active.fresh_value(key).map(Bytes::copy_from_slice));
-            has_bases &= patch::expand(&mut batch, base_of) == Ok(true);
+            let base_of = |family, key: &[u8]| {
+                Ok(active.fresh_value(family, key).map(Bytes::copy_from_slice))
+            };
+            has_bases &= patch::expand(&mut batch, |key| base_of(Family::Data, key)) == Ok(true);
+            has_bases &= excerpt::expand(&mut batch, |key| base_of(Family::Meta, key)) == Ok(true);
             for write in &batch {
                 active.apply(write);
             }
@@ -150,6 +156,7 @@ impl<F: Files, T: Tables> LsmEngine<F, T> {
             options,
             rule,
             patch_rule: OnceLock::new(),
+            excerpts: OnceLock::new(),
             writer: Mutex::new(Writer { log, flushing: Flushing::default() }),
             turned: Condvar::new(),
             memtables: RwLock::new(Memtables { active: Arc::new(active), frozen: None }),
@@ -238,12 +245,23 @@ impl<F: Files, T: Tables> Inner<F, T> {
 
     /// The caller must lock the writer, so that the mark does not move before the patches are in the log.
     fn patches_of(&self, batches: &[Batch]) -> Patches {
-        let Some(&rule) = self.patch_rule.get() else { return Patches::default() };
+        let mut excerpts = self.excerpts.get().map(Mutex::lock);
         let memtables = self.memtables.read();
         let base_ends_with = |key: &[u8], end: &[u8]| {
-            memtables.active.fresh_value(key).is_some_and(|base| base.ends_with(end))
+            memtables.active.fresh_value(Family::Data, key).is_some_and(|base| base.ends_with(end))
         };
-        Patches::of(batches, |write| patch::patch_for(write, rule, base_ends_with))
+        let had_part = |key: &[u8], place: Range<usize>, part: &[u8]| {
+            memtables.active.fresh_value(Family::Meta, key).and_then(|it| it.get(place))
+                == Some(part)
+        };
+        let patches = Patches::of(batches, |write| {
+            let excerpt = excerpts.as_mut().and_then(|it| it.excerpt_for(write, had_part));
+            excerpt.or_else(|| patch::patch_for(write, *self.patch_rule.get()?, base_ends_with))
+        });
+        if let Some(excerpts) = &mut excerpts {
+            excerpts.end_record();
+        }
+        patches
     }
 
     /// Makes all earlier records durable without blocking appends.
@@ -400,6 +418,10 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
 
     fn allow_patches(&self, rule: PatchRule) {
         self.inner.patch_rule.get_or_init(|| rule);
+    }
+
+    fn allow_excerpts(&self, rule: ExcerptRule) {
+        self.inner.excerpts.get_or_init(|| Mutex::new(Excerpts::new(rule)));
     }
 
     fn allow_summaries(&self) {

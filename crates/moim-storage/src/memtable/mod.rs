@@ -160,9 +160,9 @@ impl Memtable {
         }
     }
 
-    /// Returns the value of a key of [`Family::Data`], unless its entry is stale.
-    pub(crate) fn fresh_value(&self, key: &[u8]) -> Option<&[u8]> {
-        let table = self.table(Family::Data);
+    /// Returns the value of a key, unless its entry is stale.
+    pub(crate) fn fresh_value(&self, family: Family, key: &[u8]) -> Option<&[u8]> {
+        let table = self.table(family);
         let position = table.find(&Sought::new(key)).filter(|&at| !table.entries.is_stale(at))?;
         table.entries.get(position).value.bytes()
     }

@@ -1,5 +1,7 @@
 //! The writes and replies of the steps that a group decides together, and their encoding on disk and on the wire.
 
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -65,6 +67,20 @@ pub struct StepWrite {
 
 /// Requests with their encoded outcomes.
 pub type Replies = Vec<(RequestKey, Bytes)>;
+
+impl EntryWrite {
+    /// Decodes the fields that follow the object.
+    fn take_rest(key: Bytes, object: Bytes, reader: &mut Reader) -> Result<Self, DecodeError> {
+        let flags = reader.u8("flags of a write")?;
+        let read = match flags & !0b101 {
+            0 => None,
+            2 => Some((Hlc::from_u64(reader.u64("time")?), NodeId(reader.u64("node")?))),
+            _ => return Err(DecodeError::Invalid("flags of a write")),
+        };
+        let same_value_as = if flags & 4 == 0 { None } else { Some(reader.u128("digest")?) };
+        Ok(Self { key, object, frees_room: flags & 1 == 1, read, same_value_as })
+    }
+}
 
 impl Entry {
     /// The entry of a step with these writes and replies.
@@ -171,18 +187,26 @@ impl Entry {
         out.put_length_prefixed(&self.replies);
     }
 
+    /// Returns the places of an encoded entry's objects. The reader began with `total_bytes`.
+    pub(crate) fn places_of_objects(
+        reader: &mut Reader,
+        total_bytes: usize,
+    ) -> Result<Vec<Range<usize>>, DecodeError> {
+        reader.u64("start of an entry")?;
+        list(reader, |reader| {
+            let key = reader.slice("key")?;
+            let object = reader.slice("object")?;
+            let end = total_bytes - reader.remaining();
+            let write = EntryWrite::take_rest(key, object, reader)?;
+            Ok(end - write.object.len()..end)
+        })
+    }
+
     pub(crate) fn take(reader: &mut Reader) -> Result<Self, DecodeError> {
         let begun = Hlc::from_u64(reader.u64("start of an entry")?);
         let writes = list(reader, |reader| {
             let (key, object) = (reader.slice("key")?, reader.slice("object")?);
-            let flags = reader.u8("flags of a write")?;
-            let read = match flags & !0b101 {
-                0 => None,
-                2 => Some((Hlc::from_u64(reader.u64("time")?), NodeId(reader.u64("node")?))),
-                _ => return Err(DecodeError::Invalid("flags of a write")),
-            };
-            let same_value_as = if flags & 4 == 0 { None } else { Some(reader.u128("digest")?) };
-            Ok(EntryWrite { key, object, frees_room: flags & 1 == 1, read, same_value_as })
+            EntryWrite::take_rest(key, object, reader)
         })?;
         if !writes.is_sorted_by(|one, other| one.key < other.key) {
             return Err(DecodeError::Invalid("order of the keys of an entry"));

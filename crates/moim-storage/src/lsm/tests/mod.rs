@@ -2,6 +2,7 @@
 //! crashes at any point, and snapshots that outlive both of their memory tables.
 
 mod cleaning;
+mod excerpts;
 mod flush_trigger;
 mod patches;
 
