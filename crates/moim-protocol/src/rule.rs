@@ -440,6 +440,8 @@ rules! {
     LagAfterDrops "guard-lag-after-drops",
     /// The lag waits for comparisons after a sender has restarted.
     LagAfterRestarts "guard-lag-after-restarts",
+    /// A step also takes the requests that arrive while the leader syncs the previous step.
+    GatheredSteps "guard-gathered-steps",
     /// A fenced step reads at its write level if that is above a majority.
     HighReads "guard-high-reads",
     /// A node that no longer owns a key forwards a put of siblings to an owner.

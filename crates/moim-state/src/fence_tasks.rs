@@ -117,6 +117,8 @@ pub struct Proposal {
 pub enum Decision {
     /// The step has taken effect. These owners are known to have its writes.
     Done(Owners),
+    /// Like [`Self::Done`]. The group's next round cannot leave before this batch is durable.
+    Chosen(Owners, BatchId),
     /// The step of a single voter takes effect when this batch is durable.
     Unsynced(BatchId),
     /// The step will never take effect, because the owners have other copies of these keys. It may run again.

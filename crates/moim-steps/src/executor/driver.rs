@@ -65,6 +65,7 @@ impl Queues {
                 events.push_back(wake(id));
             }
         }
+        self.end_gathering(quorums, state);
         let has_work = self.answer_synced(quorums, state)
             || !quorums.step_events().is_empty()
             || quorums.has_unsent_writes();
@@ -143,6 +144,9 @@ impl Queues {
         quorums: &mut Quorums,
         state: &mut NodeState,
     ) -> Option<Box<Step>> {
+        if self.keeps_gathering(id, state) {
+            return None;
+        }
         let number = self.next_step_number();
         loop {
             let queue = self.by_id.get_mut(&id)?;

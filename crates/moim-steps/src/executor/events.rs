@@ -67,6 +67,10 @@ impl Queues {
         if let Some(key_id) = self.awaited.remove(&op) {
             let event = match decision {
                 Decision::Done(holders) => StepEvent::Finished(holders),
+                Decision::Chosen(holders, batch) => {
+                    self.gather_until(key_id.queue, batch);
+                    StepEvent::Finished(holders)
+                }
                 Decision::Unsynced(batch) => StepEvent::Unsynced(batch),
                 Decision::Differs(keys) => StepEvent::Differs(keys),
                 Decision::Failed(failed) => StepEvent::Ended(failed),

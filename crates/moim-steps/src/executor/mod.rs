@@ -25,6 +25,7 @@
 //! | `aside` | serving other keys while a step waits for a large collection |
 //! | `progress` | taking one step through its phases |
 //! | `events` | applying the end of a read, a round or a write |
+//! | `gathering` | collecting requests while the leader syncs the previous step |
 //! | `unsynced` | the replies that wait for the disk of a single voter |
 //! | `culprits` | failing only the requests that a bad key concerns |
 //! | `moved` | passing on a merging step whose keys have other owners or a group by now |
@@ -64,6 +65,7 @@ mod driver;
 mod events;
 mod expiries;
 mod expiry;
+mod gathering;
 mod high_levels;
 mod kind;
 mod loading;

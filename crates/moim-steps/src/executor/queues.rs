@@ -33,6 +33,7 @@ pub struct Queues {
     /// The steps that wait for their groups, or for a key on this node's disk.
     pub(super) awaited: BTreeMap<OpId, StepKeyId>,
     pub(super) unsynced: VecDeque<Unsynced>,
+    pub(super) gathering: Vec<Gathering>,
     /// Queues whose steps wait for a new budget.
     pub(super) paused: Vec<QueueId>,
     /// When a queue has a request that must stop waiting for a load.
@@ -99,6 +100,15 @@ pub(super) struct Unsynced {
     pub(super) expiries: Expiries,
     /// The cache cannot drop a large collection before its write is durable.
     pub(super) _memory: Share,
+}
+
+/// A queue whose next round cannot leave before a batch is durable.
+#[derive(Debug)]
+pub(super) struct Gathering {
+    pub(super) queue: QueueId,
+    pub(super) batch: BatchId,
+    /// When the queue stops waiting, if a request waits.
+    pub(super) until_mono_ms: Option<u64>,
 }
 
 /// The event that lets a queue continue.
@@ -205,7 +215,12 @@ impl Queues {
     pub(crate) fn gets_on(&self) -> bool {
         self.by_id.iter().all(|(id, queue)| match &queue.step {
             Some(step) => step.is_waiting() || self.paused.contains(id),
-            None => !self.released || !queue.aside.is_empty() || !queue.syncing.is_empty(),
+            None => {
+                !self.released
+                    || !queue.aside.is_empty()
+                    || !queue.syncing.is_empty()
+                    || self.gathering.iter().any(|it| it.queue == *id)
+            }
         })
     }
 

@@ -412,6 +412,8 @@ impl FencedGroup {
         self.end_step(batch.serial(), needs_message, cx);
         let decision = if self.has_single_voter() && cx.state.keeps(FenceRule::SyncedReplies) {
             Decision::Unsynced(batch.reveals)
+        } else if let Some(own_batch) = batch.stored_in {
+            Decision::Chosen(holders, own_batch)
         } else {
             Decision::Done(holders)
         };

@@ -6,6 +6,7 @@
 mod five_owners;
 mod omitted_values;
 mod plain_writes;
+mod shared_syncs;
 mod single_voter;
 mod slow_disks;
 
