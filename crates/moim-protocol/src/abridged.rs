@@ -1,6 +1,6 @@
 //! An *abridged* object omits the values that its receiver already has, from feature level 5.
 //!
-//! A string has one value, and a small hash has one for each element. The receiver takes the
+//! A string has one value, and a small hash has one for each field. The receiver takes the
 //! omitted values from a *base*, which may be any version of the key. A checksum tells it whether
 //! the result is the sender's object.
 //!
@@ -42,15 +42,31 @@ fn values(object: &StoredObject, element_bytes_min: usize) -> Option<SmallVec<[R
 /// than half of `bytes_min`.
 pub fn abridge(object: &StoredObject, base: &StoredObject, bytes_min: usize) -> Option<Bytes> {
     let own = values(object, bytes_min / ELEMENTS_OF_SHORTEST)?;
-    let held = values(base, 0)?;
-    let encoded = &object.encoded[..];
+    let pairs = own.into_iter().zip(values(base, 0)?);
+    let shared =
+        pairs.map(|(own, held)| (object.encoded[own.clone()] == base.encoded[held]).then_some(own));
+    omit(&object.encoded, shared, bytes_min)
+}
+
+/// Like [`abridge`], but omits all values.
+pub fn abridge_all(object: &StoredObject, bytes_min: usize) -> Option<Bytes> {
+    let own = values(object, bytes_min / ELEMENTS_OF_SHORTEST)?;
+    omit(&object.encoded, own.into_iter().map(Some), bytes_min)
+}
+
+/// `shared` has an item for each value of the base: its place in `encoded`, if it is omitted.
+fn omit(
+    encoded: &[u8],
+    shared: impl ExactSizeIterator<Item = Option<Range<usize>>>,
+    bytes_min: usize,
+) -> Option<Bytes> {
     let mut out = Vec::with_capacity(256);
     out.put_u64(0);
-    out.put_varint(own.len().min(held.len()) as u64);
+    out.put_varint(shared.len() as u64);
     let mut copied = 0;
     let mut saved_bytes = 0;
-    for (own, held) in own.into_iter().zip(held) {
-        if encoded[own.clone()] == base.encoded[held] {
+    for place in shared {
+        if let Some(own) = place {
             out.put_varint((own.start - copied + 1) as u64);
             out.put_slice(&encoded[copied..own.start]);
             copied = own.end;

@@ -45,6 +45,8 @@ pub enum ReplicaError {
     /// The replica has joined the write, but has refilled only from its own region. The time is
     /// that of a version that supersedes the write, or zero. Needs feature level 5.
     Regional(Hlc),
+    /// The relay lacks a value that the write omits. Needs feature level 5.
+    LacksValue,
 }
 
 impl fmt::Display for ReplicaError {
@@ -64,6 +66,7 @@ impl fmt::Display for ReplicaError {
             Self::TooLarge => f.write_str("cannot store the merged siblings: too large"),
             Self::CatchUp => f.write_str("has not loaded or fetched a large collection yet"),
             Self::ReadAgain => f.write_str("may have missed a write during the read"),
+            Self::LacksValue => f.write_str("lacks the value of a refreshed key"),
             Self::Alone => f.write_str("did not store it because no other replica did"),
             Self::Unsupported => f.write_str("does not understand the request (older version)"),
             Self::HintsFull(limit_bytes) => {

@@ -14,6 +14,8 @@ pub struct RelayedStep {
     pub asker: NodeId,
     /// The other owners in the receiver's data centre.
     pub pass_to: Vec<NodeId>,
+    /// The positions of the writes whose objects are [abridged](crate::abridged).
+    pub abridged: Vec<u32>,
     /// The writes.
     pub step: AtomicWrite,
 }

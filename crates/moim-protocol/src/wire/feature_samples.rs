@@ -8,7 +8,7 @@ use moim_core::ring::Slot;
 use moim_core::{NamespaceId, NodeId};
 
 use super::samples::program;
-use crate::api::{Action, Failure, Now, Outcome, Request};
+use crate::api::{Action, Failure, Now, Outcome, ReplicaError, Request};
 use crate::consensus::RequestKey;
 use crate::digests::{SnapshotDigest, SnapshotKeys};
 use crate::keyspace;
@@ -75,9 +75,11 @@ fn regions() -> Vec<Message> {
         Message::Lag(Box::new(LagMessage::Question { asked, wants_comparisons: true })),
         Message::Lag(Box::new(LagMessage::Sent(asked, sent))),
         Message::Lag(Box::new(LagMessage::Received(asked, vec![received]))),
+        Message::WriteReply { op: OpId(9), result: WriteResult::Refused(ReplicaError::LacksValue) },
         Message::RelayStep(Box::new(RelayedStep {
             asker: NodeId(1),
             pass_to: vec![NodeId(2)],
+            abridged: vec![0],
             step,
         })),
     ]

@@ -344,6 +344,7 @@ pub(super) fn put_why(out: &mut Vec<u8>, why: &ReplicaError) {
         ReplicaError::Alone => (13, 0),
         ReplicaError::Regional(by) => (14, by.as_u64()),
         ReplicaError::Forgotten => (16, 0),
+        ReplicaError::LacksValue => (17, 0),
     };
     out.put_u8(code);
     out.put_varint(detail);
@@ -368,6 +369,7 @@ pub(super) fn why(reader: &mut Reader) -> Result<ReplicaError, DecodeError> {
         13 => ReplicaError::Alone,
         14 => ReplicaError::Regional(Hlc::from_u64(detail)),
         16 => ReplicaError::Forgotten,
+        17 => ReplicaError::LacksValue,
         // Code 7, and reasons from newer versions.
         _ => ReplicaError::Unsupported,
     })

@@ -26,7 +26,7 @@ enums! {
 }
 
 structs! {
-    RelayedStep { asker, pass_to: AtMost<OWNERS_MAX>, step };
+    RelayedStep { asker, pass_to: AtMost<OWNERS_MAX>, abridged, step };
     SenderReport { record: Varint, gap_age_ms: Age, delivered_age_ms: Age, has_hints, has_backlog };
     ReceiverReport {
         region, record: Varint, lag_ms: Age, compared_age_ms: Age, idle_age_ms: Age, has_backlog,

@@ -88,7 +88,7 @@ use loads::Loads;
 use objects::ObjectListing;
 use orphans::LastWrites;
 use recent::RecentVersions;
-use region_queues::RegionQueues;
+use region_queues::{AbridgedItems, RegionQueues};
 use removal::Removal;
 
 /// The state of this node's replica, including its hints and write retries.
@@ -107,6 +107,7 @@ pub struct Replica {
     hint_windows: VecMap<NodeId, link_window::Window>,
     write_retries: WriteRetries,
     region_queues: RegionQueues,
+    abridged_items: AbridgedItems,
     leftovers: Leftovers,
     /// The hand-over, if this node was removed while it may have held the only copy of some data.
     removal: Option<Box<Removal>>,
@@ -134,6 +135,7 @@ impl Replica {
             hint_windows: VecMap::new(),
             write_retries: WriteRetries::default(),
             region_queues: RegionQueues::default(),
+            abridged_items: AbridgedItems::default(),
             leftovers: Leftovers::stored(none_left),
             removal: None,
             sent: SlabMap::new(),

@@ -46,6 +46,8 @@ pub enum Work {
     ComparedKey { number: u64, target: Target },
     /// Give the copy to a step of this node.
     Load { op: OpId, target: Target },
+    /// Give the copy to an abridged item from another region, for the write at this position.
+    Restore { number: u64, at: usize, target: Target },
     /// Send the copy, or its digest, to `asker`.
     Read { asker: Asker, target: Target, want: ReadPart, is_use: bool, from_disk: bool },
     /// Run the work that waits for the elements of a large collection.
@@ -74,6 +76,7 @@ impl Work {
             | Self::AtomicKey { target, .. }
             | Self::ComparedKey { target, .. }
             | Self::Load { target, .. }
+            | Self::Restore { target, .. }
             | Self::Supply { target, .. }
             | Self::CatchUp { target }
             | Self::Release { target }
@@ -123,6 +126,7 @@ impl Work {
             | Self::CatchUp { .. }
             | Self::ComparedKey { .. }
             | Self::Load { .. }
+            | Self::Restore { .. }
             | Self::AtomicKey { .. } => u64::MAX,
         }
     }
@@ -224,6 +228,7 @@ impl Replica {
             Work::AtomicKey { number, .. } => self.refuse_atomic(number, &why, state),
             Work::ComparedKey { number, .. } => self.refuse_comparison(number, why, state),
             Work::Load { op, .. } => state.queue_fence(FenceTask::Loaded(op, None)),
+            Work::Restore { number, at, .. } => self.restore_object(number, at, None, state),
             Work::CatchUp { target } => self.refuse_catch_up(&target.data_key, &why, state),
             Work::Supply { asker, .. } => Self::send_chunk(asker, None, NOTHING, state),
             Work::MakeSibling(write) => Self::not_made(&write, why, state),
@@ -391,6 +396,9 @@ impl Replica {
             }
             Work::Load { op, .. } => {
                 state.queue_fence(FenceTask::Loaded(op, Some(OwnCopy { stored, batch })));
+            }
+            Work::Restore { number, at, .. } => {
+                self.restore_object(number, at, stored.as_ref(), state)
             }
             Work::MakeSibling(write) => self.make_sibling(*write, stored, state),
             Work::HandOff(handoff) => self.send_hint(handoff, stored, batch, state),

@@ -5,13 +5,14 @@
 
 use std::ops::Range;
 
+use super::element::Body;
 use super::encoding::element;
 use super::{Collection, Kind, Storage};
 use crate::codec::Reader;
 
 impl Collection {
-    /// Returns the places of the bodies in `encoded`, from which this hash was decoded. Returns
-    /// `None` for other collections, and if the average element is shorter than `bytes_min`.
+    /// Returns the places of the fields' bodies in `encoded`, from which this hash was decoded.
+    /// Returns `None` for other types, and if the average element is shorter than `bytes_min`.
     pub fn bodies_in(&self, encoded: &[u8], bytes_min: usize) -> Option<Vec<Range<usize>>> {
         let (Some(Kind::Hash), Storage::Encoded(elements)) = (self.kind(), &self.0.storage) else {
             return None;
@@ -27,8 +28,10 @@ impl Collection {
             body.u8("element tag").ok()?;
             body.varint("element writer").ok()?;
             body.varint("element time").ok()?;
-            element(&mut reader, &self.0.head).ok()?;
-            bodies.push(encoded.len() - body.remaining()..encoded.len() - reader.remaining());
+            let (_, element) = element(&mut reader, &self.0.head).ok()?;
+            if matches!(element.body, Body::Field { .. }) {
+                bodies.push(encoded.len() - body.remaining()..encoded.len() - reader.remaining());
+            }
         }
         Some(bodies)
     }

@@ -17,6 +17,8 @@ use moim_state::node_state::{NodeState, RemoteWrite};
 use moim_state::owners::Owners;
 use smallvec::SmallVec;
 
+use super::refreshes::is_refresh;
+
 /// The memory of a queued write in addition to its key and object.
 const WRITE_OVERHEAD_BYTES: u64 = 512;
 
@@ -29,6 +31,8 @@ pub(in crate::replica) struct Item {
     pub(super) uses_margin: bool,
     /// Whether an object is the stub of a large collection, whose elements an owner may fetch.
     pub(super) has_stub: bool,
+    /// Whether the region is known to lack the value of a refresh.
+    needs_values: bool,
     /// The start of the oldest request, and a monotonic time before that.
     pub(super) begun: Hlc,
     pub(super) begun_mono_ms: Option<u64>,
@@ -40,6 +44,11 @@ pub(in crate::replica) struct Item {
 impl Item {
     pub(super) fn target(&self) -> &Target {
         &self.writes[0].0
+    }
+
+    /// Whether the next attempt may be abridged. A stub must keep its place among its key's items.
+    pub(super) fn may_omit_values(&self) -> bool {
+        self.attempts == 0 && !self.needs_values && !self.has_stub
     }
 
     /// Whether the item may take the later writes of its key.
@@ -94,6 +103,7 @@ impl Items {
             return None;
         }
         let header = StoredObject::decode(queued.clone()).ok()?.header;
+        item.needs_values |= !is_refresh(&header) || !is_refresh(&write.stored.header);
         let joined = match header.join(&write.stored.header).ok()? {
             JoinResult::Unchanged => return Some(id),
             JoinResult::Incoming => write.stored.encoded.clone(),
@@ -119,6 +129,7 @@ impl Items {
                 atomic: write.atomic,
                 uses_margin: write.uses_margin,
                 has_stub: false,
+                needs_values: false,
                 begun: write.begun,
                 begun_mono_ms: state.mono_ms_before(write.begun),
                 queued_mono_ms: state.now.mono_ms,
@@ -160,6 +171,15 @@ impl Items {
     pub(super) fn take(&mut self, id: u64) {
         if !self.fresh.remove(&id) {
             self.due.remove(&id);
+        }
+    }
+
+    /// Takes back an item whose relay lacks a value. That attempt does not count.
+    pub(super) fn send_whole(&mut self, id: u64) {
+        if let Some(item) = self.by_id.get_mut(&id) {
+            item.needs_values = true;
+            item.attempts = 0;
+            self.fresh.insert(id);
         }
     }
 

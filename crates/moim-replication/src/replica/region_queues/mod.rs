@@ -17,9 +17,11 @@
 //! | `items` | the queued writes, their order and their memory |
 //! | `queue` | sending items, and handling replies and silence |
 //! | `relay` | the receiving side |
+//! | `refreshes` | leaving out the values that the relay has |
 
 mod items;
 mod queue;
+mod refreshes;
 mod relay;
 
 use moim_core::NodeId;
@@ -30,6 +32,7 @@ use moim_state::node_state::{NodeState, RemoteWrite};
 
 use super::Replica;
 use queue::RegionQueue;
+pub(super) use refreshes::AbridgedItems;
 
 /// The state of one queue, as the lag needs it. Times are on the monotonic clock.
 #[derive(Clone, Copy, Debug)]

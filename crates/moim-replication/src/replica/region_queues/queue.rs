@@ -203,7 +203,11 @@ impl RegionQueue {
         }
         flight.awaited.retain(|owner| *owner != from);
         let id = flight.item;
-        if flight.awaited.is_empty()
+        if refusal == Some(&ReplicaError::LacksValue) && item.attempts == 1 {
+            self.flights.remove(&number);
+            self.first_attempts -= 1;
+            self.items.send_whole(id);
+        } else if flight.awaited.is_empty()
             || self.items.get(id).is_some_and(|item| self.is_delivered(item, state))
         {
             self.end_flight(number, state);

@@ -10,6 +10,7 @@ use moim_state::node_state::NodeState;
 use moim_state::owners::Owners;
 
 use super::items::Item;
+use super::refreshes;
 use crate::replica::Replica;
 
 /// The bytes that a write takes on the link in addition to its key and object.
@@ -45,29 +46,51 @@ pub(super) fn send(
         KeyWrite { op, key: target.shared_key(), object }
     });
     let mut writes: Vec<KeyWrite> = writes.collect();
+    let is_level_five = state.feature_level() >= FeatureLevel::FIVE;
+    let mut abridged = Vec::new();
+    if is_level_five && item.may_omit_values() {
+        for (write, at) in writes.iter_mut().zip(0..) {
+            if let Some(object) = refreshes::abridge(&write.object, state) {
+                write.object = object;
+                abridged.push(at);
+            }
+        }
+    }
     let bytes: u64 =
         writes.iter().map(|it| (FRAME_BYTES + it.key.len() + it.object.len()) as u64).sum();
     let transit_ms = u32::try_from(bytes / SLOWEST_BYTES_PER_MS).unwrap_or(u32::MAX);
     let budget_ms = state.options.request_timeout_max_ms.saturating_add(transit_ms);
     let uses_margin = item.uses_margin;
-    if writes.len() == 1 && !uses_margin {
-        let KeyWrite { key, object, .. } = writes.remove(0);
-        let write = Box::new(RelayedWrite { asker, pass_to, namespace, key, object, budget_ms });
-        state.send_plain(relay, Message::Relay { op, write });
+    let step = AtomicWrite { namespace, fallback_for: None, uses_margin, writes, budget_ms };
+    let relayed = RelayedStep { asker, pass_to, abridged, step };
+    if let Some(write) = single_write(&relayed) {
+        state.send_plain(relay, Message::Relay { op, write: Box::new(write) });
         return bytes;
     }
-    let step = AtomicWrite { namespace, fallback_for: None, uses_margin, writes, budget_ms };
-    if state.feature_level() >= FeatureLevel::FIVE {
-        let relayed = Box::new(RelayedStep { asker, pass_to, step });
-        state.send_plain(relay, Message::RelayStep(relayed));
+    if is_level_five {
+        state.send_plain(relay, Message::RelayStep(Box::new(relayed)));
         return bytes;
     }
     // Version 0.5.0 relays only single keys.
     let reachable: Owners = lacking.iter().copied().filter(|&it| state.can_ask(it)).collect();
     for &owner in &reachable {
-        state.send_plain(owner, Message::AtomicWrite(Box::new(step.clone())));
+        state.send_plain(owner, Message::AtomicWrite(Box::new(relayed.step.clone())));
     }
     bytes * reachable.len() as u64
+}
+
+/// Returns an item as the ordinary write of one key, if it is one.
+pub(super) fn single_write(relayed: &RelayedStep) -> Option<RelayedWrite> {
+    let RelayedStep { asker, pass_to, abridged, step } = relayed;
+    let [KeyWrite { key, object, .. }] = &step.writes[..] else { return None };
+    (abridged.is_empty() && !step.uses_margin).then(|| RelayedWrite {
+        asker: *asker,
+        pass_to: pass_to.clone(),
+        namespace: step.namespace,
+        key: key.clone(),
+        object: object.clone(),
+        budget_ms: step.budget_ms,
+    })
 }
 
 impl Replica {
@@ -86,6 +109,9 @@ impl Replica {
 
     /// The same for the writes of a step.
     pub fn on_relayed_step(&mut self, mut relayed: RelayedStep, state: &mut NodeState) {
+        if !relayed.abridged.is_empty() {
+            return self.restore_item(relayed, state);
+        }
         for owner in std::mem::take(&mut relayed.pass_to) {
             if state.can_ask(owner) {
                 state.send_plain(owner, Message::RelayStep(Box::new(relayed.clone())));

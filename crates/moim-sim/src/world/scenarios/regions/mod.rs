@@ -4,6 +4,7 @@
 
 mod collections;
 mod messages;
+mod omitted_values;
 mod queue;
 mod repair;
 mod requests;
