@@ -46,6 +46,7 @@
 //! | `disk` | the disk's answers |
 //! | `time` | the time of a turn |
 //! | `ids` | the numbers of requests, operations, batches and disk reads |
+//! | `voting` | the owners that vote on a step |
 
 pub mod abridged;
 pub mod abridged_entry;
@@ -87,6 +88,7 @@ pub mod target;
 mod time;
 pub mod tracking;
 pub mod update;
+pub mod voting;
 pub mod wire;
 
 pub use api::{Effect, Input, NodeApi, Now, Outcome, Request, RequestId};

@@ -15,7 +15,7 @@ use moim_core::merkle::Place;
 use moim_core::ring::{Partition, SLOTS};
 
 use crate::keyspace;
-use crate::route::Voting;
+use crate::voting::Voting;
 
 /// Identifies a fenced group. The groups of a namespace sort together, and those with one partition come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,7 +8,7 @@ use moim_core::{NamespaceId, NodeId};
 
 use crate::ids::OpId;
 use crate::keyspace;
-use crate::route::Voting;
+use crate::voting::Voting;
 
 /// The size of the buffers that the keys of one turn share. Each holds about a hundred keys.
 const KEYS_BYTES: usize = 4 << 10;

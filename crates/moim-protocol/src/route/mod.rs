@@ -21,9 +21,10 @@ use moim_commands::{KEYS_MAX, WRITTEN_BYTES_MAX};
 
 pub use self::counts::RouteCounts;
 pub use self::facts::{Command, Facts, Kind, Refusal, Size, Spread};
-pub use self::replication::{REGION_COPIES_MIN, Replication, Voting};
+pub use self::replication::{REGION_COPIES_MIN, Replication};
 use crate::namespace::Conflict;
 use crate::program::GROUP_BYTES_MAX;
+pub use crate::voting::Voting;
 
 /// The most keys of an atomic read on very many slots. Single reads are much cheaper.
 const READ_KEYS_MAX: usize = 8_192;

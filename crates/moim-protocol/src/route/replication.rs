@@ -5,28 +5,11 @@ use moim_core::ring::Copies;
 
 use crate::membership::FeatureLevel;
 use crate::namespace::{Conflict, Namespace};
+use crate::voting::Voting;
 
 /// A data centre needs this many copies for groups of its own. With fewer, one failure would leave
 /// a group without a majority.
 pub const REGION_COPIES_MIN: u8 = 3;
-
-/// The owners that vote on the steps of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Voting {
-    /// All owners.
-    Global,
-    /// The owners in the coordinator's data centre.
-    Regional,
-    /// None. The steps merge.
-    Merging,
-}
-
-impl Voting {
-    /// The level that names a majority of the voters.
-    pub fn majority(self) -> Level {
-        if self == Self::Regional { Level::LocalQuorum } else { Level::Quorum }
-    }
-}
 
 /// How a namespace replicates a key.
 #[derive(Clone, Copy, Debug)]

@@ -13,6 +13,7 @@ use moim_protocol::route::Voting;
 use moim_protocol::target::Target;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::NodeState;
+use moim_state::node_state::voting::{levels_of, placing_of};
 use moim_state::owners::{Centres, OwnerSets, Owners, Voters, majority};
 use smallvec::SmallVec;
 
@@ -73,8 +74,8 @@ impl Quorums {
         }
         let unfounded = Failure::NotReady(NotReady::Stopping);
         let target = target.ok_or(unfounded)?;
-        let (r, w) = voting::levels_of(request, policy);
-        let placing = voting::placing_of(request, policy, state);
+        let (r, w) = levels_of(request, policy);
+        let placing = placing_of(request, policy, state);
         check_levels(&request.action, r, w, placing.replication.copies)?;
         let mut admitted = AdmittedRequest {
             record: state.placement.version(),

@@ -89,7 +89,6 @@ pub use owners_first::is_witness;
 pub use sharing::READERS_MAX;
 pub use sibling_write::seen_in;
 pub(crate) use staleness::Staleness;
-pub use voting::needs_other_regions;
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -4,86 +4,19 @@
 //! is then *narrow*, and every rule of a cluster of one region applies to it. A request at a higher
 //! level has a narrow list only while it is in its group.
 
-use moim_core::hidden::{Region, is_hidden};
 use moim_core::quorum::Level;
-use moim_protocol::api::{Action, Request};
+use moim_protocol::api::Request;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::route::Voting;
 use moim_protocol::rule::RegionRule;
-use moim_state::admitted::{AdmittedRequest, Placing, VotingRule};
-use moim_state::locks::LockRequest;
+use moim_protocol::voting::needs_other_regions;
+use moim_state::admitted::{AdmittedRequest, VotingRule};
 use moim_state::node_state::NodeState;
-use moim_state::owners::{Owners, majority};
+use moim_state::node_state::voting::{levels_of, placing_of, voting_by};
+use moim_state::owners::Owners;
 
 use super::Quorums;
-
-/// The read and write levels of a request. A consistent namespace has only its own.
-#[inline]
-pub(super) fn levels_of(request: &Request, policy: &Namespace) -> (Level, Level) {
-    if policy.is_consistent() {
-        return (policy.r, policy.w);
-    }
-    (request.r.unwrap_or(policy.r), request.w.unwrap_or(policy.w))
-}
-
-#[inline]
-pub(super) fn placing_of(request: &Request, policy: &Namespace, state: &NodeState) -> Placing {
-    let (r, w) = levels_of(request, policy);
-    let reads_locally = r.is_local() && request.action.is_read();
-    let is_all_local = match request.action {
-        Action::Get | Action::Peek | Action::Fetch | Action::GetEach(_) => r.is_local(),
-        Action::Put { .. } | Action::Delete { .. } => w.is_local(),
-        Action::Update(_) | Action::Run(_) | Action::Pipeline(_) => {
-            reads_locally || (r.is_local() && w.is_local())
-        }
-        _ => false,
-    };
-    Placing {
-        replication: state.placement.replication(policy),
-        rule: if is_hidden(&request.key) {
-            rule_for_hidden(request, state)
-        } else {
-            VotingRule::Levels
-        },
-        has_local_level: reads_locally || (w.is_local() && request.w.is_some()),
-        is_all_local,
-        is_in_group: false,
-        is_narrow: false,
-        wider_levels: None,
-    }
-}
-
-/// A wide step keeps the voters with which it began, so that one group decides each of its keys.
-fn rule_for_hidden(request: &Request, state: &NodeState) -> VotingRule {
-    if state.store.locks.is_foreign(&request.key) {
-        VotingRule::Fixed(Voting::Merging)
-    } else if Region::of_key(&request.key).is_some() {
-        VotingRule::Fixed(Voting::Regional)
-    } else {
-        VotingRule::SharedKey {
-            is_merging: request.action.programs().first().is_some_and(LockRequest::is_merging_in),
-        }
-    }
-}
-
-#[inline]
-fn voting_by(placing: Placing, policy: &Namespace, state: &NodeState) -> Voting {
-    let by_levels = placing.replication.voting(placing.has_local_level);
-    match placing.rule {
-        VotingRule::Fixed(voting) => voting,
-        VotingRule::SharedKey { is_merging }
-            if by_levels == Voting::Regional || state.placement.has_regional_groups(policy) =>
-        {
-            if is_merging {
-                Voting::Merging
-            } else {
-                Voting::Global
-            }
-        }
-        VotingRule::Levels | VotingRule::SharedKey { .. } => by_levels,
-    }
-}
 
 /// Chooses the voters of a request, unless it is in a group, and looks up its owners.
 #[inline]
@@ -120,18 +53,7 @@ pub(super) fn place(admitted: &mut AdmittedRequest, policy: &Namespace, state: &
     }
 }
 
-/// Whether a majority of a region with so many copies can fall short of a level.
-pub fn needs_other_regions(level: Level, copies: u8) -> bool {
-    !level.is_local() && !matches!(level, Level::Count(count) if count <= majority(copies))
-}
-
 impl Quorums {
-    /// The voters that a request would get on this node.
-    pub fn voting_for(request: &Request, state: &NodeState) -> Option<Voting> {
-        let policy = state.placement.policy(request.namespace)?;
-        Some(voting_by(placing_of(request, policy, state), policy, state))
-    }
-
     /// Gives a request the levels and voters of the adopted record, as if it had just arrived.
     pub fn choose_voters_again(
         admitted: &mut AdmittedRequest,

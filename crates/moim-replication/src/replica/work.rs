@@ -398,7 +398,7 @@ impl Replica {
                 state.queue_fence(FenceTask::Loaded(op, Some(OwnCopy { stored, batch })));
             }
             Work::Restore { number, at, .. } => {
-                self.restore_object(number, at, stored.as_ref(), state)
+                self.restore_object(number, at, stored.as_ref(), state);
             }
             Work::MakeSibling(write) => self.make_sibling(*write, stored, state),
             Work::HandOff(handoff) => self.send_hint(handoff, stored, batch, state),

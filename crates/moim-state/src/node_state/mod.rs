@@ -31,6 +31,7 @@
 //! | `fetches` | the large collections that this node is fetching |
 //! | `clock_reports` | the peers' monotonic clocks, and the members that they cannot reach |
 //! | `absences` | since when no peer has reached a member |
+//! | `voting` | the voters of a request |
 //! | `regions` | the data centres of peers, and the links that have a backlog |
 //! | `scans` | pages of summaries, and the rate of background scans |
 //! | `task` | requests from one part to another |
@@ -66,6 +67,7 @@ mod slow_disk;
 mod task;
 mod time;
 mod timer;
+pub mod voting;
 pub mod wake_ups;
 
 use std::collections::{BTreeSet, VecDeque};

@@ -202,13 +202,22 @@ impl AttemptOp {
         let has_fallback = || Quorums::next_fallback(admitted, |_| false, state).is_some();
         let has_company =
             || state.peers.iter().any(|(peer, _)| is_witness(peer, &self.job.admitted, state));
-        // A level that counts all regions alike does not need a majority of this one.
-        let wider = admitted.placing.wider_levels.map(|(r, w)| if is_read { r } else { w });
         level.resolve(copies) < majority(copies)
-            || matches!(wider, Some(Level::Quorum | Level::Count(_)))
+            || self.outlives_region(state)
             || (is_read && state.is_any_full() && self.may_read_without_vote())
             || (has_fallback() && has_company())
             || (admitted.sloppy && self.has_lost_majority(state))
+    }
+
+    /// Whether the request's levels count all regions alike, and no peer reaches most voters of its
+    /// regional group. That group then runs no steps beside a merging one.
+    fn outlives_region(&self, state: &NodeState) -> bool {
+        let AdmittedRequest { placing, sets, owners, .. } = &self.job.admitted;
+        let is_global = |level| matches!(level, Level::Quorum | Level::Count(_));
+        placing
+            .wider_levels
+            .is_some_and(|(r, w)| is_global(r) && (is_global(w) || self.request.action.is_read()))
+            && !sets.voters().is_reached(Level::Quorum, owners, |it| !state.is_cut_off(it))
     }
 
     /// Records that the owner of the current attempt has lost its vote, if its answer says so.

@@ -16,7 +16,8 @@ use moim_protocol::api::{Action, Failure, Outcome, Request};
 use moim_protocol::message::OpId;
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::route::Voting;
-use moim_replication::quorums::{Job, Origin, Quorums, needs_other_regions};
+use moim_protocol::voting::needs_other_regions;
+use moim_replication::quorums::{Job, Origin, Quorums};
 use moim_state::node_state::NodeState;
 use moim_state::owners::majority;
 

@@ -13,8 +13,8 @@ use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody};
 use moim_protocol::route::Voting;
 use moim_protocol::rule::{FenceRule, Safeguard};
-use moim_replication::quorums::Quorums;
 use moim_state::fence_tasks::{Admitted, FenceTask, Ticket};
+use moim_state::node_state::voting::voting_for;
 use moim_state::node_state::{Deadline, NodeState};
 
 use super::group::FencedGroup;
@@ -342,7 +342,7 @@ impl FencedGroup {
         // A retry stays, because the new groups wait for it and could not recognise its other attempts.
         let leaves =
             |it| it == Voting::Merging || (it != self.id.voting() && attempt.doubt.is_none());
-        Quorums::voting_for(&attempt.request, state).is_some_and(leaves)
+        voting_for(&attempt.request, state).is_some_and(leaves)
             && state.peers.speaks(sender, FeatureLevel::FIVE.protocol())
             && state.keeps(FenceRule::ReturnRetries)
     }

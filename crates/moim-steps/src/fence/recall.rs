@@ -14,8 +14,8 @@ use moim_protocol::message::fence::{
     Answer, Attempt, Doubt, Entry, GroupMessage, Recollection, RoundId,
 };
 use moim_protocol::rule::{FenceRule, RegionRule};
+use moim_protocol::voting::needs_other_regions;
 use moim_protocol::wire::submission::decode_outcome;
-use moim_replication::quorums::needs_other_regions;
 use moim_state::node_state::{NOTHING, NodeState};
 use moim_state::owners::Owners;
 

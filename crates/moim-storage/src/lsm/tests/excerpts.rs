@@ -4,7 +4,7 @@ use super::*;
 
 fn open_with_excerpts(files: &MemoryFiles, tables: MemoryEngine) -> Subject {
     let engine = open(files, tables);
-    engine.allow_excerpts(crate::excerpt::ExcerptRule {
+    engine.allow_excerpts(ExcerptRule {
         key_prefix: b"vote",
         parts: |source| std::iter::once(3..source.len()).collect(),
     });
@@ -29,6 +29,7 @@ fn excerpts_survive_a_crash_at_any_time() {
     let model = MemoryEngine::new(None);
     let mut files = MemoryFiles::default();
     let mut engine = open_with_excerpts(&files, MemoryEngine::new(None));
+    let without = open(&MemoryFiles::default(), MemoryEngine::new(None));
     for number in 1..600 {
         let mut group = vec![vec![object(0, number - 1), vote("vote", number)]];
         let other = 1_000 + number;
@@ -43,10 +44,11 @@ fn excerpts_survive_a_crash_at_any_time() {
             _ => Vec::new(),
         });
         model.apply(&group, Durability::Synced).unwrap();
+        without.apply(&group, Durability::Synced).unwrap();
         engine.apply(&group, Durability::Synced).unwrap();
         if number == 310 {
-            let log_bytes = engine.stats().log_bytes;
-            assert!((310 * 800..310 * 1_500).contains(&log_bytes), "{log_bytes}");
+            let saved_bytes = without.stats().log_bytes - engine.stats().log_bytes;
+            assert!(saved_bytes > 310 * 600, "{saved_bytes}");
             engine.flush().unwrap();
         }
         if number % 3 == 0 {
