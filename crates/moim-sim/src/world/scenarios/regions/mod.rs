@@ -3,11 +3,13 @@
 //! The regions are named `dc0`, `dc1` and `dc2`. Node `n` is in the region `n % regions`.
 
 mod collections;
+mod groups;
 mod messages;
 mod omitted_values;
 mod queue;
 mod repair;
 mod requests;
+mod updates;
 
 use std::ops::Range;
 
