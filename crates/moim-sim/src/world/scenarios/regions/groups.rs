@@ -10,12 +10,15 @@ use moim_commands::events::Classes;
 use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
-use moim_protocol::Input;
 use moim_protocol::membership::Change;
+use moim_protocol::message::Message;
+use moim_protocol::message::fence::{FenceMessage, GroupMessage, Recollection};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_protocol::pubsub::{ChannelEvent, SubscriberId};
 use moim_protocol::rule::RegionRule;
+use moim_protocol::{Input, keyspace};
+use moim_storage::Family;
 
 use super::{SECOND_US, TRIP_US, planned, poll, started, wait};
 use crate::world::World;
@@ -336,11 +339,24 @@ fn an_expiry_that_steps_find_in_both_regions_is_announced_once() {
     });
 }
 
+fn recalls_a_reply(message: &Message) -> bool {
+    matches!(message, Message::Fence(it)
+        if matches!(**it, FenceMessage::Group(_, _, GroupMessage::Recalled(_, Recollection::Ran(_)))))
+}
+
 #[test]
 fn a_request_in_doubt_runs_once_although_its_voters_change() {
     let scenario: Scenario = |scene, [a, b, ..]| {
+        // B and the second region never hear of the request. They are a majority of the new voters,
+        // and answer before C does.
+        for kind in [Kind::Accept, Kind::Chosen] {
+            scene.world.network.filter(vec![(a, b)], kind);
+        }
+        scene.world.network.delay_by(|it| if recalls_a_reply(it) { 100 * MS } else { 0 });
         let filter = scene.lose(Kind::Answer);
         let pending = scene.begin(b, "incr k");
+        scene.wait(15 * MS);
+        scene.expect(a, "incr {k}later", "1")?;
         scene.ask_for_level(Level::Quorum);
         let is_global =
             |it: &moim_node::Node| !it.namespaces().get(NAMESPACE).unwrap().w.is_local();
@@ -416,4 +432,41 @@ fn a_region_without_copies_shares_the_order_of_the_other_one() {
             scene.ends_with("get k", "300")
         },
     );
+}
+
+/// Counts the copies of the clients' keys in the second region.
+fn stored_copies(world: &World) -> usize {
+    let disks = world.nodes_in(1).into_iter().map(|node| &world.servers[node].disk);
+    disks.flat_map(|disk| disk.all(Family::Data)).filter(|it| !keyspace::is_hidden(&it.0)).count()
+}
+
+#[test]
+fn only_one_region_delivers_the_writes_of_a_recovered_merging_step() {
+    const ROUNDS: u64 = 6;
+    check(Cluster { remote_copies: 2, ..USUAL }, RegionRule::OneRecovery, |scene, [.., x]| {
+        for round in 0..ROUNDS {
+            let keys = ["a", "b", "c"].map(|name| format!("{name}{round}"));
+            let increments = keys.map(|key| format!("incr {key}")).join(";");
+            let before = stored_copies(&scene.world);
+            scene.begin(x, &format!("multi;{increments};exec"));
+            // The commit writes the key in the home slot.
+            assert!(scene.world.run_until(SECOND_US, |it| stored_copies(it) >= before + 2));
+            scene.restart(x);
+            // The locks are suspended, so the recovery must add its increments to these.
+            scene.call(x, &increments);
+        }
+        // The recoveries of both regions fail at first. After a pause, all retries are due at once.
+        scene.wait(SECOND_US);
+        scene.lose(Kind::Plain);
+        scene.wait(45 * SECOND_US);
+        for server in &mut scene.world.servers {
+            server.paused = true;
+        }
+        scene.wait(12 * SECOND_US);
+        scene.world.heal_all();
+        scene.wait(25 * SECOND_US);
+        (0..ROUNDS).try_for_each(|round| {
+            scene.expect(x, &format!("mget a{round} b{round} c{round}"), "2 2 2")
+        })
+    });
 }
