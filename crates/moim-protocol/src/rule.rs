@@ -317,6 +317,8 @@ rules! {
     ListingsWait "wide-listings-wait",
     /// A ring change waits for the parts that lock moving keys.
     MovesWait "wide-moves-wait",
+    /// A part is finished only when the step has read its keys, even if another request has named them.
+    KeysRead "wide-keys-read",
 }
 
 rules! {
@@ -348,6 +350,8 @@ rules! {
     ForwardedSteps "region-forwarded-steps",
     /// All regions send the recovery of a merging wide step to the same node.
     OneRecovery "region-one-recovery",
+    /// Atomic writes that merge several large collections take turns, so that neither outdates the other's results.
+    MergesTakeTurns "region-merges-take-turns",
     /// A retry that has run already gets its reply, once the other regions have its keys.
     LevelOfRetries "region-level-of-retries",
 }

@@ -330,10 +330,30 @@ impl Replica {
         first.map(|(at, target, need)| (at, target, need, bytes))
     }
 
+    /// Returns a key that another atomic write is joining, if this one must wait for its turn.
+    ///
+    /// The store keeps one joined result for each key, and an atomic write needs all its results at once.
+    /// Two writes of the same keys would otherwise replace each other's results without end.
+    fn key_of_rival_join(&self, atomic: &WaitingWrite, need: &Need) -> Option<Target> {
+        let (Writes::Sent { objects, .. }, Need::Join(_)) = (&atomic.writes, need) else {
+            return None;
+        };
+        let mut large = objects
+            .iter()
+            .enumerate()
+            .filter(|(at, (.., it))| it.header.large().is_some() || atomic.kept.contains_key(at));
+        large.nth(1)?;
+        atomic.writes.targets().find(|it| self.has_atomic_join(&it.data_key)).cloned()
+    }
+
     fn store_atomic(&mut self, number: u64, state: &mut NodeState) {
         let Some(mut atomic) = self.atomic_writes.waiting.remove(&number) else { return };
         if let Some((at, target, need, bytes)) = self.first_need(&mut atomic, state) {
             let limits = (atomic.until_mono_ms, bytes);
+            let busy = self
+                .key_of_rival_join(&atomic, &need)
+                .filter(|_| state.keeps(RegionRule::MergesTakeTurns));
+            let (target, need) = busy.map_or((target, need), |it| (it, Need::Turn));
             self.atomic_writes.waiting.insert(number, atomic);
             return self.await_elements(&target, (need, Waiter::Atomic(number, at)), limits, state);
         }

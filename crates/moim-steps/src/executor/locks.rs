@@ -71,10 +71,15 @@ impl Step {
         !slots.is_empty() && slots.get(&self.slot_of(key)).is_some_and(|it| it.table.is_some())
     }
 
-    /// Whether this is a merging step of a namespace whose steps are usually fenced.
-    pub(super) fn lacks_majority(&self) -> bool {
+    /// Whether this is a merging step of a namespace that also has fenced ones, in any region.
+    pub(super) fn lacks_majority(&self, state: &NodeState) -> bool {
+        let placement = &state.placement;
         !self.kind.is_fenced()
-            && (self.admitted.has_fenced_steps() || self.admitted.replication().has_fenced_steps())
+            && (self.admitted.has_fenced_steps()
+                || self.admitted.replication().has_fenced_steps()
+                || placement
+                    .policy(self.queue.0)
+                    .is_some_and(|it| placement.has_regional_groups(it)))
     }
 
     /// Tells the commands which keys are locked.
@@ -129,7 +134,7 @@ impl Step {
     fn show_locks_in(&mut self, slot: Slot, state: &NodeState) {
         let table = self.locks.slots.get(&slot).and_then(|it| it.table.as_ref());
         if let Some(key) = table.filter(|_| state.keeps(WideRule::StepsWait)) {
-            let locked = Table::read(&self.keys, key).locked(self.lacks_majority());
+            let locked = Table::read(&self.keys, key).locked(self.lacks_majority(state));
             self.keys.set_locked_in(slot, locked);
         }
     }
@@ -174,7 +179,7 @@ impl Step {
             self.locks.slots.get(&self.slot_of(waiter.admitted.target.key())).unwrap_or(&none);
         let host = Host {
             table: &waiter.admitted.target.shared_key(),
-            lacks_majority: self.lacks_majority(),
+            lacks_majority: self.lacks_majority(state),
             has_earlier_waiters: locks.has_released && locks.has_parked,
             claimed: &locks.claimed,
             prepared: &self.locks.prepared,

@@ -29,7 +29,7 @@ impl Step {
     ) -> Run {
         let key = waiter.admitted.target.shared_key();
         let reply = match (verb, PartHead::read(&self.keys, &key)) {
-            _ if self.lacks_majority() => PartReply::NoMajority,
+            _ if self.lacks_majority(state) => PartReply::NoMajority,
             (_, Some((stored, _))) if stored.state == PartState::Finished => PartReply::Finished,
             (_, Some((stored, _))) if stored.state == PartState::AbortRecord => PartReply::Absent,
             (PartVerb::Finish, Some((stored, writes))) => {
@@ -170,7 +170,9 @@ impl Step {
         for key in &head.keys {
             self.want(key, state);
         }
-        if self.key_reads.len() > known {
+        // Another recovery may have named the keys in this step, and let this one run meanwhile.
+        let read = if state.keeps(WideRule::KeysRead) { self.asked } else { known };
+        if self.key_reads.len() > read {
             return Run::Load(Vec::new());
         }
         if !head.keys.iter().all(|key| self.positions.contains_key(key)) {

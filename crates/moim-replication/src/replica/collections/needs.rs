@@ -26,6 +26,8 @@ pub(in crate::replica) enum Need {
     Incoming(Collection),
     /// Those of the join of this object with this node's copy, which is too much work for one turn.
     Join(Header),
+    /// None yet. An atomic write waits until another one has joined its collections.
+    Turn,
 }
 
 impl Need {
@@ -122,6 +124,16 @@ impl Replica {
         None
     }
 
+    /// Whether an atomic write waits for a join of this key.
+    pub(in crate::replica) fn has_atomic_join(&self, key: &Bytes) -> bool {
+        let is_atomic_join =
+            |job: &Job| matches!((&job.need, &job.waiter), (Need::Join(_), Waiter::Atomic(..)));
+        self.collection_transfers
+            .keys
+            .get(&QueueId::local(key))
+            .is_some_and(|it| it.jobs.iter().any(is_atomic_join))
+    }
+
     /// If this coordinator's write of `read` waits until pages are built, returns the key of those pages.
     fn target_of_waiting_write<'a>(&'a self, node: NodeId, read: &'a Target) -> Option<&'a Target> {
         if self.collection_transfers.keys.is_empty() {
@@ -134,7 +146,7 @@ impl Replica {
                 .get(&QueueId::local(&target.data_key))
                 .into_iter()
                 .flat_map(|it| &it.jobs);
-            jobs.filter(|job| matches!(job.need, Need::Join(_))).map(|job| &job.waiter)
+            jobs.filter(|job| matches!(job.need, Need::Join(_) | Need::Turn)).map(|job| &job.waiter)
         };
         let is_own_write = |waiter: &Waiter| matches!(waiter, Waiter::Work(work) if matches!(**work, Work::Join { asker, .. } if asker.node == node));
         if waiters(read).any(is_own_write) {
@@ -186,7 +198,7 @@ impl Replica {
                 (Ok(whole), Need::Incoming(stub)) => {
                     self.hold(asker, &target.data_key, whole.unwrap_or(stub), state);
                 }
-                (Ok(_), Need::Own | Need::Join(_)) => {
+                (Ok(_), Need::Own | Need::Join(_) | Need::Turn) => {
                     unreachable!("a request to load names a state")
                 }
                 (Err(why), _) => Self::refuse_write(asker, why, state),
