@@ -50,6 +50,16 @@ impl NodeState {
         defers
     }
 
+    /// Whether a write has removed this row while its key was being examined. The write may come from a
+    /// step of another region that has seen the expiry. That region announces it unless the row counts as handled.
+    pub(super) fn may_be_deferred(&self, row: &Bytes, target: &Target) -> bool {
+        self.deadlines.window.has(row) == Some(false)
+            && self
+                .placement
+                .policy(target.namespace)
+                .is_some_and(|it| self.placement.has_regional_groups(it))
+    }
+
     /// Ends the waits that are over. A row that still exists waits again, because its key may be
     /// overwritten later.
     pub(super) fn announce_deferred(&mut self) {

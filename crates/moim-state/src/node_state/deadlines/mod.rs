@@ -413,6 +413,8 @@ impl NodeState {
             None => self.remove_row(row),
             Some(target)
                 if result == CheckResult::Exists && self.is_due_later(&target, deadline_ms) => {}
+            Some(target)
+                if result == CheckResult::Exists && self.may_be_deferred(&row, &target) => {}
             Some(target) => self.end_row(row, &target),
         }
     }
