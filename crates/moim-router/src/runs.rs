@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 use moim_protocol::api::Action;
 use moim_protocol::namespace::{Namespace, NamespaceOrder};
+use moim_protocol::route::Kind;
 use moim_protocol::rule::Safeguard;
 
 use crate::dispatch::Queued;
@@ -80,10 +81,12 @@ impl Connection {
     fn may_join_run(&self, Job { request, .. }: &Job) -> bool {
         let node = &self.router.node;
         let has_runs = |policy: &Namespace| {
-            let configured = self.configured(policy);
+            let facts = self.facts_of(policy, request, Kind::Update);
+            let configured = facts.replication;
             // With single copies on several servers, each run would lock its slots.
             configured.copies > 1
                 && configured.has_fenced_steps()
+                && !facts.waits_for_other_regions()
                 && policy.has_wide_steps()
                 && !policy.is_consistent()
                 && !request.w.is_some_and(|level| configured.is_weak(level))

@@ -43,7 +43,7 @@ impl Connection {
 
     /// The facts about a small request across slots, in a cluster that has room for all copies.
     #[inline]
-    fn facts_of(&self, policy: &Namespace, template: &Request, kind: Kind) -> Facts {
+    pub(crate) fn facts_of(&self, policy: &Namespace, template: &Request, kind: Kind) -> Facts {
         Facts {
             is_consistent: policy.is_consistent(),
             r: template.r,
@@ -55,7 +55,7 @@ impl Connection {
 
     /// The replication of a namespace with all copies that it asks for.
     #[inline]
-    pub(crate) fn configured(&self, policy: &Namespace) -> Replication {
+    fn configured(&self, policy: &Namespace) -> Replication {
         let node = &self.router.node;
         let replication = Replication::of(policy, policy.n.total());
         if replication.has_centres

@@ -51,7 +51,7 @@ impl InSplit {
                 "both sides keep writing if they have enough servers, by default two. They merge later. A job or a lock can then be given out twice."
             }
             Self::EachDataCentre => {
-                "each data centre keeps writing. They always merge, so a job or a lock can be given out twice even without a split."
+                "each data centre keeps writing. They merge later. Two data centres can give out the same job or lock, even without a split."
             }
             Self::Majority => "a side without a majority of a key's copies rejects its writes.",
             Self::Linearizable => {

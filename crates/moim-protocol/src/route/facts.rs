@@ -4,6 +4,7 @@ use moim_core::quorum::Level;
 
 use super::{Reason, Replication, Voting};
 use crate::program::{ATOMIC_SLOTS_MAX, GROUP_BYTES_MAX, GROUP_KEYS_MAX};
+use crate::voting::needs_other_regions;
 
 /// The most keys of a step across groups that is still quick if it must lock each slot.
 const ACROSS_GROUPS_KEYS_MAX: usize = 4_096;
@@ -209,6 +210,14 @@ impl Facts {
     #[inline]
     pub(super) fn has_fenced_steps(&self) -> bool {
         !self.is_consistent && self.voting() != Voting::Merging
+    }
+
+    /// Whether the request runs in regional groups, but waits for other regions too. Separate requests
+    /// then cross the long link at once, whereas steps in a row would cross it several times.
+    pub fn waits_for_other_regions(&self) -> bool {
+        let is_remote = |level| needs_other_regions(level, self.replication.region_copies);
+        self.voting() == Voting::Regional
+            && (is_remote(self.read_level()) || (!self.is_read() && is_remote(self.write_level())))
     }
 
     /// Whether one step of a group suits a request across slots. A weak read needs no leader.

@@ -171,7 +171,7 @@ fn reason_to_divide(facts: &Facts, command: &Command) -> Option<Reason> {
     let configured = Replication { copies: command.n, ..facts.replication };
     let level = if facts.is_read() { facts.r } else { facts.w };
     let is_weak = !configured.has_fenced_steps() || level.is_some_and(|it| configured.is_weak(it));
-    if is_weak && !facts.is_consistent {
+    if (is_weak || facts.waits_for_other_regions()) && !facts.is_consistent {
         return Some(Reason::Level);
     }
     let is_quick_read =

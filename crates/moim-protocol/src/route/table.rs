@@ -184,6 +184,14 @@ const SEVERAL_SLOTS: &[Row] = &[
         ],
     ),
     (
+        "`MSET` or a relative, if the namespace's W is local but a level counts other data centres",
+        Divided(Level),
+        &[
+            "mset unknown regions W=LOCAL_QUORUM R=LOCAL_QUORUM w=EACH_QUORUM",
+            "mget only-group regions W=LOCAL_QUORUM r=QUORUM",
+        ],
+    ),
+    (
         "A command above 65,536 keys, 24 MiB or another limit of one step",
         Divided(Size),
         &["command unknown keys=65537", "mset only-group mib=25", "command only-group too-large"],

@@ -8,8 +8,9 @@ use moim_core::ring::Slot;
 use moim_protocol::api::{self, Failure, Intent, Outcome, Request};
 use moim_protocol::message::OpId;
 use moim_protocol::message::wide::{Delegation, WideMessage};
-use moim_protocol::route::{Reason, Refusal, Route};
+use moim_protocol::route::{Reason, Refusal, Route, Voting};
 use moim_replication::quorums::{Job, WideReceiver};
+use moim_state::admitted::AdmittedRequest;
 use moim_state::locks::key_with_id;
 use moim_state::node_state::NodeState;
 
@@ -45,6 +46,11 @@ impl Wide {
             }
             () if self.queue.len() >= limit => {
                 Failure::Overloaded { queue: api::Queue::UpdatesPerSlot, limit: limit as u64 }
+            }
+            () if !request.action.is_read()
+                && let Some(failure) = lack_of_regions(&job.admitted, cx.state) =>
+            {
+                failure
             }
             () => {
                 let sender = Sender::Client(job.origin);
@@ -315,4 +321,29 @@ impl Wide {
             .insert(op, Sent { work, coordinator, poll_mono_ms: state.now.mono_ms + POLL_MS });
         None
     }
+}
+
+/// The failure of a regional step whose write level needs a region that is cut off. Its locks stay
+/// in this region, so it would fail only after its commit.
+fn lack_of_regions(admitted: &AdmittedRequest, state: &NodeState) -> Option<Failure> {
+    let AdmittedRequest { owners, sets, centres, w, .. } = admitted;
+    let is_cut_off = |owner| {
+        !state.can_ask(owner)
+            && state.remote_region_of(owner).is_some_and(|it| {
+                !state.members_in(it).into_iter().any(|member| state.can_ask(member))
+            })
+    };
+    if admitted.voting != Voting::Regional
+        || sets.is_reached(*w, centres, owners, |it| !is_cut_off(it))
+    {
+        return None;
+    }
+    let missing = owners.iter().filter(|&&it| is_cut_off(it)).map(|&it| (it, state.why_not(it)));
+    Some(Failure::Unavailable {
+        intent: Intent::Read,
+        level: *w,
+        needed: admitted.needs_w(),
+        got: 0,
+        missing: missing.collect(),
+    })
 }

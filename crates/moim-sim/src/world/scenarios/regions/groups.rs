@@ -163,6 +163,33 @@ impl Scene {
         (0..2).try_for_each(|node| self.expect(node, commands, expected))
     }
 
+    fn call_at(&mut self, node: usize, level: Level, commands: &str) -> String {
+        let client = self.world.connect(node, NAMESPACE).unwrap();
+        client.set_level(level);
+        let lines: Vec<_> = commands.split(';').collect();
+        self.world.send_commands(&client, &lines);
+        self.end(&Pending(client, lines.len()))
+    }
+
+    fn listen_for_expiries(&mut self, node: usize) {
+        let world = &mut self.world;
+        world.hand(0, Input::ChangeRing(Change::Events(NAMESPACE, Classes::parse("Ex").unwrap())));
+        assert!(poll(world, 10, |it| it.nodes().all(|it| it.notifier(NAMESPACE).is_some())));
+        world.has_expiry_subscribers = true;
+        world.subscribe_to_expiries(node);
+        self.wait(2 * SECOND_US);
+    }
+
+    fn expect_expiries(&mut self, node: usize, expected: usize) -> Verdict {
+        self.wait(10 * SECOND_US);
+        let is_heard = |event: &&ChannelEvent| {
+            matches!(event, ChannelEvent::Deliver(_, audiences)
+                if audiences.iter().any(|it| it.subscribers.contains(&SubscriberId(node as u64))))
+        };
+        let events = self.world.channel_events.iter().filter(is_heard).count();
+        ensure(events == expected, events)
+    }
+
     fn restart(&mut self, node: usize) {
         self.world.crash_now(node, false);
         self.world.start(node);
