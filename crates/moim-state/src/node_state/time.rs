@@ -28,6 +28,8 @@ pub(super) struct TimeSources {
     /// The members on other machines, in the order in which this node chooses them.
     members: Vec<(NodeId, MachineId)>,
     asked_mono_ms: Option<u64>,
+    /// Whether this run began below feature level 5, so that it has stamped writes by its machine's clock.
+    has_used_machine: bool,
     /// The number of jumps that each peer has reported.
     jumps: VecMap<NodeId, u64>,
 }
@@ -65,6 +67,7 @@ impl NodeState {
         let (sources, own) = (&mut self.time_sources, &self.info.member);
         sources.record = record.version;
         if record.level < FeatureLevel::FIVE {
+            sources.has_used_machine = true;
             return;
         }
         let members = record.members.iter().map(|info| &info.member);
@@ -90,6 +93,13 @@ impl NodeState {
     #[inline]
     pub fn avoids_stamps(&self) -> bool {
         self.lacks_time() && self.keeps(Safeguard::LoneStamps)
+    }
+
+    /// Whether the node rejects the writes that need a peer. It first compares its clock when an upgrade is
+    /// finished, and the transactions that are in progress then must not fail.
+    #[inline]
+    pub fn rejects_stamped_writes(&self) -> bool {
+        self.avoids_stamps() && !(self.time_sources.has_used_machine && self.awaits_time())
     }
 
     /// Whether the time is in question, and a connected peer can answer.

@@ -87,7 +87,7 @@ impl Delivery {
         } else {
             route_in_slot(&origin, &request, &admitted, state)
         };
-        if state.avoids_stamps() && !request.action.is_read() && admitted.needs_w() > 1 {
+        if state.rejects_stamped_writes() && !request.action.is_read() && admitted.needs_w() > 1 {
             return self.quorums.finish(origin, without_peers(&admitted, state), state);
         }
         let job = Job { origin, admitted };
