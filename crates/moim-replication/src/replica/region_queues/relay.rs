@@ -48,12 +48,17 @@ pub(super) fn send(
     let mut writes: Vec<KeyWrite> = writes.collect();
     let is_level_five = state.feature_level() >= FeatureLevel::FIVE;
     let mut abridged = Vec::new();
-    if is_level_five && item.may_omit_values() {
-        for (write, at) in writes.iter_mut().zip(0..) {
-            if let Some(object) = refreshes::abridge(&write.object, state) {
-                write.object = object;
-                abridged.push(at);
-            }
+    // Later items overtake an item whose relay lacks a value. So only an item of nothing but refreshes is abridged.
+    if is_level_five
+        && item.may_omit_values()
+        && let Some(objects) = writes
+            .iter()
+            .map(|it| refreshes::abridge(&it.object, state))
+            .collect::<Option<Vec<_>>>()
+    {
+        for ((write, object), at) in writes.iter_mut().zip(objects).zip(0..) {
+            write.object = object;
+            abridged.push(at);
         }
     }
     let bytes: u64 =
