@@ -80,10 +80,12 @@ impl Quorums {
             && [admitted.r, admitted.w].into_iter().any(|it| needs_other_regions(it, copies))
         {
             admitted.placing.wider_levels = Some((admitted.r, admitted.w));
-            for level in [&mut admitted.r, &mut admitted.w] {
-                if *level != Level::All && needs_other_regions(*level, copies) {
-                    *level = Level::LocalQuorum;
-                }
+            // The reads before the step serve its R. A step at `ALL` would stop its group while one link is cut.
+            if needs_other_regions(admitted.r, copies) {
+                admitted.r = Level::LocalQuorum;
+            }
+            if admitted.w != Level::All && needs_other_regions(admitted.w, copies) {
+                admitted.w = Level::LocalQuorum;
             }
         }
     }

@@ -128,6 +128,10 @@ impl FencedGroup {
         // Reads must go on while disks are too full for votes.
         let has_room = self.voters.is_majority(|it| state.can_ask(it) && !state.is_full(it));
         let wait_ms = if has_room { TIMEOUTS_MAX * timeout_ms } else { timeout_ms / 4 };
+        // Local requests must not time out behind a takeover among the former voters of all regions.
+        let is_former = !self.id.is_regional
+            && state.placement.usual_voting(self.id.namespace) == Voting::Regional;
+        let wait_ms = if is_former { wait_ms.min(timeout_ms / 2) } else { wait_ms };
         state.now.mono_ms < since_mono_ms + wait_ms
             && self.voters.is_majority(|owner| state.can_ask(owner))
             && self.inability(cx).is_none()

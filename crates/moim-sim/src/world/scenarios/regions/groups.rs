@@ -163,9 +163,9 @@ impl Scene {
         (0..2).try_for_each(|node| self.expect(node, commands, expected))
     }
 
-    fn call_at(&mut self, node: usize, level: Level, commands: &str) -> String {
+    fn write_at(&mut self, node: usize, level: Level, commands: &str) -> String {
         let client = self.world.connect(node, NAMESPACE).unwrap();
-        client.set_level(level);
+        client.set_write_level(Some(level));
         let lines: Vec<_> = commands.split(';').collect();
         self.world.send_commands(&client, &lines);
         self.end(&Pending(client, lines.len()))
@@ -345,25 +345,97 @@ fn two_regions_generate_different_stream_ids() {
 #[test]
 fn an_expiry_that_steps_find_in_both_regions_is_announced_once() {
     check(USUAL, RegionRule::OneAnnouncer, |scene, [a, .., x]| {
-        let world = &mut scene.world;
-        world.hand(0, Input::ChangeRing(Change::Events(NAMESPACE, Classes::parse("Ex").unwrap())));
-        assert!(poll(world, 10, |it| it.nodes().all(|it| it.notifier(NAMESPACE).is_some())));
-        world.has_expiry_subscribers = true;
-        world.subscribe_to_expiries(a);
-        scene.wait(2 * SECOND_US);
+        scene.listen_for_expiries(a);
         scene.expect(a, "set k 1 px 1000", "OK")?;
         scene.wait(SECOND_US + 2 * MS);
         for pending in [a, x].map(|node| scene.begin(node, "incr k")) {
             assert_eq!(scene.end(&pending), "1");
         }
-        scene.wait(10 * SECOND_US);
-        let is_heard = |event: &&ChannelEvent| {
-            matches!(event, ChannelEvent::Deliver(_, audiences)
-                if audiences.iter().any(|it| it.subscribers.contains(&SubscriberId(a as u64))))
-        };
-        let events = scene.world.channel_events.iter().filter(is_heard).count();
-        ensure(events == 1, events)
+        scene.expect_expiries(a, 1)
     });
+}
+
+#[test]
+fn an_expiry_is_announced_if_a_remote_step_overtakes_its_examiner() {
+    let scenario: Scenario = |scene, [a, .., x]| {
+        scene.listen_for_expiries(a);
+        for (writer, stalled) in [(a, x), (x, a)] {
+            scene.expect(writer, "set k 1 px 1000", "OK")?;
+            scene.wait(SECOND_US - 20 * MS);
+            scene.world.servers[stalled].paused = true;
+            scene.wait(22 * MS);
+            scene.expect(writer, "incr k", "1")?;
+            scene.wait(TRIP_US);
+            scene.world.heal_all();
+            scene.wait(5 * SECOND_US);
+        }
+        scene.expect_expiries(a, 2)
+    };
+    assert_eq!(play(USUAL, scenario, None), Ok(()));
+}
+
+#[test]
+fn a_transaction_whose_level_needs_a_cut_off_region_changes_nothing() {
+    let scenario: Scenario = |scene, [a, ..]| {
+        let other = scene.world.key_of_another_group();
+        scene.world.cut_regions();
+        scene.wait(20 * SECOND_US);
+        let reply =
+            scene.write_at(a, Level::EachQuorum, &format!("multi;incr k;incr {other};exec"));
+        ensure(reply.starts_with("UNAVAILABLE"), reply)?;
+        scene.ends_with(&format!("mget k {other}"), "nil nil")
+    };
+    assert_eq!(play(LARGE, scenario, None), Ok(()));
+}
+
+#[test]
+fn commands_at_a_higher_level_cross_the_link_together() {
+    let scenario: Scenario = |scene, [a, ..]| {
+        let pipeline: Vec<_> = (0..20).map(|it| format!("incr key{it}")).collect();
+        for (commands, expected, trips) in
+            [("mset a 1 b 1 c 1 d 1", "OK", 2), (&pipeline.join(";"), "1", 6)]
+        {
+            let began_us = scene.world.now_us;
+            assert_eq!(scene.write_at(a, Level::EachQuorum, commands), expected);
+            let took_us = scene.world.now_us - began_us;
+            ensure(took_us < trips * TRIP_US, (commands, took_us))?;
+        }
+        Ok(())
+    };
+    assert_eq!(play(LARGE, scenario, None), Ok(()));
+}
+
+#[test]
+fn an_update_at_all_causes_no_timeout_in_its_group_while_a_local_link_is_cut() {
+    let scenario: Scenario = |scene, [a, b, c, _]| {
+        for link in [(a, c), (c, a)] {
+            scene.world.network.cut(link, Cut::Lose);
+        }
+        let client = scene.world.connect(b, NAMESPACE).unwrap();
+        client.set_level(Level::All);
+        scene.world.send_commands(&client, &["incr {k}all"]);
+        scene.wait(TRIP_US / 2);
+        let began_us = scene.world.now_us;
+        scene.expect(b, "incr k", "1")?;
+        let took_us = scene.world.now_us - began_us;
+        ensure(took_us < SECOND_US / 3, took_us)
+    };
+    assert_eq!(play(NEAR, scenario, None), Ok(()));
+}
+
+#[test]
+fn a_later_write_does_not_overtake_a_transaction_with_a_refresh() {
+    let scenario: Scenario = |scene, [a, .., x]| {
+        let save = |letter: &str| format!("set {{k}}session {} ex 900", letter.repeat(2_000));
+        scene.expect(a, &save("a"), "OK")?;
+        scene.wait(SECOND_US);
+        scene.expect(x, &save("x"), "OK")?;
+        scene.expect(a, "multi;incr k;incr {k}b;expire {k}session 999;exec", "1 1 1")?;
+        scene.expect(a, "incr k", "2")?;
+        scene.wait(TRIP_US * 3 / 4);
+        scene.expect(x, "mget k {k}b", "2 1")
+    };
+    assert_eq!(play(USUAL, scenario, None), Ok(()));
 }
 
 fn recalls_a_reply(message: &Message) -> bool {
@@ -407,6 +479,22 @@ fn no_number_is_repeated_while_the_voters_change() {
         }
         scene.ends_with("get k", "400")
     });
+}
+
+#[test]
+fn a_local_write_does_not_time_out_behind_a_step_of_the_former_voters() {
+    let scenario: Scenario = |scene, [a, b, ..]| {
+        scene.ask_for_level(Level::Quorum);
+        scene.wait(5 * SECOND_US);
+        scene.expect(a, "incr k", "1")?;
+        scene.lose(Kind::Accepted);
+        scene.begin(a, "multi;get k;incr {k}other;exec");
+        scene.ask_for_level(Level::LocalQuorum);
+        scene.wait(700 * MS);
+        scene.expect_at_once(b, "set k 5", "OK")?;
+        scene.ends_with("get k", "5")
+    };
+    assert_eq!(play(NEAR, scenario, None), Ok(()));
 }
 
 #[test]

@@ -11,6 +11,7 @@ use moim_protocol::namespace::{Namespace, Namespaces};
 use super::{
     SECOND_US, SESSION_BYTES, WanCost, founded, planned, poll, session_key, started, wait,
 };
+use crate::world::SLOPPY;
 use crate::world::World;
 use crate::world::disk::Disk;
 
@@ -139,11 +140,19 @@ fn a_copy_that_has_refilled_in_its_region_serves_only_local_levels() {
     wait(&mut world, SECOND_US);
     for node in [0, 4] {
         let client = world.connect(node, NamespaceId(0)).unwrap();
+        let sloppy = world.connect(node, Namespace::new(SLOPPY).id()).unwrap();
         for key in (0..20).map(session_key) {
             let commands = [format!("get {key}"), format!("set n{key} 1"), format!("incr n{key}")];
             let replies = world.call(&client, &commands);
             assert!(matches!(replies[0], Reply::Bulk(_)), "{replies:?}");
-            assert_eq!(replies[2].integer(), Some(2), "{replies:?}");
+            assert!(!replies[1].is_error(), "{replies:?}");
+            // Only one local owner has a vote, so a strict namespace rejects the update, and a sloppy one merges it.
+            assert!(
+                matches!(&replies[2], Reply::Error(it) if it.starts_with(b"UNAVAILABLE")),
+                "{replies:?}"
+            );
+            let replies = world.call(&sloppy, &commands[1..]);
+            assert_eq!(replies[1].integer(), Some(2), "{replies:?}");
         }
         for command in ["get session:1", "set k v"] {
             assert!(!succeeds(&mut world, node, Level::TWO, command), "{command} on n{node}");
