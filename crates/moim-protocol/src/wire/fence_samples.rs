@@ -34,7 +34,7 @@ const SEAL: Accept = Accept {
 
 fn of_regions(single: GroupId) -> Vec<FenceMessage> {
     let regional = GroupId { is_regional: true, ..single };
-    let mut all: Vec<FenceMessage> = of_level_4(single).into_iter().collect();
+    let mut all: Vec<FenceMessage> = of_level_4(single).collect();
     for message in &mut all {
         if let FenceMessage::Group(GroupRef { id, .. }, ..)
         | FenceMessage::Passing(Pass::Step(id, _), _) = message

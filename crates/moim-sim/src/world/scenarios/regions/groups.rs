@@ -16,7 +16,7 @@ use moim_protocol::message::fence::{FenceMessage, GroupMessage, Recollection};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_protocol::pubsub::{ChannelEvent, SubscriberId};
-use moim_protocol::rule::RegionRule;
+use moim_protocol::rule::{RegionRule, WideRule};
 use moim_protocol::{Input, keyspace};
 use moim_storage::Family;
 
@@ -57,7 +57,7 @@ struct Scene {
 /// A connection, and the number of replies that it expects.
 struct Pending(Rc<RedisConnection>, usize);
 
-fn play(cluster: Cluster, scenario: Scenario, without: Option<RegionRule>) -> Verdict {
+fn play(cluster: Cluster, scenario: Scenario, mutation: Option<Mutation>) -> Verdict {
     let mut world = planned(2, |plan| {
         plan.nodes = cluster.servers;
         plan.distance.trip_us = cluster.trip_us;
@@ -66,7 +66,7 @@ fn play(cluster: Cluster, scenario: Scenario, without: Option<RegionRule>) -> Ve
     let n = Copies::within(copies.into_iter().filter(|it| it.1 > 0)).unwrap();
     let policy = Namespace { n, ..world.common.namespaces.get(NAMESPACE).unwrap().clone() };
     world.common.namespaces = Namespaces::new(&policy, Vec::new()).unwrap();
-    world.common.options.mutation = without.map(Mutation::Regional);
+    world.common.options.mutation = mutation;
     let mut scene = Scene { world: started(world), policy };
     let home = scene.world.leaders_in(0, "k");
     let x = scene.world.leaders_in(1, "k").first().copied().unwrap_or(1);
@@ -80,7 +80,10 @@ fn play(cluster: Cluster, scenario: Scenario, without: Option<RegionRule>) -> Ve
 #[track_caller]
 fn check(cluster: Cluster, rule: RegionRule, scenario: Scenario) {
     assert_eq!(play(cluster, scenario, None), Ok(()));
-    assert!(play(cluster, scenario, Some(rule)).is_err(), "{rule:?} went unnoticed");
+    assert!(
+        play(cluster, scenario, Some(Mutation::Regional(rule))).is_err(),
+        "{rule:?} went unnoticed"
+    );
 }
 
 fn ensure(holds: bool, seen: impl std::fmt::Debug) -> Verdict {
@@ -584,4 +587,50 @@ fn only_one_region_delivers_the_writes_of_a_recovered_merging_step() {
             scene.expect(x, &format!("mget a{round} b{round} c{round}"), "2 2 2")
         })
     });
+}
+
+/// Only a step among more than three voters lets a later request run while an earlier one waits for its keys.
+#[test]
+fn two_recoveries_in_one_step_keep_the_keys_of_a_part() {
+    let scenario: Scenario = |scene, [a, b, ..]| {
+        let other = scene.world.key_of_another_group();
+        let holders = [0, 1].map(|region| scene.world.leaders_in(region, &other)).concat();
+        scene.ask_for_level(Level::Quorum);
+        scene.wait(5 * SECOND_US);
+        let members: Vec<_> = (0..1_000).map(|it| format!("{it:036}")).collect();
+        scene.expect(a, &format!("sadd {other} {}", members.join(" ")), "1000")?;
+        for round in 0..4 {
+            scene.begin(a, &format!("multi;incr k;sadd {other} {round};incr {{{other}}}n;exec"));
+            let has_part = |world: &World, node: usize| {
+                world.servers[node].node.as_ref().is_some_and(|it| it.stats().locked_slots > 0)
+            };
+            scene.world.network.filter(scene.world.all_links(), Kind::Answer);
+            assert!(
+                scene.world.run_until(SECOND_US, |it| has_part(it, b) && has_part(it, holders[0]))
+            );
+            scene.world.crash_now(a, false);
+            scene.world.heal_all();
+            // The owners of the part would name its keys. So only the other nodes may recover the step, all at once.
+            let mut links = scene.world.all_links();
+            links.retain(|(from, _)| holders.contains(from));
+            scene.world.network.filter(links, Kind::Submit);
+            let filter = scene.lose(Kind::Accepted);
+            scene.wait((600 + 150 * round) * MS);
+            scene.world.network.unfilter(filter);
+            // The leader is busy, so the recoveries wait for the same step.
+            for _ in 0..200 {
+                scene.begin(b, &format!("incr {{{other}}}busy"));
+                scene.wait(10 * MS);
+            }
+            scene.world.heal_all();
+            if scene.world.servers[a].node.is_none() {
+                scene.world.start(a);
+            }
+            scene.wait(5 * SECOND_US);
+        }
+        scene.expect(b, &format!("multi;get k;get {{{other}}}n;scard {other};exec"), "4 4 1004")
+    };
+    let cluster = Cluster { trip_us: NEAR.trip_us, ..LARGE };
+    assert_eq!(play(cluster, scenario, None), Ok(()));
+    assert!(play(cluster, scenario, Some(Mutation::Unlocked(WideRule::KeysRead))).is_err());
 }
