@@ -31,6 +31,7 @@ CRATES ?= $(sort $(CHANGED_CRATES) $(if $(filter moim-runtime moim-resp moim-htt
 # Current servers that `make test` also compares Moim with, if they are installed. See docs/internals/testing.md.
 REFERENCES ?= $(wildcard $(BINARIES)/redis/bin/redis-server $(BINARIES)/valkey/bin/valkey-server)
 AVAILABILITY = PYTHONPATH=bench python3 -B -m availability --binary "$(or $(MOIM),$(BINARIES)/$(PROFILE)/moim)"
+CHECK_SYSTEMD = scripts/bootstrap --dist && scripts/check-systemd "$(or $(MOIM),$(BINARIES)/$(PROFILE)/moim)" "$(RELEASE_5)"
 TEST_STAGES = static-checks test-docs test-build test-crates test-redis test-simulator
 
 .PHONY: $(TEST_STAGES)
@@ -44,7 +45,7 @@ help:
 	@echo 'make check         quick check: format, lints, and the tests of the crates you changed; CRATES="moim-node"'
 	@echo 'make test          everything that must pass: format, lints, licences, docs, tests, comparison with Redis, simulation'
 	@echo 'make e2e           every feature and kind of fault on real processes, at small sizes; ARGS=crashes selects by name'
-	@echo 'make release-check the scenarios of e2e, and also their full sizes, applications, Kubernetes, a fresh clone and availability'
+	@echo 'make release-check the scenarios of e2e, and also their full sizes, applications, Kubernetes, systemd, a fresh clone and availability'
 	@echo 'make availability  rehearse a session store in two regions through an hour of faults and planned changes; needs root'
 	@echo 'make lint          checks that need the internet or extra tools: advisories, unused dependencies, spelling'
 	@echo 'make reference     regenerate docs/reference and the API schemas from the code'
@@ -116,8 +117,8 @@ e2e: PROFILE = tune
 e2e: TIER = e2e
 release-check: PROFILE = dist
 release-check: TIER = release
-# Arguments that select scenarios leave out the availability run.
-release-check: AFTER_SCENARIOS = $(if $(filter-out --again,$(ARGS)),,$(AVAILABILITY) $(ARGS))
+# Arguments that select scenarios leave out the check under systemd and the availability run.
+release-check: AFTER_SCENARIOS = $(if $(filter-out --again,$(ARGS)),,$(CHECK_SYSTEMD) && $(AVAILABILITY) $(ARGS))
 e2e release-check:
 	@scripts/bootstrap --$(TIER)
 	$(if $(MOIM),,$(CARGO) build --profile $(PROFILE) -p moim)
