@@ -71,6 +71,35 @@ fn a_skipped_refresh_logs_nothing() -> Result<()> {
 }
 
 #[test]
+fn a_refresh_during_a_split_overrides_a_deadline_that_it_has_not_seen() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.flag("--namespace", "0:refresh_slack_percent=10");
+    })?;
+    let client = &mut cluster.redis(1)?;
+    ask(
+        client,
+        "MOIM.LEVEL WRITE ALL; SET s v EX 86400; HSET h f v; EXPIRE h 86400; SET t v EX 86400",
+    )?;
+    ask(client, "MOIM.LEVEL WRITE ONE; MOIM.LEVEL READ ONE")?;
+    cluster.cut(1)?;
+    eventually("the majority shortens the deadlines", || {
+        ask(&mut cluster.redis(2)?, "EXPIRE s 500; EXPIRE h 500; EXPIRE t 500")
+    })?;
+    eventually("the other side refreshes", || {
+        ask(client, "EXPIRE t 86400; MULTI; GETEX s EX 86400; EXPIRE h 86400; EXEC")
+    })?;
+    cluster.heal()?;
+    for key in ["s", "h", "t"] {
+        eventually(&format!("{key} has the later deadline"), || {
+            let ttl = ask(client, &format!("MOIM.LEVEL READ ALL; TTL {key}"))?;
+            ensure!(ttl.starts_with("(integer) 86"), "{ttl}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
 #[ignore = "long"]
 fn a_skipped_refresh_aborts_no_transaction_and_publishes_no_event() -> Result<()> {
     for mode in ["available", "consistent"] {
@@ -94,9 +123,11 @@ fn a_skipped_refresh_aborts_no_transaction_and_publishes_no_event() -> Result<()
 #[ignore = "long"]
 fn the_slack_survives_a_restart_and_a_preset_turns_it_off() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
-    for wrong in ["51", "-1", "0.5"] {
+    for wrong in ["51", "-1", "0.5", "300"] {
         let body = format!(r#"{{"refresh_slack_percent": {wrong}}}"#);
-        ensure!(cluster.put(1, "/v1/namespaces/0", &body)?.status == 400, "{wrong}");
+        let refusal = cluster.put(1, "/v1/namespaces/0", &body)?;
+        ensure!(refusal.status == 400, "{wrong}");
+        ensure!(String::from_utf8(refusal.body)?.contains("from 0 to 50"), "{wrong}");
     }
     cluster.moim(&SET_SLACK)?.successful()?;
     cluster.moim(&["namespace", "set", "0", "max_ttl_ms=30d"])?.successful()?;

@@ -98,6 +98,12 @@ pub(crate) fn new_keys(
     keys
 }
 
+/// The rules of a merging step. Such a step may have missed a write that shortened a deadline, so it
+/// skips no refresh.
+pub(crate) fn for_merging(rules: Rules) -> Rules {
+    Rules { refresh_slack_percent: 0, ..rules }
+}
+
 impl Runner {
     /// The conditions for the first run of some work.
     pub(crate) fn new(now_ms: u64, edits: Edits) -> Self {

@@ -4,7 +4,7 @@
 use std::net::{Ipv6Addr, SocketAddr};
 
 use moim_core::quorum::Level;
-use moim_protocol::namespace::{Conflict, Namespace, PAIR_BYTES_MAX, REFRESH_SLACK_PERCENT_MAX};
+use moim_protocol::namespace::{Conflict, Namespace, PAIR_BYTES_MAX};
 use moim_tls::Mode;
 
 use super::{Config, ConfigError, NodeConfig, memory, shards};
@@ -91,9 +91,6 @@ pub(super) fn check_policy(policy: &Namespace) -> Result<(), String> {
         }
     }
     policy.check_leases()?;
-    if policy.refresh_slack_percent > REFRESH_SLACK_PERCENT_MAX {
-        return Err(format!("refresh_slack_percent must be at most {REFRESH_SLACK_PERCENT_MAX}"));
-    }
     if policy.pair_bytes_max() > PAIR_BYTES_MAX {
         return Err(format!("max_pair_bytes must be at most {PAIR_BYTES_MAX}"));
     }

@@ -5,7 +5,7 @@ use toml::Value;
 
 use super::Config;
 use super::namespaces::NamespaceConfig;
-use super::setting::Setting;
+use super::setting::{Setting, read_refresh_slack};
 
 /// The tables of a file.
 pub(super) const TABLES: [&str; 2] = ["cluster", "node"];
@@ -88,12 +88,15 @@ macro_rules! key {
         }
     };
     ($name:ident, $comment:literal) => {
+        key!($name by Setting::read, $comment)
+    };
+    ($name:ident by $read:path, $comment:literal) => {
         Key {
             table: "namespace",
             name: stringify!($name),
             comment: $comment,
             show: |namespace| Setting::show(&namespace.$name),
-            set: |namespace, value| Setting::read(value).map(|read| namespace.$name = read),
+            set: |namespace, value| $read(value).map(|read| namespace.$name = read),
         }
     };
 }
@@ -453,7 +456,7 @@ pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
         "The longest allowed time to live. Longer ones are shortened to it. 0 means no limit."
     ),
     key!(
-        refresh_slack_percent,
+        refresh_slack_percent by read_refresh_slack,
         "EXPIRE, GETEX and their relatives write nothing if they would extend a deadline by less than this share of the new time to live. A key can then expire that much early, so do not use it for locks. 0 means that every refresh is written. It needs feature level 5."
     ),
     key!(

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, PartitionCount};
-use moim_protocol::namespace::{Conflict, NamespaceOrder, Slots, WhenFull};
+use moim_protocol::namespace::{
+    Conflict, NamespaceOrder, REFRESH_SLACK_PERCENT_MAX, Slots, WhenFull,
+};
 use moim_router::PipelineOrder;
 use moim_tls::Mode;
 use toml::Value;
@@ -114,6 +116,13 @@ macro_rules! whole_number {
 }
 
 whole_number!(u8 u16 u32 u64);
+
+pub(super) fn read_refresh_slack(value: &Value) -> Result<Option<u8>, String> {
+    match u8::read(value) {
+        Ok(percent @ ..=REFRESH_SLACK_PERCENT_MAX) => Ok(Some(percent)),
+        _ => Err(format!("a whole number from 0 to {REFRESH_SLACK_PERCENT_MAX} is expected")),
+    }
+}
 
 impl Setting for SocketAddr {
     fn show(&self) -> Value {

@@ -23,7 +23,7 @@ use moim_state::node_state::NodeState;
 
 use super::budget::{Memory, Share};
 use super::expiries::Expiries;
-use super::kind::{Merging, Phase, StepKind};
+use super::kind::{Phase, StepKind};
 use super::waiter::Waiter;
 use crate::runner;
 
@@ -159,33 +159,30 @@ impl Step {
         self.phase = phase;
     }
 
-    /// Gives a new step its kind.
-    pub(super) fn set_kind(&mut self, kind: StepKind, state: &NodeState) {
-        if let StepKind::Fenced(fenced) = &kind {
-            // A fenced write is never restamped, so it must see the version that it replaces.
-            if state.keeps(FenceRule::Undeclared) {
-                self.keys.read_before_writes();
-            }
-            if state.placement.policy(self.queue.0).is_some_and(|it| it.only_slot().is_none()) {
-                let partitions = Arc::clone(fenced.scope.partitions());
-                self.keys.serve_group(state.partitions_in_force(), partitions);
-            }
-        }
-        self.kind = kind;
-    }
-
     pub(super) fn new(
         queue: QueueId,
         number: u32,
         admitted: AdmittedRequest,
+        kind: StepKind,
         share: Share,
         state: &NodeState,
     ) -> Self {
         let is_first = state.has_first_lane(&admitted) || state.has_bug(Mutation::IdsShareLane);
-        let mut keys = runner::new_keys((queue.0, admitted.target.key()), is_first, |it| it, state);
+        let adapt = |rules| if kind.is_fenced() { rules } else { runner::for_merging(rules) };
+        let mut keys = runner::new_keys((queue.0, admitted.target.key()), is_first, adapt, state);
         let usual = admitted.replication().voting(false);
         if let Some(lane) = state.private_lane(admitted.voting, usual, number.into()) {
             keys = keys.with_id_lane(lane);
+        }
+        if let StepKind::Fenced(fenced) = &kind {
+            // A fenced write is never restamped, so it must see the version that it replaces.
+            if state.keeps(FenceRule::Undeclared) {
+                keys.read_before_writes();
+            }
+            if state.placement.policy(queue.0).is_some_and(|it| it.only_slot().is_none()) {
+                let partitions = Arc::clone(fenced.scope.partitions());
+                keys.serve_group(state.partitions_in_force(), partitions);
+            }
         }
         Self {
             queue,
@@ -194,7 +191,7 @@ impl Step {
             pending: VecDeque::new(),
             ran: Vec::new(),
             postponed: VecDeque::new(),
-            kind: StepKind::Merging(Merging::default()),
+            kind,
             phase: Phase::Running,
             keys,
             expiries: Expiries::default(),

@@ -13,7 +13,7 @@ use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::NodeState;
 
 use super::budget::Share;
-use super::kind::{Fenced, Phase, StepKind};
+use super::kind::{Fenced, Merging, Phase, StepKind};
 use super::queues::{Aside, StepQueue};
 use super::step::Step;
 use super::waiter::{Task, Waiter};
@@ -40,13 +40,15 @@ impl Step {
     ) -> Self {
         let StepQueue { waiting, aside, syncing, round_ms, value_bytes, .. } = queue;
         let first = waiting.front().expect("a step starts with a request");
-        let mut step = Self::new(id, number, first.admitted.clone(), share, state);
+        let kind = match &first.origin {
+            Origin::Fenced(ticket) => {
+                let id = StepId { ballot: ticket.ballot, number: serial };
+                StepKind::Fenced(Fenced::new(ticket.group, id, &first.admitted, state))
+            }
+            _ => StepKind::Merging(Merging::default()),
+        };
+        let mut step = Self::new(id, number, first.admitted.clone(), kind, share, state);
         step.memory.is_exclusive = !first.wanted.is_empty() || first.needs_all_memory;
-        if let Origin::Fenced(ticket) = &first.origin {
-            let id = StepId { ballot: ticket.ballot, number: serial };
-            let fenced = Fenced::new(ticket.group, id, &first.admitted, state);
-            step.set_kind(StepKind::Fenced(fenced), state);
-        }
         // A full disk rejects a whole step that adds data. The other requests of a group must still be able to free space.
         let is_of_group = step.kind.is_fenced();
         let is_alone =
@@ -103,12 +105,12 @@ impl Step {
             self.queue,
             self.number,
             self.admitted.clone(),
+            std::mem::replace(&mut self.kind, StepKind::Merging(Merging::default())),
             self.memory.share.another(),
             state,
         );
         let old = std::mem::replace(self, fresh);
         self.memory.has_several = old.memory.has_several;
-        self.set_kind(old.kind, state);
         old.ran.into_iter().for_each(|waiter| self.add(waiter, state));
         if let Some(key) = self.kind.written().map(|written| written.key.clone()) {
             self.want(&key, state);

@@ -82,8 +82,10 @@ impl Step {
 
     fn new_trial(&mut self, limit: usize, state: &NodeState) -> Trial {
         let reads_before_writes = !self.skips_loads();
-        let across_slots =
-            |rules| Rules { slot: None, reads_before_writes, renames_pages: false, ..rules };
+        let across_slots = |rules| {
+            let rules = Rules { slot: None, reads_before_writes, renames_pages: false, ..rules };
+            if self.mode() == Mode::Merging { runner::for_merging(rules) } else { rules }
+        };
         let mut keys = runner::new_keys(
             (self.txn.terms.namespace, &[]),
             self.has_first_owners,
