@@ -18,8 +18,7 @@ def kind(run: Run) -> str:
 
 
 def records(run: Run) -> float:
-    """The write of a hash is logged as a vote, and then as an object."""
-    return run.writes * COPIES * (2 if run.load.is_hash else 1)
+    return run.writes * COPIES
 
 
 def cpu_us(prices: Prices, run: Run) -> float:

@@ -44,13 +44,12 @@ impl DiskWrites {
         free_bytes: f64,
     ) -> Self {
         let Workload { pair_bytes, is_hash, .. } = *workload;
-        // The write of a hash is logged as a vote, and then as an object.
-        let (kind, records) = if is_hash { ("hash", 2.0 * writes) } else { ("string", writes) };
+        let kind = if is_hash { "hash" } else { "string" };
         let [besides_bytes, sync_us, run_memtables] =
             ["log_besides_bytes", "sync_us", "run_memtables"]
                 .map(|name| price(&format!("{kind}_{name}")));
-        let syncs = records / (1.0 + records * sync_us / 1e6);
-        let log_bytes = records * (pair_bytes + besides_bytes);
+        let syncs = writes / (1.0 + writes * sync_us / 1e6);
+        let log_bytes = writes * (pair_bytes + besides_bytes);
         let padded_bytes =
             (log_bytes + syncs * price("sync_padding_bytes")).max(syncs * BLOCK_BYTES);
         let size = cached_bytes(pair_bytes, is_hash) / cached_bytes(FITTED_PAIR_BYTES, is_hash);
