@@ -1,4 +1,4 @@
-//! Dispatches each input, peer message, timer and completed disk read to the part of the node that
+//! Dispatches each input, peer message and completed disk read to the part of the node that
 //! handles it.
 
 use bytes::Bytes;
@@ -74,54 +74,6 @@ impl Node {
             }
             // Already handled at the start of the turn.
             Input::Queued(_) => {}
-        }
-    }
-
-    pub(super) fn on_timer(&mut self, timer: Timer) {
-        let state = &mut self.state;
-        match timer {
-            Timer::Deadline(id) => self.on_deadline(id),
-            Timer::ReadRetry(id) => self.coordinator.quorums_mut().on_read_retry(id, state),
-            Timer::ReadBatch(id) => self.coordinator.quorums_mut().on_late_read_batch(id, state),
-            Timer::RingRetry(id) => self.coordinator.quorums_mut().on_ring_retry(id, state),
-            Timer::ReadAgain(id) => self.coordinator.quorums_mut().on_read_again(id, state),
-            Timer::WriteAgain(id) => self.coordinator.quorums_mut().on_write_again(id, state),
-            Timer::Restamp(id) => self.coordinator.quorums_mut().on_restamp(id, state),
-            Timer::SlowLoad(id) => self.coordinator.quorums_mut().on_slow_load(id, state),
-            Timer::OwnersLate(id) => self.coordinator.quorums_mut().on_owners_late(id, state),
-            // Every turn ends by advancing the deadlines, the steps and the deliveries.
-            Timer::Expiry | Timer::Updates | Timer::Channels | Timer::RegionQueues => {}
-            Timer::Submission(id) => self.coordinator.delivery_mut().on_submission_timer(id, state),
-            Timer::Attempt(id) => self.coordinator.delivery_mut().on_attempt_timer(id, state),
-            Timer::SlowAttempt(id) => self.coordinator.delivery_mut().on_slow_attempt(id, state),
-            Timer::Probe(peer) => state.advance_probe(peer),
-            Timer::Fence => self.fence.on_tick(state),
-            Timer::Wide => self.coordinator.on_wide_tick(state),
-            Timer::Groups => self.consensus.on_tick(state),
-            Timer::Notices => self.consensus.on_notices_due(state),
-            Timer::Upkeep => self.consensus.on_upkeep(state),
-            Timer::CatchUp => self.replica.on_catch_up_tick(state),
-            Timer::Leases => self.expire_leases(),
-            Timer::PeerTick => self.on_peer_tick(),
-            Timer::Gossip => self.on_gossip_tick(),
-            Timer::ExchangeTick => {
-                self.anti_entropy.on_tick(state);
-                self.salvage_merge.search(|| self.consensus.groups_to_merge(state), state);
-                self.watch_transfers();
-            }
-            Timer::ExchangeChunk(peer, exchange) => {
-                self.anti_entropy.on_chunk_due(peer, exchange, state);
-            }
-            Timer::ExchangeRead(due_ms) => self.anti_entropy.on_read_due(due_ms, state),
-            Timer::Limits => self.on_limits_tick(),
-            Timer::Stability => {
-                self.on_lag_tick();
-                self.on_stability_tick();
-            }
-            Timer::Sweep => self.stability.continue_sweep(state),
-            Timer::RingChange => self.on_ring_change_tick(),
-            Timer::WriteRetry(node) => self.replica.on_retry_due(node, state),
-            Timer::HandOff(node) => self.replica.on_handoff_due(node, state),
         }
     }
 
@@ -436,16 +388,6 @@ impl Node {
         }
     }
 
-    /// Handles the timeout of an operation.
-    fn on_deadline(&mut self, id: OpId) {
-        let state = &mut self.state;
-        if !self.coordinator.delivery_mut().on_deadline(id, state)
-            && !self.anti_entropy.question_failed(id, state)
-        {
-            self.replica.delivery_failed(id, state);
-        }
-    }
-
     /// Handles the reply of a peer that runs an older version and does not understand the request.
     fn on_unsupported(&mut self, from: NodeId, id: OpId) {
         let state = &mut self.state;
@@ -541,7 +483,7 @@ impl Node {
     }
 
     /// Advances the stable time, reports it to the other owners, and continues the sweep.
-    fn on_stability_tick(&mut self) {
+    pub(super) fn on_stability_tick(&mut self) {
         let state = &mut self.state;
         let next = state.now.mono_ms + u64::from(state.options.stability_tick_ms);
         state.timers.set(next, Timer::Stability);

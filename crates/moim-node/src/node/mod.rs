@@ -58,6 +58,7 @@ mod settings;
 mod shards;
 mod status;
 mod time;
+mod timers;
 mod transfers;
 
 use std::collections::BTreeSet;
@@ -278,6 +279,7 @@ impl Node {
         if !self.state.store.is_delayed(now.mono_ms) {
             self.state.end_batch();
         }
+        self.drop_ended_timers();
         if effects.is_empty() {
             std::mem::swap(effects, &mut self.state.effects);
         } else {

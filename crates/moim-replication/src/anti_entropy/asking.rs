@@ -254,7 +254,7 @@ impl Asking<'_> {
         let replaced = self.questions.insert(op, question);
         assert!(replaced.is_none(), "an operation id was used twice");
         let deadline_mono_ms = state.now.mono_ms + u64::from(state.options.exchange_answer_ms);
-        state.timers.set(deadline_mono_ms, Timer::Deadline(op));
+        state.timers.set(deadline_mono_ms, Timer::Question(op));
         let to = if is_here { state.own() } else { self.peer };
         state.send(to, reveals, Message::Exchange { op, terms, ask: Box::new(ask) });
     }

@@ -324,6 +324,11 @@ impl Quorums {
         );
     }
 
+    /// Whether this batch still waits for its peer.
+    pub fn awaits_read_batch(&self, id: OpId) -> bool {
+        self.batched.batches.iter().any(|batch| batch.id == id)
+    }
+
     /// Lets the reads of a batch ask other replicas, if its peer has not answered yet.
     pub fn on_late_read_batch(&mut self, id: OpId, state: &mut NodeState) {
         let Some(batch) = self.batched.take(|batch| batch.id == id) else { return };

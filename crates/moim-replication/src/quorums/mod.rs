@@ -214,6 +214,11 @@ impl Quorums {
         self.shedding.refuses()
     }
 
+    /// Whether this operation is still running.
+    pub fn is_running(&self, id: OpId) -> bool {
+        self.operations.get(id).is_some()
+    }
+
     /// Ends an operation whose deadline has passed. Returns whether it is a quorum operation.
     pub fn on_deadline(&mut self, id: OpId, state: &mut NodeState) -> bool {
         match self.operations.remove(id) {

@@ -68,7 +68,7 @@ impl NodeState {
     pub fn delay_writes_from(&mut self, start: usize) {
         let until_ms = self.now.mono_ms + DELAY_MS;
         if self.store.allow_delay(start, until_ms) {
-            self.timers.set(until_ms, Timer::Updates);
+            self.timers.set(until_ms, Timer::DelayedBatch);
         }
     }
 

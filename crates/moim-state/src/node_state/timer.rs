@@ -1,5 +1,7 @@
-//! The node's timers, in one table ordered by time. Timers are never cancelled. A timer whose
-//! operation has ended is ignored when it fires.
+//! The node's timers, in one table ordered by time.
+//!
+//! An operation does not cancel its timers. They are ignored if they fire after its end, and
+//! [`Timers::drop_ended`] keeps them from causing a turn.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +12,14 @@ use smallvec::SmallVec;
 /// The purpose of a timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timer {
-    /// An operation's deadline has passed.
+    /// The deadline of a coordinator's operation has passed.
     Deadline(OpId),
+    /// A question of anti-entropy has timed out.
+    Question(OpId),
+    /// The delivery of a hint or a write retry has timed out.
+    Delivery(OpId),
+    /// The delayed writes must be committed.
+    DelayedBatch,
     /// A read should consider asking another replica.
     ReadRetry(OpId),
     /// The same for a batch of reads.
@@ -90,6 +98,7 @@ impl Timer {
         let ahead_of = |OpId(id)| OpId(id.wrapping_add(u64::from(ahead)));
         match self {
             Self::Deadline(id) => Some(Self::Deadline(ahead_of(id))),
+            Self::Delivery(id) => Some(Self::Delivery(ahead_of(id))),
             Self::ReadRetry(id) => Some(Self::ReadRetry(ahead_of(id))),
             Self::Restamp(id) => Some(Self::Restamp(ahead_of(id))),
             Self::OwnersLate(id) => Some(Self::OwnersLate(ahead_of(id))),
@@ -183,6 +192,23 @@ impl Timers {
         due.into_iter().flat_map(TimerRun::timers)
     }
 
+    /// Drops the earliest timers until one of them still has a purpose.
+    pub fn drop_ended(&mut self, has_ended: impl Fn(Timer) -> bool) {
+        while let Some(next_ms) = self.next_mono_ms() {
+            if let Some(position) = self.at_hand.iter().position(|&(at, _)| at == next_ms) {
+                if !drop_from_end(&mut self.at_hand[position].1, &has_ended) {
+                    return;
+                }
+                self.at_hand.swap_remove(position);
+            } else if let Some(mut first) = self.by_mono_ms.first_entry() {
+                if !drop_from_end(first.get_mut(), &has_ended) {
+                    return;
+                }
+                first.remove();
+            }
+        }
+    }
+
     #[inline]
     pub fn next_mono_ms(&self) -> Option<u64> {
         let first = self.by_mono_ms.first_key_value().map(|(&at, _)| at);
@@ -190,9 +216,41 @@ impl Timers {
     }
 }
 
+/// Drops the ended timers at the end of a list. Returns whether the list is then empty.
+fn drop_from_end(list: &mut Vec<TimerRun>, has_ended: impl Fn(Timer) -> bool) -> bool {
+    while let Some(run) = list.last_mut() {
+        if !has_ended(run.first.ahead(run.more).unwrap_or(run.first)) {
+            return false;
+        }
+        if run.more > 0 {
+            run.more -= 1;
+        } else {
+            list.pop();
+        }
+    }
+    true
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_timers_of_running_operations_cause_a_turn() {
+        for running in 0..30 {
+            let mut timers = Timers::default();
+            for id in 0..30 {
+                timers.set(id / 3 % 7, Timer::Deadline(OpId(id)));
+            }
+            timers.set(100, Timer::PeerTick);
+            let kept = [Timer::Deadline(OpId(running)), Timer::PeerTick];
+            timers.drop_ended(|timer| !kept.contains(&timer));
+            assert_eq!(timers.next_mono_ms(), Some(running / 3 % 7));
+            assert!(timers.due(running / 3 % 7).any(|timer| timer == kept[0]));
+            timers.drop_ended(|timer| timer != Timer::PeerTick);
+            assert_eq!(timers.next_mono_ms(), Some(100));
+        }
+    }
 
     #[test]
     fn timers_fire_by_time_and_then_in_the_order_set() {

@@ -59,6 +59,11 @@ impl Coordinator {
     }
 
     #[inline]
+    pub fn delivery(&self) -> &Delivery {
+        &self.delivery
+    }
+
+    #[inline]
     pub fn delivery_mut(&mut self) -> &mut Delivery {
         &mut self.delivery
     }

@@ -138,6 +138,11 @@ impl Delivery {
         self.operations.get(id).is_some()
     }
 
+    /// Whether this part or the quorums still run this operation.
+    pub fn is_running(&self, id: OpId) -> bool {
+        self.operations.get(id).is_some() || self.quorums.is_running(id)
+    }
+
     /// Ends an operation whose deadline has passed. Returns whether it belongs to this part or to the quorums.
     pub fn on_deadline(&mut self, id: OpId, state: &mut NodeState) -> bool {
         match self.operations.remove(id) {

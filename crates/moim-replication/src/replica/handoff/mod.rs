@@ -224,7 +224,7 @@ impl Replica {
         let replaced = self.sent.insert(id, sent);
         assert!(replaced.is_none(), "an operation id was used twice");
         let deadline_mono_ms = state.now.mono_ms + u64::from(state.options.request_timeout_ms);
-        state.timers.set(deadline_mono_ms, Timer::Deadline(id));
+        state.timers.set(deadline_mono_ms, Timer::Delivery(id));
         id
     }
 

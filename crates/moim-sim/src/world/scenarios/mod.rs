@@ -27,6 +27,7 @@ mod regions;
 mod ring_changes;
 mod routers;
 mod staged_copies;
+mod timers;
 
 use moim_protocol::mutations::Mutation;
 

@@ -6,6 +6,9 @@ use std::rc::Rc;
 use moim_commands::Reply;
 use moim_core::NamespaceId;
 use moim_core::object::paged::Shape;
+use moim_core::quorum::Level;
+use moim_protocol::mutations::Mutation;
+use moim_protocol::rule::RegionRule;
 
 use super::{SECOND_US, TRIP_US, planned, poll, started, wait};
 use crate::history::{Key, Use};
@@ -247,4 +250,40 @@ fn an_owner_with_a_gap_fetches_from_its_own_region() {
     scene.assert_converges(1);
     let bytes = scene.world.network.wan.bytes - bytes_before;
     assert!(bytes < 8_000 * 36 / 2, "{bytes} bytes");
+}
+
+/// Both regions add to pairs of large sets at once, at `ALL`. Returns the number of failed commands.
+fn failures_of_crossing_transactions(pairs: &[[&str; 2]], mutation: Option<Mutation>) -> usize {
+    let mut world = planned(2, |plan| {
+        plan.large_collection_bytes = Some(0);
+        plan.pages = Some(Shape::TINY);
+        plan.background_removals_min = 1;
+        plan.distance.trip_us = 10_000;
+    });
+    world.common.options.mutation = mutation;
+    let mut world = started(world);
+    let clients: Vec<_> = (0..6).map(|node| world.connect(node, NamespaceId(0)).unwrap()).collect();
+    let mut failures = 0;
+    for round in 0..12 {
+        for (number, client) in clients.iter().enumerate() {
+            let [first, second] =
+                pairs[number % pairs.len()].map(|key| format!("sadd {{k}}{key} {round}-{number}"));
+            client.set_write_level(Some(Level::All));
+            world.send_commands(client, &["multi", &first, &second, "exec"]);
+            wait(&mut world, round * 500);
+        }
+        wait(&mut world, 2 * SECOND_US);
+        let replies = clients.iter().flat_map(|client| (0..4).map(|_| client.receive()));
+        failures += replies.filter(|it| !matches!(it, Some(Received::Reply(it)) if !format!("{it:?}").contains("Error"))).count();
+    }
+    failures
+}
+
+#[test]
+fn transactions_that_merge_several_sets_do_not_block_each_other() {
+    let same = [["a", "b"]];
+    let mutation = Mutation::Regional(RegionRule::MergesTakeTurns);
+    assert_eq!(failures_of_crossing_transactions(&same, None), 0);
+    assert!(failures_of_crossing_transactions(&same, Some(mutation)) > 0);
+    assert_eq!(failures_of_crossing_transactions(&[["a", "b"], ["b", "c"], ["c", "a"]], None), 0);
 }
