@@ -10,11 +10,12 @@
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use moim_protocol::Input;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// Inputs for one node.
@@ -22,6 +23,8 @@ use tokio::time::Instant;
 pub struct Inbox {
     local: RefCell<Vec<Input>>,
     woken: Cell<bool>,
+    /// The turn task's waker. The mailbox has another copy.
+    waker: RefCell<Option<Waker>>,
     /// Whether the last pass has left work for the next one.
     is_pass_requested: Cell<bool>,
     mailbox: Arc<Mailbox>,
@@ -41,7 +44,11 @@ const IDLE: Duration = Duration::from_micros(500);
 #[derive(Debug, Default)]
 pub struct Mailbox {
     letters: Mutex<Letters>,
-    arrived: Notify,
+    /// Whether another thread has added input or asked for a pass. It changes under the lock, and
+    /// lets most passes avoid that lock.
+    has_letters: AtomicBool,
+    /// Whether the turn task waits for input. Waking a running task would cut its next yield short.
+    is_awaited: AtomicBool,
 }
 
 /// The inputs from other threads.
@@ -53,8 +60,7 @@ struct Letters {
     message_bytes: usize,
     /// When the first of those messages came.
     since: Option<Instant>,
-    /// Whether another thread has asked for a pass.
-    is_woken: bool,
+    waker: Option<Waker>,
 }
 
 impl Inbox {
@@ -86,7 +92,11 @@ impl Inbox {
     pub(crate) fn wake(&self) {
         if !self.woken.replace(true) {
             self.began.set(Some(Instant::now()));
-            self.mailbox.arrived.notify_one();
+            if self.mailbox.is_awaited.swap(false, Ordering::SeqCst)
+                && let Some(waker) = &*self.waker.borrow()
+            {
+                waker.wake_by_ref();
+            }
         }
     }
 
@@ -99,12 +109,9 @@ impl Inbox {
     /// pass. Unless the loop has been idle, an input may be as old as the first input of the
     /// previous pass.
     pub(crate) fn waited(&self, now: Instant) -> Duration {
-        let posted = self
-            .mailbox
-            .letters
-            .lock()
-            .since
-            .map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
+        let since =
+            if self.mailbox.has_letters() { self.mailbox.letters.lock().since } else { None };
+        let posted = since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         let Some(began) = self.began.get() else { return posted };
         let rested = self.ended.get().is_none_or(|ended| began.duration_since(ended) > IDLE);
         let since = if rested { began } else { self.began_before.get().unwrap_or(began) };
@@ -114,11 +121,14 @@ impl Inbox {
     /// Moves all waiting inputs to the end of `inputs`.
     pub(crate) fn take(&self, inputs: &mut Vec<Input>) {
         inputs.append(&mut self.local.borrow_mut());
+        if !self.mailbox.has_letters() {
+            return;
+        }
         let mut letters = self.mailbox.letters.lock();
         inputs.append(&mut letters.inputs);
         letters.message_bytes = 0;
         letters.since = None;
-        letters.is_woken = false;
+        self.mailbox.has_letters.store(false, Ordering::SeqCst);
     }
 
     /// Whether no input from this thread is waiting.
@@ -139,17 +149,26 @@ impl Inbox {
 
     /// Whether the last pass has left work, or input from any thread arrived during it.
     pub(crate) fn has_more(&self) -> bool {
-        let letters = self.mailbox.letters.lock();
-        self.woken.get() || letters.is_woken || !letters.inputs.is_empty()
+        self.woken.get() || self.mailbox.has_letters()
     }
 
-    /// Waits for input, and begins a pass.
-    pub(crate) async fn arrived(&self) {
-        self.mailbox.arrived.notified().await;
-        // Two notifications before one pass leave a permit, although that pass has taken both inputs.
-        while !self.has_more() {
-            self.mailbox.arrived.notified().await;
+    /// Waits for input.
+    pub(crate) fn poll_input(&self, context: &Context<'_>) -> Poll<()> {
+        let mut waker = self.waker.borrow_mut();
+        if !waker.as_ref().is_some_and(|it| it.will_wake(context.waker())) {
+            *waker = Some(context.waker().clone());
+            self.mailbox.letters.lock().waker.clone_from(&waker);
         }
+        if !self.has_more() {
+            self.mailbox.is_awaited.store(true, Ordering::SeqCst);
+        }
+        // Another thread may have added input before it could see the flag.
+        if self.has_more() { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// Begins a pass of the loop.
+    pub(crate) fn begin_pass(&self) {
+        self.mailbox.is_awaited.store(false, Ordering::Relaxed);
         self.woken.set(true);
     }
 
@@ -160,49 +179,95 @@ impl Inbox {
 }
 
 impl Mailbox {
+    fn has_letters(&self) -> bool {
+        self.has_letters.load(Ordering::SeqCst)
+    }
+
+    /// Changes the letters, and asks for a pass.
+    fn post<T>(&self, change: impl FnOnce(&mut Letters) -> T) -> T {
+        let mut letters = self.letters.lock();
+        let result = change(&mut letters);
+        self.has_letters.store(true, Ordering::SeqCst);
+        if self.is_awaited.swap(false, Ordering::SeqCst)
+            && let Some(waker) = letters.waker.clone()
+        {
+            drop(letters);
+            waker.wake();
+        }
+        result
+    }
+
     /// Asks for a pass from any thread.
     pub(crate) fn wake(&self) {
-        self.letters.lock().is_woken = true;
-        self.arrived.notify_one();
+        self.post(|_| ());
     }
 
     /// Adds one input from any thread.
     pub(crate) fn push(&self, input: Input) {
-        self.letters.lock().inputs.push(input);
-        self.arrived.notify_one();
+        self.post(|letters| letters.inputs.push(input));
     }
 
     /// Queues messages of `bytes` bytes from another node of this process, with one wake-up.
     /// Returns the size of all queued messages, which the sender limits.
     pub(crate) fn deliver(&self, messages: &mut Vec<Input>, bytes: usize) -> usize {
-        let mut letters = self.letters.lock();
-        letters.inputs.append(messages);
-        letters.message_bytes += bytes;
-        letters.since.get_or_insert_with(Instant::now);
-        let waiting = letters.message_bytes;
-        drop(letters);
-        self.arrived.notify_one();
-        waiting
+        self.post(|letters| {
+            letters.inputs.append(messages);
+            letters.message_bytes += bytes;
+            letters.since.get_or_insert_with(Instant::now);
+            letters.message_bytes
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-    use std::task::{Context, Waker};
+    use std::sync::atomic::AtomicUsize;
+    use std::task::Wake;
 
     use super::*;
 
     #[test]
     fn an_input_that_a_pass_has_taken_starts_no_further_pass() {
         let inbox = Inbox::default();
-        let mut context = Context::from_waker(Waker::noop());
+        let context = Context::from_waker(Waker::noop());
         inbox.mailbox.push(Input::Queued(0));
         inbox.take(&mut Vec::new());
         inbox.end_pass();
-        let mut arrived = pin!(inbox.arrived());
-        assert!(arrived.as_mut().poll(&mut context).is_pending());
+        assert!(inbox.poll_input(&context).is_pending());
         inbox.mailbox.wake();
-        assert!(arrived.poll(&mut context).is_ready());
+        assert!(inbox.poll_input(&context).is_ready());
+    }
+
+    #[derive(Default)]
+    struct Wakes(AtomicUsize);
+
+    impl Wake for Wakes {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn inputs_wake_a_waiting_task_once_and_a_running_task_never() {
+        let inbox = Inbox::default();
+        let wakes = Arc::<Wakes>::default();
+        let waker = Waker::from(Arc::clone(&wakes));
+        let local = || inbox.push(Input::Queued(0));
+        let remote = || inbox.mailbox.push(Input::Queued(0));
+        for push in [&local as &dyn Fn(), &remote] {
+            for is_running in [false, true] {
+                assert!(inbox.poll_input(&Context::from_waker(&waker)).is_pending());
+                if is_running {
+                    inbox.begin_pass();
+                }
+                push();
+                push();
+                assert_eq!(wakes.0.swap(0, Ordering::Relaxed), usize::from(!is_running));
+                let mut inputs = Vec::new();
+                inbox.take(&mut inputs);
+                assert_eq!(inputs.len(), 2);
+                inbox.end_pass();
+            }
+        }
     }
 }

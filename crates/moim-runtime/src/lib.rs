@@ -41,6 +41,7 @@
 
 mod abandoned;
 pub mod agreement;
+mod alarm;
 mod allowance;
 mod alone;
 pub mod audit;
@@ -56,6 +57,7 @@ pub mod handle;
 pub mod identity;
 pub mod inbox;
 pub mod latency;
+pub mod level_mark;
 pub mod links;
 pub mod log_limit;
 pub mod memory;

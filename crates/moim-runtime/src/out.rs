@@ -13,6 +13,9 @@ use crate::buffer_pool;
 /// The maximum number of slices in one vectored write. The system's limit is 1024.
 const PARTS_MAX: usize = 256;
 
+/// The slices of a usual write. Preparing all of them would touch 4 KiB of memory.
+const FEW_PARTS: usize = 8;
+
 /// An empty buffer is shrunk to this capacity, in bytes.
 const OWN_BYTES_KEPT: usize = 1 << 20;
 
@@ -84,21 +87,31 @@ impl Out {
         let (taken, offered) = if self.shared.is_empty() {
             let own = &self.own[self.taken..];
             (write(&[IoSlice::new(own)])?, own.len())
+        } else if self.shared.len() < FEW_PARTS / 2 {
+            self.write_parts(&mut [IoSlice::new(&[]); FEW_PARTS], write)?
         } else {
-            let mut parts = [IoSlice::new(&[]); PARTS_MAX];
-            let count = self.parts(&mut parts);
-            let offered = parts[..count].iter().map(|part| part.len()).sum();
-            (write(&parts[..count])?, offered)
+            self.write_parts(&mut vec![IoSlice::new(&[]); PARTS_MAX], write)?
         };
         self.advance(taken);
         self.give_back();
         Ok((taken, taken == offered))
     }
 
-    fn parts<'own>(&'own self, parts: &mut [IoSlice<'own>; PARTS_MAX]) -> usize {
+    /// Returns the bytes written and the bytes offered.
+    fn write_parts<'own>(
+        &'own self,
+        parts: &mut [IoSlice<'own>],
+        write: impl FnOnce(&[IoSlice<'_>]) -> std::io::Result<usize>,
+    ) -> std::io::Result<(usize, usize)> {
+        let count = self.parts(parts);
+        let offered = parts[..count].iter().map(|part| part.len()).sum();
+        Ok((write(&parts[..count])?, offered))
+    }
+
+    fn parts<'own>(&'own self, parts: &mut [IoSlice<'own>]) -> usize {
         let (mut at, mut count) = (self.taken, 0);
         for (place, object) in &self.shared {
-            if count + 2 > PARTS_MAX {
+            if count + 2 > parts.len() {
                 return count;
             }
             if *place > at {
@@ -109,7 +122,7 @@ impl Out {
             parts[count] = IoSlice::new(object);
             count += 1;
         }
-        if at < self.own.len() && count < PARTS_MAX {
+        if at < self.own.len() && count < parts.len() {
             parts[count] = IoSlice::new(&self.own[at..]);
             count += 1;
         }

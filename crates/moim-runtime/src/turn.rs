@@ -8,12 +8,14 @@
 //! is borrowed.
 
 use std::collections::BTreeSet;
+use std::future::poll_fn;
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::Duration;
 
 use moim_protocol::api::Failure;
 use moim_protocol::lease::LocalRead;
-use moim_protocol::membership::{FeatureLevel, Settings};
+use moim_protocol::membership::Settings;
 use moim_protocol::pubsub::ChannelEvent;
 use moim_protocol::{Effect, Input, NodeApi, Now, Outcome, RequestId};
 use moim_router::LocalFuture;
@@ -21,20 +23,18 @@ use tokio::time::Instant;
 use tracing::{error, warn};
 
 use crate::abandoned::{self, AbandonedGate};
+use crate::alarm::Alarm;
 use crate::disk::Disk;
 use crate::hand_over::HandOver;
 use crate::handle::{NodeHandle, Waiter};
+use crate::level_mark::LevelMark;
 use crate::links::{BusyPings, Links, ResumeGate};
-use crate::log_limit::LogLimit;
 use crate::net::{interruptions, liveness};
 use crate::shards::Shard;
 
 /// The most turns in one pass. Effects that complete at once, such as reads from memory, cause
 /// further turns. The limit keeps them from starving the connections.
 const ROUNDS_MAX: usize = 8;
-
-/// After a failure to mark the data directory, the next attempt waits so long, in milliseconds.
-const MARK_RETRY_MS: u64 = 10_000;
 
 /// The task that runs a node's turns.
 #[derive(Debug)]
@@ -68,46 +68,6 @@ type StoreSettings = dyn Fn(&Settings) -> Result<(), String>;
 impl std::fmt::Debug for SettingsStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("SettingsStore")
-    }
-}
-
-/// Marks the data directory with a feature level, before the disk gets anything that older versions cannot read.
-pub struct LevelMark {
-    /// Writes the mark durably. It blocks the loop, once for each level.
-    write: Box<dyn Fn(FeatureLevel) -> Result<(), String>>,
-    written: Option<FeatureLevel>,
-    retry_mono_ms: u64,
-    log: LogLimit,
-}
-
-impl LevelMark {
-    /// Creates a mark from a function that writes a level durably.
-    pub fn new(write: impl Fn(FeatureLevel) -> Result<(), String> + 'static) -> Self {
-        Self { write: Box::new(write), written: None, retry_mono_ms: 0, log: LogLimit::default() }
-    }
-
-    /// A failure does not stop the node: an older version still refuses to start, because it cannot read the cluster record.
-    fn raise(&mut self, level: FeatureLevel, mono_ms: u64) {
-        if self.written == Some(level) || mono_ms < self.retry_mono_ms {
-            return;
-        }
-        match (self.write)(level) {
-            Ok(()) => self.written = Some(level),
-            Err(why) => {
-                if self.log.admits("mark", &why) {
-                    error!(
-                        "failed to mark the data directory with feature level {level}; retrying: {why}"
-                    );
-                }
-                self.retry_mono_ms = mono_ms + MARK_RETRY_MS;
-            }
-        }
-    }
-}
-
-impl std::fmt::Debug for LevelMark {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.written.fmt(f)
     }
 }
 
@@ -177,34 +137,29 @@ impl TurnTask {
     /// Runs a turn whenever input arrives or a timer is due. Never returns.
     pub fn run(mut self) -> LocalFuture<'static, ()> {
         Box::pin(async move {
-            self.pass();
-            let sleep = tokio::time::sleep_until(Instant::now());
-            tokio::pin!(sleep);
-            let mut armed: Option<Instant> = None;
+            self.pass(Instant::now());
+            let mut alarm = Alarm::new();
             let inbox = Rc::clone(&self.handle.shared().inbox);
             let mut stalls = 0;
             loop {
-                // Resetting a timer costs more than an idle turn, so let an early timer fire.
-                if let Some(due) = self.due().filter(|&due| armed.is_none_or(|at| due < at)) {
-                    sleep.as_mut().reset(due);
-                    armed = Some(due);
-                }
-                tokio::select! {
-                    biased;
-                    () = inbox.arrived() => {}
-                    () = &mut sleep, if armed.is_some() => armed = None,
-                }
-                loop {
+                let due = self.due();
+                poll_fn(|context| match (inbox.poll_input(context), due) {
+                    (Poll::Pending, Some(due)) => alarm.poll_until(due, context),
+                    (input, _) => input,
+                })
+                .await;
+                inbox.begin_pass();
+                let began = loop {
                     let began = Instant::now();
                     let latest = interruptions::count_stalls(began.into_std());
                     if std::mem::replace(&mut stalls, latest) == latest {
-                        break;
+                        break began;
                     }
                     let found = abandoned::after_stall(&self.handle, self.hand_over.as_ref()).await;
                     self.abandoned.extend(found);
                     self.checked_for += began.elapsed();
-                }
-                self.pass();
+                };
+                self.pass(began);
                 let has_pinged = self.busy_pings.take_pinged();
                 if has_pinged {
                     self.resume_gate.note_active(self.handle.shared().clock.now().mono_ms);
@@ -230,11 +185,10 @@ impl TurnTask {
         Some(shared.clock.instant(wake_mono_ms.max(self.now.mono_ms + 1)))
     }
 
-    fn pass(&mut self) {
+    fn pass(&mut self, began: Instant) {
         let handle = self.handle.clone();
         let shared = handle.shared();
         self.now = shared.clock.now();
-        let began = Instant::now();
         self.busy_pings.begin_pass(began.into_std());
         self.links.allow_quiet(handle.view(NodeApi::extra_quiet_ms));
         let checked_for = std::mem::take(&mut self.checked_for);
@@ -267,14 +221,7 @@ impl TurnTask {
             assert!(self.inputs.is_empty(), "a turn takes all inputs");
             shared.clock.set_correction(handle.view(NodeApi::correction));
             if let Some(mark) = &mut self.level_mark {
-                mark.raise(handle.view(NodeApi::stored_level), self.now.mono_ms);
-                if mark.written.is_some() {
-                    self.disk.allow_patches();
-                }
-                if mark.written >= Some(FeatureLevel::FIVE) {
-                    self.disk.allow_summaries();
-                    self.disk.allow_excerpts();
-                }
+                mark.raise(handle.view(NodeApi::stored_level), self.now.mono_ms, &self.disk);
             }
             self.act();
             // After a slow script, the links must be read before the node sees a later time.
@@ -537,7 +484,7 @@ mod tests {
                 Disk::inline(Arc::new(MemoryEngine::new(None)), Rc::clone(&handle.shared().inbox));
             let mut task = TurnTask::new(handle.clone(), disk, Rc::clone(&links));
             handle.input(Input::DiskFailed("worn out".to_owned()));
-            task.pass();
+            task.pass(Instant::now());
             assert!(links.is_closed());
             let outcome = handle.request(request(Action::Get)).await;
             assert!(matches!(outcome, Outcome::Failed(Failure::Stopped(_))), "{outcome:?}");
@@ -554,7 +501,7 @@ mod tests {
             let mut task = TurnTask::new(handle.clone(), disk, handle.links(Trust::in_anybody()));
             let id = ReadId(u64::MAX);
             task.disk.load(id, Family::Data, Bytes::from_static(b"key"));
-            task.pass();
+            task.pass(Instant::now());
             task.disk.flush();
             let mut inputs = Vec::new();
             let is_answered = (0..5_000).any(|_| {
