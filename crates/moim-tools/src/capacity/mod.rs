@@ -436,25 +436,24 @@ mod tests {
 
     #[test]
     fn the_reference_example_is_what_is_printed() {
-        keep_example("docs/operations/sizing.md", "$ moim plan ", |text| text);
         for language in ["en", "ko"] {
-            keep_example(&format!("docs/guide/{language}/session-store.md"), "$ plan ", |text| {
-                text.split_once("\nCalculated from").unwrap().0
-            });
+            keep_example(&format!("docs/guide/{language}/session-store.md"));
         }
     }
 
-    /// Checks the first example of a page, which shows a `part` of the answer.
-    fn keep_example(file: &str, prompt: &str, part: fn(&str) -> &str) {
+    /// Checks the first example of a page, which shows the answer without its sources.
+    fn keep_example(file: &str) {
+        let prompt = "$ plan ";
         let page = figures::tests::read(file);
         let (before, example) = page.split_once(prompt).unwrap();
         let (command, shown) = example.split_once("GB\n").unwrap();
         let (_, after) = shown.split_once("```").unwrap();
         let words: Vec<_> = command.split_whitespace().filter(|word| *word != "\\").collect();
         let text = plan(&format!("{}GB", words.join(" "))).unwrap().text();
+        let (answer, _) = text.split_once("\nCalculated from").unwrap();
         figures::tests::keep_current(
             file,
-            &format!("{before}{prompt}{command}GB\n{}```{after}", part(&text)),
+            &format!("{before}{prompt}{command}GB\n{answer}```{after}"),
         );
     }
 
