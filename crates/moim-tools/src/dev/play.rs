@@ -39,12 +39,16 @@ pub(super) fn stop(data: &Path) -> Ended {
 
 /// `moim dev kill`. It waits until the processes have exited, so that their ports are free.
 pub(super) fn kill(data: &Path, nodes: &[u16]) -> Ended {
+    let state = Home::find(data)?.state()?;
+    let ends_cluster = state.living().iter().all(|number| nodes.contains(number));
     signal(data, nodes, Signal::KILL, |number| {
+        if ends_cluster {
+            return format!("node {number} is killed; `moim dev` starts the cluster again");
+        }
         format!(
             "node {number} is killed: the others continue without it; `moim dev start {number}` brings it back"
         )
     })?;
-    let state = Home::find(data)?.state()?;
     let began = Instant::now();
     while let Some(number) = nodes.iter().find(|number| state.look(**number) != Seen::Gone) {
         if began.elapsed() > DEATH_PATIENCE {
