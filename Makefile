@@ -4,7 +4,7 @@
 #   CRATES="…"       the crates that `make check` tests; by default those that differ from the main branch
 #   JOBS=3           the number of scenarios that `make e2e` runs at once; by default 5
 #   ENGINE=memory    the same as ARGS="--engine memory": nodes keep no data when they stop
-#   MOIM=PATH        a `moim` binary for e2e, release-check, availability, measure and dist to use instead of building one
+#   MOIM=PATH        a `moim` binary for e2e, release-check, availability, bench, measure and dist to use instead of building one
 #   LOAD=incr        the loads that `make budgets` counts; by default all
 #   PROFILE=dist     the Cargo profile of bench, budgets and measure; by default tune, or dist with ARGS=--document
 #   CROSS=TARGET     a second target for `make dist`, such as aarch64-unknown-linux-musl
@@ -30,7 +30,15 @@ CRATES ?= $(sort $(CHANGED_CRATES) $(if $(filter moim-runtime moim-resp moim-htt
   $(if $(filter moim-tools,$(CHANGED_CRATES)),moim))
 # Current servers that `make test` also compares Moim with, if they are installed. See docs/internals/testing.md.
 REFERENCES ?= $(wildcard $(BINARIES)/redis/bin/redis-server $(BINARIES)/valkey/bin/valkey-server)
-AVAILABILITY = PYTHONPATH=bench python3 -B -m availability --binary "$(or $(MOIM),$(BINARIES)/$(PROFILE)/moim)"
+STATIC_TARGET = $(shell uname -m)-unknown-linux-musl
+BUILD_STATIC = rustup target add $(1) && CARGO_PROFILE_DIST_DEBUG=false CARGO_PROFILE_DIST_STRIP=symbols \
+  $(CARGO) build --profile dist --locked -p moim --target $(1)
+# With the profile dist, every target uses the static program that ships.
+IS_DIST = $(filter dist,$(PROFILE))
+PROGRAM = $(or $(MOIM),$(BINARIES)/$(if $(IS_DIST),$(STATIC_TARGET)/)$(PROFILE)/moim)
+BUILD_DIST = scripts/bootstrap --dist && $(call BUILD_STATIC,$(STATIC_TARGET))
+BUILD_PROGRAM = $(if $(MOIM),,$(if $(IS_DIST),$(BUILD_DIST),$(CARGO) build --profile $(PROFILE) -p moim))
+AVAILABILITY = PYTHONPATH=bench python3 -B -m availability --binary "$(PROGRAM)"
 TEST_STAGES = static-checks test-docs test-build test-crates test-redis test-simulator
 
 .PHONY: $(TEST_STAGES)
@@ -60,12 +68,12 @@ dev: bootstrap
 	"$(BINARIES)/$(PROFILE)/moim" dev $(ENGINE_ARGS) $(ARGS)
 
 dist: BOOTSTRAP = --dist
-dist: TARGETS = $(shell uname -m)-unknown-linux-musl $(CROSS)
+dist: PROFILE = dist
+dist: CROSS_TARGET = $(if $(MOIM),,$(CROSS))
 dist: bootstrap
-	$(if $(MOIM),,rustup target add $(TARGETS))
-	$(if $(MOIM),,CARGO_PROFILE_DIST_DEBUG=false CARGO_PROFILE_DIST_STRIP=symbols \
-	  $(CARGO) build --profile dist --locked -p moim $(addprefix --target ,$(TARGETS)))
-	scripts/dist $(or $(MOIM),$(foreach target,$(TARGETS),"$(BINARIES)/$(target)/dist/moim"))
+	$(BUILD_PROGRAM)
+	$(if $(CROSS_TARGET),$(call BUILD_STATIC,$(CROSS_TARGET)))
+	scripts/dist $(or $(MOIM),"$(PROGRAM)") $(if $(CROSS_TARGET),"$(BINARIES)/$(CROSS_TARGET)/dist/moim")
 
 site:
 	@scripts/site
@@ -118,15 +126,19 @@ release-check: PROFILE = dist
 release-check: TIER = release
 # Arguments that select scenarios leave out the availability run.
 release-check: AFTER_SCENARIOS = $(if $(filter-out --again,$(ARGS)),,$(AVAILABILITY) $(ARGS))
+# A static program ignores LD_PRELOAD, so the scenarios that need it use a second program.
+release-check: export MOIM_E2E_DYNAMIC ?= $(if $(MOIM),,$(BINARIES)/tune/moim)
+release-check: BUILD_DYNAMIC = $(if $(MOIM),,$(CARGO) build --profile tune -p moim)
 e2e release-check:
 	@scripts/bootstrap --$(TIER)
-	$(if $(MOIM),,$(CARGO) build --profile $(PROFILE) -p moim)
-	MOIM="$(or $(MOIM),$(BINARIES)/$(PROFILE)/moim)" CARGO="$(CARGO)" scripts/e2e --tier $(TIER) $(addprefix --jobs ,$(JOBS)) $(ARGS)
+	$(BUILD_DYNAMIC)
+	$(BUILD_PROGRAM)
+	MOIM="$(PROGRAM)" CARGO="$(CARGO)" scripts/e2e --tier $(TIER) $(addprefix --jobs ,$(JOBS)) $(ARGS)
 	$(AFTER_SCENARIOS)
 
 availability: PROFILE = dist
 availability:
-	$(if $(MOIM),,$(CARGO) build --profile $(PROFILE) -p moim)
+	$(BUILD_PROGRAM)
 	$(AVAILABILITY) $(ARGS)
 
 lint:
@@ -169,8 +181,8 @@ soak:
 bench budgets measure: PROFILE = $(if $(filter --document,$(ARGS)),dist,tune)
 
 bench: bootstrap
-	$(CARGO) build --profile $(PROFILE) -p moim
-	@python3 -B bench --binary "$(BINARIES)/$(PROFILE)/moim" $(ENGINE_ARGS) $(ARGS)
+	$(BUILD_PROGRAM)
+	@python3 -B bench --binary "$(PROGRAM)" $(ENGINE_ARGS) $(ARGS)
 
 # `-p moim` selects the server's features, so that `make bench` reuses the compiled crates. The server is not built.
 budgets: bootstrap
@@ -178,8 +190,8 @@ budgets: bootstrap
 	@"$(BINARIES)/$(PROFILE)/moim-budgets" $(ARGS) $(LOAD)
 
 measure: bootstrap
-	$(if $(MOIM),,$(CARGO) build --profile $(PROFILE) -p moim)
-	MOIM="$(or $(MOIM),$(BINARIES)/$(PROFILE)/moim)" $(CARGO) run --profile tune --quiet -p moim-measure -- $(ARGS)
+	$(BUILD_PROGRAM)
+	MOIM="$(PROGRAM)" $(CARGO) run --profile tune --quiet -p moim-measure -- $(ARGS)
 
 bootstrap:
 	@scripts/bootstrap $(BOOTSTRAP)
