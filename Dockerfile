@@ -2,6 +2,8 @@
 #
 #   docker build -t moim:0.6.0 .
 #
+# The image of `make dist` is faster, because its program is built with profile-guided optimisation.
+#
 # BUILD_IMAGE needs Rust, a C compiler and Debian's layout. BASE_IMAGE can also be an image with the same or a later glibc, such as
 # debian:bookworm-slim if you want a shell.
 ARG BUILD_IMAGE=rust:1.95-bookworm

@@ -31,12 +31,10 @@ CRATES ?= $(sort $(CHANGED_CRATES) $(if $(filter moim-runtime moim-resp moim-htt
 # Current servers that `make test` also compares Moim with, if they are installed. See docs/internals/testing.md.
 REFERENCES ?= $(wildcard $(BINARIES)/redis/bin/redis-server $(BINARIES)/valkey/bin/valkey-server)
 STATIC_TARGET = $(shell uname -m)-unknown-linux-musl
-BUILD_STATIC = rustup target add $(1) && CARGO_PROFILE_DIST_DEBUG=false CARGO_PROFILE_DIST_STRIP=symbols \
-  $(CARGO) build --profile dist --locked -p moim --target $(1)
 # With the profile dist, every target uses the static program that ships.
 IS_DIST = $(filter dist,$(PROFILE))
 PROGRAM = $(or $(MOIM),$(BINARIES)/$(if $(IS_DIST),$(STATIC_TARGET)/)$(PROFILE)/moim)
-BUILD_DIST = scripts/bootstrap --dist && $(call BUILD_STATIC,$(STATIC_TARGET))
+BUILD_DIST = scripts/bootstrap --dist && CARGO="$(CARGO)" scripts/build-static
 BUILD_PROGRAM = $(if $(MOIM),,$(if $(IS_DIST),$(BUILD_DIST),$(CARGO) build --profile $(PROFILE) -p moim))
 AVAILABILITY = PYTHONPATH=bench python3 -B -m availability --binary "$(PROGRAM)"
 TEST_STAGES = static-checks test-docs test-build test-crates test-redis test-simulator
@@ -72,7 +70,8 @@ dist: PROFILE = dist
 dist: CROSS_TARGET = $(if $(MOIM),,$(CROSS))
 dist: bootstrap
 	$(BUILD_PROGRAM)
-	$(if $(CROSS_TARGET),$(call BUILD_STATIC,$(CROSS_TARGET)))
+	$(if $(CROSS_TARGET),rustup target add $(CROSS_TARGET) && CARGO_PROFILE_DIST_DEBUG=false CARGO_PROFILE_DIST_STRIP=symbols \
+	  $(CARGO) build --profile dist --locked -p moim --target $(CROSS_TARGET))
 	scripts/dist $(or $(MOIM),"$(PROGRAM)") $(if $(CROSS_TARGET),"$(BINARIES)/$(CROSS_TARGET)/dist/moim")
 
 site:
