@@ -37,6 +37,7 @@ PROGRAM = $(or $(MOIM),$(BINARIES)/$(if $(IS_DIST),$(STATIC_TARGET)/)$(PROFILE)/
 BUILD_DIST = scripts/bootstrap --dist && CARGO="$(CARGO)" scripts/build-static
 BUILD_PROGRAM = $(if $(MOIM),,$(if $(IS_DIST),$(BUILD_DIST),$(CARGO) build --profile $(PROFILE) -p moim))
 AVAILABILITY = PYTHONPATH=bench python3 -B -m availability --binary "$(PROGRAM)"
+CHECK_SYSTEMD = scripts/bootstrap --dist && scripts/check-systemd "$(PROGRAM)" "$(RELEASE_5)"
 TEST_STAGES = static-checks test-docs test-build test-crates test-redis test-simulator
 
 .PHONY: $(TEST_STAGES)
@@ -50,7 +51,7 @@ help:
 	@echo 'make check         quick check: format, lints, and the tests of the crates you changed; CRATES="moim-node"'
 	@echo 'make test          everything that must pass: format, lints, licences, docs, tests, comparison with Redis, simulation'
 	@echo 'make e2e           every feature and kind of fault on real processes, at small sizes; ARGS=crashes selects by name'
-	@echo 'make release-check the scenarios of e2e, and also their full sizes, applications, Kubernetes, a fresh clone and availability'
+	@echo 'make release-check the scenarios of e2e, and also their full sizes, applications, Kubernetes, systemd, a fresh clone and availability'
 	@echo 'make availability  rehearse a session store in two regions through an hour of faults and planned changes; needs root'
 	@echo 'make lint          checks that need the internet or extra tools: advisories, unused dependencies, spelling'
 	@echo 'make reference     regenerate docs/reference and the API schemas from the code'
@@ -123,8 +124,8 @@ e2e: PROFILE = tune
 e2e: TIER = e2e
 release-check: PROFILE = dist
 release-check: TIER = release
-# Arguments that select scenarios leave out the availability run.
-release-check: AFTER_SCENARIOS = $(if $(filter-out --again,$(ARGS)),,$(AVAILABILITY) $(ARGS))
+# Arguments that select scenarios leave out the check under systemd and the availability run.
+release-check: AFTER_SCENARIOS = $(if $(filter-out --again,$(ARGS)),,$(CHECK_SYSTEMD) && $(AVAILABILITY) $(ARGS))
 # A static program ignores LD_PRELOAD, so the scenarios that need it use a second program.
 release-check: export MOIM_E2E_DYNAMIC ?= $(if $(MOIM),,$(BINARIES)/tune/moim)
 release-check: BUILD_DYNAMIC = $(if $(MOIM),,$(CARGO) build --profile tune -p moim)
