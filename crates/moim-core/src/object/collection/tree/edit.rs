@@ -88,13 +88,31 @@ impl Tree {
     }
 
     pub(super) fn is_in_memory(&self) -> bool {
-        matches!(self.cell.origin, Origin::Memory(_))
+        !self.is_page() && matches!(self.cell.origin, Origin::Memory(_))
+    }
+
+    /// Returns an equal tree whose root is in memory and is not shared.
+    fn copy_root(&self) -> Self {
+        let node = self.node();
+        if self.cell.needs_prefetch() {
+            node.prefetch_counts();
+        }
+        let copy = match node {
+            Node::Leaf(items) => {
+                // The spare place saves an insertion from allocating again.
+                let mut copy = Vec::with_capacity(items.len() + 1);
+                copy.extend_from_slice(items);
+                Node::Leaf(copy)
+            }
+            Node::Branch(children) => Node::Branch(children.clone()),
+        };
+        Self::with_base(copy, self.base().cloned())
     }
 
     /// Returns the root node for a change. It is copied first if it is shared or is a page.
     fn node_mut(&mut self) -> &mut Node {
         if !self.is_in_memory() || Arc::strong_count(&self.cell) > 1 {
-            self.cell = Self::with_base(self.node().clone(), self.base().cloned()).cell;
+            *self = self.copy_root();
         }
         let cell = Arc::get_mut(&mut self.cell).expect("the cell is not shared");
         cell.summary.take();

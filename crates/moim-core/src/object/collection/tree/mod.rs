@@ -15,12 +15,14 @@
 //! | `write` | turning changed nodes into pages |
 //! | `patch` | storing a page as its difference from an earlier one |
 //! | `label` | giving all elements the write of a rename |
+//! | `prefetch` | overlapping the cache misses of a node's items |
 
 mod diff;
 mod edit;
 mod label;
 mod page;
 mod patch;
+mod prefetch;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -45,27 +47,35 @@ use super::element::Key;
 /// The most elements of a leaf, and the most children of a branch.
 const WIDTH_MAX: usize = 32;
 
+/// The [`Tree::page_id`] of a node that is no page.
+const NO_PAGE: u64 = u64::MAX;
+
 #[derive(Clone)]
 pub(crate) struct Tree {
     len: usize,
+    /// A copy of the page's id. With it, a pass over a branch skips the cells of unchanged children.
+    page_id: u64,
     cell: Arc<Cell>,
 }
 
+/// The order of the fields keeps the origin in the cache line of the reference count.
+#[repr(C)]
 struct Cell {
+    origin: Origin,
     /// The distance from the leaves.
     height: u8,
     /// The result of [`Tree::changed_nodes`], or 0 if it is unknown.
     changed_nodes: AtomicU32,
     node: OnceLock<Node>,
     summary: OnceLock<Summary>,
-    origin: Origin,
 }
 
 /// The source of a cell's node.
 enum Origin {
     /// The node exists only in memory. If it is a changed copy of a page, it has the base for its patch.
     Memory(Option<Arc<Base>>),
-    Page(Box<Page>),
+    /// The node is this page. The element is the separator of its last element.
+    Page(Box<Page>, Arc<Element>),
     /// The node is that of this tree, with one element in place of all that have the same key.
     Resolved(Tree),
 }
@@ -105,6 +115,12 @@ impl Tree {
         Self::with_base(node, None)
     }
 
+    #[inline]
+    fn of_cell(len: usize, cell: Cell) -> Self {
+        let page_id = if let Origin::Page(page, _) = &cell.origin { page.ids.own } else { NO_PAGE };
+        Self { len, page_id, cell: Arc::new(cell) }
+    }
+
     fn with_base(node: Node, base: Option<Arc<Base>>) -> Self {
         let (len, height) = (node.len(), node.height());
         let cell = Cell {
@@ -114,7 +130,7 @@ impl Tree {
             summary: OnceLock::new(),
             origin: Origin::Memory(base),
         };
-        Self { len, cell: Arc::new(cell) }
+        Self::of_cell(len, cell)
     }
 
     /// Returns the root node, and reads it first if necessary.
@@ -122,7 +138,7 @@ impl Tree {
         let Cell { node, origin, .. } = &*self.cell;
         match origin {
             Origin::Memory(_) => node.get().expect("the cell was made with its node"),
-            Origin::Page(page) => {
+            Origin::Page(page, _) => {
                 page.note_use();
                 node.get_or_init(|| page.read(self))
             }
@@ -151,7 +167,7 @@ impl Tree {
             summary: summary.into(),
             origin,
         };
-        Self { len: summary.keys, cell: Arc::new(cell) }
+        Self::of_cell(summary.keys, cell)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -168,7 +184,7 @@ impl Tree {
     /// Returns the last element or its [separator](Element::separator). This reads no page.
     pub(super) fn bound(&self) -> Option<&Arc<Element>> {
         match &self.cell.origin {
-            Origin::Page(page) => Some(&page.bound),
+            Origin::Page(_, bound) => Some(bound),
             Origin::Resolved(tree) => tree.bound(),
             Origin::Memory(_) => match self.node() {
                 Node::Leaf(items) => items.last(),
@@ -195,7 +211,12 @@ impl Tree {
     ) -> (usize, &[Arc<Element>]) {
         let (mut tree, mut rank) = (self, 0);
         loop {
-            match tree.node() {
+            let node = tree.node();
+            // The upper levels are in the CPU's cache, because many searches pass them.
+            if self.cell.height > tree.cell.height + 1 && tree.is_page() {
+                node.prefetch_counts();
+            }
+            match node {
                 Node::Leaf(items) => return (rank, items),
                 Node::Branch(children) => {
                     let at = children[..children.len() - 1]
@@ -256,19 +277,24 @@ impl Tree {
     /// Whether both are the same node or the same page.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.cell, &other.cell)
-            || self.page().zip(other.page()).is_some_and(|(a, b)| a.is_same(b))
+            || (self.page_id == other.page_id
+                && self.page().zip(other.page()).is_some_and(|(a, b)| a.is_same(b)))
     }
 
     fn base(&self) -> Option<&Arc<Base>> {
         match &self.cell.origin {
             Origin::Memory(base) => base.as_ref(),
-            Origin::Page(page) => page.base.get(),
+            Origin::Page(page, _) => page.base.get(),
             Origin::Resolved(_) => None,
         }
     }
 
+    fn is_page(&self) -> bool {
+        self.page_id != NO_PAGE
+    }
+
     fn page(&self) -> Option<&Page> {
-        if let Origin::Page(page) = &self.cell.origin { Some(page) } else { None }
+        if let Origin::Page(page, _) = &self.cell.origin { Some(page) } else { None }
     }
 }
 

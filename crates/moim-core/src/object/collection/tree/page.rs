@@ -12,7 +12,7 @@ use super::super::element::WriteId;
 use super::super::large::{ROW_FORMAT, RowCodec, SequenceEncoder};
 use super::super::paged::{Miss, Name, Rule, Volume, count_loaded};
 use super::patch::{Base, PAGE_HEADER_BYTES, base_of};
-use super::{Cell, Element, Label, Node, Origin, Summary, Tree};
+use super::{Cell, Label, NO_PAGE, Node, Origin, Summary, Tree};
 use crate::codec::{DecodeError, Put, Reader};
 
 /// The memory that a decoded element and a decoded child take in addition to their encoding, in bytes.
@@ -51,8 +51,6 @@ pub(super) struct Page {
     pub(super) source: PageReader,
     pub(super) ids: PageIds,
     checksum: u32,
-    /// The separator of the last element.
-    pub(super) bound: Arc<Element>,
     /// The encoded reference, which the parent stores.
     pub(super) entry: Bytes,
     /// Its own row. It is kept because the read of the base may be deferred.
@@ -118,18 +116,11 @@ impl PageReader {
 }
 
 impl Page {
-    fn new(
-        source: &PageReader,
-        ids: PageIds,
-        checksum: u32,
-        bound: Arc<Element>,
-        entry: Bytes,
-    ) -> Self {
+    fn new(source: &PageReader, ids: PageIds, checksum: u32, entry: Bytes) -> Self {
         Self {
             source: source.clone(),
             ids,
             checksum,
-            bound,
             entry,
             row: OnceLock::new(),
             base: OnceLock::new(),
@@ -213,10 +204,11 @@ fn put_with_length(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
 }
 
 impl Node {
-    /// Encodes a node whose children are pages.
-    pub(super) fn encode(&self, role: Role, out: &mut Vec<u8>) -> Bytes {
+    /// Encodes a node whose children are pages. The result replaces the contents of `out`.
+    pub(super) fn encode(&self, role: Role, out: &mut Vec<u8>) {
         let header: [u8; PAGE_HEADER_BYTES] = [ROW_FORMAT, role as u8, self.height()];
         out.clear();
+        out.reserve(4 << 10);
         out.put_slice(&header);
         match self {
             Self::Leaf(items) => {
@@ -233,7 +225,6 @@ impl Node {
                 }
             }
         }
-        Bytes::copy_from_slice(out)
     }
 }
 
@@ -256,6 +247,7 @@ impl Tree {
         let (len, height) = (node.len(), node.height());
         let (checksum, summary) = (checksum(encoded), OnceLock::new());
         out.clear();
+        out.reserve(256);
         out.put_varint(id);
         out.put_varint(id - base.id);
         out.put_u32(checksum);
@@ -271,7 +263,7 @@ impl Tree {
         }
         SequenceEncoder::new().put_next(out, &bound);
         let ids = PageIds { own: id, base: Some(base.id).filter(|base| *base != id) };
-        let mut page = Page::new(source, ids, checksum, bound, Bytes::copy_from_slice(out));
+        let mut page = Page::new(source, ids, checksum, Bytes::copy_from_slice(out));
         page.charge(memory_bytes(&node, encoded.len() + base.page.len()));
         page.note_use();
         page.base = Arc::new(base).into();
@@ -280,9 +272,9 @@ impl Tree {
             changed_nodes: 0.into(),
             node: node.into(),
             summary,
-            origin: Origin::Page(Box::new(page)),
+            origin: Origin::Page(Box::new(page), bound),
         };
-        Self { len, cell: Arc::new(cell) }
+        Self::of_cell(len, cell)
     }
 
     fn of_entry(
@@ -296,7 +288,7 @@ impl Tree {
         let (id, distance) = (reader.varint("id of a page")?, reader.varint("base of a page")?);
         let checksum = reader.u32("checksum of a page")?;
         let len = reader.count("length of a page", LEN_MAX)?;
-        if len == 0 || height > HEIGHT_MAX || distance > id {
+        if len == 0 || height > HEIGHT_MAX || distance > id || id == NO_PAGE {
             return Err(DecodeError::Invalid("entry of a page"));
         }
         let summary = match role {
@@ -306,15 +298,16 @@ impl Tree {
             Role::Index => OnceLock::new(),
         };
         let ids = PageIds { own: id, base: (distance > 0).then_some(id - distance) };
-        let page = Page::new(source, ids, checksum, Arc::new(codec.take_next(&mut reader)?), entry);
+        let bound = Arc::new(codec.take_next(&mut reader)?);
+        let page = Page::new(source, ids, checksum, entry);
         let cell = Cell {
             height,
             changed_nodes: 0.into(),
             node: OnceLock::new(),
             summary,
-            origin: Origin::Page(Box::new(page)),
+            origin: Origin::Page(Box::new(page), bound),
         };
-        reader.finish().map(|()| Self { len, cell: Arc::new(cell) })
+        reader.finish().map(|()| Self::of_cell(len, cell))
     }
 
     /// Writes the reference to a tree that is a page or is empty.
@@ -347,7 +340,7 @@ impl Tree {
     /// Returns an equal tree in which no page has been read.
     pub(crate) fn unloaded(&self) -> Self {
         match (&self.cell.origin, self.cell.node.get()) {
-            (Origin::Page(page), _) => self.with_node(page, &page.source, None),
+            (Origin::Page(page, _), _) => self.with_node(page, &page.source, None),
             (Origin::Resolved(tree), _) => tree.unloaded().resolved(),
             (_, Some(Node::Branch(children))) => {
                 Self::of(Node::Branch(children.iter().map(Self::unloaded).collect()))
@@ -392,8 +385,8 @@ impl Tree {
 
     /// Returns the same page in a new cell.
     pub(super) fn with_node(&self, page: &Page, source: &PageReader, node: Option<Node>) -> Self {
-        let mut copy =
-            Page::new(source, page.ids, page.checksum, Arc::clone(&page.bound), page.entry.clone());
+        let bound = Arc::clone(self.bound().expect("a page is not empty"));
+        let mut copy = Page::new(source, page.ids, page.checksum, page.entry.clone());
         if node.is_some() {
             copy.charge(page.memory_bytes.load(Relaxed));
             copy.base.clone_from(&page.base);
@@ -405,9 +398,9 @@ impl Tree {
             changed_nodes: 0.into(),
             node: node.map_or_else(OnceLock::new, OnceLock::from),
             summary: summary.map_or_else(OnceLock::new, OnceLock::from),
-            origin: Origin::Page(Box::new(copy)),
+            origin: Origin::Page(Box::new(copy), bound),
         };
-        Self { len: self.len, cell: Arc::new(cell) }
+        Self::of_cell(self.len, cell)
     }
 }
 

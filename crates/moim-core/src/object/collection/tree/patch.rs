@@ -28,6 +28,15 @@ pub(super) struct Base {
     patch_bytes: u64,
 }
 
+/// Memory that all patches of one write reuse.
+#[derive(Default)]
+pub(super) struct PatchBuffers {
+    places: Vec<Range<usize>>,
+    last_words: Vec<u64>,
+    copies: Vec<Copied>,
+    patch: Vec<u8>,
+}
+
 /// Returns the id of a row's base, if the row is a patch.
 pub(crate) fn base_of(row: &Bytes) -> Option<u64> {
     Reader::new(row.slice_ref(row.strip_prefix(&HEADER)?)).varint("base of a patch").ok()
@@ -48,28 +57,31 @@ impl Base {
     }
 
     /// Returns the patch for a page and the base for the next patch, or `None` if the page should be stored whole.
-    pub(super) fn patch(&self, page: &Bytes) -> Option<(Bytes, Self)> {
-        let copies = find_copies(&self.page, page);
+    pub(super) fn patch(&self, page: &[u8], buffers: &mut PatchBuffers) -> Option<(Bytes, Self)> {
+        let PatchBuffers { places, last_words, copies, patch } = buffers;
+        find_copies(&Items::of(&self.page, places, last_words), page, copies);
         let copied_bytes: usize = copies.iter().map(|copy| copy.target.len()).sum();
         // A base of which less than half is used would waste disk space.
         if copied_bytes <= self.page.len() / 2 || copied_bytes > 2 * self.page.len() {
             return None;
         }
-        let (mut patch, mut end) = (Vec::with_capacity(page.len() - copied_bytes + 64), 0);
+        let mut end = 0;
+        patch.clear();
+        patch.reserve(page.len());
         patch.put_slice(&HEADER);
         for number in [self.id, self.patches, self.patch_bytes, copies.len() as u64] {
             patch.put_varint(number);
         }
-        for Copied { source, target } in copies {
+        for Copied { source, target } in copies.drain(..) {
             patch.put_length_prefixed(&page[end..target.start]);
             patch.put_varint(source as u64);
             patch.put_varint(target.len() as u64);
             end = target.end;
         }
         patch.put_slice(&page[end..]);
-        let next = self.after(&patch);
+        let next = self.after(patch);
         let average_bytes = self.patch_bytes.saturating_add(page.len() as u64) / next.patches;
-        ((patch.len() as u64) < average_bytes).then(|| (patch.into(), next))
+        ((patch.len() as u64) < average_bytes).then(|| (Bytes::copy_from_slice(patch), next))
     }
 
     /// Returns the page that a patch stands for, and the base for the next patch.
@@ -123,8 +135,8 @@ fn equal_bytes(old: &[u8], new: &[u8]) -> usize {
 /// The items of a base.
 struct Items<'a> {
     page: &'a [u8],
-    places: Vec<Range<usize>>,
-    last_words: Vec<u64>,
+    places: &'a [Range<usize>],
+    last_words: &'a [u64],
 }
 
 fn last_word(item: &[u8]) -> u64 {
@@ -132,14 +144,16 @@ fn last_word(item: &[u8]) -> u64 {
 }
 
 impl<'a> Items<'a> {
-    fn of(page: &'a [u8]) -> Self {
-        let mut places = Vec::with_capacity(2 * super::WIDTH_MAX);
+    fn of(page: &'a [u8], places: &'a mut Vec<Range<usize>>, last_words: &'a mut Vec<u64>) -> Self {
+        places.clear();
+        places.reserve(2 * super::WIDTH_MAX);
         let mut start = PAGE_HEADER_BYTES;
         while let Some(place) = item_at(page, start) {
             start = place.end;
             places.push(place);
         }
-        let last_words = places.iter().map(|place| last_word(&page[place.clone()])).collect();
+        last_words.clear();
+        last_words.extend(places.iter().map(|place| last_word(&page[place.clone()])));
         Self { page, places, last_words }
     }
 
@@ -183,9 +197,10 @@ impl<'a> Items<'a> {
 
 /// Compares each item of a page with the item of the base that has the longest equal end. The end of an entry is its
 /// separator, which rarely changes.
-fn find_copies(base: &[u8], page: &[u8]) -> Vec<Copied> {
-    let old = Items::of(base);
-    let (mut copies, mut next) = (Vec::<Copied>::with_capacity(old.places.len()), 0);
+fn find_copies(old: &Items<'_>, page: &[u8], copies: &mut Vec<Copied>) {
+    copies.clear();
+    copies.reserve(old.places.len());
+    let mut next = 0;
     let mut add = |source: usize, target: Range<usize>| match copies.last_mut() {
         Some(last)
             if (last.source + last.target.len(), last.target.end) == (source, target.start) =>
@@ -218,7 +233,6 @@ fn find_copies(base: &[u8], page: &[u8]) -> Vec<Copied> {
             next = at + 1;
         }
     }
-    copies
 }
 
 /// Tells for each word, from the last to the first, whether it is equal in both items.
@@ -254,10 +268,23 @@ mod tests {
             let base = Base::new(7, page(&items));
             items.remove(removed.index(items.len()));
             *byte.get_mut(&mut changed.get_mut(&mut items)[..90]) ^= 1;
-            let (patch, _) = base.patch(&page(&items)).unwrap();
+            let (patch, _) = base.patch(&page(&items), &mut PatchBuffers::default()).unwrap();
             prop_assert!(patch.len() < 60, "{} bytes", patch.len());
             prop_assert_eq!(base_of(&patch), Some(7));
             prop_assert_eq!(Base::apply(&patch, base.page).unwrap().0, page(&items));
+        }
+
+        #[test]
+        fn a_patch_does_not_depend_on_earlier_uses_of_its_buffers(
+            cuts in vec((vec(vec(any::<u8>(), 20..40), 8..20), 0_usize..8), 2..5),
+        ) {
+            let mut reused = PatchBuffers::default();
+            for (items, start) in cuts {
+                let base = Base::new(7, page(&items));
+                let new = page(&items[start..]);
+                let expected = base.patch(&new, &mut PatchBuffers::default()).map(|it| it.0);
+                prop_assert_eq!(base.patch(&new, &mut reused).map(|it| it.0), expected);
+            }
         }
 
         #[test]

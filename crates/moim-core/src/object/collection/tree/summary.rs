@@ -210,7 +210,13 @@ enum Part<'tree> {
 impl Tree {
     /// Returns the summary. It is computed once for each changed node. The pages of an index do not store one.
     pub(crate) fn summary(&self) -> &Summary {
-        self.cell.summary.get_or_init(|| Summary::of_node(self.node()))
+        self.cell.summary.get_or_init(|| {
+            let node = self.node();
+            if !self.is_branch() && self.cell.needs_prefetch() {
+                node.prefetch_items();
+            }
+            Summary::of_node(node)
+        })
     }
 
     /// Returns the summary of a range, in O(log n).
@@ -255,7 +261,7 @@ impl Tree {
     /// includes its concurrent blocks.
     pub(crate) fn count_ones(&self, ranks: Range<usize>) -> u64 {
         let mut ones = 0;
-        self.walk(&ranks, 0, &|it| it.page().is_some(), &mut |part| {
+        self.walk(&ranks, 0, &Self::is_page, &mut |part| {
             ones += match part {
                 Part::Subtree(tree) => tree.summary().ones,
                 Part::Items(_, items) => items.iter().map(|it| it.ones()).sum(),

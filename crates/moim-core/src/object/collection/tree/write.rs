@@ -8,6 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::super::paged::{Garbage, Name, PageWrites, Rule, Shape};
+use super::patch::PatchBuffers;
+use super::prefetch::prefetch_bytes;
 use super::{Base, Element, Node, PageReader, Role, Summary, Tree, is_same_key, pack};
 
 /// A page has room for this many items, however long their names are. Its parent stores a copy of its last name.
@@ -25,7 +27,10 @@ pub(crate) struct PageWriter<'a> {
     next_id: &'a mut u64,
     /// The rows that the new tree no longer needs, by id.
     garbage: BTreeMap<u64, Garbage>,
-    buffer: Vec<u8>,
+    /// The encoding of the current page, and that of its entry.
+    page: Vec<u8>,
+    entry: Vec<u8>,
+    patch_buffers: PatchBuffers,
 }
 
 impl<'a> PageWriter<'a> {
@@ -36,8 +41,17 @@ impl<'a> PageWriter<'a> {
         writes: &'a mut PageWrites,
     ) -> Self {
         let (shape, garbage) = (source.volume.pager.shape, BTreeMap::new());
-        let buffer = Vec::with_capacity(4 << 10);
-        Self { source, role, shape, writes, next_id, garbage, buffer }
+        Self {
+            source,
+            role,
+            shape,
+            writes,
+            next_id,
+            garbage,
+            page: Vec::new(),
+            entry: Vec::new(),
+            patch_buffers: PatchBuffers::default(),
+        }
     }
 
     /// Returns `new` as pages. `replaced` has the rows of the last version that it no longer uses. They are added to
@@ -51,7 +65,8 @@ impl<'a> PageWriter<'a> {
         self.garbage = replaced.into_iter().map(|row| (row.id, row)).collect();
         let mut level = self.write_level(&[new]);
         while level.len() > 1 {
-            level = self.write_nodes(self.branches(level), None, None);
+            let nodes = branches(std::mem::take(&mut level), self.shape);
+            self.write_nodes(nodes, None, None, &mut level);
         }
         dropped.extend(self.garbage.into_values());
         level.pop().unwrap_or_default()
@@ -61,70 +76,75 @@ impl<'a> PageWriter<'a> {
     fn write_level(&mut self, trees: &[&Tree]) -> Vec<Tree> {
         let (mut level, shape) = (Vec::with_capacity(trees.len() + 1), self.shape);
         let are_packed = |a: &&Tree, b: &&Tree| {
-            a.page().or_else(|| b.page()).is_none()
+            !a.is_page()
+                && !b.is_page()
                 && (b.base().is_none() || is_sparse(a, shape) || is_sparse(b, shape))
         };
         for run in trees.chunk_by(are_packed) {
-            if run[0].page().is_some() {
+            if run[0].is_page() {
                 level.push(run[0].clone());
                 continue;
             }
             let (mut items, mut children) = (Vec::new(), Vec::new());
             for tree in run {
+                tree.node().prefetch_items();
                 match tree.node() {
                     Node::Leaf(more) => items.extend_from_slice(more),
                     Node::Branch(more) => children.extend(more),
                 }
             }
-            let nodes: Vec<_> = if children.is_empty() {
+            let base = run[0].base().map(Arc::as_ref);
+            if children.is_empty() {
                 // Packing can fill a page a little too much. Its next change should not have to split it.
                 let slack_bytes = if run.len() == 1 { shape.page_bytes / 4 } else { 0 };
                 let stay_together = |a: &_, b: &_| is_same_key(a, b) && Rule::KeyInOneLeaf.holds();
-                pack(items, shape.page_bytes + slack_bytes, |it| weight(it, shape), stay_together)
-                    .map(Node::Leaf)
-                    .collect()
+                let leaves = pack(
+                    items,
+                    shape.page_bytes + slack_bytes,
+                    |it| weight(it, shape),
+                    stay_together,
+                );
+                let summary = match run {
+                    [leaf] if leaf.is_in_memory() => leaf.cell.summary.get(),
+                    _ => None,
+                };
+                self.write_nodes(leaves.map(Node::Leaf), base, summary, &mut level);
             } else {
-                let children = self.write_level(&children);
-                self.branches(children)
-            };
-            // A leaf that is neither split nor merged keeps the summary that its last change has computed.
-            let summary = match (run, &nodes[..]) {
-                ([leaf], [Node::Leaf(_)]) if leaf.is_in_memory() => leaf.cell.summary.get(),
-                _ => None,
-            };
-            level.extend(self.write_nodes(nodes, run[0].base().map(Arc::as_ref), summary));
+                let nodes = branches(self.write_level(&children), shape);
+                self.write_nodes(nodes, base, None, &mut level);
+            }
         }
         level
     }
 
-    fn branches(&self, children: Vec<Tree>) -> Vec<Node> {
-        let shape = self.shape;
-        let weight = |child: &Tree| {
-            let bytes = child.page().map_or(0, |page| page.entry.len() as u64);
-            bytes.min(shape.page_bytes / ITEMS_MIN).max(shape.slot_bytes())
-        };
-        pack(children, shape.page_bytes, weight, |_, _| false).map(Node::Branch).collect()
-    }
-
-    /// Writes the nodes that replace one page. The first or the last may take over that page's base.
+    /// Writes the nodes that replace one page, and adds them to `level`. The first or the last may
+    /// take over that page's base. A single node keeps the `summary` of its last change.
     fn write_nodes(
         &mut self,
-        nodes: Vec<Node>,
+        nodes: impl Iterator<Item = Node>,
         base: Option<&Base>,
         summary: Option<&Summary>,
-    ) -> Vec<Tree> {
-        let count = nodes.len();
-        let write = |(at, node): (usize, Node)| {
-            let encoded = node.encode(self.role, &mut self.buffer);
-            let rows = self.store(&encoded, base.filter(|_| at == 0 || at + 1 == count));
-            Tree::new_page(node, summary, &encoded, &self.source, self.role, rows, &mut self.buffer)
-        };
-        nodes.into_iter().enumerate().map(write).collect()
+        level: &mut Vec<Tree>,
+    ) {
+        let mut nodes = nodes.enumerate().peekable();
+        while let Some((at, node)) = nodes.next() {
+            let is_last = nodes.peek().is_none();
+            node.encode(self.role, &mut self.page);
+            let rows = self.store(if at == 0 || is_last { base } else { None });
+            let summary = if at == 0 && is_last { summary } else { None };
+            let Self { page, source, role, entry, .. } = self;
+            level.push(Tree::new_page(node, summary, page, source, *role, rows, entry));
+        }
     }
 
-    /// Stores a page, and returns its id and its base. Each row belongs to one page, so only a dropped row can be a base.
-    fn store(&mut self, page: &Bytes, base: Option<&Base>) -> (u64, Base) {
+    /// Stores the current page, and returns its id and its base. Each row belongs to one page, so
+    /// only a dropped row can be a base.
+    fn store(&mut self, base: Option<&Base>) -> (u64, Base) {
+        let page = &self.page[..];
         let base = base.filter(|it| self.garbage.get(&it.id).is_some_and(|row| !row.has_children));
+        if let Some(base) = base {
+            prefetch_bytes(&base.page);
+        }
         if let Some(same) =
             base.filter(|it| it.page == page && self.source.write_of(it.id).is_none())
         {
@@ -133,8 +153,12 @@ impl<'a> PageWriter<'a> {
         }
         let id = *self.next_id;
         *self.next_id += 1;
-        let whole = || (page.clone(), Base::new(id, page.clone()));
-        let (row, base) = base.and_then(|it| it.patch(page)).unwrap_or_else(whole);
+        let whole = || {
+            let row = Bytes::copy_from_slice(page);
+            (row.clone(), Base::new(id, row))
+        };
+        let (row, base) =
+            base.and_then(|it| it.patch(page, &mut self.patch_buffers)).unwrap_or_else(whole);
         self.garbage.remove(&base.id);
         self.writes.push((self.source.volume.key(Name::Page(id)), Some(row)));
         (id, base)
@@ -154,11 +178,11 @@ impl Tree {
     }
 
     fn retire(&self, kept: &[u64], rows: &mut Vec<Garbage>) {
+        if kept.binary_search(&self.page_id).is_ok() {
+            return;
+        }
         let node = self.cell.node.get();
         if let Some(ids) = self.page_ids() {
-            if kept.binary_search(&ids.own).is_ok() {
-                return;
-            }
             // The new tree cannot refer to a child of a branch that was never read.
             let has_children = self.is_branch() && node.is_none() && Rule::SubtreeIsGarbage.holds();
             rows.extend(Garbage::of(ids, has_children));
@@ -173,13 +197,21 @@ impl Tree {
 
 /// Lists the pages to which the changed nodes of a tree refer.
 fn list_pages(tree: &Tree, ids: &mut Vec<u64>) {
-    if let Some(page) = tree.page() {
-        ids.push(page.ids.own);
+    if tree.is_page() {
+        ids.push(tree.page_id);
     } else if let Node::Branch(children) = tree.node() {
         for child in children {
             list_pages(child, ids);
         }
     }
+}
+
+fn branches(children: Vec<Tree>, shape: Shape) -> impl Iterator<Item = Node> {
+    let weight = move |child: &Tree| {
+        let bytes = child.page().map_or(0, |page| page.entry.len() as u64);
+        bytes.min(shape.page_bytes / ITEMS_MIN).max(shape.slot_bytes())
+    };
+    pack(children, shape.page_bytes, weight, |_, _| false).map(Node::Branch)
 }
 
 /// The part of a page that an element takes, in bytes.
