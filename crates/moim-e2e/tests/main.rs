@@ -77,6 +77,7 @@ mod rspamd;
 mod scaling;
 mod scrub;
 mod separation;
+mod session_bytes;
 mod shards;
 mod silent_faults;
 mod slot_tables;

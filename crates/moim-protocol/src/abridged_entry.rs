@@ -1,21 +1,23 @@
 //! An entry with [abridged](crate::abridged) objects. Its replies also omit the values of those
-//! objects that are strings, because `GETEX` returns the value that it refreshes.
+//! objects.
 
 use bytes::Bytes;
 
 use crate::message::fence::{Entry, EntryWrite, Omissions};
-use crate::stored_vote::{cut_values, insert_values, split_string};
+use crate::quotes::{bulk_strings, cut_values, insert_values, places_of_values};
 
-/// The string value of each of these writes. It is empty for a collection.
-fn strings<'a>(entry: &'a Entry, writes: &[usize]) -> Vec<&'a [u8]> {
-    let value = |&at: &usize| split_string(&entry.writes[at].object).map_or(&[][..], |it| it.1);
-    writes.iter().map(value).collect()
+/// The values of these writes, in order.
+fn values<'a>(entry: &'a Entry, writes: &[usize]) -> Vec<&'a [u8]> {
+    let objects = writes.iter().map(|&at| &entry.writes[at].object);
+    objects.flat_map(|it| places_of_values(it).into_iter().map(|place| &it[place])).collect()
 }
 
 /// Replaces the objects at these positions with their abridged forms.
 pub fn abridge(entry: &Entry, objects: Vec<(usize, Bytes)>) -> (Entry, Omissions) {
     let writes: Vec<usize> = objects.iter().map(|(at, _)| *at).collect();
-    let (replies, gaps) = cut_values(&entry.replies, &strings(entry, &writes));
+    let has_strings = bulk_strings(&entry.replies).next().is_some();
+    let values = if has_strings { values(entry, &writes) } else { Vec::new() };
+    let (replies, gaps) = cut_values(&entry.replies, &values);
     let mut short = Entry { replies: replies.into(), ..entry.clone() };
     for (at, object) in objects {
         short.writes[at].object = object;
@@ -34,7 +36,7 @@ pub fn restore(
         write.object = restore_object(write)?;
     }
     if !omissions.gaps.is_empty() {
-        let values = strings(&entry, &omissions.writes);
+        let values = values(&entry, &omissions.writes);
         entry.replies = insert_values(&entry.replies, &omissions.gaps, &values)?;
     }
     Some(entry)

@@ -6,6 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `boot` | the persisted state from which a node starts |
+//! | `quotes` | the values that an entry's replies share with its objects |
 //! | `abridged_entry` | an entry without the values that a voter has |
 //! | `stored_vote` | the record of a vote on a fenced step |
 //! | `wire` | the encoding of peer messages and of the cluster record |
@@ -74,6 +75,7 @@ pub mod outcome;
 pub mod program;
 pub mod pubsub;
 pub mod pushes;
+mod quotes;
 pub mod read_window;
 pub mod recovery;
 mod request;

@@ -3,20 +3,23 @@
 //! A step that only moves a deadline writes the same value again, and its reply may have that value too. The record then
 //! *borrows* the value from the key's object on the same disk, and leaves it out. The store replaces the record with a whole
 //! one before that object loses the value. A server calls [`fill_in`] before its node starts.
+//!
+//! From feature level 5, the replies also leave out the values of the record's own objects.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::codec::{DecodeError, Put as _, Reader};
-use moim_core::fingerprint;
 use moim_core::object::Header;
 use moim_storage::excerpt::ExcerptRule;
 
 use crate::fields::{list, option, put_list};
 use crate::keyspace::{META_FENCE_VOTE, PREFIX_BYTES};
 use crate::message::fence::{Entry, RoundId};
-use crate::wire::{FRAME_BYTES_MAX, fence};
+use crate::quotes::{bulk_strings, cut_values, insert_values, places_of_values};
+use crate::wire::fence;
 
 /// An upper bound of the encoded size of a round.
 const ROUND_BYTES: usize = 48;
@@ -47,6 +50,31 @@ pub struct Loan {
     pub data_key: Bytes,
 }
 
+/// Replies with fewer bytes in bulk strings are not searched for quotes.
+const QUOTED_BYTES_MIN: usize = 256;
+
+/// A value that the replies take from an object of the same record.
+struct Quote {
+    /// The position of the write in the entry.
+    write: usize,
+    place: Range<usize>,
+}
+
+/// Returns the values that the replies may quote, apart from the borrowed ones.
+fn quotable(entry: &Entry, loans: &[Loan]) -> Vec<Quote> {
+    if loans.len() == entry.writes.len()
+        || bulk_strings(&entry.replies).map(|it| it.1.len()).sum::<usize>() < QUOTED_BYTES_MIN
+    {
+        return Vec::new();
+    }
+    let borrowed: BTreeSet<usize> = loans.iter().map(|loan| loan.write).collect();
+    let own = entry.writes.iter().enumerate().filter(|(write, _)| !borrowed.contains(write));
+    own.flat_map(|(write, it)| {
+        places_of_values(&it.object).into_iter().map(move |place| Quote { write, place })
+    })
+    .collect()
+}
+
 /// Where the values of a decoded vote have come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Values {
@@ -75,7 +103,11 @@ pub fn encode(round: RoundId, entry: Option<&Entry>) -> Vec<u8> {
 }
 
 /// Encodes a vote without the values of `loans`, whose writes must be strings.
-pub fn encode_borrowing(round: RoundId, entry: &Entry, loans: &[Loan]) -> Vec<u8> {
+pub fn encode_borrowing(round: RoundId, entry: &Entry, loans: &[Loan], may_quote: bool) -> Vec<u8> {
+    let quotable = if may_quote { quotable(entry, loans) } else { Vec::new() };
+    if loans.is_empty() && quotable.is_empty() {
+        return encode(round, Some(entry));
+    }
     let mut short = entry.clone();
     let mut values = Vec::with_capacity(loans.len());
     for loan in loans {
@@ -84,7 +116,17 @@ pub fn encode_borrowing(round: RoundId, entry: &Entry, loans: &[Loan]) -> Vec<u8
         short.writes[loan.write].object.truncate(object.len() - value.len());
         values.push(value);
     }
-    let (replies, gaps) = cut_values(&entry.replies, &values);
+    values.extend(quotable.iter().map(|it| &entry.writes[it.write].object[it.place.clone()]));
+    let (replies, mut gaps) = cut_values(&entry.replies, &values);
+    if loans.is_empty() && gaps.is_empty() {
+        return encode(round, Some(entry));
+    }
+    // The record lists only the values that its replies have.
+    let mut quotes = Vec::new();
+    for (_, value) in gaps.iter_mut().filter(|gap| gap.1 >= loans.len()) {
+        quotes.push(&quotable[*value - loans.len()]);
+        *value = loans.len() + quotes.len() - 1;
+    }
     short.replies = replies.into();
     let mut out = encode(round, Some(&short));
     put_list(&mut out, loans, |out, loan| {
@@ -92,61 +134,14 @@ pub fn encode_borrowing(round: RoundId, entry: &Entry, loans: &[Loan]) -> Vec<u8
         out.extend_from_slice(&loan.data_key[..PREFIX_BYTES]);
     });
     fence::put_gaps(&mut out, &gaps);
+    if !quotes.is_empty() {
+        put_list(&mut out, &quotes, |out, quote| {
+            for number in [quote.write, quote.place.start, quote.place.len()] {
+                out.put_varint(number as u64);
+            }
+        });
+    }
     out
-}
-
-/// Removes the bulk strings that equal one of `values`. Returns the other bytes and the gaps. A gap has the number of bytes
-/// since the previous gap, and the position of its value.
-pub(crate) fn cut_values(replies: &[u8], values: &[&[u8]]) -> (Vec<u8>, Vec<(usize, usize)>) {
-    let (mut kept, mut gaps) = (Vec::new(), Vec::new());
-    let mut by_hash = Vec::new();
-    let (mut copied, mut searched) = (0, 0);
-    while let Some(distance) = replies[searched..].iter().position(|&byte| byte == b'$') {
-        searched += distance + 1;
-        let Some((offset, bulk)) = bulk_string(&replies[searched..]) else { continue };
-        let start = searched + offset;
-        searched = start + bulk.len();
-        if by_hash.is_empty() {
-            by_hash.extend(values.iter().enumerate().map(|(at, value)| (fingerprint(value), at)));
-            by_hash.sort_unstable();
-        }
-        if let Ok(at) = by_hash.binary_search_by_key(&fingerprint(bulk), |it: &(u64, usize)| it.0)
-            && values[by_hash[at].1] == bulk
-        {
-            kept.extend_from_slice(&replies[copied..start]);
-            gaps.push((start - copied, by_hash[at].1));
-            copied = searched;
-        }
-    }
-    kept.extend_from_slice(&replies[copied..]);
-    (kept, gaps)
-}
-
-/// Reverses [`cut_values`]. Returns `None` if the gaps are malformed.
-pub(crate) fn insert_values(
-    mut kept: &[u8],
-    gaps: &[(usize, usize)],
-    values: &[&[u8]],
-) -> Option<Bytes> {
-    let lengths = gaps.iter().map(|&(_, at)| Some(values.get(at)?.len()));
-    let bytes = kept.len() + lengths.sum::<Option<usize>>()?;
-    if bytes > FRAME_BYTES_MAX {
-        return None;
-    }
-    let mut replies = Vec::with_capacity(bytes);
-    for &(bytes_before, at) in gaps {
-        replies.extend_from_slice(kept.split_off(..bytes_before)?);
-        replies.extend_from_slice(values[at]);
-    }
-    replies.extend_from_slice(kept);
-    Some(replies.into())
-}
-
-/// Parses the bytes after a `$`. Returns the offset and the contents of the bulk string, if they begin one.
-fn bulk_string(bytes: &[u8]) -> Option<(usize, &[u8])> {
-    let digits = bytes.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let length: usize = std::str::from_utf8(&bytes[..digits]).ok()?.parse().ok()?;
-    Some((digits + 2, bytes[digits..].strip_prefix(b"\r\n")?.get(..length)?))
 }
 
 /// Puts the borrowed values back into the votes among these meta keys. `read` returns the object of a persisted key.
@@ -165,12 +160,13 @@ pub fn fill_in<E>(
     Ok(rows)
 }
 
-/// A record that borrows values.
+/// A record that borrows or quotes values.
 struct Borrowing {
     round: RoundId,
     entry: Entry,
     loans: Vec<Loan>,
     gaps: Vec<(usize, usize)>,
+    quotes: Vec<Bytes>,
 }
 
 impl Borrowing {
@@ -187,7 +183,13 @@ impl Borrowing {
         };
         let loans = list(reader, loan).ok()?;
         let gaps = fence::gaps(reader).ok()?;
-        Some(Self { round, entry, loans, gaps })
+        let quote = |reader: &mut Reader| {
+            let object = &entry.writes[reader.count("position of a write", last_write)?].object;
+            let rest = object.slice(reader.count("start of a quote", object.len())?..);
+            Ok(rest.slice(..reader.count("length of a quote", rest.len())?))
+        };
+        let quotes = if reader.remaining() > 0 { list(reader, quote).ok()? } else { Vec::new() };
+        Some(Self { round, entry, loans, gaps, quotes })
     }
 
     /// Returns the record with the values of `objects`, if each is the earlier version or the entry's own.
@@ -204,8 +206,10 @@ impl Borrowing {
             write.object = [&write.object[..], value].concat().into();
             values.push(value);
         }
+        values.extend(self.quotes.iter().map(|it| &it[..]));
         self.entry.replies = insert_values(&self.entry.replies, &self.gaps, &values)?;
-        Some([&encode(self.round, Some(&self.entry))[..], FILLED].concat().into())
+        let end = if self.loans.is_empty() && !self.quotes.is_empty() { &[] } else { FILLED };
+        Some([&encode(self.round, Some(&self.entry))[..], end].concat().into())
     }
 }
 
@@ -219,4 +223,45 @@ pub fn decode(record: Bytes) -> Result<(RoundId, Option<Arc<Entry>>, Values), De
         _ => Values::Lost,
     };
     Ok((round, entry, values))
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_core::clock::Hlc;
+
+    use super::*;
+    use crate::abridged::tests::string;
+    use crate::message::fence::EntryWrite;
+
+    #[test]
+    fn a_vote_gets_its_quoted_and_borrowed_values_back() {
+        let write = |byte| EntryWrite {
+            key: vec![byte].into(),
+            object: string(2, byte).encoded,
+            frees_room: false,
+            read: None,
+            same_value_as: Some(0),
+        };
+        let replies =
+            [3, 1, 9, 3].map(|byte| [&b"$2048\r\n"[..], &[byte; 2_048], b"\r\n"].concat());
+        let entry = Entry {
+            begun: Hlc::ZERO,
+            writes: [1, 2, 3].map(write).into(),
+            replies: replies.concat().into(),
+        };
+        let loan = [Loan { write: 0, data_key: vec![0; PREFIX_BYTES].into() }];
+        for (loans, may_quote, copies, values) in [
+            (&[][..], false, 7, Values::Own),
+            (&[], true, 4, Values::Own),
+            (&loan, false, 5, Values::Borrowed),
+            (&loan, true, 3, Values::Borrowed),
+        ] {
+            let record = encode_borrowing(RoundId::default(), &entry, loans, may_quote);
+            assert_eq!(record.len() / 2_048, copies);
+            let rows = vec![(META_FENCE_VOTE.into(), record.into())];
+            let rows = fill_in(rows, |_| Ok::<_, ()>(Some(string(2, 1).encoded))).unwrap();
+            let (_, restored, found) = decode(rows[0].1.clone()).unwrap();
+            assert_eq!((restored.as_deref(), found), (Some(&entry), values));
+        }
+    }
 }

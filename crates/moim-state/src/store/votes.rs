@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use moim_core::object::{Header, expiry_of};
 use moim_protocol::api::BatchId;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::fence::{Entry, EntryWrite, RoundId, StepWrite};
 use moim_protocol::stored_vote::{self, Loan, split_string};
 use moim_storage::{Family, Write};
@@ -60,6 +61,7 @@ impl Store {
         meta_key: Bytes,
         (round, entry): (RoundId, Option<&Arc<Entry>>),
         wall_ms: u64,
+        level: FeatureLevel,
         locate: impl Fn(&[u8]) -> Option<Bytes>,
     ) -> BatchId {
         let Some(entry) = entry else {
@@ -77,12 +79,13 @@ impl Store {
                 loans.push(Loan { write: at, data_key });
             }
         }
-        if loans.is_empty() {
-            return self.put_vote(meta_key, stored_vote::encode(round, Some(entry)));
-        }
         loans.sort_unstable_by(|one, other| one.data_key.cmp(&other.data_key));
-        let batch =
-            self.put_vote(meta_key.clone(), stored_vote::encode_borrowing(round, entry, &loans));
+        let record =
+            stored_vote::encode_borrowing(round, entry, &loans, level >= FeatureLevel::FIVE);
+        if loans.is_empty() {
+            return self.put_vote(meta_key, record);
+        }
+        let batch = self.put_vote(meta_key.clone(), record);
         self.borrowers.push(Borrower {
             meta_key,
             round,
@@ -175,9 +178,13 @@ mod tests {
         let mut entry = Entry { replies, ..Entry::new(Hlc::ZERO, &writes, &Vec::new()) };
         store.note_same_values(&mut entry, &writes, 0);
         let entry = Arc::new(entry);
-        store.write_vote(META_FENCE_VOTE.into(), (RoundId::default(), Some(&entry)), 0, |_| {
-            Some(target().data_key)
-        });
+        store.write_vote(
+            META_FENCE_VOTE.into(),
+            (RoundId::default(), Some(&entry)),
+            0,
+            FeatureLevel::FIVE,
+            |_| Some(target().data_key),
+        );
         assert!(store.batch.last().unwrap().bytes() < 256);
 
         change(&mut store, target().data_key);

@@ -45,7 +45,7 @@ pub struct Omissions {
     /// The positions of the writes whose objects are abridged.
     pub writes: Vec<usize>,
     /// The values that the replies omit. Each has the number of bytes since the previous gap, and a
-    /// position in `writes`.
+    /// position among the values of `writes`.
     pub gaps: Vec<(usize, usize)>,
 }
 

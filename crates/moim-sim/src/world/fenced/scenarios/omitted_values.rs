@@ -37,6 +37,19 @@ impl Act<'_> {
             && self.world.now_us - began_us < MOMENT_US
     }
 
+    /// Restarts some owners, so that their caches lack the value. Returns whether a refresh then
+    /// succeeds at once, and leaves them with the leader's copy.
+    fn brings_value_after_restarts(&mut self, leader: usize, owners: &[usize]) -> bool {
+        for &owner in owners {
+            self.restart(owner);
+            self.wait(PATIENCE_US);
+        }
+        self.ask(leader, Call::Write);
+        let is_quick = self.refreshes_at_once(leader);
+        self.wait(MOMENT_US);
+        is_quick && owners.iter().all(|&it| self.session_on(it) == self.session_on(leader))
+    }
+
     /// Leaves C with an older value than A and B. Only an entry can bring it the new one.
     fn leave_behind(&mut self, [a, b, c, ..]: [usize; 5], commands: Commands) {
         self.save(a, commands, "o");
@@ -79,16 +92,24 @@ fn an_owner_with_an_older_value_gets_the_refreshed_one() {
 
 #[test]
 fn owners_that_have_crashed_get_the_value_at_once() {
-    let scenario: Scenario = |act, [a, b, c, ..]| {
-        act.save(a, STRING, "n");
-        for owner in [b, c] {
-            act.restart(owner);
-            act.wait(PATIENCE_US);
-        }
+    fn refresh(act: &mut Act<'_>, [a, b, c, ..]: [usize; 5], commands: Commands) -> bool {
+        act.save(a, commands, "n");
+        act.brings_value_after_restarts(a, &[b, c])
+    }
+    check_needs(|act, nodes| refresh(act, nodes, STRING), &[Safeguard::WholeEntries]);
+    check_needs(|act, nodes| refresh(act, nodes, HASH), &[Safeguard::WholeEntries]);
+}
+
+#[test]
+fn a_leader_that_has_taken_over_sends_the_value_to_an_owner_that_lacks_it() {
+    fn refresh(act: &mut Act<'_>, [a, b, c, ..]: [usize; 5], commands: Commands) -> bool {
+        act.save(a, commands, "n");
         act.ask(a, Call::Write);
-        act.refreshes_at_once(a)
-    };
-    check_needs(scenario, &[Safeguard::WholeEntries]);
+        act.world.crash_now(a, true);
+        act.brings_value_after_restarts(b, &[c])
+    }
+    check_needs(|act, nodes| refresh(act, nodes, STRING), &[Safeguard::WholeEntries]);
+    check_needs(|act, nodes| refresh(act, nodes, HASH), &[Safeguard::WholeEntries]);
 }
 
 #[test]
@@ -109,15 +130,21 @@ fn a_takeover_after_a_crash_brings_the_value_to_an_owner_that_lacks_it() {
 
 #[test]
 fn a_retry_gets_the_value_that_the_stored_reply_has_omitted() {
-    let scenario: Scenario = |act, [a, _, _, d, _]| {
-        act.save(a, STRING, "n");
+    fn retry(
+        act: &mut Act<'_>,
+        [a, _, _, d, _]: [usize; 5],
+        commands: Commands,
+        read: &str,
+    ) -> bool {
+        act.save(a, commands, "n");
         act.lose(Kind::Answer, vec![(a, d)]);
-        let look = act.send_commands(d, 0, &["incr n", "getex s ex 900"]);
+        let look = act.send_commands(d, 0, &["incr n", "expire s 800", read]);
         act.wait(MOMENT_US);
         act.world.crash_now(a, true);
         act.reply(look) == Some(value("n")) && act.command(d, "get n").is_some_and(|it| it == "1")
-    };
-    check_needs(scenario, &[]);
+    }
+    check_needs(|act, nodes| retry(act, nodes, STRING, "getex s ex 900"), &[]);
+    check_needs(|act, nodes| retry(act, nodes, HASH, HASH.1), &[]);
 }
 
 #[test]
