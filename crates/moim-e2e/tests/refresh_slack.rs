@@ -23,6 +23,13 @@ fn skips(client: &mut Connection) -> Result<bool> {
     Ok(ask(client, "EXPIRE probe 87000; PEXPIRETIME probe")? == before)
 }
 
+fn await_skips(client: &mut Connection, expected: bool) -> Result<()> {
+    eventually("the slack follows the state of the cluster", || {
+        ensure!(skips(client)? == expected);
+        Ok(())
+    })
+}
+
 fn log_bytes(cluster: &Cluster) -> Result<f64> {
     ALL.into_iter().map(|server| cluster.metric(server, "moim_storage_log_bytes_total")).sum()
 }
@@ -36,6 +43,7 @@ fn a_skipped_refresh_logs_nothing() -> Result<()> {
     let client = &mut cluster.redis(1)?;
     ensure!(!skips(client)?, "the slack is on by default");
     cluster.moim(&SET_SLACK)?.successful()?;
+    await_skips(client, true)?;
     ask(client, "SET s v EX 86400; HSET h f v; EXPIRE h 86400")?;
     let deadlines = "MULTI; PEXPIRETIME s; PEXPIRETIME h; EXEC";
     let before = ask(client, deadlines)?;
@@ -75,26 +83,31 @@ fn a_refresh_during_a_split_overrides_a_deadline_that_it_has_not_seen() -> Resul
     let cluster = Cluster::start_with(3, |server| {
         server.flag("--namespace", "0:refresh_slack_percent=10");
     })?;
-    let client = &mut cluster.redis(1)?;
-    ask(
-        client,
-        "MOIM.LEVEL WRITE ALL; SET s v EX 86400; HSET h f v; EXPIRE h 86400; SET t v EX 86400",
-    )?;
-    ask(client, "MOIM.LEVEL WRITE ONE; MOIM.LEVEL READ ONE")?;
-    cluster.cut(1)?;
-    eventually("the majority shortens the deadlines", || {
-        ask(&mut cluster.redis(2)?, "EXPIRE s 500; EXPIRE h 500; EXPIRE t 500")
-    })?;
-    eventually("the other side refreshes", || {
-        ask(client, "EXPIRE t 86400; MULTI; GETEX s EX 86400; EXPIRE h 86400; EXEC")
-    })?;
-    cluster.heal()?;
-    for key in ["s", "h", "t"] {
-        eventually(&format!("{key} has the later deadline"), || {
-            let ttl = ask(client, &format!("MOIM.LEVEL READ ALL; TTL {key}"))?;
-            ensure!(ttl.starts_with("(integer) 86"), "{ttl}");
-            Ok(())
+    let everywhere = &mut cluster.redis_at(3, "ALL")?;
+    let mut sides = [cluster.redis_at(1, "ONE")?, cluster.redis(2)?];
+    for _ in 0..2 {
+        let [shortening, refreshing] = &mut sides;
+        eventually("all servers have the keys", || {
+            ask(
+                everywhere,
+                "SET s v EX 86400; HSET h f v; PERSIST h; EXPIRE h 86400; SET t v EX 86400",
+            )
         })?;
+        cluster.cut(1)?;
+        eventually("one side shortens the deadlines", || {
+            ask(shortening, "EXPIRE s 500; EXPIRE h 500; EXPIRE t 500")
+        })?;
+        await_skips(refreshing, false)?;
+        eventually("it refreshes the keys", || {
+            ask(refreshing, "EXPIRE t 86400; MULTI; GETEX s EX 86400; EXPIRE h 86400; EXEC")
+        })?;
+        cluster.heal()?;
+        await_skips(&mut cluster.redis(2)?, true)?;
+        for key in ["s", "h", "t"] {
+            let ttl = eventually("all servers answer", || ask(everywhere, &format!("TTL {key}")))?;
+            ensure!(ttl.starts_with("(integer) 86"), "{key}: {ttl}");
+        }
+        sides.reverse();
     }
     Ok(())
 }
@@ -108,6 +121,7 @@ fn a_skipped_refresh_aborts_no_transaction_and_publishes_no_event() -> Result<()
             server.flag("--namespace", format!("0:mode={mode},refresh_slack_percent=10"));
         })?;
         let client = &mut cluster.redis(1)?;
+        await_skips(client, true)?;
         ask(client, "SET s v EX 86400; CONFIG SET notify-keyspace-events Kg; WATCH s")?;
         let subscriber = &mut cluster.redis(3)?;
         ask(subscriber, "SUBSCRIBE __keyspace@0__:s")?;
@@ -165,6 +179,7 @@ fn the_slack_waits_for_feature_level_5() -> Result<()> {
 
     crate::upgrades::finish(&cluster)?;
     cluster.moim(&SET_SLACK)?.successful()?;
-    ensure!(skips(configured)? && skips(&mut cluster.redis(2)?)?);
+    await_skips(configured, true)?;
+    await_skips(&mut cluster.redis(2)?, true)?;
     Ok(())
 }

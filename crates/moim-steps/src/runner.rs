@@ -12,6 +12,7 @@ use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Intent, Outcome, ReplicaError};
 use moim_protocol::membership::FeatureLevel;
 use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::Namespace;
 use moim_protocol::options::Options;
 use moim_protocol::outcome::outcome_of;
 use moim_protocol::program::{Program, Watched};
@@ -79,13 +80,8 @@ pub(crate) fn new_keys(
     state: &NodeState,
 ) -> Keys {
     let policy = state.placement.policy(namespace);
-    // A configuration file can set the slack before the cluster has reached its level.
-    let refresh_slack_percent = match policy {
-        Some(policy) if state.feature_level() >= FeatureLevel::FIVE => policy.refresh_slack_percent,
-        _ => 0,
-    };
     let rules = Rules {
-        refresh_slack_percent,
+        refresh_slack_percent: policy.map_or(0, |it| refresh_slack_percent(it, state)),
         collection_bytes_max: state.options.collection_bytes_max,
         renames_pages: true,
         fullness: state.fullness(namespace),
@@ -96,6 +92,16 @@ pub(crate) fn new_keys(
     let mut keys = Keys::new(adapt(rules)).with_id_lane(lane);
     keys.set_notifier(state.notifier(namespace));
     keys
+}
+
+/// Returns the slack that applies now. A skipped refresh leaves no trace, so it would lose against
+/// an earlier write that has shortened the deadline on the other side of a split.
+fn refresh_slack_percent(policy: &Namespace, state: &NodeState) -> u8 {
+    let applies = policy.refresh_slack_percent > 0
+// A configuration file can set the slack before the cluster has reached its level.
+&& state.feature_level() >= FeatureLevel::FIVE
+&& (policy.is_consistent() || !state.may_be_split());
+    if applies { policy.refresh_slack_percent } else { 0 }
 }
 
 /// The rules of a merging step. Such a step may have missed a write that shortened a deadline, so it

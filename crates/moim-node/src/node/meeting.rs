@@ -167,6 +167,7 @@ impl Node {
         self.invalidation.on_tick(&mut self.state);
         self.state.peers.judge_majority(&self.state.info.member.dc);
         self.state.refresh_full_disks();
+        self.state.review_splits();
         self.may_have_other_links = true;
         self.judge_members();
         self.replica.read_hints(&mut self.state);

@@ -82,6 +82,8 @@ pub struct Completeness {
     pub has_begun_refill: bool,
     /// The peers that have yet to confirm that this node's disk is current, or `None` once the check is over.
     pub rejoin_check: Option<RejoinCheck>,
+    /// The last Unix millisecond at which a member was unreachable, until all earlier writes are delivered.
+    pub(crate) last_split_ms: Option<u64>,
     pub history: DiskHistory,
     pub peer_disks: PeerDisks,
 }

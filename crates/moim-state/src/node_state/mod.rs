@@ -31,6 +31,7 @@
 //! | `fetches` | the large collections that this node is fetching |
 //! | `clock_reports` | the peers' monotonic clocks, and the members that they cannot reach |
 //! | `absences` | since when no peer has reached a member |
+//! | `splits` | whether the other side of a split may have unseen writes |
 //! | `voting` | the voters of a request |
 //! | `regions` | the data centres of peers, and the links that have a backlog |
 //! | `scans` | pages of summaries, and the rate of background scans |
@@ -64,6 +65,7 @@ mod request_deadline;
 pub mod ring_waits;
 mod scans;
 mod slow_disk;
+mod splits;
 mod task;
 mod time;
 mod timer;
