@@ -14,8 +14,9 @@ from sessions.clients import encode
 CONNECTIONS = 48
 TIMEOUT_S = 60
 WAIT = encode(b"WAIT", b"1", b"0")
+WAIT_REPLY_BYTES_MAX = 200
 # Kvrocks sometimes answers `WAIT` only after the next write. After this silence, the client sends it one.
-STALLED_S = 0.2
+STALLED_S = 0.01
 # Errors, and the replies for a missing session.
 FAILURES = b"-", b"$-1", b"*0"
 
@@ -85,7 +86,7 @@ class Client:
                 raise Trouble(f"{self.server.label} has closed a connection")
             due_s, lines, reply = self.awaited.pop(descriptor)
             reply += received
-            if reply.startswith(FAILURES):
+            if reply.startswith(FAILURES) or b"\n-ERR " in reply[-WAIT_REPLY_BYTES_MAX:]:
                 raise Trouble(f"{self.server.label} has answered {reply[:200]!r}; run again to resume")
             if reply.count(b"\n") < lines:
                 self.awaited[descriptor] = due_s, lines, reply
