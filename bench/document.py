@@ -10,7 +10,6 @@ ALTERNATIVES = "<!-- alternatives: begin -->", "<!-- alternatives: end -->"
 OPTIONAL_SECTIONS = {
     BEGIN: "As data and clusters grow",
     ALTERNATIVES[0]: "Values of 2 KB",
-    "<!-- mix: begin -->": "The session mix",
     "<!-- data-types: begin -->": "Hashes and large collections",
     "<!-- consistent: begin -->": "Consistent namespaces beside etcd",
 }
