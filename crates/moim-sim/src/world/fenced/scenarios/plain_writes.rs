@@ -134,7 +134,11 @@ fn a_write_does_not_wait_for_failed_owners() {
 fn the_minority_of_a_split_accepts_writes_from_the_start() {
     let scenario: Scenario = |act, [a, b, c, d, e]| {
         act.cut(&between(&[a, d], &[b, c, e]), Cut::Lose);
-        act.sets_within(a, Level::Quorum, NOTICE_US) && act.sets_within(a, Level::Quorum, MOMENT_US)
+        let noticed_us = act.world.now_us + NOTICE_US;
+        let is_first_in_time = act.sets_within(a, Level::Quorum, NOTICE_US);
+        // The first write can end before A has noticed that E is gone too.
+        act.wait(noticed_us.saturating_sub(act.world.now_us));
+        is_first_in_time && act.sets_within(a, Level::Quorum, MOMENT_US)
     };
     check(scenario, &[]);
 }

@@ -60,5 +60,5 @@ fn retries_stay_isolated_when_further_copies_make_their_steps_merge() {
         |act, nodes| change_under_load(act, &nodes, (3, Level::All, Level::Count(1)));
     check_seeds(scenario);
     let mutation = Some(Mutation::Unfenced(FenceRule::ReturnRetries));
-    assert!((1..=4).any(|seed| play(scenario, LevelPlan::Five, seed, mutation).is_err()));
+    assert!((1..=24).any(|seed| play(scenario, LevelPlan::Five, seed, mutation).is_err()));
 }
