@@ -256,7 +256,9 @@ fn an_owner_with_a_gap_fetches_from_its_own_region() {
 fn failures_of_crossing_transactions(pairs: &[[&str; 2]], mutation: Option<Mutation>) -> usize {
     let mut world = planned(2, |plan| {
         plan.large_collection_bytes = Some(0);
-        plan.pages = Some(Shape::TINY);
+        // Each merge takes several turns.
+        plan.pages = Some(Shape { turn_bytes: 1, ..Shape::TINY });
+        plan.cache_bytes = 99_000_000;
         plan.background_removals_min = 1;
         plan.distance.trip_us = 10_000;
     });
@@ -264,10 +266,11 @@ fn failures_of_crossing_transactions(pairs: &[[&str; 2]], mutation: Option<Mutat
     let mut world = started(world);
     let clients: Vec<_> = (0..6).map(|node| world.connect(node, NamespaceId(0)).unwrap()).collect();
     let mut failures = 0;
-    for round in 0..12 {
+    for round in 0..5 {
         for (number, client) in clients.iter().enumerate() {
+            let members = [0, 1, 2, 3, 4].map(|it| format!("{it}-{round}-{number}")).join(" ");
             let [first, second] =
-                pairs[number % pairs.len()].map(|key| format!("sadd {{k}}{key} {round}-{number}"));
+                pairs[number % pairs.len()].map(|key| format!("sadd {{k}}{key} {members}"));
             client.set_write_level(Some(Level::All));
             world.send_commands(client, &["multi", &first, &second, "exec"]);
             wait(&mut world, round * 500);
