@@ -5,7 +5,10 @@ import math
 import select
 import socket
 import time
+from collections.abc import Callable
+from typing import TypeVar
 
+import costs
 from alternatives import Kvrocks
 from processes import Trouble
 from servers import Moim, Server
@@ -17,11 +20,18 @@ WAIT = encode(b"WAIT", b"1", b"0")
 WAIT_REPLY_BYTES_MAX = 200
 # Kvrocks sometimes answers `WAIT` only after the next write. After this silence, the client sends it one.
 STALLED_S = 0.01
+# A few of its `WAIT`s never return.
+STUCK_S = 3
 # Errors, and the replies for a missing session.
 FAILURES = b"-", b"$-1", b"*0"
 
 # The bytes to send, the number of lines in the reply, and whether the request writes.
 Request = tuple[bytes, int, bool]
+Result = TypeVar("Result")
+
+
+class Stuck(Trouble):
+    """Kvrocks has left a request unanswered, so its load must be repeated."""
 
 
 def connect(address: str) -> socket.socket:
@@ -71,10 +81,12 @@ class Client:
             self.await_reply()
 
     def await_reply(self) -> None:
-        for _ in range(round(TIMEOUT_S / STALLED_S)):
+        for attempt in range(round(TIMEOUT_S / STALLED_S)):
             if self.receive(STALLED_S):
                 return
             if isinstance(self.server, Kvrocks):
+                if attempt * STALLED_S > STUCK_S:
+                    raise Stuck(f"Kvrocks has not answered for {STUCK_S} s; run again to resume")
                 self.server.expect(self.server.addresses[0], "SET next write", "+OK")
         raise Trouble(f"{self.server.label} has not answered for {TIMEOUT_S} s; run again to resume")
 
@@ -94,6 +106,13 @@ class Client:
                 self.waits_s.append(time.monotonic() - due_s)
                 self.free.append(stream)
         return bool(events)
+
+
+def repeat_if_stuck(run: Callable[[], Result]) -> Result:
+    for _ in range(costs.STALLED_RUNS_MAX):
+        with contextlib.suppress(Stuck):
+            return run()
+    return run()
 
 
 def send(server: Server, requests: list[Request], rate: float = math.inf, connections: int = CONNECTIONS) -> list[float]:

@@ -10,6 +10,7 @@ import argparse
 import os
 import sys
 import tempfile
+from functools import partial
 
 import costs
 import document
@@ -86,13 +87,14 @@ def run_part(name: str, part: loads.Part, options: argparse.Namespace, results: 
             print(f"bench: {name}: filling {server.label}", file=sys.stderr)
             server.start(processes)
             for load in part.fills:
-                client.send(server, load.requests(), connections=load.connections)
+                client.repeat_if_stuck(partial(client.send, server, load.requests(), connections=load.connections))
             costs.await_quiet(server)
         for test in missing:
             print(f"bench: {name}: {test}", file=sys.stderr)
             load = part.loads[test]
             requests = load.requests()
-            subjects = {server.label: figures.measure(server, load, requests, part.counts_calls) for server in servers}
+            subjects = {server.label: client.repeat_if_stuck(partial(figures.measure, server, load, requests, part.counts_calls))
+                        for server in servers}
             results.add(kind="round", stage=name, test=test, subjects=subjects)
 
 
@@ -108,6 +110,8 @@ def main(arguments: list[str]) -> None:
         for name in options.only:
             run_part(name, parts[name], options, results)
     facts["sizes"] = f"{options.keys:,} sessions of each kind, {options.members:,} members"
+    rounds = (f"{results.rounds(name, results.tests(name)[-1])} of {name}" for name in results.stages())
+    facts["rounds"] = f"{', '.join(rounds)}, with --seconds {options.seconds:g}"
     if options.beside:
         facts["beside"] = machine.program(options.beside)
     details = {name: tables.details(results, name) for name in TABLES if name in results.stages()}

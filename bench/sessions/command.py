@@ -2,7 +2,7 @@
 
     make bench ARGS="--sessions"                   the disk writes and the check: five minutes
     make bench ARGS="--sessions --only check"      only the check: three minutes
-    make bench ARGS="--sessions --refit"           the disk writes, and new prices for the planner: six minutes
+    make bench ARGS="--sessions --refit"           the disk writes, and new prices for the planner: eight minutes
 
 The check asks the planner of the measured program, and fails if it errs by more than 30 %. After --refit, run
 `make reference` and then the check. The CPU prices are those of one machine, so a faster or slower one needs a refit.
@@ -28,6 +28,8 @@ PRICES = os.path.join(ROOT, "crates/moim-tools/src/capacity/prices.txt")
 ERROR_MAX = 0.3
 RATE_SHARE_MIN = 0.9
 LOG_MEMTABLES = 8
+# A request's price comes from one or two saturating loads, so each of those takes a median.
+SATURATED_ROUNDS = 3
 
 # Each of these loads lasts for several compactions.
 WRITES = {
@@ -68,10 +70,13 @@ def measure(loads: list[Load], options: argparse.Namespace, saved: Results) -> l
     for number, load in enumerate(loads, 1):
         print(f"bench: {number} of {len(loads)}: {load.label()}", file=sys.stderr)
         found = [it["run"] for it in saved.records if it["kind"] == "run" and Load(**it["run"]["load"]) == load]
-        if options.fresh or not found:
-            found = [dataclasses.asdict(run_load(load, options.binary, options.directory))]
-            saved.add(kind="run", run=found[0])
-        runs.append(Run(**found[-1] | {"load": load}))
+        rounds = SATURATED_ROUNDS if load.saturates else 1
+        found = [] if options.fresh else found[-rounds:]
+        while len(found) < rounds:
+            found.append(dataclasses.asdict(run_load(load, options.binary, options.directory)))
+            saved.add(kind="run", run=found[-1])
+        found.sort(key=lambda run: run["cpu_us"] / max(1, run["reads"] + run["writes"]))
+        runs.append(Run(**found[rounds // 2] | {"load": load}))
         rate_min = RATE_SHARE_MIN * (load.reads + load.saves + load.refreshes)
         if runs[-1].reads + runs[-1].writes < rate_min and not load.saturates:
             print("bench: this load missed its rate; a saturated machine understates the costs", file=sys.stderr)

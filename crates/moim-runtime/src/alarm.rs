@@ -45,7 +45,7 @@ mod tests {
         let mut alarm = Alarm::new();
         for first_ms in [3_600_000, 5] {
             let first = Instant::now() + Duration::from_millis(first_ms);
-            let _ = alarm.poll_until(first, &mut Context::from_waker(Waker::noop()));
+            _ = alarm.poll_until(first, &mut Context::from_waker(Waker::noop()));
             let due = Instant::now() + Duration::from_millis(50);
             let rung = poll_fn(|context| alarm.poll_until(due, context));
             tokio::time::timeout(Duration::from_mins(1), rung).await.unwrap();
