@@ -6,9 +6,9 @@
 //! | module | contents |
 //! |---|---|
 //! | `boot` | the persisted state from which a node starts |
-//! | `quotes` | the values that an entry's replies share with its objects |
 //! | `abridged_entry` | an entry without the values that a voter has |
 //! | `stored_vote` | the record of a vote on a fenced step |
+//! | `quotes` | the values that an entry's replies share with its objects |
 //! | `wire` | the encoding of peer messages and of the cluster record |
 //! | `api` | the node's interface: inputs, effects and [`NodeApi`] |
 //! | `message` | the messages between nodes |

@@ -17,6 +17,8 @@
 //! | [`switches`] | switches an empty namespace to one slot, or converts it |
 //! | [`memory`] | the memory that each part uses, and its budget |
 //! | [`turn`] | the node's loop |
+//! | `alarm` | waking the loop for its next timer |
+//! | `level_mark` | marking the data directory with a feature level |
 //! | `abandoned` | fails the requests of clients that left during an interruption |
 //! | `hand_over` | hands plain requests to the shard that owns their keys |
 //! | [`handle`] | [`NodeHandle`](handle::NodeHandle), through which tasks reach the node |

@@ -10,7 +10,8 @@
 //! | file | contents |
 //! |---|---|
 //! | `api` | the trait through which other crates use the node |
-//! | `inputs` | dispatching messages, timers and disk reads |
+//! | `inputs` | dispatching messages and disk reads |
+//! | `timers` | dispatching timers, and dropping those of ended requests |
 //! | `groups` | dispatching the messages of consistent groups |
 //! | `fences` | dispatching the messages and tasks of fenced steps |
 //! | `limits` | dispatching the work of metering and eviction |
