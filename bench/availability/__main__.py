@@ -28,6 +28,7 @@ from .schedule import RESULTS, Schedule, plan, stored_sessions
 
 MARKERS = "<!-- availability: begin -->", "<!-- availability: end -->"
 CHART = "performance-availability.svg"
+USUAL_EVENTS = [name for name in EVENTS if name != DELIBERATE_LOSS]
 
 
 def positive(text: str) -> int:
@@ -41,7 +42,7 @@ def parse() -> argparse.Namespace:
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("--binary", required=True, type=os.path.abspath, help="the moim program")
-    add("--events", nargs="+", choices=EVENTS, default=[name for name in EVENTS if name != DELIBERATE_LOSS], metavar="EVENT",
+    add("--events", nargs="+", choices=EVENTS, default=USUAL_EVENTS, metavar="EVENT",
         help="some of %(choices)s; the last one runs only if it is named, and must fail")
     add("--rounds", type=positive, default=2, help="how often each event but the long outage happens (%(default)s)")
     add("--seconds", type=positive, default=75, help="the least time between the starts of events (%(default)s)")
@@ -60,9 +61,10 @@ def parse() -> argparse.Namespace:
 
 
 def results_directory(options: argparse.Namespace) -> Path:
-    """Each binary and schedule has its own results and logs."""
+    """Each binary, schedule and version of this tool has its own results and logs."""
+    sources = [machine.fingerprint(path) for path in sorted(Path(__file__).parent.rglob("*.py"))]
     run = vars(options) | {"binary": machine.fingerprint(options.binary), "again": None, "document": None}
-    return Path(installers.DIRECTORY, f"availability-{hashlib.sha256(repr(run).encode()).hexdigest()[:10]}")
+    return Path(installers.DIRECTORY, f"availability-{hashlib.sha256(repr([run, sources]).encode()).hexdigest()[:10]}")
 
 
 def rehearse(options: argparse.Namespace, directory: Path) -> record.Record:
@@ -105,6 +107,8 @@ def main() -> int:
     if results.samples:
         (directory / CHART).write_text(chart.draw(results))
     if options.document:
+        if options.events != USUAL_EVENTS or not summary.halves(results.samples):
+            raise Trouble("--document needs a run of all events that lasts at least 30 minutes")
         docs = Path(installers.ROOT, "docs")
         shutil.copy(directory / CHART, docs)
         image = f"![The latency, lag, memory and disk use through the events]({CHART})"

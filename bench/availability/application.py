@@ -46,7 +46,7 @@ class Relay:
     def send(self, number: int, commands: list[Command]) -> None:
         print(json.dumps({"id": number, "commands": commands}), file=self.child.stdin, flush=True)
 
-    def forward(self, outcomes: queue.SimpleQueue[dict[str, Any]]) -> None:
+    def forward(self, outcomes: queue.Queue[dict[str, Any]]) -> None:
         for outcome in self.outcomes:
             outcomes.put(outcome)
 
@@ -80,7 +80,8 @@ class Application:
         # The users of this region are sent to the other one.
         self.closed_region: str | None = None
         self.relays = {region: start_relays(cluster, region, libraries) for region in REGIONS}
-        self.outcomes: queue.SimpleQueue[dict[str, Any]] = queue.SimpleQueue()
+        # In Python 3.11, `SimpleQueue.get` can wait forever if its timeout is very short.
+        self.outcomes: queue.Queue[dict[str, Any]] = queue.Queue()
         for relay in itertools.chain(*self.relays.values()):
             threading.Thread(target=relay.forward, args=[self.outcomes], daemon=True).start()
         self.awaited: dict[int, Awaited] = {}

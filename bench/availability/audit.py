@@ -54,22 +54,26 @@ class Auditor:
             positions[session] = len(pipeline)
             for command in session.commands(action, request.version):
                 pipeline.execute_command(*command)
+            if action is Action.READ:
+                pipeline.pttl(session.key)
         try:
             replies = pipeline.execute()
         except RedisError as error:
             print(f"{clock()} the operator retries in {region}: {error}", flush=True)
             return False
         for session, request in requests.items():
-            self.ledger.acknowledge(session, request, replies[positions[session]])
+            at = positions[session]
+            self.ledger.acknowledge(session, request, replies[at], replies[at + 1] if action is Action.READ else None)
         return True
 
-    def damage(self, host: Host) -> None:
+    def damage(self, host: Host, is_hash: bool) -> None:
         """Undoes a save, undoes a logout and deletes a session, without telling the ledger. The audit must find all three."""
-        lost, returned, early = (Session(f"{name}:{clock()}", False, MEMBER_TTL_S, host.region)
+        lost, returned, early = (Session(f"{name}:{clock()}", is_hash, MEMBER_TTL_S, host.region)
                                  for name in ("lost", "returned", "early"))
         self.send([lost, returned, early], Action.SAVE, host.region)
         self.send([lost], Action.SAVE, host.region)
         self.send([returned], Action.END, host.region)
         with self.cluster.client(host) as client:
             for session, action in ((lost, Action.SAVE), (returned, Action.SAVE), (early, Action.END)):
-                client.execute_command(*session.commands(action, version=1)[0])
+                for command in session.commands(action, version=1):
+                    client.execute_command(*command)

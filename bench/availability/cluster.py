@@ -2,6 +2,7 @@
 import http.client
 import json
 import secrets
+import signal
 import ssl
 import subprocess
 import time
@@ -65,7 +66,7 @@ class Cluster:
             "cluster.n": ",".join(f"{region}:{SERVERS_PER_REGION}" for region in REGIONS),
             "cluster.r": "LOCAL_QUORUM", "cluster.w": "LOCAL_QUORUM", "node.far_delay_ms": ROUND_TRIP_MS // 2,
             "node.peer_secret_file": self.directory / "secret", "node.memory_bytes": self.memory_mib << 20,
-            "node.experiments": "true", "node.disk_used_percent_max": 100}
+            "node.disconnect_when_cut_off_ms": 3000, "node.experiments": "true", "node.disk_used_percent_max": 100}
         command = host.command(
             *volumes.slow_syncs(), self.binary, "server", f"--data={self.data(host)}", f"--dc={host.region}",
             f"--password-file={self.directory / 'password'}", f"--tls-ca={self.authority}",
@@ -93,9 +94,14 @@ class Cluster:
         return Redis(host.address, REDIS_PORT, password=self.password, ssl=True, ssl_ca_certs=self.authority,
                      socket_timeout=30, decode_responses=True, encoding_errors="replace")
 
-    def stop(self, host: Host, signal: int) -> None:
-        self.servers[host].send_signal(signal)
-        self.servers[host].wait(STEP_TIMEOUT_S)
+    def stop(self, host: Host, number: int) -> None:
+        self.servers[host].send_signal(number)
+        self.await_exit(host, 0 if number == signal.SIGTERM else -number)
+
+    def await_exit(self, host: Host, expected: int) -> None:
+        """Another exit code means a crash, which the restart would hide."""
+        if (code := self.servers[host].wait(STEP_TIMEOUT_S)) != expected:
+            raise Trouble(f"the server at {host.address} exited with {code} instead of {expected}")
 
     def run(self, host: Host, *arguments: str) -> None:
         """Runs a command of `moim` against a server."""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from . import network
 from .application import Application
 from .audit import Auditor
-from .cluster import PEER_PORT, STEP_TIMEOUT_S, Cluster, wait_until
+from .cluster import PEER_PORT, Cluster, wait_until
 from .network import Host
 
 # The servers can miss a snapshot from the last three seconds.
@@ -104,7 +104,7 @@ def replace(target: Target) -> None:
     cluster.members.insert(cluster.members.index(old), new)
     cluster.wait_until_healthy()
     cluster.run(new, "node", "leave", f"{old.address}:{PEER_PORT}")
-    cluster.servers[old].wait(STEP_TIMEOUT_S)
+    cluster.await_exit(old, 0)
     cluster.members.remove(old)
     shutil.rmtree(cluster.data(old))
 
@@ -164,10 +164,15 @@ def lose_region(target: Target) -> None:
         target.cluster.servers[host].kill()
     time.sleep(target.fault_s)
     for host in hosts:
-        target.cluster.servers[host].wait()
+        target.cluster.await_exit(host, -signal.SIGKILL)
         target.cluster.start(host)
     target.cluster.wait_until_healthy()
     target.application.closed_region = None
+
+
+def damage(target: Target) -> None:
+    for is_hash in (False, True):
+        target.auditor.damage(target.host, is_hash)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -198,5 +203,5 @@ EVENTS = {
     "narrow-link": Event("The long link is too narrow", narrow_long_link),
     "lost-region": Event("A region is down", lose_region),
     LONG_OUTAGE: Event("A server has a long outage", kill),
-    DELIBERATE_LOSS: Event("Three sessions are damaged on purpose", lambda target: target.auditor.damage(target.host)),
+    DELIBERATE_LOSS: Event("Six sessions are damaged on purpose", damage),
 }

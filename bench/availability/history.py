@@ -18,6 +18,7 @@ CLIENT_TIMEOUT_S = 0.5
 LATE_S = 10
 # The versions of a missing session, of a damaged one, and of one whose reply shows only that it exists.
 MISSING, DAMAGED, PRESENT = 0, -1, -2
+PTTL_NO_DEADLINE, PTTL_MISSING = -1, -2
 
 Command = list[str]
 
@@ -68,9 +69,13 @@ class Session:
     home: str
     version: int = 0
     writes: list[Request] = dataclasses.field(default_factory=list)
+    # Later saves change one field of the hash, or set the string with `XX`. Both regions must have the first save by then.
+    is_updated: bool = False
+    uses_getex: bool = False
 
     def text(self, version: int) -> str:
-        noise = hashlib.shake_128(f"{self.key} {version}".encode()).digest(SESSION_BYTES * 3 // 4)
+        seed = self.key if self.is_updated else f"{self.key} {version}"
+        noise = hashlib.shake_128(seed.encode()).digest(SESSION_BYTES * 3 // 4)
         return f"{version:010}{base64.b64encode(noise).decode()}"[:SESSION_BYTES]
 
     def commands(self, action: Action, version: int = 0) -> list[Command]:
@@ -79,14 +84,15 @@ class Session:
         if action is Action.READ:
             return [["HGETALL" if self.is_hash else "GET", self.key]]
         if action is Action.REFRESH:
-            return [["EXPIRE", self.key, ttl] if self.is_hash or version % 2 else ["GETEX", self.key, "EX", ttl]]
+            return [["GETEX", self.key, "EX", ttl] if self.uses_getex else ["EXPIRE", self.key, ttl]]
         if action is Action.END:
             return [["DEL", self.key]]
         text = self.text(version)
+        is_update = self.is_updated and version > 1
         if not self.is_hash:
-            return [["SET", self.key, text, "EX", ttl]]
+            return [["SET", self.key, text, "EX", ttl, *(["XX"] if is_update else [])]]
         size = SESSION_BYTES // FIELDS
-        fields = (word for at in range(FIELDS) for word in (f"f{at}", text[at * size:][:size]))
+        fields = (word for at in range(1 if is_update else FIELDS) for word in (f"f{at}", text[at * size:][:size]))
         return [["HSET", self.key, *fields], ["EXPIRE", self.key, ttl]]
 
     def version_in(self, reply: str | dict[str, str] | int | None) -> int:
@@ -111,7 +117,10 @@ class Session:
             return None
         if request.action is Action.REFRESH and found != MISSING:
             # A save that arrives later keeps its own deadline.
-            request.is_certain = request.must_see([it for it in self.writes if it.action is Action.SAVE][-1])
+            last_save = [it for it in self.writes if it.action is Action.SAVE][-1]
+            request.is_certain = request.must_see(last_save) or request.version in (1, found)
+        elif request.action is Action.REFRESH and request.ended_s - request.sent_s < CLIENT_TIMEOUT_S:
+            self.writes.remove(request)
         if finding := self.violation(request, found):
             return finding
         return Finding.STALE if self.violation(dataclasses.replace(request, horizon_s=math.inf), found) else None
@@ -128,3 +137,14 @@ class Session:
             return Finding.RETURNED
         saved = max((it.version for it in required if it.action is Action.SAVE), default=1)
         return Finding.LOST if found != PRESENT and found < saved else None
+
+    def deadline_violation(self, read: Request, left_ms: int) -> Finding | None:
+        """Checks the reply of a `PTTL` that was sent together with this read."""
+        if left_ms == PTTL_MISSING:
+            return None
+        left_s = math.inf if left_ms == PTTL_NO_DEADLINE else left_ms / 1000
+        possible = [it for it in self.writes if it.action is not Action.END and it.sent_s <= read.ended_s]
+        if any(read.must_see(it) and read.ended_s + left_s < it.sent_s + self.ttl_s - CLOCK_MARGIN_S for it in possible):
+            return Finding.EARLY
+        is_late = all(read.sent_s + left_s > it.latest_effect_s() + self.ttl_s for it in possible)
+        return Finding.RETURNED if is_late else None

@@ -58,17 +58,19 @@ class Ledger:
                 self.unaudited.add(session)
         return request
 
-    def acknowledge(self, session: Session, request: Request, reply: Any) -> bool:
-        """Checks a reply, and returns whether the request has found or written its session."""
+    def acknowledge(self, session: Session, request: Request, reply: Any, left_ms: int | None = None) -> bool:
+        """Checks a reply and a `PTTL`, and returns whether the request has found or written its session."""
         found = session.version_in(reply) if request.action in (Action.READ, Action.REFRESH) else PRESENT
         with self.lock:
             request.ended_s = time.monotonic()
             finding = session.acknowledge(request, found)
+            if finding is None and left_ms is not None:
+                finding = session.deadline_violation(request, left_ms)
             if finding and (session, finding, request.version) not in self.counted:
                 setattr(self.tally, finding.value, getattr(self.tally, finding.value) + 1)
                 if finding is not Finding.STALE:
                     self.counted.add((session, finding, request.version))
-                    append(self.tally.wrong_sessions, f"{finding.value}: {explain(session, request, found)}")
+                    append(self.tally.wrong_sessions, f"{finding.value}: {explain(session, request, found, left_ms)}")
         return found != MISSING
 
     def count(self, action: Action, description: str, waited_s: float, error: str | None) -> None:
@@ -102,8 +104,10 @@ class Ledger:
         return tally
 
 
-def explain(session: Session, read: Request, found: int) -> str:
+def explain(session: Session, read: Request, found: int, left_ms: int | None) -> str:
     state = {MISSING: "nothing", DAMAGED: "a damaged value", PRESENT: "the key"}.get(found, f"version {found}")
+    if left_ms is not None:
+        state += f" with a PTTL of {left_ms}"
     writes = (f"{it.action.name} of version {it.version} in {it.region} from {it.sent_s - read.sent_s:.2f} to "
               f"{it.ended_s - read.sent_s:.2f} s{'' if it.is_certain else ' (uncertain)'}" for it in session.writes)
     return (f"a {read.action.name} of {session.key} in {read.region} found {state}. The lifetime is {session.ttl_s} s, and "

@@ -26,6 +26,8 @@ from .users import Users
 HOSTS_PER_REGION = 32
 # Each event is followed by a quiet time of at least this share of `--seconds`.
 QUIET_SHARE_MIN = 0.1
+# An event proves nothing if the clients have completed less than this share of their load.
+ANSWERED_SHARE_MIN = 0.9
 RESULTS = "events.json"
 
 
@@ -106,6 +108,8 @@ class Schedule:
             left_s = ledger.tally.begun_s + self.options.seconds - time.monotonic()
             time.sleep(max(left_s, QUIET_SHARE_MIN * self.options.seconds))
             ledger.is_quiet = False
+            if ledger.tally.requests < ANSWERED_SHARE_MIN * self.options.rate * (time.monotonic() - ledger.tally.begun_s):
+                raise Trouble(f"the clients have completed only {ledger.tally.requests} requests")
             if number == len(self.events):
                 target.application.stop()
                 target.auditor.audit(ledger.sessions)

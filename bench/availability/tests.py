@@ -52,6 +52,20 @@ class Checker(unittest.TestCase):
         self.assertEqual(self.send(Action.READ, 108, MISSING, "west", lag_s=1), Finding.EARLY)
         self.assertIsNone(self.send(Action.READ, 112, MISSING, "west", lag_s=1))
 
+    def test_a_remote_refresh_counts_if_it_has_found_the_last_save(self) -> None:
+        self.send(Action.REFRESH, 50, PRESENT, "west")
+        self.assertEqual(self.send(Action.READ, 140, MISSING, "west", lag_s=1), Finding.EARLY)
+
+    def test_a_refresh_that_found_nothing_extends_no_session(self) -> None:
+        self.send(Action.REFRESH, 50, MISSING, "west")
+        self.assertEqual(self.send(Action.READ, 140, 1), Finding.RETURNED)
+
+    def test_the_remaining_lifetime_must_fit_the_last_refresh(self) -> None:
+        self.send(Action.REFRESH, 50)
+        read = Request(Action.READ, "east", 60, ended_s=60)
+        findings = [self.session.deadline_violation(read, left_ms) for left_ms in (88_000, 90_000, 92_000, -1)]
+        self.assertEqual(findings, [Finding.EARLY, None, Finding.RETURNED, Finding.RETURNED])
+
 
 class Accounting(unittest.TestCase):
     def test_an_older_missing_or_damaged_session_counts_once(self) -> None:

@@ -12,7 +12,8 @@ GUEST_TTL_S = 16
 # A visit has several saves, so that a save that takes effect late can replace a newer one.
 ACTIONS = 20 * [Action.READ] + 2 * [Action.SAVE] + 2 * [Action.REFRESH]
 THINK_S = 0.2
-GUEST_SHARE = 0.3
+# A third of the stored bytes expire in an hour, so a server that never frees them fails the check of growth.
+GUEST_SHARE = 0.6
 MOVING_SHARE = 0.1
 LOGOUT_SHARE = 0.2
 
@@ -37,10 +38,13 @@ class Users:
         self.numbers = itertools.count()
         # The sessions of the members who are not visiting.
         self.idle = [self.new_session(MEMBER_TTL_S) for _ in range(members)]
+        for session in self.idle[::2]:
+            session.is_updated = True
 
     def new_session(self, ttl_s: int) -> Session:
         kind = self.random.choice(["string", "hash"])
-        return Session(f"{kind}:{next(self.numbers)}", kind == "hash", ttl_s, self.random.choice(REGIONS))
+        return Session(f"{kind}:{next(self.numbers)}", kind == "hash", ttl_s, self.random.choice(REGIONS),
+                       uses_getex=kind == "string" and self.random.random() < 0.5)
 
     def visit(self) -> Visit:
         moves = self.random.random() < MOVING_SHARE
