@@ -5,7 +5,7 @@
 //! [`lsm::LsmEngine`] combines a commit log and memory tables with the sorted tables of [`tables::TableEngine`].
 //! [`salvage`] keeps the readable parts of a damaged engine.
 //! [`format1`] reads the data of the first release, and [`faulty::FaultyEngine`] injects failures into any engine for
-//! tests. One conformance suite (`tests/conformance.rs`) checks that all engines behave the same, including after a
+//! tests. One conformance suite (`tests/it/conformance.rs`) checks that all engines behave the same, including after a
 //! kill.
 //!
 //! Invariants, which the trait leaves each engine free to implement in its own way:
@@ -20,7 +20,7 @@
 #[cfg(test)]
 extern crate self as moim_storage;
 #[cfg(test)]
-#[path = "../tests/listing/mod.rs"]
+#[path = "../tests/it/listing.rs"]
 mod test_listing;
 
 mod crc;

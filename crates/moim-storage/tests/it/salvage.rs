@@ -1,9 +1,5 @@
 //! Tests that a salvage keeps every undamaged record, never returns a wrong value, and reports each key that it loses.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails fails its test")]
-
-mod disk;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Range;
@@ -14,6 +10,8 @@ use moim_storage::lsm::{DiskLsm, LsmOptions};
 use moim_storage::salvage::{Ending, Owner, Report, check_log_tail, salvage};
 use moim_storage::tables::TableOptions;
 use moim_storage::{Batch, Durability, Engine, Family, StorageError, Write};
+
+use crate::disk;
 
 /// The keys below this number are in a table, and as many more are in the log.
 const FLUSHED: u32 = 60;

@@ -3,10 +3,6 @@
 //! The kills are real. The test starts itself as a child process that writes as fast as it can and reports its last
 //! acknowledged batch, and then kills the child. Corruption is applied to copies of closed directories.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails fails its test")]
-
-mod disk;
-
 use std::fs;
 use std::io::{BufRead, BufReader, Write as _};
 use std::path::Path;
@@ -14,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use moim_storage::{Batch, Durability, Engine, Family, StorageError};
 
-use disk::{open, put, tables};
+use crate::disk::{open, put, tables};
 
 use Family::{Data, Hints, Meta};
 
@@ -56,7 +52,7 @@ fn child_that_writes_until_it_is_killed() {
 /// Starts a writer, kills it after some acknowledgements, and returns the last one.
 fn kill_a_writer(directory: &Path, acknowledgements: u64) -> u64 {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "child_that_writes_until_it_is_killed", "--nocapture"])
+        .args(["--exact", "crash::child_that_writes_until_it_is_killed", "--nocapture"])
         .env(DIRECTORY, directory)
         .stdout(Stdio::piped())
         .spawn()

@@ -1,10 +1,6 @@
 //! Tests specific to the LSM engine: rejecting directories that are in another format or lack their log, checkpoints,
 //! the directory lock, and which data reaches the tables.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails fails its test")]
-
-mod disk;
-
 use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,7 +11,7 @@ use moim_storage::{
     Batch, Durability, Engine, Family, PageLimit, Reclaim, ReclaimRule, StorageError, Write,
 };
 
-use disk::{open, open_with, put, tables};
+use crate::disk::{open, open_with, put, tables};
 
 use Family::{Data, Meta, Trees};
 

@@ -1,10 +1,6 @@
 //! Guards the engine's budgets as byte counts. The blocks have their real size, and a small memory
 //! table gives little data many levels. The files count the reads, independently of the engine.
 
-#![expect(clippy::unwrap_used, reason = "test helpers")]
-
-mod listing;
-
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -15,7 +11,7 @@ use moim_storage::tables::{TableEngine, TableOptions};
 use moim_storage::{Durability, Engine, PageLimit, Reclaim, ReclaimRule, Write};
 use xxhash_rust::xxh3::xxh3_64;
 
-use listing::RULE;
+use crate::listing::{self, RULE};
 
 const MEMTABLE_BYTES: usize = 256 << 10;
 const SESSIONS: u64 = 8_000;

@@ -1,4 +1,3 @@
-#![allow(dead_code, reason = "shared by tests; none uses all of it")]
 //! Test helpers for the on-disk engine and its files.
 
 use std::collections::BTreeMap;

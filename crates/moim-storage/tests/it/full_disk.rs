@@ -5,11 +5,8 @@
 //! and checks nothing.
 
 #![cfg(target_os = "linux")]
-#![expect(clippy::unwrap_used, reason = "a step that fails fails its test")]
 #![expect(clippy::disallowed_methods, reason = "a real disk takes real time")]
 #![expect(clippy::print_stdout, reason = "a test that shows nothing says so")]
-
-mod disk;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,7 +16,7 @@ use std::time::{Duration, Instant};
 use moim_storage::lsm::LsmOptions;
 use moim_storage::{Durability, Engine, Family, StorageError};
 
-use disk::{open, put};
+use crate::disk::{self, open, put};
 
 use Family::{Data, Meta};
 

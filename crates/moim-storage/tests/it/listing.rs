@@ -1,4 +1,4 @@
-#![allow(dead_code, reason = "shared by tests; none uses all of it")]
+#![allow(dead_code, reason = "the unit tests share this file, and use only a part")]
 //! A summary rule for tests, and a comparison of an engine's listings with its values.
 
 use bytes::Bytes;

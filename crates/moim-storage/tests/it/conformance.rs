@@ -1,12 +1,6 @@
 //! The conformance suite that every engine must pass. Each check is a function that is generic over how to open an
 //! engine, and `conformance!` runs it on each of them.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails fails its test")]
-
-mod listing;
-mod mirror;
-mod subject;
-
 use std::sync::Arc;
 use std::thread;
 
@@ -15,8 +9,8 @@ use moim_storage::{
     Write,
 };
 
-use mirror::engine_equals_a_map;
-use subject::{Open, Subject, TOP, WHOLE, delete, delete_range, put};
+use crate::mirror::engine_equals_a_map;
+use crate::subject::{Open, Subject, TOP, WHOLE, delete, delete_range, put};
 
 macro_rules! conformance {
     ($($check:ident),* $(,)?) => {

@@ -1,10 +1,7 @@
 //! Tests that one flipped bit anywhere in the engine's files is either harmless or reported as corruption. It must
 //! never cause a wrong value, a silently missing value or a panic.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails fails its test")]
 #![expect(clippy::print_stdout, reason = "how many flips did what is worth a look")]
-
-mod disk;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +9,7 @@ use std::path::{Path, PathBuf};
 use moim_storage::lsm::DiskLsm;
 use moim_storage::{Durability, Engine, Family, PageLimit, StorageError};
 
-use disk::{copy, open, put, tables};
+use crate::disk::{copy, open, put, tables};
 
 use Family::{Data, Meta};
 
