@@ -20,6 +20,8 @@ ROUND_TRIP_MS = 100
 REDIS_PORT, CLUSTER_PORT, HTTP_PORT, PEER_PORT = 6379, 6479, 7379, 8379
 # A step that takes this long is stuck. The run reports it, and continues on a new cluster.
 STEP_TIMEOUT_S = 600
+# A server with 300 GB refills at least this fast. At the rate of a small server, the refills would take half of the run.
+REFILL_BYTES_PER_SECOND = 8 << 20
 
 
 def wait_until(description: str, condition: Callable[[], bool]) -> None:
@@ -66,6 +68,7 @@ class Cluster:
             "cluster.n": ",".join(f"{region}:{SERVERS_PER_REGION}" for region in REGIONS),
             "cluster.r": "LOCAL_QUORUM", "cluster.w": "LOCAL_QUORUM", "node.far_delay_ms": ROUND_TRIP_MS // 2,
             "node.peer_secret_file": self.directory / "secret", "node.memory_bytes": self.memory_mib << 20,
+            "node.refill_bytes_per_second_min": REFILL_BYTES_PER_SECOND,
             "node.disconnect_when_cut_off_ms": 3000, "node.experiments": "true", "node.disk_used_percent_max": 100}
         command = host.command(
             *volumes.slow_syncs(), self.binary, "server", f"--data={self.data(host)}", f"--dc={host.region}",

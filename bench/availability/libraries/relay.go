@@ -8,21 +8,34 @@ import (
 	"encoding/json"
 	"errors"
 	"log"
+	"net"
 	"os"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 )
 
-const retriesMax = 2
-const firstRetryWait = 50 * time.Millisecond
+const retryPeriod = 5 * time.Second
+const retryWait = 10 * time.Millisecond
 
 type request struct {
 	ID       int
 	Commands [][]any
 }
 
+// The library does not retry a transaction after a timeout or a lost connection. With TLS, it also spends one of its three
+// retries on each dead connection in its pool.
 func send(client *redis.Client, commands [][]any) (any, error) {
+	for begun := time.Now(); ; time.Sleep(retryWait) {
+		reply, err := attempt(client, commands)
+		var errorReply redis.Error
+		if err == nil || errors.As(err, &errorReply) || time.Since(begun) > retryPeriod {
+			return reply, err
+		}
+	}
+}
+
+func attempt(client *redis.Client, commands [][]any) (any, error) {
 	ctx := context.Background()
 	if commands[0][0] == "HGETALL" {
 		return client.HGetAll(ctx, commands[0][1].(string)).Result()
@@ -34,24 +47,12 @@ func send(client *redis.Client, commands [][]any) (any, error) {
 		}
 		return reply, err
 	}
-	// The library does not retry a transaction after a timeout or a lost connection.
-	for retries := 0; ; retries++ {
-		err := transact(ctx, client, commands)
-		var reply redis.Error
-		if err == nil || errors.As(err, &reply) || retries == retriesMax {
-			return nil, err
-		}
-		time.Sleep(firstRetryWait << retries)
-	}
-}
-
-func transact(ctx context.Context, client *redis.Client, commands [][]any) error {
 	transaction := client.TxPipeline()
 	for _, command := range commands {
 		transaction.Do(ctx, command...)
 	}
 	_, err := transaction.Exec(ctx)
-	return err
+	return nil, err
 }
 
 func serve(client *redis.Client, next request, begun time.Time) {
@@ -72,10 +73,11 @@ func main() {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(authority)
+	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: 200 * time.Millisecond}, Config: &tls.Config{RootCAs: roots}}
 	client := redis.NewFailoverClient(&redis.FailoverOptions{
 		MasterName: "mymaster", SentinelAddrs: os.Args[1:], ReadTimeout: 500 * time.Millisecond,
 		Password: os.Getenv("PASSWORD"), SentinelPassword: os.Getenv("PASSWORD"),
-		TLSConfig: &tls.Config{RootCAs: roots},
+		Dialer: dialer.DialContext, DialerRetries: 1,
 	})
 	input := json.NewDecoder(os.Stdin)
 	for {

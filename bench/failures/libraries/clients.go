@@ -4,6 +4,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"strings"
 	"time"
@@ -31,17 +32,19 @@ func send(name string, client redis.Cmdable, number int) {
 func main() {
 	// Zero selects the library's default.
 	var timeout, reloadInterval time.Duration
+	sentinel := redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: addresses(os.Args[3])}
 	if os.Args[1] == "tuned" {
 		timeout = 500 * time.Millisecond
 		reloadInterval = time.Second
+		sentinel.ReadTimeout = timeout
+		sentinel.DialerRetries = 1
+		sentinel.Dialer = (&net.Dialer{Timeout: 200 * time.Millisecond}).DialContext
 	}
 	clients := map[string]redis.Cmdable{
 		"go-redis/plain": redis.NewClient(&redis.Options{
 			Addr: addresses(os.Args[2])[0], DialTimeout: timeout, ReadTimeout: timeout,
 		}),
-		"go-redis/Sentinel": redis.NewFailoverClient(&redis.FailoverOptions{
-			MasterName: "mymaster", SentinelAddrs: addresses(os.Args[3]), ReadTimeout: timeout,
-		}),
+		"go-redis/Sentinel": redis.NewFailoverClient(&sentinel),
 		"go-redis/cluster": redis.NewClusterClient(&redis.ClusterOptions{
 			Addrs: addresses(os.Args[4]), DialTimeout: timeout, ReadTimeout: timeout,
 			ClusterStateReloadInterval: reloadInterval,
