@@ -234,10 +234,10 @@ fn check_settings(record: &ClusterRecord, policy: &Namespace) -> Result<(), Stri
     let Copies::Within(centres) = &policy.n else { return Ok(()) };
     let members = wanted_members(record);
     let is_empty = |centre: &&String| members.iter().all(|member| member.dc != **centre);
-    match centres.keys().find(is_empty) {
-        Some(centre) => Err(format!("no member is in data centre '{centre}'")),
-        None => Ok(()),
-    }
+    let Some(centre) = centres.keys().find(is_empty) else { return Ok(()) };
+    let known: BTreeSet<_> = members.iter().map(|member| format!("'{}'", member.dc)).collect();
+    let known: Vec<_> = known.into_iter().collect();
+    Err(format!("no member is in data centre '{centre}'; the members are in {}", known.join(", ")))
 }
 
 /// Returns the record that starts these changes, with the resulting ring as the next ring. Returns
@@ -695,7 +695,10 @@ mod tests {
         let siblings = Namespace { conflict: Conflict::Siblings, ..Namespace::new("0") };
         assert!(refused(siblings).contains("fixed"));
         let n = "seoul:3".parse().unwrap();
-        assert_eq!(refused(Namespace { n, ..carts(2) }), "no member is in data centre 'seoul'");
+        assert_eq!(
+            refused(Namespace { n, ..carts(2) }),
+            "no member is in data centre 'seoul'; the members are in ''"
+        );
         assert!(
             check(&first, &Change::Delete(NamespaceId(3)))
                 .unwrap_err()
