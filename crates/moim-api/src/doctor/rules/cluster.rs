@@ -21,16 +21,27 @@ pub(super) fn majority(survey: &Survey) -> Vec<Finding> {
     if status.cluster.is_none() || 2 * running > voters.len() {
         return Vec::new();
     }
-    vec![Finding::critical(
-        Check::Majority,
-        format!(
-            "Only {running} of {} members run, which is no majority. The cluster cannot add or \
+    let is_centre_down = |dc: &str| !voters.iter().any(|node| node.dc == dc && runs(node, survey));
+    let runbook = if running > 0 && voters.iter().any(|node| is_centre_down(&node.dc)) {
+        "docs/runbooks/lost-data-centre.md"
+    } else {
+        "docs/runbooks/majority-lost.md"
+    };
+    vec![
+        Finding::critical(
+            Check::Majority,
+            format!(
+                "Only {running} of {} members run, which is no majority. The cluster cannot add or \
              remove servers or change namespaces.",
-            voters.len()
-        ),
-        "Bring back the servers that are down. Only if they are gone for good, run `moim cluster \
-         recover`, which can lose acknowledged writes (docs/runbooks/majority-lost.md).",
-    ).into_consequence()]
+                voters.len()
+            ),
+            format!(
+                "Bring back the servers that are down. Only if they are gone for good, run `moim \
+             cluster recover`, which can lose acknowledged writes ({runbook})."
+            ),
+        )
+        .into_consequence(),
+    ]
 }
 
 /// Whether a member's process runs. A server that is only cut off or has another password does not

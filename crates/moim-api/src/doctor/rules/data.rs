@@ -86,11 +86,21 @@ fn too_few_machines(counts: &CopyCounts, survey: &Survey) -> Option<Finding> {
     if let Some(finding) = unused_data_centre(counts, &problem, survey) {
         return Some(finding);
     }
+    let command =
+        if lacks_data_centre(survey) { "moim namespace place" } else { "moim namespace set" };
     let remedy =
-        "Add servers on other machines (`moim node add`), or lower n (`moim namespace set`).";
+        format!("Add servers on other machines (`moim node add`), or lower n (`{command}`).");
     // A single server is a deliberate setup.
     let finding = if survey.best.status.machines == 1 { Finding::note } else { Finding::warning };
     Some(finding(Check::Copies, problem, remedy))
+}
+
+/// Whether namespace 0 wants copies in a data centre that has no member.
+fn lacks_data_centre(survey: &Survey) -> bool {
+    let Some(Copies::Within(centres)) = survey.namespace.as_ref().map(|it| &it.n) else {
+        return false;
+    };
+    centres.keys().any(|centre| survey.best.nodes.iter().all(|node| node.dc != *centre))
 }
 
 /// Explains a lack of machines by a server whose `dc` was probably forgotten or mistyped.

@@ -271,6 +271,37 @@ fn half_of_the_members_are_no_majority() {
 }
 
 #[test]
+fn a_lost_data_centre_has_its_own_runbook() {
+    for (centres, runbook) in
+        [(["a", "a", "b", "b"], "lost-data-centre.md"), (["a", "b", "a", "b"], "majority-lost.md")]
+    {
+        let mut survey = healthy(4);
+        for (node, centre) in survey.best.nodes.iter_mut().zip(centres) {
+            centre.clone_into(&mut node.dc);
+        }
+        kill(&mut survey, 2);
+        kill(&mut survey, 3);
+        let findings = super::cluster::majority(&survey);
+        assert!(findings[0].remedy.contains(runbook), "{findings:?}");
+        assert_translated(&findings[0].remedy);
+    }
+}
+
+#[test]
+fn copies_in_a_removed_data_centre_must_be_placed_again() {
+    let mut survey = healthy(3);
+    for node in &mut survey.best.nodes {
+        "a".clone_into(&mut node.dc);
+    }
+    survey.namespace.as_mut().unwrap().n =
+        Copies::Within([("a".to_owned(), 3), ("b".to_owned(), 3)].into());
+    survey.best.status.redundancy = vec![CopyCounts { copies_wanted: 6, ..counts([0, 0, 0, 256]) }];
+    let findings = super::data::copies(&survey);
+    assert!(findings[0].remedy.contains("`moim namespace place`"), "{findings:?}");
+    assert_translated(&findings[0].remedy);
+}
+
+#[test]
 fn a_joining_node_does_not_count_towards_the_majority() {
     let mut survey = healthy(4);
     kill(&mut survey, 2);
