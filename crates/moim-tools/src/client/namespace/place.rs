@@ -4,10 +4,12 @@
 //! have their settings, so a second run finishes an interrupted one.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use clap::Args;
 use moim_api::client::Method;
 use moim_api::document::{ChangedNamespace, Copies, Namespace, Namespaces, RingPlan};
+use moim_api::words::namespaces_of;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -18,6 +20,12 @@ use crate::client::node::{Call, Node};
 use crate::ending::{Ending, Trouble};
 use crate::options::Connection;
 use crate::{Ended, print};
+
+/// The number of attempts to change one namespace while the cluster is unavailable.
+const ATTEMPTS_MAX: usize = 6;
+
+/// The pause between two attempts.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub(super) struct Place {
@@ -74,11 +82,23 @@ impl Place {
     /// Makes the changes, and returns the namespaces after their data has moved.
     fn apply(&self, node: &Node, changes: &[Namespace]) -> Result<Namespaces, Trouble> {
         for (done, policy) in changes.iter().enumerate() {
-            put::<ChangedNamespace>(node, policy, &self.checks).inspect_err(|_| {
+            let change = || put::<ChangedNamespace>(node, policy, &self.checks);
+            let pause = || {
                 if !node.json() {
+                    let name = print::visible(policy.name.as_bytes());
+                    print::note(&format!(
+                        "the change of namespace {name} is not confirmed; retrying"
+                    ));
+                }
+                std::thread::sleep(RETRY_PAUSE);
+            };
+            with_retries(change, pause).inspect_err(|_| {
+                if !node.json() {
+                    let left: Vec<_> = changes[done..].iter().map(|it| it.name.clone()).collect();
+                    let left = namespaces_of(&left);
                     let done = print::counted(done, "namespace");
                     print::note(&format!(
-                        "stopped after {done}; run the command again to continue"
+                        "stopped after {done}; run the command again to continue with {left}"
                     ));
                 }
             })?;
@@ -117,6 +137,21 @@ impl Place {
     }
 }
 
+/// Retries an idempotent change while the cluster is unavailable. The members are busy moving the
+/// earlier namespaces, so their agreement can time out.
+fn with_retries<T>(
+    mut change: impl FnMut() -> Result<T, Trouble>,
+    pause: impl Fn(),
+) -> Result<T, Trouble> {
+    for _ in 1..ATTEMPTS_MAX {
+        match change() {
+            Err(trouble) if trouble.ending == Ending::Unavailable => pause(),
+            result => return result,
+        }
+    }
+    change()
+}
+
 /// Sends only the copies and the levels, so that a concurrent change of other settings stays.
 fn put<T: DeserializeOwned>(
     node: &Node,
@@ -129,4 +164,26 @@ fn put<T: DeserializeOwned>(
     let body = settings.to_string().into_bytes();
     let call = Call { method: Method::PUT, path: checks.path(name), body, ..Call::default() };
     node.document(&node.call_again(call)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unavailable_cluster_gets_a_limited_number_of_retries() {
+        for (ending, failures, expected) in [
+            (Ending::Unavailable, 2, (true, 3)),
+            (Ending::Unavailable, ATTEMPTS_MAX, (false, ATTEMPTS_MAX)),
+            (Ending::Failed, 1, (false, 1)),
+        ] {
+            let mut attempts = 0;
+            let change = || {
+                attempts += 1;
+                if attempts > failures { Ok(()) } else { Err(Trouble::new(ending, "failed")) }
+            };
+            let result = with_retries(change, || {});
+            assert_eq!((result.is_ok(), attempts), expected);
+        }
+    }
 }
