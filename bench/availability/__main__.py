@@ -74,14 +74,12 @@ def rehearse(options: argparse.Namespace, directory: Path) -> record.Record:
     os.environ["SSL_CERT_FILE"] = os.devnull
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
-    place = options.directory
-    with volumes.with_journal(place) as mounted:
-        options.directory = mounted
-        facts = machine.facts(options, {}) | {"clients": ", ".join(programs)}
-        facts["disk"] += f" in {place}, with {volumes.SYNC_MS} ms added to each sync"
-        del facts["peers"], facts["rounds"]
-        results = record.Record(facts=facts)
-        Schedule(options, programs, directory, results).run()
+    with volumes.with_journal(options.directory) as mounted:
+        disk = f"{machine.disk(mounted)} in {options.directory}, with {volumes.SYNC_MS} ms added to each sync"
+    facts = machine.facts(options, {}) | {"disk": disk, "clients": ", ".join(programs)}
+    del facts["peers"], facts["rounds"]
+    results = record.Record(facts=facts)
+    Schedule(options, programs, directory, results).run()
     return results
 
 

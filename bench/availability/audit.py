@@ -21,8 +21,10 @@ class Auditor:
         self.ledger = ledger
 
     def fill(self, sessions: list[Session]) -> None:
-        for region in REGIONS:
-            self.send([session for session in sessions if session.home == region], Action.SAVE, region)
+        """Saves half of the sessions twice. A store in use also has old versions that await a compaction."""
+        for saved in (sessions, [session for session in sessions if not session.is_updated]):
+            for region in REGIONS:
+                self.send([session for session in saved if session.home == region], Action.SAVE, region)
         self.ledger.take_unaudited()
         self.wait_until_replicated()
 

@@ -1,4 +1,5 @@
 """Three servers and a spare machine in each region, set up and operated as the manual describes."""
+import contextlib
 import http.client
 import json
 import secrets
@@ -44,6 +45,7 @@ class Cluster:
         self.logs = logs
         self.directory = Path(processes.directory)
         self.servers: dict[Host, subprocess.Popen[bytes]] = {}
+        self.disks: dict[Host, Path] = {}
         self.password = secrets.token_hex(32)
         for name, secret in (("password", self.password), ("secret", secrets.token_hex(32))):
             (self.directory / name).touch(0o600)
@@ -53,6 +55,12 @@ class Cluster:
                        stdout=subprocess.DEVNULL)
         self.authority = str(self.directory / "ca.pem")
         self.tls = ssl.create_default_context(cafile=self.authority)
+
+    def mount_disks(self, stack: contextlib.ExitStack) -> None:
+        """On a shared file system, one server's deletions would delay the syncs of all others."""
+        for hosts in self.machines.values():
+            for host in hosts:
+                self.disks[host] = Path(stack.enter_context(volumes.with_journal(str(self.directory))))
 
     def found(self) -> None:
         for host in self.members:
@@ -80,7 +88,7 @@ class Cluster:
         self.servers[host] = self.processes.start(command, self.logs / f"{host.address}.log")
 
     def data(self, host: Host) -> Path:
-        return self.directory / host.address
+        return self.disks[host] / host.address
 
     def others(self, host: Host) -> list[Host]:
         return [member for member in self.members if member != host]

@@ -123,7 +123,7 @@ def shift_clock(target: Target) -> None:
 
 def restore_old_disk(target: Target) -> None:
     data = target.cluster.data(target.host)
-    snapshot = target.cluster.directory / "snapshot"
+    snapshot = data.with_name("snapshot")
     with paused(target):
         # A write that has entered the kernel still finishes.
         time.sleep(0.1)

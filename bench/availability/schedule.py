@@ -72,6 +72,8 @@ class Schedule:
         """Runs the remaining events. Returns early if an event leaves the cluster unhealthy."""
         with Processes(self.options.directory) as processes, contextlib.ExitStack() as stack:
             cluster = Cluster(binary, Network(HOSTS_PER_REGION), processes, self.directory, self.options.memory_mib)
+            cluster.mount_disks(stack)
+            stack.callback(processes.stop, processes.children)
             cluster.found()
             ledger = Ledger()
             monitor = Monitor(cluster, ledger, self.record.samples)
