@@ -11,7 +11,8 @@
 //! - It also reports its last *gap*: a dropped item, a restart, or the removal of a neighbour.
 //!   The lag does not pass a gap until later comparisons have covered all partitions.
 //! - An absent member counts no longer once comparisons after its absence have done so. The lag
-//!   therefore omits a write below the namespace's level while all its copies are unreachable.
+//!   therefore omits a write below the namespace's level while all its copies are unreachable
+//!   or refilling.
 //!
 //! The same reports tell anti-entropy whether a link has a backlog.
 //!

@@ -5,6 +5,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::Safeguard;
 
 use super::super::put;
+use super::repair::replace_disk;
 use super::{SECOND_US, SESSION_BYTES, founded, planned, poll, started, wait};
 use crate::world::World;
 use crate::world::network::Cut;
@@ -165,6 +166,27 @@ fn one_dead_sender_does_not_hold_up_the_lag_but_a_dead_majority_does() {
     world.crash_now(2, false);
     wait(&mut world, 40 * SECOND_US);
     assert!(lags_ms(&world).0 >= 40_000, "{:?}", lags_ms(&world));
+}
+
+#[test]
+fn a_long_refill_in_either_region_does_not_hold_up_the_lag() {
+    for refilled in [0, 1] {
+        let mut world = planned(2, |_| {});
+        let options = &mut world.common.options;
+        options.background_bytes_per_second_min = 20_000;
+        options.background_bytes_per_second_max = 20_000;
+        options.refill_bytes_per_second_min = 20_000;
+        let mut world = started(world);
+        world.write_sessions(0, 0..2_000, 20_000);
+        assert!(poll(&mut world, 10, |it| it.sessions_in(1, 0..2_000) == 2_000));
+        replace_disk(&mut world, refilled);
+        // After a sender's restart, the lag waits for comparisons.
+        world.crash_now(2, false);
+        world.start(2);
+        wait(&mut world, 10 * SECOND_US);
+        assert!(poll(&mut world, 40, is_current), "{:?}", lags_ms(&world));
+        assert!(!world.servers[refilled].is_whole());
+    }
 }
 
 #[test]

@@ -103,7 +103,7 @@ fn adding_a_region_fills_a_narrow_link_without_a_backlog() {
     assert!(cost.trips < 250 && cost.longest_wait_ms < 1_000, "{cost:?}");
 }
 
-fn replace_disk(world: &mut World, node: usize) {
+pub(super) fn replace_disk(world: &mut World, node: usize) {
     world.crash_now(node, false);
     world.servers[node].disk.replace(Disk::default());
     world.start(node);
