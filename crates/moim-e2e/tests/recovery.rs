@@ -187,6 +187,23 @@ fn a_removed_server_hands_over_a_namespace_with_one_copy() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn an_excluded_server_keeps_the_only_copy_of_a_consistent_namespace() -> Result<()> {
+    let cluster = Cluster::start_with(2, Server::long_timeouts)?;
+    cluster.moim(&["namespace", "create", "one", "n=1", "mode=consistent"])?.successful()?;
+    Writer::fill(&cluster, &[1], Workload { namespace: "one", keys: 100, ..Workload::default() })?;
+    let id = cluster.node_id(2)?;
+    cluster.stop(2)?;
+    eventually("the recovery is accepted", || {
+        cluster.moim(&[&RECOVER[..], &["--lost", &id]].concat())?.successful()
+    })?;
+    cluster.await_stable_ring(&[1], 1)?;
+    ensure!(bring_back(&cluster, 2)? == Some(1), "{}", cluster.log(2));
+    ensure!(cluster.log(2).contains("may hold the only copy"), "{}", cluster.log(2));
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn one_of_three_removed_owners_brings_their_keys_back() -> Result<()> {
     let cluster = Cluster::start_with(7, Server::long_timeouts)?;
     let written = Writer::fill(&cluster, &[1, 2, 3], everywhere("key"))?;

@@ -33,7 +33,8 @@ pub(super) fn kept(removal: &RemovalView) -> Option<String> {
         (*only > 0).then(|| {
             format!(
                 "It may hold the only copy of {only} partitions, because none of their other owners is still a member. The cluster \
-                 takes such partitions back only for a week after the removal."
+                 takes such partitions back only for a week after the removal. It never takes back those of a cache or a \
+                 consistent namespace."
             )
         }),
         (*newer > 0).then(|| {

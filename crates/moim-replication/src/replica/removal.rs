@@ -12,7 +12,8 @@
 //!
 //! Only a tree that is listed as lost may be handed over. In any other tree the cluster may have
 //! forgotten deletions since the node went away, and old values would come back (INV-7). The
-//! objects travel as ordinary writes, so newer versions win.
+//! objects travel as ordinary writes, so newer versions win. A consistent group is never listed,
+//! because its keys can only come from its log.
 //!
 //! The node drops nothing while it hands over or keeps a tree. After a restart it resumes at the
 //! last chunk that the owners acknowledged.
@@ -104,13 +105,7 @@ impl Removal {
     /// Returns every tree of the former record, whether it has objects or not.
     fn places(&self) -> impl Iterator<Item = Place> {
         self.former.ring.partitions().all().flat_map(|partition| {
-            // The keys of a consistent group can only come from its log.
-            let is_repaired =
-                |id: &_| self.namespaces.get(*id).is_none_or(|it| !it.is_consistent());
-            self.namespaces
-                .every()
-                .filter(is_repaired)
-                .map(move |namespace| Place { partition, namespace })
+            self.namespaces.every().map(move |namespace| Place { partition, namespace })
         })
     }
 
@@ -124,10 +119,9 @@ impl Removal {
         for place in self.places().filter(|&place| !state.placement.is_abandoned(place)) {
             let damage = self.damage(place, now, own);
             let is_defined = state.placement.policy(place.namespace).is_some();
-            let mut trees = state.store.trees().places(place.partition..=place.partition);
             if damage > Damage::None && is_defined && is_awaited(place) {
                 lost.insert(place);
-            } else if damage > Damage::None && trees.any(|held| held == place) {
+            } else if damage > Damage::None && has_objects(place, state) {
                 let worst = kept.entry(place.partition).or_insert(damage);
                 *worst = damage.max(*worst);
             }
@@ -237,6 +231,15 @@ impl Removal {
             state.store.write(Write::Delete { family: Family::Meta, key });
         }
     }
+}
+
+/// A consistent group has sizes, but no Merkle tree.
+fn has_objects(place: Place, state: &NodeState) -> bool {
+    let sizes = state.store.sizes.of(place.namespace).trees.get(&place.partition);
+    let mut trees = state.store.trees().places(place.partition..=place.partition);
+    trees.any(|held| held == place)
+        || (state.placement.is_consistent(place.namespace)
+            && sizes.is_some_and(|it| it.stored_bytes() > 0))
 }
 
 impl Replica {
