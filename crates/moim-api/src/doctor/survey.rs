@@ -20,8 +20,8 @@ pub struct Survey {
     /// The answer of the node that reaches the most members. A node that is cut off would describe
     /// its own fault as a fault of all others.
     pub best: Answer,
-    /// The policy of namespace 0.
-    pub namespace: Option<Namespace>,
+    /// The policies of all namespaces, if they are known.
+    pub namespaces: Vec<Namespace>,
     /// All servers of the cluster, in the order of their addresses.
     pub servers: Vec<Server>,
 }
@@ -95,7 +95,7 @@ impl Survey {
         first: Answer,
         address: &str,
         mut servers: Vec<Server>,
-        namespace: Option<Namespace>,
+        namespaces: Vec<Namespace>,
     ) -> Self {
         let is_listed = |server: &Server| server.nodes.iter().any(|node| node.own);
         if !servers.iter().any(is_listed) {
@@ -106,7 +106,12 @@ impl Survey {
         let answers = servers.iter().filter_map(|server| server.answer.as_ref().ok());
         let better = answers.filter(|answer| answer.status.nodes_up > first.status.nodes_up);
         let best = better.max_by_key(|answer| answer.status.nodes_up).cloned().unwrap_or(first);
-        Self { best, namespace, servers }
+        Self { best, namespaces, servers }
+    }
+
+    /// The policy of namespace 0.
+    pub fn default_namespace(&self) -> Option<&Namespace> {
+        self.namespaces.iter().find(|it| it.name == "0")
     }
 
     /// The servers that answered, with their answers.

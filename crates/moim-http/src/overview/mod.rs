@@ -115,8 +115,10 @@ async fn gather(site: Rc<Site>, uses_tls: bool) -> Result<Cached, Refusal> {
     let time_ms = site.context.handle.now().wall_ms;
     let since_ms = time_ms.saturating_sub(RECENT_MS);
     let own_history = history::of_server(&site, since_ms).await;
-    let namespace =
-        site.context.handle.view(|node| node.namespaces().by_name("0").map(namespaces::describe));
+    let policies = site
+        .context
+        .handle
+        .view(|node| node.namespaces().all().map(namespaces::describe).collect());
     let address = site.context.handle.view(|node| node.info().http_address.clone());
     servers::off_thread(move || {
         let listed = Server::group(&own.nodes);
@@ -134,7 +136,7 @@ async fn gather(site: Rc<Site>, uses_tls: bool) -> Result<Cached, Refusal> {
         });
         let (servers, histories): (Vec<_>, Vec<Option<History>>) = results.into_iter().unzip();
         let until_ms = time_ms.saturating_sub(POINT_DELAY_MS);
-        let survey = Survey::new(own.clone(), &address, servers, namespace);
+        let survey = Survey::new(own.clone(), &address, servers, policies);
         let overview = Overview {
             time_ms,
             interval_ms: u64::try_from(interval.as_millis()).unwrap_or(u64::MAX),

@@ -34,7 +34,8 @@ fn survey_from(seed: &Node, first: Answer, timeout: Duration) -> Survey {
         let client = seed.beside(address.clone(), timeout);
         examine(&client, nodes, &first, timeout)
     });
-    Survey::new(first, seed.address(), servers, Source::get(seed, "/v1/namespaces/0").ok())
+    let listed: Option<document::Namespaces> = Source::get(seed, "/v1/namespaces").ok();
+    Survey::new(first, seed.address(), servers, listed.map(|it| it.namespaces).unwrap_or_default())
 }
 
 /// Asks one server, and tries its client ports.

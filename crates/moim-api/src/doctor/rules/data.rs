@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::document::{Copies, CopyCounts, Loss};
+use crate::document::{Copies, CopyCounts, Loss, Namespace};
 use crate::duration::print_ms;
 
 use super::list;
@@ -97,7 +97,7 @@ fn too_few_machines(counts: &CopyCounts, survey: &Survey) -> Option<Finding> {
 
 /// Whether namespace 0 wants copies in a data centre that has no member.
 fn lacks_data_centre(survey: &Survey) -> bool {
-    let Some(Copies::Within(centres)) = survey.namespace.as_ref().map(|it| &it.n) else {
+    let Some(Copies::Within(centres)) = survey.default_namespace().map(|it| &it.n) else {
         return false;
     };
     centres.keys().any(|centre| survey.best.nodes.iter().all(|node| node.dc != *centre))
@@ -105,7 +105,7 @@ fn lacks_data_centre(survey: &Survey) -> bool {
 
 /// Explains a lack of machines by a server whose `dc` was probably forgotten or mistyped.
 fn unused_data_centre(counts: &CopyCounts, problem: &str, survey: &Survey) -> Option<Finding> {
-    let namespace = survey.namespace.as_ref().filter(|it| counts.namespaces.contains(&it.name))?;
+    let namespace = survey.default_namespace().filter(|it| counts.namespaces.contains(&it.name))?;
     let Copies::Within(centres) = &namespace.n else { return None };
     let unused = survey.best.nodes.iter().find(|node| !centres.contains_key(&node.dc))?;
     let remedy = format!(
@@ -120,7 +120,7 @@ fn unused_data_centre(counts: &CopyCounts, problem: &str, survey: &Survey) -> Op
 pub(super) fn losses(survey: &Survey) -> Vec<Finding> {
     let finding = |loss: &Loss| {
         let remedy = format!(
-            "If a removed server still has its disk, start it within {}. It hands the keys over.",
+            "If a removed server still has its disk and has not returned yet, start it within {}. It hands the keys over.",
             print_ms(loss.accepted_for_ms)
         );
         Finding::note(Check::Copies, format!("{}.", describe_loss(loss)), remedy)
@@ -155,9 +155,30 @@ pub(super) fn unlimited_caches(survey: &Survey) -> Vec<Finding> {
     survey.best.status.unlimited_caches.iter().map(finding).collect()
 }
 
+/// Reports the namespaces that lack the remote copies of namespace 0, as after an interrupted
+/// `moim namespace place`.
+pub(super) fn single_data_centre(survey: &Survey) -> Vec<Finding> {
+    let centres = |namespace: &Namespace| match namespace.wanted_n() {
+        Copies::Within(centres) => centres.len(),
+        Copies::Anywhere(_) => 0,
+    };
+    let local = survey.namespaces.iter().filter(|it| centres(it) == 1);
+    let names: Vec<_> = local.map(|it| it.name.clone()).collect();
+    if names.is_empty() || survey.default_namespace().is_none_or(|it| centres(it) < 2) {
+        return Vec::new();
+    }
+    let problem =
+        format!("The loss of one data centre can take all copies of {}.", namespaces_of(&names));
+    vec![Finding::note(
+        Check::Copies,
+        problem,
+        "If that is not intended, run `moim namespace place`.",
+    )]
+}
+
 /// Reports where the failure of one zone would take the majority of a key's copies in namespace 0.
 pub(super) fn zones(survey: &Survey) -> Vec<Finding> {
-    let Some(namespace) = &survey.namespace else { return Vec::new() };
+    let Some(namespace) = survey.default_namespace() else { return Vec::new() };
     let groups: Vec<(Option<&String>, u8)> = match &namespace.n {
         Copies::Anywhere(n) => vec![(None, *n)],
         Copies::Within(centres) => centres.iter().map(|(dc, n)| (Some(dc), *n)).collect(),

@@ -56,6 +56,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     old_disks::noticed,
     data::restores,
     data::unlimited_caches,
+    data::single_data_centre,
     data::zones,
     data::transfers,
     data::deletions,

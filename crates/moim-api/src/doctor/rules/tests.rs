@@ -88,7 +88,7 @@ fn healthy(servers: usize) -> Survey {
     });
     Survey {
         best: healthy_answer(0, servers),
-        namespace: Some(serde_json::from_value(namespace).unwrap()),
+        namespaces: vec![serde_json::from_value(namespace).unwrap()],
         servers: (0..servers).map(server).collect(),
     }
 }
@@ -288,13 +288,27 @@ fn a_lost_data_centre_has_its_own_runbook() {
 }
 
 #[test]
+fn a_namespace_that_an_interrupted_placement_left_in_one_data_centre_gets_a_note() {
+    let mut survey = healthy(3);
+    survey.namespaces[0].n = "a:3".parse().unwrap();
+    let mut sessions = survey.namespaces[0].clone();
+    "sessions".clone_into(&mut sessions.name);
+    survey.namespaces.push(sessions);
+    assert!(super::data::single_data_centre(&survey).is_empty());
+    survey.namespaces[0].n = "a:3,b:3".parse().unwrap();
+    let findings = super::data::single_data_centre(&survey);
+    assert!(findings[0].problem.ends_with("of namespace sessions."), "{findings:?}");
+    assert_translated(&findings[0].problem);
+    assert_translated(&findings[0].remedy);
+}
+
+#[test]
 fn copies_in_a_removed_data_centre_must_be_placed_again() {
     let mut survey = healthy(3);
     for node in &mut survey.best.nodes {
         "a".clone_into(&mut node.dc);
     }
-    survey.namespace.as_mut().unwrap().n =
-        Copies::Within([("a".to_owned(), 3), ("b".to_owned(), 3)].into());
+    survey.namespaces[0].n = Copies::Within([("a".to_owned(), 3), ("b".to_owned(), 3)].into());
     survey.best.status.redundancy = vec![CopyCounts { copies_wanted: 6, ..counts([0, 0, 0, 256]) }];
     let findings = super::data::copies(&survey);
     assert!(findings[0].remedy.contains("`moim namespace place`"), "{findings:?}");
@@ -588,8 +602,7 @@ fn zones_are_checked_in_each_data_centre() {
     assert_findings(&two, &[(Warning, Check::Zones, "only two zones (a, b)")]);
     let mut centres =
         in_zones(&[("x", "a"), ("x", "b"), ("x", "c"), ("y", "a"), ("y", "b"), ("y", "b")]);
-    centres.namespace.as_mut().unwrap().n =
-        Copies::Within([("x".to_owned(), 3), ("y".to_owned(), 3)].into());
+    centres.namespaces[0].n = Copies::Within([("x".to_owned(), 3), ("y".to_owned(), 3)].into());
     assert_findings(&centres, &[(Warning, Check::Zones, "data centre y")]);
 }
 

@@ -100,8 +100,8 @@ export const SENTENCES = {
   "Add servers on other machines ({}), or lower n ({}).": "다른 장비에 서버를 추가하거나({0}) n을 낮추세요({1}).",
   "{} of {} lost all copies with the removal of {}; their older keys are missing unless a removed node has handed them over.":
     "{2} 노드를 제거하면서 {1}의 {0}가 복제본을 모두 잃었습니다. 제거된 노드가 넘겨주지 않았다면 그 전의 키는 없습니다.",
-  "If a removed server still has its disk, start it within {}.":
-    "제거된 서버에 디스크가 남아 있다면 {0} 안에 시작하세요.",
+  "If a removed server still has its disk and has not returned yet, start it within {}.":
+    "제거된 서버에 디스크가 남아 있고 아직 돌아오지 않았다면 {0} 안에 시작하세요.",
   "It hands the keys over.": "그 서버가 키를 넘겨줍니다.",
   "Namespace {} is being restored, so its clients get -LOADING.":
     "{0} 네임스페이스를 복원하는 중이어서 클라이언트가 -LOADING 오류를 받습니다.",
@@ -254,6 +254,9 @@ export const SENTENCES = {
     "디스크가 고장 났다면 디스크를 잃었을 때의 절차대로 교체하세요({0}).",
   "Namespace {} is a cache without a size limit, and can lose keys in a fault.":
     "네임스페이스 {0}은(는) 크기 제한이 없는 캐시이며, 장애가 나면 키를 잃을 수 있습니다.",
+  "The loss of one data centre can take all copies of {}.":
+    "데이터 센터 하나를 잃으면 {0}의 복제본을 모두 잃을 수 있습니다.",
+  "If that is not intended, run {}.": "의도한 것이 아니라면 {0} 명령을 실행하세요.",
   "Set its max_bytes, or run {}.": "max_bytes를 설정하거나 {0} 명령을 실행하세요.",
   "Check its volume and the kernel's log, and keep all other servers running.":
     "볼륨과 커널 로그를 확인하고, 다른 서버는 모두 켜 두세요.",
