@@ -85,8 +85,8 @@ enum Command {
     User(client::user::User),
     /// Compare all replicas now, and repair the differences.
     ///
-    /// The repair waits for nodes that are down, and continues if this command is interrupted. If
-    /// the same repair is already running, the command follows that one.
+    /// The repair continues if this command is interrupted. If the same repair is already running, the
+    /// command follows that one. If a node is down, it compares the others and exits with 5.
     Repair(client::repair::Repair),
     /// Make one server read all its tables, and repair any damage from the other owners.
     ///

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use moim_api::document::KeysPage;
 
-use super::node::Node;
+use super::node::{Call, Node};
 use super::path;
 use crate::Ended;
 use crate::ending::{Ending, Trouble};
@@ -47,7 +47,8 @@ impl Keys {
                 ("limit", Some(limit.as_str())),
             ];
             let path = path(&[b"keys", self.namespace.namespace.as_bytes()], &parameters);
-            let mut page: KeysPage = node.get(&path)?;
+            let reply = node.call_again(Call { path, ..Call::default() })?;
+            let mut page: KeysPage = node.document(&reply)?;
             if let Some(pattern) = self.pattern.as_deref().map(str::as_bytes) {
                 page.keys.retain(|key| matches(pattern, key.as_bytes()));
                 page.keys_base64

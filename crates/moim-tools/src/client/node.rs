@@ -357,6 +357,10 @@ fn words(problem: &Problem) -> String {
     if ending(problem) == Ending::NotFound {
         return problem.title.clone();
     }
+    let detail = detail
+        .replace("with GET /v1/namespaces", "with `moim namespace list`")
+        .replace("with GET /v1/ring/change", "with `moim status`")
+        .replace("with GET /v1/upgrade", "with `moim upgrade status`");
     let again = problem
         .retry_after_s
         .map_or(String::new(), |seconds| format!(" (try again in {seconds} s)"));

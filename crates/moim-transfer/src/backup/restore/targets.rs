@@ -190,8 +190,9 @@ impl<'a> Target<'a> {
                 return Ok(());
             }
             return Err(Error::failed(format!(
-                "namespace '{name}' is not empty; add --missing to restore only the missing keys, or \
-                 delete its keys, or {remedy}"
+                "namespace '{name}' is not empty; check that --addr or MOIM_ADDR names the right \
+                 cluster. Then add --missing to restore only the missing keys, or delete its \
+                 keys, or {remedy}"
             )));
         }
         if differs && !self.takes_policy {
