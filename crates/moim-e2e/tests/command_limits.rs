@@ -313,6 +313,7 @@ fn a_flush_resumes_after_a_failure() -> Result<()> {
         ensure!(reply.is_ok(), "FLUSHDB returned {reply}");
         Ok(())
     })?;
+    cluster.await_all_up(&[1, 2, 3])?;
     check(&mut client, "DBSIZE", "(integer) 0")
 }
 

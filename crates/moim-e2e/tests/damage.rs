@@ -639,9 +639,14 @@ fn snapshots_of_running_servers_do_not_count_as_a_power_failure() -> Result<()> 
         change_boot_id(&cluster, server)?;
     }
     launch(&cluster, &restored)?;
-    restored.into_iter().try_for_each(|server| await_blocked(&cluster, server))?;
-    recover(&cluster)?;
-    await_all_keys(&cluster)
+    wait_until("both servers know that their disks are old", || {
+        Ok(restored.iter().all(|&it| cluster.log(it).contains("has started on an old copy")))
+    })?;
+    await_all_keys(&cluster)?;
+    let count =
+        eventually("the counter is served", || cluster.redis(1)?.expect(&["INCR", "count"]))?;
+    ensure!(matches!(count, Reply::Integer(201..)), "{count}");
+    Ok(())
 }
 
 #[test]

@@ -117,7 +117,8 @@ fn a_first_server_serves_while_it_names_the_servers_that_will_join_it() -> Resul
     run_alone(&cluster, 2)?;
     cluster.launch(2)?;
     ensure_unready(&cluster, 1, "has founded a cluster alone")?;
-    cluster.stop(2)?;
+    // Server 1 may remember the earlier run, so this one may not handle SIGTERM yet.
+    cluster.kill(&[2])?;
     fs::remove_dir_all(cluster.directory(2))?;
 
     cluster.restart(&[2, 3])?;

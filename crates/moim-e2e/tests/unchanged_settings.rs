@@ -79,6 +79,9 @@ fn an_unchanged_setting_needs_no_vote_while_a_server_is_down() -> Result<()> {
     for servers in [2, 3] {
         let cluster = Cluster::start_with(servers, Server::long_timeouts)?;
         eventually("the settings are stored", || ensure_all_succeed(&cluster, 1))?;
+        // A vote that the kill leaves open would need both of two servers.
+        cluster.await_stable_ring(&cluster.running(), servers.into())?;
+        ensure_all_succeed(&cluster, 1)?;
         let version = || cluster.metric(1, "moim_cluster_record_version");
         let before = version()?;
         cluster.kill(&[servers])?;

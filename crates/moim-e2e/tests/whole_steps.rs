@@ -135,7 +135,8 @@ fn check_bulk_commands(cluster: &Cluster, total: i64) -> Result<()> {
         writes.join().expect("the writer does not panic")
     })?;
     ensure!(deleted == Reply::Integer(total + 1), "{deleted}");
-    ensure!(cluster.metric(1, "moim_wide_steps_total")? >= 2.0, "a command was divided");
+    let divided = cluster.metric(1, r#"moim_routes_total{route="divided"}"#)?;
+    ensure!(divided == 0.0, "a command was divided");
     other.expect(&["DEL", "k1"])?;
     ensure!(other.expect(&["KEYS", "*"])? == Reply::Array(Vec::new()));
     Ok(())

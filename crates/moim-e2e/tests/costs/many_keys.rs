@@ -58,7 +58,8 @@ fn write_to_medium_hashes(total_kib: usize, hash_sizes_kib: &[usize]) -> Result<
 #[test]
 #[ignore = "long"]
 fn a_write_to_a_medium_hash_logs_little_with_a_small_cache() -> Result<()> {
-    write_to_medium_hashes(2_000, &[15, 200])
+    // Each hash of 15 KiB gets at most three writes. A fourth would convert it to pages.
+    write_to_medium_hashes(2_600, &[15, 200])
 }
 
 #[test]
