@@ -43,6 +43,8 @@ pub(crate) struct Throttle {
     pub(crate) command_bytes: Cell<usize>,
     /// The one connection that may go on receiving a large command while the memory for commands is used up.
     pub(crate) receiver: RefCell<Weak<Connection>>,
+    /// Whether that connection waits for the node, and not for its client.
+    pub(crate) is_receiver_held: Cell<bool>,
     /// The id of the one connection whose transaction is too large for the shared buffers, and does not count towards them.
     pub(crate) large_transaction: Cell<Option<u64>>,
 }
@@ -59,6 +61,7 @@ impl Throttle {
             commands: Cell::default(),
             command_bytes: Cell::default(),
             receiver: RefCell::default(),
+            is_receiver_held: Cell::default(),
             large_transaction: Cell::default(),
         }
     }

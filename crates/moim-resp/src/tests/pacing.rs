@@ -347,3 +347,22 @@ fn a_client_that_leaves_an_oversized_reply_unread_is_closed() {
         },
     );
 }
+
+#[test]
+fn a_large_command_that_waits_for_the_node_is_not_closed_as_unfinished() {
+    let settings = RespSettings { unread_timeout_ms: 2_000, ..small().0 };
+    with((settings, small().1), |ports, _| async move {
+        let mut operator = Client::connect(ports.plain).await;
+        assert_eq!(operator.ask(&["CLIENT PAUSE 3000 WRITE"]).await, ["+OK"]);
+        let write = |_| {
+            let address = ports.plain;
+            spawn_local(async move {
+                let mut client = Client::connect(address).await;
+                exchange(&mut client, &sets("a", 1, 1_000_000), &oks(1)).await;
+            })
+        };
+        for writer in [(); 6].map(write) {
+            writer.await.unwrap();
+        }
+    });
+}

@@ -43,7 +43,7 @@ impl Worker {
         };
         let silent = self.now.saturating_duration_since(receiver.seen.active.get());
         let limit = Duration::from_millis(server.settings.unread_timeout_ms);
-        if silent >= limit && !receiver.is_overfull() {
+        if silent >= limit && !server.throttle.is_receiver_held.get() && !receiver.is_overfull() {
             receiver.overfull();
         }
         self.connection.seen.active.set(self.now);
@@ -60,6 +60,13 @@ impl Worker {
             self.begin = 0;
             self.intake.is_receiver = false;
             self.connection.server.throttle.receiver.replace(Weak::new());
+        }
+    }
+
+    /// Tells the waiting connections whether the node is the reason that this one reads nothing.
+    pub(super) fn report_hold(&self) {
+        if self.intake.is_receiver {
+            self.connection.server.throttle.is_receiver_held.set(self.pacing.is_waiting());
         }
     }
 

@@ -552,6 +552,7 @@ impl Worker {
     fn tidy(&mut self) {
         let server = Rc::clone(&self.connection.server);
         self.end_large_command();
+        self.report_hold();
         if self.begin == self.input.len() && self.input.capacity() > 0 {
             server.give_back(std::mem::take(&mut self.input));
             self.begin = 0;
