@@ -354,7 +354,7 @@ fn a_large_command_that_waits_for_the_node_is_not_closed_as_unfinished() {
     with((settings, small().1), |ports, _| async move {
         let mut operator = Client::connect(ports.plain).await;
         assert_eq!(operator.ask(&["CLIENT PAUSE 3000 WRITE"]).await, ["+OK"]);
-        let write = |_| {
+        let write = |()| {
             let address = ports.plain;
             spawn_local(async move {
                 let mut client = Client::connect(address).await;
