@@ -50,38 +50,37 @@ fn three_servers_become_six_and_three_again() -> Result<()> {
     before.verify(&cluster, &[1, 2, 4])
 }
 
+/// The bytes that a server has received in moves, or read for other servers.
+const REFILL_BYTES: &str = "moim_background_bytes_total{reason=\"refill\"}";
+
 fn grow_and_shrink(keys: u32, stages: &[RangeInclusive<u16>]) -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     cluster.fill(keys.into())?;
-    // One server's share of three copies, at 2,130 bytes for a key, its value and its header.
-    let share = |servers: u16| f64::from(keys) * 2_130.0 * 3.0 / f64::from(servers);
-    let minimum: f64 = stages.iter().cloned().flatten().map(share).sum();
+    let (mut moved, mut minimum) = (0.0, 0.0);
+    let mut measure = |last: u16, change: &(dyn Fn() -> Result<()> + Sync)| {
+        moved += moved_bytes(&cluster, last, change)?;
+        // One server's share of three copies, at 2,130 bytes for a key, its value and its header.
+        minimum += f64::from(keys) * 2_130.0 * 3.0 / f64::from(last);
+        Ok(())
+    };
     let mut received = 0.0;
-    for servers in stages {
-        under_load(&cluster, || {
-            for server in servers.clone() {
-                cluster.join(&[server])?;
-                received += paid_bytes(&cluster, server..=server)?;
-            }
+    for mut servers in stages.iter().cloned() {
+        let join = |server| {
+            measure(server, &|| cluster.join(&[server]))?;
+            received += cluster.metric(server, REFILL_BYTES)?;
             Ok(())
-        })?;
+        };
+        under_load(&cluster, || servers.try_for_each(join))?;
         ensure_even_work(&cluster, keys)?;
     }
-    let mut paid = 0.0;
-    under_load(&cluster, || {
-        for server in stages.iter().cloned().flatten().rev() {
-            let before = paid_bytes(&cluster, 1..server)?;
-            cluster.leave(server)?;
-            paid += paid_bytes(&cluster, 1..server)? - before;
-        }
-        Ok(())
-    })?;
+    let mut added = stages.iter().cloned().flatten().rev();
+    under_load(&cluster, || added.try_for_each(|it| measure(it, &|| cluster.leave(it))))?;
     cluster.await_stable_ring(&[1, 2, 3], 3)?;
-    step!("the joins received {:.2} times the minimum", received / minimum);
-    step!("the leaves read and received {:.2} times the minimum", paid / minimum);
-    // A source also reads the edges of other partitions. Sending each value twice would give 4.
-    ensure!((0.85..=3.0).contains(&(paid / minimum)));
-    ensure!((0.85..=1.15).contains(&(received / minimum)));
+    let of_joins = received / (minimum / 2.0);
+    step!("{:.2} times the minimum was counted, and joins received {of_joins:.2}", moved / minimum);
+    ensure!((0.85..=1.15).contains(&of_joins));
+    // A source also reads the edges of other partitions. Sending each value twice would exceed 2.
+    ensure!((0.85..=1.75).contains(&(moved / minimum)));
     Ok(())
 }
 
@@ -97,9 +96,27 @@ fn growing_to_twelve_servers_moves_little_data_and_spreads_the_work() -> Result<
     grow_and_shrink(KEYS, &[4..=6, 7..=12])
 }
 
-/// Returns the bytes that these servers have received in moves, or read for other servers.
-fn paid_bytes(cluster: &Cluster, servers: impl Iterator<Item = u16>) -> Result<f64> {
-    servers.map(|it| cluster.metric(it, "moim_background_bytes_total{reason=\"refill\"}")).sum()
+/// Runs `change`, in which the server `last` joins or leaves. Returns the bytes that all servers have copied.
+fn moved_bytes(
+    cluster: &Cluster,
+    last: u16,
+    change: impl FnOnce() -> Result<()> + Send,
+) -> Result<f64> {
+    let of = |server| cluster.metric(server, REFILL_BYTES);
+    let of_others = || (1..last).map(of).sum::<Result<f64>>();
+    let mut of_last = of(last).unwrap_or(0.0);
+    let before = of_others()? + of_last;
+    thread::scope(|scope| {
+        // A server exits when it has left, so its counter is read during the change.
+        let change = scope.spawn(change);
+        while !change.is_finished() {
+            thread::sleep(Duration::from_millis(100));
+            of_last = of(last).unwrap_or(of_last);
+        }
+        change.join().expect("the change does not panic")
+    })?;
+    // The sender and the receiver both count each byte.
+    Ok((of_others()? + of_last - before) / 2.0)
 }
 
 /// Under uniform writes, the busiest replica may get at most 5 % more requests than the mean.

@@ -72,6 +72,10 @@ fn of_partition(
         if owner == state.own() {
             return now;
         }
+        if state.gossip.is_refilling(owner) {
+            // It may have lost writes that it has acknowledged.
+            return Moment::NEVER;
+        }
         let since = state.completeness.comparisons.equal_at(owner, partition, state.passed_ms());
         since.and_then(|it| state.mono_ms_before(it)).map_or(Moment::NEVER, Moment::at)
     };

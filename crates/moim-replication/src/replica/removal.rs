@@ -233,13 +233,14 @@ impl Removal {
     }
 }
 
-/// A consistent group has sizes, but no Merkle tree.
+/// A consistent group has sizes, but no Merkle tree. Until they are counted, it may have objects.
 fn has_objects(place: Place, state: &NodeState) -> bool {
     let sizes = state.store.sizes.of(place.namespace).trees.get(&place.partition);
     let mut trees = state.store.trees().places(place.partition..=place.partition);
     trees.any(|held| held == place)
         || (state.placement.is_consistent(place.namespace)
-            && sizes.is_some_and(|it| it.stored_bytes() > 0))
+            && (state.store.counted_keys().is_none()
+                || sizes.is_some_and(|it| it.stored_bytes() > 0)))
 }
 
 impl Replica {

@@ -66,7 +66,11 @@ impl Worker {
     /// Tells the waiting connections whether the node is the reason that this one reads nothing.
     pub(super) fn report_hold(&self) {
         if self.intake.is_receiver {
-            self.connection.server.throttle.is_receiver_held.set(self.pacing.is_waiting());
+            // A task may block for ever, but other commands have a timeout.
+            let awaits_replies =
+                self.running.is_none() && self.connection.flow.borrow().unanswered() > 0;
+            let is_held = self.pacing.is_waiting() || awaits_replies;
+            self.connection.server.throttle.is_receiver_held.set(is_held);
         }
     }
 

@@ -190,6 +190,16 @@ fn a_long_refill_in_either_region_does_not_hold_up_the_lag() {
 }
 
 #[test]
+fn an_emptied_sender_does_not_vouch_for_the_writes_of_a_dead_one() {
+    let mut world = founded(2);
+    assert!(poll(&mut world, 3, is_current));
+    world.crash_now(2, false);
+    replace_disk(&mut world, 0);
+    wait(&mut world, 40 * SECOND_US);
+    assert!(lags_ms(&world).0 >= 40_000, "{:?}", lags_ms(&world));
+}
+
+#[test]
 fn the_lag_behind_a_lost_region_survives_restarts() {
     let mut world = founded(2);
     wait(&mut world, 45 * SECOND_US);
