@@ -278,7 +278,8 @@ fn a_client_that_does_not_read_is_cut() {
                 }
             }
         };
-        timeout(Duration::from_secs(10), flood).await.expect("the server hangs up");
+        // The replies must first fill the buffers of both sockets.
+        timeout(Duration::from_mins(2), flood).await.expect("the server hangs up");
         still_serves(&server).await;
     });
 }
