@@ -83,8 +83,8 @@ fn a_slow_script_and_quick_ones_sell_the_last_item_once() -> Result<()> {
     };
     // Measure this machine, so that the slow sale takes about 6 s.
     let began = Instant::now();
-    ensure!(sell(1, 200_000)?.receive()? == Reply::Integer(0));
-    let rounds = 200_000 * 6_000 / began.elapsed().as_millis().max(1);
+    ensure!(sell(1, 40_000)?.receive()? == Reply::Integer(0));
+    let rounds = 40_000 * 6_000 / began.elapsed().as_millis().max(1);
     cluster.call(1, &["SET", "stock", "1"])?;
     let slow = sell(1, rounds)?;
     // The quick sales start when a silent owner would be skipped. The result must hold for any timing.
