@@ -92,7 +92,7 @@ fn of_partition(
     let may_count = |it: NodeId| {
         !is_local || senders.binary_search(&it).is_ok() || state.remote_region_of(it).is_none()
     };
-    // A refill can take hours, and its node compares a partition only after it has filled it.
+    // The lag does not wait for a refilling owner, because a refill can take hours.
     let is_reached = |it: NodeId| state.is_linked(it) && !state.gossip.is_refilling(it);
     let reached = all.iter().filter(|&&(owner, _)| is_reached(owner) && may_count(owner));
     reached.map(|&(_, time)| time).chain(local).chain(global).fold(now, Moment::min)

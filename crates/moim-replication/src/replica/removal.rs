@@ -233,7 +233,8 @@ impl Removal {
     }
 }
 
-/// A consistent group has sizes, but no Merkle tree. Until they are counted, it may have objects.
+/// Whether this node may hold objects of a place. A consistent group has no Merkle tree, so its
+/// sizes decide. A group whose sizes are not counted yet may hold objects.
 fn has_objects(place: Place, state: &NodeState) -> bool {
     let sizes = state.store.sizes.of(place.namespace).trees.get(&place.partition);
     let mut trees = state.store.trees().places(place.partition..=place.partition);
