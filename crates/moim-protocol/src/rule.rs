@@ -474,6 +474,8 @@ rules! {
     OpenVotes "guard-open-votes",
     /// A request whose client has left during a stall is neither restamped nor sent to another leader.
     AbandonedRequests "guard-abandoned-requests",
+    /// A fetch whose source is unreachable ends at once if it holds up work with another source.
+    LostSources "guard-lost-sources",
     /// An owner settles a vote that a later round has replaced without a takeover.
     QuietSettling "guard-quiet-settling",
     /// A node verifies the checksum of an object that it has restored from its own values.

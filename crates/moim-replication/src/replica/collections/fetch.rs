@@ -11,6 +11,7 @@ use moim_core::object::{Assembly, Collection, PageResult};
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::{CatchUpMessage, ChunkRequest, ElementChunk, Message, OpId};
 use moim_protocol::mutations::Mutation;
+use moim_protocol::rule::Safeguard;
 use moim_protocol::status::PeerState;
 use moim_protocol::target::Target;
 use moim_state::node_state::NodeState;
@@ -246,8 +247,22 @@ impl Replica {
         Some((fetch, &catch_up.target))
     }
 
+    /// Whether the source of a local fetch is unreachable, while a later job's source is not.
+    fn blocks_other_source(&self, queue: &QueueId, state: &NodeState) -> bool {
+        let Some(catch_up) = self.collection_transfers.keys.get(queue) else { return false };
+        let Some((Transfer::Fetch(fetch), _)) = &catch_up.transfer else { return false };
+        let mut sources = catch_up.jobs.iter().skip(1).map(|job| self.source_of(job, state.own()));
+        !queue.is_remote
+            && !state.can_supply(fetch.source)
+            && sources.any(|it| it == state.own() || state.can_supply(it))
+            && state.keeps(Safeguard::LostSources)
+    }
+
     /// Repeats a request that may have been lost, or gives up.
     pub(super) fn watch_fetch(&mut self, queue: &QueueId, state: &mut NodeState) {
+        if self.blocks_other_source(queue, state) {
+            return self.interrupt_fetch(queue, state);
+        }
         let is_awaited = self.collection_transfers.keys.get(queue).is_some_and(CatchUp::is_awaited);
         let Some((fetch, target)) = self.fetch_of(queue) else { return };
         match fetch.request.is_due(fetch.source, is_awaited, state) {

@@ -392,6 +392,18 @@ impl Replica {
         }
     }
 
+    /// The node that supplies the elements of a vote.
+    fn voted_source(&self, job: &Job) -> Option<NodeId> {
+        let Waiter::Atomic(number, _) = job.waiter else { return None };
+        self.atomic_writes.source_of(number)
+    }
+
+    /// The node that has the elements for a job.
+    fn source_of(&self, job: &Job, own: NodeId) -> NodeId {
+        let location = if let Need::Incoming(stub) = &job.need { stub.location() } else { None };
+        self.voted_source(job).unwrap_or_else(|| location.map_or(own, |it| it.node))
+    }
+
     /// Returns how the first job leaves its queue, or starts the transfer that it needs.
     fn try_job(
         &mut self,
@@ -411,12 +423,7 @@ impl Replica {
         let (is_read, own) = (matches!(job.waiter, Waiter::Read(..)), state.own());
         let wanted = if let Need::Incoming(stub) = &job.need { Some(stub.clone()) } else { None };
         let location = wanted.as_ref().and_then(Collection::location);
-        let named = location.map_or(own, |it| it.node);
-        let voted_source = match job.waiter {
-            Waiter::Atomic(number, _) => self.atomic_writes.source_of(number),
-            _ => None,
-        };
-        let source = voted_source.unwrap_or(named);
+        let (voted_source, source) = (self.voted_source(job), self.source_of(job, own));
         let is_expired = job.until_mono_ms <= state.now.mono_ms;
         let own_stub = held.and_then(Header::stub);
         let loaded = own_stub.and_then(|it| state.store.large.find(it.digest()));

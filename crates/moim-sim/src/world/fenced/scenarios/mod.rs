@@ -3,6 +3,7 @@
 //!
 //! A, B and C own the slot, in this order. D and E do not. A leads the slot's group when a scenario begins.
 
+mod fetches;
 mod five_owners;
 mod omitted_values;
 mod plain_writes;
@@ -581,25 +582,6 @@ fn cut_off_voter(act: &mut Act<'_>, leader: usize, voter: usize) -> bool {
 fn an_owner_behind_a_failed_link_settles_its_vote_without_a_takeover() {
     check(|act, [a, b, ..]| cut_off_voter(act, a, b), &[]);
     check_safeguard(|act, [a, _, c, ..]| cut_off_voter(act, a, c), Safeguard::QuietSettling);
-}
-
-#[test]
-fn a_queue_serves_while_its_first_owner_fetches_it() {
-    let scenario: Scenario = |act, [a, b, c, d, _]| {
-        act.world.crash_now(a, true);
-        act.wait(NOTICE_US);
-        for _ in 0..4 {
-            act.command(d, &format!("rpush jobs{}", format!(" {}", "j".repeat(500)).repeat(25)));
-        }
-        act.wait(PATIENCE_US);
-        act.lose(Kind::Elements, between(&[a], &[b, c]));
-        act.world.start(a);
-        (101..130).all(|length| {
-            act.wait(100 * MS);
-            act.command(d, "rpush jobs job") == Some(length.to_string())
-        })
-    };
-    check(scenario, &[FenceRule::SlowFetch]);
 }
 
 #[test]
