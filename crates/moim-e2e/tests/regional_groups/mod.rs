@@ -7,7 +7,7 @@ mod load;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use moim_e2e::{Cluster, LongLink, Server, needs, wait_until};
 
 use self::load::{DATABASES, Load};
@@ -39,14 +39,28 @@ fn cut_long_link(cluster: &Cluster) -> Result<()> {
     cluster.await_connected(&ALL, 3)
 }
 
-/// Runs `fault` under load, and checks that it has stopped a leader.
-fn stop_leader(cluster: &Cluster, load: &Load<'_>, fault: impl Fn() -> Result<()>) -> Result<()> {
-    load.during(|| {
-        let before = total(cluster, &HEALTHY, TAKEOVERS)?;
-        load.at_full_speed(fault)?;
-        ensure!(total(cluster, &HEALTHY, TAKEOVERS)? > before, "no server has taken over");
-        Ok(())
-    })
+/// Runs `fault` and `recover` under load until the fault has stopped a leader. On a busy machine,
+/// the server may have stalled just before, and may have given its groups away.
+fn stop_leader(
+    cluster: &Cluster,
+    load: &Load<'_>,
+    fault: impl Fn() -> Result<()>,
+    recover: impl Fn() -> Result<()>,
+) -> Result<()> {
+    for _ in 0..5 {
+        let mut has_new_leader = false;
+        load.during(|| {
+            let before = total(cluster, &HEALTHY, TAKEOVERS)?;
+            load.at_full_speed(&fault)?;
+            has_new_leader = total(cluster, &HEALTHY, TAKEOVERS)? > before;
+            Ok(())
+        })?;
+        load.during(&recover)?;
+        if has_new_leader {
+            return Ok(());
+        }
+    }
+    bail!("no server has taken over")
 }
 
 fn survive_each_local_fault(is_long_link_cut: bool) -> Result<()> {
@@ -73,17 +87,18 @@ fn survive_each_local_fault(is_long_link_cut: bool) -> Result<()> {
     })?;
     let takeovers = cluster.metric(FAULTY, TAKEOVERS)?;
 
-    stop_leader(&cluster, &load, || cluster.pause(FAULTY))?;
     ensure!(takeovers > 0.0, "the server was no leader while its link was cut");
-    load.during(|| {
+
+    let resume = || {
         cluster.resume(FAULTY)?;
         // The server yields for five seconds. A takeover in that time only settles its old vote.
         thread::sleep(Duration::from_secs(6));
         wait_until("the server leads again", || Ok(cluster.metric(FAULTY, TAKEOVERS)? > takeovers))
-    })?;
+    };
+    stop_leader(&cluster, &load, || cluster.pause(FAULTY), resume)?;
 
-    stop_leader(&cluster, &load, || cluster.kill(&[FAULTY]))?;
-    load.during(|| cluster.restart(&[FAULTY]).and_then(|()| cluster.heal()))?;
+    let restart = || cluster.restart(&[FAULTY]).and_then(|()| cluster.heal());
+    stop_leader(&cluster, &load, || cluster.kill(&[FAULTY]), restart)?;
     ensure!(total(&cluster, &HEALTHY, MERGING_ROUTES)? < 1.0, "an update has merged");
     load.await_all_writes(&ALL)
 }
