@@ -129,7 +129,11 @@ release-check: AFTER_SCENARIOS = $(if $(filter-out --again,$(ARGS)),,$(CHECK_SYS
 # A static program ignores LD_PRELOAD, so the scenarios that need it use a second program.
 release-check: export MOIM_E2E_DYNAMIC ?= $(if $(MOIM),,$(BINARIES)/tune/moim)
 release-check: BUILD_DYNAMIC = $(if $(MOIM),,$(CARGO) build --profile tune -p moim)
+# The check under systemd comes hours later, so its needs are checked first.
+release-check: CHECK_NEEDS = $(if $(AFTER_SCENARIOS),[ -x "$(RELEASE_5)" ] && [ $$(id -u) = 0 ] || \
+  { echo 'Run this as root with the program of release 5 in RELEASE_5.' >&2; exit 1; },echo 'With these ARGS only scenarios run.')
 e2e release-check:
+	@$(CHECK_NEEDS)
 	@scripts/bootstrap --$(TIER)
 	$(BUILD_DYNAMIC)
 	$(BUILD_PROGRAM)
