@@ -9,7 +9,7 @@
 use moim_core::NodeId;
 use moim_core::object::paged::attempt;
 use moim_core::object::{Collection, Header, JoinError, JoinResult, Object};
-use moim_protocol::api::ReplicaError;
+use moim_protocol::api::{Intent, ReplicaError};
 use moim_protocol::found::COPIED_BYTES_MAX;
 use moim_protocol::message::{OpId, ReadPart};
 use moim_protocol::stored::StoredObject;
@@ -18,7 +18,7 @@ use moim_state::node_state::{NodeState, Task, Timer};
 
 use super::holders::{DigestedObject, Holder, HolderReply, ReadOp};
 use super::write::WriteOp;
-use super::{Job, Operation, Origin, Quorums};
+use super::{Job, Operation, Origin, Quorums, StepKeyId};
 
 /// How often a read starts again because the owners could not get the elements of its write-back.
 const REREADS_MAX: u8 = 4;
@@ -163,6 +163,12 @@ pub(super) fn reread_of(read: &Job, stored: &StoredObject) -> Option<Box<Admitte
 }
 
 impl WriteOp {
+    /// The step that waits for this write, if it is the write-back of a large collection.
+    pub(super) fn waiting_step(&self) -> Option<StepKeyId> {
+        let Some(Origin::Step(key_id)) = self.origin else { return None };
+        (self.intent == Intent::Read && self.stored.header.large().is_some()).then_some(key_id)
+    }
+
     /// Whether this is a write-back that a read still waits for, and whose elements an owner could not get.
     pub(super) fn needs_reread(&self) -> bool {
         self.reread.is_some()

@@ -196,6 +196,9 @@ impl Quorums {
                     self.step_events.push_back((*key_id, StepEvent::Slow));
                 }
             }
+            Some(Operation::Write(op)) => {
+                self.step_events.extend(op.waiting_step().map(|it| (it, StepEvent::Slow)));
+            }
             Some(Operation::Load(op)) => {
                 let fallbacks = op.votes.awaited_fallbacks().map(|(node, _)| node);
                 let awaited: Vec<NodeId> = op.votes.awaited().chain(fallbacks).collect();

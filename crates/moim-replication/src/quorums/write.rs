@@ -342,7 +342,12 @@ impl Quorums {
         let namespace = op.admitted.target.namespace;
         let is_repeated = op.admitted.is_fenced && op.intent == Intent::Read;
         let repeat_ms = is_repeated.then(|| op.repeat_mono_ms(state));
+        let may_be_slow = op.waiting_step().is_some();
         let id = self.register(deadline_ms, Operation::Write(op), state);
+        if may_be_slow {
+            let slow_ms = state.now.mono_ms + u64::from(state.options.stand_in_after_ms);
+            state.timers.set(slow_ms, Timer::SlowLoad(id));
+        }
         if watched {
             Self::watch_owners(id, namespace, state);
         }

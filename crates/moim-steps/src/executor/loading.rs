@@ -6,6 +6,7 @@
 use moim_core::object::{Collection, Header};
 use moim_protocol::api::{Intent, Outcome, ReplicaError};
 use moim_protocol::mutations::Mutation;
+use moim_protocol::program::Program;
 use moim_replication::quorums::{Origin, Quorums, SLOW_MS};
 use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::node_state::NodeState;
@@ -73,7 +74,14 @@ impl Step {
         if self.loads.asked.is_empty() || self.kind.superseded() > 0 || !waiter.may_write() {
             return None;
         }
-        (state.now.mono_ms > waiter.latest_start_mono_ms()).then(|| waiter.still_loading(state))
+        let is_late = state.now.mono_ms > waiter.latest_start_mono_ms();
+        (is_late && self.may_use_large(waiter)).then(|| waiter.still_loading(state))
+    }
+
+    /// Whether a request may use a collection that the owners have loaded. A script need not name its keys.
+    fn may_use_large(&self, waiter: &Waiter) -> bool {
+        self.loads.asked.iter().any(|it| waiter.names(self.key_reads[it.0].target.key()))
+            || waiter.programs().iter().any(Program::has_script)
     }
 
     pub(super) fn note_rejection(&mut self) {

@@ -16,8 +16,9 @@ use moim_protocol::status::PeerState;
 use moim_protocol::target::Target;
 use moim_state::node_state::NodeState;
 
+use super::build::Goal;
 use super::room::Reservation;
-use super::{CatchUp, QueueId, Transfer, encode, stub_of};
+use super::{CatchUp, Job, QueueId, Transfer, encode, stub_of};
 use crate::replica::Replica;
 
 /// How long a node waits for one chunk, in milliseconds. The source may first have to load the collection.
@@ -247,22 +248,31 @@ impl Replica {
         Some((fetch, &catch_up.target))
     }
 
-    /// Whether the source of a local fetch is unreachable, while a later job's source is not.
-    fn blocks_other_source(&self, queue: &QueueId, state: &NodeState) -> bool {
+    /// Whether the source of a local fetch is unreachable, while a later job does not need it.
+    pub(super) fn blocks_other_source(&self, queue: &QueueId, state: &NodeState) -> bool {
         let Some(catch_up) = self.collection_transfers.keys.get(queue) else { return false };
-        let Some((Transfer::Fetch(fetch), _)) = &catch_up.transfer else { return false };
-        let mut sources = catch_up.jobs.iter().skip(1).map(|job| self.source_of(job, state.own()));
+        let source = match &catch_up.transfer {
+            Some((Transfer::Fetch(fetch), _)) => Some(fetch.source),
+            Some((Transfer::Build(build), _)) if let Goal::Fetch(it) = &build.goal => {
+                it.awaited_source()
+            }
+            _ => None,
+        };
+        // A new leader first asks for a vote without a source, which counts as this node.
+        let is_held_up = |job: &Job| {
+            let other = self.source_of(job, state.own());
+            let is_takeover = self.voted_source(job) == Some(state.own());
+            job.until_mono_ms > state.now.mono_ms
+                && (is_takeover || (other != state.own() && state.can_supply(other)))
+        };
         !queue.is_remote
-            && !state.can_supply(fetch.source)
-            && sources.any(|it| it == state.own() || state.can_supply(it))
+            && source.is_some_and(|it| !state.can_supply(it))
+            && catch_up.jobs.iter().skip(1).any(is_held_up)
             && state.keeps(Safeguard::LostSources)
     }
 
     /// Repeats a request that may have been lost, or gives up.
     pub(super) fn watch_fetch(&mut self, queue: &QueueId, state: &mut NodeState) {
-        if self.blocks_other_source(queue, state) {
-            return self.interrupt_fetch(queue, state);
-        }
         let is_awaited = self.collection_transfers.keys.get(queue).is_some_and(CatchUp::is_awaited);
         let Some((fetch, target)) = self.fetch_of(queue) else { return };
         match fetch.request.is_due(fetch.source, is_awaited, state) {
@@ -273,7 +283,7 @@ impl Replica {
     }
 
     /// Fails a fetch, and keeps its elements for the next one.
-    fn interrupt_fetch(&mut self, queue: &QueueId, state: &mut NodeState) {
+    pub(super) fn interrupt_fetch(&mut self, queue: &QueueId, state: &mut NodeState) {
         let key = &queue.key;
         if let Some(Transfer::Fetch(fetch)) = self.collection_transfers.end(queue, state)
             && fetch.assembly.added_bytes() > 0

@@ -34,6 +34,10 @@ impl Mirroring {
         self.request.is_some()
     }
 
+    pub(super) fn awaited_source(&self) -> Option<NodeId> {
+        self.is_waiting().then_some(self.source)
+    }
+
     pub(super) fn ask_next(&mut self, target: &Target, state: &mut NodeState) {
         let op = self.request.insert(Request::new(state)).op;
         self.ask(op, target, state);

@@ -552,6 +552,10 @@ impl Replica {
         keys.dedup();
         self.collection_transfers.room.reopen(&mut keys, now_ms);
         for queue in keys.iter().flat_map(QueueId::both) {
+            if self.blocks_other_source(&queue, state) {
+                self.interrupt_fetch(&queue, state);
+                continue;
+            }
             match self.collection_transfers.transfer(&queue) {
                 Some(Transfer::Fetch(_)) => self.watch_fetch(&queue, state),
                 Some(Transfer::Staging(_)) => self.stage(&queue, state),

@@ -1,8 +1,12 @@
 //! A group serves while one of its owners must fetch a large collection.
 
+use moim_core::object::paged::Shape;
+use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::{FenceRule, Safeguard};
 
-use super::{Act, Kind, MS, NOTICE_US, PATIENCE_US, Scenario, between, check, check_safeguard};
+use super::{Act, Cut, Kind, MS, NOTICE_US, PATIENCE_US, Scenario, between, check, play_on};
+use crate::plan::LevelPlan;
+use crate::world::World;
 
 /// Stops an owner, and then fills the list `jobs` with 100 items through another node.
 fn fill_without(act: &mut Act<'_>, owner: usize, node: usize) {
@@ -33,15 +37,54 @@ fn a_queue_serves_while_its_first_owner_fetches_it() {
     check(scenario, &[FenceRule::SlowFetch]);
 }
 
+fn fail_source(act: &mut Act<'_>, [a, _, c, d, _]: [usize; 5]) -> bool {
+    fill_without(act, c, d);
+    act.lose(Kind::Elements, between(&[a], &[c]));
+    act.world.start(c);
+    let has_served = pushes(act, d, 101..105);
+    act.world.crash_now(a, true);
+    has_served && pushes(act, d, 105..110)
+}
+
 #[test]
 fn a_queue_serves_after_the_source_of_a_fetch_has_failed() {
-    let scenario: Scenario = |act, [a, _, c, d, _]| {
-        fill_without(act, c, d);
-        act.lose(Kind::Elements, between(&[a], &[c]));
-        act.world.start(c);
-        let has_served = pushes(act, d, 101..105);
-        act.world.crash_now(a, true);
-        has_served && pushes(act, d, 105..110)
+    let in_rows: fn(&mut World) = |it| it.common.options.pages = Shape::DEFAULT;
+    let in_pages: fn(&mut World) =
+        |it| it.common.options.pages = Shape { paged_bytes: 8_000, ..Shape::DEFAULT };
+    for prepare in [in_rows, in_pages] {
+        let play = |mutation| play_on(prepare, fail_source, LevelPlan::Five, 1, mutation);
+        assert_eq!(play(None), Ok(()));
+        assert!(play(Some(Mutation::Unguarded(Safeguard::LostSources))).is_err());
+    }
+}
+
+#[test]
+fn small_keys_do_not_wait_for_the_repair_of_a_large_collection() {
+    let scenario: Scenario = |act, [a, b, c, d, _]| {
+        fill_without(act, a, d);
+        act.lose(Kind::Elements, between(&[a], &[b, c]));
+        act.world.start(a);
+        act.wait(NOTICE_US);
+        act.cut(&between(&[a], &[c]), Cut::Lose);
+        act.wait(NOTICE_US);
+        act.send_commands(d, 0, &["rpush jobs job"]);
+        act.wait(10 * MS);
+        let until_us = act.world.now_us + 500 * MS;
+        act.command(d, "incr visits").is_some_and(|it| it == "1") && act.world.now_us < until_us
     };
-    check_safeguard(scenario, Safeguard::LostSources);
+    check(scenario, &[]);
+}
+
+#[test]
+fn a_late_step_rejects_only_the_requests_for_large_collections() {
+    let scenario: Scenario = |act, [a, b, c, d, _]| {
+        fill_without(act, c, d);
+        act.world.servers[b].disk_slow_us = 750 * MS;
+        act.send_commands(a, 0, &["incr visits"]);
+        act.wait(5 * MS);
+        act.world.servers[b].disk_slow_us = 0;
+        let looks = ["rpush jobs job", "incr visits"].map(|it| act.send_commands(a, 0, &[it]));
+        looks.map(|it| act.reply(it)) == [None, Some("2".to_owned())]
+    };
+    check(scenario, &[]);
 }
