@@ -322,7 +322,7 @@ fn a_remote_fetch_does_not_stop_a_group() {
         for node in scene.world.nodes_in(1) {
             scene.restart(node);
         }
-        scene.world.set_bandwidth(100_000);
+        scene.world.set_bandwidth(50_000);
         scene.world.heal_regions();
         for round in 0..50 {
             scene.expect_at_once(x, &format!("sadd k remote{round}"), "1")?;
