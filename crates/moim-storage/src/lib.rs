@@ -249,6 +249,8 @@ pub struct EngineStats {
     pub memtable_bytes: u64,
     /// Sorted-string tables now.
     pub tables: u64,
+    /// Tables that were replaced or dropped since the start. Each counts before its file is removed.
+    pub retired_tables: u64,
     /// Bytes of tables now.
     pub tables_bytes: u64,
     /// Table reads that Bloom filters have avoided since the start.

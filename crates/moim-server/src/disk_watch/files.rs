@@ -77,10 +77,14 @@ impl EngineFiles {
             })
     }
 
-    /// Describes the loss if the tables have fewer files than the engine uses.
-    pub(super) fn missing_tables(&self, stats: &EngineStats) -> Option<String> {
+    /// Describes the loss if the tables lack their manifest, or files that the engine uses.
+    pub(super) fn missing_tables(
+        &self,
+        stats: &EngineStats,
+        count: &mut TableCount,
+    ) -> Option<String> {
         let path = &self.tables.path;
-        (has_fewer(path, ".table", stats.tables) || has_fewer(path, "manifest", 1))
+        (count.was_short(stats, count_files(path, ".table")) || has_fewer(path, "manifest", 1))
             .then(|| format!("files in {} were deleted", path.display()))
     }
 
@@ -90,13 +94,60 @@ impl EngineFiles {
     }
 }
 
+/// Compares the number of table files with the engine's statistics. Those are older than the
+/// listing, and the engine may have removed tables since. Only the next statistics tell.
+#[derive(Default)]
+pub(super) struct TableCount {
+    /// The last listing was complete if the engine has retired this many tables.
+    retired_min: u64,
+}
+
+impl TableCount {
+    /// Records the files that were `found` after `stats`. Returns whether the previous listing lacked any.
+    fn was_short(&mut self, stats: &EngineStats, found: Option<u64>) -> bool {
+        let missing = found.map_or(0, |found| stats.tables.saturating_sub(found));
+        stats.retired_tables
+            < std::mem::replace(&mut self.retired_min, stats.retired_tables + missing)
+    }
+}
+
 /// Whether a directory certainly has fewer than `count` files whose names contain `pattern`.
 fn has_fewer(directory: &Path, pattern: &str, count: u64) -> bool {
-    let Ok(entries) = fs::read_dir(directory).and_then(Iterator::collect::<Result<Vec<_>, _>>)
-    else {
-        return false;
-    };
+    count_files(directory, pattern).is_some_and(|found| found < count)
+}
+
+fn count_files(directory: &Path, pattern: &str) -> Option<u64> {
+    let entries = fs::read_dir(directory).and_then(Iterator::collect::<Result<Vec<_>, _>>).ok()?;
     let found =
         entries.iter().filter(|entry| entry.file_name().to_string_lossy().contains(pattern));
-    (found.count() as u64) < count
+    Some(found.count() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each check has the engine's tables, its retired tables, and the files found afterwards.
+    fn verdicts(checks: [(u64, u64, u64); 4]) -> [bool; 4] {
+        let mut count = TableCount::default();
+        checks.map(|(tables, retired_tables, found)| {
+            let stats = EngineStats { tables, retired_tables, ..EngineStats::default() };
+            count.was_short(&stats, Some(found))
+        })
+    }
+
+    #[test]
+    fn tables_that_the_engine_keeps_removing_are_not_missing() {
+        assert_eq!(verdicts([(20, 0, 17), (17, 3, 15), (14, 6, 11), (11, 9, 10)]), [false; 4]);
+        assert_eq!(verdicts([(20, 0, 17), (20, 3, 17), (20, 6, 17), (20, 9, 17)]), [false; 4]);
+    }
+
+    #[test]
+    fn deleted_tables_are_missing() {
+        assert_eq!(verdicts([(20, 5, 19); 4]), [false, true, true, true]);
+        assert_eq!(
+            verdicts([(20, 0, 0), (19, 2, 1), (18, 4, 2), (17, 6, 3)]),
+            [false, true, true, true]
+        );
+    }
 }

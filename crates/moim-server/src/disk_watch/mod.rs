@@ -35,7 +35,7 @@ use self::calls::{Call, Calls, TICK};
 use self::engine::WatchedEngine;
 pub use self::exit::limit_shutdown;
 pub(super) use self::exit::limit_shutdown_after_signal;
-use self::files::EngineFiles;
+use self::files::{EngineFiles, TableCount};
 use super::directory::Directory;
 use super::error::ServerError;
 
@@ -156,6 +156,7 @@ impl DiskWatch {
     fn probe(&self, files: &Weak<EngineFiles>) {
         let mut misses = 0;
         let mut checked_version = 0;
+        let mut count = TableCount::default();
         loop {
             sleep(PROBE_INTERVAL);
             let Some(files) = files.upgrade() else { return };
@@ -170,7 +171,8 @@ impl DiskWatch {
             }
             let (stats, version) = *self.stats.lock();
             if std::mem::replace(&mut checked_version, version) != version {
-                let (log, tables) = (files.missing_log(&stats), files.missing_tables(&stats));
+                let (log, tables) =
+                    (files.missing_log(&stats), files.missing_tables(&stats, &mut count));
                 misses = if log.is_some() || tables.is_some() { misses + 1 } else { 0 };
                 match log {
                     Some(why) if misses >= MISSES_MIN => return self.fail(why),

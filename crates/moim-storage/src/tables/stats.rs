@@ -10,8 +10,11 @@ use crate::{EngineStats, Family};
 pub(super) fn of<F: Files>(store: &Store<F>) -> EngineStats {
     let counters = &store.counters;
     let counter = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+    // In this order, no table of the version counts as retired.
+    let retired_tables = counters.retired_tables.load(Ordering::Acquire);
     let version = store.version();
     let mut stats = EngineStats {
+        retired_tables,
         filter_hits: counter(&counters.filter_hits),
         filter_false_hits: counter(&counters.filter_false_hits),
         cache_bytes: store.memory_bytes(),

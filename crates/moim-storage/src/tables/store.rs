@@ -105,6 +105,7 @@ pub(super) struct TableCounters {
     pub(super) filter_hits: AtomicU64,
     pub(super) filter_false_hits: AtomicU64,
     pub(super) compacted_bytes: AtomicU64,
+    pub(super) retired_tables: AtomicU64,
     pub(super) rule_panics: AtomicU64,
     pub(super) compaction_failures: AtomicU64,
     pub(super) stall_micros: AtomicU64,
@@ -236,8 +237,11 @@ impl<F: Files> Store<F> {
         }
         let named: BTreeSet<u64> = version.tables().map(|table| table.table.number).collect();
         let gone = before.tables().filter(|table| !named.contains(&table.table.number));
+        let earlier = changing.gone.len();
         changing.gone.extend(gone.map(|table| Arc::clone(&table.table)));
+        let retired = (changing.gone.len() - earlier) as u64;
         *self.version.write() = Arc::new(version);
+        self.counters.retired_tables.fetch_add(retired, Ordering::Release);
         self.note_version();
         Ok(())
     }

@@ -376,7 +376,11 @@ fn a_thread_compacts_beside_everything_else() {
             assert!(runs.first().is_none_or(|run| run[..] >= before.to_be_bytes()[..]));
         }
     });
+    let before = tables.stats();
     tables.compact().unwrap();
+    let after = tables.stats();
+    assert!(after.retired_tables > 0);
+    assert!(after.tables + after.retired_tables >= before.tables + before.retired_tables);
     drop(tables);
     assert!(open(&files).stats().tables <= 2);
 }
