@@ -45,6 +45,8 @@ pub(crate) struct Throttle {
     pub(crate) receiver: RefCell<Weak<Connection>>,
     /// Whether that connection waits for the node, and not for its client.
     pub(crate) is_receiver_held: Cell<bool>,
+    /// When a waiting connection first found that one silent for too long.
+    pub(crate) receiver_overdue: Cell<Option<Instant>>,
     /// The id of the one connection whose transaction is too large for the shared buffers, and does not count towards them.
     pub(crate) large_transaction: Cell<Option<u64>>,
 }
@@ -62,6 +64,7 @@ impl Throttle {
             command_bytes: Cell::default(),
             receiver: RefCell::default(),
             is_receiver_held: Cell::default(),
+            receiver_overdue: Cell::default(),
             large_transaction: Cell::default(),
         }
     }

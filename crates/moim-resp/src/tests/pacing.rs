@@ -366,3 +366,30 @@ fn a_large_command_that_waits_for_the_node_is_not_closed_as_unfinished() {
         }
     });
 }
+
+#[test]
+fn a_large_command_is_not_closed_after_a_stall_of_the_node() {
+    let limit = Duration::from_secs(5);
+    let settings = RespSettings { unread_timeout_ms: 5_000, ..small().0 };
+    with((settings, small().1), |ports, _| async move {
+        let write = |()| {
+            let address = ports.plain;
+            spawn_local(async move {
+                let (mut client, command) =
+                    (Client::connect(address).await, sets("a", 1, 1_000_000));
+                let (start, end) = command.split_at(990_000);
+                client.stream.write_all(start).await.unwrap();
+                // The second sleep begins after the stall, so the waiting connections run first.
+                tokio::time::sleep(limit / 5).await;
+                tokio::time::sleep(limit / 500).await;
+                exchange(&mut client, end, &oks(1)).await;
+            })
+        };
+        let writers = [(); 6].map(write);
+        tokio::time::sleep(limit / 10).await;
+        std::thread::sleep(limit);
+        for writer in writers {
+            writer.await.unwrap();
+        }
+    });
+}

@@ -43,7 +43,13 @@ impl Worker {
         };
         let silent = self.now.saturating_duration_since(receiver.seen.active.get());
         let limit = Duration::from_millis(server.settings.unread_timeout_ms);
-        if silent >= limit && !server.throttle.is_receiver_held.get() && !receiver.is_overfull() {
+        // After a stall of this node, the receiver first gets time to read what has arrived.
+        let noticed =
+            server.throttle.receiver_overdue.get().filter(|it| *it > receiver.seen.active.get());
+        let is_overdue = silent >= limit && !server.throttle.is_receiver_held.get();
+        let noticed = is_overdue.then(|| noticed.unwrap_or(self.now));
+        server.throttle.receiver_overdue.set(noticed);
+        if noticed.is_some_and(|it| it + limit / 10 <= self.now) && !receiver.is_overfull() {
             receiver.overfull();
         }
         self.connection.seen.active.set(self.now);
