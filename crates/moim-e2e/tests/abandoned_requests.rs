@@ -1,4 +1,4 @@
-//! A server that resumes from a stall runs no request whose client has left meanwhile.
+//! A server runs no request whose client has left during a stall, or during a long wait for a reply.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -255,10 +255,14 @@ fn abandon_running_writes(shards: u16) -> Result<()> {
     }
     cluster.resume(1)?;
     cluster.slow_disk(1, "")?;
+    ensure_no_late_write(&cluster, &keys)
+}
+
+fn ensure_no_late_write(cluster: &Cluster, keys: &[String]) -> Result<()> {
     wait_until("server 1 has closed the connections", || {
         Ok(cluster.metric(1, "moim_redis_connections")? < 1.0)
     })?;
-    for key in &keys {
+    for key in keys {
         // This update takes as long as an abandoned one would.
         eventually("server 1 serves", || cluster.call(1, &["INCR", &format!("{{{key}}}count")]))?;
         let value = eventually("a read", || cluster.redis_at(2, "ALL")?.expect(&["GET", key]))?;
@@ -277,6 +281,85 @@ fn writes_that_were_in_progress_are_abandoned_too() -> Result<()> {
 #[ignore = "long"]
 fn writes_that_were_in_progress_on_another_shard_are_abandoned_too() -> Result<()> {
     abandon_running_writes(2)
+}
+
+/// Sends the small writes, each behind a write that waits for the disks. Half closes the connections
+/// after `wait`, and returns when the server has closed them too.
+fn write_behind_slow_requests(cluster: &Cluster, wait: Duration) -> Result<Vec<Write>> {
+    let at = cluster.addresses(1);
+    let mut writes = writes(cluster, "slow");
+    writes.retain(|it| it.bytes.len() < 1_000 && it.bytes.is_ascii());
+    set_all(cluster, writes.iter())?;
+    let mut connections = open_all(&writes)?;
+    cluster.slow_disks("commit=3000ms")?;
+    for (Write { key, address, .. }, connection) in writes.iter().zip(&mut connections) {
+        let slow = if *address == at.http {
+            format!("PUT /v1/kv/0/{key} HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nnew")
+        } else if *address == at.memcached() {
+            format!("replace {key} 0 0 3\r\nnew\r\n")
+        } else {
+            format!("EXPIRE {key} 9999\r\n")
+        };
+        connection.write_all(slow.as_bytes())?;
+    }
+    // Commands that arrive together would share a step.
+    sleep(wait / 2);
+    send_all(&writes, &mut connections)?;
+    sleep(wait / 2);
+    connections.iter().try_for_each(|it| it.shutdown(Shutdown::Write))?;
+    sleep(Duration::from_secs(1));
+    cluster.slow_disks("")?;
+    for mut connection in connections {
+        connection.read_to_end(&mut Vec::new())?;
+    }
+    Ok(writes)
+}
+
+#[test]
+#[ignore = "long"]
+fn writes_behind_a_slow_request_run_only_if_their_client_has_not_waited() -> Result<()> {
+    for servers in [1, 3] {
+        let cluster = Cluster::start_with(servers, configure)?;
+        let abandoned = write_behind_slow_requests(&cluster, Duration::from_secs(1))?;
+        ensure_kept(&cluster, abandoned.iter())?;
+        // A busy machine can stall the server by itself.
+        eventually("clients that close at once are served", || {
+            for Write { key, .. } in write_behind_slow_requests(&cluster, Duration::ZERO)? {
+                ensure!(cluster.call(1, &["GET", &key])? != Reply::from("new"), "{key}");
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn writes_that_wait_for_a_hung_disk_replace_no_newer_value() -> Result<()> {
+    for shards in [1, 2] {
+        let cluster = Cluster::with_shards(3, shards)?;
+        cluster.configure_all(configure);
+        cluster.start_founders()?;
+        cluster.await_all_up(&[1, 2, 3])?;
+        let keys: Vec<_> = (0..12).map(|it| format!("key:{it}")).collect();
+        let mut clients = keys.iter().map(|_| cluster.redis(1)).collect::<Result<Vec<_>>>()?;
+        cluster.slow_disk(1, "commit=7000ms&read=7000ms")?;
+        // The server uses up the timestamps that it has reserved on its disk.
+        sleep(Duration::from_secs(3));
+        for (key, client) in keys.iter().zip(&mut clients) {
+            client.send(format!("SET {key} first\r\n").as_bytes())?;
+            sleep(Duration::from_millis(10));
+            client.send(format!("APPEND {key} old\r\n").as_bytes())?;
+        }
+        sleep(Duration::from_secs(1));
+        drop(clients);
+        for key in &keys {
+            eventually("the write succeeds", || cluster.call(2, &["SET", key, "new"]))?;
+        }
+        cluster.slow_disk(1, "")?;
+        ensure_no_late_write(&cluster, &keys)?;
+    }
+    Ok(())
 }
 
 #[test]

@@ -149,6 +149,7 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
                 None => dispatch::answer(site, from.ip(), request).await,
             };
             is_answering.set(false);
+            stream.get().note_reply(Instant::now());
             // A load balancer chooses another server only for a new connection.
             if settings.disconnects_when_cut_off
                 && reply.status().is_server_error()

@@ -53,6 +53,8 @@ pub(crate) struct Flow {
     cost: usize,
     expected_bytes: usize,
     reply_sizes: ReplySizes,
+    /// The latest command whose reply was suppressed.
+    last_muted: Option<CommandNumber>,
 }
 
 impl Flow {
@@ -153,7 +155,13 @@ impl Flow {
     pub(crate) fn mute(&mut self, number: CommandNumber) {
         if let Some(pending) = self.pending(number) {
             pending.muted = true;
+            self.last_muted = Some(number);
         }
+    }
+
+    /// Whether the client has asked for no reply to its latest command.
+    pub(crate) fn is_last_muted(&self) -> bool {
+        self.last_muted.is_some_and(|number| number + 1 == self.opened())
     }
 
     /// Notes that a command is the `EXEC` of this many commands.

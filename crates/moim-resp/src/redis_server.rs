@@ -420,7 +420,8 @@ impl RedisServer {
         let patience = Duration::from_millis(self.settings.unread_timeout_ms);
         let is_unread = |connection: &Connection| {
             let seen = &connection.seen;
-            seen.output.get() > 0 && now.duration_since(seen.unread_since.get()) >= patience
+            seen.output.get() > 0
+                && now >= interruptions::postpone(seen.unread_since.get() + patience, now)
         };
         let connections = self.connections.borrow();
         let unread = connections.values().filter(|connection| is_unread(connection));

@@ -7,6 +7,8 @@
 //! The node could also retry a request that it had before the stall. So the first turn after a stall
 //! waits for the checks of those requests' connections, and tells the node which ones to give up.
 //!
+//! A client can also leave while one of its requests is slow. [`SlowRequests`] finds those.
+//!
 //! Every request names its client for this purpose. `net/lookahead` checks the connections.
 
 use std::collections::BTreeSet;
@@ -18,9 +20,13 @@ use crate::hand_over::HandOver;
 use crate::handle::{NodeHandle, Waiting};
 use crate::net::interruptions;
 use crate::net::liveness::ClientState;
+use crate::net::reply_wait::SLOW;
 
 /// How often the loop looks at held requests, in milliseconds.
 const POLL_MS: u64 = 5;
+
+/// How often the clients of slow requests are checked.
+const SLOW_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The longest time that the first turn after a stall waits for checks.
 const CHECKS_WAIT: Duration = Duration::from_millis(250);
@@ -70,6 +76,56 @@ impl AbandonedGate {
                 }
             }
         }
+        abandoned
+    }
+}
+
+/// Has the clients of slow requests checked, so that the node does not retry for a client that has left.
+#[derive(Debug, Default)]
+pub(crate) struct SlowRequests {
+    /// No request needs a check before this time.
+    due_mono_ms: u64,
+}
+
+impl SlowRequests {
+    /// When the loop must call [`Self::check`] again.
+    pub(crate) fn wake_mono_ms(&self, waiting: &Waiting) -> Option<u64> {
+        (waiting.len() > 0).then_some(self.due_mono_ms)
+    }
+
+    /// Returns whether [`Self::check`] has work.
+    pub(crate) fn is_due(&self, mono_ms: u64) -> bool {
+        mono_ms >= self.due_mono_ms
+    }
+
+    /// Asks for new checks, and returns the requests whose clients have left by the earlier ones.
+    pub(crate) fn check(
+        &mut self,
+        waiting: &Waiting,
+        hand_over: Option<&HandOver>,
+        mono_ms: u64,
+    ) -> BTreeSet<RequestId> {
+        let now = Instant::now();
+        let stalls = interruptions::count_stalls(now);
+        let mut abandoned = BTreeSet::new();
+        let mut longest = Duration::ZERO;
+        for (id, waiter) in waiting.all().filter(|(_, it)| !it.is_long_poll) {
+            longest = longest.max(now - waiter.since);
+            let has_left = if let Some(client) = &waiter.client {
+                client.note_slow_request(waiter.since, now);
+                client.state(stalls) == ClientState::Left
+            } else {
+                hand_over.zip(waiter.sender).is_some_and(|(it, sender)| it.is_abandoned(sender))
+            };
+            if has_left {
+                abandoned.insert(id);
+            }
+        }
+        if let Some(hand_over) = hand_over.filter(|_| !abandoned.is_empty()) {
+            hand_over.announce_abandoned(&abandoned);
+        }
+        let pause = SLOW.saturating_sub(longest).max(SLOW_CHECK_INTERVAL);
+        self.due_mono_ms = mono_ms + u64::from(pause.subsec_millis());
         abandoned
     }
 }

@@ -192,14 +192,14 @@ impl NodeHandle {
     /// outside of any borrow: it may submit again.
     pub fn submit(&self, request: Request, reply: Box<dyn FnOnce(Outcome)>) {
         self.shared.client_requests.update(|count| count + 1);
-        let id = self.shared.waiting.borrow_mut().insert(reply, Instant::now());
+        let id = self.shared.waiting.borrow_mut().insert_request(&request, reply);
         self.shared.inbox.push(Input::Request(id, request));
     }
 
     /// Like [`Self::submit`]. If the request only reads, any owner that has reached the token `after` may answer it.
     pub fn submit_after(&self, request: Request, after: Token, reply: ReplyCallback) {
         self.shared.client_requests.update(|count| count + 1);
-        let id = self.shared.waiting.borrow_mut().insert(reply, Instant::now());
+        let id = self.shared.waiting.borrow_mut().insert_request(&request, reply);
         self.shared.inbox.push(Input::RequestAfter(id, Box::new(request), after));
     }
 
@@ -347,6 +347,8 @@ struct RequestSlot {
 pub(crate) struct Waiter {
     pub(crate) reply: ReplyCallback,
     pub(crate) since: Instant,
+    /// Whether the request waits for a change, so that a long wait is no delay.
+    pub(crate) is_long_poll: bool,
     pub(crate) token: Option<Token>,
     /// The client that has caused the request, if there is one.
     pub(crate) client: Option<Rc<Liveness>>,
@@ -375,9 +377,25 @@ impl Waiting {
         let place = &mut self.places[at as usize];
         assert!(place.waiter.is_none(), "a free place holds no callback");
         place.uses = place.uses.wrapping_add(1);
-        place.waiter =
-            Some(Waiter { reply, since, token: None, client: liveness::current(), sender: None });
+        place.waiter = Some(Waiter {
+            reply,
+            since,
+            is_long_poll: false,
+            token: None,
+            client: liveness::current(),
+            sender: None,
+        });
         RequestId(u64::from(place.uses) << 32 | u64::from(at))
+    }
+
+    fn insert_request(&mut self, request: &Request, reply: ReplyCallback) -> RequestId {
+        let id = self.insert(reply, Instant::now());
+        if request.action.watch().is_some()
+            && let Some((_, Some(waiter))) = self.place(id)
+        {
+            waiter.is_long_poll = true;
+        }
+        id
     }
 
     /// The position of a request and its waiter, unless the place has been used again.

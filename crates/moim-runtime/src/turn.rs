@@ -22,7 +22,7 @@ use moim_router::LocalFuture;
 use tokio::time::Instant;
 use tracing::{error, warn};
 
-use crate::abandoned::{self, AbandonedGate};
+use crate::abandoned::{self, AbandonedGate, SlowRequests};
 use crate::alarm::Alarm;
 use crate::disk::Disk;
 use crate::hand_over::HandOver;
@@ -45,6 +45,7 @@ pub struct TurnTask {
     busy_pings: Rc<BusyPings>,
     resume_gate: ResumeGate,
     abandoned_gate: AbandonedGate,
+    slow_requests: SlowRequests,
     /// The requests that the next turn gives up.
     abandoned: BTreeSet<RequestId>,
     /// How long the next turn has waited to learn them. That wait is no sign of overload.
@@ -98,6 +99,7 @@ impl TurnTask {
             busy_pings,
             resume_gate: ResumeGate::default(),
             abandoned_gate: AbandonedGate::default(),
+            slow_requests: SlowRequests::default(),
             abandoned: BTreeSet::new(),
             checked_for: Duration::ZERO,
             now,
@@ -179,9 +181,12 @@ impl TurnTask {
         let shared = self.handle.shared();
         let check_mono_ms = self.hand_over.as_ref().and_then(HandOver::wake_mono_ms);
         let gate_mono_ms = self.abandoned_gate.wake_mono_ms(self.now.mono_ms);
+        let slow_mono_ms = self.slow_requests.wake_mono_ms(&shared.waiting.borrow());
         let node_mono_ms = shared.node.borrow().wake_mono_ms();
-        let wake_mono_ms =
-            [node_mono_ms, check_mono_ms, gate_mono_ms].into_iter().flatten().min()?;
+        let wake_mono_ms = [node_mono_ms, check_mono_ms, gate_mono_ms, slow_mono_ms]
+            .into_iter()
+            .flatten()
+            .min()?;
         Some(shared.clock.instant(wake_mono_ms.max(self.now.mono_ms + 1)))
     }
 
@@ -234,7 +239,17 @@ impl TurnTask {
         }
         // Peers first: their answers take longest.
         self.links.flush();
-        for Ended(Waiter { reply, token, client, .. }, outcome) in self.ended.drain(..) {
+        let began = began.into_std();
+        let stalled_before = began.checked_sub(interruptions::STALL);
+        for Ended(waiter, outcome) in self.ended.drain(..) {
+            let Waiter { reply, token, client, since, is_long_poll, .. } = waiter;
+            // The reply may start the client's next request.
+            if Some(since) <= stalled_before
+                && !is_long_poll
+                && let Some(client) = &client
+            {
+                client.note_slow_request(since, began);
+            }
             shared.reply_token.set(token);
             liveness::on_behalf_of(client, || reply(outcome));
         }
@@ -242,6 +257,11 @@ impl TurnTask {
         self.hand_over.iter().for_each(HandOver::send_outcomes);
         if !self.channel_events.is_empty() {
             shared.channel_listener.tell(std::mem::take(&mut self.channel_events));
+        }
+        // This comes last, so that the connections can answer before the gate asks about them.
+        if self.slow_requests.is_due(self.now.mono_ms) {
+            let (waiting, hand_over) = (shared.waiting.borrow(), self.hand_over.as_ref());
+            self.abandoned = self.slow_requests.check(&waiting, hand_over, self.now.mono_ms);
         }
         self.disk.end_pass();
         shared.inbox.end_pass();

@@ -393,3 +393,22 @@ fn a_large_command_is_not_closed_after_a_stall_of_the_node() {
         }
     });
 }
+
+#[test]
+fn a_client_with_unsent_replies_is_not_closed_after_a_stall_of_the_node() {
+    let limit = Duration::from_secs(5);
+    let settings = RespSettings { unread_timeout_ms: 5_000, ..small().0 };
+    with((settings, small().1), |ports, _| async move {
+        let reply = [b"*60\r\n".to_vec(), bulk(1_000_000).repeat(60)].concat();
+        let mut client = Client::connect(ports.plain).await;
+        exchange(&mut client, &sets("a", 1, 1_000_000), &oks(1)).await;
+        client.stream.write_all(&encode(&format!("MGET{}", " a0".repeat(60)))).await.unwrap();
+        until(|| ports.server.has_unsent() && ports.server.is_over_budget()).await;
+        // This starts the detection of stalls.
+        ports.server.look_at_peers();
+        std::thread::sleep(limit);
+        assert!(!ports.server.reclaim());
+        exchange(&mut client, b"", &reply).await;
+        assert_eq!(client.ask(&["PING"]).await, ["+PONG"]);
+    });
+}

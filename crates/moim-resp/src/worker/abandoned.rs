@@ -26,7 +26,14 @@ impl Worker {
         let is_idle = self.needs_input()
             && self.output.is_empty()
             && self.connection.flow.borrow().len() == 0;
-        if self.stream.poll_liveness(context, self.now, is_idle).is_pending() {
+        if let Some(since) = self.pacing.waiting_since {
+            self.stream.note_held_command(since, self.now);
+        }
+        let check = self.stream.poll_liveness(context, self.now, is_idle);
+        if self.connection.flow.borrow().is_last_muted() {
+            self.stream.cancel_reply_wait();
+        }
+        if check.is_pending() {
             return false;
         }
         if !self.has_left && liveness::has_left() {

@@ -274,6 +274,9 @@ impl Worker {
             }
             syntax.send(&reply, &mut self.output);
         }
+        if let Some(ended) = ended {
+            self.stream.note_reply(ended);
+        }
         self.collect_monitor_lines();
         connection.release_invalidations();
         // A transaction may subscribe, and its confirmation must come before the first message.

@@ -37,6 +37,8 @@ pub(super) struct Pacing {
     pub(super) is_paused: bool,
     /// When such a wait began, if its cause has been there at every check since.
     blocked_since: Option<Instant>,
+    /// Since when every poll has ended with a pause, or in the throttle's queue.
+    pub(super) waiting_since: Option<Instant>,
     /// The end of the `CLIENT PAUSE` that holds its next command.
     pub(super) held_until: Option<Instant>,
 }
@@ -82,7 +84,11 @@ impl Demand {
 impl Pacing {
     /// Whether the node, and not the client, is the reason that nothing happens.
     pub(super) fn is_waiting(&self) -> bool {
-        self.is_paused || self.held_until.is_some() || self.place == Place::Queued
+        self.is_paused || self.held_until.is_some() || self.is_queued()
+    }
+
+    pub(super) fn is_queued(&self) -> bool {
+        self.place == Place::Queued
     }
 }
 
@@ -99,6 +105,9 @@ impl Worker {
 
     /// Called when a poll ends.
     pub(super) fn end_pacing(&mut self) {
+        let since = self.pacing.waiting_since.unwrap_or(self.now);
+        self.pacing.waiting_since =
+            (self.pacing.is_paused || self.pacing.is_queued()).then_some(since);
         if self.pacing.place == Place::Served {
             self.pacing.place = Place::Outside;
             self.connection.server.throttle.wake_next();

@@ -5,6 +5,8 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use moim_router::PAUSE_POLL_INTERVAL;
+use moim_runtime::net::interruptions::postpone;
+use moim_runtime::net::reply_wait::SLOW;
 
 use super::Worker;
 use crate::connection::Closing;
@@ -36,7 +38,10 @@ impl Worker {
         let resume =
             self.pacing.is_paused.then(|| (self.now + PAUSE_POLL_INTERVAL, Awaited::Resume));
         let release = self.pacing.held_until.map(|until| (until, Awaited::Resume));
-        let first = [self.due(), resume, release].into_iter().flatten().min_by_key(|(due, _)| *due);
+        // The client may give up while it is in the throttle's queue.
+        let check = self.pacing.is_queued().then(|| (self.now + SLOW, Awaited::Resume));
+        let first =
+            [self.due(), resume, release, check].into_iter().flatten().min_by_key(|(due, _)| *due);
         let Some((due, awaited)) = first else { return Poll::Pending };
         loop {
             let timer = match &mut self.timer {
@@ -71,7 +76,8 @@ impl Worker {
     fn due(&self) -> Option<(Instant, Awaited)> {
         let settings = &self.connection.server.settings;
         let after = |since: Instant, limit_ms: u64, awaited| {
-            (limit_ms > 0).then(|| (since + Duration::from_millis(limit_ms), awaited))
+            (limit_ms > 0)
+                .then(|| (postpone(since + Duration::from_millis(limit_ms), self.now), awaited))
         };
         if let Some(lingering) = &self.lingering {
             let unread = Duration::from_millis(settings.unread_timeout_ms);

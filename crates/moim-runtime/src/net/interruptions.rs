@@ -65,6 +65,15 @@ pub(super) async fn next_stall(known: u64) {
     }
 }
 
+/// Postpones a client's deadline that has passed during the latest stall, or just after it.
+pub fn postpone(due: Instant, now: Instant) -> Instant {
+    INTERRUPTIONS.with(|it| {
+        it.count_stalls(now);
+        let stall = it.stall.get().filter(|stall| stall.began < due);
+        stall.map_or(due, |stall| due.max(stall.ended + AFTER_STALL_MIN))
+    })
+}
+
 /// The beginning of the latest stall.
 pub(super) fn stall_began() -> Option<Instant> {
     INTERRUPTIONS.with(|it| Some(it.stall.get()?.began))

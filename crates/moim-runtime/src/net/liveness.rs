@@ -2,7 +2,7 @@
 //!
 //! A client that closes its side of the connection is normally still served. After an interruption,
 //! the close means that the client may have given up and written newer values elsewhere. The server
-//! then runs none of its requests.
+//! then runs none of its requests. A long wait for a reply counts as an interruption too (`reply_wait`).
 //!
 //! Each request to the node remembers the liveness of the client that caused it. The task of a
 //! connection names that client with [`on_behalf_of`], so no handler has to pass it on.
@@ -12,6 +12,9 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Waker;
+use std::time::Instant;
+
+use super::reply_wait::ReplyWait;
 
 /// The explanation for a client whose request is rejected because the client has left.
 pub const ABANDONED: &str = "the server was interrupted, and the client closed its side of the \
@@ -29,6 +32,7 @@ pub struct Liveness {
     pub(super) has_left: Cell<bool>,
     /// Whether the connection has been dropped, so that no check can follow.
     pub(super) is_closed: Cell<bool>,
+    pub(super) reply_wait: ReplyWait,
     waker: RefCell<Option<Waker>>,
 }
 
@@ -49,12 +53,31 @@ impl Liveness {
     pub(crate) fn state(&self, stalls: u64) -> ClientState {
         if self.has_left.get() {
             ClientState::Left
-        } else if self.confirmed_stalls.get() == Some(stalls) {
+        } else if self.confirmed_stalls.get() == Some(stalls) && !self.reply_wait.needs_check() {
             ClientState::Present
         } else if self.is_closed.get() {
             ClientState::Left
         } else {
             ClientState::Unknown
+        }
+    }
+
+    /// Records that a request of this client has been in progress from `since` until `now`.
+    #[cold]
+    pub(crate) fn note_slow_request(&self, since: Instant, now: Instant) {
+        self.reply_wait.note_request(since, now);
+        if self.is_closed.get() {
+            self.check_reply_wait(|| true);
+        } else if self.reply_wait.needs_check() {
+            self.request_check();
+        }
+    }
+
+    /// Finds out whether the client has given up during a slow request, if that is in question.
+    #[inline]
+    pub(super) fn check_reply_wait(&self, is_closed: impl FnOnce() -> bool) {
+        if self.reply_wait.needs_check() && self.reply_wait.check(is_closed()) {
+            self.has_left.set(true);
         }
     }
 

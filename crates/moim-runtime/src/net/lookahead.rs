@@ -11,14 +11,14 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::mem::MaybeUninit;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes};
 use socket2::SockRef;
-use tokio::io::{AsyncRead as _, ReadBuf};
+use tokio::io::{AsyncRead as _, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
@@ -124,6 +124,14 @@ impl Source<'_> {
         peeked.map(|has_unread| has_unread.unwrap_or(false))
     }
 
+    /// Whether the client's close has arrived, even if unread input precedes it.
+    #[cold]
+    pub(super) fn is_closed(&self) -> bool {
+        let mut context = Context::from_waker(Waker::noop());
+        let events = pin!(self.socket.ready(Interest::READABLE)).poll(&mut context);
+        matches!(events, Poll::Ready(Ok(events)) if events.is_read_closed())
+    }
+
     /// Asks the kernel, because the runtime may not have seen this socket's event yet.
     fn peek(&self) -> ClientState {
         match SockRef::from(&*self.socket).peek(&mut [MaybeUninit::uninit()]) {
@@ -155,6 +163,7 @@ impl Lookahead {
         now: Instant,
         is_idle: bool,
     ) -> Poll<()> {
+        self.liveness.check_reply_wait(|| source.is_closed());
         let stalls = interruptions::count_stalls(now);
         if self.liveness.state(stalls) != ClientState::Unknown {
             return Poll::Ready(());
@@ -216,12 +225,16 @@ impl Lookahead {
             self.liveness.confirmed_stalls.set(None);
             ready!(self.poll_check(source, context, now, false));
         }
+        let room = target.remaining();
         if self.has_input() {
             self.buffer.move_to(target);
-            return Poll::Ready(Ok(()));
+        } else {
+            ready!(source.poll_read(context, target))?;
+            self.heard = now;
         }
-        ready!(source.poll_read(context, target))?;
-        self.heard = now;
+        if target.remaining() < room {
+            self.liveness.reply_wait.note_input();
+        }
         Poll::Ready(Ok(()))
     }
 }
@@ -229,6 +242,7 @@ impl Lookahead {
 impl Drop for Lookahead {
     fn drop(&mut self) {
         self.liveness.is_closed.set(true);
+        self.liveness.check_reply_wait(|| true);
     }
 }
 

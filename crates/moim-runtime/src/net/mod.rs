@@ -17,6 +17,7 @@
 //! | `stream` | a plain or encrypted connection |
 //! | `lookahead` | checks after an interruption whether a client has left |
 //! | [`liveness`] | the result of that check, which the client's requests share |
+//! | [`reply_wait`] | finds the clients that give up during a slow request |
 //! | [`interruptions`] | the stalls of this thread, and the cuts of its node |
 //! | `session` | encrypts and decrypts the bytes of a connection |
 
@@ -28,6 +29,7 @@ pub mod interruptions;
 pub mod liveness;
 mod lookahead;
 mod protocol;
+pub mod reply_wait;
 mod session;
 mod stream;
 #[cfg(test)]

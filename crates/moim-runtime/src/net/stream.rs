@@ -92,6 +92,29 @@ impl Stream {
         lookahead.poll_check(&mut source, context, now, is_idle)
     }
 
+    /// Records that the client's next reply is ready, which ends its wait.
+    #[inline]
+    pub fn note_reply(&mut self, now: Instant) {
+        if let (source, Some(lookahead)) = self.split() {
+            lookahead.liveness.check_reply_wait(|| source.is_closed());
+            lookahead.liveness.reply_wait.note_reply(now);
+        }
+    }
+
+    /// Records that a command has waited from `since` until `now` without starting.
+    pub fn note_held_command(&self, since: Instant, now: Instant) {
+        if let Some(lookahead) = &self.lookahead {
+            lookahead.liveness.reply_wait.note_request(since, now);
+        }
+    }
+
+    /// Records that the client has asked for no reply.
+    pub fn cancel_reply_wait(&self) {
+        if let Some(lookahead) = &self.lookahead {
+            lookahead.liveness.reply_wait.cancel();
+        }
+    }
+
     /// Asks for another check of the client, because a fault of this server holds up its requests.
     pub fn doubt_liveness(&self) {
         if let Some(lookahead) = &self.lookahead {
