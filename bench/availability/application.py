@@ -70,6 +70,8 @@ class Awaited:
     session: Session
     request: Request
     description: str
+    # The time that the request has already spent in a region that was lost.
+    spent_s: float
 
 
 class Application:
@@ -77,7 +79,7 @@ class Application:
         self.users = users
         self.ledger = ledger
         self.rate = rate
-        # The users of this region are sent to the other one.
+        # The users of this region are sent to the other one. So are the requests that fail there.
         self.closed_region: str | None = None
         self.relays = {region: start_relays(cluster, region, libraries) for region in REGIONS}
         # In Python 3.11, `SimpleQueue.get` can wait forever if its timeout is very short.
@@ -117,11 +119,15 @@ class Application:
         else:
             visit = self.users.visit()
             step = next(visit)
+        self.send_step(number, visit, step)
+
+    def send_step(self, number: int, visit: Visit, step: Step, spent_s: float = 0) -> None:
         region = other(step.region) if step.region == self.closed_region else step.region
         relay = random.choice(self.relays[region])
         request = self.ledger.begin(step.session, step.action, region)
         commands = step.session.commands(step.action, request.version)
-        self.awaited[number] = Awaited(visit, step.session, request, f"{commands[0][0]} {step.session.key} of {relay.name}")
+        description = f"{commands[0][0]} {step.session.key} of {relay.name}"
+        self.awaited[number] = Awaited(visit, step.session, request, description, spent_s)
         relay.send(number, commands)
 
     def receive(self, timeout_s: float) -> bool:
@@ -131,7 +137,12 @@ class Application:
             return False
         awaited = self.awaited.pop(outcome["id"])
         awaited.request.ended_s = time.monotonic()
-        self.ledger.count(awaited.request.action, awaited.description, outcome["seconds"], outcome.get("error"))
+        waited_s = awaited.spent_s + outcome["seconds"]
+        if "error" in outcome and awaited.request.region == self.closed_region:
+            step = Step(awaited.session, awaited.request.action, awaited.request.region)
+            self.send_step(outcome["id"], awaited.visit, step, waited_s)
+            return True
+        self.ledger.count(awaited.request.action, awaited.description, waited_s, outcome.get("error"))
         is_found = "error" not in outcome and self.ledger.acknowledge(awaited.session, awaited.request, outcome["reply"])
         with contextlib.suppress(StopIteration):
             step = awaited.visit.send(is_found)

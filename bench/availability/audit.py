@@ -21,12 +21,12 @@ class Auditor:
         self.ledger = ledger
 
     def fill(self, sessions: list[Session]) -> None:
-        """Saves half of the sessions twice. A store in use also has old versions that await a compaction."""
+        """Saves half of the sessions twice, and reads a tenth. A store in use has old versions on disk, and full caches."""
         for saved in (sessions, [session for session in sessions if not session.is_updated]):
             for region in REGIONS:
                 self.send([session for session in saved if session.home == region], Action.SAVE, region)
         self.ledger.take_unaudited()
-        self.wait_until_replicated()
+        self.audit(sessions[::10])
 
     def audit(self, sessions: Collection[Session]) -> None:
         self.wait_until_replicated()
