@@ -88,9 +88,8 @@ pub(crate) fn buffer(bytes: usize) -> BytesMut {
         .and_then(|pooled| pooled.try_into_mut().ok());
     let Some(mut buffer) = pooled else { return shared(bytes_of(at)) };
     buffer.clear();
-    // A buffer that was allocated elsewhere may be a little too small. It is then reallocated.
-    buffer.reserve(bytes);
-    buffer
+    // A buffer that was allocated elsewhere may be a little too small. A reallocation would double it.
+    if buffer.try_reclaim(bytes) { buffer } else { shared(bytes_of(at)) }
 }
 
 /// Returns a value's memory to the pool, if this is the last reference to it.

@@ -123,7 +123,9 @@ pub(super) async fn balance_memory(
 pub(super) async fn return_memory(budget_bytes: u64) {
     loop {
         sleep(RETURN_EVERY).await;
-        if moim_runtime::metrics::memory_bytes() > budget_bytes {
+        let size_bytes = moim_runtime::metrics::memory_bytes();
+        moim_alloc::pack_blocks(size_bytes > process_size::size_bytes_max(budget_bytes));
+        if size_bytes > budget_bytes {
             let began = std::time::Instant::now();
             moim_alloc::return_freed();
             // The time grows with the heap, and clients wait meanwhile.

@@ -36,6 +36,11 @@ pub(super) fn excess_bytes() -> u64 {
     EXCESS_BYTES.load(Ordering::Relaxed)
 }
 
+/// The size above which a process is too large for its budget.
+pub(super) fn size_bytes_max(budget_bytes: u64) -> u64 {
+    budget_bytes.saturating_add(budget_bytes / EXCESS_PART)
+}
+
 /// Applies a server's budget to the allocator of this process.
 pub(super) fn limit(server: &NodeConfig) {
     static WATCHER: Once = Once::new();
@@ -61,12 +66,12 @@ fn watch(budget_bytes: u64) -> ! {
     let mut excess = Excess { budget_bytes, bytes: 0, until: Instant::now() };
     loop {
         let mut size_bytes = memory_bytes();
-        if size_bytes > excess.size_bytes_max() {
+        if size_bytes > size_bytes_max(budget_bytes) {
             moim_alloc::return_freed();
             size_bytes = memory_bytes();
         }
         EXCESS_BYTES.store(excess.update(size_bytes, Instant::now()), Ordering::Relaxed);
-        std::thread::sleep(pause(excess.size_bytes_max().saturating_sub(size_bytes)));
+        std::thread::sleep(pause(size_bytes_max(budget_bytes).saturating_sub(size_bytes)));
     }
 }
 
@@ -78,13 +83,9 @@ struct Excess {
 }
 
 impl Excess {
-    fn size_bytes_max(&self) -> u64 {
-        self.budget_bytes.saturating_add(self.budget_bytes / EXCESS_PART)
-    }
-
     /// Records the size of the process, and returns the excess.
     fn update(&mut self, size_bytes: u64, now: Instant) -> u64 {
-        if size_bytes > self.size_bytes_max() {
+        if size_bytes > size_bytes_max(self.budget_bytes) {
             self.bytes = self.bytes.max(size_bytes - self.budget_bytes);
             self.until = now + EXCESS_KEPT;
         } else if now >= self.until {

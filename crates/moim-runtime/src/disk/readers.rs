@@ -1,11 +1,12 @@
 //! A pool of threads for reads that have to wait for the disk.
 //!
 //! The thread that became idle last is woken first. The allocator keeps memory for each thread that has used it, about
-//! 3 MB for one that lists keys. With this order, only as many threads hold such memory as were ever needed at once.
+//! 3 MB for one that lists keys. With this order, few threads hold such memory. An idle thread releases it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread::{JoinHandle, Thread};
+use std::time::Duration;
 
 use moim_protocol::Input;
 use moim_storage::Engine;
@@ -19,6 +20,9 @@ use crate::inbox::Mailbox;
 /// The number of reader threads. They sleep in the kernel, so they may outnumber the cores. A long
 /// listing then does not block reads of single keys.
 const READERS: usize = 8;
+
+/// How often an idle reader releases the memory of its earlier reads.
+const RELEASE_EVERY: Duration = Duration::from_secs(5);
 
 /// The loop's handle to the reader threads. The queue needs no limit, because the node limits its requests and issues
 /// one read for each.
@@ -117,9 +121,16 @@ fn next(queue: &Mutex<PendingReads>) -> Option<Read> {
         }
         let own = std::thread::current();
         queue.idle.push(own.clone());
-        MutexGuard::unlocked(&mut queue, std::thread::park);
-        // The thread may wake spuriously.
-        queue.idle.retain(|idle| idle.id() != own.id());
+        // The loop removes a reader from the list when it has work for it.
+        let is_idle = |queue: &PendingReads| {
+            !queue.closing && queue.idle.iter().any(|idle| idle.id() == own.id())
+        };
+        while is_idle(&queue) {
+            MutexGuard::unlocked(&mut queue, || std::thread::park_timeout(RELEASE_EVERY));
+            if is_idle(&queue) {
+                MutexGuard::unlocked(&mut queue, moim_alloc::release_thread_pages);
+            }
+        }
     }
 }
 

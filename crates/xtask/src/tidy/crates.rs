@@ -69,6 +69,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "moim-runtime",
         &[
+            "moim-alloc",
             "moim-api",
             "moim-commands",
             "moim-core",

@@ -76,6 +76,9 @@ fn front(kind: u8, expires_ms: u64, written: Hlc) -> Vec<u8> {
     bytes
 }
 
+/// A larger encoding is not copied to its exact size, because the copy would double its memory for a moment.
+const COPIED_BYTES_MAX: usize = 256 << 10;
+
 impl Collection {
     fn object_kind(&self) -> u8 {
         match self.kind() {
@@ -112,8 +115,13 @@ impl Collection {
                 bytes.put_u128(self.digest());
             }
         }
-        // Caches count the length of the bytes, so they must not have spare capacity.
-        bytes.into_boxed_slice().into()
+        // Caches count the length of the bytes, so they must not have spare capacity. The allocator
+        // does not shrink a block that stays half used.
+        if bytes.len() <= COPIED_BYTES_MAX {
+            Bytes::copy_from_slice(&bytes)
+        } else {
+            bytes.into_boxed_slice().into()
+        }
     }
 
     /// Encodes elements in storage order, and returns the collection that decoding would give. There must be a visible
