@@ -335,6 +335,35 @@ fn writes_behind_a_slow_request_run_only_if_their_client_has_not_waited() -> Res
 
 #[test]
 #[ignore = "long"]
+fn a_client_without_replies_may_close_during_a_slow_write() -> Result<()> {
+    let cluster = Cluster::start_with(1, configure)?;
+    let at = cluster.addresses(1);
+    for (address, first, second) in [
+        (at.redis, "CLIENT REPLY OFF\r\nSET k a\r\n", "APPEND k b\r\n"),
+        (at.memcached(), "set k 0 0 1 noreply\r\na\r\n", "append k 0 0 1 noreply\r\nb\r\nquit\r\n"),
+        (at.memcached(), "ms k 1 q\r\na\r\n", "ms k 1 MA q\r\nb\r\n"),
+    ] {
+        // A busy machine can stall the server by itself.
+        eventually(first, || {
+            cluster.call(1, &["DEL", "k"])?;
+            cluster.slow_disks("commit=2000ms")?;
+            let mut client = connect(address)?;
+            for command in [first, second] {
+                client.write_all(command.as_bytes())?;
+                sleep(Duration::from_millis(400));
+            }
+            client.shutdown(Shutdown::Write)?;
+            cluster.slow_disks("")?;
+            client.read_to_end(&mut Vec::new())?;
+            ensure!(cluster.call(1, &["GET", "k"])? == Reply::from("ab"));
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn writes_that_wait_for_a_hung_disk_replace_no_newer_value() -> Result<()> {
     for shards in [1, 2] {
         let cluster = Cluster::with_shards(3, shards)?;

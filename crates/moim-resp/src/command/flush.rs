@@ -105,20 +105,25 @@ async fn flush(
     if left.is_empty() {
         return Ok(());
     }
-    let mut result = Ok(());
+    let _caches = CacheReset(server);
     for ((_, id), counts) in left {
         let mut walk = walk.clone();
         walk.template.namespace = id;
         if let Some(counts) = counts {
             walk.partitions.retain(|partition| counts.contains_key(partition));
         }
-        result = delete(server, &walk.without_unused_groups(), &mut has_deleted).await;
-        if result.is_err() {
-            break;
-        }
+        delete(server, &walk.without_unused_groups(), &mut has_deleted).await?;
     }
-    server.drop_client_caches();
-    result
+    Ok(())
+}
+
+/// Drops the caches of clients when a walk ends. A walk also ends early if its client has left.
+struct CacheReset<'a>(&'a RedisServer);
+
+impl Drop for CacheReset<'_> {
+    fn drop(&mut self) {
+        self.0.drop_client_caches();
+    }
 }
 
 /// Implements [`moim_router::Client::replace_keys`] for the namespace with this origin.

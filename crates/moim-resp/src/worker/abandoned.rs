@@ -29,8 +29,11 @@ impl Worker {
         if let Some(since) = self.pacing.waiting_since {
             self.stream.note_held_command(since, self.now);
         }
+        if self.has_busy_task() {
+            self.stream.note_running_command(self.running_since, self.now);
+        }
         let check = self.stream.poll_liveness(context, self.now, is_idle);
-        if self.connection.flow.borrow().is_last_muted() {
+        if self.is_quiet || self.connection.flow.borrow().is_last_muted() {
             self.stream.cancel_reply_wait();
         }
         if check.is_pending() {
@@ -41,6 +44,11 @@ impl Worker {
             self.end_waiting_commands();
         }
         true
+    }
+
+    /// Whether a task runs, and does not just wait for other clients.
+    pub(super) fn has_busy_task(&self) -> bool {
+        self.running.is_some() && !self.connection.routing.is_blocked()
     }
 
     /// Checks the client again if its next command waits for a stalled disk or for lost peers.

@@ -29,6 +29,11 @@ impl Worker {
         let verb = Verb::of(line.get(0));
         let demand = demand(verb, if verb.has_many_keys() { (line.len() - 1).max(1) } else { 1 });
         let touches = matches!(verb, Verb::MetaGet) && line.skip(2).any(|it| it.starts_with(b"T"));
+        if verb != Verb::Quit {
+            let is_meta = matches!(verb, Verb::MetaSet | Verb::MetaDelete | Verb::MetaArithmetic);
+            self.is_quiet =
+                memcached::is_noreply(verb, line) || is_meta && line.skip(2).any(|it| it == b"q");
+        }
         let Some(load) = self.admit_memcached(demand, touches) else { return false };
         let number = self.open_command(demand.index, verb.name());
         let input = &self.input[self.begin..];
@@ -40,6 +45,9 @@ impl Worker {
     fn execute_binary(&mut self) -> bool {
         let frame = self.parser.binary_request(&self.input[self.begin..]).0.frame;
         let demand = demand(frame.verb(), 1);
+        if frame.verb() != Verb::Quit {
+            self.is_quiet = frame.is_quiet();
+        }
         let Some(load) = self.admit_memcached(demand, false) else { return false };
         let number = self.open_command(demand.index, frame.verb().name());
         self.connection.flow.borrow_mut().set_frame(number, frame);

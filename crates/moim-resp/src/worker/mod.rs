@@ -90,9 +90,12 @@ struct Worker {
     parser: Parser,
     /// Whether a Memcached client speaks the binary protocol. Its first byte decides that.
     is_binary: Option<bool>,
+    /// Whether the latest Memcached command gets no reply if it succeeds.
+    is_quiet: bool,
     /// A command whose requests must wait for earlier ones. Parsing pauses meanwhile.
     stalled: Option<(CommandNumber, Route)>,
     running: Option<(CommandNumber, Task)>,
+    running_since: Instant,
     window: Window,
     pacing: Pacing,
     intake: Intake,
@@ -139,8 +142,10 @@ impl Worker {
             begin: 0,
             parser: Parser::default(),
             is_binary: None,
+            is_quiet: false,
             stalled: None,
             running: None,
+            running_since: now,
             window: Window::default(),
             pacing: Pacing::default(),
             intake: Intake::default(),
@@ -317,7 +322,8 @@ impl Worker {
         let number = *number;
         self.running = None;
         self.connection.fill(number, reply);
-        true
+        self.stream.note_held_command(self.running_since, self.now);
+        self.has_checked_client(context)
     }
 
     /// Tries the route that waits. Says whether there is none (any more).
@@ -484,7 +490,9 @@ impl Worker {
         };
         match self.routed.start(number, route, is_next_a_deletion) {
             Started::Yes => {}
-            Started::Task(task) => self.running = Some((number, task)),
+            Started::Task(task) => {
+                (self.running, self.running_since) = (Some((number, task)), self.now);
+            }
             Started::NotYet(route) => {
                 self.stalled = Some((number, route));
                 return false;

@@ -38,8 +38,9 @@ impl Worker {
         let resume =
             self.pacing.is_paused.then(|| (self.now + PAUSE_POLL_INTERVAL, Awaited::Resume));
         let release = self.pacing.held_until.map(|until| (until, Awaited::Resume));
-        // The client may give up while it is in the throttle's queue.
-        let check = self.pacing.is_queued().then(|| (self.now + SLOW, Awaited::Resume));
+        // The client may give up during these waits, of which the node's loop knows nothing.
+        let check = (self.pacing.is_queued() || self.has_busy_task())
+            .then(|| (self.now + SLOW, Awaited::Resume));
         let first =
             [self.due(), resume, release, check].into_iter().flatten().min_by_key(|(due, _)| *due);
         let Some((due, awaited)) = first else { return Poll::Pending };

@@ -30,7 +30,20 @@ pub(super) struct ReplyWait {
 impl ReplyWait {
     /// Records that a request has been in progress from `since` until `now`.
     pub(super) fn note_request(&self, since: Instant, now: Instant) {
-        let waited = now - self.last_reply.get().map_or(since, |it| it.max(since));
+        self.ask_for_check(self.waited(since, now));
+    }
+
+    /// The same for a long command, such as a flush. It goes on without its client, so the check only
+    /// notes whether the connection is open.
+    pub(super) fn note_task(&self, since: Instant, now: Instant) {
+        self.ask_for_check(self.waited(since, now).min(SLOW));
+    }
+
+    fn waited(&self, since: Instant, now: Instant) -> Duration {
+        now - self.last_reply.get().map_or(since, |it| it.max(since))
+    }
+
+    fn ask_for_check(&self, waited: Duration) {
         if waited >= if self.was_open.get() { STALL } else { SLOW } {
             self.unchecked.update(|it| it.max(Some(waited)));
         }
@@ -102,6 +115,17 @@ mod tests {
     fn a_client_that_closes_without_waiting_is_served() {
         assert_eq!(left_ms(0, 5_000, [0, 0]), None);
         assert_eq!(left_ms(190, 5_000, [0, 0]), None);
+    }
+
+    #[test]
+    fn a_close_during_a_long_command_counts_when_that_command_ends() {
+        let (wait, start) = (ReplyWait::default(), Instant::now());
+        for (waited, is_closed) in [(SLOW, false), (2 * STALL, true)] {
+            wait.note_task(start, start + waited);
+            assert!(!wait.check(is_closed));
+        }
+        wait.note_request(start, start + 3 * STALL);
+        assert!(wait.check(true));
     }
 
     #[test]

@@ -108,6 +108,13 @@ impl Stream {
         }
     }
 
+    /// Records that a command of several requests has run from `since` until `now`.
+    pub fn note_running_command(&self, since: Instant, now: Instant) {
+        if let Some(lookahead) = &self.lookahead {
+            lookahead.liveness.reply_wait.note_task(since, now);
+        }
+    }
+
     /// Records that the client has asked for no reply.
     pub fn cancel_reply_wait(&self) {
         if let Some(lookahead) = &self.lookahead {

@@ -91,7 +91,7 @@ impl Frame {
     }
 
     /// A quiet read gets no response for a miss. Any other quiet request gets none for a success.
-    fn is_quiet(self) -> bool {
+    pub(crate) fn is_quiet(self) -> bool {
         matches!(self.opcode, 0x09 | 0x0d | 0x11..=0x1a | 0x1e | 0x24)
     }
 
