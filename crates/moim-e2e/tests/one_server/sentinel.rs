@@ -1,6 +1,7 @@
 //! Sentinel clients find a healthy server, and move to another when it fails.
 
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use moim_e2e::process::Background;
@@ -42,6 +43,27 @@ fn a_paused_or_isolated_master_is_replaced_and_subscribers_are_told() -> Result<
     cluster.cut(first)?;
     wait_until("the isolated server names another", || Ok(master(&cluster, &[1, 2, 3])? != first))?;
     check(&mut cluster.redis(first)?, "SENTINEL MASTERS", "master,s_down")
+}
+
+#[test]
+#[ignore = "long"]
+fn an_isolated_server_does_not_name_itself_again_when_its_requests_time_out() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    let mut writers = (0..8).map(|_| cluster.redis(1)).collect::<Result<Vec<_>>>()?;
+    let mut sentinel = cluster.redis(1)?;
+    cluster.pause(2)?;
+    cluster.pause(3)?;
+    for (number, writer) in writers.iter_mut().enumerate() {
+        writer.send(format!("SET {number} value\r\n").as_bytes())?;
+    }
+    let mut names_another = || check(&mut sentinel, "SENTINEL MASTERS", "master,s_down");
+    eventually("the server notices the silence", &mut names_another)?;
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(2) {
+        names_another()?;
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    Ok(())
 }
 
 #[test]

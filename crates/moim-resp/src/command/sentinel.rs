@@ -3,7 +3,7 @@
 //! The master depends on the client's IP address, by rendezvous hashing. That spreads the clients over the servers. It
 //! also gives a client the same answer from every node, which matters because libraries reconnect when the answer changes.
 
-use std::cell::{RefCell, RefMut};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -67,6 +67,8 @@ pub(crate) struct Sentinel {
     announced_masters: RefCell<BTreeMap<u64, String>>,
     /// The clients that Sentinels have just sent to this server.
     referrals: RefCell<Referrals>,
+    /// The last result of [`RedisServer::has_lost_most_servers`].
+    has_lost_most: Cell<bool>,
 }
 
 /// The servers that may be named as a master, by the addresses of their plain ports.
@@ -269,10 +271,26 @@ pub(super) fn ckquorum(call: &Call<'_>) -> Decided {
 impl RedisServer {
     /// Whether this node reaches too few members to serve. The silence of a single server is probably that server's fault.
     pub(crate) fn is_cut_off(&self) -> bool {
-        let is_silent = |info: &MemberInfo| self.node.is_stuck(info.member.node);
-        let silent = || other_sentinels(self).into_values().filter(is_silent).count();
-        (self.node.is_majority_briefly_silent() && silent() > 1)
+        self.has_lost_most_servers()
             || matches!(self.node.outage(), Some(Outage::TooFewMembers { .. }))
+    }
+
+    /// Whether most servers have fallen silent, but still count as up.
+    fn has_lost_most_servers(&self) -> bool {
+        let is_brief = self.node.is_majority_briefly_silent();
+        if !is_brief && !self.sentinel.has_lost_most.get() {
+            return false;
+        }
+        let others: Vec<_> = other_sentinels(self).values().map(|it| it.member.node).collect();
+        let silent = || others.iter().filter(|&&it| self.node.is_stuck(it));
+        // Requests that time out end the brief silence early.
+        let goes_on = || {
+            2 * others.iter().filter(|&&it| self.is_responsive(it)).count() < others.len()
+                && silent().any(|&it| self.node.is_up(it))
+        };
+        let has_lost_most = silent().count() > 1 && (is_brief || goes_on());
+        self.sentinel.has_lost_most.set(has_lost_most);
+        has_lost_most
     }
 
     /// Whether the Sentinels now send this node's clients elsewhere, because of its network or its disk.
