@@ -15,6 +15,7 @@ from .network import REGIONS, Host
 INTERVAL_S = 2
 # A server reports more than this if it does not know its lag.
 UNKNOWN_LAG_S = 365 * 86_400
+MEMORY_PART = re.compile(r'\nmoim_memory_bytes\{\S*part="(\w+)"\S* (\S+)')
 
 
 @dataclasses.dataclass
@@ -26,6 +27,8 @@ class Sample:
     lag_s: dict[str, float] = dataclasses.field(default_factory=dict)
     memory_mib: dict[str, float] = dataclasses.field(default_factory=dict)
     disk_mib: dict[str, float] = dataclasses.field(default_factory=dict)
+    # Each server's own account of its memory, by address. It tells a cache that fills from a leak.
+    parts_mib: dict[str, dict[str, float]] = dataclasses.field(default_factory=dict)
 
 
 class Monitor:
@@ -45,19 +48,22 @@ class Monitor:
             waits_s = self.ledger.take_waits_s()
             sample = Sample(time.monotonic(), {kind: 1000 * quantile(it, 0.99) for kind, it in waits_s.items()})
             for region in REGIONS:
-                self.sample_lag(region, sample)
                 hosts = self.cluster.members_in(region)
+                asked_s = time.monotonic()
+                pages = {host: page for host in hosts if (page := self.cluster.request(host, "GET", "/metrics", INTERVAL_S / 2))}
+                self.sample_lag(region, asked_s, list(pages.values()), sample)
+                for host, page in pages.items():
+                    parts = [*MEMORY_PART.findall(page), ("resident", self.resident_bytes(host))]
+                    sample.parts_mib[host.address] = {part: round(float(size) / 2**20, 1) for part, size in parts}
                 sample.memory_mib[region] = max(map(self.resident_bytes, hosts)) / 2**20
                 sample.disk_mib[region] = max(meter.disk_bytes(self.cluster.data(host)) for host in hosts) / 2**20
             # The clients do not run during the fill and the last audit.
             if waits_s:
                 self.samples.append(sample)
 
-    def sample_lag(self, region: str, sample: Sample) -> None:
+    def sample_lag(self, region: str, asked_s: float, pages: list[str], sample: Sample) -> None:
         """A report needs most of the region's servers, and a lag from each one that answers. Otherwise the last one holds."""
-        asked_s = time.monotonic()
-        pages = [self.cluster.request(host, "GET", "/metrics", INTERVAL_S / 2) for host in self.cluster.members_in(region)]
-        found = [re.search(r"\nmoim_replication_lag_seconds\S* (\S+)", page) for page in pages if page]
+        found = [re.search(r"\nmoim_replication_lag_seconds\S* (\S+)", page) for page in pages]
         lags_s = [float(it[1]) if it else UNKNOWN_LAG_S for it in found]
         if len(lags_s) > SERVERS_PER_REGION / 2 and max(lags_s) < UNKNOWN_LAG_S:
             sample.lag_s[region] = max(lags_s)
