@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use moim_runtime::config::{EngineKind, NodeConfig};
-use moim_runtime::metrics::memory_bytes;
+use moim_runtime::metrics::{memory_bytes, program_bytes};
 use tracing::warn;
 
 /// From this budget on, the allocator keeps freed memory for seconds, which saves page faults.
@@ -25,6 +25,9 @@ const EXCESS_PART: u64 = 8;
 
 /// The fastest growth of the process that the thread expects.
 const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
+
+/// The interval between the checks of a smaller budget. The allocator then returns freed memory by itself.
+const SMALL_BUDGET_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long the caches stay smaller, so that they leave room for the next large request.
 const EXCESS_KEPT: Duration = Duration::from_secs(100);
@@ -47,7 +50,6 @@ pub(super) fn limit(server: &NodeConfig) {
     let budget_bytes = server.memory_bytes;
     if budget_bytes < FREED_KEPT_LONG_FROM_BYTES {
         moim_alloc::keep_freed_for(FREED_KEPT_BRIEFLY);
-        return;
     }
     // The memory engine keeps its data outside the budget.
     if server.engine == EngineKind::Memory {
@@ -64,14 +66,18 @@ pub(super) fn limit(server: &NodeConfig) {
 /// Returns freed memory to the system whenever the process is too large, and publishes the remaining excess.
 fn watch(budget_bytes: u64) -> ! {
     let mut excess = Excess { budget_bytes, bytes: 0, until: Instant::now() };
+    let is_small = budget_bytes < FREED_KEPT_LONG_FROM_BYTES;
+    // The program's file would take most of a small cache, and the kernel can evict it.
+    let measure = || memory_bytes().saturating_sub(if is_small { program_bytes() } else { 0 });
     loop {
-        let mut size_bytes = memory_bytes();
+        let mut size_bytes = measure();
         if size_bytes > size_bytes_max(budget_bytes) {
             moim_alloc::return_freed();
-            size_bytes = memory_bytes();
+            size_bytes = measure();
         }
         EXCESS_BYTES.store(excess.update(size_bytes, Instant::now()), Ordering::Relaxed);
-        std::thread::sleep(pause(size_bytes_max(budget_bytes).saturating_sub(size_bytes)));
+        let room_bytes = size_bytes_max(budget_bytes).saturating_sub(size_bytes);
+        std::thread::sleep(if is_small { SMALL_BUDGET_PAUSE } else { pause(room_bytes) });
     }
 }
 

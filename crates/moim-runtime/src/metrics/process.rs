@@ -56,7 +56,7 @@ pub fn memory_bytes() -> u64 {
 }
 
 /// Returns the resident size of the executable and its libraries, or 0 without `/proc`.
-pub(crate) fn program_bytes() -> u64 {
+pub fn program_bytes() -> u64 {
     std::fs::read_to_string("/proc/self/status")
         .map_or(0, |status| kilobytes(&status, "RssFile:") * 1_024)
 }
