@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use moim_protocol::membership::MemberInfo;
 use moim_protocol::pubsub::{Audience, Publication};
-use moim_protocol::status::Outage;
+use moim_protocol::status::{Outage, PeerState};
 use moim_router::failure;
 
 use super::super::arguments::{Arguments, OwnedArguments};
@@ -282,13 +282,18 @@ impl RedisServer {
             return false;
         }
         let others: Vec<_> = other_sentinels(self).values().map(|it| it.member.node).collect();
-        let silent = || others.iter().filter(|&&it| self.node.is_stuck(it));
+        let stuck = others.iter().filter(|&&it| self.node.is_stuck(it)).count();
         // Requests that time out end the brief silence early.
         let goes_on = || {
             2 * others.iter().filter(|&&it| self.is_responsive(it)).count() < others.len()
-                && silent().any(|&it| self.node.is_up(it))
+                && self.node.peers().iter().any(|peer| {
+                    let node = peer.info.member.node;
+                    // A peer that only waits for its disk says nothing about this node's network.
+                    let is_silent = matches!(peer.state, PeerState::Silent | PeerState::Skipped);
+                    is_silent && others.contains(&node) && self.node.is_up(node)
+                })
         };
-        let has_lost_most = silent().count() > 1 && (is_brief || goes_on());
+        let has_lost_most = stuck > 1 && (is_brief || goes_on());
         self.sentinel.has_lost_most.set(has_lost_most);
         has_lost_most
     }
