@@ -364,6 +364,25 @@ fn a_client_without_replies_may_close_during_a_slow_write() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn an_abandoned_batch_of_quiet_memcached_commands_does_not_run() -> Result<()> {
+    let cluster = Cluster::start_with(1, configure)?;
+    for write in ["ms KEY 3 q\r\nold\r\n", "set KEY 0 0 3 noreply\r\nold\r\n"] {
+        let batch: String = (0..200).map(|at| write.replace("KEY", &format!("k{at}"))).collect();
+        cluster.slow_disks("commit=3000ms")?;
+        let mut client = connect(cluster.addresses(1).memcached())?;
+        client.write_all(format!("{batch}mn\r\n").as_bytes())?;
+        sleep(Duration::from_secs(1));
+        client.shutdown(Shutdown::Write)?;
+        sleep(Duration::from_secs(1));
+        cluster.slow_disks("")?;
+        client.read_to_end(&mut Vec::new())?;
+        ensure!(cluster.call(1, &["GET", "k199"])? == Reply::Nil, "{write}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn writes_that_wait_for_a_hung_disk_replace_no_newer_value() -> Result<()> {
     for shards in [1, 2] {
         let cluster = Cluster::with_shards(3, shards)?;

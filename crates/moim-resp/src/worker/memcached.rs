@@ -31,8 +31,12 @@ impl Worker {
         let touches = matches!(verb, Verb::MetaGet) && line.skip(2).any(|it| it.starts_with(b"T"));
         if verb != Verb::Quit {
             let is_meta = matches!(verb, Verb::MetaSet | Verb::MetaDelete | Verb::MetaArithmetic);
-            self.is_quiet =
-                memcached::is_noreply(verb, line) || is_meta && line.skip(2).any(|it| it == b"q");
+            let rest = self.parser.rest(&self.input[self.begin..]);
+            self.is_quiet = if memcached::is_noreply(verb, line) {
+                !rest.ends_with(b"mn\r\n")
+            } else {
+                matches!(rest, b"" | b"quit\r\n") && is_meta && line.skip(2).any(|it| it == b"q")
+            };
         }
         let Some(load) = self.admit_memcached(demand, touches) else { return false };
         let number = self.open_command(demand.index, verb.name());
@@ -46,7 +50,8 @@ impl Worker {
         let frame = self.parser.binary_request(&self.input[self.begin..]).0.frame;
         let demand = demand(frame.verb(), 1);
         if frame.verb() != Verb::Quit {
-            self.is_quiet = frame.is_quiet();
+            let rest = self.parser.rest(&self.input[self.begin..]);
+            self.is_quiet = frame.is_quiet() && binary::is_end(rest);
         }
         let Some(load) = self.admit_memcached(demand, false) else { return false };
         let number = self.open_command(demand.index, frame.verb().name());

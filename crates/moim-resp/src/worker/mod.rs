@@ -90,7 +90,7 @@ struct Worker {
     parser: Parser,
     /// Whether a Memcached client speaks the binary protocol. Its first byte decides that.
     is_binary: Option<bool>,
-    /// Whether the latest Memcached command gets no reply if it succeeds.
+    /// Whether a Memcached client waits for no reply. A batch of quiet commands usually ends with one that has a reply.
     is_quiet: bool,
     /// A command whose requests must wait for earlier ones. Parsing pauses meanwhile.
     stalled: Option<(CommandNumber, Route)>,
@@ -316,6 +316,8 @@ impl Worker {
     fn run_task(&mut self, context: &mut Context<'_>) -> bool {
         if self.connection.routing.is_blocked() {
             self.watch_blocked_client(context);
+            // The client has asked for this wait, so it is no sign of a slow server.
+            self.running_since = self.now;
         }
         let Some((number, task)) = &mut self.running else { return true };
         let Poll::Ready(reply) = task.as_mut().poll(context) else { return false };

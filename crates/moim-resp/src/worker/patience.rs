@@ -39,8 +39,10 @@ impl Worker {
             self.pacing.is_paused.then(|| (self.now + PAUSE_POLL_INTERVAL, Awaited::Resume));
         let release = self.pacing.held_until.map(|until| (until, Awaited::Resume));
         // The client may give up during these waits, of which the node's loop knows nothing.
-        let check = (self.pacing.is_queued() || self.has_busy_task())
-            .then(|| (self.now + SLOW, Awaited::Resume));
+        let check = (self.pacing.is_queued() || self.has_busy_task()).then(|| {
+            let first = self.pacing.waiting_since.unwrap_or(self.running_since) + SLOW;
+            (if first > self.now { first } else { self.now + SLOW }, Awaited::Resume)
+        });
         let first =
             [self.due(), resume, release, check].into_iter().flatten().min_by_key(|(due, _)| *due);
         let Some((due, awaited)) = first else { return Poll::Pending };
