@@ -22,7 +22,10 @@ fn the_replica_count_of_a_namespace_changes_under_load() -> Result<()> {
         })?;
         writer.await_writes(100)?;
     }
-    let settings = ["namespace", "set", "profiles", "w=ALL", "r=ONE", "max_pair_bytes=4096"];
+    // A read at ONE can miss a write at QUORUM, so the level of writes rises first.
+    cluster.moim(&["namespace", "set", "profiles", "w=ALL"])?.successful()?;
+    writer.await_writes(500)?;
+    let settings = ["namespace", "set", "profiles", "r=ONE", "max_pair_bytes=4096"];
     cluster.moim(&settings)?.successful()?;
     let reply = select(&cluster, 5)?.call(&["SET", "large", &"x".repeat(5_000)])?;
     let remedy = "moim namespace set profiles max_pair_bytes=";
