@@ -33,7 +33,13 @@ impl Worker {
             self.stream.note_running_command(self.running_since, self.now);
         }
         let check = self.stream.poll_liveness(context, self.now, is_idle);
-        if self.is_quiet || self.connection.flow.borrow().is_last_muted() {
+        let expects_no_reply = match self.connection.port {
+            Port::Memcached => self.is_quiet,
+            Port::Plain | Port::Cluster | Port::Sentinel => {
+                self.connection.flow.borrow().is_last_muted()
+            }
+        };
+        if expects_no_reply {
             self.stream.cancel_reply_wait();
         }
         if check.is_pending() {
