@@ -364,19 +364,41 @@ fn a_client_without_replies_may_close_during_a_slow_write() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn an_abandoned_batch_of_quiet_memcached_commands_does_not_run() -> Result<()> {
+fn a_quiet_memcached_batch_is_abandoned_only_if_its_client_awaits_a_reply() -> Result<()> {
     let cluster = Cluster::start_with(1, configure)?;
-    for write in ["ms KEY 3 q\r\nold\r\n", "set KEY 0 0 3 noreply\r\nold\r\n"] {
-        let batch: String = (0..200).map(|at| write.replace("KEY", &format!("k{at}"))).collect();
-        cluster.slow_disks("commit=3000ms")?;
-        let mut client = connect(cluster.addresses(1).memcached())?;
-        client.write_all(format!("{batch}mn\r\n").as_bytes())?;
-        sleep(Duration::from_secs(1));
-        client.shutdown(Shutdown::Write)?;
-        sleep(Duration::from_secs(1));
-        cluster.slow_disks("")?;
-        client.read_to_end(&mut Vec::new())?;
-        ensure!(cluster.call(1, &["GET", "k199"])? == Reply::Nil, "{write}");
+    let (meta, text) = ("ms KEY 3 q\r\nold\r\n", "set KEY 0 0 2 noreply\r\nmn\r\n");
+    let large = format!("set KEY 0 0 2000 noreply\r\n{}\r\n", "x".repeat(2_000));
+    let set_quietly = format!("\u{80}\u{11}\0\u{4}\u{8}\0\0\0\0\0\0\u{d}{}KEYv", "\0".repeat(20));
+    let noop = format!("\u{80}\u{a}{}", "\0".repeat(22));
+    let bytes = |text: &str| text.chars().map(u8::try_from).collect::<Result<Vec<_>, _>>();
+    for (write, end, runs) in [
+        (meta, "mn\r\n", false),
+        (meta, "quit\r\n", true),
+        (text, "get k\r\nquit\r\n", false),
+        (text, "", true),
+        (&large, "mn\r\n", false),
+        (&large, "", true),
+        (&set_quietly, &noop, false),
+        (&set_quietly, "", true),
+    ] {
+        let batch: String = (100..300).map(|at| write.replace("KEY", &format!("k{at}"))).collect();
+        let try_once = || {
+            cluster.call(1, &["DEL", "k299"])?;
+            cluster.slow_disks("commit=2000ms")?;
+            let mut client = connect(cluster.addresses(1).memcached())?;
+            client.write_all(&bytes(&batch)?)?;
+            sleep(Duration::from_millis(10));
+            client.write_all(&bytes(end)?)?;
+            sleep(Duration::from_secs(1));
+            client.shutdown(Shutdown::Write)?;
+            cluster.slow_disks("")?;
+            client.read_to_end(&mut Vec::new())?;
+            let has_run = cluster.call(1, &["GET", "k299"])? != Reply::Nil;
+            ensure!(has_run == runs, "{write:.30} before {end:?}");
+            Ok(())
+        };
+        // A busy machine can stall the server by itself.
+        if runs { eventually("the batch runs", try_once) } else { try_once() }?;
     }
     Ok(())
 }

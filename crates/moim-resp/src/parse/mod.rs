@@ -154,11 +154,6 @@ impl Parser {
         Arguments::new(bytes, &self.places)
     }
 
-    /// Returns the input that follows a complete command.
-    pub(crate) fn rest<'a>(&self, input: &'a [u8]) -> &'a [u8] {
-        input.get(self.at..).unwrap_or_default()
-    }
-
     /// Resets the parser after a complete command. Returns the number of input bytes consumed.
     pub(crate) fn finish(&mut self) -> usize {
         let taken = self.at;

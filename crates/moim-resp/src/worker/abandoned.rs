@@ -33,13 +33,7 @@ impl Worker {
             self.stream.note_running_command(self.running_since, self.now);
         }
         let check = self.stream.poll_liveness(context, self.now, is_idle);
-        let expects_no_reply = match self.connection.port {
-            Port::Memcached => self.is_quiet,
-            Port::Plain | Port::Cluster | Port::Sentinel => {
-                self.connection.flow.borrow().is_last_muted()
-            }
-        };
-        if expects_no_reply {
+        if self.stream.has_seen_client_wait() && !self.awaits_reply(context) {
             self.stream.cancel_reply_wait();
         }
         if check.is_pending() {
@@ -50,6 +44,13 @@ impl Worker {
             self.end_waiting_commands();
         }
         true
+    }
+
+    fn awaits_reply(&mut self, context: &mut Context<'_>) -> bool {
+        if self.connection.port == Port::Memcached {
+            return self.awaits_memcached_reply(context);
+        }
+        !self.connection.flow.borrow().is_last_muted()
     }
 
     /// Whether a task runs, and does not just wait for other clients.

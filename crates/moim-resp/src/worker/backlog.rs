@@ -112,6 +112,11 @@ impl Backlog {
         self.commands.back_mut().expect("there is one now")
     }
 
+    /// Returns the input buffers, the oldest first.
+    pub(super) fn commands(&self) -> impl Iterator<Item = &[u8]> {
+        self.commands.iter().map(Vec::as_slice)
+    }
+
     /// Takes the oldest input buffer.
     pub(super) fn next_commands(&mut self) -> Option<Vec<u8>> {
         let next = self.commands.pop_front()?;

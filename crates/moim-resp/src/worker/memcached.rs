@@ -2,6 +2,7 @@
 
 use super::Worker;
 use super::pacing::Demand;
+use super::quiet::is_quiet;
 use crate::encode::{Reply, Syntax};
 use crate::flow::{CommandNumber, Load};
 use crate::memcached::binary::{self, Frame};
@@ -29,15 +30,7 @@ impl Worker {
         let verb = Verb::of(line.get(0));
         let demand = demand(verb, if verb.has_many_keys() { (line.len() - 1).max(1) } else { 1 });
         let touches = matches!(verb, Verb::MetaGet) && line.skip(2).any(|it| it.starts_with(b"T"));
-        if verb != Verb::Quit {
-            let is_meta = matches!(verb, Verb::MetaSet | Verb::MetaDelete | Verb::MetaArithmetic);
-            let rest = self.parser.rest(&self.input[self.begin..]);
-            self.is_quiet = if memcached::is_noreply(verb, line) {
-                !rest.ends_with(b"mn\r\n")
-            } else {
-                matches!(rest, b"" | b"quit\r\n") && is_meta && line.skip(2).any(|it| it == b"q")
-            };
-        }
+        self.awaited_reply.note(verb, is_quiet(verb, line));
         let Some(load) = self.admit_memcached(demand, touches) else { return false };
         let number = self.open_command(demand.index, verb.name());
         let input = &self.input[self.begin..];
@@ -49,10 +42,7 @@ impl Worker {
     fn execute_binary(&mut self) -> bool {
         let frame = self.parser.binary_request(&self.input[self.begin..]).0.frame;
         let demand = demand(frame.verb(), 1);
-        if frame.verb() != Verb::Quit {
-            let rest = self.parser.rest(&self.input[self.begin..]);
-            self.is_quiet = frame.is_quiet() && binary::is_end(rest);
-        }
+        self.awaited_reply.note(frame.verb(), frame.is_quiet());
         let Some(load) = self.admit_memcached(demand, false) else { return false };
         let number = self.open_command(demand.index, frame.verb().name());
         self.connection.flow.borrow_mut().set_frame(number, frame);

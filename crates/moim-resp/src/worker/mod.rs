@@ -23,6 +23,7 @@ mod intake;
 mod memcached;
 mod pacing;
 mod patience;
+mod quiet;
 mod reading;
 
 use std::future::poll_fn;
@@ -90,8 +91,7 @@ struct Worker {
     parser: Parser,
     /// Whether a Memcached client speaks the binary protocol. Its first byte decides that.
     is_binary: Option<bool>,
-    /// Whether a Memcached client waits for no reply. A batch of quiet commands usually ends with one that has a reply.
-    is_quiet: bool,
+    awaited_reply: quiet::AwaitedReply,
     /// A command whose requests must wait for earlier ones. Parsing pauses meanwhile.
     stalled: Option<(CommandNumber, Route)>,
     running: Option<(CommandNumber, Task)>,
@@ -142,7 +142,7 @@ impl Worker {
             begin: 0,
             parser: Parser::default(),
             is_binary: None,
-            is_quiet: false,
+            awaited_reply: quiet::AwaitedReply::Latest,
             stalled: None,
             running: None,
             running_since: now,

@@ -40,7 +40,8 @@ impl Worker {
         let release = self.pacing.held_until.map(|until| (until, Awaited::Resume));
         // The client may give up during these waits, of which the node's loop knows nothing.
         let check = (self.pacing.is_queued() || self.has_busy_task()).then(|| {
-            let first = self.pacing.waiting_since.unwrap_or(self.running_since) + SLOW;
+            let since = self.pacing.waiting_since.unwrap_or(self.running_since);
+            let first = self.stream.start_of_wait(since) + SLOW;
             (if first > self.now { first } else { self.now + SLOW }, Awaited::Resume)
         });
         let first =

@@ -127,25 +127,32 @@ impl Worker {
     /// Closes the connection if a blocked client has gone, so that nothing is popped for it. The end of its input may be
     /// behind further commands, so those are buffered as far as there is room.
     pub(super) fn watch_blocked_client(&mut self, context: &mut Context<'_>) {
-        let room_bytes = self.connection.room_bytes().max(2 * SHARE_BYTES);
+        if self.buffer_input(usize::MAX, context) {
+            self.ended = true;
+            if self.connection.closing() == Closing::Open {
+                self.connection.close(Closing::AfterReplies);
+            }
+        }
+    }
+
+    /// Moves input into the backlog as far as there is room, up to `bytes_max`. Returns whether the input has ended.
+    pub(super) fn buffer_input(&mut self, bytes_max: usize, context: &mut Context<'_>) -> bool {
+        let room_bytes = self.connection.room_bytes().max(2 * SHARE_BYTES).min(bytes_max);
         while !self.ended {
             match self.stream.poll_has_unread(context) {
                 Poll::Ready(true) if self.backlog.memory_bytes() < room_bytes => {}
                 Poll::Ready(false) => break,
-                Poll::Ready(true) | Poll::Pending => return,
+                Poll::Ready(true) | Poll::Pending => return false,
             }
             let room = self.backlog.room(&self.connection.server);
             let read = pin!(self.stream.read_buf(room)).poll(context);
             match read {
                 Poll::Ready(Ok(0) | Err(_)) => break,
                 Poll::Ready(Ok(bytes)) => self.heard(bytes),
-                Poll::Pending => return,
+                Poll::Pending => return false,
             }
         }
-        self.ended = true;
-        if self.connection.closing() == Closing::Open {
-            self.connection.close(Closing::AfterReplies);
-        }
+        true
     }
 
     /// Whether input waits to be read. If not, the task is woken when some arrives.

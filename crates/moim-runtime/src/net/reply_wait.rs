@@ -40,7 +40,17 @@ impl ReplyWait {
     }
 
     fn waited(&self, since: Instant, now: Instant) -> Duration {
-        now - self.last_reply.get().map_or(since, |it| it.max(since))
+        now - self.start(since)
+    }
+
+    /// Each reply starts a new wait.
+    pub(super) fn start(&self, since: Instant) -> Instant {
+        self.last_reply.get().map_or(since, |it| it.max(since))
+    }
+
+    #[inline]
+    pub(super) fn was_open(&self) -> bool {
+        self.was_open.get()
     }
 
     fn ask_for_check(&self, waited: Duration) {

@@ -115,6 +115,17 @@ impl Stream {
         }
     }
 
+    /// The time from which the client has had no reply, for a command that began at `since`.
+    pub fn start_of_wait(&self, since: Instant) -> Instant {
+        self.lookahead.as_ref().map_or(since, |it| it.liveness.reply_wait.start(since))
+    }
+
+    /// Whether the connection was found open during a slow request, so that a close would count as a timeout.
+    #[inline]
+    pub fn has_seen_client_wait(&self) -> bool {
+        self.lookahead.as_ref().is_some_and(|it| it.liveness.reply_wait.was_open())
+    }
+
     /// Records that the client has asked for no reply.
     pub fn cancel_reply_wait(&self) {
         if let Some(lookahead) = &self.lookahead {

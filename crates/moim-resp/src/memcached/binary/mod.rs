@@ -65,11 +65,6 @@ pub(crate) struct Frame {
     opaque: [u8; 4],
 }
 
-/// Whether the input is empty, or starts with `QUIT` or `QUITQ`.
-pub(crate) fn is_end(input: &[u8]) -> bool {
-    matches!(input, [] | [_, 0x07 | 0x17, ..])
-}
-
 impl Frame {
     /// The text command with the same effect.
     pub(crate) fn verb(self) -> Verb {
