@@ -74,6 +74,15 @@ fn occupy_until(pings: &BusyPings, done: impl Fn() -> bool) {
     }
 }
 
+/// Counts the replies that arrived before the first ping. Returns `None` until a ping arrives.
+fn replies_before_ping(end: &End) -> Option<usize> {
+    end.take();
+    let seen = end.seen.borrow();
+    let ping = seen.iter().position(|input| matches!(input, Input::Peer(_, Message::Ping)))?;
+    let is_reply = |input: &&Input| matches!(input, Input::Peer(_, Message::ReadReply { .. }));
+    Some(seen[..ping].iter().filter(is_reply).count())
+}
+
 #[test]
 fn a_ping_follows_whole_frames_through_a_socket_that_was_full() {
     for is_encrypted in [false, true] {
@@ -90,10 +99,12 @@ fn a_ping_follows_whole_frames_through_a_socket_that_was_full() {
                     until("the link stands", || b.linked(1)).await;
                     linked.send(()).unwrap();
                     let sent: usize = is_filled.recv().unwrap();
-                    for count in 0..=sent {
+                    for count in 0..sent {
                         until("the next message arrives", || b.count(1).2 > count).await;
                     }
-                    assert!(matches!(b.seen.borrow().last(), Some(Input::Peer(_, Message::Ping))));
+                    // Notices that the node is busy can arrive before and after the ping.
+                    until("a ping arrives", || replies_before_ping(&b).is_some()).await;
+                    assert_eq!(replies_before_ping(&b), Some(sent));
                     assert_eq!(b.count(1).1, 0);
                 });
             });
