@@ -382,13 +382,15 @@ fn a_quiet_memcached_batch_is_abandoned_only_if_its_client_awaits_a_reply() -> R
         (&set_quietly, "", true),
     ] {
         let batch: String = (100..300).map(|at| write.replace("KEY", &format!("k{at}"))).collect();
-        let try_once = || {
+        let batch = bytes(&batch)?;
+        let try_once = |late_bytes: usize, delay_ms| {
+            let (early, late) = batch.split_at(batch.len() - late_bytes);
             cluster.call(1, &["DEL", "k299"])?;
-            cluster.slow_disks("commit=2000ms")?;
+            cluster.slow_disks("commit=2500ms")?;
             let mut client = connect(cluster.addresses(1).memcached())?;
-            client.write_all(&bytes(&batch)?)?;
-            sleep(Duration::from_millis(10));
-            client.write_all(&bytes(end)?)?;
+            client.write_all(early)?;
+            sleep(Duration::from_millis(delay_ms));
+            client.write_all(&[late, &bytes(end)?].concat())?;
             sleep(Duration::from_secs(1));
             client.shutdown(Shutdown::Write)?;
             cluster.slow_disks("")?;
@@ -397,8 +399,41 @@ fn a_quiet_memcached_batch_is_abandoned_only_if_its_client_awaits_a_reply() -> R
             ensure!(has_run == runs, "{write:.30} before {end:?}");
             Ok(())
         };
+        // With the long delay, the server's first search ends within a command.
+        for (late_bytes, delay_ms) in [(0, 10), (3, 500)] {
+            let try_once = || try_once(late_bytes, delay_ms);
+            // A busy machine can stall the server by itself.
+            if runs { eventually("the batch runs", try_once) } else { try_once() }?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_close_behind_a_large_memcached_batch_is_no_timeout() -> Result<()> {
+    let cluster = Cluster::start_with(1, configure)?;
+    let value = "x".repeat(1_000);
+    // The close of some of these batches waits behind a full receive window.
+    for groups in [2, 4, 5, 6, 10] {
+        let mut batch = Vec::new();
+        for at in 1..=groups * 50 {
+            let end = if at % 50 == 0 { "mn\r\n" } else { "" };
+            write!(batch, "set k{at} 0 0 1000 noreply\r\n{value}\r\n{end}")?;
+        }
         // A busy machine can stall the server by itself.
-        if runs { eventually("the batch runs", try_once) } else { try_once() }?;
+        eventually("the batch runs", || {
+            cluster.slow_disks("commit=1500ms")?;
+            let mut client = connect(cluster.addresses(1).memcached())?;
+            client.write_all(&batch)?;
+            client.shutdown(Shutdown::Write)?;
+            sleep(Duration::from_secs(1));
+            cluster.slow_disks("")?;
+            let mut replies = String::new();
+            client.read_to_string(&mut replies)?;
+            ensure!(replies == "MN\r\n".repeat(groups), "{groups} groups: {replies:.200}");
+            Ok(())
+        })?;
     }
     Ok(())
 }

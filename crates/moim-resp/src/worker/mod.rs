@@ -88,6 +88,8 @@ struct Worker {
     input: Vec<u8>,
     /// Where in `input` the next command begins.
     begin: usize,
+    /// The number of bytes that were read into `input` or the backlog.
+    received_bytes: u64,
     parser: Parser,
     /// Whether a Memcached client speaks the binary protocol. Its first byte decides that.
     is_binary: Option<bool>,
@@ -140,6 +142,7 @@ impl Worker {
             stream,
             input: Vec::new(),
             begin: 0,
+            received_bytes: 0,
             parser: Parser::default(),
             is_binary: None,
             awaited_reply: quiet::AwaitedReply::Latest,

@@ -67,8 +67,9 @@ impl Worker {
         count > 0 || self.ended
     }
 
-    fn heard(&self, bytes: usize) {
+    fn heard(&mut self, bytes: usize) {
         if bytes > 0 {
+            self.received_bytes += bytes as u64;
             self.connection.seen.active.set(self.now);
             self.connection.server.node.hear();
             self.connection.server.count(|stats| stats.input_bytes += bytes as u64);

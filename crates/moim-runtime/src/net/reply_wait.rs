@@ -15,6 +15,12 @@ use super::interruptions::STALL;
 /// The server starts to look at a connection when its client has waited this long.
 pub const SLOW: Duration = Duration::from_millis(200);
 
+/// This much unread input may have filled the receive window, and held back the client's close.
+const WINDOW_BYTES_MIN: u64 = 16 << 10;
+
+/// The time in which such a close arrives, once the input has been read.
+const CLOSE_DELAY: Duration = Duration::from_millis(100);
+
 /// A client's wait for its next reply.
 #[derive(Debug, Default)]
 pub(super) struct ReplyWait {
@@ -25,18 +31,20 @@ pub(super) struct ReplyWait {
     was_open: Cell<bool>,
     /// Whether a reply has followed that check.
     has_replied: Cell<bool>,
+    /// Until then, an open connection does not prove that its client waits.
+    close_due: Cell<Option<Instant>>,
 }
 
 impl ReplyWait {
     /// Records that a request has been in progress from `since` until `now`.
     pub(super) fn note_request(&self, since: Instant, now: Instant) {
-        self.ask_for_check(self.waited(since, now));
+        self.ask_for_check(self.waited(since, now), now);
     }
 
     /// The same for a long command, such as a flush. It goes on without its client, so the check only
     /// notes whether the connection is open.
     pub(super) fn note_task(&self, since: Instant, now: Instant) {
-        self.ask_for_check(self.waited(since, now).min(SLOW));
+        self.ask_for_check(self.waited(since, now).min(SLOW), now);
     }
 
     fn waited(&self, since: Instant, now: Instant) -> Duration {
@@ -53,7 +61,10 @@ impl ReplyWait {
         self.was_open.get()
     }
 
-    fn ask_for_check(&self, waited: Duration) {
+    fn ask_for_check(&self, waited: Duration, now: Instant) {
+        if self.close_due.get().is_some_and(|due| now < due) {
+            return;
+        }
         if waited >= if self.was_open.get() { STALL } else { SLOW } {
             self.unchecked.update(|it| it.max(Some(waited)));
         }
@@ -85,6 +96,15 @@ impl ReplyWait {
     #[inline]
     pub(super) fn note_input(&self) {
         self.was_open.update(|it| it && !self.has_replied.get());
+    }
+
+    /// A close that was queued behind this input is no timeout, so the checks begin again.
+    pub(super) fn note_read_ahead(&self, bytes: u64, now: Instant) {
+        if bytes >= WINDOW_BYTES_MIN {
+            self.cancel();
+            self.unchecked.set(None);
+            self.close_due.set(Some(now + CLOSE_DELAY));
+        }
     }
 
     /// Records that the client expects no reply, so its close cannot mean a timeout.
@@ -136,6 +156,23 @@ mod tests {
         }
         wait.note_request(start, start + 3 * STALL);
         assert!(wait.check(true));
+    }
+
+    #[test]
+    fn a_close_that_was_queued_behind_much_input_is_no_timeout() {
+        for (bytes, close_ms, has_left) in
+            [(200_000, 210, false), (200_000, 290, false), (200_000, 310, true), (100, 210, true)]
+        {
+            let (wait, start) = (ReplyWait::default(), Instant::now());
+            wait.note_request(start, start + SLOW);
+            assert!(!wait.check(false));
+            wait.note_read_ahead(bytes, start + SLOW);
+            let has_given_up = (200..1_000).step_by(10).any(|ms| {
+                wait.note_request(start, start + Duration::from_millis(ms));
+                wait.check(ms >= close_ms)
+            });
+            assert_eq!(has_given_up, has_left, "{bytes} bytes, closed after {close_ms} ms");
+        }
     }
 
     #[test]

@@ -126,6 +126,13 @@ impl Stream {
         self.lookahead.as_ref().is_some_and(|it| it.liveness.reply_wait.was_open())
     }
 
+    /// Records that the protocol has read this much input while the client waited for a reply.
+    pub fn note_read_ahead(&self, bytes: u64, now: Instant) {
+        if let Some(lookahead) = &self.lookahead {
+            lookahead.liveness.reply_wait.note_read_ahead(bytes, now);
+        }
+    }
+
     /// Records that the client has asked for no reply.
     pub fn cancel_reply_wait(&self) {
         if let Some(lookahead) = &self.lookahead {
