@@ -76,6 +76,19 @@ fn await_space(disks: &[SmallDisk], before_bytes: u64, written_bytes: u64) -> Re
     Ok(())
 }
 
+/// Waits until the hashes have shrunk, and then causes a flush. An idle node keeps a small memory
+/// table, so its last heads would not replace the values on its disk.
+fn flush_heads(cluster: &Cluster, client: &mut Connection, hashes: u32) -> Result<()> {
+    for server in SURVIVORS {
+        eventually_within(PATIENCE, "the hashes shrink", || {
+            let shrunk = cluster.metric(server, "moim_collections_shrunk_total")?;
+            ensure!(shrunk >= f64::from(hashes), "{shrunk} of {hashes}");
+            Ok(())
+        })?;
+    }
+    client.expect(&["SET", "filler", &"x".repeat(200_000), "EX", "2"]).map(drop)
+}
+
 fn ensure_third_agrees(cluster: &Cluster) -> Result<()> {
     cluster.restart(&[3])?;
     cluster.await_all_up(&ALL)?;
@@ -103,6 +116,9 @@ fn ten_lifetimes_of_sessions_leave_only_headers() -> Result<()> {
             let keys = lifetime * KEYS_PER_LIFETIME..(lifetime + 1) * KEYS_PER_LIFETIME;
             ensure!(write(&mut client, verb, keys, 2_000)? == 0);
             std::thread::sleep(end.saturating_duration_since(Instant::now()));
+        }
+        if verb == "HSET" {
+            flush_heads(&cluster, &mut client, u32::try_from(10 * KEYS_PER_LIFETIME)?)?;
         }
         await_space(&disks, before_bytes, 10 * KEYS_PER_LIFETIME * 2_000)?;
     }
