@@ -21,6 +21,9 @@ const FLAGS: [&str; 9] = [
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 ];
 
+/// The most times that a page is loaded again after an aborted request.
+const LOADS_MAX: u32 = 5;
+
 /// The name under which the protocol returns the id of an element.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
@@ -68,7 +71,16 @@ impl Browser {
     }
 
     pub(crate) fn open(&self, url: &str) -> Result<()> {
-        self.post("url", &json!({ "url": url })).map(drop)
+        self.post("url", &json!({ "url": url }))?;
+        // Chromium aborts its requests when another scenario adds or removes a network interface.
+        let is_aborted = |it: &Value| it["message"].to_string().contains("ERR_NETWORK_CHANGED");
+        for _ in 0..LOADS_MAX {
+            if !self.take_network_errors()?.iter().any(is_aborted) {
+                break;
+            }
+            self.post("refresh", &json!({}))?;
+        }
+        Ok(())
     }
 
     /// Sets the size of the page. A window cannot be as narrow as a phone, so the size is emulated.
@@ -139,16 +151,18 @@ impl Browser {
 
     /// Fails if a script has thrown an error or has violated the content security policy.
     pub(crate) fn ensure_no_errors(&self) -> Result<()> {
-        let log = self.post("se/log", &json!({ "type": "browser" }))?;
         // Requests do fail while a scenario kills and cuts servers.
-        let errors: Vec<_> = log
-            .as_array()
-            .context("no log")?
-            .iter()
-            .filter(|it| it["source"] != "network")
-            .collect();
+        self.take_network_errors().map(drop)
+    }
+
+    /// Empties the browser's log, and returns the failed requests. Fails if it has any other error.
+    fn take_network_errors(&self) -> Result<Vec<Value>> {
+        let log: Vec<Value> =
+            serde_json::from_value(self.post("se/log", &json!({ "type": "browser" }))?)?;
+        let (failed, errors): (Vec<_>, Vec<_>) =
+            log.into_iter().partition(|it| it["source"] == "network");
         ensure!(errors.is_empty(), "the browser logged {errors:#?}");
-        Ok(())
+        Ok(failed)
     }
 }
 
