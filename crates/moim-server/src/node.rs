@@ -36,7 +36,7 @@ const TREES_PAGE_ENTRIES: usize = 16_384;
 /// answer.
 const SYSTEM_CALLS: Duration = Duration::from_secs(1);
 
-/// How long a founder waits for the members of an existing cluster. They dial the address of a
+/// How long a founder waits for the members of an existing cluster. Some of them dial the address of a
 /// missing member at least once a second.
 const FOUNDING_WAIT_MS: u32 = 1_200;
 

@@ -33,6 +33,10 @@ const STABLE: Duration = Duration::from_secs(1);
 /// differently.
 const OWN_WAIT: Duration = Duration::from_secs(30);
 
+/// This many members always redial a node within a second: those that follow it in the order of ids.
+/// A founder that has lost its data thus hears of the existing cluster before it founds another one.
+const SUCCESSORS: usize = 4;
+
 /// How an attempt ended.
 pub(super) enum Attempt {
     /// This node answered. A link is being established, unless one exists or the node was recently
@@ -43,6 +47,8 @@ pub(super) enum Attempt {
     Failed(String),
     /// The attempt failed, and the reason has been logged.
     Reported,
+    /// A node answered, but the handshake timed out or broke off. The reason has been logged.
+    Unfinished,
 }
 
 async fn connect(place: SocketAddr) -> Result<TcpStream, String> {
@@ -88,13 +94,18 @@ impl Links {
     async fn dial_forever(self: Rc<Self>, address: String, expected: Option<NodeId>) {
         let (mut backoff, mut peer) = (Backoff::new(), expected);
         loop {
-            self.until_wanted(peer).await;
+            if self.until_wanted(peer).await {
+                backoff = Backoff::new();
+            }
+            let dialed = Instant::now();
             let attempt = self.attempt(&address).await;
             if self.is_checking_move.get() {
                 self.tried.borrow_mut().insert(address.clone());
             }
+            let mut is_unfinished = false;
             match attempt {
                 Attempt::Reported => {}
+                Attempt::Unfinished => is_unfinished = true,
                 Attempt::Own if expected.is_none() => tokio::time::sleep(OWN_WAIT).await,
                 Attempt::Own => {
                     self.log_failure(&address, "the address leads to this server itself");
@@ -109,8 +120,9 @@ impl Links {
                 Attempt::Met(node) => {
                     peer = Some(node);
                     let begun = Instant::now();
-                    self.until_lost(node).await;
-                    if begun.elapsed() >= STABLE {
+                    // A pending link that fails late has most likely timed out in the proofs.
+                    is_unfinished = !self.until_settled(node).await && begun.elapsed() >= STABLE;
+                    if self.until_lost(node).await {
                         backoff = Backoff::new();
                     }
                     if begun.elapsed() >= HEALTHY_AFTER {
@@ -121,26 +133,70 @@ impl Links {
                     }
                 }
             }
-            tokio::time::sleep(backoff.next()).await;
-        }
-    }
-
-    /// Waits while there is a link to this peer, or while the node does not want one.
-    async fn until_wanted(&self, peer: Option<NodeId>) {
-        let Some(peer) = peer else { return };
-        loop {
-            self.until_lost(peer).await;
-            match self.refused_until(peer) {
-                Some(until) => tokio::time::sleep_until(until).await,
-                None => return,
+            if is_unfinished && !peer.is_some_and(|peer| self.is_successor_of(peer)) {
+                let peers = self.dialers.borrow().len();
+                let wait = backoff.next_after_unfinished(dialed.elapsed(), peers);
+                // The peer may connect first. This task must then notice the end of that link.
+                tokio::time::timeout(wait, self.until_connected(peer)).await.ok();
+            } else {
+                tokio::time::sleep(backoff.next()).await;
             }
         }
     }
 
-    async fn until_lost(&self, peer: NodeId) {
+    /// Whether this node is one of the [`SUCCESSORS`] of a member.
+    fn is_successor_of(&self, peer: NodeId) -> bool {
+        let members = self.members.borrow();
+        let others = members.range(peer..).chain(members.range(..peer)).map(|(node, _)| *node);
+        others.filter(|node| *node != peer).take(SUCCESSORS).any(|node| node == self.own)
+    }
+
+    /// Waits while there is a link to this peer, or while the node does not want one. Returns whether
+    /// there was a stable link meanwhile.
+    async fn until_wanted(&self, peer: Option<NodeId>) -> bool {
+        let Some(peer) = peer else { return false };
+        let mut was_stable = false;
+        loop {
+            was_stable |= self.until_lost(peer).await;
+            match self.refused_until(peer) {
+                Some(until) => tokio::time::sleep_until(until).await,
+                None => return was_stable,
+            }
+        }
+    }
+
+    /// Whether the link to this peer is established. It is `None` without a link.
+    fn is_established(&self, peer: NodeId) -> Option<bool> {
+        self.peers.borrow().get(&peer).map(|link| link.stands())
+    }
+
+    /// Waits until a link to this peer is established. It never returns for an unknown peer.
+    async fn until_connected(&self, peer: Option<NodeId>) {
+        while peer.and_then(|peer| self.is_established(peer)) != Some(true) {
+            self.established.notified().await;
+        }
+    }
+
+    /// Waits while the link to this peer is pending. Returns whether it is established.
+    async fn until_settled(&self, peer: NodeId) -> bool {
+        while self.is_established(peer) == Some(false) {
+            tokio::select! {
+                () = self.established.notified() => {}
+                () = self.lost.notified() => {}
+            }
+        }
+        self.is_linked(peer)
+    }
+
+    /// Waits while there is a link to this peer. Returns whether the link was established for
+    /// [`STABLE`] during this wait.
+    async fn until_lost(&self, peer: NodeId) -> bool {
+        self.until_settled(peer).await;
+        let begun = Instant::now();
         while self.is_linked(peer) {
             self.lost.notified().await;
         }
+        begun.elapsed() >= STABLE
     }
 
     /// Resolves a name. The system tries the next name server after five seconds (resolv.conf(5)).
@@ -180,6 +236,8 @@ impl Links {
                 // A host name may resolve to all servers, including this one.
                 Attempt::Own => drop(outcome.get_or_insert(Attempt::Own)),
                 _ if matches!(outcome, Some(Attempt::Met(_))) => {}
+                Attempt::Failed(_) | Attempt::Reported
+                    if matches!(outcome, Some(Attempt::Unfinished)) => {}
                 other => outcome = Some(other),
             }
         }
@@ -194,14 +252,14 @@ impl Links {
         };
         // The peer is still unknown, so a failure to set `TCP_NODELAY` counts as a connection
         // failure.
-        let socket = stream.socket();
+        let (socket, mut has_answered) = (stream.socket(), false);
         let heard = match socket.set_nodelay(true) {
             // A connection to a closed local port can get that port as its source, and connect to
             // itself.
             Ok(()) if socket.local_addr().ok() == socket.peer_addr().ok() => {
                 Err(hello::HelloError::Closed)
             }
-            Ok(()) => hello::in_time(self.receive_first_hello(&mut stream)).await,
+            Ok(()) => self.hear_peer(&mut stream, &mut has_answered).await,
             Err(error) => Err(hello::HelloError::Io(error)),
         };
         let attempt = match heard {
@@ -212,8 +270,26 @@ impl Links {
         };
         attempt.unwrap_or_else(|error| {
             self.log_handshake_failure(address, &error);
-            Attempt::Reported
+            if has_answered && !error.is_distrust() {
+                Attempt::Unfinished
+            } else {
+                Attempt::Reported
+            }
         })
+    }
+
+    /// Receives the peer's hello within the timeout. It sets `has_answered` when the first frame arrives.
+    async fn hear_peer(
+        &self,
+        stream: &mut Stream,
+        has_answered: &mut bool,
+    ) -> Result<SentHello, hello::HelloError> {
+        hello::in_time(async {
+            let greeting = hello::hear_greeting(stream).await?;
+            *has_answered = true;
+            self.receive_first_hello(stream, greeting).await
+        })
+        .await
     }
 
     /// Returns the hellos of the nodes that answer at this address. It starts no link, so a hello is not authenticated.
@@ -223,8 +299,7 @@ impl Links {
             let mut hellos = Vec::new();
             for place in places {
                 let Ok(socket) = connect(place).await else { continue };
-                let heard =
-                    hello::in_time(self.receive_first_hello(&mut Stream::from(socket))).await;
+                let heard = self.hear_peer(&mut Stream::from(socket), &mut false).await;
                 hellos.extend(heard.map(|theirs| theirs.hello));
             }
             hellos

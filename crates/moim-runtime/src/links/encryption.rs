@@ -10,6 +10,7 @@
 //! After a TLS handshake the connection starts anew inside TLS. A failed handshake never falls back
 //! to plain text. The proof of the secret covers the offer, so an attacker cannot remove it.
 
+use bytes::Bytes;
 use moim_protocol::membership::Hello;
 use moim_protocol::wire::{self, Greeting, Throwaway, TlsOffer};
 use moim_tls::Mode;
@@ -60,13 +61,14 @@ impl Links {
         Ok(own)
     }
 
-    /// Receives the hello on a dialed connection, inside TLS if the two sides agree on it.
+    /// Answers the greeting on a dialed connection. Returns the peer's hello, which arrives inside TLS
+    /// if the two sides agree on it.
     pub(super) async fn receive_first_hello(
         &self,
         stream: &mut Stream,
+        (greeting, frame): (Greeting, Bytes),
     ) -> Result<SentHello, HelloError> {
         let transport = &self.trust.transport;
-        let (greeting, frame) = hello::hear_greeting(stream).await?;
         let handshake = match (greeting, transport.mode()) {
             (Greeting::TlsRequired, Mode::Off) => {
                 // A hello lets the other side log the reason too.

@@ -124,6 +124,8 @@ pub struct Links {
     last_write: RefCell<LastWrite>,
     /// Wakes dialers: a link is gone.
     lost: Notify,
+    /// Wakes dialers: a pending link is established.
+    established: Notify,
     refused: RefCell<BTreeMap<NodeId, Refusal>>,
     /// The configured addresses of the founders, or of the members to join through.
     configured: RefCell<Vec<String>>,
@@ -219,6 +221,7 @@ impl Links {
             dirty: RefCell::default(),
             last_write: RefCell::default(),
             lost: Notify::new(),
+            established: Notify::new(),
             refused: RefCell::default(),
             configured: RefCell::default(),
             members: RefCell::default(),
@@ -547,6 +550,7 @@ impl Links {
         self.note_peer(link);
         self.log_connected(link);
         self.inbox.push(Input::PeerUp(Box::new(hello)));
+        self.established.notify_waiters();
     }
 
     /// Tells the dialing side that its connection was accepted. The pong is flushed at once, because that side waits

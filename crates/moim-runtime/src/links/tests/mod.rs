@@ -6,6 +6,7 @@ mod halfway;
 mod names;
 mod proofs;
 mod reports;
+mod unfinished;
 
 use std::time::Duration;
 
