@@ -1,7 +1,7 @@
 //! The delay between attempts to dial a peer.
 //!
-//! An attempt that reaches no node costs little, and is repeated soon. A handshake that ends
-//! unfinished has cost both nodes CPU time. If all peers repeated such handshakes every second, a slow
+//! An attempt that reaches no node costs little, and is retried soon. A handshake that times
+//! out has cost both nodes CPU time. If all peers retried such handshakes every second, a slow
 //! node would finish none of them in time. So the delay after one grows with the number of peers.
 
 use std::time::Duration;
@@ -30,9 +30,9 @@ impl Backoff {
         Self { next: FIRST }
     }
 
-    /// The wait before the next attempt.
-    pub(super) fn next(&mut self) -> Duration {
-        self.next_up_to(LONGEST)
+    /// The wait before the next attempt. It includes `extra`, but never exceeds [`LONGEST`].
+    pub(super) fn next(&mut self, extra: Duration) -> Duration {
+        (self.next_up_to(LONGEST) + extra).min(LONGEST)
     }
 
     /// The wait after an unfinished handshake, on a node that dials this many peers. `took` is the
@@ -45,7 +45,7 @@ impl Backoff {
 
     fn next_up_to(&mut self, longest: Duration) -> Duration {
         let wait = self.next.min(longest);
-        // An attempt that gets no answer keeps the delay that unfinished handshakes have reached.
+        // A short wait does not reset the delay that unfinished handshakes have reached.
         self.next = self.next.max((wait * 2).min(longest));
         wait.mul_f64(0.5 + fastrand::f64() / 2.0)
     }
@@ -60,11 +60,20 @@ mod tests {
         let mut backoff = Backoff::new();
         let mut expected = FIRST;
         for _ in 0..10 {
-            let wait = backoff.next();
+            let wait = backoff.next(Duration::ZERO);
             assert!(wait >= expected / 2 && wait < expected, "{wait:?} for {expected:?}");
             expected = (expected * 2).min(LONGEST);
         }
-        assert_ne!(Backoff::new().next(), Backoff::new().next());
+        assert_ne!(Backoff::new().next(Duration::ZERO), Backoff::new().next(Duration::ZERO));
+    }
+
+    #[test]
+    fn an_extra_wait_does_not_exceed_the_second_that_a_founder_relies_on() {
+        let (mut backoff, extra) = (Backoff::new(), Duration::from_millis(500));
+        for _ in 0..10 {
+            let wait = backoff.next(extra);
+            assert!(wait > extra && wait <= Duration::from_secs(1), "{wait:?}");
+        }
     }
 
     fn assert_up_to(wait: Duration, seconds: u64) {
@@ -91,7 +100,7 @@ mod tests {
     fn an_unreachable_peer_is_redialed_within_a_second_after_unfinished_handshakes() {
         let mut backoff = Backoff::new();
         assert_up_to(backoff.next_after_unfinished(Duration::from_secs(3), 88), 3);
-        assert_up_to(backoff.next(), 1);
+        assert_up_to(backoff.next(Duration::ZERO), 1);
         assert_up_to(backoff.next_after_unfinished(Duration::from_secs(3), 88), 6);
     }
 }

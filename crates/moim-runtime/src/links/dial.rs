@@ -33,8 +33,9 @@ const STABLE: Duration = Duration::from_secs(1);
 /// differently.
 const OWN_WAIT: Duration = Duration::from_secs(30);
 
-/// This many members always redial a node within a second: those that follow it in the order of ids.
-/// A founder that has lost its data thus hears of the existing cluster before it founds another one.
+/// This many members redial a node within a second even after an unfinished handshake. They follow it
+/// in the order of ids, without the members that are down. A founder that has lost its data thus hears
+/// of the existing cluster before it founds another one.
 const SUCCESSORS: usize = 4;
 
 /// How an attempt ended.
@@ -47,7 +48,7 @@ pub(super) enum Attempt {
     Failed(String),
     /// The attempt failed, and the reason has been logged.
     Reported,
-    /// A node answered, but the handshake timed out or broke off. The reason has been logged.
+    /// A node answered, but the handshake failed for another reason than distrust. The reason has been logged.
     Unfinished,
 }
 
@@ -72,6 +73,7 @@ impl Links {
             let wanted = addresses.contains(dialed);
             if !wanted {
                 task.abort();
+                self.down.borrow_mut().retain(|node| Some(*node) != dialed.1);
             }
             wanted
         });
@@ -102,7 +104,14 @@ impl Links {
             if self.is_checking_move.get() {
                 self.tried.borrow_mut().insert(address.clone());
             }
-            let mut is_unfinished = false;
+            if let Some(node) = expected {
+                let mut down = self.down.borrow_mut();
+                match attempt {
+                    Attempt::Met(_) | Attempt::Unfinished => down.remove(&node),
+                    _ => down.insert(node),
+                };
+            }
+            let (mut is_unfinished, mut patience) = (false, Duration::ZERO);
             match attempt {
                 Attempt::Reported => {}
                 Attempt::Unfinished => is_unfinished = true,
@@ -129,17 +138,17 @@ impl Links {
                         self.log.borrow_mut().forget(&address);
                     }
                     if self.own > node {
-                        tokio::time::sleep(PATIENCE).await;
+                        patience = PATIENCE;
                     }
                 }
             }
             if is_unfinished && !peer.is_some_and(|peer| self.is_successor_of(peer)) {
                 let peers = self.dialers.borrow().len();
                 let wait = backoff.next_after_unfinished(dialed.elapsed(), peers);
-                // The peer may connect first. This task must then notice the end of that link.
+                // Stop waiting if the peer connects, so that a later loss of that link is noticed.
                 tokio::time::timeout(wait, self.until_connected(peer)).await.ok();
             } else {
-                tokio::time::sleep(backoff.next()).await;
+                tokio::time::sleep(backoff.next(patience)).await;
             }
         }
     }
@@ -148,7 +157,11 @@ impl Links {
     fn is_successor_of(&self, peer: NodeId) -> bool {
         let members = self.members.borrow();
         let others = members.range(peer..).chain(members.range(..peer)).map(|(node, _)| *node);
-        others.filter(|node| *node != peer).take(SUCCESSORS).any(|node| node == self.own)
+        let is_down = |node: NodeId| self.down.borrow().contains(&node) && !self.is_linked(node);
+        others
+            .filter(|&node| node != peer && !is_down(node))
+            .take(SUCCESSORS)
+            .any(|node| node == self.own)
     }
 
     /// Waits while there is a link to this peer, or while the node does not want one. Returns whether
@@ -165,7 +178,7 @@ impl Links {
         }
     }
 
-    /// Whether the link to this peer is established. It is `None` without a link.
+    /// Whether the link to this peer is established. Returns `None` without a link.
     fn is_established(&self, peer: NodeId) -> Option<bool> {
         self.peers.borrow().get(&peer).map(|link| link.stands())
     }

@@ -133,6 +133,8 @@ pub struct Links {
     members: RefCell<BTreeMap<NodeId, String>>,
     /// The dialing tasks, by address and expected peer.
     dialers: RefCell<BTreeMap<(String, Option<NodeId>), AbortHandle>>,
+    /// The dialed members that the last attempt did not reach.
+    down: RefCell<BTreeSet<NodeId>>,
     /// How many milliseconds beyond [`SILENCE_MAX`] a link may be silent.
     extra_quiet_ms: Cell<u64>,
     /// Counts links from 1.
@@ -226,6 +228,7 @@ impl Links {
             configured: RefCell::default(),
             members: RefCell::default(),
             dialers: RefCell::default(),
+            down: RefCell::default(),
             extra_quiet_ms: Cell::new(0),
             next_link: Cell::new(1),
             connects: Cell::new(0),

@@ -28,14 +28,16 @@ impl SlowPeer {
     }
 }
 
-/// Starts node 1 of a cluster of 120 nodes. The member `id` is slow, and all others are down.
+/// Starts node 1 of a cluster of 120 nodes. The member `id` is slow. The members from 3 to 110 are down.
 async fn cluster(id: u64, throwaway: Throwaway) -> (Rc<End>, SlowPeer) {
     let end = End::with(Trust::in_secrets(&["s"]), 1, 1, "127.0.0.1:0").await;
     let peer = SlowPeer::new(id, throwaway).await;
     let mut members: BTreeMap<_, _> =
         (1..=120).map(|id| (NodeId(id), hello(id, id).info.peer_address)).collect();
     members.insert(NodeId(id), peer.listener.local_addr().unwrap().to_string());
-    let addresses: Vec<_> = members.iter().map(|(node, at)| (at.clone(), Some(*node))).collect();
+    // The other members are not dialed, so they do not count as down.
+    let dialed = members.iter().filter(|(node, _)| (3..=110).contains(&node.0) || node.0 == id);
+    let addresses: Vec<_> = dialed.map(|(node, at)| (at.clone(), Some(*node))).collect();
     end.links.members.replace(members);
     end.links.dial(&addresses);
     (end, peer)
@@ -68,6 +70,18 @@ fn a_node_of_a_large_cluster_waits_longer_after_proofs_that_time_out() {
 fn the_successors_of_a_slow_node_keep_redialing_it_within_a_second() {
     run(async {
         let (_end, peer) = cluster(117, Throwaway::Unsupported).await;
+        for _ in 0..3 {
+            peer.stall().await;
+        }
+        assert_dialed(&peer).await;
+    });
+}
+
+#[test]
+fn a_node_takes_the_place_of_successors_that_are_down() {
+    run(async {
+        let (end, peer) = cluster(2, Throwaway::Unsupported).await;
+        end.links.members.borrow_mut().retain(|node, _| node.0 <= 110);
         for _ in 0..3 {
             peer.stall().await;
         }
