@@ -33,9 +33,9 @@ const STABLE: Duration = Duration::from_secs(1);
 /// differently.
 const OWN_WAIT: Duration = Duration::from_secs(30);
 
-/// This many members redial a node within a second even after an unfinished handshake. They follow it
-/// in the order of ids, without the members that are down. A founder that has lost its data thus hears
-/// of the existing cluster before it founds another one.
+/// This many members redial a node within a second, even after an unfinished handshake. They are the
+/// next members in the order of ids that are not down. A founder that has lost its data thus hears of
+/// the existing cluster before it founds another one.
 const SUCCESSORS: usize = 4;
 
 /// How an attempt ended.
@@ -48,7 +48,8 @@ pub(super) enum Attempt {
     Failed(String),
     /// The attempt failed, and the reason has been logged.
     Reported,
-    /// A node answered, but the handshake failed for another reason than distrust. The reason has been logged.
+    /// A node answered, but the handshake did not finish, usually because of a timeout. A rejected
+    /// secret or certificate counts as `Reported`. The reason has been logged.
     Unfinished,
 }
 
