@@ -68,7 +68,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: autoscale
-          image: "moim:0.6.0"
+          image: "moim:0.7.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

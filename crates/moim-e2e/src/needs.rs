@@ -61,7 +61,7 @@ pub fn release(number: u32) -> Result<PathBuf> {
     Ok(fs::canonicalize(input(checkout_root().join(path)))?)
 }
 
-/// The binary of the release before this version.
+/// The binary of the last release that lacks the latest feature level.
 pub fn previous_release() -> Result<PathBuf> {
     release(5)
 }

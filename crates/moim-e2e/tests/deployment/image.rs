@@ -47,11 +47,11 @@ fn the_image_builds_and_runs_the_services_of_the_compose_file() -> Result<()> {
     host.step(&format!(
         "mkdir base; cp '{}' base/prebuilt {BUILD_IMAGE}
          {build} -t builder -f base.Dockerfile base
-         {build} -t moim:0.6.0 --build-arg BUILD_IMAGE=builder '{}'",
+         {build} -t moim:0.7.0 --build-arg BUILD_IMAGE=builder '{}'",
         moim_binary()?.display(),
         checkout().canonicalize()?.display()
     ))?;
-    let image = host.shell(&format!("{BUILDAH} inspect --type image moim:0.6.0"))?;
+    let image = host.shell(&format!("{BUILDAH} inspect --type image moim:0.7.0"))?;
     let image = serde_json::from_str::<Value>(&image)?["Docker"]["config"].take();
     ensure!(image["User"] == "65532:65532", "{image}");
 
@@ -66,7 +66,7 @@ fn the_image_builds_and_runs_the_services_of_the_compose_file() -> Result<()> {
     let line = |words: &[Value]| words.iter().map(text).collect::<Vec<_>>().join(" ");
     let run = format!("{BUILDAH} run --no-hosts --isolation chroot -v \"$PWD/hosts:/etc/hosts\"");
     host.step(&format!(
-        "install -d -o 65532 secret; {BUILDAH} from --pull-never --name probe moim:0.6.0"
+        "install -d -o 65532 secret; {BUILDAH} from --pull-never --name probe moim:0.7.0"
     ))?;
     // Buildah 1.28 chooses at random between a mount and the image's own volume at the same path.
     host.step(&format!("{BUILDAH} config --volume /data- probe"))?;

@@ -1,9 +1,9 @@
-//! Upgrades from earlier releases. The variables `RELEASE_1` to `RELEASE_5` name the binaries of those releases.
+//! Upgrades from earlier releases. The variables `RELEASE_1` to `RELEASE_6` name the binaries of those releases.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `previous_release` | clusters that this version shares with the release before it |
-//! | `stopped_clusters` | the stopped cluster of each earlier release |
+//! | `previous_release` | clusters that this version shares with releases 5 and 6 |
+//! | `stopped_clusters` | the stopped cluster of each release up to 5 |
 //! | `killed_cluster` | a cluster of release 4 that was killed under load |
 //! | `old_tables` | the sorted tables of the previous release |
 //! | `load` | clients that write during an upgrade |

@@ -1,4 +1,5 @@
-//! This version shares a cluster with release 5 at feature level 4, and rejects it at level 3.
+//! This version shares a cluster with release 6 at feature level 5. It shares one with release 5 at
+//! level 4, and rejects that release at level 3.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -50,6 +51,27 @@ fn a_cluster_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<
         }
         finish(&cluster)?;
         load.await_progress()
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn a_cluster_of_release_6_is_upgraded_under_load_and_goes_back() -> Result<()> {
+    let (old, new) = (needs::release(6)?, moim_binary()?);
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.program.clone_from(&old);
+    })?;
+    under_load(&cluster, |load| {
+        load.await_progress()?;
+        for program in [&new, &old] {
+            for server in ALL {
+                replace(&cluster, server, program)?;
+                load.await_progress()?;
+            }
+            ensure_level(&cluster, LATEST_LEVEL)?;
+        }
+        Ok(())
     })
 }
 

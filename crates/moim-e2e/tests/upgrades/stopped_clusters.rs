@@ -1,4 +1,4 @@
-//! This version opens the stopped cluster of every earlier release, and runs it at feature level 4 without a vote.
+//! This version opens the stopped cluster of each release up to 5, and runs it at feature level 4 without a vote.
 
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Reply, eventually, moim_binary, needs, step};

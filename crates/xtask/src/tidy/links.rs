@@ -8,13 +8,18 @@ use super::documents::{headings, prose};
 use super::tree::Tree;
 
 /// The pages below `docs` that released programs and their deployment files name. Each alert also names its own heading.
-const RELEASED: [&str; 17] = [
+const RELEASED: [&str; 24] = [
+    "internals/large-clusters",
     "large-clusters",
     "memcached",
     "operations/backups",
     "operations/deployment",
+    "operations/kubernetes",
     "operations/monitoring",
     "operations/passwords",
+    "operations/resizing",
+    "operations/security",
+    "operations/sizing",
     "operations/tls",
     "performance",
     "reference/settings",
@@ -22,8 +27,10 @@ const RELEASED: [&str; 17] = [
     "runbooks/damaged-data",
     "runbooks/disks-full",
     "runbooks/locked-out",
+    "runbooks/lost-data-centre",
     "runbooks/lost-disk",
     "runbooks/majority-lost",
+    "runbooks/old-disk",
     "runbooks/stuck-change",
     "runbooks/wrong-clock",
 ];
