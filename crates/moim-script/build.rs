@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
+use lua_src::Lua51;
+
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// A file, a text that occurs once in it, and its replacement.
@@ -34,15 +36,13 @@ const PATCHES: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// A package that only depends on the sources. The version must equal that in `Cargo.toml`.
-const PROBE: &str = r#"
-package = { name = "probe", edition = "2024" }
-lib = { path = "probe.rs" }
-dependencies = { lua-src = "=551.1.1" }
-[workspace]
-"#;
+/// The argument with which this script runs itself to find Lua's sources.
+const PROBE: &str = "probe";
 
 fn main() -> Result<()> {
+    if env::args().nth(1).is_some_and(|it| it == PROBE) {
+        return lua_src::Build::new().opt_level("0").debug(false).try_build(Lua51).map(drop);
+    }
     println!("cargo::rerun-if-changed=build.rs");
     let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("OUT_DIR is not set")?);
     let mut files = Vec::new();
@@ -72,19 +72,34 @@ fn main() -> Result<()> {
     Ok(build.link_lib_modifier("+whole-archive").try_compile("lua")?)
 }
 
-/// Asks Cargo for the directory of Lua's sources, which `lua-src` does not export. The metadata of
-/// the workspace would need the crates of all tests and platforms.
+/// Returns the directory of Lua's sources. `lua-src` does not export it, but passes it to the C
+/// compiler. So `lua-src` compiles Lua once, and the compiler writes its inputs to dependency files.
 fn find_sources(out: &Path) -> Result<PathBuf> {
-    let manifest = out.join("Cargo.toml");
-    fs::write(&manifest, PROBE)?;
-    let output = Command::new(env::var_os("CARGO").ok_or("CARGO is not set")?)
-        .args(["metadata", "--offline", "--format-version=1", "--manifest-path"])
-        .arg(manifest)
-        .output()?;
-    let metadata = String::from_utf8(output.stdout)?;
-    let manifests = metadata.split(r#""manifest_path":""#).filter_map(|it| it.split('"').next());
-    let found =
-        manifests.map(|it| Path::new(it).with_file_name("lua-5.1.5")).find(|it| it.is_dir());
-    let cause = String::from_utf8_lossy(&output.stderr);
-    Ok(found.ok_or_else(|| format!("Cargo did not find lua-src; run `cargo fetch`: {cause}"))?)
+    let probe = out.join(PROBE);
+    if probe.exists() {
+        fs::remove_dir_all(&probe)?;
+    }
+    // `lua-src` takes flags only from the environment, which safe code can set only for a new process.
+    let flags = format!("{} -MD -MT lua", env::var("CFLAGS").unwrap_or_default());
+    let mut command = Command::new(env::current_exe()?);
+    let output = command.arg(PROBE).env("OUT_DIR", &probe).env("CFLAGS", flags).output()?;
+    if !output.status.success() {
+        let log = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        return Err(format!("the C compiler cannot compile Lua: {log}").into());
+    }
+    for entry in fs::read_dir(probe.join("lib"))? {
+        let path = entry?.path();
+        if path.to_string_lossy().ends_with("lapi.d") {
+            return directory_in_rule(&fs::read_to_string(path)?);
+        }
+    }
+    Err("the C compiler has ignored the flag -MD; set CC to gcc or clang".into())
+}
+
+/// Reads the directory from a rule in the syntax of Make, such as `lua: /a\ b/lapi.c …`.
+fn directory_in_rule(rule: &str) -> Result<PathBuf> {
+    let inputs = rule.strip_prefix("lua:").and_then(|inputs| inputs.split_once("/lapi.c"));
+    let (escaped, _) = inputs.ok_or_else(|| format!("no Lua source in the rule {rule}"))?;
+    let escaped = escaped.trim_start_matches([' ', '\\', '\n']);
+    Ok(escaped.replace("\\ ", " ").replace("\\#", "#").replace("$$", "$").into())
 }
