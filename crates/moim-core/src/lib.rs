@@ -13,6 +13,7 @@
 //! | [`hidden`] | the keys in which nodes store locks and commit records | Percolator, 2010 |
 //! | [`codec`] | binary encoding of these types | – |
 //! | [`maps`] | ordered maps that compile to little code | – |
+//! | [`sort`] | a sort that compiles to little code | – |
 //!
 //! Start reading at [`object::Object::join`]. The rest of the design exists so that this one function is enough to
 //! reconcile replicas.
@@ -28,6 +29,7 @@ pub mod object;
 pub mod quorum;
 pub mod register;
 pub mod ring;
+pub mod sort;
 
 /// Returns a 64-bit hash that is the same on every machine and in every version of Moim. It is not cryptographic.
 pub fn fingerprint(bytes: &[u8]) -> u64 {

@@ -7,6 +7,9 @@
 //!
 //! So commands without keys, such as `INFO` or `SELECT`, never divide the step of a transaction on one slot.
 
+mod home;
+mod rest;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -14,9 +17,9 @@ use bytes::Bytes;
 use moim_commands::program::{NoScripts, ScriptCall, Unfinished, keys_of, reply_too_large};
 use moim_commands::{
     Arguments, EncodedReply, Flag, Held, KEYS_MAX, Keys, OwnedArguments, Refusal, Reply,
-    WRITTEN_ELEMENTS_MAX,
 };
 use moim_core::NamespaceId;
+use moim_core::sort::CompactSort as _;
 use moim_protocol::Request;
 use moim_protocol::api::Action;
 use moim_protocol::outcome::outcome_of;
@@ -37,9 +40,6 @@ use crate::{Connection, Plan, Role, code_of, oversized, route, script};
 
 /// How long `EXEC` may run before other connections get a turn. Commands that ask no other node never wait by themselves.
 const AT_ONCE: Duration = Duration::from_millis(1);
-
-/// How often the main step is widened by commands that share keys with it, before it takes all commands.
-const WIDENINGS_MAX: usize = 8;
 
 /// In a step, `SCAN` and `RANDOMKEY` list all keys. So that they cost little more than outside, they run there only if the
 /// namespace has at most `COUNT` keys. That number is kept within these bounds.
@@ -349,7 +349,7 @@ impl Execution<'_> {
         let node = &self.connection.router.node;
         let mut sorted: Vec<_> =
             watched.iter().map(|it| (self.scope_of(it.namespace, &it.key), it)).collect();
-        sorted.sort_by_key(|(LaneId(namespace, slot), _)| (*namespace, *slot));
+        sorted.compact_sort_by_key(|(LaneId(namespace, slot), _)| (*namespace, *slot));
         let pattern = self.connection.request(&[], Action::Get);
         let slots =
             sorted.chunk_by(|one, other| one.0 == other.0).flat_map(|slot| slot.chunks(KEYS_MAX));
@@ -432,108 +432,6 @@ impl Execution<'_> {
         Ok(Item { command, row, template, kind, text, reply, split: None })
     }
 
-    /// The slot of the main step, if there is one.
-    fn home(&self, watched: &[Watched]) -> Option<LaneId> {
-        let mut used = self.items.iter().filter_map(|item| match item.kind {
-            Kind::Slot(lane) => Some(Some(lane)),
-            Kind::Wide => Some(None),
-            Kind::Keyless | Kind::Connection => None,
-        });
-        if watched.is_empty() {
-            let first = used.next()?;
-            return first.filter(|_| used.all(|lane| lane == first) && !self.is_bulk_load());
-        }
-        let used: BTreeSet<LaneId> = used.flatten().collect();
-        let lanes = || watched.iter().map(|it| self.scope_of(it.namespace, &it.key));
-        lanes().find(|lane| used.contains(lane)).or_else(|| lanes().next())
-    }
-
-    /// Whether the transaction adds too many elements for one step, and uses several slots. It is then divided instead of
-    /// rejected, because libraries such as redis-py wrap every pipeline in a transaction.
-    fn is_bulk_load(&self) -> bool {
-        let mut lanes = self.items.iter().flat_map(|item| {
-            item.keys().into_iter().map(|key| self.connection.lane_of(item.template.namespace, key))
-        });
-        self.items.iter().map(Item::added_elements).sum::<u64>() > WRITTEN_ELEMENTS_MAX
-            && lanes.next().is_some_and(|first| lanes.any(|lane| lane != first))
-    }
-
-    /// The commands of the main step, each with its division if only some of its keys belong there. Also returns whether
-    /// these are all the commands that write the home slot.
-    fn main_step(&self, home: LaneId) -> (Vec<(usize, Option<Split>)>, bool) {
-        let guests = self.guests(home);
-        let belongs = |key: &[u8]| {
-            self.scope_of(home.0, key) == home || guests.as_ref().is_none_or(|it| it.contains(key))
-        };
-        let is_local = self.items.iter().all(|it| {
-            matches!(it.kind, Kind::Keyless | Kind::Connection) || it.kind == Kind::Slot(home)
-        });
-        // Keys that a command outside the main step writes. Later commands on them must not run before it.
-        let (mut blocked, mut is_all_blocked) = (BTreeSet::<&[u8]>::new(), false);
-        // A script may use keys that it does not name, and a listing depends on all keys.
-        let (mut is_home_blocked, has_guests) =
-            (false, guests.as_ref().is_none_or(|it| !it.is_empty()));
-        let (mut members, mut named, mut is_whole) = (Vec::new(), BTreeSet::<&[u8]>::new(), true);
-        for (at, item) in self.items.iter().enumerate().filter(|(_, item)| item.reply.is_none()) {
-            let keys = item.keys();
-            let is_here = item.template.namespace == home.0;
-            let touches = is_here
-                && (keys.iter().any(|key| belongs(key))
-                    || item.kind == Kind::Slot(home)
-                    || item.kind == Kind::Keyless && is_local);
-            let is_script = item.text.is_some();
-            let is_listing = item.kind == Kind::Keyless
-                && matches!(item.row.name, "keys" | "dbsize" | "scan" | "randomkey");
-            let must_wait = is_all_blocked
-                || keys.iter().any(|key| blocked.contains(key))
-                || (is_script && is_home_blocked)
-                || (is_listing && !blocked.is_empty());
-            if touches && !must_wait && item.kind != Kind::Connection {
-                named.extend(keys.iter().filter(|key| belongs(key)));
-                let is_divided = !keys.iter().all(|key| belongs(key));
-                members.push((
-                    at,
-                    is_divided.then(|| Split::new(item.row, item.command.borrow(), belongs)),
-                ));
-            } else if item.writes() || (touches && item.kind != Kind::Connection) {
-                is_all_blocked |=
-                    is_listing || (keys.is_empty() && item.row.has(Flag::ON_KEYSPACE));
-                is_all_blocked |=
-                    is_script && is_here && (touches || keys.is_empty() || has_guests);
-                is_home_blocked |= keys.iter().any(|key| belongs(key));
-                is_whole &= !(touches && item.writes());
-                blocked
-                    .extend(keys.into_iter().filter(|_| is_here || item.kind == Kind::Connection));
-            }
-        }
-        if named.len() > KEYS_MAX { (Vec::new(), false) } else { (members, is_whole) }
-    }
-
-    /// The keys of other slots that the main step uses, because a command that cannot be divided ties them to the home
-    /// slot. `None` stands for all keys.
-    fn guests(&self, home: LaneId) -> Option<BTreeSet<&[u8]>> {
-        let mut guests = BTreeSet::new();
-        for _ in 0..WIDENINGS_MAX {
-            let known = guests.len();
-            for item in self.items.iter().filter(|item| item.template.namespace == home.0) {
-                if item.kind == Kind::Connection
-                    || Split::is_possible(item.row, item.command.borrow())
-                {
-                    continue;
-                }
-                let (keys, is_home) =
-                    (item.keys(), |key: &[u8]| self.scope_of(home.0, key) == home);
-                if keys.iter().any(|key| is_home(key) || guests.contains(key)) {
-                    guests.extend(keys.into_iter().filter(|key| !is_home(key)));
-                }
-            }
-            if guests.len() == known {
-                return Some(guests);
-            }
-        }
-        None
-    }
-
     /// Refuses the transaction if a command outside the main step writes a value that is too large whatever its key holds.
     async fn check_sizes(&mut self, members: &[(usize, Option<Split>)]) -> Result<(), Reply> {
         let node = &self.connection.router.node;
@@ -582,114 +480,6 @@ impl Execution<'_> {
             watched,
         );
         plan.with_texts(texts)
-    }
-
-    /// Runs the commands before this position that have no reply yet. The connection keeps its database and its levels.
-    async fn run_rest(&mut self, end: usize) {
-        let mut session = self.connection.request(&[], Action::Get);
-        let mut at = 0;
-        while at < end {
-            self.take_turns().await;
-            let neighbours = self.neighbours(at, end);
-            if neighbours.len() > 1 {
-                self.run_together(neighbours).await;
-            } else if self.items[at].reply.is_none() {
-                let item = &self.items[at];
-                self.use_template(&item.template);
-                let reply = match item.text.clone() {
-                    Some(text) => script::run(self.connection, item.command.clone(), text).await,
-                    None => run_at_once(self.connection, item.command.borrow()).await,
-                };
-                self.answer(at, reply);
-                if matches!(self.items[at].row.name, "flushdb" | "flushall" | "swapdb") {
-                    self.follow_generations(&mut session);
-                }
-            }
-            if self.skip_after_rejection(at, end) {
-                break;
-            }
-            // A step that was too large leaves its commands unanswered.
-            at += usize::from(self.items[at].reply.is_some());
-        }
-        self.use_template(&session);
-    }
-
-    /// Moves the commands and this template to the generations that the transaction has made current.
-    fn follow_generations(&mut self, template: &mut Request) {
-        let connection = self.connection;
-        if !connection.is_behind() {
-            return;
-        }
-        let before = connection.session.borrow().generations.clone();
-        connection.follow_generations();
-        template.namespace = connection.router.successor(&before, template.namespace);
-        for item in &mut self.items {
-            item.template.namespace = connection.router.successor(&before, item.template.namespace);
-            if let Kind::Slot(lane) = &mut item.kind {
-                lane.0 = item.template.namespace;
-            }
-        }
-    }
-
-    /// Ends a divided transaction if this command is still too large. A later command could delete the data that it
-    /// should have copied or returned. Returns whether the transaction has ended.
-    fn skip_after_rejection(&mut self, at: usize, end: usize) -> bool {
-        let item = &self.items[at];
-        let is_rejected =
-            item.text.is_none() && item.reply.as_ref().is_some_and(oversized::is_rejection);
-        // After a swap that Redis would have done, later commands would use the wrong database.
-        let is_failed_swap = item.row.name == "swapdb"
-            && item.reply.as_ref().is_some_and(|it| {
-                it.error_text().is_some_and(|text| !text.windows(8).any(|it| it == b"DB index"))
-            });
-        let must_end = is_failed_swap || (self.division == Division::BySlot && is_rejected);
-        if !must_end {
-            return false;
-        }
-        for later in at + 1..end {
-            if self.items[later].reply.is_none() {
-                let cause = if is_failed_swap { "failed" } else { "exceeded a limit" };
-                let error = format!(
-                    "ERR this command did not run, because an earlier command of its transaction {cause}. See the error of that command"
-                );
-                self.answer(later, Reply::error(error));
-            }
-        }
-        true
-    }
-
-    /// The unanswered commands from this position on that can be one step, because they use the same slot. A wide step
-    /// passes over the commands of other namespaces, so that a transaction is atomic in each.
-    fn neighbours(&self, from: usize, end: usize) -> Vec<(usize, Option<Split>)> {
-        let first = &self.items[from];
-        if first.reply.is_some() || !matches!(first.kind, Kind::Slot(_)) {
-            return Vec::new();
-        }
-        let is_wide = matches!(first.kind, Kind::Slot(LaneId(_, None)));
-        let (mut keys, mut elements) = (0, 0);
-        let mut fits = |item: &Item| {
-            (keys, elements) = (keys + item.keys().len(), elements + item.added_elements());
-            item.kind == first.kind
-                && (item.template.r, item.template.w) == (first.template.r, first.template.w)
-                && keys <= KEYS_MAX
-                && (!is_wide || elements <= WRITTEN_ELEMENTS_MAX)
-        };
-        let is_passed = |item: &Item| {
-            item.reply.is_some() || (is_wide && item.is_independent_of(first.template.namespace))
-        };
-        let open = (from..end).filter(|at| !is_passed(&self.items[*at]));
-        open.take_while(|at| fits(&self.items[*at])).map(|at| (at, None)).collect()
-    }
-
-    async fn run_together(&mut self, members: Vec<(usize, Option<Split>)>) {
-        let reply = self.plan(&members, Vec::new()).run(self.connection).await;
-        if oversized::limit_of(&reply).is_some() && self.divide_by_slot() {
-            return;
-        }
-        let mut replies = elements(&reply).unwrap_or_default().into_iter();
-        for (at, _) in members {
-            self.answer(at, replies.next().map_or_else(|| reply.clone(), Reply::Encoded));
-        }
     }
 
     /// Stores a command's reply. Above the output limit, commands still run, but errors replace their replies.
