@@ -6,6 +6,7 @@ mod applications;
 mod backup;
 mod bad_block;
 mod bad_input;
+mod basics;
 mod blocking_pops;
 mod bulk_transactions;
 mod caching;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use super::{BATCH_KEYS, RequestError, State, describe};
+use super::{RequestError, State, describe};
 use crate::redis::{self, Connection, Reply};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -36,7 +36,7 @@ impl<'a> Client<'a> {
         let own: Vec<u32> =
             (0..workload.keys).skip(self.number).step_by(workload.clients).collect();
         assert!(!own.is_empty(), "a workload has at least one key for each client");
-        for batch in own.chunks(BATCH_KEYS).cycle() {
+        for batch in own.chunks(workload.pipeline).cycle() {
             let rebalances = self.state.rebalances.load(SeqCst);
             if rebalances > self.rebalances {
                 self.rebalances = rebalances;
@@ -57,8 +57,10 @@ impl<'a> Client<'a> {
     fn write_until_acknowledged(&mut self, batch: &[u32]) -> bool {
         let mut pending = batch.to_vec();
         while !self.state.is_stopping.load(SeqCst) {
-            if let Err(error) = self.write(&mut pending) {
-                self.record(self.current, format!("connection: {error:#}"));
+            let connection = self.usable_connection();
+            let was_sent = connection.is_ok();
+            if let Err(error) = connection.and_then(|it| self.write(it, &mut pending)) {
+                self.record(self.current, format!("connection: {error:#}"), was_sent);
                 self.switch_to(self.current + 1);
             }
             if pending.is_empty() {
@@ -70,9 +72,8 @@ impl<'a> Client<'a> {
     }
 
     /// Sends the next version of each pending key, and removes the acknowledged keys.
-    fn write(&mut self, pending: &mut Vec<u32>) -> Result<()> {
+    fn write(&mut self, mut connection: Connection, pending: &mut Vec<u32>) -> Result<()> {
         let State { workload, acknowledged, sent, writes, .. } = self.state;
-        let mut connection = self.writing.take().map_or_else(|| self.connect(), Ok)?;
         let mut pipeline = Vec::new();
         for &index in &*pending {
             let version = acknowledged[index as usize].load(SeqCst) + 1;
@@ -88,14 +89,19 @@ impl<'a> Client<'a> {
                 writes.fetch_add(1, SeqCst);
                 pending.retain(|other| *other != index);
             } else {
-                self.record(self.current, message(&reply));
+                self.record(self.current, message(&reply), true);
             }
         }
         self.writing = Some(connection);
         Ok(())
     }
 
-    fn connect(&self) -> Result<Connection> {
+    /// Returns the open connection, or else a new one. Fails if the server has closed the open one.
+    fn usable_connection(&mut self) -> Result<Connection> {
+        if let Some(connection) = self.writing.take() {
+            ensure!(connection.is_idle()?, "closed by the server");
+            return Ok(connection);
+        }
         let workload = &self.state.workload;
         let mut connection = workload.connect(&self.state.servers[self.current])?;
         if let Some(level) = workload.level {
@@ -113,14 +119,14 @@ impl<'a> Client<'a> {
         let (replies, connection) = match read {
             Ok(read) => read,
             Err(error) => {
-                self.record(next, format!("connection: {error:#}"));
+                self.record(next, format!("connection: {error:#}"), true);
                 return Ok(());
             }
         };
         self.reading = Some(connection);
         for (&index, reply) in batch.iter().zip(replies) {
             if reply.error().is_some() {
-                self.record(next, message(&reply));
+                self.record(next, message(&reply), true);
                 continue;
             }
             let version = acknowledged[index as usize].load(SeqCst);
@@ -139,11 +145,11 @@ impl<'a> Client<'a> {
         (self.current, self.writing, self.reading) = (index % self.state.servers.len(), None, None);
     }
 
-    fn record(&self, index: usize, message: String) {
+    fn record(&self, index: usize, message: String, was_sent: bool) {
         let mut errors = self.state.errors.lock();
         if errors.len() < ERRORS_MAX {
             let server = self.state.servers[index].number;
-            errors.push(RequestError { at: Instant::now(), server, message });
+            errors.push(RequestError { at: Instant::now(), server, message, was_sent });
         }
     }
 }

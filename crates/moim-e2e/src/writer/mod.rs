@@ -20,7 +20,7 @@ use crate::redis::{self, Connection, Reply};
 use crate::wait::{eventually, wait_until};
 use crate::{Cluster, Server, step};
 
-/// Keys in one pipeline.
+/// Keys in one pipeline, unless the workload sets another number.
 const BATCH_KEYS: usize = 16;
 
 /// What a [`Writer`] writes.
@@ -38,7 +38,9 @@ pub struct Workload {
     pub level: Option<&'static str>,
     /// The number of clients. Each has its own thread and connection.
     pub clients: usize,
-    /// How long a client sleeps after each pipeline of 16 writes.
+    /// The number of writes in one pipeline.
+    pub pipeline: usize,
+    /// How long a client sleeps after each pipeline.
     pub pause: Duration,
     /// Whether a client reads each acknowledged write back at once through the next server.
     pub read_back: bool,
@@ -54,6 +56,7 @@ impl Default for Workload {
             namespace: "0",
             level: None,
             clients: 3,
+            pipeline: BATCH_KEYS,
             pause: Duration::from_millis(100),
             read_back: false,
         }
@@ -104,6 +107,8 @@ pub struct RequestError {
     pub server: u16,
     /// The error reply, which starts with its code, or `connection: …`.
     pub message: String,
+    /// False if the connection was refused or closed before the client sent its writes.
+    pub was_sent: bool,
 }
 
 /// The state that the clients share.

@@ -1,19 +1,16 @@
 //! Tests with data directories that release 1 wrote.
 
 use std::fs;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use moim_protocol::keyspace::META_RECORD;
 use moim_protocol::wire::decode_record;
-use moim_runtime::config::Config;
 use moim_server::{Server, ServerError, Stop};
 use moim_storage::Family;
 use moim_storage::files::disk::DiskFiles;
 use moim_storage::format1::Format1;
 
-use crate::cluster::until;
-use crate::http;
+use crate::{call, config, until};
 
 /// The directory of a node alone (`moim-storage/src/format1/tests` says how it was made), with the identity that its record
 /// names.
@@ -35,22 +32,6 @@ fn old_directory(home: &Path) -> PathBuf {
     data
 }
 
-fn config(home: &Path) -> Config {
-    let mut config = Config::default();
-    let node = &mut config.node;
-    node.options.disk_used_percent_max = 100;
-    home.clone_into(&mut node.data_dir);
-    for listen in [
-        &mut node.listen_redis,
-        &mut node.listen_cluster,
-        &mut node.listen_http,
-        &mut node.listen_peer,
-    ] {
-        *listen = SocketAddr::from(([127, 0, 0, 1], 0));
-    }
-    config
-}
-
 #[test]
 fn an_old_cluster_starts_at_level_4_and_marks_its_directory() {
     let home = tempfile::tempdir().unwrap();
@@ -60,14 +41,14 @@ fn an_old_cluster_starts_at_level_4_and_marks_its_directory() {
     with_one_slot.add_namespace("7:slots=one").unwrap();
     let running = Server::open(with_one_slot).unwrap().spawn().unwrap();
     let at = running.addresses().http;
-    until("it serves", || http::call(at, "GET", "/readyz", b"").unwrap().status == 200);
+    until("it serves", || call(at, "GET", "/readyz").status == 200);
     assert!(fs::read_to_string(&format_file).unwrap().contains("disk_format = 6\n"));
-    assert!(http::call(at, "GET", "/v1/upgrade", b"").unwrap().text().contains(r#""level":4"#));
+    assert!(call(at, "GET", "/v1/upgrade").text().contains(r#""level":4"#));
     // Only the raised record can hold this setting.
     until("namespace 7 has one slot", || {
-        http::call(at, "GET", "/v1/namespaces/7", b"").unwrap().text().contains(r#""slots":"one""#)
+        call(at, "GET", "/v1/namespaces/7").text().contains(r#""slots":"one""#)
     });
-    let finished = http::call(at, "POST", "/v1/upgrade/finish", b"").unwrap();
+    let finished = call(at, "POST", "/v1/upgrade/finish");
     assert!(finished.status == 200 && finished.text().contains(r#""level":5"#));
     running.stop(Stop::Gently).unwrap();
 }
@@ -79,8 +60,8 @@ fn data_of_the_first_version_is_served() {
     for start in 0..2 {
         let running = Server::open(config(home.path())).unwrap().spawn().unwrap();
         let at = running.addresses().http;
-        let get = |key: &str| http::call(at, "GET", &format!("/v1/kv/0/{key}"), b"").unwrap();
-        until("it serves", || http::call(at, "GET", "/readyz", b"").unwrap().status == 200);
+        let get = |key: &str| call(at, "GET", &format!("/v1/kv/0/{key}"));
+        until("it serves", || call(at, "GET", "/readyz").status == 200);
         assert_eq!(get("key:35").text(), format!("6:{}", "x".repeat(35)), "start {start}");
         assert_eq!(get("key:13").status, 404, "it was deleted");
         running.stop(Stop::Gently).unwrap();
