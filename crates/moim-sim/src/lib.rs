@@ -27,6 +27,7 @@
 //! | [`sessions`] | simulating hours of expiring sessions |
 //! | [`gossip`] | simulating gossip alone, with up to a thousand members |
 //! | [`large`] | simulating hundreds of nodes under full load, with CPU time |
+//! | [`cli`] | the `moim-sim` command |
 //! | [`random`] | seeded random numbers |
 //!
 //! Invariants:
@@ -38,6 +39,7 @@
 
 mod audit;
 pub mod check;
+pub mod cli;
 pub mod collection;
 pub mod edit;
 pub mod freshness;
@@ -57,6 +59,8 @@ pub mod run;
 pub mod sessions;
 mod settings;
 pub mod step;
+#[cfg(test)]
+mod tests;
 pub mod trace;
 mod workload;
 mod world;

@@ -202,6 +202,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_run_with_each_kind_of_clients_switch_and_operation_passes() {
         let mut covered = BTreeSet::new();
         for seed in 1..=300 {

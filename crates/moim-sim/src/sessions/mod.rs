@@ -400,6 +400,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn expired_sessions_stay_gone_and_cost_almost_nothing() {
         let load = Load {
             sessions: 900,

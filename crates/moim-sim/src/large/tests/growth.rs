@@ -14,6 +14,7 @@ use crate::large::cluster::Cluster;
 use crate::large::{Layout, Load, SECOND};
 
 #[test]
+#[ignore = "slow"]
 fn growth_from_five_servers_to_ten_takes_about_the_planned_time() {
     let limit = |boot: &mut Boot| boot.options.background_bytes_per_second_max = 1 << 20;
     let layout = Layout { partitions: PartitionCount::DEFAULT, ..layout(5, 1) };

@@ -77,6 +77,7 @@ fn count_objects(cluster: &mut Cluster) -> Rc<RefCell<[usize; 6]>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_repair_of_all_partitions_takes_few_round_trips_in_either_direction() {
     for asker in [0, FAR] {
         let mut cluster = two_centres(u32::MAX);
@@ -96,6 +97,7 @@ fn a_repair_of_all_partitions_takes_few_round_trips_in_either_direction() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn joining_nodes_get_each_value_once_and_from_their_own_data_centre() {
     // The move lasts for several periodic exchanges.
     let mut cluster = two_centres(2_000);

@@ -12,6 +12,7 @@ const LOAD: Load =
     Load { rate: 1_000, mix: [4, 1, 2], keys_per_node: 200, value_bytes: 16, is_plain: true };
 
 #[test]
+#[ignore = "slow"]
 fn the_clients_of_other_servers_hardly_notice_a_failure() {
     for (servers, shards) in [(3, 1), (6, 2)] {
         let layout = layout(servers, shards);

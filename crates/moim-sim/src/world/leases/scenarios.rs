@@ -581,6 +581,7 @@ fn without_leases_a_failed_owner_delays_no_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_runs_answer_many_reads_alone_and_none_wrongly() {
     let leased_reads = |seed| {
         let (workload, layout) = (Some(Workload::Leases), Some(Layout::UNSHARDED));

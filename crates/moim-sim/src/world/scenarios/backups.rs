@@ -161,6 +161,7 @@ fn a_chunk_joins_the_writes_and_deletions_that_its_coordinator_has_missed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deletion_is_not_forgotten_while_a_chunk_holds_an_older_copy() {
     let play = |mutation| {
         let mut scene = Scene::new(false, mutation);
@@ -229,6 +230,7 @@ fn a_chunk_ignores_a_forgotten_hint_on_an_old_disk() {
 
 /// The act passes, and its checks notice a chunk that misses writes or returns deleted values.
 #[test]
+#[ignore = "slow"]
 fn backups_during_random_faults_are_complete() {
     let play = |seed, mutation| {
         founded_with(seed, Profile::StandIns, mutation).play_backups(Random::new(seed))

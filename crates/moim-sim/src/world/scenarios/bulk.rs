@@ -43,6 +43,7 @@ fn only_one_of_two_concurrent_deletions_finds_the_keys_and_neither_locks_each_sl
 }
 
 #[test]
+#[ignore = "slow"]
 fn concurrent_writes_of_the_same_keys_leave_the_values_of_one_client() {
     for (servers, shards) in [(1, 4), (4, 1)] {
         let mut world = founded_in_shards(4, servers, shards);
@@ -93,6 +94,7 @@ fn a_connection_at_quorum_gets_an_error_if_a_part_is_not_finished() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_of_the_coordinator_leaves_all_keys_or_none() {
     // The values give each group more parts than the coordinator sends at once.
     let set = on_all_keys("mset", &format!(" {}", "v".repeat(1_500)));

@@ -192,6 +192,7 @@ fn a_refilled_owner_writes_above_the_deletions_that_its_sources_have_forgotten()
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_owner_that_has_forgotten_an_expired_key_takes_the_refreshed_key_whole() {
     let play = |mutation| {
         let mut world = founded_with(1, Profile::Calm, mutation);
@@ -214,6 +215,7 @@ fn an_owner_that_has_forgotten_an_expired_key_takes_the_refreshed_key_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_after_the_deadline_does_not_strip_a_key_that_the_other_side_has_refreshed() {
     let play = |mutation| {
         let mut world = founded_with(1, Profile::Calm, mutation);

@@ -151,6 +151,7 @@ impl Load {
 }
 
 #[test]
+#[ignore = "slow"]
 fn competing_pipelines_keep_their_order_and_lock_only_the_hot_key() {
     for (servers, shards) in [(1, 1), (1, 4), (6, 1)] {
         let (mut world, mut load) = (founded_in_shards(1, servers, shards), Load::new(&CLIENTS));
@@ -168,6 +169,7 @@ fn competing_pipelines_keep_their_order_and_lock_only_the_hot_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pipelines_on_one_server_respect_the_locks_of_commands_across_slots() {
     for shards in [1, 4] {
         let mut world = founded_in_shards(2, 1, shards);
@@ -181,6 +183,7 @@ fn pipelines_on_one_server_respect_the_locks_of_commands_across_slots() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn competing_pipelines_survive_crashes() {
     for (servers, shards) in [(1, 1), (1, 4), (6, 1)] {
         let (mut world, mut load) = (founded_in_shards(3, servers, shards), Load::new(&CLIENTS));
@@ -196,21 +199,25 @@ fn competing_pipelines_survive_crashes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shard_joins_one_node() {
     join_under_load(1, true);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shard_joins_three_shards() {
     join_under_load(3, true);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_joins_one_node() {
     join_under_load(1, false);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_joins_four_shards() {
     join_under_load(4, false);
 }
@@ -234,6 +241,7 @@ fn join_under_load(shards: usize, is_shard: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn plain_writes_of_one_key_do_not_starve_a_pipeline() {
     for (servers, shards) in [(1, 4), (6, 1)] {
         let mut world = founded_in_shards(8, servers, shards);

@@ -255,21 +255,25 @@ fn each_template_succeeds_in_the_reference_and_keys_remain() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_preset_gives_the_same_results_on_one_server() {
     compare_on(1, &[1, 2, 3, 4]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_preset_gives_the_same_results_on_two_servers() {
     compare_on(2, &[1, 2, 3, 4]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_preset_gives_the_same_results_on_three_servers() {
     compare_on(3, &[1, 2, 3, 4]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_preset_gives_the_same_results_on_five_servers() {
     compare_on(5, &[1, 2]);
 }

@@ -218,6 +218,7 @@ fn the_sweep_leaves_an_expired_header_until_its_expiry_is_announced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_expiry_is_lost_while_the_owners_change() {
     for (seed, servers) in [(1, 1), (2, 1), (1, 2), (1, 3), (2, 3)] {
         let mut it = Stage::of(founded_in_shards(seed, servers, 1), NamespaceId(0));

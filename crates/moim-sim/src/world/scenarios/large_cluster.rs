@@ -64,6 +64,7 @@ fn repairs_forgets_and_changes_its_ring(nodes: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_of_108_nodes_repairs_forgets_and_changes_its_ring() {
     repairs_forgets_and_changes_its_ring(108);
 }

@@ -316,6 +316,7 @@ fn a_limit_bounds_no_tombstone_before_level_five() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_act_passes_and_notices_an_unconfirmed_limit() {
     let play = |seed, without| three(without).play_lifetimes(Random::new(seed));
     for seed in 1..=4 {

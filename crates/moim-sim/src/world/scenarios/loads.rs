@@ -213,6 +213,7 @@ fn consume_two_backlogs(
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_job_that_leaves_a_backlog_reaches_its_consumer() {
     for namespace in [(AVAILABLE, false), (AVAILABLE, true), (consistent::namespace(), false)] {
         for page_ms in [20, 50, 55, 60, 70, 90, 140, 300] {

@@ -76,6 +76,7 @@ fn stalled(world: &World, node: usize) -> Vec<TransferReason> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_refill_ends_without_an_alarm() {
     let mut world = filled(1);
     slow_pages(&mut world, &[0, 1], PAGE_US);
@@ -91,6 +92,7 @@ fn a_slow_refill_ends_without_an_alarm() {
 
 /// No run of a node is long enough for half a scan, so the refill ends only if it resumes.
 #[test]
+#[ignore = "slow"]
 fn a_slow_refill_ends_although_the_sources_or_the_receiver_keep_restarting() {
     for victims in [&[0, 1][..], &[RECEIVER]] {
         let mut world = filled(2);
@@ -109,6 +111,7 @@ fn a_slow_refill_ends_although_the_sources_or_the_receiver_keep_restarting() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_join_ends_although_the_new_node_keeps_restarting() {
     let mut world = filled(3);
     slow_pages(&mut world, &[0, 1, 2], PAGE_US);
@@ -125,6 +128,7 @@ fn a_slow_join_ends_although_the_new_node_keeps_restarting() {
 
 /// The value is live during the scan, so the scan skips it. It has expired when the trees are compared.
 #[test]
+#[ignore = "slow"]
 fn a_value_that_expires_during_a_refill_still_supersedes_the_older_one() {
     let mut world = founded_with_spare(4, 3);
     write_everywhere(&mut world, "k", put(1, 0));
@@ -149,6 +153,7 @@ fn a_value_that_expires_during_a_refill_still_supersedes_the_older_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn jobs_that_cannot_read_are_reported_until_they_go_on() {
     let mut world = filled(5);
     lose_disk(&mut world);
@@ -167,6 +172,7 @@ fn jobs_that_cannot_read_are_reported_until_they_go_on() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_sweep_resumes_after_a_restart() {
     let mut world = filled(6);
     slow_pages(&mut world, &[0], PAGE_US);

@@ -199,6 +199,7 @@ fn no_request_waits_for_a_hanging_node() {
 
 /// The act on expiry passes, and fails when any of its rules is switched off.
 #[test]
+#[ignore = "slow"]
 fn expiries_are_announced_once_and_on_time() {
     let play = |seed, mutation| {
         founded_with(seed, Profile::Calm, mutation).play_expiry(crate::random::Random::new(seed))

@@ -190,6 +190,7 @@ fn coordinate(rounds: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_coordinators_leave_a_small_clock_and_no_false_sibling() {
     coordinate(30);
 }

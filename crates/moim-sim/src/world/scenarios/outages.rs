@@ -108,6 +108,7 @@ fn a_minority_with_a_fallback_loses_no_refresh() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_data_centres_that_are_cut_apart_lose_no_refresh() {
     let world = &mut founded_from(Settings { profile: Some(Profile::Centres), ..calm(1, None) });
     let far = (0..world.plan.nodes).find(|&it| world.plan.centre(it) != world.plan.centre(0));

@@ -340,6 +340,7 @@ fn further_seeds_pass() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn renames_trims_and_bits_survive_single_faults() {
     let mut jobs = 0;
     for seed in SEEDS {

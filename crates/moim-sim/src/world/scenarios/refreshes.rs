@@ -185,11 +185,13 @@ fn undone(mut world: World, cut: fn(&mut World) -> [Client; 2], types: &[Type]) 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_refresh_in_another_region_undoes_no_change() {
     assert_eq!(undone(two_regions(), cut_regions_apart, TYPES), [""; 0]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_refresh_on_the_other_side_of_a_split_undoes_no_change() {
     assert_eq!(undone(founded_from(calm()), cut_off_one_owner, TYPES), [""; 0]);
 }

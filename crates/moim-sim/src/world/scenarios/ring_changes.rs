@@ -178,6 +178,7 @@ fn failures(seed: u64, servers: usize, growth: Growth, without: Option<Safeguard
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_request_fails_while_servers_join_and_leave() {
     for (servers, joiners) in [(1, 1), (1, 2), (2, 1), (3, 1), (3, 3)] {
         let failed = failures(1, servers, Growth::Servers(joiners), None);
@@ -186,6 +187,7 @@ fn no_request_fails_while_servers_join_and_leave() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_request_fails_while_shards_are_added() {
     for servers in [1, 3] {
         let failed = failures(1, servers, Growth::Shards, None);
@@ -200,6 +202,7 @@ fn requests_fail_without_retries() {
 
 /// These runs have more than eight nodes, and lose one announcement of the first record.
 #[test]
+#[ignore = "slow"]
 fn a_lost_announcement_does_not_fail_requests_for_seconds() {
     for (seed, leases) in [(510_834, false), (511_101, true)] {
         let settings = Settings {

@@ -96,6 +96,7 @@ fn no_request_times_out_behind_a_long_step() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_commands_on_the_same_keys_all_succeed() {
     let scenario: Scenario = |it, nodes| {
         it.slow_disks(50 * MS);

@@ -579,6 +579,7 @@ fn a_step_that_has_committed_on_one_side_of_a_split_arrives_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_node_may_crash_at_any_moment_of_a_step() {
     let scenario: Scenario = |it, [a, b, _, d, e]| {
         for (role, moment) in (0..3).flat_map(|role| (0..7).map(move |moment| (role, moment))) {

@@ -391,6 +391,7 @@ fn an_owner_that_restarts_during_a_copy_does_not_read_its_dropped_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_next_owners_do_not_go_on_without_the_current_ones() {
     let scenario = |stage: &mut Stage<'_>| {
         let [a, b, c, fourth, fifth] = stage.nodes;

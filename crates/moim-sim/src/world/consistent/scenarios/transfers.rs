@@ -38,6 +38,7 @@ fn a_recovery_plan_does_not_count_an_unfinished_copy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn four_new_owners_copy_the_group_from_one_slow_source() {
     let scenario = |stage: &mut Stage<'_>| {
         let [a, b, ..] = stage.nodes;

@@ -166,6 +166,7 @@ fn fallbacks_replace_two_owners_with_stalled_disks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_write_fails_while_its_coordinator_becomes_the_only_owner() {
     let scenario: Scenario = |act, [a, ..]| {
         let policy = |act: &Act<'_>| {

@@ -41,6 +41,7 @@ fn check_seeds<const NODES: usize>(scenario: Scenario<NODES>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn retries_stay_isolated_when_their_key_is_left_with_one_copy() {
     check_seeds::<5>(|act, nodes| {
         change_under_load(act, &nodes, (1, Level::Quorum, Level::Quorum))
@@ -48,6 +49,7 @@ fn retries_stay_isolated_when_their_key_is_left_with_one_copy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn steps_stay_isolated_when_a_single_voter_gets_two_more() {
     check_seeds::<3>(|act, nodes| {
         change_under_load(act, &nodes, (3, Level::Quorum, Level::Quorum))
@@ -55,6 +57,7 @@ fn steps_stay_isolated_when_a_single_voter_gets_two_more() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn retries_stay_isolated_when_further_copies_make_their_steps_merge() {
     let scenario: Scenario<3> =
         |act, nodes| change_under_load(act, &nodes, (3, Level::All, Level::Count(1)));

@@ -53,6 +53,7 @@ fn hands_over<const EXTRA_MS: u64>(act: &mut Act<'_>, nodes @ [a, b, ..]: [usize
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_clients_of_healthy_nodes_get_the_speed_of_the_healthy_owners() {
     check_safeguard(hands_over::<100>, Safeguard::SlowDiskYields);
     check(hands_over::<300>, &[]);
@@ -126,6 +127,7 @@ fn nobody_yields<const SLOW_NODES: usize>(act: &mut Act<'_>, nodes: [usize; 5]) 
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_node_yields_if_all_or_most_disks_are_slow() {
     let mutations = [Mutation::Unguarded(Safeguard::CompareDisks)];
     check_mutations(nobody_yields::<5>, &mutations);

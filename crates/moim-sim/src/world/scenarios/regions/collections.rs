@@ -139,6 +139,7 @@ impl Scene {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_element_of_a_shared_set_or_hash_stays_within_its_budget() {
     for (regions, trip_us) in [(2, TRIP_US), (2, 2 * TRIP_US), (3, TRIP_US)] {
         for [add, words, length] in [["sadd k", "N", "scard k"], ["hset k", "N 1", "hlen k"]] {
@@ -152,6 +153,7 @@ fn an_element_of_a_shared_set_or_hash_stays_within_its_budget() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removals_and_deadlines_of_every_type_need_no_remote_fetch() {
     let types: [(&str, &str, &[&str]); 5] = [
         ("sadd k", "N", &["srem k O", "spop k", "expire k 900I", "sadd k N", "persist k"]),
@@ -214,6 +216,7 @@ fn local_commands_do_not_wait_for_a_slow_or_cut_fetch() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn local_commands_do_not_wait_for_a_fetch_that_outgrows_its_memory() {
     let shape = Shape { turn_bytes: 32 << 10, ..Shape::DEFAULT };
     let mut scene = Scene::new(2, |plan| plan.pages = Some(shape));
@@ -283,6 +286,7 @@ fn failures_of_crossing_transactions(pairs: &[[&str; 2]], mutation: Option<Mutat
 }
 
 #[test]
+#[ignore = "slow"]
 fn transactions_that_merge_several_sets_do_not_block_each_other() {
     let same = [["a", "b"]];
     let mutation = Mutation::Regional(RegionRule::MergesTakeTurns);

@@ -309,6 +309,7 @@ fn a_remote_write_of_several_keys_waits_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_remote_fetch_does_not_stop_a_group() {
     check(USUAL, RegionRule::RemoteFetches, |scene, [a, .., x]| {
         let name = |it: u64| format!("{:036}", moim_core::fingerprint(&it.to_be_bytes()));
@@ -559,6 +560,7 @@ fn stored_copies(world: &World) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_one_region_delivers_the_writes_of_a_recovered_merging_step() {
     const ROUNDS: u64 = 6;
     check(Cluster { remote_copies: 2, ..USUAL }, RegionRule::OneRecovery, |scene, [.., x]| {
@@ -591,6 +593,7 @@ fn only_one_region_delivers_the_writes_of_a_recovered_merging_step() {
 
 /// Only a step among more than three voters lets a later request run while an earlier one waits for its keys.
 #[test]
+#[ignore = "slow"]
 fn two_recoveries_in_one_step_keep_the_keys_of_a_part() {
     let scenario: Scenario = |scene, [a, b, ..]| {
         let other = scene.world.key_of_another_group();

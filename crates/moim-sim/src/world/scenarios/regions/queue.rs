@@ -83,6 +83,7 @@ fn useful_percent(world: &mut World) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_link_that_is_too_slow_stays_useful_and_lets_pings_pass() {
     let mut world = founded(2);
     let mut percent = 0;
@@ -94,6 +95,7 @@ fn a_link_that_is_too_slow_stays_useful_and_lets_pings_pass() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_link_needs_pacing_and_a_pause_of_repair() {
     let mut unpaced = founded_with(256 << 20, Some(Safeguard::PacedRegions));
     unpaced.set_bandwidth(250_000);

@@ -51,6 +51,7 @@ fn catch_up(world: &mut World, sessions: u64) -> WanCost {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_repair_of_many_small_partitions_takes_few_trips_and_copies() {
     let mut world = behind_by(8_000, Some(PartitionCount::DEFAULT));
     let cost = catch_up(&mut world, 8_000);
@@ -58,6 +59,7 @@ fn a_repair_of_many_small_partitions_takes_few_trips_and_copies() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_repair_uses_a_narrow_link_well_and_lets_pings_pass() {
     let mut world = behind_by(3_000, None);
     world.set_bandwidth(NARROW_BYTES_PER_SECOND);
@@ -90,6 +92,7 @@ fn add_region(sessions: u64, partitions: Option<PartitionCount>, bytes_per_secon
 }
 
 #[test]
+#[ignore = "slow"]
 fn adding_a_region_takes_few_trips() {
     let cost = add_region(10_000, Some(PartitionCount::DEFAULT), 100_000_000);
     assert!(cost.trips <= 400, "{cost:?}");

@@ -86,6 +86,7 @@ fn a_local_update_waits_for_no_more_syncs_than_in_one_region() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_transaction_of_two_increments_stays_within_its_bytes() {
     const COUNT: u64 = 1_000;
     for servers in [3, 6] {

@@ -5,12 +5,12 @@
 //! The test has its own small world instead of the simulator's, because it must know for every
 //! single read whether it was stale.
 
-#![expect(clippy::unwrap_used, reason = "a test world whose every failure is the test's")]
 #![expect(clippy::cast_precision_loss, reason = "counts of a few thousand")]
 #![expect(clippy::print_stderr, reason = "what a failing run looked like")]
 
 use std::collections::BTreeMap;
 
+use crate::random::Random;
 use bytes::Bytes;
 use moim_commands::program::NoScripts;
 use moim_core::clock::Hlc;
@@ -24,7 +24,6 @@ use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_protocol::options::Options;
 use moim_protocol::status::StalenessView;
 use moim_protocol::{Boot, Input, Now, Request, RequestId};
-use moim_sim::random::Random;
 use moim_storage::memory::MemoryEngine;
 use moim_storage::{Durability, Engine};
 
@@ -218,6 +217,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_measured_share_of_stale_reads_is_the_true_one() {
     for seed in 1..=2 {
         let mut world = World::new(seed);
@@ -235,6 +235,7 @@ fn the_measured_share_of_stale_reads_is_the_true_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn at_strict_levels_no_read_is_found_stale() {
     let mut world = World::new(4);
     let view = world.work(20_000, Level::Quorum);

@@ -5,10 +5,10 @@ use std::ops::RangeInclusive;
 use std::process::ExitCode;
 use std::str::FromStr;
 
+use crate::large::{self, Costs, Failure, Layout, Load, RealRuns, Run, Scenario};
 use moim_core::ring::{MEMBERS_MAX, PartitionCount};
-use moim_sim::large::{self, Costs, Failure, Layout, Load, RealRuns, Run, Scenario};
 
-use crate::commands::{Progress, say};
+use super::commands::{Progress, say};
 
 const HELP: &str = "\
 Simulates a large cluster under load while one server fails, and prints the percentiles of latency.

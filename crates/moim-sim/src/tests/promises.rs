@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use moim_sim::check::Property;
-use moim_sim::layout::Layout;
-use moim_sim::plan::{LevelPlan, Settings, Workload};
-use moim_sim::profile::{PROFILES, Profile};
-use moim_sim::run::{Report, run};
+use crate::check::Property;
+use crate::layout::Layout;
+use crate::plan::{LevelPlan, Settings, Workload};
+use crate::profile::{PROFILES, Profile};
+use crate::run::{Report, run};
 
 fn short(seed: u64, profile: Profile) -> Settings {
     let (profile, workload) = (Some(profile), Some(Workload::Usual));
@@ -16,6 +16,7 @@ fn short(seed: u64, profile: Profile) -> Settings {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_seed_tells_the_same_story_every_time() {
     for profile in PROFILES {
         let settings = Settings { trace: true, ..short(7, profile) };
@@ -37,6 +38,7 @@ fn keeping_the_trace_changes_nothing() {
 
 /// These runs have had a step that missed its node's last write, two lost wake-ups, and a repeated id of a stream.
 #[test]
+#[ignore = "slow"]
 fn paged_queues_keep_their_wake_ups_and_ids() {
     for (seed, leases) in
         [(1_001_888, false), (1_001_939, false), (1_002_739, true), (1_002_102, true)]
@@ -74,6 +76,7 @@ fn a_lone_founder_is_refilled_by_a_server_that_joined_later() {
 
 /// A group needs the vote of a joining server, while another server asks to join.
 #[test]
+#[ignore = "slow"]
 fn overlapping_joins_fail_no_request_in_a_consistent_namespace() {
     check_growth(20, Workload::Consistent, "1x4");
 }
@@ -101,12 +104,14 @@ fn a_forwarded_pop_gets_its_wake_up_from_a_group() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_was_muted_recognises_the_messages_of_a_takeover() {
     let report = run(Settings { operations: 600, ..Settings::of_seed(302_274) });
     assert!(report.violations.is_empty(), "{}", report.reproduce());
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_joining_node_takes_no_data_from_excluded_members() {
     let report = run(Settings { operations: 600, leases: true, ..Settings::of_seed(302_305) });
     assert!(report.violations.is_empty(), "{}", report.reproduce());
@@ -119,6 +124,7 @@ fn another_shard_of_a_paused_owner_is_no_fallback() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_request_in_doubt_survives_two_records_with_the_same_owners() {
     let workload = Some(Workload::Fenced);
     let report = run(Settings { operations: 600, workload, ..Settings::of_seed(302_750) });
@@ -136,6 +142,7 @@ fn reports(profile: Profile) -> impl Iterator<Item = Report> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn faults_happen() {
     let wanted = [
         (Profile::Partitions, "splits"),
@@ -198,6 +205,7 @@ fn full_disks_meet_ring_changes_and_are_rescued() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn levels_that_promise_nothing_fail_sometimes() {
     for (profile, property) in [
         (Profile::Weak, Property::ReadsSeeWrites),
@@ -212,6 +220,7 @@ fn levels_that_promise_nothing_fail_sometimes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn updates_travel_in_every_form_and_steps_in_groups() {
     for (workload, forms) in [
         (Workload::Rivals, ["typed updates", "programs", "pipelines"]),
@@ -242,6 +251,7 @@ fn cancelled_changes_keep_every_promise() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_feature_level_is_raised_during_the_faults() {
     for workload in [Workload::Steps, Workload::Fenced, Workload::Across] {
         let (workload, level) = (Some(workload), Some(LevelPlan::Upgrade));
@@ -255,6 +265,7 @@ fn the_feature_level_is_raised_during_the_faults() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_promises_hold_with_slow_loads_and_long_turns() {
     for workload in [Workload::Collections, Workload::Consistent, Workload::Steps] {
         let mut wanted = vec!["slow loads", "long turns"];

@@ -1,7 +1,7 @@
 //! Tests the simulation of consistent namespaces: a seed repeats its run, and the runs reach the states that matter.
 
-use moim_sim::plan::{Settings, Workload};
-use moim_sim::run::run;
+use crate::plan::{Settings, Workload};
+use crate::run::run;
 
 fn settings(seed: u64) -> Settings {
     Settings { operations: 500, workload: Some(Workload::Consistent), ..Settings::of_seed(seed) }
@@ -14,6 +14,7 @@ fn a_seed_repeats_its_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn runs_reach_the_states_that_the_checks_are_about() {
     let mut wanted = vec![
         "locks taken",

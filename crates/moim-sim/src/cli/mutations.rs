@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use crate::check::{Property, Violation};
+use crate::plan::Settings;
+use crate::run::{Report, mutation_name, run};
 use moim_protocol::mutations::Mutation;
-use moim_sim::check::{Property, Violation};
-use moim_sim::plan::Settings;
-use moim_sim::run::{Report, mutation_name, run};
 
-use crate::arguments::{self, Arguments};
-use crate::commands::{Progress, say, tell_violations};
-use crate::sweep::each;
+use super::arguments::{self, Arguments};
+use super::commands::{Progress, say, tell_violations};
+use super::sweep::each;
 
 const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/mutations.txt");
 
@@ -164,6 +164,15 @@ mod tests {
     fn the_table_has_every_mutation() {
         let rows = parse(&std::fs::read_to_string(TABLE).unwrap()).unwrap();
         assert_eq!(uncovered(&rows), [""; 0]);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn every_recorded_seed_catches_its_mutation() {
+        assert_eq!(
+            check(&Arguments::parse(["mutations".to_owned()].into_iter()).unwrap()),
+            Ok(true)
+        );
     }
 
     #[test]

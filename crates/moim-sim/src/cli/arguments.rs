@@ -1,13 +1,13 @@
 //! Parses the command line. The parser is written by hand, because a dozen flags do not justify a
 //! dependency.
 
+use crate::layout::Layout;
+use crate::plan::{LevelPlan, Settings, Workload};
+use crate::profile::Profile;
+use crate::regions::Regions;
+use crate::run::mutation_name;
 use moim_core::ring::MEMBERS_MAX;
 use moim_protocol::mutations::Mutation;
-use moim_sim::layout::Layout;
-use moim_sim::plan::{LevelPlan, Settings, Workload};
-use moim_sim::profile::Profile;
-use moim_sim::regions::Regions;
-use moim_sim::run::mutation_name;
 
 /// The text of `--help`.
 pub(crate) const HELP: &str = "\
@@ -273,6 +273,11 @@ fn keeps_rows(form: &str) -> Result<bool, String> {
 }
 
 pub(crate) fn mutation(name: &str) -> Result<Mutation, String> {
+    if !cfg!(debug_assertions) {
+        return Err("this build has no debug assertions, and therefore no mutations: \
+                    build it with `--profile simulate`"
+            .to_owned());
+    }
     Mutation::all().find(|&mutation| mutation_name(mutation) == name).ok_or_else(|| {
         let names = Mutation::all().map(mutation_name).collect::<Vec<_>>().join(", ");
         format!("unknown mutation '{name}': use one of {names}")

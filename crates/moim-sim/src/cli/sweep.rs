@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 
+use crate::plan::Settings;
+use crate::run::{LEASED_READS, Report, run};
 use moim_protocol::route::Route;
-use moim_sim::plan::Settings;
-use moim_sim::run::{LEASED_READS, Report, run};
 
-use crate::arguments::Arguments;
-use crate::commands::{Progress, say, tell, tell_violations};
+use super::arguments::Arguments;
+use super::commands::{Progress, say, tell, tell_violations};
 
 /// A long sweep saves its totals after this many seeds.
 const SAVE_EVERY: u64 = 50;
@@ -256,6 +256,22 @@ fn seeds_of(text: &str) -> Option<BTreeSet<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn sweep_passes(options: &str) -> bool {
+        let line = format!("sweep --operations 2000 --jobs 1 {options}");
+        sweep(&Arguments::parse(line.split(' ').map(str::to_owned)).unwrap())
+    }
+
+    #[test]
+    fn the_first_seeds_pass() {
+        assert!(sweep_passes("--seeds 8"));
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_next_seeds_pass() {
+        assert!(sweep_passes("--from 9 --seeds 24"));
+    }
 
     #[test]
     fn only_a_long_sweep_must_take_every_route() {

@@ -5,17 +5,17 @@ use std::hash::{DefaultHasher, Hasher};
 use std::io::{IsTerminal, Write};
 use std::time::Instant;
 
+use crate::check::Property;
+use crate::freshness::{Failures, Met, Mix, measure};
+use crate::gossip::SENT_BYTES_PER_SECOND_MAX;
+use crate::plan::Settings;
+use crate::profile::Profile;
+use crate::run::{Report, run};
+use crate::sessions;
 use moim_protocol::options::Options;
-use moim_sim::check::Property;
-use moim_sim::freshness::{Failures, Met, Mix, measure};
-use moim_sim::gossip::SENT_BYTES_PER_SECOND_MAX;
-use moim_sim::plan::Settings;
-use moim_sim::profile::Profile;
-use moim_sim::run::{Report, run};
-use moim_sim::sessions;
 
-use crate::arguments::Arguments;
-use crate::sweep::each;
+use super::arguments::Arguments;
+use super::sweep::each;
 
 /// Prints a line. Exits successfully if the output is closed, as in `moim-sim … | head`.
 macro_rules! say {
@@ -220,7 +220,7 @@ pub(crate) fn gossip(arguments: &Arguments) -> bool {
     say!("|---|---|---|---|---|---|");
     let mut calm = true;
     for &nodes in &arguments.nodes {
-        let measured = moim_sim::gossip::measure(nodes, arguments.seed.unwrap_or(1), &options);
+        let measured = crate::gossip::measure(nodes, arguments.seed.unwrap_or(1), &options);
         let tenths = |milli: u64| format!("{}.{}", milli / 1_000, milli % 1_000 / 100);
         let both = |(first_ms, all_ms)| format!("{} s, {} s", tenths(first_ms), tenths(all_ms));
         say!(

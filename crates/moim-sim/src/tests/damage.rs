@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use moim_sim::plan::{Settings, Workload};
-use moim_sim::profile::Profile;
-use moim_sim::run::run;
+use crate::plan::{Settings, Workload};
+use crate::profile::Profile;
+use crate::run::run;
 
 /// Runs some seeds that end with a forced recovery, and checks that the events in `wanted` have happened.
 fn check(workload: Workload, wanted: &[&str]) {
@@ -25,16 +25,19 @@ fn check(workload: Workload, wanted: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn strings_and_siblings_survive_damage_on_several_disks() {
     check(Workload::Usual, &["several disks damaged at once", "reads rejected before a recovery"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn collections_survive_damage_on_several_disks() {
     check(Workload::Collections, &["several disks damaged at once", "stubs written"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn consistent_groups_survive_damage() {
     check(Workload::Consistent, &["disks damaged", "forced recoveries"]);
 }

@@ -19,7 +19,8 @@ use arguments::{Arguments, Command, HELP};
 /// How long the allocator keeps freed memory. The next seed needs it again.
 const FREED_KEPT: Duration = Duration::from_secs(10);
 
-fn main() -> ExitCode {
+/// Runs the command that the program's arguments name.
+pub fn main() -> ExitCode {
     moim_alloc::keep_freed_for(FREED_KEPT);
     if std::env::args().nth(1).is_some_and(|word| word == "large") {
         return large::main(std::env::args().skip(2));

@@ -1,0 +1,6 @@
+//! Tests that run whole simulations.
+
+mod consensus;
+mod damage;
+mod freshness;
+mod promises;
