@@ -13,12 +13,10 @@
 //! | [`placement`] | a namespace's copies and levels in other data centres |
 //! | [`percent`] | percent-encoding of paths and queries |
 //! | [`words`] | sizes, counts and users' text, formatted for people |
-//! | `doctor` | the checks of `moim doctor` and the dashboard (feature `client`) |
-//! | `client` | a blocking client with retries (feature `client`) |
+//! | [`doctor`] | the checks of `moim doctor` and the dashboard |
+//! | [`client`] | a blocking client with retries |
 
-#[cfg(feature = "client")]
 pub mod client;
-#[cfg(feature = "client")]
 pub mod doctor;
 pub mod document;
 pub mod duration;

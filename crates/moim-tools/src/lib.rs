@@ -3,7 +3,7 @@
 //! The commands reach a cluster only through its public interfaces (INV-10), and `moim dev` starts its servers as
 //! separate processes. Results go to standard output, and everything else to standard error. [`ending`] lists the exit codes.
 //!
-//! `make dev` does not optimise this crate. That is why `moim bench` is in the crate `moim`.
+//! Only `make dist` optimises this crate. That is why `moim bench` is in the crate `moim`.
 
 pub mod autoscale;
 pub mod backup;

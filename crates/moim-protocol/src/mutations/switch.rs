@@ -14,10 +14,10 @@ impl Bugs {
         self.enabled() == Some(bug)
     }
 
-    /// Returns the enabled bug. In a shipped program this is always `None`, so the compiler removes the bugs.
+    /// Returns the enabled bug. Without debug assertions this is always `None`, so the compiler removes the bugs.
     #[inline]
     pub fn enabled(self) -> Option<Mutation> {
-        self.0.filter(|_| cfg!(any(test, debug_assertions, feature = "mutations")))
+        if cfg!(any(test, debug_assertions)) { self.0 } else { None }
     }
 }
 

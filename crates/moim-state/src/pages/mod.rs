@@ -14,7 +14,7 @@
 //! The volumes of a consistent group change only through its entries. `consensus` has their rules. They have no tails.
 //! Only a salvage merge stages a new volume for a group, while that group is closed.
 
-#[cfg(any(test, feature = "fixtures"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fixture;
 mod tails;
 #[cfg(test)]

@@ -12,8 +12,12 @@ use serde_json::Value;
 
 use super::Findings;
 
+/// The empty crate that selects the features of dependencies. Every crate may depend on it.
+const FEATURES: &str = "moim-features";
+
 /// Our crates, and those of ours that each may depend on.
 const EDGES: &[(&str, &[&str])] = &[
+    (FEATURES, &[]),
     // The allocator is the only crate that may use unsafe code.
     ("moim-alloc", &[]),
     ("moim-core", &[]),
@@ -234,6 +238,11 @@ impl Graph {
         Some(Self { ours, dependencies })
     }
 
+    /// The names of our own crates.
+    pub(super) fn ours(&self) -> Vec<&str> {
+        self.ours.iter().map(String::as_str).collect()
+    }
+
     fn dependencies(&self, name: &str) -> impl Iterator<Item = &String> {
         self.dependencies.get(name).into_iter().flatten()
     }
@@ -270,7 +279,7 @@ pub(super) fn edges(graph: &Graph) -> Findings {
             continue;
         };
         for other in graph.dependencies(name).filter(|other| graph.ours.contains(*other)) {
-            if !allowed.contains(&other.as_str()) {
+            if other != FEATURES && !allowed.contains(&other.as_str()) {
                 findings.push(format!(
                     "{name} depends on {other}: the edges between crates keep IO, time and protocols apart"
                 ));

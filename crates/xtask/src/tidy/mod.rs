@@ -8,6 +8,7 @@ mod circles;
 mod code;
 mod crates;
 mod documents;
+mod features;
 mod layers;
 mod links;
 mod parts;
@@ -30,6 +31,7 @@ pub(crate) fn run(checkout: &Path) -> Result<()> {
     let findings = [
         crates::edges(&graph),
         crates::no_runtime_below_the_server(&graph),
+        features::dependencies_have_one_set(checkout, &graph.ours())?,
         code::nothing_ambient_below_the_server(&tree),
         code::strict_crates_ban_it_in_clippy_too(&tree),
         code::files_are_short(&tree),
