@@ -18,16 +18,18 @@ BINARIES = $(CARGO_TARGET_DIR)
 # `make dev` uses a profile that compiles quickly, and leaves out the feature `full`. Cargo.toml explains the other profiles.
 PROFILE = dev-release
 ENGINE_ARGS = $(addprefix --engine ,$(ENGINE))
-# `make test` always runs the same seeds. `make sim` runs many more, and resumes where it was stopped.
-SEEDS ?= 32
+# The sweep of `make sim` resumes where it was stopped.
+SEEDS ?= 20000
 OPERATIONS ?= 2000
 CASES ?= 20000
 SWEEP = sweep --seeds $(SEEDS) --operations $(OPERATIONS)
 CHANGED_FILES = $(shell git diff --name-only $$(git merge-base HEAD main 2>/dev/null || echo HEAD); git ls-files --others --exclude-standard)
 CHANGED_CRATES = $(foreach crate,$(wildcard crates/*),$(if $(filter $(crate)/%,$(CHANGED_FILES)),$(notdir $(crate))))
-# The integration tests of the server's crates are in moim-server, and those of the tools are in moim.
-CRATES ?= $(sort $(CHANGED_CRATES) $(if $(filter moim-runtime moim-resp moim-http,$(CHANGED_CRATES)),moim-server) \
-  $(if $(filter moim-tools,$(CHANGED_CRATES)),moim))
+# The integration tests of the tools are in moim.
+CRATES ?= $(sort $(CHANGED_CRATES) $(if $(filter moim-tools,$(CHANGED_CRATES)),moim))
+# All test builds leave out the feature `full`, so that they share their compiled crates. Only `make test-full` has it.
+LEAN = --no-default-features
+TEST = CARGO="$(CARGO)" scripts/test
 # Current servers that `make test` also compares Moim with, if they are installed. See docs/internals/testing.md.
 REFERENCES ?= $(wildcard $(BINARIES)/redis/bin/redis-server $(BINARIES)/valkey/bin/valkey-server)
 STATIC_TARGET = $(shell uname -m)-unknown-linux-musl
@@ -38,18 +40,20 @@ BUILD_DIST = scripts/bootstrap --dist && CARGO="$(CARGO)" scripts/build-static
 BUILD_PROGRAM = $(if $(MOIM),,$(if $(IS_DIST),$(BUILD_DIST),$(CARGO) build --profile $(PROFILE) -p moim))
 AVAILABILITY = PYTHONPATH=bench python3 -B -m availability --binary "$(PROGRAM)"
 CHECK_SYSTEMD = scripts/bootstrap --dist && scripts/check-systemd "$(PROGRAM)" "$(RELEASE_5)"
-TEST_STAGES = static-checks test-docs test-build test-crates test-redis test-simulator
+TEST_STAGES = test-build test-fast test-redis
+TEST_ALL_STAGES = test-style test-clippy test-docs test-slow test-full
 
-.PHONY: $(TEST_STAGES)
-.PHONY: help dev dist site check test e2e release-check availability lint reference sim differential soak bench budgets measure bootstrap
+.PHONY: $(TEST_STAGES) $(TEST_ALL_STAGES)
+.PHONY: help dev dist site check test test-all e2e release-check availability lint reference sim differential soak bench budgets measure bootstrap
 .NOTPARALLEL:
 
 help:
 	@echo 'make dev           build Moim and start a three-node cluster on this machine'
 	@echo 'make dist          build a static program, a Debian package and an OCI image in target/packages'
 	@echo 'make site          build the manual as a site with search in target/site; make dist packs it too'
-	@echo 'make check         quick check: format, lints, and the tests of the crates you changed; CRATES="moim-node"'
-	@echo 'make test          everything that must pass: format, lints, licences, docs, tests, comparison with Redis, simulation'
+	@echo 'make check         quick check: format, tidy, and Clippy and the fast tests for the crates you changed; CRATES="moim-node"'
+	@echo 'make test          all fast tests, with real servers and a short simulation, and a comparison with Redis'
+	@echo 'make test-all      the rest of CI: linters, type checkers, licences, rustdoc, slow tests, mutations and the feature full'
 	@echo 'make e2e           every feature and kind of fault on real processes, at small sizes; ARGS=crashes selects by name'
 	@echo 'make release-check the scenarios of e2e, and also their full sizes, applications, Kubernetes, systemd, a fresh clone and availability'
 	@echo 'make availability  rehearse a session store in two regions through an hour of faults and planned changes; needs root'
@@ -63,7 +67,7 @@ help:
 	@echo 'make measure       measure Moim when idle, during faults and with much data; ARGS=--help lists the measurements'
 
 dev: bootstrap
-	$(CARGO) build --profile $(PROFILE) -p moim --no-default-features
+	$(CARGO) build --profile $(PROFILE) -p moim $(LEAN)
 	"$(BINARIES)/$(PROFILE)/moim" dev $(ENGINE_ARGS) $(ARGS)
 
 dist: BOOTSTRAP = --dist
@@ -78,36 +82,29 @@ dist: bootstrap
 site:
 	@scripts/site
 
-static-checks: BOOTSTRAP = --checks
-static-checks: bootstrap
+check: PACKAGES = $(addprefix -p ,$(CRATES)) $(LEAN)
+check: BOOTSTRAP = --checks
+check: bootstrap
 	$(CARGO) fmt --all --check
 	$(CARGO) xtask tidy
-	scripts/check-python
-	scripts/check-javascript
-	scripts/render-kubernetes --check
-	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	$(if $(strip $(CRATES)),$(CARGO) clippy $(PACKAGES) --all-targets -- -D warnings)
+	$(if $(filter moim-e2e moim-differential,$(CRATES)),$(CARGO) build -p moim $(LEAN))
+	$(if $(strip $(CRATES)),$(TEST) -- $(PACKAGES),@echo 'No crate differs from main, so Clippy and the tests did not run. Name crates with CRATES=.')
 
-# Clippy covers all crates, so a change that breaks the build of another crate is found too.
-check: static-checks
-	$(if $(filter moim-e2e,$(CRATES)),$(CARGO) build -p moim)
-	$(if $(strip $(CRATES)),$(CARGO) test $(addprefix -p ,$(CRATES)),@echo 'No crate differs from main, so no tests were run. Name crates with CRATES=.')
-
-test:
+test: BOOTSTRAP = --test
+test: bootstrap
 	@MAKE="$(MAKE)" scripts/stages $(TEST_STAGES)
-
-test-docs:
-	scripts/check-dependencies
-	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --workspace --no-deps
 
 # This also builds the programs that the later stages run.
 test-build:
-	$(CARGO) test --workspace --no-run
+	$(CARGO) test --workspace $(LEAN) --no-run
 
-test-crates:
-	$(CARGO) test --workspace
+test-fast:
+	$(TEST) -- --workspace $(LEAN)
 
 # On a slow machine the differential test runs fewer seeds instead of taking longer.
 test-redis:
+	$(CARGO) build -p moim -p moim-differential $(LEAN)
 	"$(BINARIES)/debug/moim-differential" --moim "$(BINARIES)/debug/moim" --seeds 300 --duration 25s
 	for server in $(REFERENCES); do \
 	  "$(BINARIES)/debug/moim-differential" replies --moim "$(BINARIES)/debug/moim" --redis-server "$$server" --seeds 300 --duration 15s || exit; \
@@ -115,10 +112,32 @@ test-redis:
 	"$(BINARIES)/debug/moim-differential" replies --moim "$(BINARIES)/debug/moim" --seeds 150 --duration 15s -- \
 		--set=node.experiments=true --set=node.tiny_pages=true --set=node.cache_bytes=1048576
 
-# The debug build of the simulator has its assertions on.
-test-simulator:
-	"$(BINARIES)/debug/moim-sim" mutations
-	$(or $(SIMULATION),"$(BINARIES)/debug/moim-sim" $(SWEEP))
+test-all: BOOTSTRAP = --checks
+test-all: bootstrap
+	@MAKE="$(MAKE)" scripts/stages $(TEST_ALL_STAGES)
+
+test-style:
+	$(CARGO) fmt --all --check
+	$(CARGO) xtask tidy
+	scripts/check-python
+	scripts/check-javascript
+	scripts/render-kubernetes --check
+	scripts/check-dependencies
+
+test-clippy:
+	$(CARGO) clippy --workspace --all-targets -- -D warnings
+
+test-docs:
+	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --workspace --no-deps
+
+# The slow tests include the simulator's mutations and its sweep.
+test-slow:
+	$(TEST) --ignored slow -- --workspace $(LEAN)
+
+# These crates have code that only `full` compiles. The first command also builds the program for the scenarios of the second.
+test-full:
+	$(TEST) -- -p moim -p moim-tls -p moim-transfer
+	$(TEST) --ignored full -- -p moim-e2e
 
 e2e: PROFILE = tune
 e2e: TIER = e2e
@@ -155,26 +174,24 @@ reference: bootstrap
 	$(CARGO) test -p moim-protocol --lib reference
 	$(CARGO) test -p moim-tools --lib reference_figures
 	$(CARGO) test -p moim-tools --lib reference
-	$(CARGO) test -p moim --bin moim reference
+	$(CARGO) test -p moim $(LEAN) --bin moim reference
 
 # The measurements fail if they exceed the bounds in docs/internals. The sweep comes last, because it is the longest.
-sim: SEEDS = 20000
 sim: SUMS = $(BINARIES)/simulation-$(shell git rev-parse --short HEAD)
 sim: SIMULATOR = "$(BINARIES)/simulate/moim-sim"
 sim:
 	$(CARGO) test --profile simulate -p moim-sim -- --ignored
-	$(CARGO) run --profile simulate -p moim-node --features moim-protocol/mutations --example ring_memory
+	$(CARGO) run --profile simulate -p moim-node --example ring_memory
 	$(CARGO) build --profile simulate -p moim-sim
-	$(SIMULATOR) mutations
 	$(SIMULATOR) twice --seed 7
 	$(SIMULATOR) levels
 	$(SIMULATOR) sessions
 	$(SIMULATOR) gossip --nodes 3,100,1000
 	$(or $(SIMULATION),$(SIMULATOR) $(SWEEP)) --keep-going --resume "$(SUMS)"
 
-differential: BOOTSTRAP = --checks
+differential: BOOTSTRAP = --test
 differential: bootstrap
-	$(CARGO) build -p moim -p moim-differential
+	$(CARGO) build -p moim -p moim-differential $(LEAN)
 	"$(BINARIES)/debug/moim-differential" --moim "$(BINARIES)/debug/moim" $(ARGS)
 
 # Each run draws a new seed. A failure prints the seed, and proptest saves the minimal case in `proptest-regressions`.
@@ -188,7 +205,7 @@ bench: bootstrap
 	$(BUILD_PROGRAM)
 	@python3 -B bench --binary "$(PROGRAM)" $(ENGINE_ARGS) $(ARGS)
 
-# `-p moim` selects the server's features, so that `make bench` reuses the compiled crates. The server is not built.
+# `-p moim` selects the features of `full`, so that `make bench` reuses the compiled crates. The server is not built.
 budgets: bootstrap
 	$(CARGO) build --profile $(PROFILE) -p moim -p moim-budgets --bin moim-budgets
 	@"$(BINARIES)/$(PROFILE)/moim-budgets" $(ARGS) $(LOAD)

@@ -1,5 +1,5 @@
 //! The harness for end-to-end scenarios: tests that run real `moim` processes and use them as
-//! clients and operators do. This crate depends on no other crate of Moim, so a scenario cannot
+//! clients and operators do. This crate uses no code of Moim's other crates, so a scenario cannot
 //! share a mistake with the product. The differential test, the tests of the command line and the
 //! measurements use this harness too.
 //!
@@ -49,7 +49,8 @@
 //!
 //! | Reason | Runs in | For |
 //! |---|---|---|
-//! | no attribute | `make test` | about twenty scenarios that take seconds, and need neither root nor a client library |
+//! | no attribute | `make test` | scenarios that take seconds, and need neither root nor a client library |
+//! | `full` | `make test-all` | such scenarios that need a program with the feature `full` |
 //! | `long` | `make e2e` | every feature and every kind of fault, at a small size |
 //! | `release` | `make release-check` | full sizes, application suites, Kubernetes, and programs that must be compiled |
 //! | `checkers` | `make e2e ARGS="--tier checkers"` | proofs that a checker finds the faults of an earlier release |

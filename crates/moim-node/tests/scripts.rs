@@ -683,6 +683,7 @@ fn every_script_matches_its_recorded_output() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scripts_catch_the_mutations_that_they_name() {
     for (path, script) in scripts() {
         for name in script.lines().filter_map(|line| line.strip_prefix("# Catches ")) {

@@ -44,6 +44,7 @@ fn a_user_who_may_only_read_backs_up_and_exports() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full"]
 fn keys_of_an_encrypted_backup_are_listed_and_restored_into_a_namespace_in_use() -> Result<()> {
     let cluster = start()?;
     cluster.write_file("key.txt", format!("{SECRET_KEY}\n"))?;

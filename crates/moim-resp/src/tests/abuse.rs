@@ -63,6 +63,7 @@ fn a_client_that_asks_on_and_does_not_read_is_closed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_buffers_together_have_a_bound() {
     let settings = RespSettings { buffers_bytes_max: 1 << 20, ..RespSettings::default() };
     with(settings, |ports| async move {

@@ -26,6 +26,7 @@ async fn rest(client: &mut Client) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pipeline_may_be_written_whole_before_anything_is_read() {
     with(
         RespSettings { buffers_bytes_max: 64 << 20, ..RespSettings::default() },

@@ -37,6 +37,7 @@ fn in_a_table() {
 
 /// Flips bits in the used part of the log, in every record's head, and in the control file.
 #[test]
+#[ignore = "slow"]
 fn in_the_log() {
     let home = filled();
     let log = home.path().join("commit-log");

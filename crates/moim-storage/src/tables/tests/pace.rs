@@ -72,6 +72,7 @@ impl Sessions {
 
 /// A fast fill leaves the upper levels full. Each new session then replaces an expired one.
 #[test]
+#[ignore = "slow"]
 fn expiring_data_takes_little_room() {
     let (sessions, each) = (Sessions::in_runs(RUNS), SESSIONS / RUNS);
     for run in 0..3 * RUNS {
@@ -103,6 +104,7 @@ fn favoring_space_frees_each_slice_when_it_ends() {
 
 /// After a fast fill, the sessions are overwritten.
 #[test]
+#[ignore = "slow"]
 fn rewritten_data_takes_little_room() {
     let (sessions, each) = (Sessions::in_runs(RUNS), SESSIONS / RUNS);
     for run in 0..3 * RUNS {
@@ -117,6 +119,7 @@ fn rewritten_data_takes_little_room() {
 
 /// Random overwrites pass through no unnecessary level, and tables move down with little overlap.
 #[test]
+#[ignore = "slow"]
 fn rewritten_data_is_compacted_few_times() {
     let cases = [(10, 0, 300), (80, 0, 780), (10, u64::MAX, 150), (80, u64::MAX, 700)];
     for (runs, available_bytes, percent_max) in cases {

@@ -312,6 +312,7 @@ impl Simulation {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_commands_agree_with_the_model_and_keep_a_good_backup() {
     let seeds = std::env::var("MOIM_BACKUP_SEEDS").unwrap_or_else(|_| "0..4".to_owned());
     let (first, end) = seeds.split_once("..").unwrap();
