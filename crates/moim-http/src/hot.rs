@@ -13,6 +13,7 @@ use bytes::Bytes;
 use hyper::http::request::Parts;
 use moim_commands::acl::Rights;
 use moim_core::ring::{Copies, Member, Partition, Ring};
+use moim_core::sort::CompactSort as _;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Action, HeatAnswer, Intent};
 use moim_protocol::status::heat::{self, HeatReport};
@@ -121,7 +122,7 @@ fn hottest<K: Ord, T>(named: impl Iterator<Item = (K, u64, T)>) -> Vec<(u64, T)>
         sums.entry(what).or_insert((0, shown)).0 += rate;
     }
     let mut sums: Vec<_> = sums.into_values().collect();
-    sums.sort_by_key(|&(rate, _)| Reverse(rate));
+    sums.compact_sort_by_key(|&(rate, _)| Reverse(rate));
     sums.truncate(SHOWN_MAX);
     sums
 }

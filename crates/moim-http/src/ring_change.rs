@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use moim_core::ring::{Member, Ring};
+use moim_core::sort::CompactSort as _;
 use moim_core::{MachineId, NodeId};
 use moim_protocol::api::Intent;
 use moim_protocol::membership::{Change, ClusterRecord, MemberInfo};
@@ -292,7 +293,7 @@ impl View<'_> {
             info.member.machine == found.member.machine && info.http_address == found.http_address
         };
         let mut server: Vec<_> = self.record.members.iter().filter(is_beside).collect();
-        server.sort_by_key(|info| (info.peer_address.len(), &info.peer_address));
+        server.compact_sort_by_key(|info| (info.peer_address.len(), &info.peer_address));
         Ok(server.iter().map(|info| info.member.node).collect())
     }
 

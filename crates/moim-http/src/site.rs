@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use moim_core::NodeId;
+use moim_core::sort::CompactSort as _;
 use moim_protocol::api::{Failure, Intent, NotReady};
 use moim_resp::RedisServer;
 use moim_runtime::handle::NodeHandle;
@@ -212,7 +213,7 @@ impl Site {
             let others = members.iter().map(|member| member.http_address.clone());
             others.chain([node.info().http_address.clone()]).collect()
         });
-        addresses.sort_unstable();
+        addresses.compact_sort();
         addresses.dedup();
         addresses
     }

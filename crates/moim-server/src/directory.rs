@@ -17,6 +17,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use moim_core::sort::CompactSort as _;
 use moim_core::{MachineId, NodeId};
 use moim_protocol::membership::FeatureLevel;
 use moim_storage::files::lock::Lock;
@@ -253,7 +254,7 @@ impl Directory {
         let second = |name: &str| name.strip_prefix(ASIDE_PREFIX)?.parse().ok();
         let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
         let mut seconds: Vec<u64> = names.filter_map(|name| second(&name)).collect();
-        seconds.sort_unstable();
+        seconds.compact_sort();
         seconds
     }
 }

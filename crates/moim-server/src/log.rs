@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use moim_core::sort::CompactSort as _;
 use moim_runtime::metrics::Metric;
 use tracing::warn;
 use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
@@ -94,7 +95,7 @@ fn log_filter(wanted: &str) -> Result<Targets, ParseError> {
     let given: Targets = parts.join(",").parse()?;
     let mut levels: Vec<_> = given.iter().collect();
     // A later entry replaces an earlier one, so the name of the whole server must come first.
-    levels.sort_by_key(|&(name, _)| name != "moim_server");
+    levels.compact_sort_by_key(|&(name, _)| name != "moim_server");
     let levels = levels
         .into_iter()
         .flat_map(|(name, level)| targets(name).into_iter().map(move |target| (target, level)));

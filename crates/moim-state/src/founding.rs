@@ -14,7 +14,7 @@
 //! A founder stores each digest before it announces it ([`AnnouncedDigests`]). A crash during the
 //! founding therefore needs only a restart.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_core::maps::VecMap;
@@ -111,7 +111,7 @@ pub struct Founding {
     wait_ms: u32,
     /// The members of existing clusters by their peer addresses, each with the uptime at which it
     /// was last connected.
-    existing_members: BTreeMap<String, (NodeId, u64)>,
+    existing_members: VecMap<String, (NodeId, u64)>,
 }
 
 /// The feature level that a founder supports, and the namespaces for which it requests one slot.
@@ -162,7 +162,7 @@ impl Founding {
             reminders,
             namespaces: Namespaces::default(),
             wait_ms: 0,
-            existing_members: BTreeMap::new(),
+            existing_members: VecMap::new(),
         }
     }
 

@@ -7,12 +7,12 @@
 //! A *scope* is a range of the data family: the keys of one group, or the rows of one large collection. Its summary is stored
 //! under its start, and each known deletion under the deleted key. A scope without a summary may have lost any write.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
+use moim_core::maps::SlabMap;
 use moim_core::object::Collection;
 use moim_protocol::fields::list;
 use moim_protocol::keyspace;
@@ -30,7 +30,7 @@ pub struct LostWrites {
     /// The tables may have lost any write in these ranges.
     pub ranges: Vec<Range<Bytes>>,
     /// The readable deletions, by their first key.
-    deletions: BTreeMap<Bytes, Deletion>,
+    deletions: SlabMap<Bytes, Deletion>,
     /// The deletions of more than one key, which may overlap.
     range_deletions: Vec<(Bytes, Deletion)>,
     /// The position at which the salvage merge of the scope resumes. It is empty if there is none.

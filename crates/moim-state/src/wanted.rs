@@ -7,11 +7,10 @@
 //! A collection of which a program needs only the length does not count towards that limit. The step loads it first, the
 //! cache remembers its length, and the step may then drop it.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use moim_commands::program::StepLimit;
 use moim_commands::{Keys, Refusal, Reply, Want};
+use moim_core::maps::SlabMap;
 use moim_core::object::paged::{Allowance, Pager};
 use moim_protocol::mutations::{Mutation, PageMutation};
 use moim_protocol::options::Options;
@@ -32,7 +31,7 @@ pub(crate) fn used_page_bytes(pager: &Pager, options: &Options) -> u64 {
 /// The stubs of which one program has needed more, in all its runs.
 #[derive(Debug, Default)]
 pub struct Wanted {
-    stubs: BTreeMap<Bytes, Want>,
+    stubs: SlabMap<Bytes, Want>,
     /// The memory of the pages that those runs have loaded.
     pub page_bytes: u64,
     /// How many of them had to wait for a page.

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use moim_core::sort::CompactSort as _;
 
 use super::{Answer, listed};
 use crate::multi_pop::NO_KEYS;
@@ -199,7 +200,7 @@ pub(super) fn sintercard(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     }
     let sets = arguments.skip(2).take(key_count).map(|name| operand(keys, name));
     let (mut sets, mut count) = (sets.collect::<Result<Vec<_>, _>>()?, 0);
-    sets.sort_by_key(Set::len);
+    sets.compact_sort_by_key(Set::len);
     for member in sets[0].iter() {
         let having = 1 + sets[1..].iter().take_while(|set| set.contains(member)).count();
         charge(keys, std::iter::repeat_n(member, having))?;

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use moim_core::sort::CompactSort as _;
 
 use super::{
     CHANGE_NS, LOOKUP_NS, Member, REPLY_NS, lookup_ns, reply_of, store, without_negative_zero,
@@ -173,7 +174,7 @@ impl Combination {
     fn run(&mut self, keys: &mut Keys) -> Result<Vec<Member>, Reply> {
         // The rounding of a sum depends on the order of its terms. Redis begins with the smallest source.
         if self.operation != Operation::Difference {
-            self.sources.sort_by_key(Source::len);
+            self.sources.compact_sort_by_key(Source::len);
         }
         self.check_result(keys, self.members_at_least())?;
         match self.operation {
@@ -197,7 +198,7 @@ impl Combination {
         }
         let mut set = set.clone();
         self.sources.remove(at);
-        self.sources.sort_by_key(Source::len);
+        self.sources.compact_sort_by_key(Source::len);
         for (name, score) in self.union(keys)? {
             keys.spend(CHANGE_NS + lookup_ns(&name))?;
             if is_union {

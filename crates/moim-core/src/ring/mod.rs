@@ -32,6 +32,7 @@ pub use copies::{Copies, CopiesError};
 pub use slot::{Partition, PartitionCount, PartitionCountError, SLOTS, Slot, hash_tag};
 
 use crate::quorum::COPIES_MAX;
+use crate::sort::CompactSort as _;
 use crate::{MachineId, NodeId};
 
 /// A member of the ring, with the attributes that placement uses.
@@ -114,7 +115,7 @@ impl Ring {
         mut members: Vec<Member>,
         copies: u8,
     ) -> Result<Self, RingError> {
-        members.sort_by_key(|member| member.node);
+        members.compact_sort_by_key(|member| member.node);
         check_members(&members)?;
         let owners = claim(partitions, &members, copies);
         let mut ring = Self::from_parts(1, partitions, members, owners)?;
@@ -145,7 +146,7 @@ impl Ring {
         copies: u8,
     ) -> Result<Self, RingError> {
         assert!(version > self.version, "versions grow");
-        members.sort_by_key(|member| member.node);
+        members.compact_sort_by_key(|member| member.node);
         check_members(&members)?;
         if layout == Layout::Teams
             && let Some(owners) = shards::divided(self, &members)
@@ -194,7 +195,7 @@ impl Ring {
     /// in `before`.
     fn divided(mut self, layout: Layout, before: Option<&Self>) -> Result<Self, RingError> {
         let mut centres: Vec<_> = self.members.iter().map(|member| &member.dc).collect();
-        centres.sort_unstable();
+        centres.compact_sort();
         centres.dedup();
         if centres.len() < 2 {
             return Ok(self);
@@ -315,7 +316,7 @@ impl Ring {
     /// Returns the number of different machines. No partition can have more copies than this.
     pub fn machines(&self) -> usize {
         let mut machines: Vec<_> = self.members.iter().map(|member| member.machine).collect();
-        machines.sort_unstable();
+        machines.compact_sort();
         machines.dedup();
         machines.len()
     }
@@ -413,7 +414,7 @@ fn check_members(members: &[Member]) -> Result<(), RingError> {
         return Err(RingError::Members(members.len()));
     }
     let mut ids: Vec<_> = members.iter().map(|member| member.node).collect();
-    ids.sort_unstable();
+    ids.compact_sort();
     match ids.windows(2).find(|pair| pair[0] == pair[1]) {
         Some(pair) => Err(RingError::Duplicate(pair[0])),
         None => Ok(()),

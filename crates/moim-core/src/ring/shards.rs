@@ -5,6 +5,7 @@
 
 use super::rebalance::deal;
 use super::{Member, Ring};
+use crate::sort::CompactSort as _;
 
 /// Returns the owner table for these sorted members, if they only add nodes to the machines of `before`.
 pub(super) fn divided(before: &Ring, members: &[Member]) -> Option<Vec<u16>> {
@@ -16,7 +17,7 @@ pub(super) fn divided(before: &Ring, members: &[Member]) -> Option<Vec<u16>> {
     let place = |it: &Member| (it.machine, it.dc.clone(), it.zone.clone());
     let mut places: Vec<_> =
         members.iter().filter(|it| before.member(it.node) != Some(it)).map(place).collect();
-    places.sort_unstable();
+    places.compact_sort();
     places.dedup();
     if members.len() == kept.len() {
         return None;

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::rebalance::{machines, shares};
 use super::{Member, Ring};
+use crate::sort::CompactSort as _;
 
 /// The number of copies for which teams are formed. Larger teams would not help the namespaces with three copies.
 const COPIES: u8 = 3;
@@ -76,7 +77,7 @@ pub(super) fn positions(before: &[Option<u16>]) -> Vec<usize> {
     let starts_arc =
         |at: usize| before[at].is_some() && before[at] != before[(at + count - SIZE) % count];
     let mut positions: Vec<usize> = (0..count).collect();
-    positions.sort_by_key(|&at| (starts_arc(at), at % length));
+    positions.compact_sort_by_key(|&at| (starts_arc(at), at % length));
     positions
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use moim_api::document::{Event, History, Point};
+use moim_core::sort::CompactSort as _;
 
 use super::events::EVENTS_MAX;
 use super::points::{POINTS_MAX, STEP_MS, rounded};
@@ -23,9 +24,9 @@ pub(crate) fn merge(own: History, others: impl Iterator<Item = History>, until_m
         add_points(other.points);
         local.extend(other.events.into_iter().filter(|event| event.local));
     }
-    local.sort_by_key(|event| event.time_ms);
+    local.compact_sort_by_key(|event| event.time_ms);
     let mut events: Vec<Event> = newest(local, EVENTS_MAX).chain(cluster).collect();
-    events.sort_by_key(|event| event.time_ms);
+    events.compact_sort_by_key(|event| event.time_ms);
     let points = newest(points.into_values().collect(), POINTS_MAX).collect();
     History { step_ms: STEP_MS, points, events }
 }

@@ -7,6 +7,7 @@ use hyper::StatusCode;
 use hyper::http::request::Parts;
 use moim_api::doctor::{Server, Source as _};
 use moim_api::document::{SlowCommand, SlowLog};
+use moim_core::sort::CompactSort as _;
 
 use super::cache::Cached;
 use super::servers::{self, Access, ServerClient};
@@ -73,7 +74,7 @@ fn merge(logs: impl Iterator<Item = SlowLog>) -> SlowLog {
         all.nodes = all.nodes.saturating_add(log.nodes);
         all.entries.extend(log.entries);
     }
-    all.entries.sort_by_key(|entry| Reverse(entry.time_ms));
+    all.entries.compact_sort_by_key(|entry| Reverse(entry.time_ms));
     all.entries.truncate(ENTRIES_MAX);
     all
 }

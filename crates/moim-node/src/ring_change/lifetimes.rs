@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
+use moim_core::sort::CompactSort as _;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::membership::{
@@ -126,7 +127,7 @@ impl Lifetimes {
         }
         let unchanged_ms = |voter| self.reports.get(&voter).map_or(0, |it| it.unchanged_ms);
         let mut times: Vec<u64> = record.voters().into_iter().map(unchanged_ms).collect();
-        times.sort_unstable();
+        times.compact_sort();
         // The voters before this position are no majority.
         let blocked_ms = times.get(times.len() / 2).copied().unwrap_or(0);
         state.record_latest_ms = state.record_latest_ms.max(blocked_ms.min(state.passed_ms()));

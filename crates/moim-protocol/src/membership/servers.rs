@@ -2,6 +2,7 @@
 
 use moim_core::NodeId;
 use moim_core::ring::Member;
+use moim_core::sort::CompactSort as _;
 
 use super::ClusterRecord;
 
@@ -38,7 +39,7 @@ impl ClusterRecord {
             members.iter_mut().filter(|it| server.contains(&it.node)).collect();
         let total = shards.iter().fold(0_u32, |total, it| total.saturating_add(it.weight));
         let count = u32::try_from(shards.len()).unwrap_or(u32::MAX);
-        shards.sort_by_key(|it| (!self.is_in_force(it.node), it.node));
+        shards.compact_sort_by_key(|it| (!self.is_in_force(it.node), it.node));
         for (at, shard) in (0..).zip(shards) {
             shard.weight = (total / count + u32::from(at < total % count)).max(1);
         }

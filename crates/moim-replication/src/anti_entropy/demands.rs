@@ -1,9 +1,9 @@
 //! Repairs on demand. Each runs one exchange with every other owner, and retries those that fail.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use moim_core::NodeId;
-use moim_core::maps::VecSet;
+use moim_core::maps::{VecMap, VecSet};
 use moim_protocol::exchange::Repair;
 use moim_protocol::status::{ExchangeReason, ExchangeView, RepairView};
 use moim_state::node_state::NodeState;
@@ -101,7 +101,7 @@ impl AntiEntropy {
                 .count(),
         };
         let peers = state.placement.co_owners().iter().map(|&peer| (peer, shared(peer) as u64));
-        let waiting: BTreeMap<_, _> = peers.filter(|&(_, partitions)| partitions > 0).collect();
+        let waiting: VecMap<_, _> = peers.filter(|&(_, partitions)| partitions > 0).collect();
         let view = RepairView {
             id: self.exchanges.draw(),
             repair,
@@ -117,7 +117,7 @@ impl AntiEntropy {
             attempts_failed: 0,
             last_failure: None,
         };
-        self.demands.remember(Demand { waiting: waiting.into_keys().collect(), view });
+        self.demands.remember(Demand { waiting: waiting.keys().copied().collect(), view });
         self.start_due(state);
     }
 

@@ -8,6 +8,7 @@ use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
 use moim_core::merkle::{GROUPS, Place, Slice};
 use moim_core::ring::Partition;
+use moim_core::sort::CompactSort as _;
 use moim_protocol::exchange::{ExchangeQuestion, SliceGroups, Span, Terms};
 use moim_protocol::keyspace;
 use moim_protocol::status::ExchangeReason;
@@ -87,7 +88,7 @@ impl Frontier {
         }
         debug_assert!(self.spans.is_empty(), "the remaining ranges would never be sent");
         if !std::mem::replace(&mut self.is_sorted, true) {
-            self.differing.make_contiguous().sort_by_key(|&at| self.order.rank(at));
+            self.differing.make_contiguous().compact_sort_by_key(|&at| self.order.rank(at));
         }
         if self.order.is_remote() && !self.differing.is_empty() {
             let count = (window_bytes / WINDOW_BYTES_PER_RECHECK)

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use moim_core::maps::SlabMap;
+use moim_core::sort::CompactSort as _;
 use moim_protocol::api::{Effect, ListedPage, ReadId, ReplicaError};
 use moim_protocol::status::background::Reason;
 use moim_protocol::target::Asker;
@@ -130,7 +131,7 @@ impl Reads {
     /// Removes and returns the oldest job that may start.
     fn take_next(&mut self, state: &mut NodeState) -> Option<Job> {
         let mut order = [0, 1, 2];
-        order.sort_by_key(|&at| self.queues[at].front().map(|job| job.number));
+        order.compact_sort_by_key(|&at| self.queues[at].front().map(|job| job.number));
         order.into_iter().find_map(|at| self.take_from(at, state))
     }
 

@@ -6,7 +6,7 @@
 //! The hand works in *waves*. A wave reads as many pages at once as the excess should need. The next wave starts when the
 //! replica has removed the victims, so that it sees their effect on the size.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
@@ -69,7 +69,7 @@ pub(super) struct Hand {
     awaited: BatchId,
     /// Whether the hand waits for the next tick.
     is_resting: bool,
-    skips: BTreeMap<Partition, u8>,
+    skips: SlabMap<Partition, u8>,
 }
 
 /// The best result of any page in the current lap.

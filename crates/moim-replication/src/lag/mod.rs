@@ -27,6 +27,7 @@ mod moment;
 mod region;
 
 use moim_core::NodeId;
+use moim_core::sort::CompactSort as _;
 use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::Message;
 use moim_protocol::message::fence::ClockReading;
@@ -81,7 +82,7 @@ impl Lag {
             }
         }
         self.others.retain_mut(|region| region.follow_record(state));
-        self.others.sort_by(|one, other| one.name.cmp(&other.name));
+        self.others.compact_sort_by(|one, other| one.name.cmp(&other.name));
     }
 
     /// Asks for reports. `has_backlog` says whether this node's queue for a region has one.

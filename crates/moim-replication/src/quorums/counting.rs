@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use moim_core::maps::{VecMap, VecSet};
 use moim_core::merkle::{Cell, Slice};
 use moim_core::ring::Partition;
+use moim_core::sort::CompactSort as _;
 use moim_core::{MachineId, NodeId};
 use moim_protocol::api::{CountsPage, Intent, Outcome, PartitionValues, ReplicaError};
 use moim_protocol::message::{Message, OpId, OverviewMessage, ValueSums};
@@ -157,7 +158,7 @@ impl Quorums {
         } else {
             ring.partitions().all().collect()
         };
-        visited.sort();
+        visited.compact_sort();
         visited.dedup();
         for partition in visited.into_iter().filter(is_in_page) {
             let owners = ring.holders_of(partition, &policy.n);

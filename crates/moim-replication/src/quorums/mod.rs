@@ -90,11 +90,12 @@ pub use sharing::READERS_MAX;
 pub use sibling_write::seen_in;
 pub(crate) use staleness::Staleness;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::maps::SlabMap;
 use moim_protocol::api::{Intent, ReplicaError};
 use moim_protocol::message::{OpId, ReadResult, WriteResult};
 use moim_protocol::status::StalenessView;
@@ -118,7 +119,7 @@ pub struct Quorums {
     wide_events: VecDeque<(WideReceiver, WideEvent)>,
     referrals: VecDeque<Referral>,
     /// The origins of the writes whose sibling the local replica is creating, by sibling number.
-    siblings: BTreeMap<u64, Origin>,
+    siblings: SlabMap<u64, Origin>,
     last_sibling: u64,
     hedging: Hedging,
     sharing: Sharing,
@@ -137,7 +138,7 @@ impl Quorums {
             step_events: VecDeque::new(),
             wide_events: VecDeque::new(),
             referrals: VecDeque::new(),
-            siblings: BTreeMap::new(),
+            siblings: SlabMap::new(),
             last_sibling: 0,
             hedging: Hedging::default(),
             sharing: Sharing::default(),

@@ -2,10 +2,10 @@
 //!
 //! All keys are compared at one moment. If some must be read from disk first, the others stay pinned in memory.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use moim_core::hidden::is_hidden;
+use moim_core::maps::SlabMap;
 use moim_core::ring::Slot;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::fence::Check;
@@ -20,7 +20,7 @@ use super::{Replica, Work};
 /// The comparisons that wait for the disk, by number. Each has the number of keys that are being read.
 #[derive(Debug, Default)]
 pub(super) struct Comparisons {
-    waiting: BTreeMap<u64, (usize, Comparison)>,
+    waiting: SlabMap<u64, (usize, Comparison)>,
     last: u64,
 }
 

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use moim_core::NodeId;
 use moim_core::maps::VecMap;
+use moim_core::sort::CompactSort as _;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
 use moim_state::node_state::NodeState;
@@ -48,7 +49,7 @@ impl Replica {
         let lost = self.last_writes.0.remove_if(|&peer, _| !state.can_ask(peer));
         let writes = lost.flat_map(|(_, (writes, _))| writes).filter(|it| is_orphan(it.0));
         let mut targets: Vec<Target> = writes.map(|(_, target)| target).collect();
-        targets.sort_unstable_by(|one, other| one.data_key.cmp(&other.data_key));
+        targets.compact_sort_by(|one, other| one.data_key.cmp(&other.data_key));
         targets.dedup();
         targets
     }

@@ -2,6 +2,8 @@
 
 use std::cmp::Reverse;
 
+use moim_core::sort::CompactSort as _;
+
 use super::super::arguments::Arguments;
 use super::super::command_log::{CommandLog, Entry};
 use super::super::encode::Reply;
@@ -107,7 +109,7 @@ fn describe(entry: Entry, is_merged: bool) -> Reply {
 fn merge(logs: Vec<Reply>, count: usize) -> Reply {
     let entries_of = |log| if let Reply::Array(entries) = log { entries } else { Vec::new() };
     let mut entries: Vec<Reply> = logs.into_iter().flat_map(entries_of).collect();
-    entries.sort_by_key(|entry| match entry {
+    entries.compact_sort_by_key(|entry| match entry {
         Reply::Array(fields) => Reverse(fields.first().and_then(Reply::integer)),
         _ => Reverse(None),
     });

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use moim_commands::acl::Rights;
 use moim_commands::program::RecordedCalls;
+use moim_core::sort::CompactSort as _;
 use moim_core::{NamespaceId, NodeId};
 
 use super::super::arguments::{Arguments, OwnedArguments};
@@ -194,7 +195,7 @@ impl Monitor {
             let text = |item| if let Reply::Simple(line) = item { Some(line) } else { None };
             lines.extend(page.into_iter().filter_map(text));
         }
-        lines.sort_by(|one: &Bytes, other| time_of(one).cmp(&time_of(other)));
+        lines.compact_sort_by(|one: &Bytes, other| time_of(one).cmp(&time_of(other)));
         for line in lines {
             Reply::Simple(line).encode(Protocol::Resp2, &mut self.output.borrow_mut());
         }

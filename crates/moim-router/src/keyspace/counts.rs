@@ -9,6 +9,7 @@ use moim_core::maps::VecMap;
 use moim_core::merkle::Slice;
 use moim_core::quorum::Level;
 use moim_core::ring::Partition;
+use moim_core::sort::CompactSort as _;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Action, PartitionValues};
 use moim_protocol::namespace::{Conflict, Namespace};
@@ -200,7 +201,7 @@ impl Population {
 pub fn databases(node: &LocalNode) -> Vec<(String, NamespaceId)> {
     node.namespaces(|namespaces| {
         let mut all: Vec<_> = namespaces.all().map(|one| (one.name.as_str(), one.id())).collect();
-        all.sort_by_key(|(name, _)| (name.parse::<u32>().unwrap_or(u32::MAX), *name));
+        all.compact_sort_by_key(|(name, _)| (name.parse::<u32>().unwrap_or(u32::MAX), *name));
         all.into_iter().map(|(name, id)| (name.to_owned(), id)).collect()
     })
 }

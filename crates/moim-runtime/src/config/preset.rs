@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use moim_core::ring::Copies;
+use moim_core::sort::CompactSort as _;
 use moim_protocol::namespace::Namespace;
 use toml::{Table, Value};
 
@@ -81,7 +82,7 @@ fn voters(model: &Copies) -> Copies {
         Copies::Anywhere(n) => return Copies::Anywhere(if *n >= 5 { 5 } else { 3 }),
         Copies::Within(centres) => centres.iter().collect(),
     };
-    centres.sort_by_key(|(_, copies)| Reverse(**copies));
+    centres.compact_sort_by_key(|(_, copies)| Reverse(**copies));
     let shares: &[u8] = match centres.len() {
         1 => &[3],
         2 => &[2, 1],

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 pub use change::{ChangeError, Changed, Edit, Editor};
+use moim_core::sort::CompactSort as _;
 use moim_protocol::membership::{ClusterRecord, UserEntry};
 pub use password::PasswordDigest;
 pub(crate) use password::is_short;
@@ -114,7 +115,7 @@ impl Identity {
     pub fn all(&self, record: Option<&ClusterRecord>) -> Vec<Rc<User>> {
         let stored = record.into_iter().flat_map(|record| record.users.all());
         let mut names: Vec<&str> = stored.map(|(name, _)| name).chain([DEFAULT_USER]).collect();
-        names.sort_unstable();
+        names.compact_sort();
         names.dedup();
         names.into_iter().filter_map(|name| self.stored(record, name.as_bytes())).collect()
     }

@@ -4,14 +4,13 @@
 //! or new owner would report zero until its own first comparisons count. A write to a missing key would then be based on
 //! zero, and would lose against an old deletion that the sources had forgotten and another owner still holds.
 
-use std::collections::BTreeMap;
-
 use moim_core::clock::Hlc;
+use moim_core::maps::SlabMap;
 use moim_core::ring::Partition;
 
 /// For each partition, the lowest completeness that any of its sources has reported.
 #[derive(Debug, Default)]
-pub(crate) struct Inherited(BTreeMap<Partition, Hlc>);
+pub(crate) struct Inherited(SlabMap<Partition, Hlc>);
 
 impl Inherited {
     /// Records a source's report. A source that reports zero does not know its own completeness yet.

@@ -14,11 +14,11 @@
 //! other owners change, the node must compare with enough current owners to have every write that was acknowledged
 //! under an older ring. It keeps answering during a move, because the current owners are asked too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_core::NodeId;
-use moim_core::maps::VecMap;
+use moim_core::maps::{SlabMap, VecMap};
 use moim_core::merkle::Place;
 use moim_core::quorum::Level;
 use moim_core::ring::Partition;
@@ -36,7 +36,7 @@ use crate::placement::Placement;
 #[derive(Debug)]
 pub struct Refill {
     /// For each unfinished partition, the peers compared with so far, and whether each had all its data.
-    pending: BTreeMap<Partition, VecMap<NodeId, bool>>,
+    pending: SlabMap<Partition, VecMap<NodeId, bool>>,
     partitions: u64,
     /// The approximate bytes of new work in finished exchanges.
     bytes: u64,
@@ -59,7 +59,7 @@ pub struct Refill {
 
 impl Refill {
     pub(crate) fn new(pending: impl Iterator<Item = Partition>) -> Option<Self> {
-        let pending: BTreeMap<_, _> = pending.map(|partition| (partition, VecMap::new())).collect();
+        let pending: SlabMap<_, _> = pending.map(|partition| (partition, VecMap::new())).collect();
         let partitions = pending.len() as u64;
         let refill = Self {
             pending,

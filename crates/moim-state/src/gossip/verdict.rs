@@ -1,6 +1,7 @@
 //! Decides which members this node suspects, counts the reporters of each suspicion, and declares members down.
 
 use moim_core::maps::{VecMap, VecSet};
+use moim_core::sort::CompactSort as _;
 use moim_core::{MachineId, NodeId};
 use moim_protocol::membership::MemberInfo;
 use moim_protocol::message::gossip::Suspicion;
@@ -145,7 +146,7 @@ impl Gossip {
             })
             .collect();
         views.push(self.own_view());
-        views.sort_by_key(|view| view.info.member.node);
+        views.compact_sort_by_key(|view| view.info.member.node);
         views
     }
 

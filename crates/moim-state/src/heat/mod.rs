@@ -7,6 +7,7 @@
 
 mod space_saving;
 
+use moim_core::sort::CompactSort as _;
 use moim_protocol::status::heat::{HeatReport, KEYS_MAX, PARTITIONS_MAX, Usage};
 use moim_protocol::target::Target;
 
@@ -106,7 +107,7 @@ impl Heat {
         let rate = |count: u64| (count / ONE).saturating_mul(1_000_000) / span_ms;
         let mut partitions: Vec<_> =
             (0..).zip(&self.partitions).filter(|&(_, &count)| count >= ONE).collect();
-        partitions.sort_by_key(|&(number, &count)| (std::cmp::Reverse(count), number));
+        partitions.compact_sort_by_key(|&(number, &count)| (std::cmp::Reverse(count), number));
         let partition = |(number, &count): (u16, &u64)| {
             Some((moim_protocol::keyspace::partition(number)?, rate(count)))
         };

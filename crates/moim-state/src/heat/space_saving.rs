@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::ring::Partition;
+use moim_core::sort::CompactSort as _;
 use moim_protocol::status::heat::{HotKey, KEY_BYTES_MAX, KEYS_MAX};
 use moim_protocol::target::Target;
 
@@ -116,7 +117,7 @@ impl SpaceSaving {
             rate: rate(count.saturating_sub(counter.error)),
         });
         let mut hot: Vec<_> = hot.filter(|key| key.rate > 0).collect();
-        hot.sort_by_key(|key| (std::cmp::Reverse(key.rate), key.fingerprint));
+        hot.compact_sort_by_key(|key| (std::cmp::Reverse(key.rate), key.fingerprint));
         hot.truncate(keys_max);
         hot
     }

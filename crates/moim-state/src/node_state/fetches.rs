@@ -3,9 +3,8 @@
 //! A leader cannot run a step on such a collection. While a fetch is slow, this node therefore leaves the collection's group
 //! to the next owner, which usually has the collection.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
@@ -17,7 +16,7 @@ const SLOW_PART: u32 = 5;
 
 /// The time at which the fetch of each key began.
 #[derive(Debug, Default)]
-pub struct Fetches(BTreeMap<Place, BTreeMap<Bytes, u64>>);
+pub struct Fetches(SlabMap<Place, SlabMap<Bytes, u64>>);
 
 impl Fetches {
     /// Records a fetch. Fetches of one key count as one until no work waits for the key.

@@ -8,6 +8,7 @@
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
+use moim_core::sort::CompactSort as _;
 use moim_protocol::api::Now;
 use moim_protocol::consensus::Round;
 
@@ -49,7 +50,7 @@ impl PeerClocks {
         let Now { mono_ms, wall_ms } = self.last;
         let voted = self.votes.values().map(|(voted_ms, at_ms)| voted_ms + (mono_ms - at_ms));
         let mut clocks: Vec<u64> = voted.chain([wall_ms]).collect();
-        clocks.sort_unstable();
+        clocks.compact_sort();
         let reached_ms = clocks[(clocks.len() - 1) / 2];
         if reached_ms.abs_diff(wall_ms) > self.skew_ms { reached_ms } else { wall_ms }
     }
@@ -60,7 +61,7 @@ impl PeerClocks {
             return if is_alone { self.last.wall_ms } else { 0 };
         }
         let mut behind: Vec<i64> = self.behind_ms.values().copied().chain([0]).collect();
-        behind.sort_unstable();
+        behind.compact_sort();
         let most = u64::try_from(behind[behind.len() / 2]).unwrap_or(0);
         self.last.wall_ms.saturating_sub(if most > self.skew_ms { most } else { 0 })
     }

@@ -3,6 +3,7 @@
 use moim_core::clock::Hlc;
 use moim_core::hidden::Region;
 use moim_core::object::stream::IdLane;
+use moim_core::sort::CompactSort as _;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::route::Voting;
 use moim_protocol::rule::RegionRule;
@@ -39,7 +40,7 @@ impl NodeState {
         let all = self.record().into_iter().flat_map(|record| &record.members);
         let within = all.filter(|info| info.member.dc == region);
         let mut members: Vec<NodeId> = within.map(|info| info.member.node).collect();
-        members.sort_unstable();
+        members.compact_sort();
         members
     }
 

@@ -5,6 +5,7 @@
 //! damage.
 
 use moim_core::maps::{VecMap, VecSet};
+use moim_core::sort::CompactSort as _;
 use moim_core::{MachineId, NodeId};
 use moim_protocol::api::Now;
 use moim_protocol::membership::FeatureLevel;
@@ -73,7 +74,7 @@ impl NodeState {
         let members = record.members.iter().map(|info| &info.member);
         let mut others: Vec<_> = members.filter(|it| it.machine != own.machine).collect();
         // Near machines answer sooner. Each node begins after its own id, which spreads the load.
-        others.sort_by_key(|it| (it.dc != own.dc, it.node.0.wrapping_sub(own.node.0)));
+        others.compact_sort_by_key(|it| (it.dc != own.dc, it.node.0.wrapping_sub(own.node.0)));
         sources.members = others.iter().map(|it| (it.node, it.machine)).collect();
         sources.machines = others.iter().map(|it| it.machine).collect::<VecSet<_>>().len() + 1;
         if others.is_empty() {
@@ -163,7 +164,7 @@ impl NodeState {
         self.time_sources.asked_mono_ms = Some(self.now.mono_ms);
         let mut members = self.time_sources.members.clone();
         members.retain(|&(node, _)| self.peers.is_connected(node));
-        members.sort_by_key(|&(node, _)| !self.peers.is_up(node));
+        members.compact_sort_by_key(|&(node, _)| !self.peers.is_up(node));
         let mut asked = VecSet::default();
         for (node, machine) in members {
             if asked.len() < SOURCES_MAX && asked.insert(machine) {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::ring::{Partition, PartitionCount, Slot};
+use moim_core::sort::CompactSort as _;
 use moim_core::{MachineId, NamespaceId, NodeId};
 use moim_protocol::api::Request;
 use moim_protocol::membership::ClusterRecord;
@@ -107,7 +108,7 @@ impl FencedGroups {
 /// Teams share no nodes, so the loads of the machines decide between their members.
 fn balance(groups: &mut [Group], machines: &VecMap<NodeId, MachineId>) {
     let mut largest_first: Vec<&mut Group> = groups.iter_mut().collect();
-    largest_first.sort_by_key(|group| Reverse(group.scope.partitions().len()));
+    largest_first.compact_sort_by_key(|group| Reverse(group.scope.partitions().len()));
     for position in 0..largest_first.iter().map(|group| group.in_force.into()).max().unwrap_or(0) {
         let mut loads = VecMap::<NodeId, usize>::new();
         let mut machine_loads = VecMap::<Option<MachineId>, usize>::new();

@@ -23,6 +23,7 @@ use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Partition, Ring};
+use moim_core::sort::CompactSort as _;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::keyspace;
 use moim_protocol::membership::{ClusterRecord, MemberInfo};
@@ -122,7 +123,7 @@ impl Placement {
         let namespaces_before = std::mem::replace(&mut self.namespaces, namespaces);
         self.consistent =
             self.namespaces.all().filter(|it| it.is_consistent()).map(Namespace::id).collect();
-        self.consistent.sort_unstable();
+        self.consistent.compact_sort();
         let before = self.record.replace(Arc::new(record));
         let partitions = self.ring().expect("the record was just set").partitions();
         let home = |policy: &Namespace| Some((policy.id(), partitions.of(policy.only_slot()?)));

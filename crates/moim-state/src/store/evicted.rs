@@ -1,10 +1,9 @@
 //! The eviction times of this node's trees. A time is stored in the batch that raises it, so it is on disk no later than
 //! the removals that rely on it.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use moim_core::clock::Hlc;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_core::object::Header;
 use moim_protocol::api::BatchId;
@@ -16,7 +15,7 @@ use super::{Observation, Store};
 /// The trees that have an eviction time, each with the batch that stores it.
 #[derive(Debug, Default)]
 pub struct EvictionTimes {
-    by_place: BTreeMap<Place, (EvictionTime, BatchId)>,
+    by_place: SlabMap<Place, (EvictionTime, BatchId)>,
     /// The join of all times. It spares most reads of live values the lookup.
     highest: EvictionTime,
 }

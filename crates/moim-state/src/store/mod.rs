@@ -37,6 +37,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use moim_commands::Held;
 use moim_core::NodeId;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::{Place, Slice, Trees};
 use moim_core::object::paged::{PageSource, VolumeRows};
 use moim_core::object::{Collection, Header, expiry_of, hlc_of};
@@ -115,7 +116,7 @@ pub struct Store {
     pub large: LargeCollections,
     rows: Rows,
     pub pages: Pages,
-    joined: BTreeMap<Bytes, paged::Joined>,
+    joined: SlabMap<Bytes, paged::Joined>,
     bytes_max: u64,
     next_read: u64,
     written: u64,
@@ -180,7 +181,7 @@ impl Store {
             indexed: IndexedCollections::new(options.cache_bytes - large_bytes),
             large: LargeCollections::new(options, large_bytes, Arc::clone(&pages.pager)),
             pages,
-            joined: BTreeMap::new(),
+            joined: SlabMap::new(),
             rows: Rows::default(),
             bytes_max: options.cache_bytes,
             next_read: 1,

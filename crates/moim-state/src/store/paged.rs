@@ -1,8 +1,7 @@
 //! Prepares the writes of paged collections. Reading a page can fail, so all reads happen before a write begins.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use moim_core::maps::SlabMap;
 use moim_core::object::paged::{Miss, PagedVersion, Rebuild, attempt};
 use moim_core::object::{Collection, Header, JoinError, JoinResult, Object};
 use moim_protocol::stored::StoredObject;
@@ -139,7 +138,7 @@ impl Store {
     /// Lets each renamed collection in a group of writes take over the pages of its old key, if the group replaces that key.
     /// Any other renamed collection is copied. The caller must end with [`Pages::end_renames`] before the batch ends.
     pub fn begin_renames(&mut self, writes: &mut [(&Bytes, &mut StoredObject)]) {
-        let mut replaced = BTreeMap::new();
+        let mut replaced = SlabMap::new();
         for &mut (key, ref write) in &mut *writes {
             let (Some(held), new) = (self.peek_header(key), &write.header) else { continue };
             if let Some(own) = held.large().filter(|_| new.covers(&held) && !held.covers(new)) {

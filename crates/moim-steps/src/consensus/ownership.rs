@@ -4,10 +4,11 @@
 //! That record makes every leader prepare again. The node then marks the groups that it owns: it may accept entries
 //! there, but its promises count only after it has applied an entry that was made under such a record.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_core::codec::Reader;
+use moim_core::maps::SlabMap;
 use moim_core::merkle::Place;
 use moim_protocol::api::ListedPage;
 use moim_protocol::keyspace;
@@ -115,7 +116,7 @@ impl Consensus {
         if !is_last {
             return self.read_groups(state);
         }
-        let mut by_place = BTreeMap::<Place, Vec<Bytes>>::new();
+        let mut by_place = SlabMap::<Place, Vec<Bytes>>::new();
         for (key, value) in std::mem::take(stored) {
             let mut name = Reader::new(key.slice(keyspace::META_GROUPS.len()..));
             match moim_protocol::wire::consensus::place(&mut name) {

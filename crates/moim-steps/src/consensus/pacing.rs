@@ -68,8 +68,7 @@ impl Consensus {
     /// Continues the groups that have paused before the last sync.
     pub(super) fn resume_paused(&mut self, state: &mut NodeState) -> bool {
         let durable = state.durable();
-        let due: Vec<_> =
-            self.shared.paused.extract_if(.., |_, before| *before < durable).collect();
+        let due: Vec<_> = self.shared.paused.remove_if(|_, before| *before < durable).collect();
         for &(place, _) in &due {
             self.with_group(place, state, |group, cx| {
                 group.accept_early(cx);

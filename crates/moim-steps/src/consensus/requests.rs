@@ -3,11 +3,12 @@
 //! An owner queues one for its next batch, relays it to the leader, or answers it from
 //! its own copy if it carries a token.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use moim_commands::program::ScriptEngine;
 use moim_core::NodeId;
+use moim_core::maps::SlabMap;
 use moim_core::object::Collection;
 use moim_protocol::api::{Action, Failure, NotReady, Queue};
 use moim_protocol::consensus::{Answer, ConsensusMessage, Route, Submission};
@@ -69,7 +70,7 @@ impl Waiter {
 
 /// The attempts that this node has relayed, each with its sender and its leader.
 #[derive(Debug, Default)]
-pub(super) struct Relays(BTreeMap<OpId, (Asker, NodeId)>);
+pub(super) struct Relays(SlabMap<OpId, (Asker, NodeId)>);
 
 impl Relays {
     /// Ends the attempts whose leader is unreachable or whose time is over.
@@ -77,7 +78,7 @@ impl Relays {
         let is_lost = |(asker, leader): &(Asker, NodeId)| {
             !state.can_ask(*leader) || asker.until_mono_ms <= state.now.mono_ms
         };
-        let lost: Vec<_> = self.0.extract_if(.., |_, relay| is_lost(relay)).collect();
+        let lost: Vec<_> = self.0.remove_if(|_, relay| is_lost(relay)).collect();
         for (_, (asker, _)) in lost {
             answer_after(NOTHING, (asker.node, asker.op), Answer::Unknown, state);
         }

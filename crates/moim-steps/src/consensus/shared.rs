@@ -1,6 +1,6 @@
 //! The state that all groups of a node share: their timers, disk reads and budgets.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -42,7 +42,7 @@ pub(super) struct Shared {
     /// Those of them that continue then.
     sleeping: BTreeSet<Place>,
     /// The groups that wait for the disk, each with the batch that was durable when it paused.
-    pub(super) paused: BTreeMap<Place, BatchId>,
+    pub(super) paused: SlabMap<Place, BatchId>,
     pub(super) unannounced: BTreeSet<Place>,
     pub(super) reads: SlabMap<ReadId, Read>,
     /// The listings that start when this batch is durable.

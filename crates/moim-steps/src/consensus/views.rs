@@ -1,8 +1,7 @@
 //! Read-only views of the groups: counts of keys, summaries for backups, and the status.
 
-use std::collections::BTreeMap;
-
 use moim_core::NamespaceId;
+use moim_core::maps::VecMap;
 use moim_core::merkle::{Cell, Place, Slice};
 use moim_core::ring::Partition;
 use moim_protocol::api::ReplicaError;
@@ -140,7 +139,7 @@ impl Consensus {
 
     /// Adds the votes and the keys of the groups to this node's report before a ring change.
     pub fn add_to(&self, mut fitness: Fitness, state: &NodeState) -> Fitness {
-        let mut keys = BTreeMap::<NamespaceId, u64>::new();
+        let mut keys = VecMap::<NamespaceId, u64>::new();
         for group in self.groups.values().filter(|group| group.hard.applied.visible_keys() > 0) {
             *keys.entry(group.place.namespace).or_default() += group.hard.applied.visible_keys();
         }

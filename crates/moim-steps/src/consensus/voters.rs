@@ -5,6 +5,7 @@
 //! members out of the count. The module `learners` describes the entries that need only the current owners.
 
 use moim_core::merkle::Place;
+use moim_core::sort::CompactSort as _;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::rule::{Rule, Safeguard};
 use moim_state::node_state::NodeState;
@@ -74,7 +75,7 @@ impl Voters {
     pub(super) fn leaders(&self, namespace: NamespaceId, state: &NodeState) -> Owners {
         let mut owners: Owners = self.all().collect();
         if state.keeps(Safeguard::BypassInGroups) {
-            owners.sort_by_key(|&it| state.is_bypassed_in(namespace, &self.owners, it));
+            owners.compact_sort_by_key(|&it| state.is_bypassed_in(namespace, &self.owners, it));
         }
         owners
     }

@@ -127,7 +127,7 @@ impl Queues {
         }
         let StepKind::Fenced(fenced) = &mut step.kind else { return };
         if fenced.loads_until_mono_ms.take_if(|it| *it <= state.now.mono_ms).is_some() {
-            for (_, key_id) in self.awaited.extract_if(.., |_, key_id| key_id.step == step.number) {
+            for (_, key_id) in self.awaited.remove_if(|_, key_id| key_id.step == step.number) {
                 quorums.note_step(key_id, StepEvent::Own(None));
             }
         }

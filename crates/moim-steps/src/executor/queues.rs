@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use moim_commands::KeySet;
+use moim_core::maps::SlabMap;
 use moim_core::ring::Slot;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{BatchId, Outcome, Request};
@@ -31,7 +32,7 @@ pub struct Queues {
     /// The requests that wait for the locks of wide steps.
     pub(super) parked: BTreeMap<(QueueId, Slot), Parked>,
     /// The steps that wait for their groups, or for a key on this node's disk.
-    pub(super) awaited: BTreeMap<OpId, StepKeyId>,
+    pub(super) awaited: SlabMap<OpId, StepKeyId>,
     pub(super) unsynced: VecDeque<Unsynced>,
     pub(super) gathering: Vec<Gathering>,
     /// Queues whose steps wait for a new budget.

@@ -4,6 +4,7 @@
 //! the leader. If the leader is gone, it asks another owner to take the group over, which finishes or replaces the entry.
 
 use moim_core::NodeId;
+use moim_core::sort::CompactSort as _;
 use moim_protocol::message::Message;
 use moim_protocol::message::fence::{FenceMessage, GroupMessage, RoundId};
 use moim_protocol::rule::{FenceRule, Safeguard};
@@ -93,8 +94,9 @@ impl FencedGroup {
         let leaders =
             state.placement.leaders_of(self.id.place(), self.id.voting()).unwrap_or_default();
         let rank = |owner| leaders.iter().position(|&it| it == owner).unwrap_or(leaders.len());
-        owners
-            .sort_by_key(|&owner| (is_last(owner), (owner == leader) == is_bypassed, rank(owner)));
+        owners.compact_sort_by_key(|&owner| {
+            (is_last(owner), (owner == leader) == is_bypassed, rank(owner))
+        });
         let owner = *owners.get(settling.refusals % owners.len().max(1))?;
         settling.asked = Some((owner, now_ms + (age_ms / 4).clamp(OPEN_MS, STORED_MS)));
         Some(owner)

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use moim_core::sort::CompactSort as _;
+
 use super::list;
 use super::servers::{address_remedy, has_hung_disk, is_halted};
 use crate::doctor::survey::{Answer, Server, Survey};
@@ -75,7 +77,7 @@ fn sides(mut left: Vec<Running<'_>>) -> Vec<Vec<Running<'_>>> {
         }
         sides.push(side);
     }
-    sides.sort_by_key(Vec::len);
+    sides.compact_sort_by_key(Vec::len);
     sides
 }
 

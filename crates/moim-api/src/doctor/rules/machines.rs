@@ -1,5 +1,7 @@
 //! Rules about the machines that the servers run on: disks, clocks, cores and the limit of open files.
 
+use moim_core::sort::CompactSort as _;
+
 use crate::document::{self, Local};
 use crate::duration::print_ms;
 
@@ -144,7 +146,7 @@ pub(super) fn clocks(survey: &Survey) -> Vec<Finding> {
         })
         .collect();
     let mut offsets: Vec<_> = measured.iter().map(|&(_, _, clock, _)| clock).collect();
-    offsets.sort_by_key(|clock| clock.ahead_ms);
+    offsets.compact_sort_by_key(|clock| clock.ahead_ms);
     // Of two middle clocks, the one nearer to this machine's is taken to be right.
     let middle = [offsets.len().saturating_sub(1) / 2, offsets.len() / 2];
     let middle = middle.into_iter().filter_map(|at| offsets.get(at));

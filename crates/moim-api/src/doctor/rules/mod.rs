@@ -25,6 +25,8 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
+use moim_core::sort::CompactSort as _;
+
 use super::survey::{Silence, Survey};
 use crate::document::{Check, Finding, Severity};
 
@@ -92,8 +94,8 @@ pub fn check(survey: &Survey) -> Vec<Finding> {
         };
         causes.extend(others.extract_if(.., is_rejection));
     }
-    causes.sort_by_key(|finding| (finding.severity, finding.check));
-    others.sort_by_key(|finding| (!finding.consequence, finding.severity, finding.check));
+    causes.compact_sort_by_key(|finding| (finding.severity, finding.check));
+    others.compact_sort_by_key(|finding| (!finding.consequence, finding.severity, finding.check));
     [causes, others].concat()
 }
 

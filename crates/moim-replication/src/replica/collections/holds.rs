@@ -3,10 +3,9 @@
 //! The coordinator runs a step only when W replicas have answered its [`LoadRequest`]. Those replicas then apply the
 //! write at once. The cache may evict a held collection, but its state stays in memory and is found by its digest.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use moim_core::NamespaceId;
+use moim_core::maps::SlabMap;
 use moim_core::object::{Collection, Header};
 use moim_protocol::api::{DiskRoom, ReplicaError};
 use moim_protocol::message::{LoadRequest, Message, OpId, WriteResult};
@@ -25,7 +24,7 @@ const RETRY_MS: u64 = 1_000;
 /// The collections that are held, by data key.
 #[derive(Debug, Default)]
 pub(super) struct Holds {
-    by_key: BTreeMap<Bytes, Hold>,
+    by_key: SlabMap<Bytes, Hold>,
     bytes: u64,
 }
 
@@ -72,7 +71,7 @@ impl Holds {
     }
 
     pub(super) fn release_expired(&mut self, now_ms: u64) {
-        for (_, hold) in self.by_key.extract_if(.., |_, hold| hold.until_mono_ms <= now_ms) {
+        for (_, hold) in self.by_key.remove_if(|_, hold| hold.until_mono_ms <= now_ms) {
             self.bytes -= hold.wanted.memory_bytes();
         }
     }

@@ -38,6 +38,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use moim_core::merkle::Place;
 use moim_core::object::Header;
+use moim_core::sort::CompactSort as _;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{BatchId, Effect, ListedPage, ReadId, ReplicaError};
 use moim_protocol::keyspace;
@@ -102,7 +103,7 @@ impl Replica {
         let queued = self.region_queues.views(limit, state);
         if !queued.is_empty() {
             views.extend(queued);
-            views.sort_by_key(|view| view.created_ms);
+            views.compact_sort_by_key(|view| view.created_ms);
             views.truncate(limit);
         }
         views

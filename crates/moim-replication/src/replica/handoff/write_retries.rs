@@ -20,9 +20,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
-use moim_core::maps::VecMap;
+use moim_core::maps::{SlabMap, VecMap};
 use moim_core::merkle::Slice;
 use moim_core::object::{Header, JoinError, JoinResult, Object};
+use moim_core::sort::CompactSort as _;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::keyspace;
 use moim_protocol::message::{Message, WriteResult};
@@ -70,7 +71,7 @@ fn bytes_of(stored: &StoredObject) -> u64 {
 #[derive(Debug, Default)]
 struct RetryQueue {
     retries: BTreeMap<RetryId, WriteRetry>,
-    by_key: BTreeMap<Bytes, RetryId>,
+    by_key: SlabMap<Bytes, RetryId>,
     in_flight: InFlight,
     failures: u32,
     /// When the next attempt is due. Each owner has one timer.
@@ -358,7 +359,7 @@ impl WriteRetries {
             .iter()
             .flat_map(|(&node, queue)| queue.retries.iter().map(move |retry| (node, retry)));
         let mut views: Vec<_> = all.map(|(node, (id, retry))| view(node, *id, retry)).collect();
-        views.sort_by_key(|view| view.id);
+        views.compact_sort_by_key(|view| view.id);
         views.truncate(limit);
         views
     }

@@ -4,9 +4,8 @@
 //! handles the whole item as usual. If its copy has other values, it rejects the item, and the
 //! queue sends that item whole.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use moim_core::maps::SlabMap;
 use moim_core::object::Header;
 use moim_protocol::abridged;
 use moim_protocol::api::ReplicaError;
@@ -45,7 +44,7 @@ pub(super) fn abridge(object: &Bytes, state: &NodeState) -> Option<Bytes> {
 /// limits them and holds back the low watermark.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct AbridgedItems {
-    waiting: BTreeMap<u64, AbridgedItem>,
+    waiting: SlabMap<u64, AbridgedItem>,
     last: u64,
 }
 

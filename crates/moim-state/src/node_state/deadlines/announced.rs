@@ -13,10 +13,10 @@
 //!
 //! An expiry is announced twice if its examiner fails between the event and the report.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use moim_core::maps::VecMap;
+use moim_core::maps::{SlabMap, VecMap};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::keyspace;
 use moim_protocol::membership::FeatureLevel;
@@ -60,7 +60,7 @@ pub(super) const RECENT_MS: u64 = REMEMBERED_MS / 2;
 pub(super) struct Announced {
     peers: VecMap<NodeId, Peer>,
     /// The due rows that are left to another owner, with the monotonic time since which they wait.
-    waiting: BTreeMap<Bytes, u64>,
+    waiting: SlabMap<Bytes, u64>,
     /// The due rows that another owner has reported as overdue.
     asked: BTreeSet<Bytes>,
     unsent: VecMap<NodeId, Unsent>,

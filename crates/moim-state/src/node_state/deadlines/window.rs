@@ -3,10 +3,11 @@
 //! Invariant: the window holds exactly the rows that sort before its end. A page from disk may lack the writes that are
 //! not durable yet. So a refill first waits until earlier writes are durable, and applies the later ones to its page.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use moim_core::maps::SlabMap;
 use moim_protocol::api::{BatchId, ListedPage, ReadId};
 use moim_protocol::keyspace;
 
@@ -29,7 +30,7 @@ struct Refill {
     batch: BatchId,
     read: Option<ReadId>,
     /// The rows beyond the window that were added (true) or removed (false) since the refill began.
-    changes: BTreeMap<Bytes, bool>,
+    changes: SlabMap<Bytes, bool>,
 }
 
 impl Window {
@@ -91,7 +92,7 @@ impl Window {
     /// Continues to refill a window that is half empty. Returns the key from which to read a page now.
     pub(super) fn next_chunk(&mut self, last: BatchId, durable: BatchId) -> Option<Bytes> {
         let end = self.end.as_ref().filter(|_| self.bytes <= self.bytes_max / 2)?;
-        let new = || Refill { batch: last, read: None, changes: BTreeMap::new() };
+        let new = || Refill { batch: last, read: None, changes: SlabMap::new() };
         let refill = self.refill.get_or_insert_with(new);
         (refill.read.is_none() && refill.batch <= durable).then(|| end.clone())
     }

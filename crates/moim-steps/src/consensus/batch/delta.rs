@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use moim_core::clock::Hlc;
 use moim_core::object::{Header, Object};
+use moim_core::sort::CompactSort as _;
 use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::consensus::LoggedChange;
 use moim_protocol::objects::{Delta, KeyState, Objects};
@@ -103,7 +104,7 @@ impl Batch {
             large.filter(|(_, it)| it.is_paged() || it.location().is_some_and(|it| it.is_paged));
         let mut paged: Vec<_> =
             paged.filter(|(_, it)| it.size().memory_bytes() > bytes_min).collect();
-        paged.sort_by_key(|(_, it)| std::cmp::Reverse(it.size().memory_bytes()));
+        paged.compact_sort_by_key(|(_, it)| std::cmp::Reverse(it.size().memory_bytes()));
         paged.into_iter().take(DIGESTS_MAX).map(|(key, it)| (key.clone(), it.digest())).collect()
     }
 

@@ -5,12 +5,10 @@
 //! reads no key, and the parts count the deleted keys. Concurrent writes therefore cause no
 //! conflict. A part that meets a lock is sent again, while the other parts stay prepared.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use moim_commands::program::Access;
 use moim_core::NodeId;
-use moim_core::maps::VecMap;
+use moim_core::maps::{SlabMap, VecMap};
 use moim_core::ring::Slot;
 use moim_protocol::program::Program;
 use moim_protocol::scope::GroupId;
@@ -33,7 +31,7 @@ const YIELDING_RETRIES_MAX: u8 = 5;
 #[derive(Debug)]
 pub(in crate::wide) struct Bulk {
     /// The number of each slot's part within its group.
-    numbers: BTreeMap<Slot, usize>,
+    numbers: SlabMap<Slot, usize>,
     pub(in crate::wide) calls_max: usize,
     /// Whether the step has read no key, so that a refused part can be sent again.
     pub(super) is_blind: bool,
@@ -45,13 +43,13 @@ impl Bulk {
         is_blind: bool,
         group_of: impl Fn(Slot) -> GroupId,
     ) -> Self {
-        let mut sizes = BTreeMap::<Slot, u64>::new();
+        let mut sizes = SlabMap::<Slot, u64>::new();
         for write in writes {
             *sizes.entry(Slot::of_key(&write.key)).or_default() +=
                 write.bytes().max(WRITE_BYTES_MIN);
         }
         let mut last_parts = VecMap::<GroupId, (usize, u64)>::new();
-        let mut numbers = BTreeMap::new();
+        let mut numbers = SlabMap::new();
         let mut largest_bytes = 1;
         for (slot, slot_bytes) in sizes {
             let (number, bytes) = last_parts.entry(group_of(slot)).or_default();

@@ -21,6 +21,7 @@ use super::assembly::allows;
 use super::rows::RowCodec;
 use crate::clock::{Actor, Epoch, Hlc};
 use crate::object::Header;
+use crate::sort::CompactSort as _;
 
 /// The draft takes this many elements at once.
 const APPENDED_MAX: usize = 32;
@@ -138,7 +139,7 @@ impl DamagedCopies {
     pub fn advance(&mut self, may_have_lost: MayHaveLost<'_>) -> Result<MergeProgress, Miss> {
         if !std::mem::replace(&mut self.is_sorted, true) {
             for copy in &mut self.copies {
-                copy.queues[0].make_contiguous().sort_by(|a, b| a.storage_order(b));
+                copy.queues[0].make_contiguous().compact_sort_by(|a, b| a.storage_order(b));
             }
         }
         loop {
@@ -223,7 +224,7 @@ impl DamagedCopies {
             }
         }
         found.retain(|(element, _)| allows(&self.head, element));
-        found.sort_by_key(|(element, _)| element.id);
+        found.compact_sort_by_key(|(element, _)| element.id);
         found
     }
 

@@ -15,6 +15,7 @@ use super::super::rebuild::work_of;
 use super::super::{Garbage, Name, PagedVersion, Volume};
 use super::{FetchedRows, Queue, Walk, if_readable};
 use crate::codec::Reader;
+use crate::sort::CompactSort as _;
 
 /// The orphans of one scan may take this many times [`Shape::turn_bytes`](super::Shape::turn_bytes).
 const LISTED_TURNS: u64 = 4;
@@ -149,7 +150,7 @@ impl Orphans {
         };
         items.retain(|it| survey.has_gap_at(it));
         // No checksum protects the order.
-        items.sort_by(|a, b| a.storage_order(b));
+        items.compact_sort_by(|a, b| a.storage_order(b));
         (!items.is_empty()).then(|| items.into())
     }
 
@@ -170,6 +171,6 @@ impl Orphans {
     }
 
     fn sort(&mut self) {
-        self.listed.sort_by(|a, b| b.order().cmp(&a.order()));
+        self.listed.compact_sort_by(|a, b| b.order().cmp(&a.order()));
     }
 }

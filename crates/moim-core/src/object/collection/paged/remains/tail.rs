@@ -10,6 +10,7 @@ use super::super::tail::{ROWS_MAX, TailRow};
 use super::super::{Name, PageSource, PagedVersion, Rule};
 use super::{FetchedRows, Queue};
 use crate::clock::Hlc;
+use crate::sort::CompactSort as _;
 
 /// Damage can bring back the tails of earlier versions. A scan keeps the latest rows, as many as this many tails can have.
 const TAILS_MAX: usize = 4;
@@ -73,8 +74,8 @@ impl TailScan {
                 count += 1;
             }
         }
-        added.sort_by(|a, b| a.storage_order(b));
-        removed.sort_by(|a, b| a.storage_order(b));
+        added.compact_sort_by(|a, b| a.storage_order(b));
+        removed.compact_sort_by(|a, b| a.storage_order(b));
         let has_gap = count < length && Rule::LostTailIsNoRemoval.holds();
         let lost_after = root.filter(|_| has_gap).map(PagedVersion::written);
         TailChanges { added: added.into(), removed, lost_after }
