@@ -11,6 +11,7 @@ use bytes::Bytes;
 use moim_commands::{EncodedReply, OwnedArguments};
 use moim_core::NodeId;
 use moim_core::codec::{DecodeError, Put as _, Reader};
+use moim_core::maps::SlabMap;
 use moim_protocol::pubsub::ChannelRequest;
 use tokio::sync::mpsc;
 
@@ -31,7 +32,7 @@ const REPLY: u8 = 1;
 #[derive(Debug, Default)]
 pub(crate) struct PeerCalls {
     count: Cell<u64>,
-    callers: RefCell<BTreeMap<u64, mpsc::Sender<(NodeId, Reply)>>>,
+    callers: RefCell<SlabMap<u64, mpsc::Sender<(NodeId, Reply)>>>,
 }
 
 /// The result of a call to several peers.

@@ -4,11 +4,11 @@
 //! is built once for a table, without an allocation for each range.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use moim_commands::{EncodedReply, Protocol, Reply};
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_core::ring::SLOTS;
 
 use super::topology::{SlotTable, host_and_port, is_name};
@@ -49,7 +49,7 @@ struct Master {
 impl SlotReplies {
     pub(crate) fn new(table: &SlotTable) -> Self {
         let ranges = ranges(table);
-        let mut by_leader = BTreeMap::<NodeId, Vec<[u16; 2]>>::new();
+        let mut by_leader = VecMap::<NodeId, Vec<[u16; 2]>>::new();
         for &(range, leader) in &ranges {
             by_leader.entry(leader).or_default().push(range);
         }
@@ -82,7 +82,7 @@ impl SlotReplies {
 
     pub(crate) fn slots(&self) -> &EncodedReply {
         self.slots.get_or_init(|| {
-            let mut endpoints: BTreeMap<_, _> = self
+            let mut endpoints: VecMap<_, _> = self
                 .masters
                 .iter()
                 .map(|it| (it.node, endpoint(it.node, &it.host, it.port)))

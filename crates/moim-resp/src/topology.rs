@@ -9,11 +9,12 @@
 //! table that named only this node would keep clients where there is no quorum.
 
 use std::cell::{OnceCell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::rc::Rc;
 
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_core::ring::{Copies, Partition, PartitionCount, Slot};
 use moim_protocol::membership::{ClusterRecord, MemberInfo};
 use moim_protocol::namespace::Namespace;
@@ -118,7 +119,7 @@ pub(crate) struct SlotTable {
     /// is larger. A counter would begin again after a restart, and repeat an epoch for other slots.
     pub(crate) epoch: u64,
     /// For each node, the epoch in which it last gained or lost slots.
-    node_epochs: BTreeMap<NodeId, u64>,
+    node_epochs: VecMap<NodeId, u64>,
     /// How often a node has come into the table.
     arrivals: u64,
 }
@@ -251,7 +252,7 @@ fn node_epochs(
     leaders: &[NodeId],
     epoch: u64,
     previous: Option<&SlotTable>,
-) -> BTreeMap<NodeId, u64> {
+) -> VecMap<NodeId, u64> {
     let mut unchanged = previous.map(|table| table.node_epochs.clone()).unwrap_or_default();
     let before = previous.map_or(&[][..], |table| &table.leaders);
     for (old, new) in before.iter().zip(leaders).filter(|(old, new)| old != new) {

@@ -1,10 +1,11 @@
 //! The documents that the rules examine. A server that is down, hangs or rejects the password is
 //! recorded as such, and does not stop the survey.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::de::DeserializeOwned;
+
+use moim_core::maps::VecMap;
 
 use crate::document::{self, Namespace, Nodes, Status};
 
@@ -123,7 +124,7 @@ impl Survey {
 impl Server {
     /// Groups members by their HTTP addresses, in the order of those addresses.
     pub fn group(members: &[document::Node]) -> Vec<(String, Vec<document::Node>)> {
-        let mut by_address = BTreeMap::<String, Vec<document::Node>>::new();
+        let mut by_address = VecMap::<String, Vec<document::Node>>::new();
         for node in members {
             by_address.entry(node.addresses.http.clone()).or_default().push(node.clone());
         }

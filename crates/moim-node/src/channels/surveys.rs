@@ -1,8 +1,6 @@
 //! Asks all nodes about their subscriptions, and adds up their answers. A node that does not answer
 //! is left out, as it is from the count of `PUBLISH`.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::maps::SlabMap;
@@ -25,7 +23,7 @@ pub(super) struct Surveys {
 struct Pending {
     awaited: Awaited,
     survey: Survey,
-    sums: BTreeMap<Bytes, u64>,
+    sums: SlabMap<Bytes, u64>,
     bytes: usize,
 }
 
@@ -45,7 +43,7 @@ impl Surveys {
         let nodes = awaited.nodes.clone();
         self.pending.insert(
             id,
-            Pending { awaited, survey: survey.clone(), sums: BTreeMap::new(), bytes: 0 },
+            Pending { awaited, survey: survey.clone(), sums: SlabMap::new(), bytes: 0 },
         );
         for node in nodes {
             if let Some(counts) = remote.of(node, state).and_then(|it| it.survey(survey)) {

@@ -13,7 +13,7 @@
 //! the latest when the tombstone was written. It knows that once half of the voters have reported
 //! that they had accepted no next version.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
@@ -182,17 +182,14 @@ impl Lifetimes {
 
 /// Returns the limit and the latest deadline of each generation whose limit is unconfirmed, unless
 /// this node may store a value that outlives the limit.
-fn latest_deadlines(
-    record: &ClusterRecord,
-    state: &NodeState,
-) -> BTreeMap<NamespaceId, (u64, u64)> {
+fn latest_deadlines(record: &ClusterRecord, state: &NodeState) -> VecMap<NamespaceId, (u64, u64)> {
     // A value may be on its way to a new owner, or on a removed node that can still return.
     if record.next.is_some() || !state.completeness.has_all() {
-        return BTreeMap::new();
+        return VecMap::new();
     }
     let lost: BTreeSet<_> = record.losses.iter().flat_map(|it| &it.namespaces).collect();
     let policies = state.placement.namespaces().generations().filter(|it| !lost.contains(&it.id()));
-    let mut found: BTreeMap<_, _> =
+    let mut found: VecMap<_, _> =
         policies.filter_map(|it| Some((it.id(), (record.unconfirmed_limit_ms(it)?, 0)))).collect();
     let partitions = || record.ring.partitions().all();
     let Some((first, last)) = partitions().next().zip(partitions().last()) else { return found };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::NodeId;
-use moim_core::maps::VecMap;
+use moim_core::maps::{SlabMap, VecMap};
 use moim_protocol::recovery::{RawRead, RawRecords};
 
 /// The progress since this node last had nothing to merge.
@@ -14,7 +14,7 @@ pub(super) struct Progress {
     /// The furthest start of a read, for each owner and for the end of each range.
     furthest: BTreeMap<(NodeId, RawRecords, Bytes), Bytes>,
     /// The most reads of chunks that a merge of each key has made.
-    fetches: BTreeMap<Bytes, u64>,
+    fetches: SlabMap<Bytes, u64>,
     /// The number that each owner has last reported.
     reported: VecMap<NodeId, u64>,
     pub(super) moved_mono_ms: u64,

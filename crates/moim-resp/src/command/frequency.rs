@@ -2,11 +2,11 @@
 //!
 //! Moim keeps no counter for each key. Every node samples its hottest keys, and this module adds up their request rates.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use moim_core::NamespaceId;
+use moim_core::maps::SlabMap;
 use moim_protocol::api::Action;
 use moim_protocol::{Outcome, Request};
 use moim_router::answer::mismatch;
@@ -24,7 +24,7 @@ const REUSED_FOR: Duration = Duration::from_secs(1);
 pub(crate) struct HotKeys {
     collected: Option<Instant>,
     /// Thousandths of a request per second, by the fingerprint of the key.
-    rates: BTreeMap<u64, u64>,
+    rates: SlabMap<u64, u64>,
 }
 
 impl HotKeys {
@@ -35,7 +35,7 @@ impl HotKeys {
         }
         let outcome = node.request(Request { action: Action::Heat, ..template }).await;
         let Outcome::Heat(reports) = outcome else { return Err(outcome) };
-        *self = Self { collected: Some(Instant::now()), rates: BTreeMap::new() };
+        *self = Self { collected: Some(Instant::now()), rates: SlabMap::new() };
         for key in reports.into_iter().filter_map(|(_, report)| report.ok()).flat_map(|it| it.keys)
         {
             let rate = self.rates.entry(key.fingerprint).or_default();

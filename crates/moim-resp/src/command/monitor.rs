@@ -5,7 +5,7 @@
 //! delays other clients.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt::Display;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use moim_commands::acl::Rights;
 use moim_commands::program::RecordedCalls;
+use moim_core::maps::VecMap;
 use moim_core::sort::CompactSort as _;
 use moim_core::{NamespaceId, NodeId};
 
@@ -156,7 +157,7 @@ fn line(start: String, arguments: Arguments<'_>) -> Bytes {
 #[derive(Debug, Default)]
 pub(crate) struct Monitor {
     /// The position in each node's feed.
-    positions: RefCell<BTreeMap<NodeId, i64>>,
+    positions: RefCell<VecMap<NodeId, i64>>,
     /// The encoded lines that the connection's task has not taken yet.
     output: RefCell<Vec<u8>>,
 }

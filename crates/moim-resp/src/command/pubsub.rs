@@ -1,10 +1,11 @@
 //! `SUBSCRIBE`, `PUBLISH`, `PUBSUB` and their relatives.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use moim_commands::publish::check_name;
+use moim_core::maps::SlabMap;
 use moim_protocol::pubsub::{
     Kind, Limit, PATTERN_UNITS_MAX, SURVEY_BYTES_MAX, SURVEY_ENTRY_BYTES, Selection, SubscriberId,
     Subscriptions, Survey,
@@ -197,7 +198,7 @@ pub(super) fn numsub(call: &Call<'_>) -> Decided {
     let distinct: BTreeSet<Bytes> = names.iter().cloned().collect();
     let selection = Selection::Named(distinct.into_iter().collect());
     Ok(survey(call, Survey { kind: kind_of(call.command), selection }, |counts| {
-        let counts: BTreeMap<Bytes, u64> = counts.into_iter().collect();
+        let counts: SlabMap<Bytes, u64> = counts.into_iter().collect();
         let pair = |name: Bytes| {
             let count = Reply::count(counts.get(&name).copied().unwrap_or(0));
             [Reply::Bulk(name), count]

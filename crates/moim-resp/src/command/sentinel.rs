@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use moim_core::maps::SlabMap;
 use moim_protocol::membership::MemberInfo;
 use moim_protocol::pubsub::{Audience, Publication};
 use moim_protocol::status::{Outage, PeerState};
@@ -64,7 +65,7 @@ pub(crate) struct Sentinel {
     /// The candidates at the last check.
     announced: RefCell<Candidates>,
     /// The master that each subscriber was last told to use, by connection id.
-    announced_masters: RefCell<BTreeMap<u64, String>>,
+    announced_masters: RefCell<SlabMap<u64, String>>,
     /// The clients that Sentinels have just sent to this server.
     referrals: RefCell<Referrals>,
     /// The last result of [`RedisServer::has_lost_most_servers`].

@@ -4,11 +4,11 @@
 //! and tells the target to drop everything.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use moim_core::NodeId;
+use moim_core::maps::SlabMap;
 use moim_protocol::tracking::{Notice, Redirection, TrackingRequest};
 use tokio::sync::oneshot;
 
@@ -22,9 +22,9 @@ use crate::redis_server::RedisServer;
 pub(super) struct Subscription {
     leases: Cell<usize>,
     last_request: Cell<u64>,
-    requests: RefCell<BTreeMap<u64, oneshot::Sender<bool>>>,
+    requests: RefCell<SlabMap<u64, oneshot::Sender<bool>>>,
     /// The connections to which clients of other nodes redirect, with a lease for each such client.
-    targets: RefCell<BTreeMap<u64, Vec<Lease>>>,
+    targets: RefCell<SlabMap<u64, Vec<Lease>>>,
 }
 
 impl Subscription {

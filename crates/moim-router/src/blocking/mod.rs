@@ -13,7 +13,6 @@ mod queues;
 pub(crate) mod stream_read;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
@@ -22,6 +21,7 @@ use std::time::Duration;
 
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Arguments, OwnedArguments, Reply};
+use moim_core::maps::SlabMap;
 use moim_protocol::api::{Action, Failure};
 use moim_protocol::program::Program;
 use moim_protocol::pubsub::WaitedKeyHash;
@@ -62,7 +62,7 @@ pub enum Blocked {
 #[derive(Debug, Default)]
 pub struct Waits {
     queues: RefCell<Queues>,
-    connections: RefCell<BTreeMap<WaiterId, Weak<dyn Client>>>,
+    connections: RefCell<SlabMap<WaiterId, Weak<dyn Client>>>,
     last_id: Cell<WaiterId>,
     bytes: Cell<usize>,
     blocked: Cell<usize>,

@@ -9,13 +9,14 @@ mod library_state;
 mod reach;
 mod well_known;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use moim_commands::program::{ScriptCall, keys_of, no_script, sha1_hex};
 use moim_commands::{Arguments, KEYS_MAX, OwnedArguments, Reply};
 use moim_core::NamespaceId;
+use moim_core::maps::SlabMap;
 use moim_core::ring::hash_tag;
 use moim_protocol::api::{Action, Expiry};
 use moim_protocol::namespace::SCRIPTS;
@@ -45,13 +46,13 @@ pub(crate) type NamedText = (&'static str, &'static str);
 /// The texts of scripts by their SHA-1.
 #[derive(Debug, Default)]
 pub struct Scripts {
-    texts: BTreeMap<String, Bytes>,
+    texts: SlabMap<String, Bytes>,
     order: VecDeque<String>,
     bytes: usize,
     /// Whether this node has served `SCRIPT FLUSH`, which also removes the well-known scripts.
     is_flushed: bool,
     /// The keys that scripts can use, by the hash of their SHA-1.
-    reaches: BTreeMap<u64, Reach>,
+    reaches: SlabMap<u64, Reach>,
 }
 
 impl Scripts {

@@ -8,11 +8,11 @@
 //! wait for the disk within a turn: opening a collection, making a step's write, a short merge,
 //! supplying a transfer, deleting garbage, and copying up to 16 MiB for a client.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use moim_core::maps::SlabMap;
 use moim_core::object::paged::{Background, Miss, PageSource};
 use moim_storage::{Cached, Engine, Family};
 use parking_lot::Mutex;
@@ -49,13 +49,13 @@ struct State {
     /// Each direct read moves this time on by twice its duration.
     busy_until: Instant,
     /// The deferred reads. One that has ended has its result and its time.
-    deferred: BTreeMap<Bytes, Option<(PageRead, Instant)>>,
+    deferred: SlabMap<Bytes, Option<(PageRead, Instant)>>,
 }
 
 impl Disk {
     /// Returns the source from which the node reads pages.
     pub fn pages(&self) -> Arc<dyn PageSource> {
-        let state = State { is_slow: false, busy_until: Instant::now(), deferred: BTreeMap::new() };
+        let state = State { is_slow: false, busy_until: Instant::now(), deferred: SlabMap::new() };
         Arc::new(DiskPages {
             engine: Arc::downgrade(&self.engine),
             faults: self.faults(),

@@ -14,10 +14,10 @@ mod password;
 mod user;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 pub use change::{ChangeError, Changed, Edit, Editor};
+use moim_core::maps::SlabMap;
 use moim_core::sort::CompactSort as _;
 use moim_protocol::membership::{ClusterRecord, UserEntry};
 pub use password::PasswordDigest;
@@ -38,7 +38,7 @@ pub struct Identity {
     /// The setting `node.recover_access`.
     recovers_access: bool,
     /// Parsed users, each with the entry that it was parsed from.
-    parsed: RefCell<BTreeMap<String, (UserEntry, Rc<User>)>>,
+    parsed: RefCell<SlabMap<String, (UserEntry, Rc<User>)>>,
 }
 
 /// Why a login failed.

@@ -12,11 +12,11 @@
 //! A node that starts at a new address also waits for the first answer of every member before it
 //! opens its client ports, so that a copy serves no request.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::Input;
 use moim_protocol::membership::{Duplicate, Hello};
 use moim_protocol::message::{MembershipMessage, Message};
@@ -56,7 +56,7 @@ const PEERS_MAX: usize = 2_000;
 
 /// The latest processes of each peer, with the time of their first link, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Runs(BTreeMap<NodeId, Vec<(u64, Instant)>>);
+pub(super) struct Runs(VecMap<NodeId, Vec<(u64, Instant)>>);
 
 impl Runs {
     /// Records that a process of a peer has a link.

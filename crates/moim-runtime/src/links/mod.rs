@@ -65,6 +65,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use moim_core::NodeId;
+use moim_core::maps::VecMap;
 use moim_protocol::Input;
 use moim_protocol::membership::{ClusterRecord, Duplicate, Hello, MemberInfo};
 use moim_protocol::message::Message;
@@ -126,13 +127,13 @@ pub struct Links {
     lost: Notify,
     /// Wakes dialers: a pending link is established.
     established: Notify,
-    refused: RefCell<BTreeMap<NodeId, Refusal>>,
+    refused: RefCell<VecMap<NodeId, Refusal>>,
     /// The configured addresses of the founders, or of the members to join through.
     configured: RefCell<Vec<String>>,
     /// Members by the last record, and their addresses.
     members: RefCell<BTreeMap<NodeId, String>>,
     /// The dialing tasks, by address and expected peer.
-    dialers: RefCell<BTreeMap<(String, Option<NodeId>), AbortHandle>>,
+    dialers: RefCell<VecMap<(String, Option<NodeId>), AbortHandle>>,
     /// The dialed members that the last attempt did not reach.
     down: RefCell<BTreeSet<NodeId>>,
     /// How many milliseconds beyond [`SILENCE_MAX`] a link may be silent.

@@ -4,11 +4,11 @@
 //! already. It therefore never has to send the password to another pod. `moim doctor` reports
 //! those that belong to another cluster.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use moim_api::document;
 use moim_core::NodeId;
+use moim_core::maps::SlabMap;
 use tokio::time::Instant;
 
 use super::Links;
@@ -24,7 +24,7 @@ const _: () = assert!(RECENT.as_secs() > 2 * super::REFUSED_WAIT.as_secs());
 
 /// The last node that advertised each peer address, unless it was a member.
 #[derive(Debug, Default)]
-pub(super) struct Outsiders(BTreeMap<String, Outsider>);
+pub(super) struct Outsiders(SlabMap<String, Outsider>);
 
 #[derive(Debug)]
 struct Outsider {

@@ -1,7 +1,6 @@
 //! Rules about the servers' TLS certificates.
 
-use std::collections::BTreeMap;
-
+use moim_core::maps::VecMap;
 use moim_tls::{Validity, format_time, rejection};
 
 use super::list;
@@ -60,7 +59,7 @@ pub(super) fn mutual_trust(survey: &Survey) -> Vec<Finding> {
         })
     };
     // Most servers have the same authorities, so each certificate is verified only a few times.
-    let mut by_authorities = BTreeMap::<_, Vec<_>>::new();
+    let mut by_authorities = VecMap::<_, Vec<_>>::new();
     for (address, tls, _) in with_tls() {
         by_authorities.entry(&tls.authorities).or_default().push(address);
     }
@@ -68,7 +67,7 @@ pub(super) fn mutual_trust(survey: &Survey) -> Vec<Finding> {
     // The rule above reports a certificate that has expired.
     let valid = with_tls().filter(|(_, tls, now_s)| validity(tls).problem(*now_s).is_none());
     for (address, tls, now_s) in valid {
-        let mut by_reason = BTreeMap::<_, Vec<&String>>::new();
+        let mut by_reason = VecMap::<_, Vec<&String>>::new();
         for (authorities, servers) in &by_authorities {
             if let Some(reason) = rejection(&tls.chain, authorities, now_s) {
                 let others = servers.iter().copied().filter(|other| *other != address);

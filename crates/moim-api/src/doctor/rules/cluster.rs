@@ -1,6 +1,6 @@
 //! Rules about the cluster as a whole: its majority, ring changes and versions.
 
-use std::collections::BTreeMap;
+use moim_core::maps::VecMap;
 
 use crate::document::{self, RingChange};
 
@@ -90,7 +90,7 @@ pub(super) fn ring_change(survey: &Survey) -> Vec<Finding> {
 
 /// Reports servers with different versions, and an upgrade that was not finished.
 pub(super) fn versions(survey: &Survey) -> Vec<Finding> {
-    let mut by_version = BTreeMap::<String, Vec<&str>>::new();
+    let mut by_version = VecMap::<String, Vec<&str>>::new();
     for (server, answer) in survey.answers() {
         by_version.entry(answer.status.version_in_words()).or_default().push(&server.address);
     }

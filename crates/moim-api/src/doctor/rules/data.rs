@@ -1,6 +1,8 @@
 //! Rules about the safety of the data: copies, lag, zones, transfers and deletions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+
+use moim_core::maps::VecMap;
 
 use crate::document::{Copies, CopyCounts, Loss, Namespace};
 use crate::duration::print_ms;
@@ -184,7 +186,7 @@ pub(super) fn zones(survey: &Survey) -> Vec<Finding> {
         Copies::Within(centres) => centres.iter().map(|(dc, n)| (Some(dc), *n)).collect(),
     };
     let finding = |(dc, n): (Option<&String>, u8)| {
-        let mut zones = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut zones = VecMap::<_, BTreeSet<_>>::new();
         for node in survey.best.nodes.iter().filter(|node| dc.is_none_or(|dc| *dc == node.dc)) {
             zones.entry((&node.dc, &node.zone)).or_default().insert(&node.machine);
         }

@@ -1,8 +1,9 @@
 //! Builds this node's report for the checks before a ring change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use moim_core::NamespaceId;
+use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 use moim_protocol::namespace::Namespace;
@@ -23,7 +24,7 @@ impl RingChange {
     pub(crate) fn fitness(&self, state: &NodeState) -> Fitness {
         let (trees, owned) = (state.store.trees(), state.placement.owned().count() as u64);
         let sampled = owned.clamp(1, SAMPLED_PARTITIONS_MAX as u64);
-        let mut keys = BTreeMap::<NamespaceId, u64>::new();
+        let mut keys = VecMap::<NamespaceId, u64>::new();
         for place in places(state) {
             let count = trees.root(place, state.now.wall_ms).count;
             let is_whole =
@@ -44,7 +45,7 @@ impl RingChange {
 
 /// Returns a few non-empty places of each namespace.
 pub(crate) fn sample_places(state: &NodeState) -> Vec<Place> {
-    let mut by_namespace = BTreeMap::<NamespaceId, Vec<Place>>::new();
+    let mut by_namespace = VecMap::<NamespaceId, Vec<Place>>::new();
     for place in places(state) {
         by_namespace.entry(place.namespace).or_default().push(place);
     }

@@ -7,6 +7,7 @@ mod validation;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use moim_core::maps::VecMap;
 use moim_core::ring::{Copies, Layout, Member, Ring, RingError};
 use moim_core::sort::CompactSort as _;
 use moim_core::{NamespaceId, NodeId};
@@ -281,7 +282,7 @@ fn next_ring(
 /// that the layout cannot affect are therefore ignored: those with a copy on every machine, and
 /// those that use the rings of data centres.
 pub(super) fn layout_copies(namespaces: &Namespaces, members: &[Member]) -> u8 {
-    let mut machines = BTreeMap::<_, u64>::new();
+    let mut machines = VecMap::<_, u64>::new();
     for member in members {
         *machines.entry(member.machine).or_default() += u64::from(member.weight);
     }
