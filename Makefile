@@ -70,10 +70,10 @@ dev: bootstrap
 	$(CARGO) build --profile $(PROFILE) -p moim $(LEAN)
 	"$(BINARIES)/$(PROFILE)/moim" dev $(ENGINE_ARGS) $(ARGS)
 
-dist: BOOTSTRAP = --dist
 dist: PROFILE = dist
 dist: CROSS_TARGET = $(if $(MOIM),,$(CROSS))
-dist: bootstrap
+dist:
+	@scripts/bootstrap --dist
 	$(BUILD_PROGRAM)
 	$(if $(CROSS_TARGET),rustup target add $(CROSS_TARGET) && CARGO_PROFILE_DIST_DEBUG=false CARGO_PROFILE_DIST_STRIP=symbols \
 	  $(CARGO) build --profile dist --locked -p moim --target $(CROSS_TARGET))
@@ -83,16 +83,16 @@ site:
 	@scripts/site
 
 check: PACKAGES = $(addprefix -p ,$(CRATES)) $(LEAN)
-check: BOOTSTRAP = --checks
-check: bootstrap
+check:
+	@scripts/bootstrap --checks
 	$(CARGO) fmt --all --check
 	$(CARGO) xtask tidy
 	$(if $(strip $(CRATES)),$(CARGO) clippy $(PACKAGES) --all-targets -- -D warnings)
 	$(if $(filter moim-e2e moim-differential,$(CRATES)),$(CARGO) build -p moim $(LEAN))
 	$(if $(strip $(CRATES)),$(TEST) -- $(PACKAGES),@echo 'No crate differs from main, so Clippy and the tests did not run. Name crates with CRATES=.')
 
-test: BOOTSTRAP = --test
-test: bootstrap
+test:
+	@scripts/bootstrap --test
 	@MAKE="$(MAKE)" scripts/stages $(TEST_STAGES)
 
 # This also builds the programs that the later stages run.
@@ -112,8 +112,8 @@ test-redis:
 	"$(BINARIES)/debug/moim-differential" replies --moim "$(BINARIES)/debug/moim" --seeds 150 --duration 15s -- \
 		--set=node.experiments=true --set=node.tiny_pages=true --set=node.cache_bytes=1048576
 
-test-all: BOOTSTRAP = --checks
-test-all: bootstrap
+test-all:
+	@scripts/bootstrap --checks
 	@MAKE="$(MAKE)" scripts/stages $(TEST_ALL_STAGES)
 
 test-style:
@@ -189,8 +189,8 @@ sim:
 	$(SIMULATOR) gossip --nodes 3,100,1000
 	$(or $(SIMULATION),$(SIMULATOR) $(SWEEP)) --keep-going --resume "$(SUMS)"
 
-differential: BOOTSTRAP = --test
-differential: bootstrap
+differential:
+	@scripts/bootstrap --test
 	$(CARGO) build -p moim -p moim-differential $(LEAN)
 	"$(BINARIES)/debug/moim-differential" --moim "$(BINARIES)/debug/moim" $(ARGS)
 
@@ -215,4 +215,4 @@ measure: bootstrap
 	MOIM="$(PROGRAM)" $(CARGO) run --profile tune --quiet -p moim-measure -- $(ARGS)
 
 bootstrap:
-	@scripts/bootstrap $(BOOTSTRAP)
+	@scripts/bootstrap
