@@ -316,7 +316,7 @@ impl Ring {
     /// Returns the number of different machines. No partition can have more copies than this.
     pub fn machines(&self) -> usize {
         let mut machines: Vec<_> = self.members.iter().map(|member| member.machine).collect();
-        machines.compact_sort();
+        machines.sort_unstable();
         machines.dedup();
         machines.len()
     }

@@ -6,7 +6,6 @@
 use std::num::NonZeroU64;
 
 use moim_core::clock::Hlc;
-use moim_core::sort::CompactSort as _;
 use moim_protocol::message::fence::StepWrite;
 use moim_protocol::rule::RegionRule;
 use moim_protocol::scope::GroupId;
@@ -30,7 +29,7 @@ fn queue(group: GroupId, writes: &[StepWrite], begun: Hlc, state: &mut NodeState
     let Some(policy) = state.placement.policy(group.namespace) else { return };
     let mut writes: Vec<_> =
         writes.iter().map(|it| (policy.slot_of(it.target.key()), it)).collect();
-    writes.compact_sort_by_key(|(slot, _)| *slot);
+    writes.sort_by_key(|(slot, _)| *slot);
     for of_slot in writes.chunk_by(|one, other| one.0 == other.0) {
         // The highest bit keeps these ids apart from those of merging steps.
         let atomic = if of_slot.len() > 1 {

@@ -23,7 +23,6 @@ use moim_core::clock::Hlc;
 use moim_core::maps::{SlabMap, VecMap};
 use moim_core::merkle::Slice;
 use moim_core::object::{Header, JoinError, JoinResult, Object};
-use moim_core::sort::CompactSort as _;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::keyspace;
 use moim_protocol::message::{Message, WriteResult};
@@ -359,7 +358,7 @@ impl WriteRetries {
             .iter()
             .flat_map(|(&node, queue)| queue.retries.iter().map(move |retry| (node, retry)));
         let mut views: Vec<_> = all.map(|(node, (id, retry))| view(node, *id, retry)).collect();
-        views.compact_sort_by_key(|view| view.id);
+        views.sort_by_key(|view| view.id);
         views.truncate(limit);
         views
     }
