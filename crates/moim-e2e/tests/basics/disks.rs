@@ -48,7 +48,7 @@ fn damage_found_at_the_start_is_set_aside() -> Result<()> {
 }
 
 #[test]
-fn a_damaged_commit_log_is_set_aside_and_a_whole_one_is_replayed() -> Result<()> {
+fn a_damaged_commit_log_is_set_aside_and_an_intact_one_is_replayed() -> Result<()> {
     let cluster = Cluster::start_with(3, on_disk)?;
     put(&cluster, 1, "k", "v")?;
     cluster.stop(3)?;
@@ -74,7 +74,9 @@ fn damage_found_while_serving_is_set_aside_without_a_restart() -> Result<()> {
         put(&cluster, rotate(key), &format!("k{key}"), &value(key))?;
     }
     // Idle data is flushed to tables. After a restart it exists only there.
-    wait_until("it is flushed", || Ok(cluster.metric(3, "moim_storage_memtable_bytes")? < 1e5))?;
+    wait_until("the memory table is flushed", || {
+        Ok(cluster.metric(3, "moim_storage_memtable_bytes")? < 1e5)
+    })?;
     cluster.stop(3)?;
     cluster.launch(3)?;
     await_served(&cluster, 3, "k0")?;

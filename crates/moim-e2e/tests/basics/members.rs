@@ -65,7 +65,8 @@ fn a_cluster_grows_and_shrinks_while_clients_write() -> Result<()> {
     ensure!(cluster.log(LEAVING).contains("its data directory can be deleted"));
 
     let during = writer.stop()?;
-    during.ensure_no_errors()?;
+    let failed = super::failures(&during).next();
+    ensure!(failed.is_none(), "a command has failed: {failed:?}");
     for written in [before, during] {
         written.verify(&cluster, &[1, 2, JOINING])?;
     }
@@ -78,7 +79,7 @@ fn a_dead_member_is_removed() -> Result<()> {
     let (cluster, written) = start()?;
     cluster.kill(&[LEAVING])?;
     let dead = peer(&cluster, LEAVING);
-    wait_until("the members agree that it is down", || {
+    wait_until("the members agree that the server is down", || {
         Ok(cluster.moim(&["node", "remove", &dead, "--dry-run"])?.status.success())
     })?;
     ensure_refused(&cluster, &["node", "leave", &dead], &["is down", "moim node remove"])?;

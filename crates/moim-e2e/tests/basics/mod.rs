@@ -17,7 +17,8 @@ mod shards;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use moim_e2e::{Cluster, Server, Workload, wait_until};
+use moim_e2e::http::Response;
+use moim_e2e::{Cluster, RequestError, Server, Workload, Written, wait_until};
 
 /// Makes a server start and stop quickly, and adds the namespace `carts`, which keeps siblings.
 fn on_disk(server: &mut Server) {
@@ -37,21 +38,40 @@ fn single_writes() -> Workload {
     Workload { keys: 1_000_000, pipeline: 1, pause: Duration::ZERO, ..Workload::default() }
 }
 
-/// The server that follows `number` others in a rotation through three servers.
+/// Returns server 1, 2 or 3 in turn.
 fn rotate(number: u16) -> u16 {
     number % 3 + 1
 }
 
+/// Returns the errors of the clients. A server on a starved machine may shed a command without
+/// executing it, so `OVERLOADED` does not count.
+fn failures(written: &Written) -> impl Iterator<Item = RequestError> {
+    written.errors().into_iter().filter(|error| !error.message.starts_with("OVERLOADED"))
+}
+
+/// Repeats an HTTP request while the server sheds it.
+fn until_accepted(request: impl Fn() -> Result<Response>) -> Result<Response> {
+    let mut response = request()?;
+    wait_until("the server accepts the request", || {
+        let is_shed = response.status == 503 && response.text().contains("overloaded");
+        if is_shed {
+            response = request()?;
+        }
+        Ok(!is_shed)
+    })?;
+    Ok(response)
+}
+
 /// Writes a value over HTTP. Fails unless it is acknowledged.
 fn put(cluster: &Cluster, server: u16, key: &str, value: &str) -> Result<()> {
-    let response = cluster.put(server, &format!("/v1/kv/0/{key}"), value)?;
+    let response = until_accepted(|| cluster.put(server, &format!("/v1/kv/0/{key}"), value))?;
     ensure!(response.status == 204, "{key}: {} {}", response.status, response.text());
     Ok(())
 }
 
 /// Reads a value over HTTP, and compares it.
 fn ensure_value(cluster: &Cluster, server: u16, key: &str, expected: &str) -> Result<()> {
-    let response = cluster.get(server, &format!("/v1/kv/0/{key}"))?;
+    let response = until_accepted(|| cluster.get(server, &format!("/v1/kv/0/{key}")))?;
     if response.status != 200 || response.text() != expected {
         bail!("server {server} returns {} {} for {key}", response.status, response.text());
     }

@@ -24,7 +24,7 @@ fn a_stopped_server_is_gone_and_its_ports_are_free() -> Result<()> {
 
 /// If the kernel accepted a connection during the shutdown, that client would never get a reply.
 #[test]
-fn a_stopping_server_accepts_no_clients_while_others_remain() -> Result<()> {
+fn a_stopping_server_rejects_new_clients_while_it_waits_for_idle_ones() -> Result<()> {
     let cluster = Cluster::start_with(3, in_memory)?;
     let address = cluster.addresses(2).redis;
     let mut idle = TcpStream::connect(address)?;
@@ -146,7 +146,7 @@ fn kill_one_server_and_stop_another(shards: u16) -> Result<()> {
     cluster.restart(&[2])?;
     writer.await_writes(WRITES)?;
     let written = writer.stop()?;
-    let failed = written.errors().into_iter().find(|error| error.was_sent && error.at > stopped);
+    let failed = super::failures(&written).find(|error| error.was_sent && error.at > stopped);
     ensure!(failed.is_none(), "a command failed around the stop: {failed:?}");
     written.verify_at(&cluster, &ALL, "2")
 }

@@ -53,7 +53,7 @@ fn three_servers_with_two_shards_are_six_nodes_on_three_machines() -> Result<()>
 }
 
 #[test]
-fn one_server_with_three_shards_founds_a_cluster_and_names_all_its_nodes() -> Result<()> {
+fn one_server_with_three_shards_founds_a_cluster_and_lists_all_its_nodes() -> Result<()> {
     let cluster = start(1, 3, in_memory)?;
     (0..30).try_for_each(|key| put(&cluster, 1, &format!("k{key}"), "v"))?;
     ensure_size(&cluster, 3, 1, 1)?;

@@ -69,7 +69,7 @@ fn the_overview_needs_no_client_usage_in_the_certificates() -> Result<()> {
 
 /// The other servers would reject the viewer's password, so they cannot have been asked with it.
 #[test]
-#[ignore = "long"]
+#[ignore = "full"]
 fn without_tls_the_overview_comes_over_encrypted_links() -> Result<()> {
     let cluster = Cluster::new(3)?;
     let secret = cluster.write_file("secret", "the secret between the nodes")?;

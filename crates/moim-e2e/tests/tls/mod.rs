@@ -303,7 +303,7 @@ fn idle_slow_and_half_open_connections_stay_within_the_budget() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "full"]
 fn the_commands_work_with_a_development_cluster_that_requires_tls() -> Result<()> {
     let cluster = Cluster::new(3)?;
     cluster.defer(&format!("cd '{}' && bin/moim dev stop", cluster.root().display()))?;

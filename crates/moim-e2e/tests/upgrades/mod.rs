@@ -5,7 +5,7 @@
 //! | `previous_release` | clusters that this version shares with releases 5 and 6 |
 //! | `stopped_clusters` | the stopped cluster of each release up to 5 |
 //! | `killed_cluster` | a cluster of release 4 that was killed under load |
-//! | `old_tables` | the sorted tables of the previous release |
+//! | `old_tables` | the sorted tables of release 5 |
 //! | `load` | clients that write during an upgrade |
 
 mod killed_cluster;
@@ -26,7 +26,7 @@ const ALL: [u16; 3] = [1, 2, 3];
 const LATEST_LEVEL: u8 = 5;
 const LATEST_FORMAT: u32 = 6;
 
-/// The level at which this version shares a cluster with the previous release, and the disk format
+/// The level at which this version shares a cluster with release 5, and the disk format
 /// of that level.
 const BASE_LEVEL: u8 = 4;
 pub(crate) const BASE_FORMAT: u32 = 5;

@@ -1,4 +1,4 @@
-//! The tables of the previous release serve as they are, and that release reads the tables that
+//! The tables of release 5 serve as they are, and that release reads the tables that
 //! this version writes before `moim upgrade finish`.
 
 use std::collections::BTreeSet;
