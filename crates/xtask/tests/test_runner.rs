@@ -7,9 +7,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Reports the test program.
+/// Reports the test program, and another program that the tests may start.
 const CARGO: &str = r#"echo "{\"executable\": \"$STUBS/tests\", \"profile\": {\"test\": true}, \
-\"manifest_path\": \"$STUBS/Cargo.toml\", \"target\": {\"name\": \"stub\"}}""#;
+\"manifest_path\": \"$STUBS/Cargo.toml\", \"target\": {\"name\": \"stub\"}}"
+echo "{\"executable\": \"$STUBS/tool\", \"profile\": {\"test\": false}}""#;
 
 /// A test program. Each test logs its name, and then runs the file with that name if there is one.
 const TESTS: &str = r#"[ "$*" != --list ] || exec printf '%s: test\n' a b slow long
@@ -69,7 +70,7 @@ fn the_fast_and_the_slow_tests_run_separately_and_every_time() {
 }
 
 #[test]
-fn only_a_failed_test_runs_again_until_its_program_changes() {
+fn only_a_failed_test_runs_again_until_a_program_changes() {
     let stubs = Stubs::new("failed");
     // A test program exits with 0 if no test has the given name.
     for (failure, tests) in [("exit 101", "a b"), ("exit 0", "a")] {
@@ -78,6 +79,8 @@ fn only_a_failed_test_runs_again_until_its_program_changes() {
     }
     assert_eq!(stubs.run("scripts/test --again", 1), "a b");
     stubs.write("tests", &format!("{TESTS} # changed"));
+    assert_eq!(stubs.run(TEST, 1), "a b");
+    stubs.write("tool", "changed");
     assert_eq!(stubs.run(TEST, 1), "a b");
     stubs.write("a", "");
     assert_eq!(stubs.run(TEST, 0), "a");
@@ -90,6 +93,19 @@ fn an_interrupted_run_resumes() {
     assert_eq!(stubs.run(TEST, 130), "a b");
     stubs.write("b", "");
     assert_eq!(stubs.run(TEST, 0), "b");
+}
+
+#[test]
+fn a_reason_that_no_test_has_is_an_error() {
+    assert_eq!(Stubs::new("reason").run("scripts/test --ignored slwo", 2), "");
+}
+
+/// Make runs a shared prerequisite only once, even if two targets pass it different variables.
+#[test]
+fn each_target_of_ci_installs_its_own_tools() {
+    let line =
+        "MAKEFLAGS= make -n test test-all MAKE=true | grep -o 'bootstrap --.*' >$STUBS/events";
+    assert_eq!(Stubs::new("tools").run(line, 0), "bootstrap --checks bootstrap --test");
 }
 
 #[test]

@@ -72,7 +72,11 @@ pub(super) fn dependencies_have_one_set(checkout: &Path, ours: &[&str]) -> Resul
         let results = threads.into_iter().map(|it| it.join().expect("the check does not panic"));
         results.collect::<Result<Vec<_>>>()
     })?;
-    Ok(BTreeSet::from_iter(findings.concat()).into_iter().collect())
+    // Many crates usually lack the same features, and one example is enough.
+    let mut findings = findings.concat();
+    findings.sort_unstable();
+    findings.dedup_by(|one, other| one.split(" with `").next() == other.split(" with `").next());
+    Ok(findings)
 }
 
 /// Reports the dependencies of `part` that have more features in `whole`.
@@ -82,9 +86,9 @@ fn differences(part: &Selection, whole: &Selection) -> Findings {
         let variants = whole.dependencies.iter().filter(|(other, _)| other == name);
         let added: BTreeSet<_> = variants.flat_map(|(_, more)| more.difference(features)).collect();
         findings.push(format!(
-            "{name} has the features {added:?} with `{}`, but not for every single crate, so Cargo \
+            "{name} has the features {added:?} with `{}`, but not with `{}`, so Cargo \
              compiles it several times: add them to crates/moim-features/Cargo.toml",
-            whole.arguments
+            whole.arguments, part.arguments
         ));
     }
     findings

@@ -325,7 +325,9 @@ impl<'a> Pass<'a> {
     }
 }
 
+// Only a build with debug assertions has the fixture.
 #[cfg(test)]
+#[cfg(debug_assertions)]
 mod tests {
     use super::*;
 
