@@ -17,18 +17,15 @@ mod memory_functions;
 
 use std::time::Duration;
 
+use libmimalloc_sys::{
+    mi_option_allow_thp, mi_option_arena_purge_mult, mi_option_page_max_reclaim,
+    mi_option_purge_delay,
+};
+
 pub use counting::Counting;
 
-/// The number of mimalloc's *`purge_delay`* option. It is `mi_option_purge_delay` in `mimalloc.h`,
-/// which the binding omits.
-const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-
-/// The number of `mi_option_page_max_reclaim`.
-const PAGE_MAX_RECLAIM: libmimalloc_sys::mi_option_t = 41;
-
 fn set_option(option: libmimalloc_sys::mi_option_t, value: std::ffi::c_long) {
-    // SAFETY: the call only sets a number in mimalloc's option table. Tests check that the linked version has these
-    // options.
+    // SAFETY: the call only sets a number in mimalloc's option table.
     #[expect(unsafe_code, reason = "a foreign function")]
     unsafe {
         libmimalloc_sys::mi_option_set(option, value);
@@ -41,7 +38,7 @@ fn set_option(option: libmimalloc_sys::mi_option_t, value: std::ffi::c_long) {
 /// burst has added, and the process never shrinks. Packing adds about 0.1 µs to freeing an old block.
 pub fn pack_blocks(packs: bool) {
     // A thread takes a page back only while it has at most this many of that block size.
-    set_option(PAGE_MAX_RECLAIM, if packs { 2 } else { -1 });
+    set_option(mi_option_page_max_reclaim, if packs { 2 } else { -1 });
 }
 
 /// Sets how long freed memory is kept before it is returned to the operating system.
@@ -50,7 +47,14 @@ pub fn pack_blocks(packs: bool) {
 /// default, values are written to pages that the kernel has just taken back and must map and clear
 /// again. That costs 0.6 page faults per write, a fifth of its time.
 pub fn keep_freed_for(delay: Duration) {
-    set_option(PURGE_DELAY, delay.as_millis().try_into().unwrap_or(std::ffi::c_long::MAX));
+    // By default, mimalloc keeps whole free pages four times as long.
+    set_option(mi_option_arena_purge_mult, 1);
+    // By default, it returns only whole huge pages of 2 MiB.
+    set_option(mi_option_allow_thp, 1);
+    set_option(
+        mi_option_purge_delay,
+        delay.as_millis().try_into().unwrap_or(std::ffi::c_long::MAX),
+    );
 }
 
 /// Returns freed memory to the operating system now. Otherwise that happens only during later allocations.
@@ -91,7 +95,7 @@ mod tests {
         let value = vec![7_u8; 2_048];
         // SAFETY: the call checks whether mimalloc owns the address, and does not dereference it.
         #[expect(unsafe_code, reason = "a foreign function")]
-        let is_mimallocs = unsafe { libmimalloc_sys::mi_is_in_heap_region(value.as_ptr().cast()) };
+        let is_mimallocs = unsafe { libmimalloc_sys::mi_any_heap_contains(value.as_ptr().cast()) };
         assert!(is_mimallocs);
     }
 
@@ -109,7 +113,7 @@ mod tests {
         cache.extend((0..BLOCKS).map(block));
         let mut cache: Vec<_> = cache.into_iter().step_by(2).collect();
         assert!(pages(&cache) > before * 3 / 2);
-        assert_eq!(option(PAGE_MAX_RECLAIM), -1);
+        assert_eq!(option(mi_option_page_max_reclaim), -1);
         pack_blocks(true);
         for number in 0..10 * BLOCKS {
             cache[number * 7_919 % BLOCKS] = block(number);
@@ -117,11 +121,22 @@ mod tests {
         assert!(pages(&cache) < before * 5 / 4, "{} pages after {before}", pages(&cache));
     }
 
+    /// Linux allows a process 65,530 mappings. The blocks are not touched, so they take little memory.
     #[test]
-    fn the_purge_delay_option_has_the_expected_number() {
-        // No neighbouring option has this default.
-        assert_eq!(option(PURGE_DELAY), 1_000);
+    #[cfg(target_os = "linux")]
+    fn a_heap_of_160_gib_needs_few_mappings() {
+        let mappings = || std::fs::read_to_string("/proc/self/maps").unwrap().lines().count();
+        let block = |bytes| Vec::<u8>::with_capacity(bytes);
+        let large: Vec<_> = (0..160 << 5).map(|_| block(32 << 20)).collect();
+        let sessions: Vec<_> = (0..30_000).map(|_| block(2_048)).collect();
+        assert!(mappings() < 300, "{} mappings", mappings());
+        drop(std::hint::black_box((large, sessions)));
+    }
+
+    #[test]
+    fn the_purge_delay_can_be_set() {
+        assert_eq!(option(mi_option_purge_delay), 1_000);
         keep_freed_for(Duration::from_secs(10));
-        assert_eq!(option(PURGE_DELAY), 10_000);
+        assert_eq!(option(mi_option_purge_delay), 10_000);
     }
 }
