@@ -26,6 +26,7 @@ mod deployment;
 mod disk_faults;
 mod doctor;
 mod documented_clients;
+mod earlier_files;
 mod environment;
 mod expired_space;
 mod export;

@@ -10,7 +10,7 @@
 //! | a block of a table | the keys between the neighbouring blocks are lost |
 //! | the index of a table, or a truncated table | the blocks are found by their checksums; keys after the last one are lost |
 //! | a missing table | any key of its family may be lost |
-//! | a log record, a segment, the control file, or both copies of the manifest | any key may be lost |
+//! | a log record, a segment, the control file, both copies of the manifest, or an earlier version of one of them | any key may be lost |
 //!
 //! A lost key may be absent or have an older value. A batch may be applied in part. The caller must therefore check
 //! the result against its own invariants before it uses the engine.
@@ -169,15 +169,16 @@ pub fn salvage(
     owner: &mut dyn Owner,
 ) -> Result<(DiskLsm, Report), StorageError> {
     let mut report = Report::default();
+    let old_log = DiskFiles::open(&from.join(LOG_DIRECTORY))?;
     let old = DiskFiles::open(&from.join(TABLES_DIRECTORY))?;
     let new = DiskFiles::open(&to.join(TABLES_DIRECTORY))?;
-    tables::salvage((&old, &new), table_options.block_bytes, owner, &mut report)?;
+    let needed = log::tables_generation(&old_log)?;
+    tables::salvage((&old, &new), (table_options.block_bytes, needed), owner, &mut report)?;
     let engine = DiskLsm::open_directory(to, table_options, options, None)?;
     let mut meta = BTreeMap::new();
-    let old = DiskFiles::open(&from.join(LOG_DIRECTORY))?;
     let mut has_bases = true;
     let mut guesses = Vec::new();
-    log::salvage(&old, ending, &mut report, &mut |salvaged| {
+    log::salvage(&old_log, ending, &mut report, &mut |salvaged| {
         let is_intact = matches!(salvaged, Salvaged::Batch(_));
         let is_guess = matches!(salvaged, Salvaged::Guess(_));
         let mut batch = match salvaged {

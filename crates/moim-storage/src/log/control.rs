@@ -9,6 +9,10 @@
 //! slot holds `MoimCtl1`, the write count (u64), the newest life (u64), the oldest needed life (u64), `synced` (u64, as
 //! in a record) and a CRC-32 (u32).
 //!
+//! The upper half of the write count is the [generation](crate::lsm::Tables::generation) of the tables that have the data of
+//! the released segments. It reveals a manifest that is older than the log. Version 0.6.0 and earlier only increment the count,
+//! so they leave a generation that is too low, but still true.
+//!
 //! Invariant: records are appended to a segment only after this file durably names its life as the newest. A segment is
 //! reused only after this file durably names a later life as the oldest.
 
@@ -26,6 +30,9 @@ const MAGIC: &[u8; 8] = b"MoimCtl1";
 const SLOT_BYTES: usize = 4 << 10;
 const STATE_BYTES: usize = 44;
 
+/// A higher generation is stored as this one, so that the write count cannot overflow.
+const GENERATION_MAX: u64 = 1 << 31;
+
 /// The content of the control file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogState {
@@ -38,6 +45,17 @@ pub(crate) struct LogState {
 }
 
 impl LogState {
+    /// The lowest generation of the tables that fits this log.
+    pub(crate) fn tables_generation(&self) -> u64 {
+        self.count >> 32
+    }
+
+    /// The next write count. It selects the other slot, and includes the generation.
+    fn next_count(&self, generation: u64) -> u64 {
+        let next = self.count + 1;
+        next.max((generation.min(GENERATION_MAX) << 32) | (next % 2))
+    }
+
     fn encode(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         for field in [self.count, self.newest, self.oldest, self.synced] {
@@ -78,13 +96,15 @@ impl LogState {
 pub(crate) struct Control<F> {
     file: Arc<F>,
     pub(crate) state: LogState,
+    /// The generation of the tables that the next state records.
+    pub(crate) tables_generation: u64,
 }
 
 impl<F: File> Control<F> {
     /// Creates the control file.
     pub(crate) fn create(files: &impl Files<File = F>) -> Result<Self, StorageError> {
         let file = files.create(NAME, 2 * SLOT_BYTES as u64)?;
-        let mut control = Self { file, state: LogState::default() };
+        let mut control = Self { file, state: LogState::default(), tables_generation: 0 };
         control.set(0, 1, 1)?;
         files.sync()?;
         Ok(control)
@@ -105,7 +125,7 @@ impl<F: File> Control<F> {
             Err(error) => return Err(error),
         }
         file.sync()?;
-        Ok(Some(Self { file, state }))
+        Ok(Some(Self { file, state, tables_generation: 0 }))
     }
 
     /// Records that all records below `synced` are durable, without a sync. It uses the older slot, so a torn write is harmless.
@@ -123,7 +143,8 @@ impl<F: File> Control<F> {
         oldest: u64,
         synced: u64,
     ) -> Result<(), StorageError> {
-        let state = LogState { count: self.state.count + 1, newest, oldest, synced };
+        let count = self.state.next_count(self.tables_generation);
+        let state = LogState { count, newest, oldest, synced };
         self.file.write(state.offset(), &state.encode())?;
         self.file.sync().map_err(|error| match error {
             // The file's content is now unknown.

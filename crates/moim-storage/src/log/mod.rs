@@ -57,7 +57,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub(crate) use self::control::NAME as CONTROL_NAME;
 
 pub(crate) use self::prepare::Prepared;
-pub(crate) use self::salvage::{Salvaged, check_tail, salvage};
+pub(crate) use self::salvage::{Salvaged, check_tail, salvage, tables_generation};
 
 use self::control::Control;
 use self::record::{HEAD_BYTES, Kind, PAYLOAD_BYTES_MAX};
@@ -304,6 +304,11 @@ impl<F: Files> CommitLog<F> {
         self.segments.back().map_or(0, |last| last.life)
     }
 
+    /// Notes the durable generation of the tables. The control file has it before any more segments are freed.
+    pub(crate) fn note_tables(&mut self, generation: u64) {
+        self.control.tables_generation = generation;
+    }
+
     /// Frees the segments up to and including this life. Their data must be durable in tables or in later segments.
     pub(crate) fn release(&mut self, life: u64) -> Result<(), StorageError> {
         self.check()?;
@@ -340,10 +345,13 @@ impl<F: Files> CommitLog<F> {
 
     /// Deletes one free segment, and returns whether it did. The last one is kept, so that the log can continue on a
     /// full disk. Each deletion blocks writers for milliseconds.
+    ///
+    /// The newest segment goes last, because its records reveal a control file that is older than the log.
     pub(crate) fn trim(&mut self, which: Spare) -> Result<bool, StorageError> {
         self.check()?;
-        let at = self.free.iter().rposition(|segment| which.has(segment));
-        let Some(at) = at.filter(|_| self.free.len() > 1) else { return Ok(false) };
+        let spare = self.free.iter().enumerate().filter(|(_, segment)| which.has(segment));
+        let oldest = spare.min_by_key(|(_, segment)| segment.life);
+        let Some((at, _)) = oldest.filter(|_| self.free.len() > 1) else { return Ok(false) };
         self.files.remove(&self.free[at].name)?;
         self.free.remove(at);
         Ok(true)

@@ -89,6 +89,11 @@ pub(crate) fn check_tail<F: Files>(files: &F, ending: Ending) -> Result<(), Stor
     Ok(())
 }
 
+/// Returns the lowest generation of the tables that fits the log, or 0 if the log does not say.
+pub(crate) fn tables_generation<F: Files>(files: &F) -> Result<u64, StorageError> {
+    Ok(read_control(files, &mut Report::default())?.map_or(0, |state| state.tables_generation()))
+}
+
 /// Reads a file. A block that the disk cannot read is returned as zeros.
 fn read_all(file: &impl File) -> Result<Vec<u8>, StorageError> {
     let bytes = usize::try_from(file.bytes()?).unwrap_or(usize::MAX);

@@ -2,7 +2,7 @@
 //!
 //! Losing either one is reported as corruption instead of being mistaken for a fresh start. The tables are marked as
 //! soon as they have a log, so a missing log is detected. The tables are created before the log, so missing tables are
-//! detected too.
+//! detected too. The log also records the generation of the tables, which reveals an earlier version of the manifest.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use super::{LsmEngine, LsmOptions};
 use crate::files::disk::{DiskFiles, LOG_DIRECTORY, TABLES_DIRECTORY};
 use crate::files::interrupted::is_file;
 use crate::log;
-use crate::tables::{MANIFEST, TableEngine, TableOptions};
+use crate::tables::{MANIFEST, TableEngine, TableOptions, check_generation};
 use crate::{ReclaimRule, StorageError, format1};
 
 /// The engine that servers run.
@@ -39,6 +39,9 @@ impl DiskLsm {
             return Err(StorageError::Corruption(format!("{} is gone", manifest.display())));
         }
         let files = DiskFiles::open_alone(&tables_directory)?;
+        if is_file(&control) {
+            check_generation(&files, log::tables_generation(&DiskFiles::open(&log_directory)?)?)?;
+        }
         let run_bytes = options.memtable_bytes as u64;
         let mut tables =
             TableEngine::open(files, TableOptions { run_bytes, ..tables.clone() }, rule.clone())?;

@@ -445,6 +445,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         let outcome = self.sync_if_needed().and_then(|()| self.ingest(&frozen));
         let mut writer = self.writer.lock();
         writer.flushing.tries += 1;
+        writer.log.note_tables(self.tables.generation());
         let outcome = outcome.and_then(|()| match writer.flushing.frozen {
             None => Ok(()),
             Some(frozen) => writer.log.release(frozen.life),

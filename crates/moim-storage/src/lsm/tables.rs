@@ -21,6 +21,11 @@ pub trait Tables: Engine {
     /// run may be retried. The run remembers which families are done ([`Run::note_taken`]).
     fn ingest(&self, run: &Run<'_>) -> Result<u64, StorageError>;
 
+    /// A number that grows with each durable change of the tables, also across restarts.
+    fn generation(&self) -> u64 {
+        0
+    }
+
     /// Returns a snapshot of the summaries, if the tables keep the results of this rule.
     fn summary_view(&self, _rule: SummaryRule) -> Option<Box<dyn SummaryView + '_>> {
         None

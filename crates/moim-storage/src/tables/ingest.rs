@@ -33,6 +33,10 @@ impl<F: Files + 'static> Tables for TableEngine<F> {
         self.store.counters.noted(outcome)
     }
 
+    fn generation(&self) -> u64 {
+        self.store.generation()
+    }
+
     fn summary_view(&self, rule: SummaryRule) -> Option<Box<dyn SummaryView + '_>> {
         if self.store.options.summary_rule != Some(rule) {
             return None;

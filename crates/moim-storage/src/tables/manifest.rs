@@ -38,7 +38,7 @@ const COPY_BYTES: usize = 4 << 10;
 /// The manifest's fields other than the tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct About {
-    /// No table has this number or one above it.
+    /// No table has this number or one above it. It is also the manifest's generation.
     pub(super) next: u64,
     /// Whether a commit log belongs to the tables.
     pub(super) has_log: bool,
@@ -144,8 +144,27 @@ pub(super) fn read<F: Files>(
 /// The tables that a manifest lists, each with its family and level, newest first.
 pub(super) type Listing = Vec<(Family, usize, Listed)>;
 
-/// Reads any copy that is left of a manifest, and opens no table. Also returns whether both copies are intact.
-pub(super) fn salvage<F: Files>(files: &F) -> Result<Option<(Listing, bool)>, StorageError> {
+/// What is left of a manifest.
+pub(super) struct Remains {
+    pub(super) listing: Listing,
+    pub(super) generation: u64,
+    /// Whether both copies are intact.
+    pub(super) is_whole: bool,
+}
+
+/// Fails if the manifest is older than the generation that the log needs. Opening such tables would delete the newer ones.
+pub(crate) fn check_generation<F: Files>(files: &F, needed: u64) -> Result<(), StorageError> {
+    match salvage(files)? {
+        Some(Remains { generation, .. }) if generation < needed => Err(damaged(&format!(
+            "it is an earlier version, with generation {generation} instead of at least {needed}; \
+             the disk has lost a synced write, or the file was replaced"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Reads any copy that is left of a manifest, and opens no table.
+pub(super) fn salvage<F: Files>(files: &F) -> Result<Option<Remains>, StorageError> {
     if !files.list()?.iter().any(|name| name == NAME) {
         return Ok(None);
     }
@@ -156,7 +175,7 @@ pub(super) fn salvage<F: Files>(files: &F) -> Result<Option<(Listing, bool)>, St
     let copies: Vec<_> = starts.filter_map(|at| check(&content[at..])).collect();
     let read = |copy: &[u8]| {
         let (mut fields, mut listing) = (Fields(copy), Vec::new());
-        read_about(&mut fields)?;
+        let generation = read_about(&mut fields)?.next;
         for (family, level) in
             Family::ALL.into_iter().flat_map(|it| (0..LEVELS).map(move |at| (it, at)))
         {
@@ -164,7 +183,7 @@ pub(super) fn salvage<F: Files>(files: &F) -> Result<Option<(Listing, bool)>, St
                 listing.push((family, level, Listed::read(&mut fields)?));
             }
         }
-        Some((listing, copies.len() == 2))
+        Some(Remains { listing, generation, is_whole: copies.len() == 2 })
     };
     Ok(copies.first().copied().and_then(read))
 }

@@ -56,7 +56,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-pub(crate) use self::manifest::NAME as MANIFEST;
+pub(crate) use self::manifest::{NAME as MANIFEST, check_generation};
 #[cfg(test)]
 pub(crate) use self::mutation::Mutation;
 pub(crate) use self::salvage::salvage;

@@ -20,24 +20,26 @@ use crate::{Family, PageLimit, Snapshot, StorageError, Write};
 
 const PAGE: PageLimit = PageLimit { entries_max: 1_024, bytes_max: 1 << 20 };
 
-/// Links or rewrites each table of `from` into `to`, and writes a manifest without a log there.
+/// Links or rewrites each table of `from` into `to`, and writes a manifest without a log there. A manifest below
+/// the `needed` generation counts as missing.
 pub(crate) fn salvage<F: Files>(
     (from, to): (&F, &F),
-    block_bytes: usize,
+    (block_bytes, needed): (usize, u64),
     owner: &mut dyn Owner,
     report: &mut Report,
 ) -> Result<(), StorageError> {
-    let listed = if let Some((listed, is_intact)) = manifest::salvage(from)? {
-        if !is_intact {
-            report.note_corrected("one copy of the manifest was damaged".to_owned());
-        }
-        listed
-    } else {
-        let all = |family| LostRange { family, first: Bytes::new(), last: None };
-        report.lost_ranges.extend(Family::ALL.map(all));
-        report.describe("the manifest is missing or unreadable".to_owned());
-        guess_manifest(from, owner)?
-    };
+    let listed =
+        if let Some(remains) = manifest::salvage(from)?.filter(|it| it.generation >= needed) {
+            if !remains.is_whole {
+                report.note_corrected("one copy of the manifest was damaged".to_owned());
+            }
+            remains.listing
+        } else {
+            let all = |family| LostRange { family, first: Bytes::new(), last: None };
+            report.lost_ranges.extend(Family::ALL.map(all));
+            report.describe("the manifest is missing, unreadable or older than the log".to_owned());
+            guess_manifest(from, owner)?
+        };
     let next = listed.iter().map(|(.., it)| it.number).max().unwrap_or(0) + 1;
     let mut version = Version::default();
     // The oldest come first, so that `version` has the tables that the current one hides.

@@ -38,6 +38,8 @@ pub(super) struct Store<F: Files> {
     resident_bytes: AtomicU64,
     /// The number of the next table.
     next: AtomicU64,
+    /// The value of `next` in the durable manifest. Each manifest has a higher one than the last.
+    generation: AtomicU64,
     /// Whether writers are known to be idle.
     pub(super) writers_idle: AtomicBool,
     /// See [`crate::Engine::set_short_of_space`].
@@ -191,6 +193,7 @@ impl<F: Files> Store<F> {
             buffers: BufferPool::default(),
             resident_bytes: AtomicU64::new(0),
             next: AtomicU64::new(next),
+            generation: AtomicU64::new(current.about.next),
             writers_idle: AtomicBool::new(false),
             available_bytes: AtomicU64::new(0),
             is_short_of_space: AtomicBool::new(false),
@@ -212,6 +215,10 @@ impl<F: Files> Store<F> {
         Arc::clone(&self.version.read())
     }
 
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
     pub(super) fn changing(&self) -> MutexGuard<'_, Changing<F>> {
         self.changing.lock()
     }
@@ -226,9 +233,10 @@ impl<F: Files> Store<F> {
         let before = self.version();
         let mut version = (*before).clone();
         edit(&mut version);
-        let about = About { next: self.next.load(Ordering::Relaxed), has_log: changing.has_log };
-        match manifest::replace(&self.files, about, &version) {
-            Ok(()) => {}
+        let least = self.generation() + 1;
+        let next = self.next.fetch_max(least, Ordering::Relaxed).max(least);
+        match manifest::replace(&self.files, About { next, has_log: changing.has_log }, &version) {
+            Ok(()) => self.generation.store(next, Ordering::Release),
             Err(NotReplaced::Kept(error)) => return Err(error),
             Err(NotReplaced::Unknown(error)) => {
                 changing.fail(error.clone());

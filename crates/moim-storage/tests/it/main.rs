@@ -7,6 +7,7 @@ mod budgets;
 mod conformance;
 mod crash;
 mod disk;
+mod earlier_files;
 mod flips;
 mod full_disk;
 mod listing;

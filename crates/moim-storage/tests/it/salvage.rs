@@ -16,7 +16,7 @@ use crate::disk;
 /// The keys below this number are in a table, and as many more are in the log.
 const FLUSHED: u32 = 60;
 
-struct Caller;
+pub(crate) struct Caller;
 
 impl Owner for Caller {
     fn family_of(&self, _: &Bytes, _: &Bytes) -> Family {

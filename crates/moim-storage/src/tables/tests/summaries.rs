@@ -107,7 +107,7 @@ fn damage_after_the_values_is_found_and_loses_nothing() {
         assert!(matches!(checked, Err(StorageError::Corruption(_))), "byte {byte}: {checked:?}");
         let copy = MemoryFiles::default();
         let mut report = Report::default();
-        salvage((&files, &copy), options().block_bytes, &mut Caller, &mut report).unwrap();
+        salvage((&files, &copy), (options().block_bytes, 0), &mut Caller, &mut report).unwrap();
         assert!(report.is_lossless() && report.guesses.is_empty(), "byte {byte}: {report:?}");
         let salvaged = open_with(&copy, RULE).unwrap();
         assert_eq!(salvaged.scan(Family::Data, ALL, WHOLE).unwrap(), values);
