@@ -43,6 +43,7 @@ pub fn check_versions(operations: &[&Operation], levels: Levels, findings: &mut 
             if before <= version
                 || forgotten
                 || is_old_absence(operations, earlier, later, levels)
+                || is_dropped_by_switch(operations, earlier, later)
                 || is_tied(operations, earlier, before.0, version.0)
             {
                 continue;
@@ -79,6 +80,19 @@ fn is_old_absence(
         && operations
             .iter()
             .any(|it| version(it) == version(earlier) && levels.may_forget(later, it))
+}
+
+/// Whether the key lost its value after `earlier` began, and its namespace then switched to one slot. The switch needs an
+/// empty namespace, and drops its deletions. The key's versions then start again.
+fn is_dropped_by_switch(operations: &[&Operation], earlier: &Operation, later: &Operation) -> bool {
+    let ends_value = |it: &Operation| {
+        matches!(it.call, Call::Delete { .. })
+            || it.expires_ms() != 0
+            || (!it.has_one_slot && Observed::by(it) == Observed::Nothing)
+    };
+    later.has_one_slot
+        && !earlier.has_one_slot
+        && operations.iter().any(|it| ends_value(it) && !it.before(earlier) && !later.before(it))
 }
 
 /// Whether the two versions may go back to different writes with the same timestamp. The writers' ids then decide the order, and
@@ -272,6 +286,22 @@ mod tests {
             story.read((14, 15), 0, 30);
         });
         assert_eq!(broken, []);
+    }
+
+    /// Seed 7310522 of version 0.6.0 had the first history.
+    #[test]
+    fn a_switch_to_one_slot_may_drop_a_deletion_but_no_value() {
+        let then_read = |call: Call, has_switched| {
+            judge(|story| {
+                story.read((0, 1), 0, 0);
+                story.tell((2, 3), call, written(30));
+                story.read((4, 5), 0, 0).has_one_slot = has_switched;
+            })
+        };
+        let delete = || Call::Delete { covers: None };
+        assert_eq!(then_read(delete(), true), []);
+        assert_eq!(then_read(delete(), false), [Property::ReadsSeeWrites]);
+        assert_eq!(then_read(put(1, &[]), true), [Property::ReadsSeeWrites]);
     }
 
     #[test]
