@@ -12,7 +12,7 @@ pub(crate) const UNCOUNTED: &str = "uncounted";
 
 /// mimalloc's functions that get and release its pages. They are not counted either: depending on the layout of the heap,
 /// a request calls them never or every time.
-const ALLOCATOR_PAGES: [&str; 2] = ["mi_page_fresh_alloc", "_mi_page_free"];
+const ALLOCATOR_PAGES: [&str; 2] = ["_mi_page_fresh_alloc", "_mi_page_free"];
 
 /// The stage that encodes the pages of collections.
 pub(crate) const PAGES: &str = "pages";

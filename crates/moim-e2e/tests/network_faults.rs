@@ -3,11 +3,11 @@
 //! Each server runs in its own network namespace, so these scenarios need root.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use moim_e2e::libraries::{Event, Kind, Libraries, Mode};
-use moim_e2e::{Cluster, LinkQuality, Reply, Workload, Writer, eventually, wait_until};
+use moim_e2e::{Cluster, Connection, LinkQuality, Reply, Workload, Writer, eventually, wait_until};
 
 const ALL: [u16; 3] = [1, 2, 3];
 /// How long a cut lasts where a scenario checks that nothing happens during it.
@@ -222,4 +222,42 @@ fn a_server_removed_during_a_cut_hands_over_its_hints_before_it_exits() -> Resul
         }
     }
     Ok(())
+}
+
+/// Sends `KEYS *` to each master in a server's slot table. Returns the number of keys, unless a
+/// master has asked for a retry or the table has changed meanwhile.
+fn list_by_table(cluster: &Cluster, server: u16) -> Result<Option<usize>> {
+    let masters = || -> Result<Vec<u16>> {
+        let mut client = Connection::open(cluster.addresses(server).cluster)?;
+        let table = client.expect(&["CLUSTER", "NODES"])?.text().unwrap_or_default();
+        let is_listed = |it: &u16| table.contains(&cluster.addresses(*it).cluster.to_string());
+        Ok(ALL.into_iter().filter(is_listed).collect())
+    };
+    let (before, mut keys) = (masters()?, 0);
+    for &master in &before {
+        match Connection::open(cluster.addresses(master).cluster)?.call(&["KEYS", "*"])? {
+            Reply::Array(listed) => keys += listed.len(),
+            error if error.error_code().is_some() => return Ok(None),
+            other => bail!("KEYS has returned {other}"),
+        }
+    }
+    Ok((masters()? == before).then_some(keys))
+}
+
+#[test]
+#[ignore = "long, timed"]
+fn a_cluster_client_lists_all_keys_or_fails_beside_a_failed_link() -> Result<()> {
+    let cluster = start(Cluster::in_namespaces(3, 3)?)?;
+    let workload = Workload { keys: 500, value_bytes: 0, ..Workload::default() };
+    Writer::fill(&cluster, &ALL, workload)?;
+    cluster.network().cut(&[1], &[3])?;
+    let end = Instant::now() + CUT_DURATION * 3 / 2;
+    while Instant::now() < end {
+        for server in ALL {
+            let keys = list_by_table(&cluster, server)?;
+            ensure!(keys.is_none_or(|it| it == 500), "server {server}'s table gives {keys:?} keys");
+        }
+    }
+    let is_served = |server| Ok(list_by_table(&cluster, server)? == Some(500));
+    ALL.into_iter().try_for_each(|it| wait_until("listings work again", || is_served(it)))
 }

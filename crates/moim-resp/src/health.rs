@@ -4,7 +4,7 @@
 //! asks just after a failure, and backs off if it gets the failed server again.
 //!
 //! The slot table lists a node again if only the link to it has failed. The nodes divide `SCAN` and
-//! `FLUSHDB` by their own tables, so those commands miss keys while the tables differ.
+//! `FLUSHDB` by their own tables, so those commands return `-TRYAGAIN` until then.
 
 use moim_core::NodeId;
 use moim_protocol::NodeApi;
@@ -49,6 +49,11 @@ impl RedisServer {
         let age_max_ms = failed_for_ms.saturating_sub(LATE_HEARTBEAT_MS);
         let members = local.handle().view(NodeApi::members);
         members.iter().any(|it| it.info.member.node == peer && it.heartbeat_age_ms < age_max_ms)
+    }
+
+    /// Whether this node has lost a peer that other members still reach, and therefore list.
+    pub(crate) fn is_reached_only_by_others(&self, peer: NodeId) -> bool {
+        self.is_staying(peer) && self.node.handle().view(|it| it.is_reached_only_by_others(peer))
     }
 
     /// Whether another server could take this server's clients. A brief silence does not count.

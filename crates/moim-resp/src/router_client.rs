@@ -127,7 +127,7 @@ impl Client for Connection {
         self.port == Port::Cluster
     }
 
-    fn led_partitions(&self) -> Option<Vec<Partition>> {
+    fn led_partitions(&self) -> Result<Vec<Partition>, Reply> {
         cluster::led_partitions(&self.server)
     }
 

@@ -105,6 +105,8 @@ pub(crate) struct SlotTable {
     /// The members that clients are told of, in the record's order. This node is among them even
     /// without slots, because Lettuce rejects a table that lacks its sender.
     pub(crate) members: Vec<MemberInfo>,
+    /// The other members that would be listed if they were healthy.
+    pub(crate) omitted: Vec<NodeId>,
     partitions: PartitionCount,
     /// The leader of each partition.
     leaders: Vec<NodeId>,
@@ -137,11 +139,11 @@ impl SlotTable {
         let by_centre = local.namespaces(|all| all.by_name("0").is_some_and(is_by_centre));
         let centre = record.member(own).filter(|_| by_centre).map(|info| &info.member.dc);
         let ring = centre.and_then(|centre| record.ring.within(centre)).unwrap_or(&record.ring);
-        let is_listed = |info: &&MemberInfo| {
-            (info.member.node == own || source.present.contains(&info.member.node))
-                && centre.is_none_or(|centre| *centre == info.member.dc)
-        };
-        let members: Vec<_> = record.members.iter().filter(is_listed).cloned().collect();
+        let is_listed = |node: NodeId| node == own || source.present.contains(&node);
+        let near = record.members.iter().filter(|it| centre.is_none_or(|dc| *dc == it.member.dc));
+        let members: Vec<_> =
+            near.clone().filter(|it| is_listed(it.member.node)).cloned().collect();
+        let omitted = near.map(|it| it.member.node).filter(|node| !is_listed(*node)).collect();
         let listed: BTreeSet<NodeId> = members.iter().map(|info| info.member.node).collect();
         let serial = previous.map_or(1, |table| table.serial + 1);
         let mut leaders = Vec::new();
@@ -170,6 +172,7 @@ impl SlotTable {
             source,
             own,
             members,
+            omitted,
             partitions: ring.partitions(),
             leaders,
             is_own,

@@ -23,12 +23,10 @@ impl Isolation {
 /// members have no route.
 fn is_cut_off(state: &NodeState) -> bool {
     let Some(record) = state.record() else { return false };
-    let members = || record.members.iter().map(|info| info.member.node);
+    let members = record.members.iter().map(|info| info.member.node);
     let lost: Vec<_> =
-        members().filter(|&it| it != state.own() && Route::find(it, state).is_none()).collect();
-    let is_reached = |&node| {
-        members().any(|it| it != state.own() && state.is_linked(it) && state.peer_reaches(it, node))
-    };
+        members.filter(|&it| it != state.own() && Route::find(it, state).is_none()).collect();
+    let is_reached = |&node| state.is_reached_by_a_peer(node);
     // In a large cluster, a peer can take seconds to report a lost member.
     2 * lost.len() > record.members.len()
         || (!state.peers.is_large() && lost.iter().any(is_reached))

@@ -254,6 +254,10 @@ impl NodeApi for Node {
         self.state.is_stuck(node)
     }
 
+    fn is_reached_only_by_others(&self, node: NodeId) -> bool {
+        !self.state.can_ask(node) && self.state.is_reached_by_a_peer(node)
+    }
+
     fn peer_protocol(&self, node: NodeId) -> Option<u16> {
         Self::peer_protocol(self, node)
     }

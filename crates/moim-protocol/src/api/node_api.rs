@@ -219,6 +219,9 @@ pub trait NodeApi: 'static {
     /// Whether this node or a peer would leave its clients waiting now, because it is silent or its disk has stalled.
     fn is_stuck(&self, node: NodeId) -> bool;
 
+    /// Whether this node cannot reach a member that one of its peers still reaches.
+    fn is_reached_only_by_others(&self, node: NodeId) -> bool;
+
     /// The version of the peer protocol that a connected peer speaks.
     fn peer_protocol(&self, node: NodeId) -> Option<u16>;
 

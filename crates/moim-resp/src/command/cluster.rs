@@ -33,9 +33,18 @@ pub(super) fn check_enabled(call: &Call<'_>) -> Result<(), Reply> {
     Ok(())
 }
 
-/// The partitions this node leads; none before there is a ring.
-pub(crate) fn led_partitions(server: &RedisServer) -> Option<Vec<Partition>> {
-    Some(server.slot_table()?.own_partitions().collect())
+/// The partitions that a command about all keys covers on this node's cluster port. Fails while
+/// another node's table probably divides them differently.
+pub(crate) fn led_partitions(server: &RedisServer) -> Result<Vec<Partition>, Reply> {
+    let table = server.slot_table().ok_or_else(|| failure::not_ready(&server.node))?;
+    if let Some(peer) = table.omitted.iter().find(|it| server.is_reached_only_by_others(**it)) {
+        return Err(Reply::error(format!(
+            "TRYAGAIN this node has lost its link to node {peer}, so the slot tables differ and \
+             the command could miss keys. Reload the table and retry in a few seconds, or use the \
+             plain port"
+        )));
+    }
+    Ok(table.own_partitions().collect())
 }
 
 /// The same error for a request for the slot table. Cluster clients know Redis's code for it, and

@@ -208,6 +208,15 @@ impl NodeState {
         self.clock_reports.peers.get(&peer).is_none_or(|it| it.lost.binary_search(&other).is_err())
     }
 
+    /// Whether a member that is linked to this node has not reported that it has lost `node`.
+    pub fn is_reached_by_a_peer(&self, node: NodeId) -> bool {
+        let mut members = self.record().into_iter().flat_map(|record| &record.members);
+        members.any(|info| {
+            let peer = info.member.node;
+            peer != self.own() && self.is_linked(peer) && self.peer_reaches(peer, node)
+        })
+    }
+
     /// When the link with a peer last failed or recovered, in either direction. A new connection counts too.
     pub fn link_changed_mono_ms(&self, peer: NodeId) -> Option<u64> {
         let reported_ms = match self.clock_reports.peers.get(&peer) {
