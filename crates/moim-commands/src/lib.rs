@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `keys` | [`Keys`]: the values that commands see, with an undo log and a record of what changed |
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
+//! | [`progress`] | reports of a slow command to the server |
 //! | [`acl`] | the commands, keys, channels and namespaces that a user may use |
 //! | [`database_number`] | the number that selects a named namespace |
 //! | [`memcached`] | the operations of the Memcached protocol |
@@ -55,6 +56,7 @@ mod multi_pop;
 pub mod number;
 pub mod payload;
 pub mod program;
+pub mod progress;
 pub mod publish;
 mod random;
 mod range;

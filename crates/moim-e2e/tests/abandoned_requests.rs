@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use moim_e2e::process::Background;
 use moim_e2e::resp::{command, connect};
-use moim_e2e::{Cluster, Reply, Server, TIMEOUT, eventually, needs, wait_until};
+use moim_e2e::{Cluster, Reply, Server, TIMEOUT, eventually, needs, wait_until, wait_until_within};
 
 /// The line that a server logs for each connection whose requests it rejects.
 const REJECTED: &str = "rejected the requests of a client that left";
@@ -146,6 +146,17 @@ fn abandon_writes(cluster: &Cluster) -> Result<()> {
 #[test]
 fn an_abandoned_write_replaces_no_newer_value() -> Result<()> {
     abandon_writes(&Cluster::start_with(3, configure)?)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_suspended_machine_rejects_abandoned_writes() -> Result<()> {
+    let cluster = Cluster::new(3)?;
+    let library = needs::preloaded_library(&cluster, "suspended_machine")?;
+    cluster.configure_all(configure);
+    cluster.configure(1, |server| server.env("LD_PRELOAD", library.display()));
+    cluster.start_founders()?;
+    abandon_writes(&cluster)
 }
 
 #[test]
@@ -463,6 +474,34 @@ fn writes_that_wait_for_a_hung_disk_replace_no_newer_value() -> Result<()> {
         }
         cluster.slow_disk(1, "")?;
         ensure_no_late_write(&cluster, &keys)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_slow_command_of_another_client_is_no_stall() -> Result<()> {
+    let cluster = Cluster::start_with(1, configure)?;
+    let members: Vec<_> = (0..20_000).flat_map(|it| [it.to_string(), format!("m{it}")]).collect();
+    let members: Vec<_> = members.iter().map(String::as_str).collect();
+    cluster.call(1, &[&["ZADD", "z"], &members[..]].concat())?;
+    cluster.call(1, &["SET", "text", &"abc".repeat(3_000)])?;
+    // The first command counts its work as it goes, and the second one before it begins.
+    let intersect = [&["ZINTERCARD", "150"][..], &["z"; 150]].concat();
+    for slow in [command(&intersect), command(&["LCS", "text", "text", "LEN"]).repeat(8)] {
+        // A busy machine can stall the server by itself.
+        eventually("clients that write and close are served", || {
+            cluster.call(1, &["DEL", "n"])?;
+            let mut busy = cluster.redis(1)?;
+            busy.send(&slow)?;
+            sleep(Duration::from_millis(50));
+            for _ in 0..10 {
+                connect(cluster.addresses(1).redis)?.write_all(b"INCR n\r\n")?;
+            }
+            busy.receive()?;
+            let is_complete = || Ok(cluster.call(1, &["GET", "n"])? == Reply::from("10"));
+            wait_until_within(Duration::from_secs(10), "all writes have run", is_complete)
+        })?;
     }
     Ok(())
 }

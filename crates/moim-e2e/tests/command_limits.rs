@@ -336,3 +336,41 @@ fn listing_many_keys_stays_within_the_memory_budget() -> Result<()> {
 fn listing_a_million_keys_stays_within_the_memory_budget() -> Result<()> {
     list_keys(1_000_000, 256 << 20)
 }
+
+#[test]
+#[ignore = "long"]
+fn the_names_of_keys_count_towards_the_memory_of_a_command() -> Result<()> {
+    let memory_bytes = 256 << 20;
+    let cluster = start(memory_bytes)?;
+    let pattern = "p".repeat(1 << 20) + "*";
+    let script = "for i = 1, 3000 do redis.call('GET', ARGV[1] .. i) end";
+    for database in ["0", "1", "2"] {
+        let mut client = connect(&cluster, database)?;
+        fill(&mut client, "RPUSH list", 3_000, 1_000, |number| number.to_string())?;
+        for words in [
+            &["SORT", "list", "BY", &pattern][..],
+            &["SORT", "list", "GET", &pattern],
+            &["EVAL", script, "1", "list", &pattern],
+        ] {
+            let reply = client.call(words)?;
+            ensure!(
+                reply.error_code() == Some("TOOLARGE"),
+                "{}: {:.200}",
+                words[0],
+                reply.to_string()
+            );
+        }
+    }
+    ensure_within_budget(&cluster, memory_bytes)
+}
+
+#[test]
+fn a_connection_watches_exactly_ten_thousand_keys() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let mut client = cluster.redis(1)?;
+    fill(&mut client, "WATCH", 10_000, 10_000, |number| format!("key:{number}"))?;
+    check(&mut client, "WATCH key:0 key:0", "OK")?;
+    let reply = client.call(&["WATCH", "another"])?;
+    ensure!(reply.error() == Some("ERR more than 10000 keys watched"), "{reply}");
+    Ok(())
+}

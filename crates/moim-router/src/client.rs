@@ -113,9 +113,9 @@ pub trait Client {
         false
     }
 
-    /// The partitions that this node leads on that port, once there is a ring.
-    fn led_partitions(&self) -> Option<Vec<Partition>> {
-        None
+    /// The partitions that this node leads on that port. Returns an error while that is uncertain.
+    fn led_partitions(&self) -> Result<Vec<Partition>, Reply> {
+        Ok(Vec::new())
     }
 
     /// The rules of the connection's user, unless they allow everything.

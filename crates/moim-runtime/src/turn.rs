@@ -90,6 +90,12 @@ impl TurnTask {
             interruptions::count_stalls(now);
             pings.on_progress(now);
         });
+        let pings = Rc::clone(&busy_pings);
+        moim_commands::progress::on_progress(move |expected| {
+            let now = std::time::Instant::now();
+            interruptions::expect_work(now, expected);
+            pings.on_progress(now);
+        });
         let now = handle.now();
         let (inputs, effects, ended) = (Vec::new(), Vec::new(), Vec::new());
         Self {

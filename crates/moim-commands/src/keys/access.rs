@@ -53,7 +53,18 @@ impl Keys {
         if !is_known {
             self.check_pair(key.len() as u64)?;
         }
-        self.run.keys += usize::from(is_new);
+        if is_new {
+            self.run.keys += 1;
+            self.run.name_bytes += key.len() as u64;
+        }
+        if self.run.name_bytes > self.rules.name_bytes_max {
+            return Err(self.refuse_with(format!(
+                "{} {} bytes together; nothing was changed. Use fewer or shorter keys, or raise \
+                 node.memory_bytes",
+                StepLimit::Names,
+                self.rules.name_bytes_max
+            )));
+        }
         if self.run.keys > KEYS_MAX {
             return Err(self.refuse_with(format!(
                 "{} {KEYS_MAX} keys, and this one uses more; nothing was changed. \

@@ -68,7 +68,7 @@ use moim_core::ring::Slot;
 use crate::keyspace::Listings;
 use crate::program::StepLimit;
 use crate::scan_order::ScanOrder;
-use crate::{Expiry, Reply};
+use crate::{Expiry, Reply, progress};
 
 /// The most keys that one program may use.
 pub const KEYS_MAX: usize = 65_536;
@@ -153,6 +153,8 @@ struct Run {
     /// The state of [`Keys::draw`].
     random: u64,
     keys: usize,
+    /// The bytes of the names of those keys.
+    name_bytes: u64,
     written_bytes: u64,
     /// The part of `written_bytes` that replaces collections which earlier runs wrote.
     rewritten_bytes: u64,
@@ -291,9 +293,11 @@ impl Keys {
             self.written_bytes =
                 self.written_bytes + self.run.written_bytes - self.run.rewritten_bytes;
         }
+        let has_room_for_keys =
+            self.run.keys <= KEYS_MAX && self.run.name_bytes <= self.rules.name_bytes_max;
         // A run that took unread keys for empty may have gone wrong for that reason alone.
         let unfinished = match self.run.refusal.take() {
-            _ if !unread.is_empty() && self.run.keys <= KEYS_MAX => {
+            _ if !unread.is_empty() && has_room_for_keys => {
                 let mut unread: Vec<_> = unread.into_iter().collect();
                 unread.sort_unstable_by_key(|(_, earlier)| *earlier);
                 Unfinished::Unread(unread.into_iter().map(|(key, _)| key).collect())
@@ -386,6 +390,7 @@ impl Keys {
     pub fn spend(&mut self, work_ns: u64) -> Result<(), Reply> {
         self.run.work_ns = self.run.work_ns.saturating_add(work_ns);
         if self.run.work_ns <= WORK_NS_MAX {
+            progress::note(self.run.work_ns, work_ns);
             return Ok(());
         }
         Err(self.refuse_with(format!(
@@ -399,6 +404,7 @@ impl Keys {
     /// The work is bounded, because a program can remove each element only once.
     pub(crate) fn spend_on_removal(&mut self, work_ns: u64) {
         self.run.removal_ns = self.run.removal_ns.saturating_add(work_ns);
+        progress::note(self.run.removal_ns, work_ns);
     }
 
     /// Counts the time that a script has taken. Scripts have limits of their own.

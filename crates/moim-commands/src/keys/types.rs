@@ -212,6 +212,8 @@ pub struct Rules {
     pub refresh_slack_percent: u8,
     /// The most bytes of a key together with its string, or with one element of its collection.
     pub pair_bytes_max: u64,
+    /// The most bytes that the names of one program's keys may take together.
+    pub name_bytes_max: u64,
     /// The most memory that the decoded elements of one unpaged collection may take, in bytes.
     pub collection_bytes_max: u64,
     /// Whether the caller can store [renamed](Contents::renamed) contents. Otherwise `RENAME` copies the elements.
@@ -234,6 +236,7 @@ impl Default for Rules {
         Self {
             ttl,
             refresh_slack_percent: 0,
+            name_bytes_max: 64 << 20,
             pair_bytes_max: 1 << 20,
             collection_bytes_max: u64::MAX,
             renames_pages: false,

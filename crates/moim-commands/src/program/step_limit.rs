@@ -9,6 +9,8 @@ use std::fmt;
 pub enum StepLimit {
     /// The number of keys.
     Keys,
+    /// The bytes of the keys' names.
+    Names,
     /// The number of written elements.
     WrittenElements,
     /// The written bytes.
@@ -35,8 +37,9 @@ pub enum StepLimit {
     Texts,
 }
 
-const PREFIXES: [(StepLimit, &str); 13] = [
+const PREFIXES: [(StepLimit, &str); 14] = [
     (StepLimit::Keys, "ERR a script or transaction may use"),
+    (StepLimit::Names, "TOOLARGE the names of these keys take more than"),
     (StepLimit::WrittenElements, "TOOLARGE a command, script or transaction may write"),
     (StepLimit::WrittenBytes, "TOOLARGE a script or transaction may write"),
     (StepLimit::Record, "TOOLARGE a step across slots may record"),

@@ -94,8 +94,7 @@ impl Walk {
         if !connection.client.is_on_cluster_port() {
             return Self::everywhere(router, template);
         }
-        let partitions =
-            connection.client.led_partitions().ok_or_else(|| failure::not_ready(&router.node))?;
+        let partitions = connection.client.led_partitions()?;
         Ok(Self { router: Rc::clone(router), partitions, template })
     }
 

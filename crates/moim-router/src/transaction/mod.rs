@@ -67,14 +67,16 @@ pub(crate) fn watch(call: &Call<'_>) -> Decided {
     if session.transaction.is_some() {
         return Err(Reply::error("ERR WATCH inside MULTI is not allowed"));
     }
-    if session.watched.len() + call.len() > WATCHED_MAX {
-        return Err(Reply::error(format!("ERR more than {WATCHED_MAX} keys watched")));
-    }
     let here = |watched: &&Watched| watched.namespace == session.namespace;
     let mut known: BTreeSet<&[u8]> =
         session.watched.iter().filter(here).map(|watched| &*watched.key).collect();
     let keys = call.arguments.skip(1).filter(|key| known.insert(key));
-    let reads: Vec<Request> = keys.map(|key| call.connection.request(key, Action::Get)).collect();
+    let room = WATCHED_MAX.saturating_sub(session.watched.len());
+    let reads: Vec<Request> =
+        keys.take(room + 1).map(|key| call.connection.request(key, Action::Get)).collect();
+    if reads.len() > room {
+        return Err(Reply::error(format!("ERR more than {WATCHED_MAX} keys watched")));
+    }
     let connection = call.connection.clone();
     Ok(Route::Task(Box::pin(async move {
         match look(&connection, reads).await {

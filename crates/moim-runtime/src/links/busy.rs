@@ -1,9 +1,9 @@
-//! Pings the peers while a script occupies the node's thread.
+//! Pings the peers while a slow command or script occupies the node's thread.
 //!
-//! The node cannot answer pings during a script, so its peers would take over its slots. Any message
-//! prevents that. A ping also makes each peer answer, so the node hears its peers after the script.
+//! The node cannot answer pings during such work, so its peers would take over its slots. Any message
+//! prevents that. A ping also makes each peer answer, so the node hears its peers afterwards.
 //!
-//! The running script triggers the pings. A process that is stopped or hangs therefore sends none.
+//! The running command triggers the pings. A process that is stopped or hangs therefore sends none.
 //!
 //! Peers bypass a stalled leader much sooner than they skip a silent one. So the node also announces
 //! that it is busy, after a few milliseconds.
@@ -18,7 +18,7 @@ use moim_protocol::options::Options;
 
 use super::Links;
 
-/// Decides when a running script pings the peers.
+/// Decides when a running command or script pings the peers.
 #[derive(Debug)]
 pub(crate) struct BusyPings {
     /// The links own the node's script runner, which owns this value.

@@ -3,16 +3,22 @@
 //!
 //! The thread has stalled if it has not reported the time for [`STALL`]. The node's loop and the
 //! connections report it before they act, so the first task that runs after a stall detects it. A
-//! running script reports it too, so a slow script is no stall.
+//! slow command or script reports it too, so it is no stall.
+//!
+//! The monotonic clock stops while a machine is suspended, so a gap on the wall clock counts too.
+//! A clock that is set ahead then looks like a stall, which only causes a check of the connections.
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use tokio::sync::Notify;
 
 /// The shortest gap that counts as a stall. An idle server calls [`check`] four times a second.
 pub const STALL: Duration = Duration::from_millis(450);
+
+/// A slow machine may take this many times longer for a command than a typical processor.
+const SLOWNESS_MAX: u32 = 4;
 
 /// TCP may deliver old input for this long after a cut.
 const AFTER_CUT: Duration = Duration::from_secs(30);
@@ -30,11 +36,31 @@ thread_local! {
 struct Interruptions {
     /// The thread has stalled if it has not reported the time by then. It is `None` before the
     /// first check.
-    deadline: Cell<Option<Instant>>,
+    deadline: Cell<Option<Moment>>,
     /// The latest check that found a cut.
     cut: Cell<Option<Instant>>,
     stall: Cell<Option<Stall>>,
     stalls: Cell<u64>,
+}
+
+/// A time on both clocks.
+#[derive(Clone, Copy, Debug)]
+struct Moment {
+    mono: Instant,
+    wall: SystemTime,
+}
+
+impl Moment {
+    /// The present, whose monotonic time the caller has just read.
+    #[inline]
+    fn now(mono: Instant) -> Self {
+        Self { mono, wall: SystemTime::now() }
+    }
+
+    #[inline]
+    fn plus(self, time: Duration) -> Self {
+        Self { mono: self.mono + time, wall: self.wall + time }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -48,13 +74,18 @@ struct Stall {
 /// Records whether the node is cut off. The first call starts the detection of stalls on this
 /// thread. Later calls must follow at intervals well below [`STALL`].
 pub fn check(is_cut_off: bool) {
-    INTERRUPTIONS.with(|it| it.check(is_cut_off, Instant::now()));
+    INTERRUPTIONS.with(|it| it.check(is_cut_off, Moment::now(Instant::now())));
 }
 
 /// Reports that this thread runs, and returns how often it has stalled.
 #[inline]
 pub(crate) fn count_stalls(now: Instant) -> u64 {
-    INTERRUPTIONS.with(|it| it.count_stalls(now))
+    INTERRUPTIONS.with(|it| it.count_stalls(Moment::now(now), STALL))
+}
+
+/// Reports that this thread runs, and begins work that takes a typical processor so long.
+pub(crate) fn expect_work(now: Instant, time: Duration) {
+    INTERRUPTIONS.with(|it| it.count_stalls(Moment::now(now), STALL + time * SLOWNESS_MAX));
 }
 
 /// Waits until this thread has stalled more than `known` times.
@@ -68,7 +99,7 @@ pub(super) async fn next_stall(known: u64) {
 /// Postpones a client's deadline that has passed during the latest stall, or just after it.
 pub fn postpone(due: Instant, now: Instant) -> Instant {
     INTERRUPTIONS.with(|it| {
-        it.count_stalls(now);
+        it.count_stalls(Moment::now(now), STALL);
         let stall = it.stall.get().filter(|stall| stall.began < due);
         stall.map_or(due, |stall| due.max(stall.ended + AFTER_STALL_MIN))
     })
@@ -100,29 +131,33 @@ impl Interruptions {
         }
     }
 
-    fn check(&self, is_cut_off: bool, now: Instant) {
+    fn check(&self, is_cut_off: bool, now: Moment) {
         if is_cut_off {
-            self.cut.set(Some(now));
+            self.cut.set(Some(now.mono));
         }
-        self.count_stalls(now);
-        self.deadline.set(Some(now + STALL));
+        self.count_stalls(now, STALL);
+        self.deadline.set(Some(now.plus(STALL)));
     }
 
+    /// The next report is due within `allowed`.
     #[inline]
-    fn count_stalls(&self, now: Instant) -> u64 {
+    fn count_stalls(&self, now: Moment, allowed: Duration) -> u64 {
         if let Some(deadline) = self.deadline.get() {
-            if now >= deadline {
+            if now.mono >= deadline.mono || now.wall >= deadline.wall {
                 self.note_stall(deadline, now);
             }
-            self.deadline.set(Some(deadline.max(now + STALL)));
+            let next = now.plus(allowed);
+            let (mono, wall) = (deadline.mono.max(next.mono), deadline.wall.max(next.wall));
+            self.deadline.set(Some(Moment { mono, wall }));
         }
         self.stalls.get()
     }
 
     #[cold]
-    fn note_stall(&self, deadline: Instant, now: Instant) {
-        let began = deadline.checked_sub(STALL).unwrap_or(deadline);
-        let until = now + (now - began).clamp(AFTER_STALL_MIN, AFTER_CUT);
+    fn note_stall(&self, deadline: Moment, Moment { mono: now, wall }: Moment) {
+        let began = deadline.mono.checked_sub(STALL).unwrap_or(deadline.mono).min(now);
+        let suspended = wall.duration_since(deadline.wall).unwrap_or_default() + STALL;
+        let until = now + (now - began).max(suspended).clamp(AFTER_STALL_MIN, AFTER_CUT);
         let delays_until = self.stall.get().map_or(until, |last| last.delays_until.max(until));
         self.stall.set(Some(Stall { began, ended: now, delays_until }));
         self.stalls.update(|count| count + 1);
@@ -142,14 +177,44 @@ impl Interruptions {
 mod tests {
     use super::*;
 
+    /// Returns the moment after so many milliseconds on the monotonic clock and on the wall clock.
+    fn moment(start: Instant, mono_ms: u64, wall_ms: u64) -> Moment {
+        let wall = SystemTime::UNIX_EPOCH + Duration::from_millis(wall_ms);
+        Moment { mono: start + Duration::from_millis(mono_ms), wall }
+    }
+
+    #[test]
+    fn a_suspension_is_a_stall_although_the_monotonic_clock_has_stopped() {
+        let (start, interruptions) = (Instant::now(), Interruptions::new());
+        let at = |mono_ms, wall_ms| moment(start, mono_ms, wall_ms);
+        interruptions.check(false, at(0, 0));
+        assert_eq!(interruptions.count_stalls(at(100, 2_600), STALL), 1);
+        assert_eq!(interruptions.count_stalls(at(200, 2_700), STALL), 1);
+        assert!(interruptions.may_have_delayed(start, at(2_500, 0).mono));
+        // A clock that is set back hides no later suspension.
+        interruptions.check(false, at(300, 0));
+        assert_eq!(interruptions.count_stalls(at(400, 1_000), STALL), 2);
+    }
+
+    #[test]
+    fn announced_work_is_no_stall() {
+        let (start, interruptions) = (Instant::now(), Interruptions::new());
+        let at = |ms| moment(start, ms, ms);
+        interruptions.check(false, at(0));
+        interruptions.count_stalls(at(100), Duration::from_secs(2));
+        interruptions.check(false, at(2_000));
+        assert_eq!(interruptions.stalls.get(), 0);
+        assert_eq!(interruptions.count_stalls(at(2_500), STALL), 1);
+    }
+
     #[test]
     fn only_the_first_input_after_a_stall_or_a_cut_may_be_delayed() {
         let start = Instant::now();
-        let at = |ms| start + Duration::from_millis(ms);
+        let at = |ms| moment(start, ms, ms);
         let interruptions = Interruptions::new();
         let is_delayed = |heard, now| {
-            interruptions.count_stalls(at(now));
-            interruptions.may_have_delayed(at(heard), at(now))
+            interruptions.count_stalls(at(now), STALL);
+            interruptions.may_have_delayed(at(heard).mono, at(now).mono)
         };
         interruptions.check(false, at(0));
         assert_eq!([is_delayed(0, 300), is_delayed(0, 900)], [false, true]);
@@ -170,10 +235,10 @@ mod tests {
     #[test]
     fn a_cut_does_not_delay_a_client_that_keeps_sending() {
         let start = Instant::now();
-        let at = |ms| start + Duration::from_millis(ms);
+        let at = |ms| moment(start, ms, ms);
         let interruptions = Interruptions::new();
         interruptions.check(true, at(100));
-        assert!(!interruptions.may_have_delayed(at(0), at(200)));
-        assert!(interruptions.may_have_delayed(at(0), at(500)));
+        assert!(!interruptions.may_have_delayed(at(0).mono, at(200).mono));
+        assert!(interruptions.may_have_delayed(at(0).mono, at(500).mono));
     }
 }
