@@ -138,7 +138,7 @@ groups:
           runbook_url: docs/runbooks/alerts.md#moimtombstonesnotreclaimed
       - alert: MoimClockSkew
         expr: >-
-          max by (job, instance) (min_over_time(moim_clock_correction_seconds[1m])) > 0
+          max by (job, instance) (min_over_time(moim_clock_correction_seconds[1m])) > 0.25
           or sum by (job, instance) (increase(moim_clock_skew_refused_total[10m])) > 0
         labels: {severity: warning}
         annotations:

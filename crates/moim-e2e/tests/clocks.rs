@@ -1,7 +1,8 @@
-//! One server's clock is wrong by a minute, an hour or a year. No client sees an error or a wrong
+//! One server's clock is wrong by anything from 0.3 s to a year. No client sees an error or a wrong
 //! expiry, and nothing is lost when the clock is corrected.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::thread::sleep;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use moim_e2e::{Cluster, Reply, Server, Workload, Writer, eventually, needs, step};
@@ -19,8 +20,15 @@ const SESSION_S: i64 = 1_800;
 /// A time may differ from the test's by this many seconds. The smallest error is a minute.
 const MARGIN_S: i64 = 5;
 
+/// The most that one wrong clock may move an expiry, in milliseconds.
+const SHIFT_MS_MAX: i64 = 250;
+
+fn true_ms() -> Result<i64> {
+    Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis().try_into()?)
+}
+
 fn true_s() -> Result<i64> {
-    Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs().try_into()?)
+    Ok(true_ms()? / 1_000)
 }
 
 fn number(reply: Reply) -> Result<i64> {
@@ -77,8 +85,12 @@ fn use_sessions(cluster: &Cluster, servers: &[u16]) -> Result<()> {
 
 /// Shifts a server's clock from the one that it has started with.
 fn shift(cluster: &Cluster, server: u16, by_s: i64) -> Result<()> {
-    let direction = if by_s < 0 { "behind" } else { "ahead" };
-    let path = format!("/v1/dev/clock?{direction}={}s", by_s.abs());
+    shift_ms(cluster, server, by_s * 1_000)
+}
+
+fn shift_ms(cluster: &Cluster, server: u16, by_ms: i64) -> Result<()> {
+    let direction = if by_ms < 0 { "behind" } else { "ahead" };
+    let path = format!("/v1/dev/clock?{direction}={}ms", by_ms.abs());
     ensure!(cluster.post(server, &path)?.status == 204);
     Ok(())
 }
@@ -183,6 +195,105 @@ fn a_cluster_is_founded_and_restarted_with_a_wrong_clock() -> Result<()> {
         step!("no timestamp is ahead, so the ring can change");
         cluster.join(&[4])?;
         use_sessions(&cluster, &[1, 4])?;
+    }
+    Ok(())
+}
+
+/// Checks the deadline of a plain write and of a lock through each server, and the time by which
+/// the lock's leader judges it.
+fn ensure_close_deadlines(cluster: &Cluster) -> Result<()> {
+    for (server, namespace) in ALL.into_iter().flat_map(|it| NAMESPACES.map(|name| (it, name))) {
+        let mut client = cluster.redis(server)?;
+        client.expect(&["SELECT", namespace])?;
+        client.expect(&["DEL", "lock"])?;
+        for (key, options) in [("plain", &[][..]), ("lock", &["NX"])] {
+            let begun_ms = true_ms()?;
+            client.expect(&[&["SET", key, "value", "PX", "60000"], options].concat())?;
+            let deadline_ms = number(client.expect(&["PEXPIRETIME", key])?)?;
+            let left_ms = number(client.expect(&["PTTL", key])?)?;
+            let right = begun_ms - SHIFT_MS_MAX..=true_ms()? + SHIFT_MS_MAX;
+            let times = [deadline_ms - 60_000, deadline_ms - left_ms];
+            ensure!(
+                times.iter().all(|time_ms| right.contains(time_ms)),
+                "{key} at server {server} in {namespace}: {times:?} are not in {right:?}"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Each server has the wrong clock in turn, so the leader has it too.
+fn make_small_errors(cluster: &Cluster) -> Result<()> {
+    create_sessions(cluster, 1)?;
+    for wrong in ALL {
+        for error_ms in [300, -300, 1_000, -4_000, 4_900, 0] {
+            step!("the clock of server {wrong} steps to an error of {error_ms} ms");
+            shift_ms(cluster, wrong, error_ms)?;
+            ensure_close_deadlines(cluster)?;
+        }
+        for sign in [1, -1] {
+            step!("the clock of server {wrong} drifts");
+            for steps in (1..=15).chain((0..15).rev()) {
+                shift_ms(cluster, wrong, sign * steps * 40)?;
+                ensure_close_deadlines(cluster)?;
+            }
+        }
+        await_correction(cluster, wrong, false)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_small_error_moves_no_deadline_by_more_than_a_quarter_of_a_second() -> Result<()> {
+    make_small_errors(&Cluster::start_with(3, Server::long_timeouts)?)
+}
+
+#[test]
+fn a_step_of_four_seconds_does_not_end_a_lock() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    create_sessions(&cluster, 1)?;
+    for (wrong, namespace) in ALL.into_iter().flat_map(|it| NAMESPACES.map(|name| (it, name))) {
+        let take = |server: u16| -> Result<Reply> {
+            let mut client = cluster.redis(server)?;
+            client.expect(&["SELECT", namespace])?;
+            client.expect(&["SET", "lock", &server.to_string(), "NX", "PX", "3000"])
+        };
+        eventually("the lock is free", || {
+            let mut client = cluster.redis(wrong)?;
+            client.expect(&["SELECT", namespace])?;
+            client.expect(&["DEL", "lock"])
+        })?;
+        let (others, begun_ms) = (others(wrong), true_ms()?);
+        ensure!(take(others[0])?.is_ok());
+        shift(&cluster, wrong, 4)?;
+        let second = take(others[1])?;
+        let may_have_expired = true_ms()? >= begun_ms + 3_000 - SHIFT_MS_MAX;
+        ensure!(!second.is_ok() || may_have_expired, "both clients have the lock in {namespace}");
+        shift(&cluster, wrong, 0)?;
+    }
+    Ok(())
+}
+
+/// A slow or paused server and a long link delay the readings of right clocks.
+#[test]
+#[ignore = "long"]
+fn delays_cause_no_correction() -> Result<()> {
+    let cluster = Cluster::start_with(6, |server| server.in_two_data_centres(300))?;
+    let all = cluster.founders();
+    let writer =
+        Writer::start(&cluster, &all, Workload { pause: Duration::ZERO, ..Workload::default() });
+    for (&server, pause_ms) in all.iter().cycle().zip([150, 400, 900, 2_500].repeat(4)) {
+        cluster.pause(server)?;
+        sleep(Duration::from_millis(pause_ms));
+        cluster.resume(server)?;
+        writer.await_writes(100)?;
+    }
+    for server in all {
+        ensure!(
+            !cluster.log(server).contains("clock is wrong"),
+            "server {server} has corrected its clock"
+        );
     }
     Ok(())
 }

@@ -7,6 +7,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use moim_protocol::api::{Correction, Now};
 use tokio::time::Instant;
 
+/// The clocks are read again if that took longer.
+const READING_TIME_MAX: Duration = Duration::from_millis(10);
+
 /// Both clocks of a node. The monotonic one counts from the server's start.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
@@ -21,7 +24,21 @@ impl Clock {
 
     /// Reads both clocks of the machine.
     pub fn now(self) -> Now {
-        Now { mono_ms: millis(self.origin.elapsed()), wall_ms: machine_ms() }
+        let (mono_ms, wall_us) = self.read();
+        Now { mono_ms, wall_ms: wall_us / 1_000 }
+    }
+
+    /// Returns the monotonic clock in milliseconds, and the wall clock in Unix microseconds.
+    fn read(self) -> (u64, u64) {
+        let mut before = self.uptime();
+        loop {
+            let (wall_us, after) = (machine_micros(), self.uptime());
+            // A thread that is preempted between the readings would see a jump of the wall clock.
+            if after.saturating_sub(before) < READING_TIME_MAX {
+                return (millis(after), wall_us);
+            }
+            before = self.uptime();
+        }
     }
 
     /// The time of the node that runs on this thread.
@@ -81,11 +98,9 @@ pub fn shift(by_ms: i64) {
 
 /// The time of the node that runs on this thread, in Unix microseconds.
 pub fn wall_micros() -> u64 {
-    let micros = machine_micros();
-    let offset_ms = NODE.get().map_or(0, |(clock, correction)| {
-        let mono_ms = millis(clock.uptime());
-        correction.offset_ms_at(Now { mono_ms, wall_ms: micros / 1_000 })
-    });
+    let Some((clock, correction)) = NODE.get() else { return machine_micros() };
+    let (mono_ms, micros) = clock.read();
+    let offset_ms = correction.offset_ms_at(Now { mono_ms, wall_ms: micros / 1_000 });
     micros.saturating_add_signed(offset_ms.saturating_mul(1_000))
 }
 

@@ -84,6 +84,11 @@ impl Layout {
         Self { servers, shards }
     }
 
+    /// Draws the layout of a run that must have several regions. One in ten has two shards.
+    pub(crate) fn draw_for_regions(random: &mut Random) -> Self {
+        Self { servers: Servers::Many, shards: random.weighted(&[(9, 1), (1, 2)]) }
+    }
+
     /// Returns a drawn profile, or a substitute if that profile needs more servers.
     pub(crate) fn fit_profile(self, drawn: Profile, seed: u64) -> Profile {
         if self.servers == Servers::Many || SMALL_PROFILES.contains(&drawn) {
@@ -103,9 +108,8 @@ impl Layout {
     }
 
     /// Returns the shards of each of so many servers.
-    pub(crate) fn shards_on(self, servers: usize, profile: Profile) -> usize {
-        // The nodes alternate between the data centres.
-        if profile == Profile::Centres { 1 } else { self.shards.min(FOUNDERS_MAX / servers).max(1) }
+    pub(crate) fn shards_on(self, servers: usize) -> usize {
+        self.shards.min(FOUNDERS_MAX / servers).max(1)
     }
 }
 
@@ -167,7 +171,7 @@ mod tests {
 
     #[test]
     fn every_workload_draws_every_layout_with_and_without_joins() {
-        // A run with several regions has no shards.
+        // A regional run has many servers, and at most two shards.
         for workload in Workload::ALL.into_iter().filter(|&it| it != Workload::Regional) {
             let layout = |plan: Plan| (plan.servers().min(3), plan.shards, plan.spares > 0);
             let drawn: BTreeSet<_> = plans(workload).map(layout).collect();

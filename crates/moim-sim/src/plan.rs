@@ -422,7 +422,7 @@ impl Plan {
         let (think_least_ms, think_most_ms) = nemesis.pace.think_ms;
         let spaces = profile.draw_spaces(&mut random.fork("spaces"));
         let servers = *random.pick(shape.nodes);
-        let shards = settings.layout().shards_on(servers, profile);
+        let shards = settings.layout().shards_on(servers);
         let spares = layout::spare_servers(spares, servers * shards, shards);
         let idle_copies = u8::try_from(servers).ok().filter(|&copies| copies > shape.n);
         let clock = |random: &mut Random| {
@@ -465,7 +465,7 @@ impl Plan {
             clock_pairs_max: *random.fork("clocks").pick(&[4, 8, 32, 32]),
             logged: random.fork("logged").chance(LOGGED),
             tight: profile != Profile::Calm && random.chance(150),
-            by_centre: settings.regions.draw_copies(&shape, shards, settings.seed, random),
+            by_centre: settings.regions.draw_copies(&shape, settings.seed, random),
             distance: settings.regions.draw_distance(profile, settings.seed),
             keeps_rows: settings.keeps_rows == Some(true),
             pages: settings.pages.then(|| draw_pages(random)),
@@ -570,9 +570,9 @@ impl Plan {
         self.by_centre.iter().filter(|&&copies| copies > 0).count().max(1)
     }
 
-    /// The index of a node's data centre.
+    /// The index of a node's data centre. The servers alternate between the data centres.
     pub fn region_of(&self, node: usize) -> usize {
-        node % self.regions()
+        node / self.shards % self.regions()
     }
 
     /// The name of a node's data centre.

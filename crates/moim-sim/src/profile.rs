@@ -274,6 +274,8 @@ const HOUR_OFF: Shape = Shape {
     faults: &[(4, Fault::ClockHourOff), (1, Fault::Crash), (1, Fault::Pause)],
     pace: STEADY,
     own_levels: 0,
+    // The checkers allow for the differences between the right clocks, which would hide a small error.
+    clock_reach_ms: 20,
     ..USUAL
 };
 

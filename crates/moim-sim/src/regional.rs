@@ -143,7 +143,7 @@ impl Regional {
     /// Draws the plan of a run with one fault at a time, and spreads its cluster over regions.
     pub(crate) fn draw_plan(settings: &Settings, random: &mut Random) -> Plan {
         let of_regions = &mut random.fork("regional");
-        let (regions, nodes) = of_regions.weighted(&[
+        let (regions, servers) = of_regions.weighted(&[
             (16, (2, 6)),
             (4, (2, 7)),
             (3, (2, 8)),
@@ -165,9 +165,12 @@ impl Regional {
         let mut plan = Plan::draw(&calm, random);
         plan.workload = Workload::Regional;
         plan.regional = Some(regional);
-        plan.nodes = nodes;
-        plan.spares = has_spare.into();
-        plan.clocks = plan.clocks.iter().copied().cycle().take(nodes + plan.spares).collect();
+        plan.shards = settings.layout().shards.min(2);
+        plan.nodes = servers * plan.shards;
+        plan.spares = usize::from(has_spare) * plan.shards;
+        let clocks =
+            plan.clocks.iter().cycle().flat_map(|&it| std::iter::repeat_n(it, plan.shards));
+        plan.clocks = clocks.take(plan.nodes + plan.spares).collect();
         plan.idle_copies = None;
         plan.logged = false;
         plan.by_centre = [0; CENTRES];

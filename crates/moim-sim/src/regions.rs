@@ -66,16 +66,9 @@ impl Regions {
     }
 
     /// Chooses the copies in each region. Returns zeros if the run has one region.
-    pub(crate) fn draw_copies(
-        self,
-        shape: &Shape,
-        shards: usize,
-        seed: u64,
-        random: &Random,
-    ) -> [u8; CENTRES] {
+    pub(crate) fn draw_copies(self, shape: &Shape, seed: u64, random: &Random) -> [u8; CENTRES] {
         let has_several = self == Self::Always || random.fork("data centres").chance(SEVERAL);
         match shape.n {
-            _ if shards > 1 => [0; CENTRES],
             9 => [3, 3, 3],
             6 => [3, 3, 0],
             3 if has_several && self.has_three(seed) => [1, 1, 1],
@@ -110,16 +103,18 @@ mod tests {
     use crate::plan::{Plan, Settings};
 
     #[test]
-    fn every_workload_can_be_limited_to_two_and_three_regions() {
+    fn every_workload_can_be_limited_to_several_regions_with_and_without_shards() {
         for workload in Workload::ALL.map(Some) {
             let regions = |seed| {
                 let settings =
                     Settings { workload, regions: Regions::Always, ..Settings::of_seed(seed) };
                 let plan = Plan::draw(&settings.with_all_drawn(), &mut Random::new(seed));
                 assert!(plan.distance.trip_us > 0);
-                plan.regions()
+                (plan.regions(), plan.shards)
             };
-            assert_eq!((1..=200).map(regions).collect::<BTreeSet<_>>(), [2, 3].into());
+            let drawn: BTreeSet<_> = (1..=200).map(regions).collect();
+            assert!(drawn.is_superset(&[(2, 1), (2, 2), (3, 1)].into()), "{workload:?}: {drawn:?}");
+            assert!(drawn.iter().all(|(regions, _)| *regions > 1), "{workload:?}: {drawn:?}");
         }
     }
 }

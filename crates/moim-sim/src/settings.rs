@@ -192,10 +192,12 @@ impl Settings {
     /// Draws the settings that a random run leaves open, and for which a scenario has defaults.
     pub(crate) fn with_all_drawn(self) -> Self {
         let random = Random::new(self.seed);
-        let (regions, layout) = if self.regions == Regions::Always {
-            (Regions::Always, Layout::UNSHARDED)
+        let regions =
+            if self.regions == Regions::Always { Regions::Always } else { Regions::Drawn };
+        let layout = if regions == Regions::Always || self.workload == Some(Workload::Regional) {
+            Layout::draw_for_regions(&mut random.fork("layout"))
         } else {
-            (Regions::Drawn, Layout::draw(&mut random.fork("layout")))
+            Layout::draw(&mut random.fork("layout"))
         };
         Self {
             regions,

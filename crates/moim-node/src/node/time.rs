@@ -9,7 +9,7 @@ use moim_core::NodeId;
 use moim_protocol::api::{Correction, Effect, Failure, Input, NotReady, Now, Outcome};
 use moim_protocol::message::Message;
 use moim_protocol::rule::Safeguard;
-use moim_state::time::tolerance_ms;
+use moim_state::time::SHIFT_MS_MAX;
 
 use super::Node;
 
@@ -131,7 +131,7 @@ impl Node {
             return;
         }
         let step_ms = state.now.wall_ms.abs_diff(held.since.wall_ms + waited_ms);
-        let was_wrong = step_ms > tolerance_ms(&state.options);
+        let was_wrong = step_ms > SHIFT_MS_MAX;
         let requests = std::mem::take(&mut held.requests);
         if let Some(held) = self.held.take_if(|_| !must_hold) {
             if was_wrong {

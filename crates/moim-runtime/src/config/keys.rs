@@ -125,7 +125,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         cluster.max_clock_skew_ms,
-        "The largest tolerated difference between clocks. A node whose clock is further from the median uses the median instead. A node rejects a write whose timestamp is further ahead of its time."
+        "The largest difference at which two clocks still agree on the time. A node rejects a write whose timestamp is further ahead of its time."
     ),
     key!(
         cluster.max_pair_bytes,

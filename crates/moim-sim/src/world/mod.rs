@@ -307,7 +307,7 @@ impl World {
         let (usual_us, longest_us) = plan.latency_us;
         let [loss, repetition, overtaking] = plan.shape.manners;
         let manners = Manners { usual_us, longest_us, loss, repetition, overtaking };
-        let wan = Wan::new(plan.regions(), plan.distance);
+        let wan = Wan::new(plan.regions(), plan.shards, plan.distance);
         let server = |(index, &(offset_ms, drift_ppm)): (usize, &(i64, i64))| {
             let clock = Clock::new(offset_ms, drift_ppm);
             let part = if index < plan.nodes { Part::Founder } else { Part::Spare };

@@ -320,7 +320,8 @@ mod tests {
         Manners { usual_us: 200, longest_us: 5_000, loss: 0, repetition: 0, overtaking: 0 };
 
     fn network(manners: Manners) -> (Network, Connection) {
-        let mut network = Network::new(Random::new(3), manners, Wan::new(1, Distance::default()));
+        let mut network =
+            Network::new(Random::new(3), manners, Wan::new(1, 1, Distance::default()));
         let (connection, _) = network.connect(0, (0, 1)).unwrap();
         (network, connection)
     }

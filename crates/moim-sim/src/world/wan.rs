@@ -15,8 +15,10 @@ const PARTS_PER_BYTE: u64 = 1_000_000;
 #[derive(Debug)]
 pub(crate) struct Wan<T> {
     distance: Distance,
-    /// The number of regions. The nodes are assigned to them in turn.
+    /// The number of regions. The servers are assigned to them in turn.
     regions: usize,
+    /// The number of nodes in each server.
+    shards: usize,
     /// The pipes by their sending and their receiving region.
     pipes: BTreeMap<(usize, usize), Pipe<T>>,
     /// The pipes have sent their bytes up to this time.
@@ -39,10 +41,11 @@ struct Waiting<T> {
 }
 
 impl<T> Wan<T> {
-    pub(crate) fn new(regions: usize, distance: Distance) -> Self {
+    pub(crate) fn new(regions: usize, shards: usize, distance: Distance) -> Self {
         Self {
             distance,
             regions,
+            shards,
             pipes: BTreeMap::new(),
             served_us: 0,
             bytes: 0,
@@ -52,7 +55,11 @@ impl<T> Wan<T> {
 
     /// Whether the messages of a link pass through a pipe.
     pub(crate) fn carries(&self, (from, to): Link) -> bool {
-        self.distance != Distance::default() && from % self.regions != to % self.regions
+        self.distance != Distance::default() && self.region_of(from) != self.region_of(to)
+    }
+
+    fn region_of(&self, node: usize) -> usize {
+        node / self.shards % self.regions
     }
 
     /// Returns the time that a message travels after it has left its pipe.
@@ -68,7 +75,7 @@ impl<T> Wan<T> {
     /// Queues an item behind the earlier ones of its connection.
     pub(crate) fn push(&mut self, now_us: u64, link: Link, bytes: u64, item: T) {
         self.serve(now_us);
-        let pipe = self.pipes.entry((link.0 % self.regions, link.1 % self.regions)).or_default();
+        let pipe = self.pipes.entry((self.region_of(link.0), self.region_of(link.1))).or_default();
         let waiting =
             Waiting { item, bytes, unsent_parts: bytes * PARTS_PER_BYTE, since_us: now_us };
         pipe.entry(link).or_default().push_back(waiting);
@@ -127,7 +134,7 @@ mod tests {
 
     #[test]
     fn connections_share_a_direction_equally_and_keep_their_order() {
-        let mut wan = Wan::new(2, Distance { trip_us: 0, bytes_per_second: Some(1_000) });
+        let mut wan = Wan::new(2, 1, Distance { trip_us: 0, bytes_per_second: Some(1_000) });
         wan.push(0, (0, 1), 900, "large");
         wan.push(0, (0, 1), 10, "behind");
         wan.push(0, (2, 1), 100, "beside");

@@ -8,7 +8,7 @@
 //! 3. If only restarted nodes answer and they disagree, the node waits briefly for another
 //!    machine. It then takes the earlier time, because a later one could expire live values.
 //!
-//! The node uses its machine's clock while that is within the tolerance of the reference.
+//! The node uses its machine's clock while that is within [`ERROR_MS_MAX`] of the reference.
 //! Otherwise it uses the reference.
 //!
 //! The time is *in question* after a start, after a jump of the clock, and after the node has lost
@@ -41,7 +41,18 @@ const READING_MS_MAX: u64 = 3 * POLL_MS + POLL_MS / 2;
 /// How long restarted nodes that disagree wait for another machine, in milliseconds.
 const DISPUTE_MS: u64 = 3_000;
 
-/// The smallest error that a node corrects, in milliseconds. A delay could imitate a smaller one.
+/// The largest error or jump of its clock that a node does not correct, in milliseconds. A reading
+/// can hide a further error of half its round trip, and the clock can drift until the next reading.
+const ERROR_MS_MAX: u64 = 100;
+
+/// The most that one wrong clock may move an expiry, in milliseconds.
+pub const SHIFT_MS_MAX: u64 = 250;
+
+/// A node asks again at once if its wall clock has gained or lost this many milliseconds on the
+/// monotonic one. Otherwise many small steps could add up between two questions.
+const DRIFT_MS_MAX: u64 = 50;
+
+/// The lowest value of [`tolerance_ms`], in milliseconds.
 const TOLERANCE_MS_MIN: u64 = 1_000;
 
 /// The node's time, and the readings from which it follows.
@@ -56,6 +67,8 @@ pub struct NodeTime {
     jumps: u64,
     /// The value of `jumps` when the node last found a reference.
     settled_jumps: u64,
+    /// The difference between the machine's two clocks when it last drifted, in milliseconds.
+    clocks_apart_ms: u64,
     readings: VecMap<MachineId, Reading>,
     disputed_mono_ms: Option<u64>,
 }
@@ -99,6 +112,7 @@ impl NodeTime {
             is_in_question: true,
             jumps: 0,
             settled_jumps: 0,
+            clocks_apart_ms: machine.wall_ms.wrapping_sub(machine.mono_ms),
             readings: VecMap::new(),
             disputed_mono_ms: None,
         }
@@ -133,7 +147,8 @@ impl NodeTime {
         self.jumps != self.settled_jumps
     }
 
-    /// Begins a turn at this reading of the machine's clocks. Returns whether the clock has jumped.
+    /// Begins a turn at this reading of the machine's clocks. Returns whether the clock has jumped or
+    /// drifted, so that the node must ask its peers now.
     #[inline]
     pub(crate) fn pass(&mut self, machine: Now) -> bool {
         let is_jump = self.correction.ignored_jump_ms(machine) != 0;
@@ -145,7 +160,12 @@ impl NodeTime {
             self.readings.clear();
         }
         self.correction.last = machine;
-        is_jump
+        let apart_ms = machine.wall_ms.wrapping_sub(machine.mono_ms);
+        let has_drifted = apart_ms.abs_diff(self.clocks_apart_ms) > DRIFT_MS_MAX;
+        if has_drifted {
+            self.clocks_apart_ms = apart_ms;
+        }
+        is_jump || has_drifted
     }
 
     /// Follows the machine's clock, because the cluster has no other machine.
@@ -220,7 +240,8 @@ impl NodeTime {
         let mut reports: SmallVec<[_; 8]> = self.readings.values().map(|it| it.at(now)).collect();
         reports.push(self.report(options));
         let voters = machines.min(SOURCES_MAX + 1).max(reports.len());
-        let tolerance_ms = tolerance_ms(options);
+        // A node that has just started must not take a peer's reading as support for a wrong clock.
+        let tolerance_ms = if self.is_known { tolerance_ms(options) } else { SHIFT_MS_MAX };
         let reference = match agreed_ms(&reports, voters, now.wall_ms, tolerance_ms) {
             Some(agreed_ms) => Reference::Found(agreed_ms),
             None => most_trusted(&reports, tolerance_ms),
@@ -240,15 +261,14 @@ impl NodeTime {
     }
 
     fn follow(&mut self, reference_ms: u64, options: &Options) {
-        let tolerance_ms = tolerance_ms(options);
         let error_ms = reference_ms.wrapping_sub(self.correction.last.wall_ms).cast_signed();
         // Without this margin, a clock near the limit would be corrected at every second reading.
-        let margin_ms = if self.correction.offset_ms == 0 { 0 } else { tolerance_ms / 10 };
-        let is_wrong = error_ms.unsigned_abs() > tolerance_ms - margin_ms;
+        let margin_ms = if self.correction.offset_ms == 0 { 0 } else { ERROR_MS_MAX / 2 };
+        let is_wrong = error_ms.unsigned_abs() > ERROR_MS_MAX - margin_ms;
         let corrects = is_wrong && options.keeps(Safeguard::MajorityTime);
         self.correction.offset_ms = if corrects { error_ms } else { 0 };
         if options.keeps(Safeguard::FormerTime) {
-            self.correction.jump_ms_max = tolerance_ms;
+            self.correction.jump_ms_max = ERROR_MS_MAX;
         }
         self.is_known = true;
         self.is_in_question = false;
@@ -257,8 +277,8 @@ impl NodeTime {
     }
 }
 
-/// The largest error of a clock that a node does not correct, in milliseconds.
-pub fn tolerance_ms(options: &Options) -> u64 {
+/// The largest difference at which two clocks still agree, in milliseconds.
+fn tolerance_ms(options: &Options) -> u64 {
     options.max_clock_skew_ms.max(TOLERANCE_MS_MIN)
 }
 

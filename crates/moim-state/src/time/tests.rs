@@ -64,9 +64,10 @@ impl Rig {
 #[test]
 fn a_node_uses_its_own_clock_only_near_the_median() {
     for (own_ms, others, error_ms) in [
-        (4_000, [0, 0], 4_000),
-        (-4_000, [0, HOUR_MS], -4_000),
-        (6_000, [0, 0], 0),
+        (100, [0, 0], 100),
+        (-100, [0, HOUR_MS], -100),
+        (300, [0, 0], 0),
+        (-4_000, [0, 0], 0),
         (HOUR_MS, [100, 200], 200),
         (-HOUR_MS, [100, 200], 100),
         (-HOUR_MS, [0, HOUR_MS], 0),
@@ -81,7 +82,7 @@ fn a_node_uses_its_own_clock_only_near_the_median() {
 
 #[test]
 fn a_running_node_wins_against_a_restarted_one() {
-    for error_ms in [-HOUR_MS, HOUR_MS] {
+    for error_ms in [-HOUR_MS, -4_000, -300, 300, 4_000, HOUR_MS] {
         let mut running = Rig::running(3);
         running.hear(2, error_ms, Trust::Unconfirmed);
         assert_eq!(running.error(), Some(0));
@@ -164,21 +165,33 @@ fn a_machine_that_has_stood_still_follows_its_peer() {
 #[test]
 fn a_delay_does_not_look_like_a_wrong_clock() {
     for delay_ms in [2_000, 60_000] {
-        let mut rig = Rig::start(3, 4_000);
+        let mut rig = Rig::start(3, 90);
         rig.hear(2, 0, Trust::Confirmed);
         rig.hear_late(2, 0, Trust::Confirmed, delay_ms);
         rig.hear_late(3, 0, Trust::Confirmed, delay_ms);
-        assert_eq!(rig.error(), Some(4_000), "{delay_ms}");
+        assert_eq!(rig.error(), Some(90), "{delay_ms}");
     }
 }
 
 #[test]
 fn a_clock_near_the_limit_stays_corrected() {
-    let mut rig = Rig::start(3, 5_100);
-    for peer_ms in [0, 200, 0, 200] {
+    let mut rig = Rig::start(3, 110);
+    for peer_ms in [0, 20, 0, 20] {
         rig.hear(2, peer_ms, Trust::Confirmed);
+        rig.hear(3, peer_ms, Trust::Confirmed);
         assert_eq!(rig.error(), Some(peer_ms));
     }
+}
+
+#[test]
+fn a_small_jump_is_ignored_and_smaller_steps_cause_a_question() {
+    let mut rig = Rig::running(3);
+    rig.jump_to(300);
+    assert_eq!((rig.error(), rig.time.now().wall_ms), (None, rig.shown_ms(0)));
+
+    let mut rig = Rig::running(3);
+    let mut step = |error_ms| rig.time.pass(Now { mono_ms: 0, wall_ms: TRUE_MS + error_ms });
+    assert_eq!([20, 40, 60, 80].map(&mut step), [false, false, true, false]);
 }
 
 #[test]

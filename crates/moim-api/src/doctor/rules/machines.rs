@@ -177,10 +177,12 @@ pub(super) fn clocks(survey: &Survey) -> Vec<Finding> {
 }
 
 fn wrong_clock(ahead_ms: i64, certain_ms: u64, settings: &document::Server) -> Option<Finding> {
+    /// The alert `MoimClockSkew` fires above this error, and its runbook asks the doctor.
+    const ALERT_MS: u64 = 250;
     let limit_ms = settings.max_clock_skew_ms;
     let problem = format!(
-        "The server's clock is {} the clocks of the other servers. Clocks may differ by {} \
-         (cluster.max_clock_skew_ms). Beyond that, the server depends on the others for its time.",
+        "The server's clock is {} the clocks of the other servers, so it depends on them for its \
+         time. Clocks may differ by {} (cluster.max_clock_skew_ms).",
         difference(ahead_ms),
         print_ms(limit_ms)
     );
@@ -188,7 +190,10 @@ fn wrong_clock(ahead_ms: i64, certain_ms: u64, settings: &document::Server) -> O
         return Some(Finding::critical(Check::Clock, problem, CLOCK_REMEDY));
     }
     // Two clocks that are each half of the limit off, in opposite directions, reach the limit.
-    (certain_ms > limit_ms / 2).then(|| Finding::warning(Check::Clock, problem, CLOCK_REMEDY))
+    if certain_ms > limit_ms / 2 {
+        return Some(Finding::warning(Check::Clock, problem, CLOCK_REMEDY));
+    }
+    (certain_ms > ALERT_MS).then(|| Finding::note(Check::Clock, problem, CLOCK_REMEDY))
 }
 
 fn timestamps_ahead(answer: &Answer, settings: &document::Server) -> Option<Finding> {

@@ -519,6 +519,8 @@ fn the_clock_that_differs_from_most_is_wrong() {
     );
     let drifting = with_clocks(&[(0, 1), (-3_000, 1), (0, 1)]);
     assert_findings(&drifting, &[(Warning, Check::Clock, "3s behind")]);
+    let slightly_off = with_clocks(&[(0, 1), (400, 1), (200, 1), (0, 1), (0, 1)]);
+    assert_findings(&slightly_off, &[(Note, Check::Clock, "400ms ahead of")]);
     let pair = with_clocks(&[(-60_000, 1), (0, 1)]);
     assert_findings(
         &pair,

@@ -1,5 +1,7 @@
 //! Injects clock faults: clocks that jump or run at the wrong speed.
 
+use moim_state::time::SHIFT_MS_MAX;
+
 use super::Sequel;
 use crate::nemesis::Fault;
 use crate::plan::LevelPlan;
@@ -8,14 +10,11 @@ use crate::world::clock::Corrected;
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// The errors of a wrong clock: a minute, an hour and a year.
-const ERRORS_MS: [i64; 3] = [60_000, HOUR_MS, 365 * 24 * HOUR_MS];
+/// The errors of a wrong clock, from a third of a second to a year.
+const ERRORS_MS: [i64; 6] = [300, 1_000, 4_000, 60_000, HOUR_MS, 365 * 24 * HOUR_MS];
 
 /// The runs per thousand, of those with a wrong clock, whose cluster is founded with it.
 const WRONG_FROM_START: u32 = 300;
-
-/// A corrected time can be off by the round trip of an answer, which has this limit, in milliseconds.
-const TRIP_MS_MAX: i64 = 1_000;
 
 impl World {
     pub(super) fn set_clock(&mut self, node: usize, reach_ms: i64) {
@@ -58,19 +57,20 @@ impl World {
         node
     }
 
-    /// Records the time of a node that does not use its machine's clock. While one clock is wrong,
+    /// Records the time of a node whose clock is wrong or corrected. While one clock is wrong,
     /// only a time near the right clocks counts. The checkers then report the effects of any other.
     pub(in crate::world) fn watch_time(&mut self, node: usize) {
         let server = &mut self.servers[node];
         let Some(correction) = server.node.as_ref().map(moim_node::Node::correction) else {
             return;
         };
-        if correction.offset_ms == 0 {
+        if correction.offset_ms == 0 && server.clock.error_ms == 0 {
             return;
         }
         let used_ms = correction.apply(server.now(self.now_us)).wall_ms.cast_signed();
         let offset_ms = used_ms - server.clock.true_ms(self.now_us);
-        let is_right = offset_ms.abs() <= self.plan.shape.clock_reach_ms + TRIP_MS_MAX;
+        let is_right =
+            offset_ms.abs() <= self.plan.shape.clock_reach_ms + SHIFT_MS_MAX.cast_signed();
         if is_right || self.wrong_clock.is_none() {
             let (least_ms, most_ms) =
                 server.corrected.map_or((offset_ms, offset_ms), |it| it.offsets_ms);
@@ -88,7 +88,8 @@ impl World {
     ) -> (u64, u64) {
         let server = &self.servers[node];
         let (least_ms, most_ms) = server.clock.wall_range_ms(from_us, to_us);
-        let is_corrected = server.node.as_ref().is_some_and(|it| it.correction().offset_ms != 0);
+        let is_corrected = server.clock.error_ms != 0
+            || server.node.as_ref().is_some_and(|it| it.correction().offset_ms != 0);
         let Some(corrected) = server.corrected.filter(|it| is_corrected || it.until_us >= from_us)
         else {
             return (least_ms, most_ms);
@@ -99,7 +100,7 @@ impl World {
         (least_ms.min(earliest_ms.cast_unsigned()), most_ms.max(latest_ms.cast_unsigned()))
     }
 
-    /// Gives one machine a clock that is far off. Where the nodes cannot correct it, it is an hour
+    /// Gives one machine a wrong clock. Where the nodes cannot correct it, it is an hour
     /// off, and the checkers allow for that.
     pub(super) fn set_clock_hour_off(&mut self, node: usize, lasts_us: u64) {
         if self.corrects_clocks() {

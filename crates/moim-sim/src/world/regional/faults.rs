@@ -11,7 +11,8 @@ impl World {
         if self.plan.regional.is_none() {
             return drawn;
         }
-        let peers: Vec<_> = self.home_founders().into_iter().filter(|&it| it != node).collect();
+        let mut peers = self.home_founders();
+        peers.retain(|&it| self.server_of(it) != self.server_of(node));
         peers[drawn % peers.len()]
     }
 
@@ -102,7 +103,10 @@ impl World {
                 for node in 0..self.plan.nodes {
                     if !self.is_home(node) {
                         self.excuse(node, self.now_us + lasts_us + 2 * CALM_US);
-                        self.take_server_away(node, true, random.between(lasts_us / 2, lasts_us));
+                        if self.shards_of(node).start == node {
+                            let away_us = random.between(lasts_us / 2, lasts_us);
+                            self.take_server_away(node, true, away_us);
+                        }
                     }
                 }
                 "regional: outages of the other regions"

@@ -25,11 +25,11 @@ impl World {
     pub(in crate::world) fn hold_back_new_region(&mut self) {
         let Some(plan) = self.plan.regional else { return };
         if plan.operation == Some(Operation::NewRegion) {
-            for server in
-                self.servers.iter_mut().skip(plan.new_region()).step_by(self.plan.regions())
-            {
-                server.part = Part::Spare;
-                self.common.nodes -= 1;
+            for (node, server) in self.servers.iter_mut().enumerate() {
+                if self.plan.region_of(node) == plan.new_region() {
+                    server.part = Part::Spare;
+                    self.common.nodes -= 1;
+                }
             }
         }
     }
@@ -177,7 +177,7 @@ impl World {
 
     /// Always asks the same node, so that a repeated request cannot undo a later change.
     fn ask_at_home(&mut self, change: Change) {
-        let node = self.regional_plan().home;
+        let node = self.regional_plan().home * self.plan.shards;
         let accepts = |it: &Node| it.changes_asked().is_empty() && it.check_change(&change).is_ok();
         if self.servers[node].node.as_ref().is_some_and(accepts) {
             self.trace.line(self.now_us, format_args!("operator: {change:?}"));

@@ -194,14 +194,15 @@ impl World {
 
     /// Judges the keys in every region. The regions must have converged.
     pub(super) fn audit_shared(&mut self) -> Verdict {
-        // Node `n` is the first server of region `n`.
-        for node in 0..self.plan.regions() {
+        // Server `n` is the first one of region `n`.
+        let firsts: Vec<_> = (0..self.plan.regions()).map(|it| it * self.plan.shards).collect();
+        for &node in &firsts {
             let look = self.draw_ticket(node);
             self.run_until(PATIENCE_US, |world| !world.regional.shared.open.contains_key(&look));
             self.converge_regions()?;
         }
         let values = self.read_shared(0)?;
-        for node in 1..self.plan.regions() {
+        for &node in &firsts[1..] {
             let other = self.read_shared(node)?;
             if other != values {
                 let what = format!("n0 reads {values:?}, but n{node} reads {other:?}");
