@@ -39,7 +39,7 @@ PROGRAM = $(or $(MOIM),$(BINARIES)/$(if $(IS_DIST),$(STATIC_TARGET)/)$(PROFILE)/
 BUILD_DIST = scripts/bootstrap --dist && CARGO="$(CARGO)" scripts/build-static
 BUILD_PROGRAM = $(if $(MOIM),,$(if $(IS_DIST),$(BUILD_DIST),$(CARGO) build --profile $(PROFILE) -p moim))
 AVAILABILITY = PYTHONPATH=bench python3 -B -m availability --binary "$(PROGRAM)"
-CHECK_SYSTEMD = scripts/bootstrap --dist && scripts/check-systemd "$(PROGRAM)" "$(RELEASE_5)"
+CHECK_SYSTEMD = scripts/bootstrap --dist && scripts/check-systemd "$(PROGRAM)" "$(RELEASE_6)"
 TEST_STAGES = test-build test-fast test-redis
 TEST_ALL_STAGES = test-style test-clippy test-docs test-slow test-full
 
@@ -149,8 +149,8 @@ release-check: AFTER_SCENARIOS = $(if $(filter-out --again,$(ARGS)),,$(CHECK_SYS
 release-check: export MOIM_E2E_DYNAMIC ?= $(if $(MOIM),,$(BINARIES)/tune/moim)
 release-check: BUILD_DYNAMIC = $(if $(MOIM),,$(CARGO) build --profile tune -p moim)
 # The check under systemd comes hours later, so its needs are checked first.
-release-check: CHECK_NEEDS = $(if $(AFTER_SCENARIOS),[ -x "$(RELEASE_5)" ] && [ $$(id -u) = 0 ] || \
-  { echo 'Run this as root with the program of release 5 in RELEASE_5.' >&2; exit 1; },echo 'With these ARGS only scenarios run.')
+release-check: CHECK_NEEDS = $(if $(AFTER_SCENARIOS),[ -x "$(RELEASE_6)" ] && [ $$(id -u) = 0 ] || \
+  { echo 'Run this as root with the program of release 6 in RELEASE_6.' >&2; exit 1; },echo 'With these ARGS only scenarios run.')
 e2e release-check:
 	@$(CHECK_NEEDS)
 	@scripts/bootstrap --$(TIER)

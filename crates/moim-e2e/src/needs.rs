@@ -61,11 +61,6 @@ pub fn release(number: u32) -> Result<PathBuf> {
     Ok(fs::canonicalize(input(checkout_root().join(path)))?)
 }
 
-/// The binary of the last release that lacks the latest feature level.
-pub fn previous_release() -> Result<PathBuf> {
-    release(5)
-}
-
 /// The path of a client program in this crate's `clients` directory.
 pub fn client_file(name: &str) -> PathBuf {
     input(checkout_root().join("crates/moim-e2e/clients")).join(name)

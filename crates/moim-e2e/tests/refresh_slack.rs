@@ -158,7 +158,7 @@ fn the_slack_survives_a_restart_and_a_preset_turns_it_off() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn the_slack_waits_for_feature_level_5() -> Result<()> {
-    let old = needs::previous_release()?;
+    let old = needs::release(5)?;
     let new = moim_binary()?;
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();

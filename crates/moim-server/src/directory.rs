@@ -36,7 +36,10 @@ const IDENTITY_FORMAT: i64 = 1;
 
 /// The format version of the engine's files, keys and values (`docs/internals/disk-format.md`).
 /// Raise it if a program that knows only the previous version cannot read the new data.
-pub const DISK_FORMAT: u32 = 6;
+pub const DISK_FORMAT: u32 = 7;
+
+/// The version of what a node writes at feature level 5.
+const LEVEL_FIVE_DISK_FORMAT: u32 = 6;
 
 /// The version of what a node writes at feature level 4.
 const BASE_DISK_FORMAT: u32 = 5;
@@ -52,7 +55,11 @@ pub(super) const CONVERTED_DISK_FORMAT: u32 = 2;
 /// Version 0.5.0 must reject a directory with a retired level too. It would run at level 3 there,
 /// although the data has the formats of level 4.
 fn disk_format_of(level: FeatureLevel) -> u32 {
-    if level == FeatureLevel::BASE { BASE_DISK_FORMAT } else { DISK_FORMAT }
+    match level {
+        FeatureLevel::BASE => BASE_DISK_FORMAT,
+        FeatureLevel::SIX => DISK_FORMAT,
+        _ => LEVEL_FIVE_DISK_FORMAT,
+    }
 }
 
 /// Held while a format file is read and written again: the node's loop and its chores both do that.
@@ -542,7 +549,7 @@ mod tests {
 
     #[test]
     fn the_disk_format_follows_the_feature_level_and_never_goes_down() {
-        for (level, format) in [(2, 6), (3, 6), (4, 5), (5, 6)] {
+        for (level, format) in [(2, 6), (3, 6), (4, 5), (5, 6), (6, 7)] {
             let level = FeatureLevel::new(level).unwrap();
             let parent = tempfile::tempdir().unwrap();
             let directory = Directory::open(parent.path()).unwrap();
@@ -556,7 +563,7 @@ mod tests {
             drop(directory);
             let directory = Directory::open(parent.path()).unwrap();
             assert_eq!(directory.disk_format().unwrap(), format, "level {level}");
-            assert_eq!(directory.notes().is_raised().unwrap(), format == 6);
+            assert_eq!(directory.notes().is_raised().unwrap(), format > 5);
         }
     }
 

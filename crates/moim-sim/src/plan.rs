@@ -437,7 +437,7 @@ impl Plan {
             // A lone founder meets no peer that could report an older protocol.
             level: match settings.level {
                 Some(level) if servers * shards > 1 => level,
-                _ => LevelPlan::Five,
+                _ => LevelPlan::Latest,
             },
             clients: usize::from(*random.pick(&[6_u8, 7, 9])),
             registers: usize::from(*random.pick(&[3_u8, 5, 8])),

@@ -158,7 +158,7 @@ impl Regional {
             workload: Some(Workload::Fenced),
             ring_changes: Some(has_spare),
             recovery: Some(false),
-            level: Some(if is_upgrade { LevelPlan::Upgrade } else { LevelPlan::Five }),
+            level: Some(if is_upgrade { LevelPlan::Upgrade } else { LevelPlan::Latest }),
             layout: Some(Layout::UNSHARDED),
             ..*settings
         };

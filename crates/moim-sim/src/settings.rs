@@ -19,7 +19,7 @@ const RECOVERIES: u32 = 125;
 
 /// The weights of the feature levels of runs.
 const LEVELS: [(u32, LevelPlan); 3] =
-    [(70, LevelPlan::Five), (10, LevelPlan::Four), (20, LevelPlan::Upgrade)];
+    [(70, LevelPlan::Latest), (10, LevelPlan::Four), (20, LevelPlan::Upgrade)];
 
 /// The runs per thousand that store large collections as rows. A default server uses pages.
 const ROWS: u32 = 100;
@@ -105,10 +105,10 @@ impl FromStr for Workload {
 pub enum LevelPlan {
     /// The cluster stays at level 4, because its upgrade from version 0.5.0 is not finished.
     Four,
-    /// The cluster is founded at level 5.
-    Five,
-    /// The cluster is founded at level 4. It is raised to 5 during the faults, or when a fixed
-    /// scenario asks for that.
+    /// The cluster is founded at the latest level.
+    Latest,
+    /// The cluster is founded at level 4. It is raised to the latest level during the faults, or
+    /// when a fixed scenario asks for that.
     Upgrade,
 }
 
@@ -117,7 +117,7 @@ impl LevelPlan {
     pub fn founded(self) -> FeatureLevel {
         match self {
             Self::Four | Self::Upgrade => FeatureLevel::BASE,
-            Self::Five => FeatureLevel::FIVE,
+            Self::Latest => FeatureLevel::LATEST,
         }
     }
 
@@ -130,7 +130,7 @@ impl LevelPlan {
     pub fn name(self) -> &'static str {
         match self {
             Self::Four => "4",
-            Self::Five => "5",
+            Self::Latest => "6",
             Self::Upgrade => "upgrade",
         }
     }
@@ -141,7 +141,7 @@ impl FromStr for LevelPlan {
 
     fn from_str(name: &str) -> Result<Self, String> {
         let found = LEVELS.into_iter().map(|(_, level)| level).find(|it| it.name() == name);
-        found.ok_or_else(|| format!("unknown level '{name}': use 4, 5 or upgrade"))
+        found.ok_or_else(|| format!("unknown level '{name}': use 4, 6 or upgrade"))
     }
 }
 
@@ -160,7 +160,7 @@ pub struct Settings {
     pub ring_changes: Option<bool>,
     /// Whether the run ends with a lost majority and a forced recovery; drawn from the seed if `None`.
     pub recovery: Option<bool>,
-    /// The feature level. If `None`, a random run draws it from the seed, and a fixed scenario has level 5.
+    /// The feature level. If `None`, a random run draws it from the seed, and a fixed scenario has the latest one.
     pub level: Option<LevelPlan>,
     /// The servers and shards. If `None`, a random run draws them from the seed, and a fixed
     /// scenario has [`Layout::UNSHARDED`].

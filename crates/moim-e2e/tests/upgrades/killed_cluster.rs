@@ -7,7 +7,7 @@ use std::thread;
 use anyhow::{Result, bail, ensure};
 use moim_e2e::{Cluster, Connection, Reply, eventually, moim_binary, needs, step, wait_until};
 
-use super::{ALL, BASE_LEVEL, LATEST_FORMAT, ensure_disk_format, ensure_level, set_program};
+use super::{ALL, BASE_LEVEL, FORMAT_OF_RELEASE_6, ensure_disk_format, ensure_level, set_program};
 
 const CLIENTS: usize = 24;
 
@@ -82,7 +82,7 @@ fn release_4_is_killed_under_transactions_and_restarts_without_one_member() -> R
     increment_all(&cluster, &ALL, &mut pairs)?;
     cluster.kill(&[1])?;
     increment_all(&cluster, &[2, 3], &mut pairs)?;
-    ensure_disk_format(&cluster, &ALL, LATEST_FORMAT)
+    ensure_disk_format(&cluster, &ALL, FORMAT_OF_RELEASE_6)
 }
 
 fn kill_under_load(cluster: &Cluster, pairs: &mut [Pair]) -> Result<()> {

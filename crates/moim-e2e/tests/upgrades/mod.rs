@@ -23,8 +23,11 @@ use moim_e2e::{Cluster, eventually};
 const ALL: [u16; 3] = [1, 2, 3];
 
 /// This version's highest feature level, and the disk format of that level.
-const LATEST_LEVEL: u8 = 5;
-const LATEST_FORMAT: u32 = 6;
+const LATEST_LEVEL: u8 = 6;
+const LATEST_FORMAT: u32 = 7;
+
+/// The disk format of level 5, and of a node that runs under a record of a retired level.
+const FORMAT_OF_RELEASE_6: u32 = 6;
 
 /// The level at which this version shares a cluster with release 5, and the disk format
 /// of that level.
@@ -55,10 +58,14 @@ fn ensure_level(cluster: &Cluster, level: u8) -> Result<()> {
     Ok(())
 }
 
-/// Raises a cluster of three servers from the base level to the latest one, and waits until all of them
-/// have marked their directories.
+/// Raises a cluster of three servers from the base level to the latest one.
 pub(crate) fn finish(cluster: &Cluster) -> Result<()> {
-    ensure_level(cluster, BASE_LEVEL)?;
+    finish_from(cluster, BASE_LEVEL)
+}
+
+/// Raises the level, and waits until all three servers have marked their directories.
+fn finish_from(cluster: &Cluster, level: u8) -> Result<()> {
+    ensure_level(cluster, level)?;
     cluster.moim(&["upgrade", "finish"])?.successful()?;
     ensure_level(cluster, LATEST_LEVEL)?;
     eventually("all directories are marked", || ensure_disk_format(cluster, &ALL, LATEST_FORMAT))

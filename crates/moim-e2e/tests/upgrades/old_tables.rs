@@ -81,7 +81,7 @@ fn replace(cluster: &Cluster, program: &Path) -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn old_tables_serve_without_a_rewrite_and_a_server_can_go_back() -> Result<()> {
-    let old = needs::previous_release()?;
+    let old = needs::release(5)?;
     let new = moim_binary()?;
     let cluster = Cluster::start_with(1, |server| {
         server.long_timeouts();

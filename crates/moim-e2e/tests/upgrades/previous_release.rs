@@ -12,15 +12,15 @@ use moim_e2e::{
 
 use super::load::under_load;
 use super::{
-    ALL, BASE_FORMAT, BASE_LEVEL, LATEST_FORMAT, LATEST_LEVEL, ensure_disk_format, ensure_level,
-    finish, set_program, stop,
+    ALL, BASE_FORMAT, BASE_LEVEL, FORMAT_OF_RELEASE_6, LATEST_FORMAT, LATEST_LEVEL,
+    ensure_disk_format, ensure_level, finish, finish_from, set_program, stop,
 };
 use crate::regions::{RECEIVERS, SENDERS};
 
 const REMEDY: &str = "`moim upgrade finish`";
 
 fn programs() -> Result<(PathBuf, PathBuf)> {
-    Ok((needs::previous_release()?, moim_binary()?))
+    Ok((needs::release(5)?, moim_binary()?))
 }
 
 /// Restarts a server with another program.
@@ -56,7 +56,7 @@ fn a_cluster_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<
 
 #[test]
 #[ignore = "long"]
-fn a_cluster_of_release_6_is_upgraded_under_load_and_goes_back() -> Result<()> {
+fn a_cluster_of_release_6_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<()> {
     let (old, new) = (needs::release(6)?, moim_binary()?);
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();
@@ -64,14 +64,15 @@ fn a_cluster_of_release_6_is_upgraded_under_load_and_goes_back() -> Result<()> {
     })?;
     under_load(&cluster, |load| {
         load.await_progress()?;
-        for program in [&new, &old] {
+        for program in [&new, &old, &new] {
             for server in ALL {
                 replace(&cluster, server, program)?;
                 load.await_progress()?;
             }
-            ensure_level(&cluster, LATEST_LEVEL)?;
+            ensure_disk_format(&cluster, &ALL, FORMAT_OF_RELEASE_6)?;
         }
-        Ok(())
+        finish_from(&cluster, 5)?;
+        load.await_progress()
     })
 }
 
@@ -164,7 +165,7 @@ fn a_cluster_at_the_latest_level_rejects_a_new_server() -> Result<()> {
     })?;
     ensure_level(&cluster, LATEST_LEVEL)?;
     ensure_disk_format(&cluster, &ALL, LATEST_FORMAT)?;
-    set_program(&cluster, &[4], &needs::previous_release()?);
+    set_program(&cluster, &[4], &needs::release(6)?);
     cluster.launch(4)?;
     let names_remedy = |server| cluster.log(server).contains("upgrade that node");
     wait_until("a member's log names the remedy", || Ok(ALL.into_iter().any(names_remedy)))?;
@@ -230,7 +231,9 @@ fn a_running_member_at_level_3_is_rejected_until_it_is_upgraded() -> Result<()> 
     let cluster = unfinished_upgrade(&old)?;
     set_program(&cluster, &[1], &new);
     cluster.launch(1)?;
-    eventually("server 1 runs at level 4", || ensure_disk_format(&cluster, &[1], LATEST_FORMAT))?;
+    eventually("server 1 runs at level 4", || {
+        ensure_disk_format(&cluster, &[1], FORMAT_OF_RELEASE_6)
+    })?;
     cluster.restart(&[2, 3])?;
     wait_until("its log names the remedy", || Ok(cluster.log(1).contains(REMEDY)))?;
     ensure!(cluster.status(1)?["nodes_up"] == 1, "a member at level 3 was admitted");

@@ -4,8 +4,8 @@ use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Reply, eventually, moim_binary, needs, step};
 
 use super::{
-    ALL, BASE_FORMAT, BASE_LEVEL, LATEST_FORMAT, ensure_disk_format, ensure_level, ensure_refused,
-    finish, set_program, stop,
+    ALL, BASE_FORMAT, BASE_LEVEL, FORMAT_OF_RELEASE_6, ensure_disk_format, ensure_level,
+    ensure_refused, finish, set_program, stop,
 };
 
 const KEYS: i64 = 50;
@@ -42,7 +42,11 @@ fn open_whole(release: u32) -> Result<()> {
     ALL.into_iter().try_for_each(|server| ensure_data(&cluster, server, release))?;
     ensure_level(&cluster, BASE_LEVEL)?;
     use_base_level(&cluster)?;
-    ensure_disk_format(&cluster, &ALL, if release == 5 { BASE_FORMAT } else { LATEST_FORMAT })?;
+    ensure_disk_format(
+        &cluster,
+        &ALL,
+        if release == 5 { BASE_FORMAT } else { FORMAT_OF_RELEASE_6 },
+    )?;
 
     step!("the data is still whole at the latest level");
     cluster.await_all_up(&ALL)?;
@@ -53,7 +57,7 @@ fn open_whole(release: u32) -> Result<()> {
     step!("neither its own release nor the previous one opens a directory now");
     cluster.stop(3)?;
     ensure_refused(&cluster, 3, &needs::release(release)?)?;
-    ensure_refused(&cluster, 3, &needs::previous_release()?)
+    ensure_refused(&cluster, 3, &needs::release(5)?)
 }
 
 fn open_one_by_one(release: u32) -> Result<()> {

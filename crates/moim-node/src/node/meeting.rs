@@ -444,7 +444,7 @@ mod tests {
     }
 
     fn names_remedy(node: &Node, level: u8) -> bool {
-        let remedy = if level == 5 { "upgrade that node" } else { "`moim upgrade finish`" };
+        let remedy = if level >= 5 { "upgrade that node" } else { "`moim upgrade finish`" };
         let mut effects = node.state.effects.iter();
         effects.any(|it| matches!(it, Effect::Disconnect(_, why) if why.contains(remedy)))
     }
@@ -459,13 +459,15 @@ mod tests {
     }
 
     #[test]
-    fn version_0_5_is_admitted_only_under_a_record_of_level_4() {
+    fn an_older_version_is_admitted_only_under_a_record_of_its_levels() {
         for (level, protocol, is_admitted) in [
             (1, 0x0108, false),
             (2, 0x0108, false),
             (3, 0x0108, false),
             (4, 0x0108, true),
             (5, 0x0108, false),
+            (5, 0x0109, true),
+            (6, 0x0109, false),
             (3, 0x0107, false),
             (4, 0x0107, false),
             (1, PROTOCOL, true),

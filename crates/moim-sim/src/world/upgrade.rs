@@ -45,7 +45,7 @@ impl World {
         let hello = server.node.as_ref()?.hello();
         let is_founding =
             server.part == Part::Founder && server.starts == 1 && hello.cluster.is_none();
-        let is_old = is_founding && self.plan.level != LevelPlan::Five;
+        let is_old = is_founding && self.plan.level != LevelPlan::Latest;
         Some(if is_old {
             Hello { protocol: self.plan.level.founded().protocol(), ..hello }
         } else {

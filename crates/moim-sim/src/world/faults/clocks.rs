@@ -33,7 +33,7 @@ impl World {
 
     /// Whether one wrong clock is a single fault that the nodes must hide.
     pub(in crate::world) fn corrects_clocks(&self) -> bool {
-        self.plan.level == LevelPlan::Five && self.plan.servers() >= 3
+        self.plan.level == LevelPlan::Latest && self.plan.servers() >= 3
     }
 
     /// Sometimes makes a clock wrong before the first start.

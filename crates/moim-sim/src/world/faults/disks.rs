@@ -248,7 +248,7 @@ impl World {
             || self.plan.ends_in_recovery
             || self.plan.groups.is_some()
             || self.plan.level.is_upgrade()
-            || (self.plan.level != LevelPlan::Five && self.plan.servers() > 2);
+            || (self.plan.level != LevelPlan::Latest && self.plan.servers() > 2);
         if needs_votes { tolerated.min((self.plan.servers() - 1) / 2) } else { tolerated }
     }
 

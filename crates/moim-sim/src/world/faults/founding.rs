@@ -11,7 +11,7 @@ impl World {
     /// record. The founding must then end without a refill, because no disk has lost anything.
     pub(crate) fn interrupt_founding(&mut self, limit_us: u64) {
         // A restarted founder would report the latest protocol, and change the cluster's level.
-        if self.plan.level != LevelPlan::Five || !self.chance.founding.chance(INTERRUPTED_RUNS) {
+        if self.plan.level != LevelPlan::Latest || !self.chance.founding.chance(INTERRUPTED_RUNS) {
             return;
         }
         let founders = self.plan.nodes;

@@ -118,7 +118,7 @@ impl Client {
 }
 
 fn calm() -> Settings {
-    Settings { level: Some(LevelPlan::Five), ..super::lifetimes::calm(1, None) }
+    Settings { level: Some(LevelPlan::Latest), ..super::lifetimes::calm(1, None) }
 }
 
 fn two_regions() -> World {

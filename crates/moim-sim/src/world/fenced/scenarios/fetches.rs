@@ -52,7 +52,7 @@ fn a_queue_serves_after_the_source_of_a_fetch_has_failed() {
     let in_pages: fn(&mut World) =
         |it| it.common.options.pages = Shape { paged_bytes: 8_000, ..Shape::DEFAULT };
     for prepare in [in_rows, in_pages] {
-        let play = |mutation| play_on(prepare, fail_source, LevelPlan::Five, 1, mutation);
+        let play = |mutation| play_on(prepare, fail_source, LevelPlan::Latest, 1, mutation);
         assert_eq!(play(None), Ok(()));
         assert!(play(Some(Mutation::Unguarded(Safeguard::LostSources))).is_err());
     }

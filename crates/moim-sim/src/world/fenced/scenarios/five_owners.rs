@@ -26,7 +26,7 @@ const REPEAT_US: u64 = 260 * MS;
 #[track_caller]
 fn check(scenario: Scenario<7>, rules: &[FenceRule]) {
     let mutations: Vec<_> = rules.iter().copied().map(Mutation::Unfenced).collect();
-    check_at(LevelPlan::Five, scenario, &mutations);
+    check_at(LevelPlan::Latest, scenario, &mutations);
 }
 
 /// Leaves a vote on A alone, and cuts A off until the step's deadline has passed. Only C and D have
@@ -148,7 +148,7 @@ fn a_step_repeats_its_lost_reads() {
         act.wait(REPEAT_US);
         !act.open.contains_key(&look) && act.needless_error.is_none()
     };
-    check_at(LevelPlan::Five, scenario, &[Mutation::Unguarded(Safeguard::RepeatReads)]);
+    check_at(LevelPlan::Latest, scenario, &[Mutation::Unguarded(Safeguard::RepeatReads)]);
 }
 
 #[test]
@@ -169,5 +169,5 @@ fn a_step_repeats_its_lost_write_back() {
         act.wait(NOTICE_US / 2);
         act.world.looked.contains_key(&look) && act.reply(look).is_some_and(|it| it == "5")
     };
-    check_at(LevelPlan::Five, scenario, &[Mutation::Unguarded(Safeguard::RepeatWriteBacks)]);
+    check_at(LevelPlan::Latest, scenario, &[Mutation::Unguarded(Safeguard::RepeatWriteBacks)]);
 }

@@ -109,7 +109,7 @@ fn check_safeguard(scenario: Scenario, safeguard: Safeguard) {
 
 #[track_caller]
 fn check_mutations(scenario: Scenario, mutations: &[Mutation]) {
-    check_at(LevelPlan::Five, scenario, mutations);
+    check_at(LevelPlan::Latest, scenario, mutations);
 }
 
 #[track_caller]
@@ -277,7 +277,7 @@ fn a_deposed_leader_does_not_replace_the_vote_for_an_acknowledged_step() {
 }
 
 #[test]
-fn a_step_of_level_4_that_only_its_leader_has_stored_is_finished_at_level_5() {
+fn a_step_of_level_4_that_only_its_leader_has_stored_is_finished_at_the_latest_level() {
     let scenario: Scenario = |act, [a, b, c, d, _]| {
         let filter = act.lose(Kind::Chosen, between(&[a], &[b, c]));
         let look = act.begin(d, Call::Write);

@@ -69,7 +69,7 @@ fn with_large_cache(world: &mut World) {
 /// Plays a scenario, which must fail without each of the safeguards.
 #[track_caller]
 fn check_needs(scenario: Scenario, safeguards: &[Safeguard]) {
-    let play = |mutation| play_on(with_large_cache, scenario, LevelPlan::Five, 1, mutation);
+    let play = |mutation| play_on(with_large_cache, scenario, LevelPlan::Latest, 1, mutation);
     assert_eq!(play(None), Ok(()));
     for &safeguard in safeguards {
         assert!(play(Some(Mutation::Unguarded(safeguard))).is_err(), "{safeguard:?}");
@@ -160,5 +160,5 @@ fn entries_are_whole_below_level_5() {
         act.refreshes_at_once(a)
     };
     let is_whole = |level| play_on(with_large_cache, scenario, level, 1, None).is_ok();
-    assert_eq!([LevelPlan::Four, LevelPlan::Five].map(is_whole), [true, false]);
+    assert_eq!([LevelPlan::Four, LevelPlan::Latest].map(is_whole), [true, false]);
 }

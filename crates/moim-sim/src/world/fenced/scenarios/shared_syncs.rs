@@ -40,7 +40,7 @@ fn an_update_that_arrives_during_the_leaders_sync_joins_the_next_step() {
         world.common.options.cache_bytes = 64 << 20;
     };
     let scenario: Scenario = |act, [a, b, c, ..]| median_us(act, [a, b, c]) <= MEDIAN_US_MAX;
-    let play = |mutation| play_on(prepare, scenario, LevelPlan::Five, 1, mutation);
+    let play = |mutation| play_on(prepare, scenario, LevelPlan::Latest, 1, mutation);
     assert!(play(Some(Mutation::Unguarded(Safeguard::GatheredSteps))).is_err());
     assert_eq!(play(None), Ok(()));
 }

@@ -36,7 +36,7 @@ fn change_under_load(act: &mut Act<'_>, nodes: &[usize], (n, r, w): (u8, Level, 
 #[track_caller]
 fn check_seeds<const NODES: usize>(scenario: Scenario<NODES>) {
     for seed in 1..=4 {
-        assert_eq!(play(scenario, LevelPlan::Five, seed, None), Ok(()), "seed {seed}");
+        assert_eq!(play(scenario, LevelPlan::Latest, seed, None), Ok(()), "seed {seed}");
     }
 }
 
@@ -63,5 +63,5 @@ fn retries_stay_isolated_when_further_copies_make_their_steps_merge() {
         |act, nodes| change_under_load(act, &nodes, (3, Level::All, Level::Count(1)));
     check_seeds(scenario);
     let mutation = Some(Mutation::Unfenced(FenceRule::ReturnRetries));
-    assert!((1..=24).any(|seed| play(scenario, LevelPlan::Five, seed, mutation).is_err()));
+    assert!((1..=24).any(|seed| play(scenario, LevelPlan::Latest, seed, mutation).is_err()));
 }

@@ -68,7 +68,7 @@ fn a_group_across_data_centres_leaves_a_slow_disk_too() {
             server.info.member.dc = format!("dc{at}");
         }
     };
-    assert_eq!(play_on(spread, hands_over::<300>, LevelPlan::Five, 1, None), Ok(()));
+    assert_eq!(play_on(spread, hands_over::<300>, LevelPlan::Latest, 1, None), Ok(()));
 }
 
 #[test]
