@@ -600,6 +600,7 @@ fn run(script: &str, mutation: Option<Mutation>) -> String {
                         options.sweep_page_keys = keys.try_into().unwrap();
                     }
                     None if word == "rows" => options.keeps_rows = true,
+                    None if word == "skewed" => options.tolerate_skew(),
                     None if word == "volatile" => options.is_volatile = true,
                     None if word == "unpaged" => set_paged_bytes(&mut options, 1 << 40),
                     _ => assert!(["apart", "old", "level=4"].contains(&word), "no limit is {word}"),

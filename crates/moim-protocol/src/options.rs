@@ -63,6 +63,10 @@ pub struct Options {
     /// A timestamp that is further ahead of this node's clock than this is rejected, in
     /// milliseconds.
     pub max_clock_skew_ms: u64,
+    /// The largest error or jump of its clock that a node does not correct, in milliseconds. A
+    /// reading can hide a further error of half its round trip, and the clock can drift until the
+    /// next reading. Only tests raise it, so that the nodes' times differ as they can in a split.
+    pub clock_error_ms_max: u64,
     /// How far ahead of the clock its persisted bound is set, in milliseconds. A restart may
     /// advance the hybrid clock by this much. Must be well below `max_clock_skew_ms` minus the real
     /// clock skew, or peers would reject all timestamps of a restarted node.
@@ -241,6 +245,11 @@ impl Options {
         silence_ms / 25
     }
 
+    /// Lets the nodes' times differ by as much as their timestamps may.
+    pub fn tolerate_skew(&mut self) {
+        self.clock_error_ms_max = self.max_clock_skew_ms;
+    }
+
     /// The default settings.
     pub const DEFAULT: Self = Self {
         request_timeout_ms: 1_000,
@@ -264,6 +273,7 @@ impl Options {
         suspicion_phi_lost: 1,
         suspicion_deviation_min_ms: 300,
         max_clock_skew_ms: 5_000,
+        clock_error_ms_max: 100,
         clock_bound_ahead_ms: 500,
         cache_bytes: 256 << 20,
         cached_value_large_bytes: 768,

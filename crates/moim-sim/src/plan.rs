@@ -21,6 +21,9 @@ pub use crate::settings::{LevelPlan, Settings, Workload};
 /// not change the run.
 const LOGGED: u32 = 250;
 
+/// The runs per thousand in which the nodes' times differ by seconds.
+const SKEWED: u32 = 300;
+
 /// The runs per thousand in which one namespace has more copies than the others, if there are
 /// enough nodes.
 const WIDE: u32 = 500;
@@ -169,6 +172,8 @@ pub struct Plan {
     pub leases: bool,
     /// Whether the nodes' limits are low enough for requests to reach them.
     pub tight: bool,
+    /// Whether the nodes leave errors of a few seconds uncorrected, as version 0.6.0 does.
+    pub tolerates_skew: bool,
     /// Copies in each data centre, if they are counted there.
     pub by_centre: [u8; CENTRES],
     /// The link between any two data centres.
@@ -465,6 +470,10 @@ impl Plan {
             clock_pairs_max: *random.fork("clocks").pick(&[4, 8, 32, 32]),
             logged: random.fork("logged").chance(LOGGED),
             tight: profile != Profile::Calm && random.chance(150),
+            // A fixed scenario has no layout. The checkers allow for no error of a corrected clock.
+            tolerates_skew: settings.layout.is_some()
+                && !nemesis.has_any(&[Fault::ClockHourOff])
+                && random.fork("skew").chance(SKEWED),
             by_centre: settings.regions.draw_copies(&shape, settings.seed, random),
             distance: settings.regions.draw_distance(profile, settings.seed),
             keeps_rows: settings.keeps_rows == Some(true),
@@ -623,6 +632,9 @@ impl Plan {
     pub fn options(&self, mutation: Option<Mutation>) -> Options {
         let Self { cache_bytes, clock_pairs_max, .. } = *self;
         let mut options = Options { cache_bytes, clock_pairs_max, mutation, ..Options::default() };
+        if self.tolerates_skew {
+            options.tolerate_skew();
+        }
         if cache_bytes < 1 << 20 {
             // Simulated values are small, but some must still be evicted before their headers.
             options.cached_value_large_bytes = 0;

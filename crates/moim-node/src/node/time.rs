@@ -9,7 +9,7 @@ use moim_core::NodeId;
 use moim_protocol::api::{Correction, Effect, Failure, Input, NotReady, Now, Outcome};
 use moim_protocol::message::Message;
 use moim_protocol::rule::Safeguard;
-use moim_state::time::SHIFT_MS_MAX;
+use moim_state::time::shift_ms_max;
 
 use super::Node;
 
@@ -131,7 +131,7 @@ impl Node {
             return;
         }
         let step_ms = state.now.wall_ms.abs_diff(held.since.wall_ms + waited_ms);
-        let was_wrong = step_ms > SHIFT_MS_MAX;
+        let was_wrong = step_ms > shift_ms_max(&state.options);
         let requests = std::mem::take(&mut held.requests);
         if let Some(held) = self.held.take_if(|_| !must_hold) {
             if was_wrong {

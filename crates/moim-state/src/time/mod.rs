@@ -8,7 +8,7 @@
 //! 3. If only restarted nodes answer and they disagree, the node waits briefly for another
 //!    machine. It then takes the earlier time, because a later one could expire live values.
 //!
-//! The node uses its machine's clock while that is within [`ERROR_MS_MAX`] of the reference.
+//! The node uses its machine's clock while that is within `clock_error_ms_max` of the reference.
 //! Otherwise it uses the reference.
 //!
 //! The time is *in question* after a start, after a jump of the clock, and after the node has lost
@@ -40,10 +40,6 @@ const READING_MS_MAX: u64 = 3 * POLL_MS + POLL_MS / 2;
 
 /// How long restarted nodes that disagree wait for another machine, in milliseconds.
 const DISPUTE_MS: u64 = 3_000;
-
-/// The largest error or jump of its clock that a node does not correct, in milliseconds. A reading
-/// can hide a further error of half its round trip, and the clock can drift until the next reading.
-const ERROR_MS_MAX: u64 = 100;
 
 /// The most that one wrong clock may move an expiry, in milliseconds.
 pub const SHIFT_MS_MAX: u64 = 250;
@@ -241,7 +237,8 @@ impl NodeTime {
         reports.push(self.report(options));
         let voters = machines.min(SOURCES_MAX + 1).max(reports.len());
         // A node that has just started must not take a peer's reading as support for a wrong clock.
-        let tolerance_ms = if self.is_known { tolerance_ms(options) } else { SHIFT_MS_MAX };
+        let tolerance_ms =
+            if self.is_known { tolerance_ms(options) } else { shift_ms_max(options) };
         let reference = match agreed_ms(&reports, voters, now.wall_ms, tolerance_ms) {
             Some(agreed_ms) => Reference::Found(agreed_ms),
             None => most_trusted(&reports, tolerance_ms),
@@ -263,18 +260,24 @@ impl NodeTime {
     fn follow(&mut self, reference_ms: u64, options: &Options) {
         let error_ms = reference_ms.wrapping_sub(self.correction.last.wall_ms).cast_signed();
         // Without this margin, a clock near the limit would be corrected at every second reading.
-        let margin_ms = if self.correction.offset_ms == 0 { 0 } else { ERROR_MS_MAX / 2 };
-        let is_wrong = error_ms.unsigned_abs() > ERROR_MS_MAX - margin_ms;
+        let margin_ms =
+            if self.correction.offset_ms == 0 { 0 } else { options.clock_error_ms_max / 2 };
+        let is_wrong = error_ms.unsigned_abs() > options.clock_error_ms_max - margin_ms;
         let corrects = is_wrong && options.keeps(Safeguard::MajorityTime);
         self.correction.offset_ms = if corrects { error_ms } else { 0 };
         if options.keeps(Safeguard::FormerTime) {
-            self.correction.jump_ms_max = ERROR_MS_MAX;
+            self.correction.jump_ms_max = options.clock_error_ms_max;
         }
         self.is_known = true;
         self.is_in_question = false;
         self.settled_jumps = self.jumps;
         self.disputed_mono_ms = None;
     }
+}
+
+/// The largest step of a node's time that does not show a wrong clock, in milliseconds.
+pub fn shift_ms_max(options: &Options) -> u64 {
+    SHIFT_MS_MAX.max(options.clock_error_ms_max)
 }
 
 /// The largest difference at which two clocks still agree, in milliseconds.

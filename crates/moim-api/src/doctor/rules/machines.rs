@@ -181,7 +181,7 @@ fn wrong_clock(ahead_ms: i64, certain_ms: u64, settings: &document::Server) -> O
     const ALERT_MS: u64 = 250;
     let limit_ms = settings.max_clock_skew_ms;
     let problem = format!(
-        "The server's clock is {} the clocks of the other servers, so it depends on them for its \
+        "The server's clock is {} the clocks of the other servers. It depends on them for its \
          time. Clocks may differ by {} (cluster.max_clock_skew_ms).",
         difference(ahead_ms),
         print_ms(limit_ms)

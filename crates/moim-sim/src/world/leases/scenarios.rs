@@ -56,6 +56,7 @@ pub(super) fn founded<const N: usize>(
         ..Plan::draw(&settings, &mut Random::new(seed))
     };
     let mut world = World::with_plan(&settings, plan);
+    world.common.options.tolerate_skew();
     assert!(world.run_until(20_000 * MS, World::is_ready));
     let mut nodes = std::array::from_fn(|node| node);
     nodes.sort_by_key(|&node| world.servers[node].id());

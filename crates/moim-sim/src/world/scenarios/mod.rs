@@ -170,7 +170,9 @@ fn a_deadline_holds_where_a_node_was_down_meanwhile() {
 #[test]
 fn the_later_write_stands_whatever_the_clocks_say() {
     for seed in 1..=10 {
-        let mut world = founded(seed);
+        let mut world = World::new(&lifetimes::calm(seed, None));
+        world.common.options.tolerate_skew();
+        assert!(world.run_until(20 * SECOND_US, World::is_ready));
         let now_us = world.now_us();
         world.servers[0].clock.set(now_us, 2_000);
         world.servers[1].clock.set(now_us, -2_000);

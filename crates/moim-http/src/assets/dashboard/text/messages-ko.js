@@ -194,8 +194,8 @@ export const SENTENCES = {
   "Find out which side is right.": "어느 쪽이 맞는지 확인하세요.",
   "Keys expire by the servers' clocks.": "키는 서버의 시계를 기준으로 만료됩니다.",
   "The server's clock is {} the clocks of the other servers.": "이 서버의 시계가 다른 서버보다 {0}.",
+  "It depends on them for its time.": "그래서 이 서버는 다른 서버의 시간에 의존합니다.",
   "Clocks may differ by {} ({}).": "시계는 {0}까지 차이 나도 됩니다({1}).",
-  "Beyond that, the server depends on the others for its time.": "그보다 크면 이 서버는 다른 서버의 시간에 의존합니다.",
   "The server's clock was set back, and its timestamps are still {} ahead.":
     "서버의 시계를 되돌렸지만 타임스탬프는 아직 {0} 앞서 있습니다.",
   "Until then, a ring change cannot finish.": "그때까지는 링 변경이 끝나지 않습니다.",

@@ -85,6 +85,7 @@ fn play_with(
         ..Plan::draw(&settings, &mut Random::new(1))
     };
     let mut world = World::with_plan(&settings, plan);
+    world.common.options.tolerate_skew();
     world.common.options.locks_at_set_levels = true;
     world.common.options.large_collection_bytes = 600;
     world.common.options.pages = Shape { paged_bytes: 8_000, width: 8, ..Shape::DEFAULT };

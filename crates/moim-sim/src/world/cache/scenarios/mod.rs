@@ -49,6 +49,7 @@ fn play_seed(seed: u64, scenario: Scenario, mutation: Option<Mutation>) -> Verdi
         ..Plan::draw(&settings, &mut Random::new(seed))
     };
     let mut world = World::with_plan(&settings, plan);
+    world.common.options.tolerate_skew();
     world.common.options.sweep_page_keys = 32;
     assert!(world.run_until(20_000 * MS, World::is_ready));
     let mut act = Act::new(&mut world, Random::new(seed));
