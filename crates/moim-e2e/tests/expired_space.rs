@@ -1,4 +1,4 @@
-//! Expired keys give their space back while one of three servers is down.
+//! Expired keys give their space back while one of three servers or links is down.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -123,6 +123,30 @@ fn ten_lifetimes_of_sessions_leave_only_headers() -> Result<()> {
         await_space(&disks, before_bytes, 10 * KEYS_PER_LIFETIME * 2_000)?;
     }
     ensure_third_agrees(&cluster)
+}
+
+#[test]
+#[ignore = "long, idle"]
+fn expired_hashes_free_their_space_while_a_link_is_down() -> Result<()> {
+    const HASHES: u64 = 1_500;
+    let cluster = Cluster::in_namespaces(3, 3)?;
+    let disks = ALL.iter().map(|&server| cluster.mount_small_disk(server, 80));
+    let disks = disks.collect::<Result<Vec<_>>>()?;
+    cluster.configure_all(|server| {
+        server.long_timeouts();
+        server.set("node.log_rest_ms", 2_000);
+    });
+    cluster.start_founders()?;
+    cluster.network().cut(&[1], &[3])?;
+    let before_bytes = used_bytes(&disks[0])?;
+    let mut client = cluster.redis(2)?;
+    ensure!(write(&mut client, "HSET", 0..HASHES, 20_000)? == 0);
+    await_space(&disks, before_bytes, HASHES * 20_000)?;
+    cluster.network().heal()?;
+    cluster.await_all_up(&ALL)?;
+    let mut client = cluster.redis_at(3, "ALL")?;
+    ensure!(eventually("all copies answer", || client.expect(&["DBSIZE"]))? == Reply::Integer(0));
+    Ok(())
 }
 
 /// Writes 60 MB of hashes, and 20 MB more after they have expired.

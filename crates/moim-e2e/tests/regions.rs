@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use moim_e2e::{
-    Cluster, LongLink, Reply, Server, TIMEOUT, Workload, Writer, Written, eventually, step,
-    wait_until_within,
+    Cluster, LinkQuality, LongLink, Reply, Server, TIMEOUT, Workload, Writer, Written, eventually,
+    step, wait_until_within,
 };
 
 use crate::memory::peak_bytes;
@@ -151,6 +151,33 @@ fn many_sessions_arrive_after_an_outage() -> Result<()> {
 #[ignore = "release, alone"]
 fn many_sessions_arrive_after_a_restart_of_all_senders() -> Result<()> {
     catch_up(Fault::RestartOfSenders, 50_000)
+}
+
+/// A proxy loses chunks of several packets, and holds up the later ones for a round trip.
+#[test]
+#[ignore = "long"]
+fn lost_packets_cause_no_backlog() -> Result<()> {
+    let cluster = Cluster::with_proxies(6)?;
+    cluster.configure_all(|server| server.in_two_data_centres(200));
+    cluster.start_founders()?;
+    cluster.network().set_quality(|from, to| LinkQuality {
+        lost_per_mille: if from % 2 == to % 2 { 0 } else { 50 },
+        ..LinkQuality::default()
+    });
+    let pause = Duration::from_millis(50);
+    let workload = Workload {
+        keys: 100_000,
+        value_bytes: 10_000,
+        clients: 1,
+        pipeline: 10,
+        pause,
+        ..Workload::default()
+    };
+    let writer = Writer::start(&cluster, &SENDERS[..1], workload);
+    writer.await_writes(4_000)?;
+    let lag_seconds = cluster.metric(RECEIVERS[0], LAG)?;
+    ensure!(lag_seconds < HEALTHY_LAG_SECONDS, "the lag is {lag_seconds} s");
+    await_agreement(&cluster, &writer.stop()?)
 }
 
 fn overload_the_link(seconds: u32) -> Result<()> {

@@ -163,7 +163,7 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         disk_growth_bytes_per_hour: Some((site.context.disk_growth)()),
         disk_room: site.context.handle.view(NodeApi::disk_room).to_string(),
         cache_bytes: stats.cache_bytes,
-        index_bytes: Some(engine.index_bytes),
+        index_bytes: Some(engine.index_bytes + stats.tree_bytes),
         memory_budget_bytes: Some(site.context.settings.memory_bytes),
         compaction_wait_percent: Some(site.context.handle.shared().compaction_wait_percent.get()),
         reads_per_second,

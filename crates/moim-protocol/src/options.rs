@@ -187,7 +187,7 @@ pub struct Options {
     pub background_bytes_per_second_min: u64,
     /// The rate that a refill may always use, in bytes per second, on both the sending and the
     /// receiving node. A refill has its own minimum because one replica of the data is missing
-    /// until it ends. The rate limiter raises it if a refill would take more than twelve hours.
+    /// until it ends.
     pub refill_bytes_per_second_min: u64,
     /// The maximum rate of all background work together, in bytes per second. Must be above
     /// `background_bytes_per_second_min`.

@@ -13,6 +13,7 @@
 //! | `leases` | read leases |
 //! | `metering` | the sizes and counters of namespaces |
 //! | `eviction` | choosing the keys that a full cache removes |
+//! | `link_window` | the bytes that a sender may have on a link |
 
 #![allow(missing_docs, unnameable_types, reason = "only the node's own crates use this one")]
 
@@ -20,6 +21,7 @@ pub mod anti_entropy;
 pub mod eviction;
 pub mod lag;
 pub mod leases;
+mod link_window;
 pub mod metering;
 pub mod quorums;
 pub mod replica;

@@ -110,7 +110,8 @@ impl Window {
 
     /// Handles the first reply to a message of this size.
     pub(crate) fn on_reply(&mut self, bytes: u64, sent_ms: u64, mono_ms: u64, bytes_max: u64) {
-        let is_smallest = self.limit_bytes == self.limits.bytes_min && sent_ms >= self.shrunk_mono_ms;
+        let is_smallest =
+            self.limit_bytes == self.limits.bytes_min && sent_ms >= self.shrunk_mono_ms;
         // The smallest window causes no lasting delay, so the route has become longer.
         if is_smallest && self.is_congested(mono_ms) {
             self.quickest_ms = None;
@@ -156,7 +157,8 @@ impl Window {
     /// Halves the window because of a message that was sent at `sent_ms`, once in a round trip.
     pub(crate) fn shrink(&mut self, sent_ms: u64, mono_ms: u64) {
         if sent_ms >= self.shrunk_mono_ms {
-            self.limit_bytes = (self.limit_bytes.min(self.used_bytes) / 2).max(self.limits.bytes_min);
+            self.limit_bytes =
+                (self.limit_bytes.min(self.used_bytes) / 2).max(self.limits.bytes_min);
             self.shrunk_mono_ms = mono_ms;
         }
     }
@@ -219,9 +221,9 @@ mod tests {
     #[test]
     fn lost_packets_do_not_shrink_the_window() {
         for bytes_per_ms in [50, 250, 2_000, 5_000] {
-            for (trip_ms, lost_of) in [(100, 100), (200, 100), (300, 100), (300, 300), (300, 1_000)] {
-                let (percent, longest_ms) = saturate(bytes_per_ms, lost_of, |_| trip_ms);
-                println!("{bytes_per_ms} {trip_ms} {lost_of}: {percent} {longest_ms}");
+            for (trip_ms, lost_of) in [(100, 100), (200, 100), (300, 100), (300, 300), (300, 1_000)]
+            {
+                let (percent, _) = saturate(bytes_per_ms, lost_of, |_| trip_ms);
                 assert!(percent >= 80, "{bytes_per_ms}, {trip_ms}, {lost_of}: {percent}");
             }
         }

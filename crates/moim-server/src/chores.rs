@@ -98,7 +98,7 @@ pub(super) async fn judge_compactions(
     }
 }
 
-/// Shrinks the node's cache while the tables take more than their share, because their indexes cannot be evicted.
+/// Shrinks the node's cache while the tables or the Merkle trees take more than their shares, because indexes cannot be evicted.
 /// The cache also shrinks by its shard's part of the excess of the whole process, up to half.
 pub(super) async fn balance_memory(
     handle: NodeHandle,
@@ -112,7 +112,10 @@ pub(super) async fn balance_memory(
         let engine = Arc::clone(&engine);
         let Ok(stats) = tokio::task::spawn_blocking(move || engine.stats()).await else { return };
         let process_bytes = (process_size::excess_bytes() / shards).min(memory.objects_bytes / 2);
-        let excess_bytes = stats.cache_bytes.saturating_sub(memory.tables_bytes()) + process_bytes;
+        let tree_bytes = handle.view(|node| node.stats().tree_bytes);
+        let excess_bytes = stats.cache_bytes.saturating_sub(memory.tables_bytes())
+            + tree_bytes.saturating_sub(memory.trees_bytes())
+            + process_bytes;
         if std::mem::replace(&mut reported_bytes, excess_bytes).max(excess_bytes) > 0 {
             handle.input(Input::EngineExcess(excess_bytes));
         }

@@ -526,8 +526,8 @@ mod tests {
         assert!(text.ends_with("disk_format = 5\n"), "{text}");
         for (text, error) in [
             (
-                "disk_format = 7",
-                "the data has disk format 7, and this version of Moim reads 1 to 6",
+                "disk_format = 8",
+                "the data has disk format 8, and this version of Moim reads 1 to 7",
             ),
             ("disk_format = 0", "the data has disk format 0"),
             ("", "has no disk_format"),

@@ -2,17 +2,19 @@
 //! so that they yield to clients but always make progress.
 //!
 //! The limiter watches the p99 latency of the requests that this node coordinates, and compares it with the p99 when no
-//! background work runs. While the two are close, the rate rises. When latency exceeds that baseline, the rate is
-//! halved, down to a fixed minimum. It thus adapts as TCP does, unlike the fixed throttles of Cassandra and Riak. The
+//! background work runs. While the two are close, the rate rises. When several requests take much longer, the rate is
+//! halved, down to a floor. It thus adapts as TCP does, unlike the fixed throttles of Cassandra and Riak. The
 //! rate rises by a quarter per window, but only by a thirty-second near the rate that last slowed clients down, so it
 //! spends most of its time there (Ha, Rhee, Xu: CUBIC, 2008).
 //!
 //! While there are no client requests, the rate doubles in each window, and the rate that clients tolerate is
 //! remembered. The first request restores that rate at once, so clients do not pay for the idle period.
 //!
+//! The floor is the highest of the setting, a tenth of the node's data in an hour, and twice the rate at which the node
+//! stores new writes. So a refill ends within twelve hours, and catching up takes less time than the outage did.
+//!
 //! A refilling node serves no clients and so observes no latencies. The nodes that send it data therefore apply their
-//! own limiters too. Refill also has its own, higher minimum rate, because a missing copy of all the node's data is
-//! worse than slower requests. That minimum rises with the data, so that a refill ends within twelve hours.
+//! own limiters too. A setting can give refill a minimum rate of its own.
 //!
 //! Invariants:
 //!
@@ -24,9 +26,7 @@
 //! Each kind of background work decides for itself what to send, in which order, and how much to keep in flight.
 
 use moim_protocol::options::Options;
-use moim_protocol::status::background::{
-    REASONS, RateLimiterView, Reason, ShareView, tolerated_ms,
-};
+use moim_protocol::status::background::{REASONS, RateLimiterView, Reason, ShareView};
 
 use crate::latency::{FADE_AT, Latencies};
 
@@ -46,9 +46,18 @@ pub const WAIT_MS_MAX: u32 = 1_000;
 /// The overhead charged for each message, because a flood of small messages is work too.
 const MESSAGE_BYTES: u64 = 512;
 
-/// The time in which the minimum refill rate moves a node's data. It leaves two of the twelve hours
-/// for summaries and comparisons.
+/// The time in which the floor moves a node's data. It leaves two of the twelve hours for summaries
+/// and comparisons.
 const REFILL_SECONDS: u64 = 10 * 3_600;
+
+/// The rate of new writes is their average over about this many milliseconds.
+const WRITES_MS: u64 = 2_000;
+
+/// A latency up to this many milliseconds, or up to twice the usual p99, is no harm.
+const HARMLESS_MS: u32 = 10;
+
+/// So many slow requests in a window are noise, such as a script and the request behind it.
+const OUTLIERS: u32 = 2;
 
 /// The credit that an idle kind of work can accumulate, in milliseconds at its rate.
 const BURST_MS: u64 = 50;
@@ -84,10 +93,14 @@ const _: () = assert!(WINDOW_MS < WINDOW_MS_MAX, "a window with few samples must
 pub struct RateLimiter {
     rate_min: u64,
     rate_max: u64,
+    /// The lowest rate that the data and the writes allow. It lies between the two settings.
+    floor: u64,
     /// The minimum rate for refill, regardless of its share.
     refill_min: u64,
-    /// The size of the data that a refill of this node or of a co-owner moves.
-    data_bytes: u64,
+    /// The bytes of new writes per second.
+    write_rate: u64,
+    /// The bytes of new writes that `write_rate` includes, and when they were counted.
+    written: (u64, u64),
     /// The total rate that clients are known to tolerate, in bytes per second.
     limit: u64,
     /// The rate that applies instead of `limit` while there are no client requests.
@@ -122,8 +135,10 @@ impl RateLimiter {
         Self {
             rate_min,
             rate_max,
+            floor: rate_min,
             refill_min: options.refill_bytes_per_second_min,
-            data_bytes: 0,
+            write_rate: 0,
+            written: (0, mono_ms),
             limit: rate_min,
             free: None,
             suffered: None,
@@ -143,7 +158,7 @@ impl RateLimiter {
         self.rate_min = new.rate_min;
         self.rate_max = new.rate_max;
         self.refill_min = new.refill_min;
-        self.limit = self.limit.clamp(new.rate_min, new.rate_max);
+        self.set_floor(self.floor);
     }
 
     /// Advances time, even if there are no requests or grants.
@@ -163,9 +178,24 @@ impl RateLimiter {
         self.window.record(latency_ms);
     }
 
-    /// Sets the size of the data that a refill moves.
-    pub fn set_data_bytes(&mut self, bytes: u64) {
-        self.data_bytes = bytes;
+    /// Lets the floor follow the size of the data that a refill would move, and the bytes of all
+    /// new writes since the node started.
+    pub fn follow_data(&mut self, mono_ms: u64, data_bytes: u64, written_bytes: u64) {
+        let (before_bytes, since_ms) =
+            std::mem::replace(&mut self.written, (written_bytes, mono_ms));
+        let new_bytes = written_bytes.saturating_sub(before_bytes);
+        let span_ms = WRITES_MS + mono_ms.saturating_sub(since_ms);
+        self.write_rate = (self.write_rate * WRITES_MS + new_bytes * 1_000) / span_ms;
+        self.set_floor((data_bytes / REFILL_SECONDS).max(2 * self.write_rate));
+    }
+
+    fn set_floor(&mut self, wanted: u64) {
+        let was_at_floor = self.limit == self.floor;
+        self.floor = wanted.clamp(self.rate_min, self.rate_max);
+        // Clients have not tolerated a rate that only the former floor enforced.
+        let limit = if was_at_floor { self.floor } else { self.limit };
+        self.limit = limit.clamp(self.floor, self.rate_max);
+        self.free = self.free.map(|free| free.clamp(self.floor, self.rate_max));
     }
 
     /// Decides whether a message of this size may be sent now. Granted bytes count as sent.
@@ -227,8 +257,7 @@ impl RateLimiter {
         };
         let weights: u64 = REASONS.iter().filter(active).map(|other| weight(*other)).sum();
         let part = (self.rate() * weight(reason) / weights).max(1);
-        let timely = (self.data_bytes / REFILL_SECONDS).min(self.rate_max);
-        if reason == Reason::Refill { part.max(self.refill_min).max(timely) } else { part }
+        if reason == Reason::Refill { part.max(self.refill_min) } else { part }
     }
 
     /// Evaluates the current window and starts a new one, if the current one has ended.
@@ -246,7 +275,7 @@ impl RateLimiter {
         }
         self.p99_ms = p99_ms;
         self.begin_window(mono_ms);
-        let is_within = (self.rate_min..=self.rate_max).contains(&self.rate());
+        let is_within = (self.floor..=self.rate_max).contains(&self.rate());
         debug_assert!(is_within, "the rate is outside its limits");
     }
 
@@ -258,10 +287,10 @@ impl RateLimiter {
     }
 
     fn judge(&mut self, p99_ms: u32) {
-        let quiet = !self.granted_in_window || self.limit == self.rate_min;
-        if self.quiet_p99_ms.is_none_or(|quiet_ms| p99_ms > tolerated_ms(quiet_ms)) && !quiet {
+        let quiet = !self.granted_in_window || self.limit == self.floor;
+        if !quiet && self.shows_harm() {
             self.suffered = Some(self.limit);
-            self.limit = (self.limit / 2).max(self.rate_min);
+            self.limit = (self.limit / 2).max(self.floor);
         } else if self.granted_in_window && self.limited_in_window {
             self.rise();
         }
@@ -274,6 +303,14 @@ impl RateLimiter {
                 None => p99_ms,
             });
         }
+    }
+
+    /// Whether the window has more slow requests than noise explains.
+    fn shows_harm(&self) -> bool {
+        let count = self.window.count();
+        let per_mille = (count - OUTLIERS.min(count / 2)) * 1_000 / count;
+        let slow_ms = self.window.quantile_ms(per_mille.min(990)).unwrap_or(0);
+        self.quiet_p99_ms.is_none_or(|quiet_ms| slow_ms > HARMLESS_MS.max(2 * quiet_ms))
     }
 
     fn rise(&mut self) {
@@ -367,11 +404,42 @@ mod tests {
         let mut limiter = limiter();
         run(&mut limiter, 0..2_000, &[], |_| Some(3));
         assert_eq!(limiter.view().quiet_p99_ms, Some(3));
-        // Any background work triples the latency, so the rate must fall to the minimum.
-        run(&mut limiter, 2_000..12_000, &[Reason::Repair], |_| Some(9));
-        let bytes = run(&mut limiter, 12_000..13_000, &[Reason::Repair], |_| Some(30));
+        run(&mut limiter, 2_000..20_000, &[Reason::Repair], |_| Some(3));
+        assert_eq!(limiter.view().rate_bytes_per_second, MAX);
+        run(&mut limiter, 20_000..24_000, &[Reason::Repair], |_| Some(12));
+        assert_eq!(limiter.view().rate_bytes_per_second, MIN);
+        let bytes = run(&mut limiter, 24_000..25_000, &[Reason::Repair], |_| Some(30));
         assert!(bytes >= MIN / 2, "{bytes} bytes: no progress");
-        assert!(limiter.view().rate_bytes_per_second < MAX / 4);
+    }
+
+    #[test]
+    fn noise_and_an_occasional_script_do_not_lower_the_rate() {
+        let mut limiter = limiter();
+        for now_ms in 0..60_000 {
+            run(&mut limiter, now_ms..now_ms + 1, &[Reason::Repair], |_| match now_ms % 1_000 {
+                0 => Some(40),
+                16 => Some(25),
+                at if at % 16 == 0 => Some(1 + now_ms % 7),
+                _ => None,
+            });
+            assert!(now_ms < 40_000 || limiter.view().rate_bytes_per_second == MAX, "{now_ms}");
+        }
+    }
+
+    #[test]
+    fn the_floor_is_twice_the_rate_of_new_writes() {
+        let mut limiter = limiter();
+        let mut written_bytes = 0;
+        let mut rate_after = |seconds: std::ops::Range<u64>, bytes_per_second| {
+            for second in seconds {
+                written_bytes += bytes_per_second;
+                limiter.follow_data((second + 1) * 1_000, 0, written_bytes);
+            }
+            limiter.rate_of(0, Reason::Hint)
+        };
+        assert!((1_900_000..=2_000_000).contains(&rate_after(0..14, 1_000_000)));
+        assert_eq!(rate_after(14..26, 0), MIN);
+        assert_eq!(rate_after(26..38, MAX), MAX);
     }
 
     #[test]
@@ -388,13 +456,14 @@ mod tests {
     }
 
     #[test]
-    fn the_minimum_refill_rate_moves_the_data_in_twelve_hours_unless_the_maximum_is_lower() {
+    fn the_floor_moves_the_data_in_twelve_hours_unless_the_maximum_is_lower() {
         let mut limiter = limiter();
-        limiter.set_data_bytes(200 << 30);
-        let hours = (200 << 30) / limiter.rate_of(0, Reason::Refill) / 3_600;
-        assert!((8..12).contains(&hours), "{hours} hours");
-        assert_eq!(limiter.rate_of(0, Reason::Repair), MIN);
-        limiter.set_data_bytes(u64::MAX);
+        limiter.follow_data(0, 200 << 30, 0);
+        for reason in REASONS {
+            let hours = (200 << 30) / limiter.rate_of(0, reason) / 3_600;
+            assert!((8..12).contains(&hours), "{reason:?}: {hours} hours");
+        }
+        limiter.follow_data(0, u64::MAX, 0);
         assert_eq!(limiter.rate_of(0, Reason::Refill), MAX);
     }
 
@@ -421,9 +490,9 @@ mod tests {
         let mut limiter = limiter();
         run(&mut limiter, 0..2_000, &[], |_| Some(3));
         assert_eq!(limiter.view().is_suffered_by_clients(), Some(false));
-        run(&mut limiter, 2_000..3_500, &[Reason::Repair], |_| Some(9));
+        run(&mut limiter, 2_000..3_500, &[Reason::Repair], |_| Some(30));
         assert_eq!(limiter.view().is_suffered_by_clients(), Some(true));
-        run(&mut limiter, 3_500..12_000, &[Reason::Repair], |_| Some(9));
+        run(&mut limiter, 3_500..12_000, &[Reason::Repair], |_| Some(30));
         // The current window may still raise the rate once.
         let limit = limiter.view().rate_bytes_per_second * 5 / 4;
         run(&mut limiter, 12_000..30_000, &[Reason::Repair], |_| None);

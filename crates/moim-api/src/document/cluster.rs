@@ -335,7 +335,7 @@ pub struct Local {
     pub old_disk_merges: Option<u64>,
     /// Bytes of objects in memory.
     pub cache_bytes: u64,
-    /// The memory of the indexes and filters of its tables. Versions before 0.6.0 omit it.
+    /// The memory of its Merkle trees, and of the indexes and filters of its tables. Versions before 0.6.0 omit it.
     pub index_bytes: Option<u64>,
     /// Its share of `node.memory_bytes`. Versions before 0.6.0 omit it.
     pub memory_budget_bytes: Option<u64>,

@@ -62,12 +62,31 @@ impl Cell {
     }
 }
 
+/// A cell with its number, in 16 bytes instead of 24. Many different lifetimes need millions of cells.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Leaf {
+    sum: u64,
+    count: i32,
+    number: u8,
+}
+
+impl Leaf {
+    #[expect(clippy::cast_possible_truncation, reason = "one cell has far fewer than 2³¹ entries")]
+    fn new(number: u8, cell: Cell) -> Self {
+        Self { sum: cell.sum, count: cell.count.cast_signed() as i32, number }
+    }
+
+    fn cell(self) -> Cell {
+        Cell { sum: self.sum, count: i64::from(self.count).cast_unsigned() }
+    }
+}
+
 /// The cells of one slice of one tree. It is removed when its last cell is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Leaves {
     total: Cell,
-    /// Sorted by leaf. There are at most 256.
-    cells: Vec<(u8, Cell)>,
+    /// Sorted by number. There are at most 256.
+    cells: Vec<Leaf>,
 }
 
 impl Leaves {
@@ -76,14 +95,20 @@ impl Leaves {
         self.total.add(cell);
         match self.find(leaf) {
             Ok(at) => {
-                self.cells[at].1.add(cell);
-                cell = self.cells[at].1;
+                cell.add(self.cells[at].cell());
+                self.cells[at] = Leaf::new(leaf, cell);
                 if cell.is_empty() {
                     self.cells.remove(at);
                 }
             }
             Err(_) if cell.is_empty() => {}
-            Err(at) => self.cells.insert(at, (leaf, cell)),
+            Err(at) => {
+                // With many lifetimes, most slices have one or two cells. A vector would start with four.
+                if self.cells.len() < 2 {
+                    self.cells.reserve_exact(1);
+                }
+                self.cells.insert(at, Leaf::new(leaf, cell));
+            }
         }
         let is_known = !self.cells.is_empty() || self.total.is_empty();
         debug_assert!(is_known, "a slice's sum differs from its cells");
@@ -91,7 +116,7 @@ impl Leaves {
     }
 
     fn cell(&self, leaf: u8) -> Option<Cell> {
-        self.find(leaf).ok().map(|at| self.cells[at].1)
+        self.find(leaf).ok().map(|at| self.cells[at].cell())
     }
 
     /// Estimates a leaf's index. Leaves are hash bits and thus evenly spread, so interpolation lands close. With many
@@ -103,15 +128,15 @@ impl Leaves {
     /// Returns the index of a leaf, or the index at which to insert it.
     fn find(&self, leaf: u8) -> Result<usize, usize> {
         let mut at = self.likely(leaf);
-        at += self.cells[at..].iter().take_while(|(other, _)| *other < leaf).count();
-        at -= self.cells[..at].iter().rev().take_while(|(other, _)| *other >= leaf).count();
+        at += self.cells[at..].iter().take_while(|other| other.number < leaf).count();
+        at -= self.cells[..at].iter().rev().take_while(|other| other.number >= leaf).count();
         debug_assert_eq!(
             at,
-            self.cells.partition_point(|(other, _)| *other < leaf),
+            self.cells.partition_point(|other| other.number < leaf),
             "cells are in the order of leaves"
         );
         match self.cells.get(at) {
-            Some((found, _)) if *found == leaf => Ok(at),
+            Some(found) if found.number == leaf => Ok(at),
             _ => Err(at),
         }
     }
@@ -199,7 +224,7 @@ impl Trees {
     pub fn drop_place(&mut self, place: Place) {
         for slice in self.index.remove(&place).unwrap_or_default() {
             let Some(leaves) = self.leaves.remove(&(place, slice)) else { continue };
-            let cells = leaves.cells.iter().map(|&(leaf, _)| CellId { slice, place, leaf });
+            let cells = leaves.cells.iter().map(|it| CellId { slice, place, leaf: it.number });
             self.changed.extend(cells.map(|id| (id, Cell::default())));
             self.count(slice, leaves.cells.len(), 0);
         }
@@ -280,7 +305,7 @@ impl Trees {
         for place in self.places(partition..=partition) {
             for &slice in &self.index[&place] {
                 let cells = self.leaves[&(place, slice)].cells.iter();
-                all.extend(cells.map(|&(leaf, cell)| (CellId { slice, place, leaf }, cell)));
+                all.extend(cells.map(|it| (CellId { slice, place, leaf: it.number }, it.cell())));
             }
         }
         all
@@ -325,9 +350,9 @@ impl Trees {
     pub fn groups(&self, place: Place, slice: Slice) -> [u64; GROUPS] {
         let mut sums = [0_u64; GROUPS];
         let leaves = self.leaves.get(&(place, slice));
-        for &(leaf, cell) in leaves.into_iter().flat_map(|leaves| &leaves.cells) {
-            let sum = &mut sums[slice.group(leaf)];
-            *sum = sum.wrapping_add(cell.sum);
+        for leaf in leaves.into_iter().flat_map(|leaves| &leaves.cells) {
+            let sum = &mut sums[slice.group(leaf.number)];
+            *sum = sum.wrapping_add(leaf.sum);
         }
         sums
     }
@@ -348,11 +373,10 @@ impl Trees {
         self.slices.values().sum()
     }
 
-    /// Estimates the memory used, assuming that maps and vectors are two thirds full.
+    /// Estimates the memory used, assuming that maps are two thirds full, and vectors four fifths.
     pub fn bytes(&self) -> usize {
-        const CELL_BYTES: usize = size_of::<(u8, Cell)>();
-        const SLICE_BYTES: usize = size_of::<((Place, Slice), Leaves)>() + 2 * size_of::<Slice>();
-        (self.cells() * CELL_BYTES + self.leaves.len() * SLICE_BYTES) * 3 / 2
+        const SLICE_BYTES: usize = size_of::<((Place, Slice), Leaves)>() + size_of::<Slice>();
+        self.cells() * size_of::<Leaf>() * 5 / 4 + self.leaves.len() * SLICE_BYTES * 3 / 2
     }
 
     /// Loads the cells for these key hashes into the CPU cache in one batch, before they are updated.
@@ -365,7 +389,7 @@ impl Trees {
         for (leaves, leaf) in leaves {
             // The leaf is a few cells from its likely position, possibly in an adjacent cache line.
             let likely = leaves.likely(leaf);
-            let read = |at: usize| leaves.cells.get(at).map_or(0, |(leaf, _)| *leaf);
+            let read = |at: usize| leaves.cells.get(at).map_or(0, |leaf| leaf.number);
             std::hint::black_box(read(likely.saturating_sub(2)) ^ read(likely) ^ read(likely + 2));
         }
     }

@@ -5,6 +5,7 @@ mod requests;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use moim_e2e::redis::command;
 use moim_e2e::{Cluster, eventually, needs, step};
 
 use self::requests::{LARGE_READS, LARGE_WRITES};
@@ -31,6 +32,38 @@ fn info_bytes(cluster: &Cluster, server: u16, field: &str) -> Result<u64> {
 pub(crate) fn peak_bytes(cluster: &Cluster, server: u16) -> Result<u64> {
     let program_bytes = info_bytes(cluster, server, "moim_memory_program")?;
     Ok(info_bytes(cluster, server, "used_memory_peak")? - program_bytes)
+}
+
+#[test]
+#[ignore = "long"]
+fn many_different_lifetimes_stay_near_the_budget_or_the_doctor_names_them() -> Result<()> {
+    const BUDGET_BYTES: u64 = 128 << 20;
+    let cluster = Cluster::with_shards(1, 1)?;
+    cluster.configure_all(|server| {
+        server.long_timeouts();
+        server.set("node.memory_bytes", BUDGET_BYTES);
+    });
+    cluster.start_founders()?;
+    let mut client = cluster.redis(1)?;
+    for batch in 0..1_100 {
+        for number in 0..1_000 {
+            // From ten minutes to a month, evenly over the logarithm.
+            let seconds = format!("{:.0}", 600.0 * 4_320_f64.powf(fastrand::f64()));
+            client.send(&command(&["SET", &format!("{batch}:{number}"), "v", "EX", &seconds]))?;
+        }
+        for _ in 0..1_000 {
+            ensure!(client.receive()?.is_ok());
+        }
+        let bytes = peak_bytes(&cluster, 1)?;
+        if bytes > BUDGET_BYTES / 2 * 3 {
+            let report = cluster.moim(&["doctor"])?.stdout;
+            ensure!(report.contains("Merkle trees"), "the server has taken {bytes}: {report}");
+            break;
+        }
+    }
+    let index_bytes = cluster.status(1)?["local"]["index_bytes"].as_f64();
+    ensure!(index_bytes > Some(cluster.metric(1, "moim_tree_bytes")?), "{index_bytes:?}");
+    Ok(())
 }
 
 #[test]

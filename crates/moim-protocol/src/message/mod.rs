@@ -249,6 +249,12 @@ pub enum Message {
         /// The time up to which the partitions are complete.
         until: Hlc,
     },
+    /// Announces that the sender has compared each of its partitions with all other owners since a
+    /// time. Needs feature level 6.
+    Compared {
+        /// The start of the earliest of those comparisons.
+        since: Hlc,
+    },
     /// A message of pub/sub.
     Channels(Box<crate::pubsub::ChannelMessage>),
     /// A message about client-side caching.

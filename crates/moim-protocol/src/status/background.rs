@@ -79,6 +79,6 @@ impl RateLimiterView {
 }
 
 /// Returns the highest acceptable p99: a tenth above the usual one, plus a millisecond for the clock's resolution.
-pub fn tolerated_ms(quiet_p99_ms: u32) -> u32 {
+fn tolerated_ms(quiet_p99_ms: u32) -> u32 {
     quiet_p99_ms + quiet_p99_ms / 10 + 1
 }

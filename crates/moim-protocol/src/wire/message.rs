@@ -81,6 +81,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         Message::Lag(message) => put_with_kind(out, kind::LAG, message),
         Message::DiskFull(is_full) => out.put_slice(&[kind::DISK_FULL, u8::from(*is_full)]),
         Message::Complete { until } => put_with_kind(out, kind::COMPLETE, until),
+        Message::Compared { since } => put_with_kind(out, kind::COMPARED, since),
         Message::Gossip(entries) => {
             out.put_u8(kind::GOSSIP);
             gossip::Entries::put(out, entries);

@@ -467,6 +467,7 @@ pub(super) fn recorded_messages() -> Vec<Message> {
     all.extend([
         Message::Membership(MembershipMessage::Founding { digest: 8 }),
         Message::Complete { until: Hlc::from_millis(1 << 40) },
+        Message::Compared { since: Hlc::from_millis(1 << 40) },
         Message::Gossip(vec![]),
         Message::Gossip(gossip_entries()),
         Message::Handover { op },

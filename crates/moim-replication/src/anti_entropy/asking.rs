@@ -117,7 +117,7 @@ impl Asking<'_> {
             exchange.needs_eviction_times = false;
             return Some(Step::EvictionTimes);
         }
-        exchange.frontier.next_step(exchange.window.limit_bytes())
+        exchange.frontier.next_step(exchange.window.link.limit_bytes())
     }
 
     fn start_tasks(&mut self) {
@@ -132,7 +132,7 @@ impl Asking<'_> {
             let exchange = &mut *self.exchange;
             let Some((step, _)) = exchange.queued.front() else { return };
             let bytes = exchange.expected_bytes(step);
-            if mono_ms < exchange.paused_mono_ms || !exchange.window.admits(bytes) {
+            if mono_ms < exchange.paused_mono_ms || !exchange.window.link.admits(bytes) {
                 return;
             }
             if step.is_paced()
@@ -162,7 +162,7 @@ impl Asking<'_> {
         let running = Task {
             step: step.clone(),
             retries,
-            reservation: self.exchange.window.reserve(bytes),
+            reservation: self.exchange.window.reserve(bytes, self.state.now.mono_ms),
             reading_since: is_reading.then(|| self.state.clock.last()),
             chunk: Chunk::default(),
             objects: 0,
@@ -190,7 +190,7 @@ impl Asking<'_> {
             return;
         };
         let rate = self.state.rate_limiter.rate_of(self.state.now.mono_ms, self.exchange.share());
-        self.exchange.window.finish(reservation, rate);
+        self.exchange.window.finish(reservation, rate, self.state.now.mono_ms);
         let paid_bytes = if step.is_paced() { self.pay() } else { 0 };
         let partition = step.partition();
         let is_new = match step {
@@ -269,7 +269,7 @@ impl Asking<'_> {
         {
             task.reservation.used_bytes += answer.bytes();
             self.exchange.view.bytes += answer.bytes();
-            self.exchange.window.note_round_trip(waited_ms);
+            self.exchange.window.link.note_round_trip(waited_ms);
         }
         match (result, question.transfer) {
             (Err(why), Some(transfer)) if self.goes_on_without(&transfer, &why) => {

@@ -36,7 +36,7 @@
 //! | `schedule` | when to compare with which peer |
 //! | `demands` | repairs on demand |
 //! | `exchange`, `asking` | the asking side: its state, and starting and ending its steps |
-//! | `window` | the asking side: the bytes in flight |
+//! | `window` | the asking side: the sizes of chunks and tasks |
 //! | `descent` | the asking side: from the root to the leaves that differ |
 //! | `entries` | the asking side: comparing entries |
 //! | `objects` | the asking side: transferring objects |

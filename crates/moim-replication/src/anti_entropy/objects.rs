@@ -74,7 +74,7 @@ impl Asking<'_> {
     /// Sends queued objects up to the in-flight limit.
     pub(super) fn send_objects(&mut self) {
         let least = if self.exchange.fills() { IN_FLIGHT_FILL_MIN } else { IN_FLIGHT_MIN };
-        let most = self.exchange.window.limit_bytes() / WINDOW_BYTES_PER_OBJECT;
+        let most = self.exchange.window.link.limit_bytes() / WINDOW_BYTES_PER_OBJECT;
         while (self.exchange.transfers.in_flight as u64) < most.clamp(least, IN_FLIGHT_MAX)
             && let Some((task, transfer, object)) = self.exchange.transfers.queued.pop_front()
         {

@@ -144,7 +144,8 @@ impl AntiEntropy {
         });
         // A node that is being filled will hold about as much as its sources.
         let sources = self.exchanges.running.values().map(|exchange| exchange.peer_bytes);
-        state.rate_limiter.set_data_bytes(sources.fold(state.heat.usage.live_bytes, u64::max));
+        let data_bytes = sources.fold(state.heat.usage.live_bytes, u64::max);
+        state.rate_limiter.follow_data(state.now.mono_ms, data_bytes, state.store.new_bytes);
         self.fill_next(state);
         self.start_due(state);
         let fills = state.completeness.refill.is_some()
@@ -323,7 +324,7 @@ impl AntiEntropy {
             && let Some(partner) = self.exchanges.partners.get(&peer)
             && state.now.mono_ms <= partner.ended_mono_ms + WINDOW_KEPT_MS
         {
-            exchange.window.resume_at(partner.window_bytes);
+            exchange.window.link.resume_at(partner.window_bytes);
         }
         exchange.view.partitions = partitions as u64;
         let replaced = self.exchanges.running.insert(peer, exchange);
@@ -428,7 +429,7 @@ impl Partner {
     fn note_result(&mut self, exchange: &Exchange, state: &NodeState) {
         let failed_at = exchange.failure.as_ref().and_then(|failure| failure.partition);
         self.failed_at = failed_at.or(self.failed_at);
-        self.window_bytes = exchange.window.limit_bytes();
+        self.window_bytes = exchange.window.link.limit_bytes();
         self.new_bytes += exchange.view.new_bytes;
         let last = state.placement.partition_count().saturating_sub(1);
         if exchange.fills() || exchange.span != (0, last) || exchange.terms.namespace.is_some() {

@@ -1,54 +1,32 @@
-//! Limits the bytes that an exchange has in flight, in a bulk transfer as well as in a comparison.
+//! Divides the window of an exchange into chunks and tasks, in a bulk transfer as well as in a
+//! comparison.
 //!
-//! The window starts at one chunk. It doubles in each round trip while the answers are quick, and
-//! shrinks when they wait in a queue. It thus fills a link with a long delay, but builds no backlog
-//! in front of a slow link or disk. After a failure it starts again at one chunk.
+//! The [window](crate::link_window) starts at one chunk. It fills a link with a long delay, but builds
+//! no backlog in front of a slow link or disk. After a failure it starts again at one chunk.
 //!
 //! Many exchanges share the link between two regions, and one chunk for each can take seconds
 //! there. A *remote* window therefore has a much lower minimum, and its chunks shrink with it.
 
 use super::{CHUNK_BYTES, LARGE_CHUNK_BYTES, SMALL_CHUNK_BYTES};
+use crate::link_window::{self, Limits, WRITES};
 
 /// The largest window. One bulk chunk arrives while the node stores the previous one.
 const BYTES_MAX: u64 = 2 * LARGE_CHUNK_BYTES;
 
-/// The limits for one kind of link.
-#[derive(Clone, Copy, Debug)]
-struct Limits {
-    window_bytes_min: u64,
-    chunk_bytes_min: u64,
-    /// The least that a task counts for.
-    task_bytes_min: u64,
-    /// The window shrinks if an answer takes this much longer than the quickest one.
-    queue_ms: u64,
-    /// From this extra time on, the window grows by only an eighth in each round trip.
-    slow_growth_ms: u64,
-}
+const LOCAL: Limits =
+    Limits { bytes_min: CHUNK_BYTES, first_bytes: CHUNK_BYTES, quick_ms: 200, late_ms: 200 };
 
-const LOCAL: Limits = Limits {
-    window_bytes_min: CHUNK_BYTES,
-    chunk_bytes_min: CHUNK_BYTES,
-    task_bytes_min: 1 << 10,
-    queue_ms: 200,
-    slow_growth_ms: 200,
-};
-
-const REMOTE: Limits = Limits {
-    window_bytes_min: 2 * SMALL_CHUNK_BYTES,
-    chunk_bytes_min: SMALL_CHUNK_BYTES,
-    task_bytes_min: 256,
-    queue_ms: 150,
-    slow_growth_ms: 50,
-};
+/// Repair yields the link to the writes, so it tolerates slightly less delay.
+const REMOTE: Limits =
+    Limits { first_bytes: WRITES.bytes_min, quick_ms: 50, late_ms: 150, ..WRITES };
 
 /// The window of one exchange.
 #[derive(Debug)]
 pub(super) struct Window {
-    limits: Limits,
-    limit_bytes: u64,
-    reserved_bytes: u64,
-    /// The time of the peer's quickest answer.
-    round_trip_ms: Option<u64>,
+    pub(super) link: link_window::Window,
+    chunk_bytes_min: u64,
+    /// The least that a task counts for.
+    task_bytes_min: u64,
 }
 
 /// The part of the window that one task holds, and the task's actual costs.
@@ -62,79 +40,51 @@ pub(super) struct Reservation {
 
 impl Window {
     pub(super) fn new(is_remote: bool) -> Self {
-        let limits = if is_remote { REMOTE } else { LOCAL };
-        Self {
-            limits,
-            limit_bytes: limits.window_bytes_min,
-            reserved_bytes: 0,
-            round_trip_ms: None,
-        }
-    }
-
-    /// Continues at the size that an earlier exchange on the same link has reached.
-    pub(super) fn resume_at(&mut self, bytes: u64) {
-        self.limit_bytes = self.limit_bytes.max(bytes);
+        let (limits, chunk_bytes_min, task_bytes_min) = if is_remote {
+            (REMOTE, SMALL_CHUNK_BYTES, 256)
+        } else {
+            (LOCAL, CHUNK_BYTES, 1 << 10)
+        };
+        Self { link: link_window::Window::new(limits), chunk_bytes_min, task_bytes_min }
     }
 
     /// Returns the bytes of objects in one chunk of a comparison.
     pub(super) fn chunk_bytes(&self) -> u64 {
-        (self.limit_bytes / 4).clamp(self.limits.chunk_bytes_min, CHUNK_BYTES)
+        (self.link.limit_bytes() / 4).clamp(self.chunk_bytes_min, CHUNK_BYTES)
     }
 
     /// Returns the bytes of objects that a task may ask for. Its reservation was only an estimate.
     pub(super) fn answer_bytes(&self, task: Reservation) -> u64 {
-        (task.reserved_bytes * 3 / 2).clamp(self.limits.chunk_bytes_min, self.chunk_bytes())
+        (task.reserved_bytes * 3 / 2).clamp(self.chunk_bytes_min, self.chunk_bytes())
     }
 
     /// Returns the bytes of objects in one chunk of a bulk transfer.
     pub(super) fn bulk_bytes(&self) -> u64 {
-        (self.limit_bytes / 2).clamp(self.limits.chunk_bytes_min, LARGE_CHUNK_BYTES)
+        (self.link.limit_bytes() / 2).clamp(self.chunk_bytes_min, LARGE_CHUNK_BYTES)
     }
 
     pub(super) fn task_bytes_min(&self) -> u64 {
-        self.limits.task_bytes_min
+        self.task_bytes_min
     }
 
-    pub(super) fn limit_bytes(&self) -> u64 {
-        self.limit_bytes
-    }
-
-    /// Whether a task of this size may start. An empty window admits any task.
-    pub(super) fn admits(&self, bytes: u64) -> bool {
-        self.reserved_bytes == 0 || self.reserved_bytes + bytes <= self.limit_bytes
-    }
-
-    pub(super) fn reserve(&mut self, bytes: u64) -> Reservation {
-        self.reserved_bytes += bytes;
+    pub(super) fn reserve(&mut self, bytes: u64, mono_ms: u64) -> Reservation {
+        self.link.reserve(bytes, mono_ms);
         Reservation { reserved_bytes: bytes, used_bytes: 0, slowest_ms: 0 }
-    }
-
-    pub(super) fn note_round_trip(&mut self, ms: u64) {
-        self.round_trip_ms = Some(self.round_trip_ms.map_or(ms, |known| known.min(ms)));
     }
 
     /// Releases the bytes of a finished task. The window stays small enough for the limiter's
     /// `bytes_per_second`, because tasks pay only when they end.
-    pub(super) fn finish(&mut self, task: Reservation, bytes_per_second: u64) {
-        let quickest_ms = self.round_trip_ms.unwrap_or(0);
-        let tolerated_ms = quickest_ms + self.limits.queue_ms;
-        if task.slowest_ms > tolerated_ms {
-            self.limit_bytes = self.limit_bytes.saturating_sub(task.reserved_bytes / 2);
-        } else if self.reserved_bytes >= self.limit_bytes / 2 {
-            let bytes = task.used_bytes.max(self.task_bytes_min()).min(task.reserved_bytes);
-            let is_queued = task.slowest_ms > quickest_ms + self.limits.slow_growth_ms;
-            self.limit_bytes += if is_queued { bytes / 8 } else { bytes };
-        }
-        let paced_bytes = bytes_per_second.saturating_mul(tolerated_ms) / 1_000;
-        self.limit_bytes =
-            self.limit_bytes.min(paced_bytes).clamp(self.limits.window_bytes_min, BYTES_MAX);
-        self.reserved_bytes -= task.reserved_bytes;
+    pub(super) fn finish(&mut self, task: Reservation, bytes_per_second: u64, mono_ms: u64) {
+        let bytes = task.used_bytes.max(self.task_bytes_min).min(task.reserved_bytes);
+        let paced_bytes = bytes_per_second.saturating_mul(self.link.timely_ms()) / 1_000;
+        self.link.adapt(bytes, mono_ms - task.slowest_ms, mono_ms, paced_bytes.min(BYTES_MAX));
+        self.link.release(task.reserved_bytes);
     }
 
     /// Releases the bytes of a failed task.
     pub(super) fn fail(&mut self, task: Reservation) {
-        self.limit_bytes = self.limits.window_bytes_min;
-        self.reserved_bytes -= task.reserved_bytes;
+        self.link.restart();
+        self.link.release(task.reserved_bytes);
     }
 }
 
@@ -149,23 +99,33 @@ mod tests {
     /// Returns the size at which a full window settles on a link with a round trip of 100 ms.
     fn settled_bytes(link_bytes_per_second: u64, limiter_bytes_per_second: u64) -> u64 {
         let mut window = Window::new(false);
-        window.note_round_trip(100);
+        window.link.note_round_trip(100);
         let mut tasks = VecDeque::new();
+        let mut now_ms = 0;
+        let mut free_us = 0;
         for _ in 0..2_000 {
-            while window.admits(TASK_BYTES) {
-                let slowest_ms = (window.reserved_bytes * 1_000 / link_bytes_per_second).max(100);
-                let task = window.reserve(TASK_BYTES);
-                tasks.push_back(Reservation { used_bytes: TASK_BYTES, slowest_ms, ..task });
+            while window.link.admits(TASK_BYTES) {
+                free_us =
+                    free_us.max(now_ms * 1_000) + TASK_BYTES * 1_000_000 / link_bytes_per_second;
+                let end_ms = free_us / 1_000 + 100;
+                let task = window.reserve(TASK_BYTES, now_ms);
+                let slowest_ms = end_ms - now_ms;
+                tasks.push_back((
+                    Reservation { used_bytes: TASK_BYTES, slowest_ms, ..task },
+                    end_ms,
+                ));
             }
-            window.finish(tasks.pop_front().unwrap(), limiter_bytes_per_second);
+            let (task, end_ms) = tasks.pop_front().unwrap();
+            now_ms = end_ms;
+            window.finish(task, limiter_bytes_per_second, now_ms);
         }
-        window.limit_bytes()
+        window.link.limit_bytes()
     }
 
     #[test]
     fn the_window_follows_the_link_and_the_rate_limiter() {
         assert_eq!(settled_bytes(1 << 30, 1 << 30), BYTES_MAX);
-        assert_eq!(settled_bytes(1 << 30, 1_000_000), 300_000);
+        assert_eq!(settled_bytes(1 << 30, 1_000_000), 400_000);
         assert_eq!(settled_bytes(250_000, 1 << 30), CHUNK_BYTES);
         let bytes = settled_bytes(2_000_000, 1 << 30);
         assert!((200_000..1_300_000).contains(&bytes), "{bytes}");

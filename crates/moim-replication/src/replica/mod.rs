@@ -30,7 +30,6 @@
 //! | `removal` | handing over the data of a node that was removed while it was away |
 //! | `handoff` | hints and write retries for owners that missed writes |
 //! | `passing_on` | passing repairs from another region to the local owners |
-//! | `link_window` | the bytes that may be on the link to another data centre |
 //! | `region_queues` | the writes for the owners in other data centres |
 
 mod atomic_write;
@@ -46,7 +45,6 @@ mod handoff;
 mod join;
 mod latched;
 mod leftovers;
-mod link_window;
 mod listing;
 mod loads;
 mod objects;
@@ -104,7 +102,7 @@ pub struct Replica {
     last_writes: LastWrites,
     hints: Ledger,
     /// The windows of the owners in other data centres that have been sent hints.
-    hint_windows: VecMap<NodeId, link_window::Window>,
+    hint_windows: VecMap<NodeId, crate::link_window::Window>,
     write_retries: WriteRetries,
     region_queues: RegionQueues,
     abridged_items: AbridgedItems,

@@ -1,7 +1,10 @@
-//! Drops the elements of expired collections while a member is absent.
+//! Drops the elements of expired collections while a member is absent or a link has failed.
 //!
-//! No deadline becomes stable during an absence, so `forget` keeps every expired collection. The
-//! absent member may only be cut off, and may have acknowledged a refresh at a low level. A replica
+//! No deadline becomes stable then, so `forget` keeps every expired collection. A replica may shrink
+//! one if it knows every refresh that the present owners have made. It must have compared with each of
+//! them after the deadline, or with a third owner that had done so before.
+//!
+//! An absent member may only be cut off, and may have acknowledged a refresh at a low level. A replica
 //! therefore shrinks a collection only if such a refresh would not need the dropped elements:
 //!
 //! - **The absent members have all its writes**, because every owner was complete up to the last
@@ -9,10 +12,13 @@
 //! - **They have none of its writes**, because it was created during the absence. They cannot have
 //!   refreshed it.
 //!
+//! A member that has returned counts as absent until its hints have arrived, except for the
+//! collections that were created after its return.
+//!
 //! Any other collection stays whole. Those were in use when the absence began, so their number does
-//! not grow with its length. The present owners must have compared their copies after the deadline.
-//! Fallbacks shrink nothing, and neither do the owners of a moving partition.
+//! not grow with its length. Fallbacks shrink nothing, and neither do the owners of a moving partition.
 
+use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_core::object::{Header, Object};
@@ -26,11 +32,11 @@ use moim_state::node_state::NodeState;
 use super::Replica;
 
 impl Replica {
-    /// Whether a member is absent, and this replica knows every refresh that the present owners
+    /// Whether a link has failed, and this replica knows every refresh that the present owners
     /// have made before a deadline.
     pub(super) fn may_shrink(place: Place, deadline_ms: u64, state: &NodeState) -> bool {
         let partition = place.partition;
-        if state.absent_since().is_none()
+        if !state.has_failed_link()
             || state.feature_level() < FeatureLevel::FIVE
             || state.placement.is_moving(partition)
             || state.placement.is_lost(place)
@@ -43,12 +49,16 @@ impl Replica {
         let owners = others.len() + 1;
         others.retain(|owner| !state.is_absent(*owner));
         let passed_ms = deadline_ms.saturating_add(state.options.max_clock_skew_ms);
+        let comparisons = &state.completeness.comparisons;
+        let is_later = |since: Option<Hlc>| since.is_some_and(|it| it.millis() > passed_ms);
+        let has_compared = |&owner: &NodeId| is_later(comparisons.equal_since(owner, partition));
+        let has_relayed = |owner: &NodeId| {
+            is_later(comparisons.relayed_until(*owner, partition))
+                || (!state.keeps(Safeguard::ThirdOwner) && has_compared(owner))
+        };
         // A minority misses most refreshes, and would have to fetch those collections again.
         2 * (others.len() + 1) >= owners
-            && others.iter().all(|&owner| {
-                let compared = state.completeness.comparisons.equal_since(owner, partition);
-                compared.is_some_and(|since| since.millis() > passed_ms)
-            })
+            && (others.iter().all(has_compared) || others.iter().any(has_relayed))
     }
 
     /// Shrinks an object that has expired on every clock, if it is a collection and that is safe.
@@ -64,8 +74,14 @@ impl Replica {
         let is_dated = collection.lists_all_writes()
             || state.evicts(target.namespace)
             || !state.keeps(Safeguard::ReplacedWriters);
-        let is_new = is_dated && Some(collection.first_written()) > state.absent_since();
-        if is_shared || is_new || !state.keeps(Safeguard::AllOrNoWrites) {
+        let present_since = state.all_present_since();
+        let since = state.absent_since().or(present_since);
+        let is_new = is_dated && since.is_some_and(|since| collection.first_written() > since);
+        let complete = state.completeness.complete_until(target.partition);
+        let has_all_hints = present_since.is_some_and(|since| since <= complete);
+        if !state.keeps(Safeguard::KeptHeads) {
+            state.store.remove(&target.data_key);
+        } else if is_shared || is_new || has_all_hints || !state.keeps(Safeguard::AllOrNoWrites) {
             let shrunk = collection.shrunk(is_shared && state.keeps(Safeguard::HiddenElements));
             state.store.put(target.data_key.clone(), StoredObject::new(Object::Collection(shrunk)));
             state.stats.collections_shrunk += 1;

@@ -356,8 +356,11 @@ impl Replica {
             Work::Merge { asker, target, incoming, passes_on } => {
                 let came = incoming.header.clone();
                 let is_new = passes_on && held.is_none_or(|held| !held.covers(&came));
+                let new_bytes = state.store.new_bytes;
                 let (result, reveals) =
                     self.join(target.clone(), None, (held, batch), incoming, state);
+                // Repair must not raise its own floor in the rate limiter.
+                state.store.new_bytes = new_bytes;
                 let answer = match result {
                     // Return the object without its values, so that the sender's join removes them
                     // too.

@@ -320,7 +320,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.options.background_bytes_per_second_min,
-        "The rate that hints, repair, refill and sweeps may always use together, so that they make progress. Above it, they slow down when the p99 latency of client requests rises."
+        "The rate that hints, repair, refill and sweeps may always use together, so that they make progress. A node with much data or many writes raises it. Above it, they slow down when they delay client requests."
     ),
     key!(
         node.options.background_bytes_per_second_max,
@@ -328,7 +328,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.options.refill_bytes_per_second_min,
-        "Like background_bytes_per_second_min, but for refilling a node that has lost its disk. Its keys lack one replica until the refill ends. A large node raises this rate, so that a refill ends within twelve hours."
+        "Like background_bytes_per_second_min, but for refilling a node that has lost its disk. Its keys lack one replica until the refill ends."
     ),
     key!(
         node.operations_max,

@@ -119,6 +119,11 @@ impl Memory {
         self.engine_bytes.saturating_sub(2 * self.memtable_bytes)
     }
 
+    /// The memory for the Merkle trees. Larger trees take the rest from the cache.
+    pub fn trees_bytes(&self) -> u64 {
+        self.rest_bytes / 2
+    }
+
     /// The parts by name, which together are the whole but for a remainder of bytes.
     pub fn parts(&self) -> [(&'static str, u64); 6] {
         [

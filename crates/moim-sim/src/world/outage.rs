@@ -1,4 +1,5 @@
-//! The last act of some runs: collections expire while one server is down or cut off.
+//! The last act of some runs: collections expire while one server is down or cut off, or while
+//! it has lost one link.
 //!
 //! The other servers shrink them meanwhile. A server that is cut off refreshes some at `ONE`. After
 //! the outage, each key must be as if no replica had dropped an element that a refresh needs.
@@ -57,7 +58,7 @@ const CREATED: Story = Story {
     replies: [0, 1],
 };
 
-const STORIES: [Story; 13] = [
+const STORIES: [Story; 14] = [
     REFRESHED,
     Story { before: "rpush @ % %;pexpireat @ #", absent: "persist @", read: "llen @", ..REFRESHED },
     Story { before: "incrby @ 2;pexpireat @ #", read: "incrby @ 0", ..REFRESHED },
@@ -83,6 +84,13 @@ const STORIES: [Story; 13] = [
         replies: [0, 0],
         ..CREATED
     },
+    Story {
+        present: "set @ old",
+        absent: "set @ 1;incr @;pexpireat @ #",
+        read: "exists @",
+        replies: [1, 0],
+        ..CREATED
+    },
 ];
 
 struct StoryKey {
@@ -106,7 +114,14 @@ impl World {
         let crashes = random.chance(250);
         // After a short wait, only some owners have shrunk a key.
         let expired_us = random.between(SHRUNK_US / 3, SHRUNK_US);
-        let begin = |world: &mut Self| world.take_server_away(away, crashes, 2 * SETTLING_US_MAX);
+        let loses_one_link = !crashes && random.chance(300);
+        let begin = |world: &mut Self| {
+            if loses_one_link {
+                world.cut(vec![(away, present), (present, away)], 2 * SETTLING_US_MAX);
+            } else {
+                world.take_server_away(away, crashes, 2 * SETTLING_US_MAX);
+            }
+        };
         self.expire_during(begin, present, (!crashes).then_some(away), expired_us)
     }
 

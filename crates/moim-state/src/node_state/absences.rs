@@ -45,8 +45,31 @@ impl NodeState {
         self.absences.values().map(|absence| absence.since).max()
     }
 
+    /// Returns a time since which no member has been absent, if none is now.
+    pub fn all_present_since(&self) -> Option<Hlc> {
+        self.absence_seen.filter(|_| self.absences.is_empty())
+    }
+
+    /// Handles a co-owner's report that it has compared with all other owners.
+    pub fn on_compared(&mut self, from: NodeId, since: Hlc) {
+        // With another record, the peer has other partitions.
+        if self.peers.record_of(from) == self.placement.version() {
+            let reported = &mut self.completeness.comparisons.reported;
+            if !reported.entry(from).or_default().grow(self.clock.last(), since) {
+                reported.remove(&from);
+            }
+        }
+    }
+
+    fn current_time(&self) -> Hlc {
+        self.clock.last().max(Hlc::from_millis(self.now.wall_ms))
+    }
+
     /// Ends the absences of all members except those that this node or a peer has `lost`.
     pub(super) fn end_absences_except(&mut self, lost: &[NodeId]) {
+        if !self.absences.is_empty() || self.absence_seen.is_none() {
+            self.absence_seen = Some(self.current_time());
+        }
         let is_lost = |node: &NodeId| lost.binary_search(node).is_ok();
         if !self.absences.keys().all(is_lost) {
             // The returned member may have reached the others. Their heartbeats do not show that yet.
@@ -66,8 +89,7 @@ impl NodeState {
             let absence = match known.remove(&node) {
                 Some(absence) if continues(&absence) => Absence { heartbeat, ..absence },
                 _ if self.is_lost_by_all_peers(node) => {
-                    let since = self.clock.last().max(Hlc::from_millis(self.now.wall_ms));
-                    Absence { since, since_mono_ms: now_ms, heartbeat }
+                    Absence { since: self.current_time(), since_mono_ms: now_ms, heartbeat }
                 }
                 _ => continue,
             };

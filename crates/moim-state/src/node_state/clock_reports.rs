@@ -48,6 +48,7 @@ pub(super) struct ClockReports {
     rotation: Rotation,
     /// The number of clock reports that the rotation has sent since `told_lost` changed.
     told: usize,
+    has_failed_link: bool,
 }
 
 #[derive(Debug, Default)]
@@ -99,7 +100,10 @@ impl NodeState {
                 self.send_fence(peer, FenceMessage::Pulse(self.clock_reading(), lost.clone()));
             }
             self.update_absences(&lost);
-            self.clock_reports.told_lost = lost;
+            let reports = &mut self.clock_reports;
+            reports.has_failed_link =
+                !lost.is_empty() || reports.peers.values().any(|peer| !peer.lost.is_empty());
+            reports.told_lost = lost;
         }
         is_changed
     }
@@ -206,6 +210,11 @@ impl NodeState {
     /// Whether `peer` has not reported that it cannot reach `other`.
     pub fn peer_reaches(&self, peer: NodeId, other: NodeId) -> bool {
         self.clock_reports.peers.get(&peer).is_none_or(|it| it.lost.binary_search(&other).is_err())
+    }
+
+    /// Whether this node or a peer has lost a member, as of this node's last clock report.
+    pub fn has_failed_link(&self) -> bool {
+        self.clock_reports.has_failed_link
     }
 
     /// Whether a member that is linked to this node has not reported that it has lost `node`.

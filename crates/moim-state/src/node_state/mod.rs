@@ -155,6 +155,8 @@ pub struct NodeState {
     pub peers: Peers,
     clock_reports: ClockReports,
     absences: absences::Absences,
+    /// When a member was last absent, or when this node began to watch for that.
+    absence_seen: Option<Hlc>,
     pub regions: regions::Regions,
     small_writes: paging::SmallWrites,
     pub late: late::LatePeers,
@@ -305,6 +307,7 @@ impl NodeState {
             peers: Peers::default(),
             clock_reports: ClockReports::default(),
             absences: absences::Absences::default(),
+            absence_seen: None,
             regions: regions::Regions::default(),
             small_writes: paging::SmallWrites::default(),
             fetches: fetches::Fetches::default(),

@@ -120,6 +120,8 @@ pub struct Store {
     bytes_max: u64,
     next_read: u64,
     written: u64,
+    /// The bytes of those objects, except those that anti-entropy has brought.
+    pub new_bytes: u64,
     batch: Batch,
     batch_bytes: u64,
     /// The size of the largest object that was written or loaded since this was last taken.
@@ -186,6 +188,7 @@ impl Store {
             bytes_max: options.cache_bytes,
             next_read: 1,
             written: 0,
+            new_bytes: 0,
             batch: Batch::new(),
             batch_bytes: 0,
             largest_object_bytes: Cell::new(0),

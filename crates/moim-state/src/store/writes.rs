@@ -39,6 +39,7 @@ impl Store {
         self.observed.note_write(&key, Some(&stored.header));
         self.note_locks(&key, Some(&stored));
         let value = self.replace(&key, Some(stored)).expect("an object has a record");
+        self.new_bytes += (key.len() + value.len()) as u64;
         self.write(Write::Put { family: Family::Data, key, value });
         self.evict();
         self.next_batch

@@ -33,6 +33,13 @@ pub(super) fn index_bytes(copy_bytes: f64, is_hash: bool) -> f64 {
     FILTER_BYTES + INDEX_ENTRY_BYTES * if is_hash { blocks } else { blocks.min(1.0) }
 }
 
+/// The memory of a server's Merkle trees, if it has this share of the partitions and all keys have
+/// the same lifetime. A tree has at most 256 cells of 20 bytes, in about a dozen slices of 120 bytes.
+pub(super) fn tree_bytes(copies: f64, share: f64) -> f64 {
+    let trees = 4_096.0 * share;
+    (copies * 140.0).min(copies * 20.0 + trees * 12.0 * 120.0).min(trees * 5_300.0)
+}
+
 /// The memory of one cached copy. The allocator has four sizes for each doubling.
 pub(super) fn cached_bytes(pair_bytes: f64, is_hash: bool) -> f64 {
     let bytes = pair_bytes + HEADER_BYTES;

@@ -7,7 +7,7 @@
 use serde::Serialize;
 
 use super::disk_writes::DiskWrites;
-use super::memory::{Budget, cached_bytes, index_bytes};
+use super::memory::{Budget, cached_bytes, index_bytes, tree_bytes};
 use super::node_cost::NodeCost;
 
 /// The maximum number of servers. Gossip and connections have not been measured in larger clusters.
@@ -328,10 +328,11 @@ impl Model {
         if is_measured || share > SUMMARY_SHARE_MAX { 0.0 } else { share }
     }
 
-    /// The memory of one server's indexes and filters.
+    /// The memory of one server's indexes, filters and Merkle trees.
     fn index_bytes(&self, servers: u32) -> f64 {
         let copies = self.table_bytes() / self.copy_bytes() / f64::from(servers);
-        copies * index_bytes(self.copy_bytes(), self.workload.is_hash)
+        let share = (f64::from(self.workload.copies) / f64::from(servers)).min(1.0);
+        copies * index_bytes(self.copy_bytes(), self.workload.is_hash) + tree_bytes(copies, share)
     }
 
     fn copy_bytes(&self) -> f64 {

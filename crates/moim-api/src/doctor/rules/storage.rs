@@ -16,8 +16,8 @@ pub(super) fn indexes(survey: &Survey) -> Vec<Finding> {
         let index_bytes = local.index_bytes?;
         let budget_bytes = local.memory_budget_bytes?;
         let problem = format!(
-            "The indexes of a node's tables take {} of its memory budget of {}. They grow with \
-             the data, so the process can exceed its budget.",
+            "A node's indexes and Merkle trees take {} of its memory budget of {}. They grow with \
+             the data and with the number of different lifetimes, so the process can exceed its budget.",
             words::bytes(index_bytes),
             words::bytes(budget_bytes)
         );

@@ -1,7 +1,7 @@
 //! An expired collection that has dropped its elements, but keeps its head.
 //!
-//! Replicas shrink a collection while a member is absent, so that member may still hold any state
-//! of the key. The head tells how such a state relates to the shrunk one:
+//! Replicas shrink a collection while a member is absent or a link has failed, so another node may
+//! still hold any state of the key. The head tells how such a state relates to the shrunk one:
 //!
 //! | The other state | The join |
 //! |---|---|
@@ -162,6 +162,7 @@ mod tests {
 
     use super::super::testing::Write::{Expire, HDel, HIncr, HSet};
     use super::super::testing::{Cluster, Write};
+    use crate::object::Object;
 
     /// Writes a hash that expires at 100 ms, and lets all replicas know that they have it.
     fn shared_hash() -> Cluster {
@@ -202,6 +203,69 @@ mod tests {
             };
             prop_assert_eq!(play(shrinking), play(0));
         }
+    }
+
+    /// A write at replica 0 or 2, or a copy that passes between one of them and replica 1.
+    #[derive(Clone, Copy, Debug)]
+    enum Event {
+        Write(usize, Write),
+        Send(usize, usize),
+    }
+
+    /// Returns every history of `length` events while the link between replicas 0 and 2 is down.
+    /// Each has the states that wait for that link, with their receivers.
+    fn histories(length: usize) -> Vec<(Cluster, Vec<(usize, Object)>)> {
+        let writes = [HSet("c", "2"), HDel("b"), Expire(200), Expire(90_000)];
+        let writes = writes.into_iter().flat_map(|it| [Event::Write(0, it), Event::Write(2, it)]);
+        let sends = [(0, 1), (1, 0), (2, 1), (1, 2)].map(|(from, to)| Event::Send(from, to));
+        let events: Vec<_> = writes.chain(sends).collect();
+        let mut histories = vec![(shared_hash(), Vec::new())];
+        for _ in 0..length {
+            let longer =
+                histories.iter().flat_map(|it| events.iter().map(|&event| (it.clone(), event)));
+            let play = |((mut cluster, mut waiting), event): ((Cluster, Vec<_>), Event)| {
+                match event {
+                    Event::Send(from, to) => cluster.send(from, to),
+                    Event::Write(at, write) => {
+                        cluster.write_unchecked(at, write);
+                        waiting.extend(cluster.replicas[at].object.clone().map(|it| (2 - at, it)));
+                    }
+                }
+                (cluster, waiting)
+            };
+            histories = longer.map(play).collect();
+        }
+        histories
+    }
+
+    /// Counts the histories whose result changes if all replicas shrink after these comparisons.
+    fn changed_by_shrinking(comparisons: &[[usize; 2]]) -> usize {
+        let is_changed = |(cluster, waiting): &(Cluster, Vec<(usize, Object)>)| {
+            let [shrunk, whole] = [3, 0].map(|shrinking| {
+                let mut cluster = cluster.clone();
+                cluster.now_ms = 5_000;
+                for &[one, other] in comparisons {
+                    // The trees have no expired collections.
+                    if !cluster.shown(one).is_empty() || !cluster.shown(other).is_empty() {
+                        cluster.send(one, other);
+                        cluster.send(other, one);
+                    }
+                }
+                (0..shrinking).for_each(|at| cluster.shrink(at, false));
+                waiting.iter().for_each(|(to, object)| cluster.take(*to, object));
+                cluster.healed()
+            });
+            shrunk != whole
+        };
+        histories(4).iter().filter(|it| is_changed(it)).count()
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn comparisons_through_a_third_owner_make_shrinking_safe_in_every_short_history() {
+        assert_eq!(changed_by_shrinking(&[[1, 2], [1, 0], [0, 1], [2, 1]]), 0);
+        assert_eq!(changed_by_shrinking(&[[1, 0], [1, 2], [0, 1], [2, 1]]), 0);
+        assert!(changed_by_shrinking(&[[1, 0], [1, 2]]) > 0, "the order of comparisons matters");
     }
 
     #[test]

@@ -16,7 +16,7 @@ use moim_state::rate_limiter::Grant;
 use moim_storage::{Family, Write};
 
 use super::Delivery;
-use crate::replica::link_window::Window;
+use crate::link_window::{WRITES, Window};
 use crate::replica::{Replica, Work};
 
 /// So many times more hints than usual may be in flight to another data centre.
@@ -77,7 +77,8 @@ impl Replica {
                 continue;
             }
             if let Some((bytes, mono_ms)) = reserved {
-                self.hint_windows.entry(owner).or_insert_with(Window::new).reserve(bytes, mono_ms);
+                let window = self.hint_windows.entry(owner).or_insert_with(|| Window::new(WRITES));
+                window.reserve(bytes, mono_ms);
             }
             self.work(Work::HandOff(handoff), state);
         }

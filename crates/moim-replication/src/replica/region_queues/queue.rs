@@ -14,8 +14,8 @@ use moim_state::owners::{Owners, meets_every_majority};
 
 use super::items::{Item, Items};
 use super::relay::{self, SLOWEST_BYTES_PER_MS};
+use crate::link_window::{WRITES, Window};
 use crate::replica::Replica;
-use crate::replica::link_window::Window;
 
 /// The most items that one turn examines.
 const TURN_ITEMS_MAX: usize = 512;
@@ -79,7 +79,7 @@ impl RegionQueue {
             stub_flights: VecDeque::new(),
             answered: VecMap::new(),
             progress_mono_ms: 0,
-            window: Window::new(),
+            window: Window::new(WRITES),
             gap_mono_ms: None,
         }
     }

@@ -9,6 +9,7 @@ mod competing_pipelines;
 mod configurations;
 mod damage;
 mod expiries;
+mod failed_links;
 mod histories;
 mod hot_collections;
 mod journal;

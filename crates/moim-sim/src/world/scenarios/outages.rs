@@ -17,7 +17,7 @@ use crate::profile::Profile;
 use crate::world::outage::{SHARED_US, SHRUNK_US};
 use crate::world::{SLOPPY, World};
 
-const LONG_US: u64 = 1_000 * SECOND_US;
+pub(super) const LONG_US: u64 = 1_000 * SECOND_US;
 
 /// Runs the stories of the act while a node is cut off.
 fn play_cut(world: &mut World, away: usize) -> Result<(), (Property, String)> {
@@ -208,6 +208,15 @@ fn write_every_type(world: &mut World, name: &str, seconds: u64) {
 
 #[test]
 fn expired_keys_of_every_type_leave_only_headers_while_a_server_is_down() {
+    assert_only_headers_stay(|it| it.crash_now(3, false), 0..3, SHRUNK_US);
+}
+
+/// Lets keys expire on four servers during a fault, and checks the disks of `nodes` about `after_us` later.
+pub(super) fn assert_only_headers_stay(
+    begin: impl FnOnce(&mut World),
+    nodes: std::ops::Range<usize>,
+    after_us: u64,
+) {
     let world = &mut founded_plainly(&calm(1, None), 4, 0);
     let limited = |name| Namespace { max_bytes: Some(1 << 30), ..Namespace::new(name) };
     let cache = Namespace { when_full: WhenFull::Evict, sloppy: false, ..limited("cache") };
@@ -223,14 +232,14 @@ fn expired_keys_of_every_type_leave_only_headers_while_a_server_is_down() {
         write_every_type(world, name, 60);
     }
     wait(world, SHARED_US);
-    world.crash_now(3, false);
+    begin(world);
     wait(world, 3 * SECOND_US);
     for name in names {
         write_every_type(world, name, 10);
     }
-    wait(world, 20 * SECOND_US + SHRUNK_US);
+    wait(world, 20 * SECOND_US + after_us);
     assert_eq!(world.hints(), 0);
-    for node in 0..3 {
+    for node in nodes {
         let wall_ms = world.wall_ms(node);
         let disk = &mut world.servers[node].disk;
         disk.compact(wall_ms, 5_000);

@@ -208,10 +208,10 @@ export const SENTENCES = {
     "서버가 파일과 연결을 {0}개 열고 있으며 한도는 {1}개입니다.",
   "The server may open only {} files, so it accepts fewer connections than its settings allow.":
     "서버가 파일을 {0}개만 열 수 있어 설정보다 적은 수의 연결만 받습니다.",
-  "The indexes of a node's tables take {} of its memory budget of {}.":
-    "노드의 메모리 예산 {1} 가운데 테이블 인덱스가 차지하는 양은 {0}입니다.",
-  "They grow with the data, so the process can exceed its budget.":
-    "인덱스는 데이터와 함께 커지므로 프로세스가 예산을 넘을 수 있습니다.",
+  "A node's indexes and Merkle trees take {} of its memory budget of {}.":
+    "노드의 메모리 예산 {1} 가운데 인덱스와 머클 트리가 차지하는 양은 {0}입니다.",
+  "They grow with the data and with the number of different lifetimes, so the process can exceed its budget.":
+    "이들은 데이터가 많고 수명이 다양할수록 커지므로 프로세스가 예산을 넘을 수 있습니다.",
   "Raise node.memory_bytes, or add servers ({}).": "node.memory_bytes를 높이거나 서버를 추가하세요({0}).",
   "Writes wait for compaction {} % of the time.": "쓰기가 전체 시간의 {0} % 동안 컴팩션을 기다립니다.",
   "This is normal during an import or a refill.": "데이터를 가져오거나 다시 채우는 동안에는 정상입니다.",
