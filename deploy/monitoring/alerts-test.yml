@@ -171,6 +171,19 @@ tests:
               runbook_url: docs/runbooks/alerts.md#moimoverloaded
   - interval: 1m
     input_series:
+      - {series: 'moim_redis_refused_total{job="moim", instance="a"}', values: 0x4 10+10x25}
+      - {series: 'moim_redis_refused_total{job="moim", instance="b"}', values: 0x6 50x23}
+    alert_rule_test:
+      - {alertname: MoimConnectionsRejected, eval_time: 8m, exp_alerts: []}
+      - alertname: MoimConnectionsRejected
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {job: moim, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a rejects the connections of Redis clients."
+              runbook_url: docs/runbooks/alerts.md#moimconnectionsrejected
+  - interval: 1m
+    input_series:
       - {series: 'moim_ring_copies_left{job="moim", instance="a"}', values: 100-10x5 50x25}
       - {series: 'moim_ring_copies_left{job="moim", instance="b"}', values: 0x30}
     alert_rule_test:

@@ -94,6 +94,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejects requests because of overload."
           runbook_url: docs/runbooks/alerts.md#moimoverloaded
+      - alert: MoimConnectionsRejected
+        expr: sum by (job, instance) (rate(moim_redis_refused_total[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects the connections of Redis clients."
+          runbook_url: docs/runbooks/alerts.md#moimconnectionsrejected
   - name: moim-replication
     rules:
       - alert: MoimRingChangeMakesNoProgress

@@ -61,6 +61,7 @@ mod old_disk;
 mod one_server;
 mod operations;
 mod oversized;
+mod partial_faults;
 mod paused_server;
 mod placement;
 mod plain_writes;

@@ -112,6 +112,7 @@ async fn server(site: &Site) -> Result<document::Server, Refusal> {
         connections_reduced: settings.connections_reduced,
         cpu_limit_cores,
         tls: site.context.transport.status(),
+        settings: settings.behaviour.clone(),
         outsiders: site.context.links.outsiders(),
         access: document::Access {
             short_secrets: settings.short_secrets.clone(),
@@ -188,8 +189,21 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         busy_percent: Some(stats.busy_per_mille / 10),
         cpu_cores: site.history.borrow().cpu_cores(),
         connections: site.context.connections(),
+        reached_limits: reached_limits(site),
+        commit_ms: site.context.disk.commit_ms(),
         groups: site.context.handle.view(groups),
     }
+}
+
+fn reached_limits(site: &Site) -> Vec<String> {
+    let redis = &site.context.redis_limit;
+    let limits = [
+        ("node.redis_connections_max", redis.is_full() || redis.has_rejected()),
+        // The request for this status may itself fill the HTTP limit, so only a rejection counts.
+        ("node.http_connections_max", site.traffic.connections.has_rejected()),
+    ];
+    let reached = limits.into_iter().filter(|(_, is_reached)| *is_reached);
+    reached.map(|(setting, _)| setting.to_owned()).collect()
 }
 
 /// How far this thread's node is behind each other data centre.
@@ -348,6 +362,7 @@ pub(super) fn describe_nodes(site: &Site) -> Vec<document::Node> {
                     node.peer_protocol(info.member.node)
                 }
                 .map(protocol),
+                ping_ms: site.context.links.ping_ms(info.member.node),
                 tasks: peer.map_or(0, |peer| peer.tasks),
                 hints: peer.map_or(0, |peer| peer.hints),
                 ..described

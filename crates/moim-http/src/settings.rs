@@ -1,5 +1,6 @@
 //! The limits of the HTTP server.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use moim_runtime::identity::PasswordDigest;
@@ -21,6 +22,8 @@ pub struct Settings {
     pub disconnects_when_cut_off: bool,
     /// The settings whose password or secret is short. They are only reported.
     pub short_secrets: Vec<String>,
+    /// The settings that clients notice, with their values. They are only reported.
+    pub behaviour: BTreeMap<String, String>,
     /// The credentials that a joining server needs, for `moim node add`.
     pub credentials: moim_api::document::Credentials,
     /// The host names that browsers may use, besides IP addresses, `localhost` and the members'
@@ -67,6 +70,7 @@ impl Default for Settings {
             recovers_access: false,
             disconnects_when_cut_off: false,
             short_secrets: Vec::new(),
+            behaviour: BTreeMap::new(),
             credentials: moim_api::document::Credentials::default(),
             hosts: Vec::new(),
             connections_max: 1_000,

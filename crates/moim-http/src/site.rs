@@ -15,6 +15,7 @@ use moim_runtime::links::{Cut, Links};
 use moim_runtime::metrics::{Histogram, Metric, RecentTotals, Totals};
 use moim_runtime::net::{ConnectionLimit, Transport};
 use moim_runtime::shards::Shard;
+use moim_runtime::stats::DiskStats;
 use moim_storage::Engine;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -33,6 +34,8 @@ pub struct Context {
     pub handle: NodeHandle,
     /// Its disk, for stats only.
     pub engine: Arc<dyn Engine>,
+    /// The stats of its commits.
+    pub disk: Arc<DiskStats>,
     /// Stats of the other parts of the server, for `/metrics`.
     pub front_stats: Rc<dyn Fn() -> Vec<Metric>>,
     /// Bytes left on the file system of the data directory, and its size.
@@ -59,6 +62,8 @@ pub struct Context {
     pub links: Rc<Links>,
     /// This node's Redis server, for its connections and its slow log.
     pub redis: Weak<RedisServer>,
+    /// The limit on its Redis and Memcached connections.
+    pub redis_limit: Rc<ConnectionLimit>,
 }
 
 impl Context {

@@ -1,13 +1,14 @@
-//! The latest slow or large commands, for `SLOWLOG` and `COMMANDLOG`. An entry has the command's name and its client.
-//! On a standalone port it also has the keys. It never has other arguments, because values must stay out of logs.
+//! The latest slow or large commands, for `SLOWLOG` and `COMMANDLOG`. An entry has the command's name, its script, its
+//! keys and its client. It never has other arguments, because values must stay out of logs.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use super::arguments::{Arguments, OwnedArguments};
-use super::command::{self, Command, Flag};
+use super::arguments::OwnedArguments;
+use super::command::{self, Flag};
 use super::connection::Connection;
+use super::logged_names::Names;
 
 /// The most entries that a log can be configured to keep.
 pub(crate) const ENTRIES_MAX: i64 = 10_000;
@@ -23,24 +24,14 @@ pub struct Entry {
     pub amount: u64,
     /// The command's name, as in `config|get`.
     pub command: &'static str,
-    /// Its first keys, if its port logs them.
+    /// Its script's SHA-1, or its function's name.
+    pub(crate) script: Option<Vec<u8>>,
+    /// Its first keys. Not every reader of the log may see them.
     pub(crate) keys: Option<OwnedArguments>,
     /// The client's address.
     pub peer: SocketAddr,
     /// The name that the client has given itself.
     pub client: String,
-}
-
-/// Copies the keys of a command, if the connection's port logs them.
-pub(crate) fn keys_to_log(
-    connection: &Connection,
-    command: &Command,
-    arguments: Arguments<'_>,
-) -> Option<Box<OwnedArguments>> {
-    (connection.server.settings.is_standalone(connection.port) && command.has_keys()).then(|| {
-        let keys = command.key_places(arguments).map(|at| arguments.get(at));
-        Box::new(OwnedArguments::abridged(keys))
-    })
 }
 
 /// The logs of one node.
@@ -107,12 +98,12 @@ impl CommandLog {
     }
 
     /// Logs the command at this index of the table, if the amount reaches the threshold. On an overloaded node every
-    /// command is slow, so this formats nothing.
+    /// command is slow, so the entry is formatted only when it is read.
     pub(crate) fn note(
         &self,
         connection: &Connection,
         index: usize,
-        keys: Option<&OwnedArguments>,
+        names: Names<'_>,
         amount: impl TryInto<u64>,
     ) {
         let amount = amount.try_into().unwrap_or(u64::MAX);
@@ -120,13 +111,15 @@ impl CommandLog {
         if !is_reached || command::at(index).has(Flag::SKIP_SLOWLOG) {
             return;
         }
+        let (script, keys) = names.decode();
         let earliest_us = self.entries.borrow().front().map_or(0, |last| last.logged_us + 1);
         self.entries.borrow_mut().push_front(Entry {
             number: self.next_number.replace(self.next_number.get() + 1),
             logged_us: moim_runtime::clock::wall_micros().max(earliest_us),
             amount,
             command: command::at(index).name,
-            keys: keys.cloned(),
+            script,
+            keys,
             peer: connection.peer,
             client: connection.session.borrow().name.clone(),
         });

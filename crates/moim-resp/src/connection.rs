@@ -85,6 +85,10 @@ pub(crate) struct Seen {
     pub(crate) output: Cell<usize>,
     /// When the client last read replies, or when unread replies began to wait.
     pub(crate) unread_since: Cell<Instant>,
+    /// The bytes that were read into the query buffer or the backlog.
+    pub(crate) received_bytes: Cell<u64>,
+    /// The bytes that were written to the client.
+    pub(crate) sent_bytes: Cell<u64>,
 }
 
 impl Connection {
@@ -115,6 +119,8 @@ impl Connection {
                 input: Cell::default(),
                 output: Cell::default(),
                 unread_since: Cell::new(now),
+                received_bytes: Cell::default(),
+                sent_bytes: Cell::default(),
             },
             subscriptions: Cell::default(),
             mailbox: Mailbox::default(),

@@ -5,8 +5,10 @@ use std::time::Instant;
 
 pub(crate) use moim_router::CommandNumber;
 
-use super::arguments::OwnedArguments;
+use super::arguments::Arguments;
+use super::command::Command;
 use super::encode::Reply;
+use super::logged_names::{NameQueue, Names};
 use super::memcached::binary::Frame;
 use super::reply_sizes::ReplySizes;
 
@@ -26,8 +28,8 @@ pub(crate) struct Load {
 pub(crate) struct PendingReply {
     /// Its index in the command table.
     pub(crate) command: usize,
-    /// Its keys, for the logs of slow and large commands.
-    pub(crate) keys: Option<Box<OwnedArguments>>,
+    /// The size of its part of [`Flow::names`].
+    pub(crate) names_bytes: usize,
     /// When it was executed.
     pub(crate) started: Instant,
     /// Whether its reply is suppressed.
@@ -46,6 +48,8 @@ pub(crate) struct PendingReply {
 pub(crate) struct Flow {
     first: CommandNumber,
     replies: VecDeque<PendingReply>,
+    /// The keys and scripts of the commands. The caller of [`Self::pop`] removes those of its command.
+    pub(crate) names: NameQueue,
     /// Commands that have not ended.
     unanswered: usize,
     held_bytes: usize,
@@ -66,6 +70,11 @@ impl Flow {
     /// The number of commands that have begun.
     pub(crate) fn opened(&self) -> u64 {
         self.first + self.replies.len() as u64
+    }
+
+    /// The number of commands that have ended.
+    pub(crate) fn ended(&self) -> u64 {
+        self.opened() - self.unanswered as u64
     }
 
     /// The number of commands whose replies have moved to the output.
@@ -114,7 +123,7 @@ impl Flow {
         let load = Load::default();
         self.replies.push_back(PendingReply {
             command,
-            keys: None,
+            names_bytes: 0,
             started,
             muted: false,
             queued: None,
@@ -171,11 +180,11 @@ impl Flow {
         }
     }
 
-    /// Keeps the keys of a command until it can be logged.
-    pub(crate) fn set_keys(&mut self, number: CommandNumber, keys: Box<OwnedArguments>) {
-        if let Some(pending) = self.pending(number) {
-            pending.keys = Some(keys);
-        }
+    /// Keeps the keys and the script of the last command until it can be logged, and returns them.
+    pub(crate) fn keep_names(&mut self, command: &Command, arguments: Arguments<'_>) -> Names<'_> {
+        let last = self.replies.back_mut().expect("the command has just been opened");
+        last.names_bytes = self.names.push(command, arguments);
+        self.names.newest(last.names_bytes)
     }
 
     /// Keeps the frame of a request in Memcached's binary protocol for its reply.
@@ -222,6 +231,7 @@ impl Flow {
     pub(crate) fn abandon(&mut self) {
         self.first += self.replies.len() as CommandNumber;
         self.replies = VecDeque::new();
+        self.names = NameQueue::default();
         self.unanswered = 0;
         (self.held_bytes, self.cost, self.expected_bytes) = (0, 0, 0);
     }

@@ -32,7 +32,7 @@
 //! | `peer_calls` | calls to the other nodes, for commands that cover the cluster |
 //! | `remote_figures` | the last figures of other data centres, for `INFO` |
 //! | `node` | the interface to the node |
-//! | `stats`, `rate`, `command_log` | counters, their rates, and the logs of slow or large commands |
+//! | `stats`, `rate`, `command_log`, `logged_names` | counters, their rates, and the logs of slow or large commands |
 //! | `settings` | limits and policies |
 
 mod client_ids;
@@ -44,6 +44,7 @@ mod encode;
 mod flow;
 mod health;
 mod keyspace_lines;
+mod logged_names;
 mod memcached;
 mod node;
 mod parse;

@@ -18,13 +18,13 @@ use moim_runtime::shards::Shard;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-use super::arguments::OwnedArguments;
 use super::client_ids::ClientIds;
 use super::command::{self, CommandFeed, Configuration, Sentinel};
 use super::command_log::CommandLogs;
 use super::connection::{Closing, Connection};
 use super::encode::Reply;
 use super::keyspace_lines::KeyspaceLines;
+use super::logged_names::Names;
 use super::node::ServerNode;
 use super::peer_calls::PeerCalls;
 use super::pubsub::PubSub;
@@ -344,7 +344,7 @@ impl RedisServer {
         &self,
         connection: &Connection,
         command: usize,
-        keys: Option<&OwnedArguments>,
+        names: Names<'_>,
         took: Duration,
         reply: &Reply,
     ) {
@@ -353,8 +353,8 @@ impl RedisServer {
             return self
                 .count(|stats| stats.memcached.count_command(command, took, error.is_some()));
         }
-        self.logs.slow.note(connection, command, keys, took.as_micros());
-        self.logs.large_replies.note(connection, command, keys, reply.weight());
+        self.logs.slow.note(connection, command, names, took.as_micros());
+        self.logs.large_replies.note(connection, command, names, reply.weight());
         let mut stats = self.stats.borrow_mut();
         if let Some(error) = error {
             stats.count_error(error);

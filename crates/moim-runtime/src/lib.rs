@@ -29,6 +29,7 @@
 //! | [`net`] | listening, connection limits and TLS, for all protocols |
 //! | [`config`] | settings from the file, flags and environment |
 //! | [`stats`] | counters of the loop, the disk and the links |
+//! | `recent_waits` | the usual wait for the disk or a peer |
 //! | [`latency`] | the latency of reads and writes |
 //! | [`metrics`] | metric types, and the names of the node's and the engine's metrics |
 //! | [`context_text`] | the causal context as text for clients |
@@ -67,6 +68,7 @@ pub mod metrics;
 pub mod net;
 pub mod out;
 pub mod platform;
+mod recent_waits;
 mod router_host;
 pub mod shards;
 pub mod stats;

@@ -2,12 +2,17 @@
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use moim_protocol::Outcome;
+use parking_lot::Mutex;
 
 use crate::latency::{Latencies, Reads};
 use crate::metrics::Metric;
+use crate::recent_waits::RecentWaits;
+
+/// A commit time counts if it shows in this many recent seconds, so that a short compaction does not.
+const COMMIT_SECONDS_MIN: usize = 10;
 
 /// The loop's counters since the start.
 #[derive(Debug, Default)]
@@ -33,6 +38,7 @@ pub struct DiskStats {
     retries: AtomicU64,
     syncs: AtomicU64,
     sync_micros: AtomicU64,
+    commit_waits: Mutex<RecentWaits>,
 }
 
 /// The links' traffic since the start, and their current state.
@@ -107,6 +113,12 @@ impl DiskStats {
         self.groups.fetch_add(1, Ordering::Relaxed);
         self.batches.fetch_add(batches as u64, Ordering::Relaxed);
         self.micros.fetch_add(micros(took), Ordering::Relaxed);
+        self.commit_waits.lock().record(took, Instant::now());
+    }
+
+    /// Returns the usual duration of recent group commits, in milliseconds.
+    pub fn commit_ms(&self) -> Option<u64> {
+        self.commit_waits.lock().reached_ms(COMMIT_SECONDS_MIN, Instant::now())
     }
 
     /// Records the duration of a background sync.

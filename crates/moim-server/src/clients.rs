@@ -144,7 +144,8 @@ impl Clients {
             let clients = counted.upgrade().map(|server| server.stats()).unwrap_or_default();
             [ledger.metrics(clients.buffers_bytes), clients.metrics()].concat()
         };
-        let context = Rc::new(http_context(session, Rc::downgrade(&server), stats));
+        let context =
+            Rc::new(http_context(session, Rc::downgrade(&server), Rc::clone(&limit), stats));
         let http = ports.take(Protocol::Http);
         let serving =
             http.as_ref().map(|http| super::listeners::adopt(again(http)?)).transpose()?;
@@ -305,6 +306,7 @@ async fn watch_outage(server: Weak<RedisServer>, handle: NodeHandle, cut_off_ms:
 fn http_context(
     session: &NodeSession,
     redis: Weak<RedisServer>,
+    redis_limit: Rc<ConnectionLimit>,
     of_clients: impl Fn() -> Vec<Metric> + 'static,
 ) -> moim_http::Context {
     let node = &session.config.node;
@@ -346,6 +348,7 @@ fn http_context(
     moim_http::Context {
         handle: session.handle.clone(),
         engine: Arc::clone(&session.engine),
+        disk: Arc::clone(&session.disk),
         front_stats: Rc::new(stats),
         disk_space: Rc::new(move || watched.space()),
         disk_growth: Rc::new(move || growing.growth_bytes_per_hour()),
@@ -353,28 +356,35 @@ fn http_context(
         set_aside_s: session.set_aside.clone(),
         is_former_member: session.is_former_member,
         started: Instant::now(),
-        settings: moim_http::Settings {
-            cluster_name: session.config.cluster.name.clone(),
-            password: (!node.password.is_empty())
-                .then(|| moim_runtime::identity::PasswordDigest::of(node.password.as_bytes())),
-            has_peer_secret: node.has_own_peer_secret(),
-            recovers_access: node.recover_access,
-            disconnects_when_cut_off: node.disconnect_when_cut_off_ms > 0,
-            short_secrets: node.short_secrets().map(str::to_owned).collect(),
-            credentials: credentials(node),
-            connections_max: node.http_connections_max as usize,
-            memory_bytes: node.memory_bytes,
-            values_bytes_max: Memory::of(node).clients_bytes,
-            stop_patience: Duration::from_millis(node.stop_timeout_ms.into()),
-            files_max: super::descriptors::limit(),
-            connections_reduced: super::descriptors::are_connections_reduced(),
-            ..moim_http::Settings::default()
-        },
+        settings: http_settings(&session.config),
         experiments: node.experiments.then(|| experiments(session)),
         shard: session.shard.clone(),
         transport: Rc::clone(&session.transport),
         redis,
+        redis_limit,
         links: Rc::clone(&session.links),
+    }
+}
+
+fn http_settings(config: &moim_runtime::config::Config) -> moim_http::Settings {
+    let node = &config.node;
+    moim_http::Settings {
+        cluster_name: config.cluster.name.clone(),
+        password: (!node.password.is_empty())
+            .then(|| moim_runtime::identity::PasswordDigest::of(node.password.as_bytes())),
+        has_peer_secret: node.has_own_peer_secret(),
+        recovers_access: node.recover_access,
+        disconnects_when_cut_off: node.disconnect_when_cut_off_ms > 0,
+        short_secrets: node.short_secrets().map(str::to_owned).collect(),
+        behaviour: config.behaviour(),
+        credentials: credentials(node),
+        connections_max: node.http_connections_max as usize,
+        memory_bytes: node.memory_bytes,
+        values_bytes_max: Memory::of(node).clients_bytes,
+        stop_patience: Duration::from_millis(node.stop_timeout_ms.into()),
+        files_max: super::descriptors::limit(),
+        connections_reduced: super::descriptors::are_connections_reduced(),
+        ..moim_http::Settings::default()
     }
 }
 

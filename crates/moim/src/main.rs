@@ -6,6 +6,8 @@ mod help;
 mod kubernetes;
 #[cfg(test)]
 mod reference;
+#[cfg(test)]
+mod remedies;
 mod server;
 mod systemd;
 mod version;
@@ -67,7 +69,7 @@ enum Command {
     /// Check the cluster for problems, and print a remedy for each.
     ///
     /// It checks disks, clocks, certificates, file limits, advertised addresses, versions, copies, zones, the
-    /// majority, ring changes, and servers that are down or halted. It changes nothing.
+    /// majority, ring changes, and servers that are down, halted, slow or failing, or have other settings. It changes nothing.
     Doctor(doctor::Doctor),
     /// Recommend what to do about uneven or excessive load.
     Advise(client::advise::Advise),

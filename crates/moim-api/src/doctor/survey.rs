@@ -119,9 +119,20 @@ impl Survey {
     pub fn answers(&self) -> impl Iterator<Item = (&Server, &Answer)> {
         self.servers.iter().filter_map(|server| Some((server, server.answer.as_ref().ok()?)))
     }
+
+    /// The answers of the other servers in a server's data centre.
+    pub(super) fn neighbours(&self, server: &Server) -> impl Iterator<Item = &Answer> {
+        let is_neighbour = |it: &Server| it.address != server.address && it.dc() == server.dc();
+        self.answers().filter(move |(it, _)| is_neighbour(it)).map(|(_, answer)| answer)
+    }
 }
 
 impl Server {
+    /// Its data centre, if it is a member.
+    pub(super) fn dc(&self) -> Option<&str> {
+        self.nodes.first().map(|node| node.dc.as_str())
+    }
+
     /// Groups members by their HTTP addresses, in the order of those addresses.
     pub fn group(members: &[document::Node]) -> Vec<(String, Vec<document::Node>)> {
         let mut by_address = VecMap::<String, Vec<document::Node>>::new();

@@ -385,6 +385,12 @@ pub struct Local {
     pub cpu_cores: Option<f64>,
     /// Its Redis and Memcached connections. Versions before 0.4.0 omit it.
     pub connections: Option<u64>,
+    /// The settings whose limit on connections is reached, or has rejected a client in the last 20 seconds. Versions before
+    /// 0.7.0 omit it.
+    pub reached_limits: Vec<String>,
+    /// The time that its commits have taken in half of the last 20 seconds, in milliseconds. It is null if there were few.
+    /// Versions before 0.7.0 omit it.
+    pub commit_ms: Option<u64>,
     /// Its part in consistent namespaces.
     pub groups: Groups,
 }
@@ -456,6 +462,9 @@ pub struct Node {
     pub load: u32,
     /// The version of the peer protocol that it speaks, such as `0x0106`, if it is connected.
     pub peer_protocol: Option<String>,
+    /// The time that the answering node's pings to it have taken in six of the last 20 seconds, in milliseconds. It is null
+    /// if there were few, and for a member of the same server or of another data centre. Versions before 0.7.0 omit it.
+    pub ping_ms: Option<u64>,
     /// Its failure domain.
     pub machine: String,
     /// Its data centre.

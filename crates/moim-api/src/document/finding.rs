@@ -28,10 +28,12 @@ pub enum Check {
     Disk,
     Files,
     Cores,
+    Slow,
     NodeDown,
     Address,
     Majority,
     NotReady,
+    Failing,
     Restore,
     Consensus,
     Copies,
@@ -41,6 +43,7 @@ pub enum Check {
     Deletions,
     Zones,
     Versions,
+    Settings,
 }
 
 /// A problem of the cluster or of one server, with its remedy.

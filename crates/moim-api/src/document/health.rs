@@ -1,5 +1,7 @@
 //! The parts of `/v1/status` that describe the live copies and the server's process.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The live copies of the partitions of namespaces that have the same owners.
@@ -76,6 +78,9 @@ pub struct Server {
     pub access: Access,
     /// The nodes that have proven the cluster's secret to this server, but are not known to it as members.
     pub outsiders: Vec<Outsider>,
+    /// The settings that change the results or guarantees of requests, with their values as TOML. Versions before 0.7.0
+    /// omit it.
+    pub settings: BTreeMap<String, String>,
 }
 
 /// A node that has proven the cluster's secret to a server, but is not known to that server as a member.

@@ -2,6 +2,7 @@
 
 mod commands;
 mod faults;
+mod logs;
 mod sentinel;
 
 use anyhow::{Context as _, Result, ensure};

@@ -98,6 +98,7 @@ impl Server {
         let context = Context {
             handle: handle.clone(),
             engine,
+            disk: Arc::default(),
             front_stats: Rc::new(Vec::new),
             disk_space: Rc::new(|| (1, 2)),
             disk_growth: Rc::new(|| 0),
@@ -109,6 +110,7 @@ impl Server {
             experiments: setup.faults.then_some(experiments),
             shard: Shard::alone(),
             redis: std::rc::Weak::new(),
+            redis_limit: moim_runtime::net::ConnectionLimit::new(1, 0),
             transport: moim_runtime::net::Transport::plain(),
             links: handle.links(moim_runtime::links::Trust::in_anybody()),
         };

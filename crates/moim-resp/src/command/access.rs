@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use moim_commands::acl::{Denial, Reason};
+use moim_commands::acl::{Denial, Reason, Rights};
 use moim_core::NamespaceId;
 use moim_protocol::pubsub::{Kind, SubscriberId};
 use moim_router::failure::namespace_name;
@@ -27,6 +27,16 @@ pub(super) fn check(
         let namespace = known.and_then(|id| all.get(id)).map(|it| it.name.as_str());
         connection.session.borrow().user.permissions.check(command, arguments, namespace)
     })
+}
+
+/// Whether an administrative command may show its user the names of any keys.
+pub(super) fn may_read_all_keys(call: &Call<'_>) -> bool {
+    let permissions = &call.connection.session.borrow().user.permissions;
+    permissions.check_namespace(b"*").is_ok()
+        && permissions.rule_sets().any(|set| {
+            set.check_administrative_command(call.command.name).is_ok()
+                && set.covers_all_keys(Rights::READ)
+        })
 }
 
 /// Checks a command again that was queued or has waited.

@@ -10,7 +10,7 @@ use moim_runtime::identity::{
 
 use super::super::connection::Connection;
 use super::super::encode::Reply;
-use super::{Call, Decided, Route, command_kind, table, wrong_arity};
+use super::{Call, Decided, Route, access, command_kind, table, wrong_arity};
 
 /// The bits of `ACL GENPASS` by default, and at most.
 const PASSWORD_BITS_DEFAULT: usize = 256;
@@ -200,12 +200,17 @@ pub(super) fn log(call: &Call<'_>) -> Decided {
         3 => usize::try_from(call.integer(2)?).unwrap_or(0),
         _ => return Err(too_many_arguments(call)),
     };
+    let shows_keys = access::may_read_all_keys(call);
     let entries = audit.entries(count).into_iter().map(|entry| {
+        let is_hidden = entry.reason == "key" && !shows_keys;
         Reply::map([
             ("count", Reply::count(entry.count)),
             ("reason", Reply::word(entry.reason)),
             ("context", Reply::word(entry.context)),
-            ("object", Reply::Bulk(entry.object)),
+            (
+                "object",
+                if is_hidden { Reply::word("(redacted)") } else { Reply::Bulk(entry.object) },
+            ),
             ("username", Reply::text(entry.user)),
             ("age-seconds", Reply::Double(entry.last.elapsed().as_secs_f64())),
             ("client-info", Reply::text(entry.client)),

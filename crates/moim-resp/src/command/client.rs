@@ -120,9 +120,7 @@ pub(super) fn unblock_here(server: &RedisServer, arguments: Arguments<'_>) -> Re
 }
 
 pub(super) fn info(call: &Call<'_>) -> Decided {
-    let mut text = String::new();
-    describe(call.connection, Instant::now(), &mut text);
-    Ok(Route::Done(Reply::Verbatim(text)))
+    Ok(Route::Done(Reply::Verbatim(description(call.connection) + "\n")))
 }
 
 /// Checks a command's filter, and finds the peers whose connections it can select.
@@ -158,6 +156,11 @@ pub(super) fn list_here(
     server.each(|connection| {
         if filter.selects(connection, caller) {
             describe(connection, now, &mut text);
+            let (input, output) =
+                (connection.seen.received_bytes.get(), connection.seen.sent_bytes.get());
+            let commands = connection.flow.borrow().ended();
+            writeln!(text, " tot-net-in={input} tot-net-out={output} tot-cmds={commands}")
+                .expect("writing to a string does not fail");
         }
     });
     Ok(Reply::Verbatim(text))
@@ -173,16 +176,15 @@ pub(super) fn database_number(connection: &Connection, namespace: NamespaceId) -
     })
 }
 
-/// A connection's line of `CLIENT LIST`, without the line break.
+/// A connection's line of `CLIENT INFO`, without the line break.
 pub(super) fn description(connection: &Connection) -> String {
     let mut text = String::new();
     describe(connection, Instant::now(), &mut text);
-    text.pop();
     text
 }
 
-/// One line of `CLIENT LIST`, with only Redis's fields: some versions of go-redis reject others. No keys, values or
-/// passwords.
+/// Appends the fields that `CLIENT INFO` and `CLIENT LIST` share. Some versions of go-redis reject any other field in
+/// `CLIENT INFO`. No field has keys, values or passwords.
 fn describe(connection: &Connection, now: Instant, text: &mut String) {
     let Connection { id, peer, local, seen, .. } = connection;
     let session = connection.session.borrow();
@@ -214,7 +216,7 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
     let database = database_number(connection, connection.namespace());
     let (library, version) = &session.library;
     let user = if session.admitted { &session.user.name } else { "(none)" };
-    writeln!(
+    write!(
         text,
         "id={id} addr={peer} laddr={local} fd=-1 name={} age={} idle={} flags={flags} db={database} sub={channels} \
          psub={patterns} ssub={shard_channels} multi={multi} qbuf={input} qbuf-free={input_free} argv-mem=0 \

@@ -45,7 +45,6 @@ use tokio::io::AsyncWrite;
 use tokio::time::Sleep;
 
 use crate::command::{self, Route};
-use crate::command_log::keys_to_log;
 use crate::connection::{Closing, Connection};
 use crate::encode::{Reply, Syntax};
 use crate::flow::{CommandNumber, Load};
@@ -88,8 +87,6 @@ struct Worker {
     input: Vec<u8>,
     /// Where in `input` the next command begins.
     begin: usize,
-    /// The number of bytes that were read into `input` or the backlog.
-    received_bytes: u64,
     parser: Parser,
     /// Whether a Memcached client speaks the binary protocol. Its first byte decides that.
     is_binary: Option<bool>,
@@ -142,7 +139,6 @@ impl Worker {
             stream,
             input: Vec::new(),
             begin: 0,
-            received_bytes: 0,
             parser: Parser::default(),
             is_binary: None,
             awaited_reply: quiet::AwaitedReply::Latest,
@@ -250,13 +246,11 @@ impl Worker {
             {
                 *text = [word.as_bytes(), b" ", text].concat().into();
             }
-            connection.server.ended(
-                &connection,
-                pending.command,
-                pending.keys.as_deref(),
-                took,
-                &reply,
-            );
+            let mut flow = connection.flow.borrow_mut();
+            let names = flow.names.oldest(pending.names_bytes);
+            connection.server.ended(&connection, pending.command, names, took, &reply);
+            flow.names.pop(pending.names_bytes);
+            drop(flow);
             if matches!(&reply, Reply::Error(text) if self.fails_over(text)) {
                 break;
             }
@@ -380,16 +374,10 @@ impl Worker {
         let arguments = self.parser.arguments(&self.input[self.begin..]);
         self.is_repeatable =
             (was_idle || self.is_repeatable) && failover::is_repeatable(&found, arguments);
-        let keys = keys_to_log(&self.connection, found.command, arguments);
-        large_requests.note(
-            &self.connection,
-            found.index,
-            keys.as_deref(),
-            self.parser.command_bytes(),
-        );
-        if let Some(keys) = keys {
-            self.connection.flow.borrow_mut().set_keys(number, keys);
-        }
+        let mut flow = self.connection.flow.borrow_mut();
+        let names = flow.keep_names(found.command, arguments);
+        large_requests.note(&self.connection, found.index, names, self.parser.command_bytes());
+        drop(flow);
         if self.connection.server.redirects_own_slots.get()
             && !self.parser.is_last(&self.input[self.begin..])
         {
@@ -550,6 +538,7 @@ impl Worker {
         if count > 0 {
             self.connection.seen.unread_since.set(self.now);
             self.connection.seen.active.set(self.now);
+            self.connection.seen.sent_bytes.update(|sent| sent + count as u64);
             self.connection.server.count(|stats| stats.output_bytes += count as u64);
         }
         self.connection.seen.output.set(self.waiting_bytes());

@@ -55,10 +55,10 @@ impl Worker {
     #[cold]
     pub(super) fn awaits_memcached_reply(&mut self, context: &mut Context<'_>) -> bool {
         let AwaitedReply::None(searched) = self.awaited_reply else { return true };
-        let before = self.received_bytes;
+        let before = self.received_bytes();
         self.buffer_input(AHEAD_BYTES_MAX, context);
-        self.stream.note_read_ahead(self.received_bytes - before, self.now);
-        if searched.received_bytes == self.received_bytes {
+        self.stream.note_read_ahead(self.received_bytes() - before, self.now);
+        if searched.received_bytes == self.received_bytes() {
             return false;
         }
         let input = self.input_from(searched.quiet_bytes);
@@ -68,16 +68,20 @@ impl Worker {
             return true;
         };
         self.awaited_reply = AwaitedReply::None(Searched {
-            received_bytes: self.received_bytes,
-            quiet_bytes: self.received_bytes - rest_bytes as u64,
+            received_bytes: self.received_bytes(),
+            quiet_bytes: self.received_bytes() - rest_bytes as u64,
         });
         false
+    }
+
+    fn received_bytes(&self) -> u64 {
+        self.connection.seen.received_bytes.get()
     }
 
     /// Copies the input that has not started and lies behind this position in the connection.
     fn input_from(&self, position: u64) -> Vec<u8> {
         let parts = || once(&self.input[self.begin..]).chain(self.backlog.commands());
-        let wanted_bytes = usize::try_from(self.received_bytes - position).unwrap_or(usize::MAX);
+        let wanted_bytes = usize::try_from(self.received_bytes() - position).unwrap_or(usize::MAX);
         let mut skip_bytes = parts().map(<[u8]>::len).sum::<usize>().saturating_sub(wanted_bytes);
         let mut input = Vec::new();
         for part in parts() {

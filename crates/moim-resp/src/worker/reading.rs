@@ -69,7 +69,7 @@ impl Worker {
 
     fn heard(&mut self, bytes: usize) {
         if bytes > 0 {
-            self.received_bytes += bytes as u64;
+            self.connection.seen.received_bytes.update(|received| received + bytes as u64);
             self.connection.seen.active.set(self.now);
             self.connection.server.node.hear();
             self.connection.server.count(|stats| stats.input_bytes += bytes as u64);

@@ -344,7 +344,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.plain_port_mode,
-        "How the plain Redis port presents itself. 'hybrid': all nodes act as one server, which also answers CLUSTER commands. 'standalone': that server rejects them, as a Redis without cluster support does. It also shows keys in SLOWLOG, and words NOPERM as Redis 8 does. 'node': like 'hybrid', but INFO, CLIENT, CONFIG and similar commands cover only this node. Use the same value on all servers."
+        "How the plain Redis port presents itself. 'hybrid': all nodes act as one server, which also answers CLUSTER commands. 'standalone': that server rejects them, as a Redis without cluster support does. It also words NOPERM as Redis 8 does. 'node': like 'hybrid', but INFO, CLIENT, CONFIG and similar commands cover only this node. Use the same value on all servers."
     ),
     key!(
         node.sentinel_names,

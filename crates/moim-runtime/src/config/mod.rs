@@ -7,6 +7,7 @@
 //! A setting is never ignored silently. An unsupported value is an error, and a value without
 //! effect causes a warning (`environment`, `ineffective`).
 
+mod behaviour;
 mod check;
 mod cluster_file;
 mod environment;

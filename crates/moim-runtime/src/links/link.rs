@@ -73,6 +73,8 @@ pub(super) struct Link {
     /// Wakes the writer task: the kernel did not take everything.
     leftover: Notify,
     heard: Cell<Instant>,
+    /// When the oldest unanswered ping was queued.
+    pub(super) pinged: Cell<Option<std::time::Instant>>,
     /// The time since which the send queue has been over its limit without progress.
     stuck: Cell<Option<Instant>>,
     tasks: RefCell<Vec<AbortHandle>>,
@@ -128,6 +130,7 @@ impl Link {
             state: Cell::default(),
             leftover: Notify::new(),
             heard: Cell::new(Instant::now()),
+            pinged: Cell::default(),
             stuck: Cell::default(),
             tasks: RefCell::default(),
         };
@@ -334,6 +337,7 @@ impl Link {
             }
             if !inputs.is_empty() {
                 links.stand(self);
+                links.note_pong(self, &inputs);
             }
             if !inputs.is_empty() {
                 delivered = self.heard.get();

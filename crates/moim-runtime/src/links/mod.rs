@@ -28,7 +28,8 @@
 //! `guesses`). A process with the id of a live peer is rejected (`duplicates`). The node never learns
 //! of a connection that fails these checks.
 //!
-//! Links also carry the servers' requests for each other's status (`reports`).
+//! Links also carry the servers' requests for each other's status (`reports`), and time the node's
+//! pings (`pings`).
 //!
 //! Frames wait in the link's output buffer until the end of the loop's pass, and are sent in one
 //! write. Links have no priorities. A slow script makes the links write earlier (`busy`).
@@ -49,6 +50,7 @@ mod last_write;
 mod link;
 mod local;
 mod outsiders;
+mod pings;
 mod problems;
 mod reports;
 mod resume;
@@ -91,6 +93,7 @@ pub use self::trust::Trust;
 use crate::inbox::Inbox;
 use crate::log_limit::LogLimit;
 use crate::net::{Protocol, Stream};
+use crate::recent_waits::RecentWaits;
 use crate::shards::Shard;
 use crate::stats::LinkStats;
 
@@ -173,6 +176,7 @@ pub struct Links {
     guesses: RefCell<Guesses>,
     outsiders: RefCell<Outsiders>,
     reports: RefCell<Reports>,
+    ping_waits: RefCell<VecMap<NodeId, RecentWaits>>,
 }
 
 impl std::fmt::Debug for Links {
@@ -253,6 +257,7 @@ impl Links {
             guesses: RefCell::default(),
             outsiders: RefCell::default(),
             reports: RefCell::default(),
+            ping_waits: RefCell::default(),
         })
     }
 
@@ -279,6 +284,9 @@ impl Links {
         }
         let link = self.peers.borrow().get(&peer).filter(|link| link.stands()).cloned();
         let Some(link) = link else { return };
+        if matches!(message, Message::Ping) {
+            link.note_ping();
+        }
         match link.push(message, &mut self.last_write.borrow_mut()) {
             Ok(true) => self.dirty.borrow_mut().push(link),
             Ok(false) => {}
@@ -368,6 +376,7 @@ impl Links {
         };
         self.configured.borrow_mut().retain(|named| !has_gone(named));
         let members = self.members.borrow();
+        self.ping_waits.borrow_mut().retain(|node, _| members.contains_key(node));
         let mut addresses: Vec<_> =
             members.iter().map(|(node, address)| (address.clone(), Some(*node))).collect();
         addresses.extend(self.configured_beside(&addresses));

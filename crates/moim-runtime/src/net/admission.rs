@@ -3,7 +3,7 @@
 //!
 //! TLS and plain text share a port. The client's first byte tells them apart.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -12,6 +12,7 @@ use moim_tls::Mode;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::handshake::{self, TLS_FIRST_BYTE};
 use super::interruptions::{self, STALL};
@@ -19,6 +20,7 @@ use super::lookahead::Lookahead;
 use super::protocol::Protocol;
 use super::stream::Stream;
 use super::transport::Transport;
+use crate::log_limit::LogLimit;
 
 /// The connections beyond the limit that may wait for their error at once. Further ones are closed
 /// without it, because each costs a descriptor.
@@ -26,6 +28,9 @@ const REJECTED_MAX: usize = 64;
 
 /// How long a rejected client may take to read its error.
 const LINGER: Duration = Duration::from_secs(2);
+
+/// How long a rejection counts as recent.
+const RECENT: Duration = Duration::from_secs(20);
 
 /// The reason why a client is not served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +61,8 @@ pub struct ConnectionLimit {
     reserved: usize,
     open: Cell<usize>,
     rejecting: Cell<usize>,
+    last_rejection: Cell<Option<Instant>>,
+    log: RefCell<LogLimit>,
 }
 
 /// A connection's place within or beyond the limit. Dropping it frees the place.
@@ -98,6 +105,32 @@ impl ConnectionLimit {
         self.open.get()
     }
 
+    /// Whether the limit would reject a client from another machine.
+    pub fn is_full(&self) -> bool {
+        self.open.get() >= self.max
+    }
+
+    /// Whether the limit has rejected a client recently.
+    pub fn has_rejected(&self) -> bool {
+        self.last_rejection.get().is_some_and(|at| at.elapsed() < RECENT)
+    }
+
+    fn note_rejection(&self, protocol: Protocol) {
+        self.last_rejection.set(Some(Instant::now()));
+        let setting = match protocol {
+            Protocol::Http => "node.http_connections_max",
+            _ => "node.redis_connections_max",
+        };
+        if self.log.borrow_mut().admits(setting, "rejected") {
+            warn!(
+                port = protocol.name(),
+                "rejected a client, because this node has reached its limit of {} connections; \
+                 close the connections of the client that leaks them, or raise {setting}",
+                self.max
+            );
+        }
+    }
+
     fn enter(self: &Rc<Self>, from: SocketAddr) -> Option<Place> {
         let reserved = if from.ip().to_canonical().is_loopback() { self.reserved } else { 0 };
         let is_within = self.open.get() < self.max + reserved;
@@ -126,6 +159,9 @@ impl<S: Service> Admission<S> {
         let Ok(from) = socket.peer_addr() else { return };
         let place = self.limit.enter(from);
         let is_within = place.as_ref().is_some_and(|place| place.is_within);
+        if !is_within {
+            self.limit.note_rejection(self.protocol);
+        }
         let error = (!is_within).then(|| self.service.reject(Rejection::TooManyConnections));
         let Some(place) = place else { return };
         let admission = Rc::clone(self);

@@ -7,9 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use moim_api::client::Method;
-use moim_api::document::{
-    Member, NamespaceRisk, Nodes, Overview, Recovery, RecoveryMember, RingChange,
-};
+use moim_api::document::{Member, NamespaceRisk, Nodes, Recovery, RecoveryMember, RingChange};
 
 use super::node::{Call, Node};
 use super::{members, path};
@@ -125,12 +123,18 @@ fn ids(node: &Node, named: &[String]) -> Result<String, Trouble> {
     Ok(ids.map_err(|trouble| node.as_asked(trouble))?.join(","))
 }
 
+/// A part of the overview. Its findings are left out, because a newer server may have checks that this program lacks.
+#[derive(serde::Deserialize)]
+struct Members {
+    members: Vec<Member>,
+}
+
 /// Waits until every survivor has refilled its partitions, and has usable copies of its consistent groups.
 fn await_data(node: &Node, recovery: &Recovery) -> Result<(), Trouble> {
     let (mut shown, mut last, mut moved_at) =
         (print::Progress::begin(), String::new(), Instant::now());
     loop {
-        let Overview { mut members, .. } = node.get("/v1/cluster")?;
+        let Members { mut members } = node.get("/v1/cluster")?;
         members.retain(|member| recovery.survivors.iter().any(|it| it.node == member.seen.node));
         let parts: Vec<_> = members.iter().filter_map(unfinished_work).collect();
         if parts.is_empty() {

@@ -89,9 +89,9 @@ fn too_few_machines(counts: &CopyCounts, survey: &Survey) -> Option<Finding> {
         return Some(finding);
     }
     let command =
-        if lacks_data_centre(survey) { "moim namespace place" } else { "moim namespace set" };
+        if lacks_data_centre(survey) { "`moim namespace place`" } else { "`moim namespace set`" };
     let remedy =
-        format!("Add servers on other machines (`moim node add`), or lower n (`{command}`).");
+        format!("Add servers on other machines (`moim node add`), or lower n ({command}).");
     // A single server is a deliberate setup.
     let finding = if survey.best.status.machines == 1 { Finding::note } else { Finding::warning };
     Some(finding(Check::Copies, problem, remedy))

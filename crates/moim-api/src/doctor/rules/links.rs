@@ -107,7 +107,8 @@ fn within_side(mut running: Vec<Running<'_>>) -> Vec<Finding> {
 
 fn finding(problem: String, server: &Server) -> Finding {
     let remedy = format!(
-        "{} All servers need the same secret. The server's log says why a peer was rejected.",
+        "{} All servers need the same secret. The server's log says why a peer was rejected. If \
+         links open and then fall silent, check that the whole path allows the servers' MTU.",
         address_remedy("peer")
     );
     Finding::warning(Check::Address, problem, remedy).at(&server.address)

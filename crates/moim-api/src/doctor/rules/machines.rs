@@ -244,7 +244,7 @@ pub(super) fn open_files(survey: &Survey) -> Vec<Finding> {
 
 /// Reports servers that leave cores unused although one of their nodes is saturated.
 pub(super) fn cores(survey: &Survey) -> Vec<Finding> {
-    const REMEDY: &str = "If the other servers are less busy, run `moim hot` and spread the clients over all servers. \
+    const REMEDY: &str = "If the other servers are less busy, run `moim status --hot` and spread the clients over all servers. \
          Otherwise restart each server with more shards (docs/operations/resizing.md#add-shards).";
     let check = |answer: &Answer| {
         let status = &answer.status;

@@ -7,20 +7,26 @@
 //! | `access` | short passwords and secrets, and a missing administrator |
 //! | `certificates` | TLS certificates that expire, cannot be reloaded, or are rejected by other servers |
 //! | `machines` | disks, clocks, cores and the limit of open files |
+//! | `slow` | disks and links that are much slower than the others |
+//! | `failing` | rejected connections and failed requests |
 //! | `storage` | the memory of indexes, and writes that wait for compaction |
 //! | `data` | copies, lag, restores, zones, transfers and deletions |
 //! | `groups` | the majorities of consistent namespaces |
 //! | `cluster` | the majority, ring changes and versions |
+//! | `settings` | settings that differ between servers |
 
 mod access;
 mod certificates;
 mod cluster;
 mod data;
+mod failing;
 mod groups;
 mod links;
 mod machines;
 mod old_disks;
 mod servers;
+mod settings;
+mod slow;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -50,6 +56,10 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     machines::clocks,
     machines::open_files,
     machines::cores,
+    slow::disks,
+    slow::links,
+    failing::connections,
+    failing::requests,
     storage::indexes,
     storage::compaction,
     data::copies,
@@ -67,6 +77,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     cluster::majority,
     cluster::ring_change,
     cluster::versions,
+    settings::differences,
 ];
 
 /// Applies all rules. Missing servers and links come first, then their consequences, and then the other findings. Each of
