@@ -33,6 +33,9 @@ pub enum Notice {
     Read(Caller, Bytes),
     /// The subscriber must invalidate a key on the connection with this id. `None` stands for all keys.
     Redirected(u64, Option<Bytes>),
+    /// Keys may have expired whose deadlines did not fit into the sender's table. Below feature
+    /// level 6, the sender skips a number instead.
+    UnnamedExpiry,
 }
 
 impl Notice {
@@ -43,7 +46,7 @@ impl Notice {
                 Self::Changed(_, key, _) | Self::Read(_, key) | Self::Redirected(_, Some(key)) => {
                     key.len()
                 }
-                Self::Wrote(..) | Self::Redirected(_, None) => 0,
+                Self::Wrote(..) | Self::Redirected(_, None) | Self::UnnamedExpiry => 0,
             }
     }
 }

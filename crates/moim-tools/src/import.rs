@@ -4,21 +4,18 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use moim_runtime::config::read_password;
-use moim_tls::Expected;
+use moim_transfer::Job;
 use moim_transfer::import::file::{self, Table, TableValue};
-use moim_transfer::import::live::{self, Access, Consent, Url, Verification};
+use moim_transfer::import::live::{self, Access, Consent, Role, Verification};
 use moim_transfer::import::{self, Report};
 use moim_transfer::text::{counted, visible};
-use moim_transfer::{Interrupt, Job};
 use serde_json::json;
 
 use crate::ending::{Ending, Trouble};
 use crate::options::Connection;
-use crate::transfer::{self, Bandwidth};
+use crate::transfer::{self, Bandwidth, Login};
 use crate::{Ended, print};
 
 /// The most keys that the summary names for each reason why keys were left out.
@@ -157,7 +154,7 @@ impl Import {
     }
 
     fn access(&self, url: &str) -> Result<(Access, Consent), Trouble> {
-        let access = self.server.access(Url::parse(url)?)?;
+        let access = self.server.access(url)?;
         if self.file != FileFlags::default() {
             return Err(Trouble::usage("the flags for files do not apply to a server; see --help"));
         }
@@ -190,14 +187,7 @@ impl Import {
         if !self.server.follow {
             return Ok(live::import(&self.prepare(job)?, &access, consent, None)?);
         }
-        // The first Ctrl-C starts the cut-over, so it must not interrupt the work.
-        let mut work = job.clone();
-        work.interrupt = Interrupt::default();
-        let watched = job.clone();
-        std::thread::spawn(move || {
-            while watched.interrupt.sleep(Duration::from_hours(1)).is_ok() {}
-            watched.progress.note("cutting over once all is copied; a second Ctrl-C would abort");
-        });
+        let work = transfer::until_cut_over(job);
         Ok(live::import(&self.prepare(&work)?, &access, consent, Some(&job.interrupt))?)
     }
 
@@ -212,14 +202,12 @@ impl Import {
     }
 
     fn prepare(&self, job: &Job) -> Result<import::Import, Trouble> {
-        let state_directory = self.state_dir.clone().or_else(transfer::state_directory);
         let cluster = transfer::connect(&self.connection, job)?;
         if !self.server.verify {
             cluster.await_hung_members()?;
         }
         Ok(import::Import {
-            state_directory: state_directory
-                .ok_or_else(|| Trouble::usage("there is no home directory; add --state-dir DIR"))?,
+            state_directory: transfer::chosen_state_directory(self.state_dir.as_deref())?,
             target: Arc::new(cluster),
             job: job.clone(),
             namespace: self.namespace.clone(),
@@ -255,25 +243,15 @@ impl Import {
 }
 
 impl ServerFlags {
-    fn access(&self, url: Url) -> Result<Access, Trouble> {
-        let password = match &self.source_password_file {
-            Some(path) => Some(
-                read_password(path)
-                    .map_err(|why| Trouble::usage(format!("--source-password-file {why}")))?,
-            ),
-            None => std::env::var("MOIM_SOURCE_PASSWORD").ok().filter(|it| !it.is_empty()),
+    fn access(&self, url: &str) -> Result<Access, Trouble> {
+        let login = Login {
+            password_file: self.source_password_file.as_deref(),
+            authority: self.source_tls_ca.as_deref(),
+            name: self.source_tls_name.as_deref(),
+            pinned: self.source_tls_pin.as_deref(),
+            own: self.source_tls_cert.as_deref().zip(self.source_tls_key.as_deref()),
         };
-        let own = self.source_tls_cert.as_deref().zip(self.source_tls_key.as_deref());
-        let (authority, name) = (self.source_tls_ca.as_deref(), self.source_tls_name.as_deref());
-        let pinned = self.source_tls_pin.as_deref();
-        if !url.uses_tls && (authority.or(pinned).is_some() || name.is_some() || own.is_some()) {
-            return Err(Trouble::usage("the --source-tls flags need an address with rediss://"));
-        }
-        // A cluster may announce IP addresses, although its certificate has only the name in --from.
-        let named = Expected::Name { authority, name: name.unwrap_or_else(|| url.host()) };
-        let expected = pinned.map_or(named, Expected::Pinned);
-        let tls = url.uses_tls.then(|| moim_tls::foreign_client_config(expected, own));
-        Ok(Access { url, password, tls: tls.transpose().map_err(Trouble::usage)? })
+        login.access(url, Role::SOURCE)
     }
 }
 

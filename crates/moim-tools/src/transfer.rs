@@ -1,11 +1,15 @@
 //! Connects the long commands of `moim-transfer` to the command line.
 
 use std::num::NonZeroU64;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use moim_api::client::Call;
 use moim_api::document::Status;
+use moim_runtime::config::read_password;
+use moim_tls::Expected;
+use moim_transfer::import::live::{Access, Role, Url};
 use moim_transfer::{Cluster, Error, ErrorKind, Interrupt, Job, Progress};
 
 use crate::Ended;
@@ -45,6 +49,53 @@ pub(crate) fn run(
     ended.map_err(|trouble| trouble.for_output(output.json))
 }
 
+/// The job of a command with `--follow`. The first Ctrl-C starts the cut-over, so it must not interrupt the work.
+pub(crate) fn until_cut_over(job: &Job) -> Job {
+    let mut work = job.clone();
+    work.interrupt = Interrupt::default();
+    let watched = job.clone();
+    std::thread::spawn(move || {
+        while watched.interrupt.sleep(Duration::from_hours(1)).is_ok() {}
+        watched.progress.note("cutting over once all is copied; a second Ctrl-C would abort");
+    });
+    work
+}
+
+/// The flags for the password and TLS of a Redis server.
+#[derive(Clone, Copy)]
+pub(crate) struct Login<'a> {
+    pub(crate) password_file: Option<&'a Path>,
+    pub(crate) authority: Option<&'a Path>,
+    pub(crate) name: Option<&'a str>,
+    pub(crate) pinned: Option<&'a Path>,
+    /// The client's certificate and its key.
+    pub(crate) own: Option<(&'a Path, &'a Path)>,
+}
+
+impl Login<'_> {
+    pub(crate) fn access(self, url: &str, role: Role) -> Result<Access, Trouble> {
+        let Self { password_file, authority, name, pinned, own } = self;
+        let (url, flags) = (Url::parse(url, role)?, role.flags);
+        let password = match password_file {
+            Some(path) => Some(
+                read_password(path)
+                    .map_err(|why| Trouble::usage(format!("{flags}password-file {why}")))?,
+            ),
+            None => std::env::var(role.variable).ok().filter(|it| !it.is_empty()),
+        };
+        if !url.uses_tls && (authority.or(pinned).is_some() || name.is_some() || own.is_some()) {
+            return Err(Trouble::usage(format!(
+                "the {flags}tls flags need an address with rediss://"
+            )));
+        }
+        // A cluster may announce IP addresses, although its certificate has only the name in the URL.
+        let named = Expected::Name { authority, name: name.unwrap_or_else(|| url.host()) };
+        let expected = pinned.map_or(named, Expected::Pinned);
+        let tls = url.uses_tls.then(|| moim_tls::foreign_client_config(expected, own));
+        Ok(Access { url, role, password, tls: tls.transpose().map_err(Trouble::usage)? })
+    }
+}
+
 /// Connects to the cluster that the command line names.
 pub(crate) fn connect(connection: &Connection, job: &Job) -> Result<Cluster, Trouble> {
     let node = Node::choose(connection)?;
@@ -61,6 +112,12 @@ pub(crate) fn connect(connection: &Connection, job: &Job) -> Result<Cluster, Tro
 pub(crate) fn state_directory() -> Option<PathBuf> {
     let base = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
     Some(base.or_else(|| Some(std::env::home_dir()?.join(".local/state")))?.join("moim"))
+}
+
+/// The directory that `--state-dir` names, or the default one.
+pub(crate) fn chosen_state_directory(flag: Option<&Path>) -> Result<PathBuf, Trouble> {
+    let directory = flag.map(Path::to_owned).or_else(state_directory);
+    directory.ok_or_else(|| Trouble::usage("there is no home directory; add --state-dir DIR"))
 }
 
 impl From<Error> for Trouble {

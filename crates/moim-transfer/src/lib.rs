@@ -1,7 +1,8 @@
 //! Moves data into and out of a Moim cluster: backup, restore, import and export.
 //!
-//! The commands use a cluster only through its HTTP API (INV-10). Each one runs as a [`Job`], which
-//! shows progress, limits the bandwidth and reacts to Ctrl-C. [`Cluster`] retries their requests.
+//! The commands use a cluster only through its HTTP API and its Redis port (INV-10). Each one runs
+//! as a [`Job`], which shows progress, limits the bandwidth and reacts to Ctrl-C. [`Cluster`] retries
+//! their HTTP requests.
 
 pub mod backup;
 mod cluster;

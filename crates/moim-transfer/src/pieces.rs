@@ -1,6 +1,6 @@
 //! Reads the value of a record in [pieces](PartReader), so that it need not fit into memory.
 
-use moim_api::record::{KeyRecord, Part, ValueType};
+use moim_api::record::{Bytes, KeyRecord, Part, ValueType};
 use moim_commands::transfer::PartReader;
 use moim_commands::{Content, Kind};
 
@@ -20,15 +20,8 @@ pub(crate) fn for_each(
     now_ms: u64,
     visit: Visit<'_>,
 ) -> Result<()> {
-    let malformed =
-        || Error::failed(format!("cannot decode the value of the key {}", excerpt(&first.key)));
-    let value_of = |record: &KeyRecord| {
-        record.versions.first().map(|it| it.value.clone()).ok_or_else(malformed)
-    };
     if first.part.is_none() {
-        return visit(
-            value::content(first.value_type, &value_of(first)?).map_err(|_invalid| malformed())?,
-        );
+        return visit(whole(first)?);
     }
     let mut reader = PartReader::new(match first.value_type {
         ValueType::String => Kind::Bitmap,
@@ -40,11 +33,24 @@ pub(crate) fn for_each(
     });
     let mut next = Some(first.clone());
     while let Some(record) = next {
-        let pieces = reader.read(value_of(&record)?).ok_or_else(malformed)?;
+        let pieces = reader.read(value_of(&record)?.clone()).ok_or_else(|| malformed(first))?;
         pieces
             .filter_map(|it| value::without_expired_fields(it, now_ms))
             .try_for_each(&mut *visit)?;
         next = record.part.and_then(Part::next).map(read_part).transpose()?;
     }
     Ok(())
+}
+
+/// Decodes a record with one value that is not in parts.
+pub(crate) fn whole(record: &KeyRecord) -> Result<Content> {
+    value::content(record.value_type, value_of(record)?).map_err(|_invalid| malformed(record))
+}
+
+fn value_of(record: &KeyRecord) -> Result<&Bytes> {
+    record.versions.first().map(|it| &it.value).ok_or_else(|| malformed(record))
+}
+
+fn malformed(record: &KeyRecord) -> Error {
+    Error::failed(format!("cannot decode the value of the key {}", excerpt(&record.key)))
 }

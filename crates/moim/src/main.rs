@@ -101,10 +101,10 @@ enum Command {
     /// Existing keys with the same names are replaced. A file is checked before anything is written.
     /// If the command is interrupted, run it again to resume. It exits with 1 if keys were left out.
     Import(Box<import::Import>),
-    /// Write keys to a JSON Lines, CSV, RDB or Parquet file, or to standard output.
+    /// Write keys to Redis or Valkey, or as JSON Lines, CSV, RDB or Parquet.
     ///
-    /// If an export to a file is interrupted, run the command again to resume. It exits with 1 if an
-    /// RDB file cannot hold some keys.
+    /// If an export to a server or a file is interrupted, run the command again to resume. It exits
+    /// with 1 if a server or an RDB file cannot hold some keys.
     Export(Box<export::Arguments>),
     /// Show the feature level, or raise it after every node has been upgraded.
     Upgrade(client::upgrade::Upgrade),

@@ -88,7 +88,10 @@ pub(crate) struct Changer {
 
 impl Changer {
     pub(crate) fn start(masters: &[&Redis], keys: usize) -> Result<Self> {
-        let mut connections = masters.iter().map(|it| it.connect()).collect::<Result<Vec<_>>>()?;
+        Ok(Self::on(masters.iter().map(|it| it.connect()).collect::<Result<_>>()?, keys))
+    }
+
+    pub(crate) fn on(mut connections: Vec<Connection>, keys: usize) -> Self {
         let (stop, changes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (is_stopped, count) = (Arc::clone(&stop), Arc::clone(&changes));
         let thread = thread::spawn(move || {
@@ -103,7 +106,7 @@ impl Changer {
             }
             Ok(())
         });
-        Ok(Self { stop, changes, thread })
+        Self { stop, changes, thread }
     }
 
     /// Waits until each kind of change has been made several more times.

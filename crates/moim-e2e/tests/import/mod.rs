@@ -6,6 +6,8 @@ mod juicefs;
 mod large;
 mod redis;
 mod sources;
+mod way_back;
+mod way_back_measured;
 
 use std::{env, fs};
 
@@ -32,7 +34,7 @@ fn import(cluster: &Cluster, from: &str, flags: &str) -> Result<Finished> {
 }
 
 fn await_output(import: &mut Background, text: &str) -> Result<()> {
-    moim_e2e::wait_until_within(4 * TIMEOUT, &format!("the import prints '{text}'"), || {
+    moim_e2e::wait_until_within(4 * TIMEOUT, &format!("the command prints '{text}'"), || {
         import.ensure_running()?;
         Ok(import.stderr()?.contains(text))
     })

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::keyspace;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::tracking::{Notice, TrackingMessage, VersionHash};
 use moim_state::node_state::NodeState;
 use moim_state::store::{Observation, Observed};
@@ -93,10 +94,20 @@ impl Publisher {
             self.announce(&key, VersionHash::NONE, state);
         }
         if self.expiries.has_missed(state.now.wall_ms) {
-            self.report_gap();
+            self.report_unnamed_expiry(state);
         }
         for (&to, stream) in self.streams.iter_mut().filter(|(_, it)| it.is_due) {
             stream.flush(to, state);
+        }
+    }
+
+    fn report_unnamed_expiry(&mut self, state: &mut NodeState) {
+        if state.feature_level() < FeatureLevel::SIX {
+            return self.report_gap();
+        }
+        self.expiries = Expiries::default();
+        for (&to, stream) in &mut self.streams {
+            stream.add(to, Notice::UnnamedExpiry, state);
         }
     }
 

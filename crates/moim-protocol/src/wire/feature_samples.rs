@@ -155,6 +155,7 @@ fn tracking() -> Vec<TrackingMessage> {
         TrackingMessage::Redirection(Redirection::NotFound(1)),
         TrackingMessage::Redirection(Redirection::Detach(2)),
         TrackingMessage::Redirection(Redirection::Closed(2)),
+        TrackingMessage::Notices { stream: 1, number: 3, notices: vec![Notice::UnnamedExpiry] },
     ]
 }
 

@@ -20,6 +20,7 @@ enums! {
         2 => Read(caller, key),
         3 => Redirected(target, key) as (target, Some(key)),
         4 => Redirected(target) as (target, None),
+        5 => UnnamedExpiry,
     }
 }
 

@@ -23,6 +23,7 @@ struct Given<'a> {
     modes: Vec<Mode>,
     prefixes: Vec<&'a [u8]>,
     skips_own_writes: bool,
+    knows_deadlines: bool,
     redirect: Option<u64>,
 }
 
@@ -36,6 +37,7 @@ impl<'a> Given<'a> {
                 b"OPTIN" => given.modes.push(Mode::OptIn),
                 b"OPTOUT" => given.modes.push(Mode::OptOut),
                 b"NOLOOP" => given.skips_own_writes = true,
+                b"OWNEXPIRY" => given.knows_deadlines = true,
                 b"PREFIX" => given.prefixes.push(call.get(value_at()?)),
                 b"REDIRECT" => {
                     if given.redirect.replace(call.integer(value_at()?)?.cast_unsigned()).is_some()
@@ -117,12 +119,13 @@ impl<'a> Given<'a> {
             mode,
             prefixes,
             skips_own_writes: self.skips_own_writes,
+            knows_deadlines: self.knows_deadlines,
             redirect: self.redirect,
         })
     }
 }
 
-/// `CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix…] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
+/// `CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix…] [BCAST] [OPTIN] [OPTOUT] [NOLOOP] [OWNEXPIRY]`.
 pub(super) fn tracking(call: &Call<'_>) -> Decided {
     let (given, connection) = (Given::parse(call)?, Rc::clone(call.connection));
     if call.is(2, "OFF") {

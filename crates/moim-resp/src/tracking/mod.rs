@@ -85,10 +85,16 @@ impl RedisServer {
 
     /// Tells the tracking clients of this node to drop everything.
     pub(crate) fn invalidate_own_clients(&self) {
+        self.invalidate_clients_with(|_| true);
+    }
+
+    fn invalidate_clients_with(&self, is_chosen: fn(&Options) -> bool) {
         for connection in
             self.tracking.clients.borrow().iter().filter_map(|&id| self.connection(id))
         {
-            connection.invalidate_all();
+            if connection.tracker.borrow().as_ref().is_some_and(|it| is_chosen(&it.options)) {
+                connection.invalidate_all();
+            }
         }
         self.invalidate_targets();
     }
@@ -99,6 +105,7 @@ impl RedisServer {
             Notice::Wrote(author, version) => {
                 self.tracking.recent.borrow_mut().note_author(version, author);
             }
+            Notice::UnnamedExpiry => self.invalidate_clients_with(|it| !it.knows_deadlines),
             Notice::Read(caller, key) => self.on_script_read(caller, &key),
             Notice::Redirected(target, key) => {
                 if let Some(connection) = self.connection(target) {

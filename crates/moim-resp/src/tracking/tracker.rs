@@ -34,6 +34,8 @@ pub(crate) struct Options {
     pub(crate) prefixes: BTreeSet<Bytes>,
     /// `NOLOOP`.
     pub(crate) skips_own_writes: bool,
+    /// `OWNEXPIRY`: the client expires its copies by itself.
+    pub(crate) knows_deadlines: bool,
     /// The id of the connection that receives the invalidations.
     pub(crate) redirect: Option<u64>,
 }

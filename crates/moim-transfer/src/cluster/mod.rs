@@ -127,6 +127,15 @@ impl Cluster {
         }
     }
 
+    /// Changes to another member if the current one hangs, so that no request waits for its long timeout.
+    pub(crate) fn avoid_hung_member(&self) {
+        let current = Arc::clone(&self.current.lock());
+        let probe = client_like(&current, current.address(), PROBE_TIMEOUT);
+        if let Err(failure @ RequestError::NoResponse(_)) = probe.transfer_status() {
+            self.fail_over(&current, &failure);
+        }
+    }
+
     /// Changes to the next member that is ready, unless another thread has already done so.
     fn fail_over(&self, failed: &Arc<Client>, failure: &RequestError) {
         let cause =

@@ -1,4 +1,4 @@
-//! Exports keys as JSON Lines, CSV, RDB or Parquet.
+//! Exports keys as JSON Lines, CSV, RDB or Parquet, or to a running Redis.
 //!
 //! An export reads the same pages as a backup, and encodes one page at a time. It writes them into a partial file that a
 //! later run can continue. The file gets its final name only when it is complete.
@@ -8,11 +8,15 @@
 //! | `output` | the partial file and its checkpoints, or standard output |
 //! | `rdb` | the entries, the version and the checksum of a Redis snapshot |
 //! | `parquet` | converting the collected rows to Parquet |
+//! | `remainder` | names the libraries, users and settings that an export does not carry |
+//! | [`live`] | a running Redis or Valkey |
 
+pub mod live;
 mod output;
 #[cfg(feature = "full")]
 mod parquet;
 mod rdb;
+mod remainder;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +25,7 @@ use std::path::{Path, PathBuf};
 
 use moim_api::client::PageRequest;
 use moim_api::document::Fingerprint;
-use moim_api::record::{Cursor, KeyRecord};
+use moim_api::record::{Bytes, Cursor, KeyRecord};
 use serde::{Deserialize, Serialize};
 
 use self::output::Output;
@@ -109,6 +113,22 @@ pub struct Report {
     pub incomplete: bool,
     /// The version of an RDB file.
     pub rdb_version: Option<u16>,
+    /// The function libraries that were exported.
+    #[serde(default)]
+    pub libraries: u64,
+    /// The changes that were copied to a server after its first copy.
+    #[serde(default)]
+    pub changes: u64,
+    /// Describes the function libraries, users and settings that the export does not carry.
+    #[serde(default)]
+    pub stays_behind: Vec<String>,
+}
+
+impl Report {
+    /// One line for each item that stays behind.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.stays_behind.iter().map(|item| format!("warning: the export does not carry {item}"))
+    }
 }
 
 /// The keys that one reason applies to.
@@ -171,6 +191,7 @@ pub fn export(
     // A wrong namespace is reported before a file is created.
     let values = survey(cluster, &namespaces)?;
     rdb::check_databases(&request, &values)?;
+    let (libraries, stays_behind) = remainder::read(cluster, &values)?;
     let fingerprints =
         values.iter().map(|(name, it)| Some((name.clone(), it.fingerprint.clone()?))).collect();
     let start = Position {
@@ -199,7 +220,27 @@ pub fn export(
             "a client ran SWAPDB on namespace '{name}', so the export mixes two databases: export to a new file"
         )));
     }
+    append_libraries(&mut output, &libraries, stays_behind)?;
     output.finish(job)
+}
+
+/// Ends an RDB file with the function libraries. If the format has none, they stay behind too.
+fn append_libraries(output: &mut Output, codes: &[Bytes], stays_behind: Vec<String>) -> Result<()> {
+    let mut end = output.position().clone();
+    let Position { request, report, .. } = &mut end;
+    (report.libraries, report.stays_behind) = (0, stays_behind);
+    let fits = request.format == Format::Rdb
+        && request.rdb_version.is_none_or(|version| version >= rdb::LIBRARIES_VERSION);
+    if !fits || codes.is_empty() {
+        let why = "export an RDB file of version 10 or later, or export to a server";
+        report.stays_behind.extend(codes.iter().map(|code| remainder::library(code, why)));
+        return output.append(b"", end);
+    }
+    report.libraries = codes.len() as u64;
+    report.rdb_version = report.rdb_version.max(Some(rdb::LIBRARIES_VERSION));
+    output.append(b"", end)?;
+    // The libraries follow the last checkpoint, so a later run does not write them twice.
+    output.append_part(&rdb::libraries(codes))
 }
 
 /// The fingerprint and the number of values of each namespace. Fails for a namespace that is being restored.

@@ -8,8 +8,10 @@ use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
 
 use moim_api::document::Fingerprint;
-use moim_api::record::{KeyRecord, ValueType, Version};
-use moim_commands::payload::{Checksum, FIRST_VALKEY_VERSION, PieceWriter, snapshot};
+use moim_api::record::{Bytes, KeyRecord, ValueType, Version};
+use moim_commands::payload::{
+    Checksum, FIRST_VALKEY_VERSION, PieceWriter, encode_libraries, snapshot,
+};
 
 use super::{Report, Request, tally};
 use crate::rows::excerpt;
@@ -28,6 +30,12 @@ pub const RDB_VERSIONS: [(u16, &str); 5] = [
 /// Takes the place of the header until the file is finished. No server loads a file that begins with it.
 pub(super) const UNFINISHED_HEADER: &[u8; 9] = b"PARTIAL..";
 
+/// The first version that has function libraries.
+pub(super) const LIBRARIES_VERSION: u16 = 10;
+
+/// The bytes of the version and the checksum that end a payload.
+const PAYLOAD_END_BYTES: usize = 10;
+
 const EXPIRES_MS: u8 = 0xfc;
 const SELECT_DATABASE: u8 = 0xfe;
 const END: u8 = 0xff;
@@ -42,8 +50,8 @@ const TAKEN_DATABASE: &str =
 const SIBLINGS: &str = "RDB has no siblings; resolve them, or export JSON Lines";
 const FIELD_DEADLINES: &str =
     "this RDB version has no deadlines of fields; use --rdb-version 12 for Redis, or 80 for Valkey";
-const FLAGS: &str = "RDB has no Memcached flags";
-const STREAM_COUNTERS: &str =
+pub(super) const FLAGS: &str = "RDB has no Memcached flags";
+pub(super) const STREAM_COUNTERS: &str =
     "RDB version 9 has no counters of a stream, so XINFO may show another lag";
 
 /// The servers that load a file of this version.
@@ -52,7 +60,10 @@ pub fn readers_of_rdb(version: u16) -> Option<&'static str> {
 }
 
 /// The database of a namespace, or the reason why it has none.
-fn database_of(request: &Request, namespace: &str) -> std::result::Result<u8, &'static str> {
+pub(super) fn database_of(
+    request: &Request,
+    namespace: &str,
+) -> std::result::Result<u8, &'static str> {
     if let Some(&chosen) = request.databases.get(namespace) {
         return Ok(chosen);
     }
@@ -198,6 +209,12 @@ fn begin(
     report.keys += 1;
     report.rdb_version = report.rdb_version.max(Some(rdb_version));
     Some(rdb_version)
+}
+
+/// Encodes the entries of function libraries.
+pub(super) fn libraries(codes: &[Bytes]) -> Bytes {
+    let payload = encode_libraries(codes.iter().map(|code| &code[..]));
+    payload.slice(..payload.len() - PAYLOAD_END_BYTES)
 }
 
 /// Writes the header and appends the end of the file with its checksum. Returns the version.

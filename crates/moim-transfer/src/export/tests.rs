@@ -150,7 +150,7 @@ fn a_parquet_file_has_the_columns_and_values_of_the_rows() {
     let version = Version { value: vec![0xff].into(), written_ms: 5, expires_ms: 7, flags: 3 };
     let binary = KeyRecord { versions: vec![version], ..string("b", "") };
     let (file, _) = exported(&request(Format::Parquet), "0", &[string("é\n", "v"), binary]);
-    let reader = SerializedFileReader::new(bytes::Bytes::from(file)).unwrap();
+    let reader = SerializedFileReader::new(Bytes::from(file)).unwrap();
     let rows: Vec<_> =
         reader.get_row_iter(None).unwrap().map(std::result::Result::unwrap).collect();
     assert!(rows[0].get_column_iter().map(|(name, _)| name).eq(crate::rows::COLUMNS));
@@ -175,7 +175,7 @@ fn a_parquet_file_has_long_values_among_short_ones() {
         record
     };
     let (file, _) = exported(&request(Format::Parquet), "0", &values.each_ref().map(record));
-    let reader = SerializedFileReader::new(bytes::Bytes::from(file)).unwrap();
+    let reader = SerializedFileReader::new(Bytes::from(file)).unwrap();
     assert_eq!(reader.num_row_groups(), 5);
     let rows = reader.get_row_iter(None).unwrap();
     assert!(rows.map(|row| row.unwrap().get_string(3).unwrap().clone()).eq(values));

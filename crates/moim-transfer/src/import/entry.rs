@@ -13,16 +13,16 @@ use crate::value::{self, VALUE_BYTES_MAX};
 
 /// A key or a function library, and where it comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(crate) struct Entry {
     /// The database or namespace. It is empty if a row names none, and for a library.
-    pub(super) namespace: String,
+    pub(crate) namespace: String,
     /// The place in a file.
-    pub(super) place: Option<Place>,
-    pub(super) item: Item,
+    pub(crate) place: Option<Place>,
+    pub(crate) item: Item,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Item {
+pub(crate) enum Item {
     /// A key to write or to delete.
     Record(KeyRecord),
     /// A collection that is read in pieces.
@@ -36,7 +36,7 @@ pub(super) enum Item {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(crate) enum Place {
     Line(u64),
     Offset(u64),
 }
@@ -126,7 +126,7 @@ impl Item {
 
 /// Identifies a key among those of all namespaces. No id is the start of another, so ids that are followed by more
 /// bytes still sort next to each other. The ids of one namespace also sort together.
-pub(super) fn id(namespace: &str, key: &[u8]) -> Vec<u8> {
+pub(crate) fn id(namespace: &str, key: &[u8]) -> Vec<u8> {
     let mut id = Vec::with_capacity(namespace.len() + key.len() + 40);
     for part in [namespace.as_bytes(), key] {
         id.extend(u32::try_from(part.len()).expect("keys have less than 4 GiB").to_be_bytes());
@@ -136,7 +136,7 @@ pub(super) fn id(namespace: &str, key: &[u8]) -> Vec<u8> {
 }
 
 /// Splits bytes that begin with an [`id`] into the namespace, the key and the rest.
-pub(super) fn split_id(bytes: &[u8]) -> Option<(&str, &[u8], &[u8])> {
+pub(crate) fn split_id(bytes: &[u8]) -> Option<(&str, &[u8], &[u8])> {
     fn part(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
         let (length, rest) = bytes.split_first_chunk()?;
         rest.split_at_checked(u32::from_be_bytes(*length) as usize)

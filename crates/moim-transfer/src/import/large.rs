@@ -37,9 +37,9 @@ pub(super) fn unpacked_bytes_max(kind: u8) -> usize {
 
 /// A collection that is read in pieces.
 #[derive(Clone, Debug)]
-pub(super) struct LargeValue {
+pub(crate) struct LargeValue {
     /// The key, the type and the deadline.
-    pub(super) record: KeyRecord,
+    pub(crate) record: KeyRecord,
     packed: Arc<Packed>,
     /// The bytes of the unpacked elements.
     pub(super) bytes: usize,
@@ -88,7 +88,7 @@ impl LargeValue {
         ))
     }
 
-    pub(super) fn for_each_piece(&self, visit: Visit<'_>) -> Result<()> {
+    pub(crate) fn for_each_piece(&self, visit: Visit<'_>) -> Result<()> {
         let mut pieces = self.packed.pieces().map_err(|it| self.unreadable(it))?;
         pieces.try_for_each(|piece| visit(piece.map_err(|it| self.unreadable(it))?))
     }

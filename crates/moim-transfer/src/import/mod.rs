@@ -19,14 +19,14 @@
 
 mod compare;
 mod digest;
-mod entry;
+pub(crate) mod entry;
 pub mod file;
 mod large;
 pub mod live;
 mod packed;
 mod report;
-mod sorter;
-mod state;
+pub(crate) mod sorter;
+pub(crate) mod state;
 mod target;
 #[cfg(test)]
 mod testing;
@@ -67,7 +67,7 @@ fn check_exists(namespace: &str, existing: &[String]) -> Result<()> {
 }
 
 /// Says how to resume, unless the same command would meet the same error.
-fn with_resume_remedy(error: Error) -> Error {
+pub(crate) fn with_resume_remedy(error: Error) -> Error {
     match error.kind() {
         ErrorKind::Unavailable | ErrorKind::Interrupted => {
             error.with_remedy("run the same command again to resume")

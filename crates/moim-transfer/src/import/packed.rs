@@ -14,7 +14,7 @@ use crate::value::VALUE_BYTES_MAX;
 const EXACT_VERSION: u16 = 12;
 
 #[derive(Debug)]
-pub(super) enum Packed {
+pub(crate) enum Packed {
     /// A type byte and a value, in this version of RDB.
     Memory(Bytes, u16),
     /// The same in a temporary file.

@@ -21,7 +21,7 @@ const ITEM_OVERHEAD_BYTES: usize = 48;
 /// The buffer of each run during the merge.
 const MERGE_BUFFER_BYTES: usize = 4 << 10;
 
-pub(super) struct Sorter {
+pub(crate) struct Sorter {
     directory: PathBuf,
     items: Vec<Vec<u8>>,
     bytes: usize,
@@ -31,7 +31,7 @@ pub(super) struct Sorter {
 
 impl Sorter {
     /// A sorter whose temporary file is in this directory.
-    pub(super) fn new(directory: &Path) -> Self {
+    pub(crate) fn new(directory: &Path) -> Self {
         let directory = directory.to_owned();
         Self { directory, items: Vec::new(), bytes: 0, file: None, runs: Vec::new() }
     }
@@ -40,7 +40,7 @@ impl Sorter {
         self.items.is_empty() && self.runs.is_empty()
     }
 
-    pub(super) fn push(&mut self, item: Vec<u8>) -> Result<()> {
+    pub(crate) fn push(&mut self, item: Vec<u8>) -> Result<()> {
         self.bytes += item.capacity() + ITEM_OVERHEAD_BYTES;
         self.items.push(item);
         if self.bytes < RUN_BYTES {
@@ -67,7 +67,7 @@ impl Sorter {
     }
 
     /// Passes each distinct item to `visit`, in ascending order.
-    pub(super) fn drain(mut self, mut visit: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
+    pub(crate) fn drain(mut self, mut visit: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
         let failed = state::failed(&self.directory);
         let mut runs = Vec::new();
         for range in self.runs {

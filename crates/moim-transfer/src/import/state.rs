@@ -1,4 +1,4 @@
-//! The files in which an unfinished import keeps its progress.
+//! The files in which an unfinished import, or an export to a server, keeps its progress.
 //!
 //! Each import has a directory, which is named after its source, its settings and the cluster. The same command
 //! therefore finds it again. A finished import removes the directory.
@@ -15,7 +15,7 @@ use crate::durable::sync;
 use crate::{Error, Result};
 
 /// The directory of one import. It is locked while the import runs.
-pub(super) struct State {
+pub(crate) struct State {
     directory: PathBuf,
     _lock: File,
 }
@@ -24,15 +24,26 @@ impl State {
     /// Opens the directory of the import from this source.
     pub(super) fn open(import: &Import, source: &str) -> Result<Self> {
         let identity = format!("{:?}", (import.target.id(), &import.namespace, source));
-        let name = format!("import-{:032x}", xxh3_128(identity.as_bytes()));
-        let directory = import.state_directory.join(name);
+        Self::open_in(&import.state_directory, "import", &identity, import.restart)
+    }
+
+    /// Opens the directory of the command with this identity. `restart` empties it.
+    pub(crate) fn open_in(
+        base: &Path,
+        command: &str,
+        identity: &str,
+        restart: bool,
+    ) -> Result<Self> {
+        let directory = base.join(format!("{command}-{:032x}", xxh3_128(identity.as_bytes())));
         create(&directory)?;
         let lock = File::open(&directory).map_err(failed(&directory))?;
         lock.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => Error::failed("the same import is already running"),
+            TryLockError::WouldBlock => {
+                Error::failed(format!("the same {command} is already running"))
+            }
             TryLockError::Error(error) => failed(&directory)(error),
         })?;
-        if import.restart {
+        if restart {
             for file in fs::read_dir(&directory).map_err(failed(&directory))? {
                 file.and_then(|file| fs::remove_file(file.path())).map_err(failed(&directory))?;
             }
@@ -40,7 +51,7 @@ impl State {
         Ok(Self { directory, _lock: lock })
     }
 
-    pub(super) fn directory(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }
 
@@ -62,7 +73,7 @@ impl State {
     }
 
     /// Removes the directory of a finished import.
-    pub(super) fn remove(self) -> Result<()> {
+    pub(crate) fn remove(self) -> Result<()> {
         fs::remove_dir_all(&self.directory).map_err(failed(&self.directory))
     }
 }

@@ -1,4 +1,4 @@
-//! The address of a source, and the credentials for it.
+//! The address of a Redis server, and the credentials for it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,6 +10,43 @@ use crate::{Error, Result};
 
 const DEFAULT_PORT: u16 = 6379;
 
+/// The role of a server in a transfer. Errors name the role and its flags.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Role {
+    /// The server's name in messages.
+    pub name: &'static str,
+    /// The flag that names the user.
+    pub user_flag: &'static str,
+    /// The start of the flags for the password and for TLS.
+    pub flags: &'static str,
+    /// The variable with the password.
+    pub variable: &'static str,
+}
+
+impl Role {
+    /// The server that an import reads.
+    pub const SOURCE: Self = Self {
+        name: "source",
+        user_flag: "--from",
+        flags: "--source-",
+        variable: "MOIM_SOURCE_PASSWORD",
+    };
+    /// The server that an export writes.
+    pub const TARGET: Self = Self {
+        name: "target",
+        user_flag: "--to",
+        flags: "--target-",
+        variable: "MOIM_TARGET_PASSWORD",
+    };
+    /// The Redis port from which an export reads changes.
+    pub(crate) const MOIM: Self =
+        Self { name: "Moim server", user_flag: "--user", flags: "--", variable: "MOIM_PASSWORD" };
+
+    pub(super) fn password_flags(self) -> String {
+        format!("{}password-file or {}", self.flags, self.variable)
+    }
+}
+
 /// A parsed `redis[s]://[user@]HOST[:PORT][/DB]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Url {
@@ -19,7 +56,7 @@ pub struct Url {
     pub uses_tls: bool,
     /// The user to log in as.
     pub user: Option<String>,
-    /// The only database to import.
+    /// The only database to copy.
     pub database: Option<u32>,
 }
 
@@ -30,10 +67,11 @@ impl Url {
     }
 
     /// Parses a URL. No error repeats it, because it may contain a password.
-    pub fn parse(text: &str) -> Result<Self> {
+    pub fn parse(text: &str, role: Role) -> Result<Self> {
+        let flag = role.user_flag;
         let invalid = |why: &str| {
             Error::usage(format!(
-                "--from {why}; expected redis[s]://[user@]HOST:PORT[/DB] or a file"
+                "{flag} {why}; expected redis[s]://[user@]HOST:PORT[/DB] or a file"
             ))
         };
         let (scheme, rest) = text.trim().split_once("://").ok_or_else(|| invalid("is no URL"))?;
@@ -44,10 +82,10 @@ impl Url {
         };
         let (user, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         if user.contains(':') {
-            return Err(Error::usage(
-                "--from contains a password, which other users of this machine can see; \
-                 use --source-password-file or MOIM_SOURCE_PASSWORD",
-            ));
+            return Err(Error::usage(format!(
+                "{flag} contains a password, which other users of this machine can see; use {}",
+                role.password_flags()
+            )));
         }
         let user = percent::decode_text(user, Plus::Literal)
             .map_err(|_invalid| invalid("has an invalid user"))?;
@@ -71,11 +109,13 @@ impl Url {
     }
 }
 
-/// Everything that is needed to connect to a source.
+/// Everything that is needed to connect to a server.
 #[derive(Clone)]
 pub struct Access {
     /// The address of one server.
     pub url: Url,
+    /// The role of the server.
+    pub role: Role,
     /// The password.
     pub password: Option<String>,
     /// The TLS configuration, if the URL asks for TLS.
@@ -96,9 +136,9 @@ mod tests {
     fn urls_are_parsed() {
         let (address, user) = ("[::1]:7000".to_owned(), Some("a@b+c".to_owned()));
         let expected = Url { address, uses_tls: true, user, database: Some(3) };
-        assert_eq!(Url::parse("rediss://a%40b+c@[::1]:7000/3"), Ok(expected));
+        assert_eq!(Url::parse("rediss://a%40b+c@[::1]:7000/3", Role::SOURCE), Ok(expected));
         for (text, address) in [("redis://cache/", "cache:6379"), ("REDIS://[::1]", "[::1]:6379")] {
-            let url = Url::parse(text).unwrap();
+            let url = Url::parse(text, Role::SOURCE).unwrap();
             assert_eq!((&*url.address, url.uses_tls, url.database), (address, false, None));
         }
     }
@@ -108,7 +148,10 @@ mod tests {
         for text in
             ["redis://u:secret@h:1", "redis://:secret/@h", "redis://h:secret", "redis://h?secret"]
         {
-            assert!(!Url::parse(text).unwrap_err().to_string().contains("secret"), "{text}");
+            assert!(
+                !Url::parse(text, Role::SOURCE).unwrap_err().to_string().contains("secret"),
+                "{text}"
+            );
         }
     }
 }

@@ -1,7 +1,9 @@
-//! A blocking connection to a Redis server (RESP2).
+//! A blocking connection to a Redis server. It reads RESP2, and the maps and pushes of RESP3 as arrays.
 //!
 //! Temporary failures, such as a closed connection or a server that is loading, have the kind `Unavailable`.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::sync::Arc;
@@ -11,7 +13,7 @@ use moim_api::record::Bytes;
 use moim_api::resp::{Header, not_redis, put_command, read_line, read_string};
 use moim_tls::rustls::{ClientConnection, StreamOwned};
 
-use super::Access;
+use super::{Access, Role};
 use crate::text::visible;
 use crate::value::VALUE_BYTES_MAX;
 use crate::{Error, Interrupt, Result};
@@ -32,7 +34,7 @@ const TEMPORARY: [&str; 6] =
     ["LOADING", "BUSY", "CLUSTERDOWN", "TRYAGAIN", "MASTERDOWN", "NOMASTERLINK"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Reply {
+pub(crate) enum Reply {
     Text(Bytes),
     /// A string above [`VALUE_BYTES_MAX`], which was skipped.
     TooLong,
@@ -43,11 +45,11 @@ pub(super) enum Reply {
 }
 
 impl Reply {
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         if let Self::Text(bytes) = self { bytes } else { &[] }
     }
 
-    pub(super) fn items(&self) -> &[Self] {
+    pub(crate) fn items(&self) -> &[Self] {
         if let Self::Array(items) = self { items } else { &[] }
     }
 
@@ -104,23 +106,32 @@ impl Read for Waiting {
     }
 }
 
-pub(super) struct Connection {
-    pub(super) address: String,
+pub(crate) struct Connection {
+    pub(crate) address: String,
+    role: Role,
     reader: BufReader<Waiting>,
     /// Commands that have not been sent yet.
     queued: Vec<u8>,
     database: u32,
 }
 
+/// Names the server, as in "the source cache:6379".
+impl fmt::Display for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the {} {}", self.role.name, self.address)
+    }
+}
+
 impl Connection {
     /// Connects and logs in. Raising `stop` makes a waiting read fail.
-    pub(super) fn open(access: &Access, address: &str, stop: &Interrupt) -> Result<Self> {
+    pub(crate) fn open(access: &Access, address: &str, stop: &Interrupt) -> Result<Self> {
         let stream = dial(access, address)?;
         let (stop, last_heard) = (stop.clone(), Instant::now());
         let waiting = Waiting { stream, stop, is_polling: false, last_heard, bytes_read: 0 };
         let reader = BufReader::with_capacity(BUFFER_BYTES, waiting);
+        let role = access.role;
         let mut connection =
-            Self { address: address.to_owned(), reader, queued: Vec::new(), database: 0 };
+            Self { address: address.to_owned(), role, reader, queued: Vec::new(), database: 0 };
         let (user, password) = (access.url.user.as_deref(), access.password.as_deref());
         if user.is_some() || password.is_some() {
             let words = ["AUTH"].into_iter().chain(user).chain([password.unwrap_or_default()]);
@@ -129,8 +140,9 @@ impl Connection {
             if let Reply::Error(error) = connection.call(&words)? {
                 let code = error.split(' ').next().unwrap_or_default();
                 return Err(Error::failed(format!(
-                    "the source {address} rejected the user or the password ({code}); check the user in \
-                     --from, and --source-password-file or MOIM_SOURCE_PASSWORD"
+                    "{connection} rejected the user or the password ({code}); check the user in {}, and {}",
+                    role.user_flag,
+                    role.password_flags()
                 )));
             }
         }
@@ -138,11 +150,11 @@ impl Connection {
     }
 
     /// Adds a command to those that [`Self::flush`] sends.
-    pub(super) fn queue(&mut self, words: &[&[u8]]) {
+    pub(crate) fn queue(&mut self, words: &[&[u8]]) {
         put_command(&mut self.queued, words);
     }
 
-    pub(super) fn flush(&mut self) -> Result<()> {
+    pub(crate) fn flush(&mut self) -> Result<()> {
         let stream = &mut self.reader.get_mut().stream;
         let sent = stream.write_all(&self.queued).and_then(|()| stream.flush());
         self.queued.clear();
@@ -150,21 +162,21 @@ impl Connection {
     }
 
     /// Sends a command, and returns its reply. That can be an error which a retry would not fix.
-    pub(super) fn call(&mut self, words: &[&[u8]]) -> Result<Reply> {
+    pub(crate) fn call(&mut self, words: &[&[u8]]) -> Result<Reply> {
         self.queue(words);
         self.flush()?;
         self.receive()
     }
 
     /// Like [`Self::call`], but fails on every error.
-    pub(super) fn expect(&mut self, words: &[&[u8]]) -> Result<Reply> {
+    pub(crate) fn expect(&mut self, words: &[&[u8]]) -> Result<Reply> {
         match self.call(words)? {
             Reply::Error(error) => Err(self.rejected(words[0], &error)),
             reply => Ok(reply),
         }
     }
 
-    pub(super) fn select(&mut self, database: u32) -> Result<()> {
+    pub(crate) fn select(&mut self, database: u32) -> Result<()> {
         if self.database != database {
             self.expect(&[b"SELECT", database.to_string().as_bytes()])?;
             self.database = database;
@@ -172,8 +184,28 @@ impl Connection {
         Ok(())
     }
 
+    /// The fields of a section of `INFO`.
+    pub(crate) fn info(&mut self, section: &str) -> Result<BTreeMap<String, String>> {
+        let reply = self.expect(&[b"INFO", section.as_bytes()])?;
+        let text = String::from_utf8_lossy(reply.bytes());
+        let fields = text.lines().filter_map(|line| line.split_once(':'));
+        Ok(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    /// The code of each function library, or the error with which the server refuses to list them.
+    pub(crate) fn libraries(&mut self) -> Result<Result<BTreeSet<Bytes>, String>> {
+        Ok(match self.call(&[b"FUNCTION", b"LIST", b"WITHCODE"])? {
+            Reply::Error(error) if !error.starts_with("ERR unknown command") => Err(error),
+            reply => {
+                let fields = reply.items().iter().flat_map(|it| it.items().as_chunks().0);
+                let found = fields.filter(|[name, _]| name.bytes() == b"library_code");
+                Ok(found.map(|[_, code]| Bytes::copy_from_slice(code.bytes())).collect())
+            }
+        })
+    }
+
     /// Reads the next reply.
-    pub(super) fn receive(&mut self) -> Result<Reply> {
+    pub(crate) fn receive(&mut self) -> Result<Reply> {
         let reply = self.read_with(|input| read_reply(input, 0))?;
         self.unless_temporary(reply)
     }
@@ -184,14 +216,14 @@ impl Connection {
             Reply::Error(error)
                 if TEMPORARY.contains(&error.split(' ').next().unwrap_or_default()) =>
             {
-                Err(Error::unavailable(format!("the source {} answered {error}", self.address)))
+                Err(Error::unavailable(format!("{self} answered {error}")))
             }
             reply => Ok(reply),
         }
     }
 
     /// Waits for a moment, and returns whether there is something to read.
-    pub(super) fn poll(&mut self) -> Result<bool> {
+    pub(crate) fn poll(&mut self) -> Result<bool> {
         self.reader.get_mut().is_polling = true;
         let filled = self.reader.fill_buf().map(drop);
         self.reader.get_mut().is_polling = false;
@@ -215,33 +247,41 @@ impl Connection {
     }
 
     /// Describes an error that the server returned for a command.
-    pub(super) fn rejected(&self, command: &[u8], error: &str) -> Error {
-        let failure = format!("the source {} rejected {}: {error}", self.address, visible(command));
+    pub(crate) fn rejected(&self, command: &[u8], error: &str) -> Error {
+        let failure = format!("{self} rejected {}: {error}", visible(command));
         match error.split(' ').next() {
-            Some("NOAUTH") => Error::failed(failure).with_remedy(
-                "give its password with --source-password-file or MOIM_SOURCE_PASSWORD",
-            ),
+            Some("NOAUTH") => Error::failed(failure)
+                .with_remedy(format!("give its password with {}", self.role.password_flags())),
             _ => Error::failed(failure),
         }
     }
 
-    pub(super) fn unexpected(&self, command: &str) -> Error {
-        Error::failed(format!("the source {} sent an unexpected reply to {command}", self.address))
+    pub(crate) fn unexpected(&self, command: &str) -> Error {
+        Error::failed(format!("{self} sent an unexpected reply to {command}"))
     }
 
     fn broken(&self, error: &io::Error) -> Error {
-        self.reader.get_ref().stop.check().err().unwrap_or_else(|| failure(&self.address, error))
+        self.reader
+            .get_ref()
+            .stop
+            .check()
+            .err()
+            .unwrap_or_else(|| failure(self.role, &self.address, error))
     }
 }
 
-fn failure(address: &str, error: &io::Error) -> Error {
+fn failure(role: Role, address: &str, error: &io::Error) -> Error {
+    let Role { name, flags, .. } = role;
     if let Some(error) = moim_tls::tls_error(error) {
         let why = visible(moim_tls::explain(error).as_bytes());
-        return Error::failed(format!("TLS with the source {address} failed: {why}")).with_remedy(
-            "see --source-tls-ca, --source-tls-name, --source-tls-pin and --source-tls-cert",
-        );
+        let remedy = if role == Role::MOIM {
+            "see --tls-ca, and give --redis-addr a name that the certificate has".to_owned()
+        } else {
+            format!("see {flags}tls-ca, {flags}tls-name, {flags}tls-pin and {flags}tls-cert")
+        };
+        return Error::failed(format!("TLS with the {name} {address} failed: {why}; {remedy}"));
     }
-    let message = format!("the connection to the source {address} failed: {error}");
+    let message = format!("the connection to the {name} {address} failed: {error}");
     if error.kind() == ErrorKind::InvalidData {
         Error::failed(message)
     } else {
@@ -250,7 +290,7 @@ fn failure(address: &str, error: &io::Error) -> Error {
 }
 
 fn dial(access: &Access, address: &str) -> Result<Box<dyn Stream>> {
-    let failed = |error: io::Error| failure(address, &error);
+    let failed = |error: io::Error| failure(access.role, address, &error);
     let mut attempt = Err(io::Error::other("the host has no address"));
     for candidate in address.to_socket_addrs().map_err(failed)? {
         attempt = attempt.or_else(|_| TcpStream::connect_timeout(&candidate, CONNECT_TIMEOUT));
@@ -289,7 +329,13 @@ pub(super) fn read_reply_after(
     input: &mut dyn BufRead,
     depth: u8,
 ) -> io::Result<Reply> {
-    Ok(match Header::parse(line).ok_or_else(not_redis)? {
+    let count = |digits: &[u8]| str::from_utf8(digits).ok()?.parse::<usize>().ok();
+    let header = match line {
+        [b'>', digits @ ..] => count(digits).map(Header::Array),
+        [b'%', digits @ ..] => count(digits).map(|pairs| Header::Array(pairs.saturating_mul(2))),
+        _ => Header::parse(line),
+    };
+    Ok(match header.ok_or_else(not_redis)? {
         Header::Text(text) => Reply::Text(Bytes::copy_from_slice(text)),
         Header::Error(text) => Reply::Error(visible(text)),
         Header::Integer(integer) => Reply::Integer(integer),
@@ -318,6 +364,13 @@ mod tests {
             reply.unwrap(),
             Reply::Array(vec![Reply::Integer(-7), Reply::Null, text, error])
         );
+    }
+
+    #[test]
+    fn maps_and_pushes_are_arrays() {
+        let reply = read_reply(&mut &b">2\r\n_\r\n%1\r\n:1\r\n:2\r\n"[..], 0).unwrap();
+        let map = Reply::Array(vec![Reply::Integer(1), Reply::Integer(2)]);
+        assert_eq!(reply, Reply::Array(vec![Reply::Null, map]));
     }
 
     #[test]

@@ -23,14 +23,14 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// The bytes of the version and the checksum that end a payload.
 const END_BYTES: usize = 10;
 
-pub(super) enum Dump {
+pub(crate) enum Dump {
     Reply(Reply),
     /// A collection in a file, unless its checksum is wrong.
     Large(Result<Packed, DumpError>),
 }
 
 impl Dump {
-    pub(super) fn receive(connection: &mut Connection, directory: &Path) -> Result<Self> {
+    pub(crate) fn receive(connection: &mut Connection, directory: &Path) -> Result<Self> {
         let line = connection.read_with(read_line)?;
         if let Some(Header::Bulk(length)) = Header::parse(&line)
             && length > MEMORY_BYTES_MAX
@@ -72,7 +72,7 @@ impl Dump {
     }
 
     /// Returns `None` if the reply is not a string.
-    pub(super) fn into_item(self, key: Bytes, expires_ms: u64) -> Option<Item> {
+    pub(crate) fn into_item(self, key: Bytes, expires_ms: u64) -> Option<Item> {
         let item = match self {
             Self::Large(packed) => {
                 packed.and_then(|it| Item::of_packed(key.clone(), it, expires_ms, now_ms()))

@@ -1,4 +1,4 @@
-//! A file with the keys that an import has written.
+//! A file with the keys that an import, or an export to a server, has written.
 //!
 //! A comparison deletes a key that the source no longer has only if the ledger names it. Keys that others have written
 //! to the same namespace therefore stay. A key is added before it is written, and removed after it is deleted, so the
@@ -24,7 +24,7 @@ const REMOVED: u8 = 0;
 /// The file is compacted when it has doubled, and has also grown by this much.
 const GROWTH_BYTES_MIN: u64 = 64 << 20;
 
-pub(in crate::import) struct Ledger {
+pub(crate) struct Ledger {
     directory: PathBuf,
     file: File,
     bytes: u64,
@@ -33,7 +33,7 @@ pub(in crate::import) struct Ledger {
 
 impl Ledger {
     /// Opens the ledger in a directory. An item that a crash has cut short is dropped.
-    pub(super) fn open(directory: &Path) -> Result<Self> {
+    pub(crate) fn open(directory: &Path) -> Result<Self> {
         let file = File::options().append(true).create(true).open(directory.join(NAME));
         let file = file.map_err(state::failed(directory))?;
         let mut ledger =
@@ -42,17 +42,17 @@ impl Ledger {
         Ok(ledger)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
-    pub(in crate::import) fn before_writing(&mut self, batch: &[Entry]) -> Result<()> {
+    pub(crate) fn before_writing(&mut self, batch: &[Entry]) -> Result<()> {
         self.append(batch, ADDED)
             .and_then(|()| sync(&self.file))
             .map_err(state::failed(&self.directory))
     }
 
-    pub(in crate::import) fn after_writing(&mut self, batch: &[Entry]) -> Result<()> {
+    pub(crate) fn after_writing(&mut self, batch: &[Entry]) -> Result<()> {
         self.append(batch, REMOVED).map_err(state::failed(&self.directory))?;
         if self.bytes > 2 * self.compacted_bytes + GROWTH_BYTES_MIN {
             self.compact(|_| Ok(()))?;
@@ -77,7 +77,7 @@ impl Ledger {
     }
 
     /// Rewrites the file with one item for each key that is still there, and passes the ids of those keys to `visit`.
-    pub(super) fn compact(&mut self, mut visit: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
+    pub(crate) fn compact(&mut self, mut visit: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
         let failed = state::failed(&self.directory);
         let (path, new_path) = (self.directory.join(NAME), self.directory.join("new"));
         let mut old = BufReader::new(File::open(&path).map_err(&failed)?);

@@ -16,8 +16,8 @@
 //! | `feed`, `replication`, `notifications` | learn which keys have changed |
 
 mod address;
-mod connection;
-mod dump;
+pub(crate) mod connection;
+pub(crate) mod dump;
 mod feed;
 mod follow;
 mod health;
@@ -34,9 +34,9 @@ use std::time::{Duration, Instant};
 
 use moim_api::record::{Bytes, KeyRecord};
 
-pub use self::address::{Access, Url};
+pub use self::address::{Access, Role, Url};
 use self::history::History;
-pub(super) use self::ledger::Ledger;
+pub(crate) use self::ledger::Ledger;
 use self::source::{PIPELINE_KEYS_MAX, Source};
 pub use self::verify::{Differing, NamedKey, Verification, verify};
 use super::compare::{Comparison, Difference};
@@ -46,7 +46,7 @@ use super::state::State;
 use super::writer::Writer;
 use super::{Import, Report, check_exists, with_resume_remedy};
 use crate::text::counted;
-use crate::{Error, ErrorKind, Interrupt, Result};
+use crate::{Error, ErrorKind, Interrupt, Job, Result};
 
 /// The most retries in a row. Their waits add up to half a minute, or to five minutes while the import follows.
 const RETRIES_MAX: u32 = 5;
@@ -96,6 +96,22 @@ pub fn import(
     copier.run(cut_over).map_err(with_resume_remedy)?;
     copier.state.remove()?;
     Ok(copier.writer.report)
+}
+
+/// Waits before another attempt. Returns the error instead if it is permanent, or if the retries are used up.
+pub(crate) fn await_retry(
+    job: &Job,
+    error: Error,
+    retries: u32,
+    cut_over: Option<&Interrupt>,
+) -> Result<()> {
+    let is_following = cut_over.is_some_and(|flag| !flag.is_raised());
+    let retries_max = if is_following { FOLLOWING_RETRIES_MAX } else { RETRIES_MAX };
+    if error.kind() != ErrorKind::Unavailable || retries >= retries_max {
+        return Err(error);
+    }
+    job.progress.note(&format!("{error}; retrying"));
+    job.interrupt.sleep(Duration::from_secs(1 << retries).min(RETRY_WAIT_MAX))
 }
 
 fn connect(import: &Import, access: &Access, consent: Consent) -> Result<Source> {
@@ -231,17 +247,10 @@ struct Copier<'a> {
 impl Copier<'_> {
     /// Runs the import, and starts it again after a temporary failure.
     fn run(&mut self, cut_over: Option<&Interrupt>) -> Result<()> {
-        let job = &self.import.job;
         let mut result = self.attempt(cut_over);
         while let Err(error) = result {
             self.writer.abandon();
-            let is_following = cut_over.is_some_and(|flag| !flag.is_raised());
-            let retries_max = if is_following { FOLLOWING_RETRIES_MAX } else { RETRIES_MAX };
-            if error.kind() != ErrorKind::Unavailable || self.retries >= retries_max {
-                return Err(error);
-            }
-            job.progress.note(&format!("{error}; retrying"));
-            job.interrupt.sleep(Duration::from_secs(1 << self.retries).min(RETRY_WAIT_MAX))?;
+            await_retry(&self.import.job, error, self.retries, cut_over)?;
             self.retries += 1;
             result = self.source.reconnect().and_then(|()| self.attempt(cut_over));
         }

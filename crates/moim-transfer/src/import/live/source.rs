@@ -139,10 +139,7 @@ impl Source {
         address: &str,
         section: &str,
     ) -> Result<BTreeMap<String, String>> {
-        let reply = self.connection(address)?.expect(&[b"INFO", section.as_bytes()])?;
-        let text = String::from_utf8_lossy(reply.bytes());
-        let fields = text.lines().filter_map(|line| line.split_once(':'));
-        Ok(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        self.connection(address)?.info(section)
     }
 
     /// The databases that have keys, each with the number of its keys. If the source is Moim, its
@@ -177,14 +174,9 @@ impl Source {
     pub(super) fn libraries(&mut self) -> Result<Result<BTreeSet<Bytes>, String>> {
         let mut codes = BTreeSet::new();
         for master in self.masters() {
-            match self.connection(&master)?.call(&[b"FUNCTION", b"LIST", b"WITHCODE"])? {
-                Reply::Error(error) if error.starts_with("ERR unknown command") => {}
-                Reply::Error(error) => return Ok(Err(error)),
-                reply => {
-                    let fields = reply.items().iter().flat_map(|it| it.items().as_chunks().0);
-                    let found = fields.filter(|[name, _]| name.bytes() == b"library_code");
-                    codes.extend(found.map(|[_, code]| Bytes::copy_from_slice(code.bytes())));
-                }
+            match self.connection(&master)?.libraries()? {
+                Ok(found) => codes.extend(found),
+                rejected => return Ok(rejected),
             }
         }
         Ok(Ok(codes))
