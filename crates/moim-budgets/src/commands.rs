@@ -202,6 +202,24 @@ pub(crate) fn fill_other_counters(inputs: &Inputs<'_>) -> Vec<Command> {
     inputs.filled().map(|number| command(&format!("incr other:{number:012}"), ":1")).collect()
 }
 
+pub(crate) fn fill_other_strings(inputs: &Inputs<'_>) -> Vec<Command> {
+    inputs.filled().map(|number| command(&format!("set other:{number:012} v"), "+OK")).collect()
+}
+
+pub(crate) fn list_none(_: &Inputs<'_>) -> Vec<Command> {
+    one!("keys missing:*", "*0")
+}
+
+pub(crate) fn list_all(inputs: &Inputs<'_>) -> Vec<Command> {
+    let count = inputs.elements;
+    one!("keys *", "*{count} …")
+}
+
+/// The first page of a script's scan. Its reply is the number of keys in that page.
+pub(crate) fn scan_in_script(_: &Inputs<'_>) -> Vec<Command> {
+    one!("eval return#redis.call('scan',0)[2] 0", ":1000")
+}
+
 pub(crate) fn get_counters(inputs: &Inputs<'_>) -> Vec<Command> {
     inputs.keys.iter().map(|key| command(&format!("get {key}"), "$1 2")).collect()
 }

@@ -32,6 +32,8 @@ const HOT_PIPELINES: Load = Load {
     ..INCR_PIPELINE.cluster(6, 1).checked_by(get_shared)
 };
 const BRPOP: Load = Load::new("brpop", brpop_once).keys(2).idle();
+const KEYS: Load =
+    Load::new("keys", list_none).collection(fill_other_strings, 2_000).idle_at(Entry::Any);
 
 const fn named(name: &'static str, load: Load) -> Load {
     Load { name, ..load }
@@ -191,6 +193,11 @@ pub(crate) const LOADS: &[Load] = &[
         .alone()
         .requests(96)
         .aims(&[(RoundTrips, 2.0)]),
+    // Listings. A page needs one request to each peer, however many partitions it spans.
+    KEYS.aims(&[(RoundTrips, 1.0), (Messages, 4.0), (PeerBytes, 1_500.0)]),
+    named("keys-six-nodes", KEYS.cluster(6, 1)).aims(&[(RoundTrips, 1.0), (Messages, 10.0)]),
+    Load { request: list_all, ..named("keys-all", KEYS) }.aims(&[(Messages, 4.0)]),
+    Load { request: scan_in_script, elements: 20_000, ..named("scan-in-script", KEYS) },
     // Consistent namespaces.
     named("consistent-get", GET.consistent()),
     named("consistent-set", SET.consistent()),

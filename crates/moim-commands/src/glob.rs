@@ -28,6 +28,12 @@ pub struct Glob {
     is_empty: bool,
 }
 
+/// Returns the bytes with which every match of a pattern begins.
+pub fn literal_prefix(pattern: &[u8]) -> &[u8] {
+    let end = pattern.iter().position(|byte| b"*?[\\".contains(byte));
+    &pattern[..end.unwrap_or(pattern.len())]
+}
+
 impl Glob {
     /// Compiles a pattern.
     pub fn new(pattern: &[u8]) -> Self {

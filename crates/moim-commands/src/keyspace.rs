@@ -13,7 +13,7 @@ use moim_core::hidden::is_hidden;
 use crate::behaviour::Events;
 use crate::glob::{Glob, PATTERN_BYTES_MAX};
 use crate::program::{Answers, Need};
-use crate::scan_order::{PAGE_KEYS_DEFAULT, SCRIPT_CURSORS, ScanOrder};
+use crate::scan_order::{Extent, FORMER_CURSORS, FULL_PAGE_KEYS, PAGE_KEYS_DEFAULT, ScanOrder};
 use crate::table::{Command, Function};
 use crate::{Arguments, KeyType, Keys, Refusal, Reply, syntax_error, wrong_arity};
 
@@ -37,8 +37,21 @@ pub struct Listings {
     pub count: Option<u64>,
     /// Queries, each with the keys that match it.
     pub patterns: Vec<(KeyQuery, Arc<[Bytes]>)>,
+    /// The listings for a script's `SCAN`, one for each query. It is `None` below feature level 6, and without a script.
+    pub scans: Option<Vec<ScanListing>>,
     /// The answers for scripts, or `None` if the program has no script.
     pub answers: Option<Arc<Answers>>,
+}
+
+/// The keys that match a query within a part of the order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScanListing {
+    /// The query.
+    pub query: KeyQuery,
+    /// The part of the order.
+    pub extent: Extent,
+    /// The matches.
+    pub keys: Arc<[Bytes]>,
 }
 
 /// The keys that a listing contains.
@@ -53,7 +66,13 @@ pub struct KeyQuery {
 impl Listings {
     /// Whether no keys were listed or counted.
     pub fn is_empty(&self) -> bool {
-        self.count.is_none() && self.patterns.is_empty()
+        self.count.is_none() && self.key_lists().next().is_none()
+    }
+
+    /// The keys of each listing.
+    pub fn key_lists(&self) -> impl Iterator<Item = &[Bytes]> {
+        let scans = self.scans.iter().flatten().map(|it| &*it.keys);
+        self.patterns.iter().map(|(_, keys)| &**keys).chain(scans)
     }
 }
 
@@ -68,24 +87,29 @@ fn listings(keys: &mut Keys) -> Result<Listings, Reply> {
     })
 }
 
-fn matching(keys: &mut Keys, pattern: &[u8]) -> Result<Vec<Bytes>, Reply> {
-    matching_of_type(keys, pattern, None)
-}
-
-fn matching_of_type(
-    keys: &mut Keys,
-    pattern: &[u8],
-    only: Option<KeyType>,
-) -> Result<Vec<Bytes>, Reply> {
+fn query_of(keys: &mut Keys, pattern: &[u8], only: Option<KeyType>) -> Result<KeyQuery, Reply> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(keys.refuse_with(format!("ERR the pattern exceeds {PATTERN_BYTES_MAX} bytes")));
     }
-    let (listings, query) =
-        (listings(keys)?, KeyQuery { pattern: Bytes::copy_from_slice(pattern), only });
-    let Some((_, listed)) = listings.patterns.iter().find(|(known, _)| *known == query) else {
-        return Err(keys.refuse(Refusal::Needs(Need::Listing(query))));
+    Ok(KeyQuery { pattern: Bytes::copy_from_slice(pattern), only })
+}
+
+fn matching(keys: &mut Keys, pattern: &[u8]) -> Result<Vec<Bytes>, Reply> {
+    let query = query_of(keys, pattern, None)?;
+    all_matches(keys, &query)
+}
+
+fn all_matches(keys: &mut Keys, query: &KeyQuery) -> Result<Vec<Bytes>, Reply> {
+    let listings = listings(keys)?;
+    let Some((_, listed)) = listings.patterns.iter().find(|(known, _)| known == query) else {
+        return Err(keys.refuse(Refusal::Needs(Need::Listing(query.clone()))));
     };
-    let mut glob = Glob::new(pattern);
+    corrected(keys, query, listed)
+}
+
+/// Corrects a listing by the keys that the program has seen or written.
+fn corrected(keys: &mut Keys, query: &KeyQuery, listed: &[Bytes]) -> Result<Vec<Bytes>, Reply> {
+    let (mut glob, only) = (Glob::new(&query.pattern), query.only);
     let steps: usize = keys.known().map(|(key, _)| 100 + glob.steps(key.len())).sum();
     keys.spend((steps + 100 * listed.len()) as u64)?;
     let mut exists: BTreeMap<&Bytes, bool> = listed.iter().map(|key| (key, true)).collect();
@@ -104,12 +128,10 @@ fn keys(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     matching(keys, arguments.get(1)).map(array)
 }
 
-/// A cursor that no script has returned starts the scan again, which `SCAN` allows.
 fn scan(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let cursor =
         std::str::from_utf8(arguments.get(1)).ok().and_then(|text| text.parse::<i128>().ok());
     let cursor = cursor.ok_or_else(|| Reply::error("ERR invalid cursor"))?;
-    let cursor = u64::try_from(cursor).ok().filter(|it| SCRIPT_CURSORS.contains(it)).unwrap_or(0);
     let mut count = PAGE_KEYS_DEFAULT;
     let (mut pattern, mut type_name) = (b"*".as_slice(), None);
     for at in (2..arguments.len()).step_by(2) {
@@ -128,11 +150,13 @@ fn scan(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     }
     let (next, found) = match type_name.map(KeyType::named) {
         Some(None) => (0, Vec::new()),
-        // A transaction without scripts gets one page, because its client cannot use these cursors.
-        only if keys.answers().is_none() => (0, matching_of_type(keys, pattern, only.flatten())?),
         only => {
-            let query = KeyQuery { pattern: Bytes::copy_from_slice(pattern), only: only.flatten() };
-            scan_page(keys, query, cursor, count)?
+            let query = query_of(keys, pattern, only.flatten())?;
+            match keys.answers() {
+                Some(_) => scan_page(keys, query, cursor, count)?,
+                // The client of a transaction without scripts may not expect a cursor.
+                None => (0, all_matches(keys, &query)?),
+            }
         }
     };
     Ok(Reply::Array(vec![Reply::text(next.to_string()), array(found)]))
@@ -142,18 +166,35 @@ fn scan(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 fn scan_page(
     keys: &mut Keys,
     query: KeyQuery,
-    cursor: u64,
+    cursor: i128,
     count: usize,
 ) -> Result<(u64, Vec<Bytes>), Reply> {
+    let scans = listings(keys)?.scans;
+    // A cursor of another order starts the scan again, which `SCAN` allows.
+    let cursors = if scans.is_some() { 0..FORMER_CURSORS.start } else { FORMER_CURSORS };
+    let cursor = u64::try_from(cursor).ok().filter(|it| cursors.contains(it)).unwrap_or(0);
+    let ask = |keys: &mut Keys, query| {
+        let count = (count.max(FULL_PAGE_KEYS) as u64).saturating_add(1);
+        keys.refuse(Refusal::Needs(Need::Scan { query, cursor, count }))
+    };
     let begun = keys.scans().extract_if(.., |it| it.query == query).next();
-    let order = match begun {
-        Some(order) if cursor != 0 => order,
-        _ => {
-            let found = matching_of_type(keys, &query.pattern, query.only)?;
-            ScanOrder::new(query, found)
+    let order = match (begun, scans) {
+        (Some(order), _) if cursor != 0 => order,
+        (_, Some(scans)) => {
+            let Some(listing) = scans.iter().find(|it| it.query == query) else {
+                return Err(ask(keys, query));
+            };
+            let found = corrected(keys, &query, &listing.keys)?;
+            ScanOrder::new(query, Some(listing.extent), found)
+        }
+        (_, None) => {
+            let found = all_matches(keys, &query)?;
+            ScanOrder::new(query, None, found)
         }
     };
-    let (next, mut page) = order.page(cursor, count);
+    let Some((next, mut page)) = order.page(cursor, count) else {
+        return Err(ask(keys, order.query));
+    };
     keys.spend(100 * page.len() as u64)?;
     page.retain(|key| keys.may_have(key, order.query.only));
     keys.scans().push(order);

@@ -19,7 +19,7 @@
 //! | [`behaviour`] | the optional fields of a row, such as its events |
 //! | [`strings`], `compare`, [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `bitop`, `hyperloglog`, `lcs`, `hashes`, `sets`, `lists`, `sorted_sets`, `geo`, [`streams`], [`sort`], `locks` | the commands, one module for each group |
 //! | `range`, `random`, `scan`, `multi_pop`, `work` | the arguments and algorithms that commands on several kinds of collection share |
-//! | `scan_order` | the pages of a script's `SCAN` |
+//! | `scan_order` | the order of listings, and the pages of a script's `SCAN` |
 //! | `content`, [`encoding`] | [`Content`]: a value of any type as plain data; the encoding that Redis would give it |
 //! | `reply`, [`arguments`], [`number`], [`decimal`], `double`, `sum`, [`glob`], [`payload`] | conversions to and from bytes |
 
@@ -96,8 +96,8 @@ pub use keys::{
     Preview, Refusal, Rules, Set, SortedSet, Value, View, WRITTEN_BYTES_MAX, WRITTEN_ELEMENTS_MAX,
     Want,
 };
-pub use keyspace::{KeyQuery, Listings, check_flush};
+pub use keyspace::{KeyQuery, Listings, ScanListing, check_flush};
 pub use moim_core::object::stream::Stream;
 pub use moim_core::object::{Amount, Contents, Kind};
 pub use reply::{Protocol, Reply};
-pub use scan_order::SCRIPT_CURSORS;
+pub use scan_order::{Extent, FORMER_CURSORS, KeyOrder};

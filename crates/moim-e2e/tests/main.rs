@@ -48,6 +48,7 @@ mod large_values;
 mod larger_than_memory;
 mod lifetimes;
 mod limits;
+mod listings;
 mod log_syncs;
 mod long_transfers;
 mod lost_disk;

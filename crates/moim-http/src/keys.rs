@@ -1,19 +1,21 @@
 //! `/v1/keys/{namespace}`: lists keys, one page at a time.
 //!
-//! Keys are spread over thousands of partitions and sorted by hash within each. A page is collected
-//! from several partitions at once. The server keeps no state between pages: the cursor is a
+//! Keys are spread over thousands of partitions and sorted by hash within each. The server keeps no state between pages: the cursor is a
 //! partition and a hash. A key that exists during the whole listing appears exactly once. A key that
 //! is written or deleted meanwhile may or may not appear.
+
+use std::rc::Rc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
-use moim_core::NamespaceId;
 use moim_core::ring::PartitionCount;
-use moim_protocol::api::{Action, Intent, KeysPage as Page};
-use moim_protocol::{Outcome, Request};
+use moim_protocol::Request;
+use moim_protocol::api::{Action, Intent};
+use moim_router::LocalNode;
+use moim_router::keyspace::pager::Pager;
 
 use super::access::Caller;
 use super::document::KeysPage;
@@ -30,10 +32,6 @@ const LIMIT_DEFAULT: u16 = 100;
 
 /// The maximum number of keys in a page.
 const LIMIT_MAX: u16 = 1_000;
-
-/// The maximum number of partitions that are read at once. The number starts at one, and doubles until the page is
-/// full.
-const WAVE_MAX: usize = 64;
 
 /// The most keys examined for one page. It bounds the work for a prefix with few matches.
 const EXAMINED_MAX: usize = 20_000;
@@ -74,17 +72,19 @@ pub(super) async fn answer(
         .map(|text| Position::parse(text, partitions))
         .transpose()?
         .unwrap_or_default();
+    let limit = usize::from(query.count("limit", LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT));
+    let (namespace, r) = (place.namespace, query.level("r")?);
+    let template =
+        Request { namespace, key: Bytes::new(), action: Action::Get, r, w: None, timeout_ms: None };
+    let _turn = site.listing_turns.acquire().await;
     let room = site.gather()?;
-    let listing = Listing {
-        site,
-        is_visible: &|key| caller.may_see(&name, key),
-        namespace: place.namespace,
-        partitions,
-        level: query.level("r")?,
-        prefix: query.bytes("prefix").unwrap_or_default(),
-        limit: usize::from(query.count("limit", LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT)),
-    };
-    let (keys, next) = listing.page(from).await?;
+    let node = LocalNode::new(Rc::new(site.context.handle.clone()));
+    let mut pager = Pager::new(&node, &site.page_budget, &template, partitions.all())
+        .starting_at(from.partition.into(), from.hash);
+    pager.prefix = Bytes::copy_from_slice(query.bytes("prefix").unwrap_or_default());
+    let keys = page(site, &mut pager, limit, &|key| caller.may_see(&name, key)).await?;
+    let next =
+        pager.position().map(|(partition, hash)| Position { partition: partition.get(), hash });
     Ok(reply::json_in(room, StatusCode::OK, &document(&keys, next)))
 }
 
@@ -103,99 +103,31 @@ fn document(keys: &[Bytes], next: Option<Position>) -> KeysPage {
     page
 }
 
-/// The parameters for collecting one page.
-struct Listing<'a> {
-    site: &'a Site,
-    /// Whether the user's rules cover a key.
-    is_visible: &'a dyn Fn(&[u8]) -> bool,
-    namespace: NamespaceId,
-    partitions: PartitionCount,
-    level: Option<moim_core::quorum::Level>,
-    prefix: &'a [u8],
+/// Collects about `limit` keys. `is_visible` says whether the user's rules cover a key.
+async fn page(
+    site: &Site,
+    pager: &mut Pager,
     limit: usize,
-}
-
-impl Listing<'_> {
-    /// Returns the keys that start at `from`, and the position of the next page.
-    async fn page(&self, from: Position) -> Result<(Vec<Bytes>, Option<Position>), Refusal> {
-        let deadline_mono_ms = self.now_mono_ms() + GATHER_MS_MAX;
-        let (mut keys, mut examined, mut wave) = (Vec::new(), 0, 1);
-        let mut at = Some(from);
-        while let Some(position) = at {
-            let spent = examined >= EXAMINED_MAX || self.now_mono_ms() >= deadline_mono_ms;
-            if keys.len() >= self.limit || spent {
-                break;
-            }
-            let pages = self.ask(position, wave, self.limit - keys.len()).await?;
-            wave = (wave * 2).min(WAVE_MAX);
-            at = self.take(position, pages, &mut keys, &mut examined);
-        }
-        Ok((keys, at))
+    is_visible: &dyn Fn(&[u8]) -> bool,
+) -> Result<Vec<Bytes>, Refusal> {
+    let now_ms = || site.context.handle.now().mono_ms;
+    let deadline_ms = now_ms() + GATHER_MS_MAX;
+    let (mut keys, mut examined) = (Vec::new(), 0);
+    while keys.len() < limit
+        && examined < EXAMINED_MAX
+        && now_ms() < deadline_ms
+        && pager.position().is_some()
+    {
+        // The pages grow if few keys match.
+        let (missing, skipped) = (limit - keys.len(), examined - keys.len());
+        let page = pager.next_page(missing + skipped).await;
+        let page = page.map_err(|failure| site.refuse(&failure, Intent::Read))?;
+        examined += page.keys.len() + page.omitted;
+        keys.extend(
+            page.keys.into_iter().filter(|it| it.starts_with(&pager.prefix) && is_visible(it)),
+        );
     }
-
-    /// Takes pages in partition order until there are enough keys. Returns the position at which to
-    /// continue.
-    fn take(
-        &self,
-        mut at: Position,
-        pages: Vec<Page>,
-        keys: &mut Vec<Bytes>,
-        examined: &mut usize,
-    ) -> Option<Position> {
-        for page in pages {
-            *examined += page.keys.len();
-            let is_wanted = |key: &Bytes| key.starts_with(self.prefix) && (self.is_visible)(key);
-            keys.extend(page.keys.into_iter().filter(is_wanted));
-            match page.next_hash {
-                Some(hash) => return Some(Position { hash, ..at }),
-                None => at = Position { partition: at.partition + 1, hash: 0 },
-            }
-            if at.partition >= self.partitions.get() {
-                return None;
-            }
-            if keys.len() >= self.limit {
-                break;
-            }
-        }
-        Some(at)
-    }
-
-    /// The next pages of up to `wave` partitions.
-    async fn ask(&self, from: Position, wave: usize, limit: usize) -> Result<Vec<Page>, Refusal> {
-        let handle = &self.site.context.handle;
-        let limit = u16::try_from(limit).unwrap_or(LIMIT_MAX);
-        let numbers = (from.partition..self.partitions.get()).take(wave);
-        let asked: Vec<_> = numbers
-            .filter_map(|number| self.partitions.partition(number))
-            .map(|partition| {
-                let from_hash = if partition.get() == from.partition { from.hash } else { 0 };
-                let request = self.request(Action::Keys { partition, from_hash, limit });
-                let handle = handle.clone();
-                // Start all requests before waiting for the first one.
-                tokio::task::spawn_local(async move { handle.request(request).await })
-            })
-            .collect();
-        let mut pages = Vec::with_capacity(asked.len());
-        for answer in asked {
-            match answer.await {
-                Ok(Outcome::Keys(page)) => pages.push(page),
-                Ok(Outcome::Failed(failure)) => {
-                    return Err(self.site.refuse(&failure, Intent::Read));
-                }
-                Ok(_) | Err(_) => return Err(unexpected()),
-            }
-        }
-        Ok(pages)
-    }
-
-    fn request(&self, action: Action) -> Request {
-        let namespace = self.namespace;
-        Request { namespace, key: Bytes::new(), action, r: self.level, w: None, timeout_ms: None }
-    }
-
-    fn now_mono_ms(&self) -> u64 {
-        self.site.context.handle.now().mono_ms
-    }
+    Ok(keys)
 }
 
 impl Position {

@@ -9,6 +9,7 @@ use moim_core::NodeId;
 use moim_core::sort::CompactSort as _;
 use moim_protocol::api::{Failure, Intent, NotReady};
 use moim_resp::RedisServer;
+use moim_router::keyspace::pager::PageBudget;
 use moim_runtime::handle::NodeHandle;
 use moim_runtime::identity::Identity;
 use moim_runtime::links::{Cut, Links};
@@ -27,6 +28,9 @@ use super::overview::{Results, Streams};
 use super::problem::{Kind, Refusal};
 use super::settings::Settings;
 use super::watch::Watchers;
+
+/// The most listings of keys that run at once. Further ones wait.
+const LISTINGS_AT_ONCE: usize = 8;
 
 /// The dependencies of the HTTP server.
 pub struct Context {
@@ -106,6 +110,9 @@ pub(crate) struct Site {
     /// A separate limit, so that a client that does not read its reply cannot block the stats for
     /// others.
     reports: Arc<Semaphore>,
+    /// Listings wait here before they take a permit, so that they leave permits for other requests.
+    pub(super) listing_turns: Semaphore,
+    pub(super) page_budget: PageBudget,
 }
 
 /// Stats of the HTTP server.
@@ -143,6 +150,8 @@ impl Site {
             ends_streams: watch::Sender::new(false),
             gatherings,
             reports,
+            listing_turns: Semaphore::new(LISTINGS_AT_ONCE),
+            page_budget: PageBudget::default(),
         }
     }
 

@@ -26,6 +26,7 @@
 //! | `pushes` | the places where a pipeline gives blocked clients a turn |
 //! | `program` | read-modify-write commands on one key or several |
 //! | `objects` | the reads of a backup |
+//! | `listing` | the request for a page of keys, and the page |
 //! | `found` | the result of a read |
 //! | `consistent` | tokens, conditions and watches of consistent namespaces |
 //! | `failure` | the reasons for which a request fails |
@@ -65,6 +66,7 @@ mod ids;
 pub mod keyspace;
 pub mod lease;
 pub mod limits;
+pub mod listing;
 pub mod membership;
 pub mod message;
 pub mod mutations;

@@ -12,6 +12,7 @@ use moim_core::ring::Partition;
 use crate::consistent::Changes;
 use crate::failure::{Failure, ReplicaError};
 use crate::found::Found;
+use crate::listing::KeysPage;
 use crate::objects::Objects;
 use crate::status::heat::HeatAnswer;
 
@@ -76,15 +77,6 @@ impl Outcome {
         let error = self.reply().and_then(|it| it.error_text());
         error.and_then(StepLimit::of).is_some()
     }
-}
-
-/// A page of keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeysPage {
-    /// Live keys, in hash order.
-    pub keys: Vec<Bytes>,
-    /// The first hash of the next page, or `None` after the last page.
-    pub next_hash: Option<u32>,
 }
 
 /// A page of counts.

@@ -9,6 +9,7 @@ use moim_core::quorum::Level;
 use moim_core::ring::Partition;
 
 use crate::consistent::{Operation, Watch};
+use crate::listing::KeyRange;
 use crate::objects::Query;
 use crate::options::Options;
 use crate::program::Program;
@@ -72,16 +73,8 @@ pub enum Action {
     Pipeline(Vec<Program>),
     /// Reads each owner's copy, for diagnostics. Returns [`Outcome::Inspected`](crate::outcome::Outcome::Inspected).
     Inspect,
-    /// Lists a page of the keys of one partition, in hash order. Returns [`Outcome::Keys`](crate::outcome::Outcome::Keys).
-    Keys {
-        /// The partition to list.
-        partition: Partition,
-        /// The first hash to list (see [`crate::keyspace::key_hash`]), or 0 for the first page.
-        from_hash: u32,
-        /// The approximate number of keys to return. A page never splits keys with the same hash,
-        /// so it may exceed this by up to 16.
-        limit: u16,
-    },
+    /// Lists a page of keys. Returns [`Outcome::Keys`](crate::outcome::Outcome::Keys).
+    Keys(Box<KeyRange>),
     /// Counts the values in a range of partitions without reading them. Returns
     /// [`Outcome::Counts`](crate::outcome::Outcome::Counts).
     Count {
@@ -110,11 +103,7 @@ impl Action {
     pub fn is_of_key(&self) -> bool {
         !matches!(
             self,
-            Self::Inspect
-                | Self::Keys { .. }
-                | Self::Count { .. }
-                | Self::Objects { .. }
-                | Self::Heat
+            Self::Inspect | Self::Keys(_) | Self::Count { .. } | Self::Objects { .. } | Self::Heat
         )
     }
 
@@ -140,7 +129,7 @@ impl Action {
     /// Whether the action goes to the leader of its group in a consistent namespace.
     pub fn needs_leader(&self) -> bool {
         match self {
-            Self::Keys { .. } | Self::Objects { query: Query::Chunk { .. }, .. } => true,
+            Self::Keys(_) | Self::Objects { query: Query::Chunk { .. }, .. } => true,
             Self::Idle => false,
             _ => self.is_of_key(),
         }

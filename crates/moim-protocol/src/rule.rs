@@ -522,6 +522,14 @@ rules! {
     NextOwner "guard-next-owner",
     /// A request in a consistent namespace goes round a leader that has stalled or yields.
     BypassInGroups "guard-bypass-in-groups",
+    /// A page of keys needs a quorum in each of its partitions.
+    PageQuorums "guard-page-quorums",
+    /// A replica names the partitions of a page that it has not filled.
+    UnfilledPartitions "guard-unfilled-partitions",
+    /// A page of keys ends where the shortest of the replicas' pages ends.
+    ShortestPage "guard-shortest-page",
+    /// A replica that applies a prefix still sends the matching tombstones.
+    PrefixTombstones "guard-prefix-tombstones",
     /// An update keeps its order with all other commands of its connection.
     OrderedUpdates "guard-ordered-updates",
     /// A pipeline lets blocked clients pop before it removes the elements that it has pushed.

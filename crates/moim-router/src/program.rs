@@ -11,10 +11,12 @@ use moim_commands::program::{
     is_cross_slot,
 };
 use moim_commands::{
-    EncodedReply, KeyQuery, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, Rules,
+    EncodedReply, Extent, KeyOrder, KeyQuery, Keys, Listings, OwnedArguments, Protocol, Refusal,
+    Reply, Rules, ScanListing,
 };
 use moim_core::NamespaceId;
 use moim_protocol::api::Action;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::outcome::outcome_of;
 use moim_protocol::program::{Program, Watched};
@@ -43,6 +45,7 @@ pub fn code_of(
 ) -> Code {
     let (router, session) = (&connection.router, connection.session.borrow());
     let has_script = commands.iter().any(|command| ScriptCall::is_script(command.borrow()));
+    let has_scans = has_script && router.node.borrow_node().feature_level() >= FeatureLevel::SIX;
     Code {
         caller: connection.client.caller(&commands, false),
         permissions: has_script.then(|| connection.client.permissions()).flatten(),
@@ -56,7 +59,11 @@ pub fn code_of(
             .namespaces(|all| all.get(namespace).map(Namespace::ttl))
             .unwrap_or_default(),
         seed: router.draw(),
-        listings: Some(Listings { answers: has_script.then(Arc::default), ..Listings::default() }),
+        listings: Some(Listings {
+            scans: has_scans.then(Vec::new),
+            answers: has_script.then(Arc::default),
+            ..Listings::default()
+        }),
         wants_wake_up: false,
         ignores_limit: false,
         ticket: None,
@@ -257,7 +264,7 @@ impl Plan {
     fn clears_keys(&self, outcome: &Outcome) -> bool {
         let Program { code, watched, .. } = &self.program;
         let has_listed =
-            code.listings.as_ref().is_some_and(|listings| !listings.patterns.is_empty());
+            code.listings.as_ref().is_some_and(|listings| listings.key_lists().next().is_some());
         let is_refused =
             outcome.reply().and_then(EncodedReply::error_text).is_some_and(is_cross_slot);
         has_listed && is_refused && watched.is_empty()
@@ -332,7 +339,7 @@ impl Plan {
                     let client = Rc::clone(&connection.client);
                     client.answer_script(self.template.namespace, need, self.answers()).await?;
                 }
-                Need::Count | Need::Listing(_)
+                Need::Count | Need::Listing(_) | Need::Scan { .. }
                     if !consistent::allows_listings(
                         self.template.namespace,
                         &connection.router.node,
@@ -345,26 +352,49 @@ impl Plan {
                     self.program.code.listings.get_or_insert_default().count = Some(count);
                 }
                 Need::Listing(query) => {
-                    let listings =
-                        self.program.code.listings.iter().flat_map(|listings| &listings.patterns);
-                    let listed: usize =
-                        listings.flat_map(|(_, keys)| keys.iter()).map(Bytes::len).sum();
-                    let mut keys = walk()?
-                        .list(&query.pattern, LISTED_BYTES_MAX.saturating_sub(listed))
-                        .await?;
-                    if let Some(only) = query.only {
-                        keys = walk()?.of_type(keys, only).await?;
-                    }
-                    self.program
-                        .code
-                        .listings
-                        .get_or_insert_default()
-                        .patterns
-                        .push((query, keys.into()));
+                    let keys = walk()?.list(&query, self.listing_bytes_left()).await?;
+                    let listings = self.program.code.listings.get_or_insert_default();
+                    listings.patterns.push((query, keys.into()));
+                }
+                Need::Scan { query, cursor, count } => {
+                    self.supply_scan(&walk()?, query, cursor, count).await?;
                 }
             }
             Ok(())
         })
+    }
+
+    fn listing_bytes_left(&self) -> usize {
+        let lists = self.program.code.listings.iter().flat_map(Listings::key_lists);
+        LISTED_BYTES_MAX.saturating_sub(lists.flatten().map(Bytes::len).sum())
+    }
+
+    /// Lists keys for a script's `SCAN`. If the script has some already, it gets twice as many in addition. So a script
+    /// that scans all keys runs only a few times.
+    async fn supply_scan(
+        &mut self,
+        walk: &Walk,
+        query: KeyQuery,
+        cursor: u64,
+        count: u64,
+    ) -> Result<(), Reply> {
+        let (node, bytes_max) = (&walk.router.node, self.listing_bytes_left());
+        let partitions = node.record(|record| Some(record?.ring.partitions()));
+        let partitions = partitions.ok_or_else(|| crate::failure::not_ready(node))?;
+        let order = KeyOrder { partitions, only_slot: node.only_slot(self.template.namespace) };
+        let scans =
+            self.program.code.listings.get_or_insert_default().scans.get_or_insert_default();
+        let earlier = scans.extract_if(.., |it| it.query == query).next();
+        let (from, start, mut keys) = match earlier {
+            None => (cursor, cursor, Vec::new()),
+            Some(it) if cursor < it.extent.from => (0, 0, Vec::new()),
+            Some(it) => (it.extent.from, it.extent.next, it.keys.to_vec()),
+        };
+        let count = usize::try_from(count).unwrap_or(usize::MAX).max(2 * keys.len());
+        let (next, listed) = walk.list_from(&query, (start, count), bytes_max).await?;
+        keys.extend(listed);
+        scans.push(ScanListing { query, extent: Extent { order, from, next }, keys: keys.into() });
+        Ok(())
     }
 
     /// Starts a script again in the database that it has selected. The script has checked the user's rights.
@@ -378,7 +408,8 @@ impl Plan {
             consistent::check_level(self.template.w)?;
         }
         let answers = Some(Arc::new(Answers::after_switch()));
-        code.listings = Some(Listings { answers, ..Listings::default() });
+        let scans = code.listings.take().and_then(|it| it.scans).map(|_| Vec::new());
+        code.listings = Some(Listings { scans, answers, ..Listings::default() });
         (code.may_span, self.template.namespace) = (connection.may_span(namespace), namespace);
         // The script's first key decides where it runs, because this database may have other rules for slots.
         self.program.keys.clear();

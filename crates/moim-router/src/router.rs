@@ -6,6 +6,7 @@ use std::rc::Rc;
 use crate::LocalNode;
 use crate::blocking::Waits;
 use crate::generations::Table;
+use crate::keyspace::pager::PageBudget;
 use crate::script::Scripts;
 use crate::sync::FairLock;
 
@@ -62,6 +63,7 @@ pub struct Router {
     pub(crate) local_work: FairLock,
     /// The time that such programs have run since the last pause, in nanoseconds.
     pub(crate) local_work_ns: Cell<u64>,
+    pub(crate) page_budget: PageBudget,
     random: Cell<u64>,
 }
 
@@ -78,6 +80,7 @@ impl Router {
             large_reply: FairLock::default(),
             local_work: FairLock::default(),
             local_work_ns: Cell::default(),
+            page_budget: PageBudget::default(),
             random: Cell::new(seed),
         })
     }

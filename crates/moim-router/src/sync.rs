@@ -23,11 +23,11 @@ pub(crate) fn oneshot<T>() -> (impl FnOnce(T), impl Future<Output = T>) {
     (send, receive)
 }
 
-/// A lock that tasks get in the order in which they have asked for it.
+/// A lock that tasks get in the order in which they have asked for it. It has [`Self::PLACES`], which tasks can share.
 #[derive(Debug, Default)]
 pub(crate) struct FairLock {
-    /// The tasks by their tickets. The first one has the lock.
-    queue: RefCell<BTreeMap<u64, Option<Waker>>>,
+    /// The tasks by their tickets, each with the places that it needs. The first ones that fit have the lock.
+    queue: RefCell<BTreeMap<u64, (usize, Option<Waker>)>>,
     next_ticket: Cell<u64>,
 }
 
@@ -35,26 +35,46 @@ pub(crate) struct FairLock {
 pub(crate) struct Ticket<'a>(&'a FairLock, u64);
 
 impl FairLock {
+    pub(crate) const PLACES: usize = 128;
+
+    /// Waits for exclusive access.
     pub(crate) async fn lock(&self) -> Ticket<'_> {
+        self.share(Self::PLACES).await
+    }
+
+    /// Waits until this many places are free.
+    pub(crate) async fn share(&self, places: usize) -> Ticket<'_> {
         let ticket = Ticket(self, self.next_ticket.replace(self.next_ticket.get() + 1));
         poll_fn(|context| {
             let mut queue = self.queue.borrow_mut();
-            let must_wait = queue.range(..ticket.1).next().is_some();
-            queue.insert(ticket.1, must_wait.then(|| context.waker().clone()));
-            if must_wait { Poll::Pending } else { Poll::Ready(()) }
+            queue.insert(ticket.1, (places.clamp(1, Self::PLACES), None));
+            if holders(&mut queue).any(|(number, _)| number == ticket.1) {
+                return Poll::Ready(());
+            }
+            queue.entry(ticket.1).or_default().1 = Some(context.waker().clone());
+            Poll::Pending
         })
         .await;
         ticket
     }
 }
 
+/// The tickets that have the lock, with the wakers of their tasks.
+fn holders(
+    queue: &mut BTreeMap<u64, (usize, Option<Waker>)>,
+) -> impl Iterator<Item = (u64, &mut Option<Waker>)> {
+    let mut free = FairLock::PLACES;
+    queue.iter_mut().map_while(move |(number, (places, waker))| {
+        free = free.checked_sub(*places)?;
+        Some((*number, waker))
+    })
+}
+
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
         let mut queue = self.0.queue.borrow_mut();
         queue.remove(&self.1);
-        if let Some(waker) = queue.values_mut().next().and_then(Option::take) {
-            waker.wake();
-        }
+        holders(&mut queue).filter_map(|(_, waker)| waker.take()).for_each(Waker::wake);
     }
 }
 
@@ -75,5 +95,17 @@ mod tests {
         assert!(fourth.as_mut().poll(context).is_pending());
         assert!(third.as_mut().poll(context).is_ready());
         assert!(fourth.as_mut().poll(context).is_ready());
+    }
+
+    #[test]
+    fn a_small_share_does_not_overtake_a_large_one() {
+        let (lock, context) = (FairLock::default(), &mut Context::from_waker(Waker::noop()));
+        let mut tasks = [60, 60, 60, 1].map(|places| Box::pin(lock.share(places)));
+        let polled = tasks.each_mut().map(|task| task.as_mut().poll(context));
+        assert_eq!(polled.each_ref().map(Poll::is_ready), [true, true, false, false]);
+        let ([first, _second, ..], [_, _, mut third, mut fourth]) = (polled, tasks);
+        drop(first);
+        let polled = [&mut third, &mut fourth].map(|task| task.as_mut().poll(context));
+        assert!(polled.iter().all(Poll::is_ready));
     }
 }

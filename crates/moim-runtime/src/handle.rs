@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use moim_api::document::Scrub;
-use moim_protocol::api::{Failure, Found, NotReady};
+use moim_protocol::api::{Action, Failure, Found, NotReady};
 use moim_protocol::consistent::Token;
 use moim_protocol::lease::LocalRead;
 use moim_protocol::pubsub::ChannelEvent;
@@ -191,7 +191,8 @@ impl NodeHandle {
     /// Hands a request to the next turn. `reply` runs on the same thread after the turn in which the request ended,
     /// outside of any borrow: it may submit again.
     pub fn submit(&self, request: Request, reply: Box<dyn FnOnce(Outcome)>) {
-        self.shared.client_requests.update(|count| count + 1);
+        let is_listing = matches!(request.action, Action::Keys(_) | Action::Count { .. });
+        self.shared.client_requests.update(|count| count + u64::from(!is_listing));
         let id = self.shared.waiting.borrow_mut().insert_request(&request, reply);
         self.shared.inbox.push(Input::Request(id, request));
     }
@@ -285,6 +286,7 @@ impl NodeHandle {
     }
 
     /// The number of requests that clients have submitted. Backups and imports slow down while it grows.
+    /// Listings do not count, because they are bulk work too.
     pub fn client_requests(&self) -> u64 {
         self.shared.client_requests.get()
     }

@@ -334,7 +334,7 @@ impl TurnTask {
             match effect {
                 Effect::Commit(id, batch) => self.disk.commit(id, batch),
                 Effect::Load(id, family, key) => self.disk.load(id, family, key),
-                Effect::ListSummaries(id, read) => self.disk.list_summaries(id, read),
+                Effect::ListSummaries(id, read) => self.disk.list_summaries(id, *read),
                 Effect::List { id, family, from, to, limit } => {
                     self.disk.list(id, family, from, to, limit);
                 }

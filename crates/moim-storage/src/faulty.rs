@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 use crate::summary::{DuePage, SummaryRule};
 use crate::{
-    Batch, Cached, CompactionThrottle, Durability, Engine, EngineStats, Family, Page, PageLimit,
-    Snapshot, StorageError,
+    Batch, Cached, CompactionThrottle, Durability, Engine, EngineStats, Family, Gaps, Page,
+    PageLimit, Snapshot, StorageError,
 };
 
 /// Wraps an engine and injects faults. It never answers a read from memory.
@@ -99,10 +99,11 @@ impl<E: Engine> Engine for FaultyEngine<E> {
         &self,
         rule: SummaryRule,
         range: Range<&[u8]>,
+        gaps: &Gaps,
         limit: PageLimit,
     ) -> Result<Page, StorageError> {
         check(&self.reads)?;
-        self.inner.summaries(rule, range, limit)
+        self.inner.summaries(rule, range, gaps, limit)
     }
 
     fn due(

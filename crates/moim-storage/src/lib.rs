@@ -28,6 +28,7 @@ pub mod excerpt;
 pub mod faulty;
 pub mod files;
 pub mod format1;
+mod gaps;
 pub mod hash_table;
 pub mod heap;
 mod log;
@@ -49,6 +50,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use self::gaps::Gaps;
 pub use self::page::{Page, PageLimit};
 use self::summary::{DuePage, SummaryRule};
 
@@ -355,14 +357,15 @@ pub trait Engine: Send + Sync {
         self.snapshot().scan(family, range, limit)
     }
 
-    /// Like [`Self::scan`] of [`Family::Data`], but returns the summary of each value.
+    /// Like [`Self::scan`] of [`Family::Data`], but returns the summary of each value, and skips the gaps.
     fn summaries(
         &self,
         rule: SummaryRule,
         range: Range<&[u8]>,
+        gaps: &Gaps,
         limit: PageLimit,
     ) -> Result<Page, StorageError> {
-        summary::scan_summaries(self, rule, range, limit)
+        summary::scan_summaries(self, rule, range, gaps, limit)
     }
 
     /// Returns the summaries in `range` whose [sweep time](summary::Due::sweep_ms) is at most

@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::page::PageBuilder;
-use crate::{Engine, Family, Page, PageLimit, StorageError};
+use crate::{Engine, Family, Gaps, Page, PageLimit, StorageError};
 
 /// A time that never comes.
 pub const NEVER: u64 = u64::MAX;
@@ -90,19 +90,21 @@ pub(crate) fn scan_summaries(
     engine: &(impl Engine + ?Sized),
     rule: SummaryRule,
     range: Range<&[u8]>,
+    gaps: &Gaps,
     limit: PageLimit,
 ) -> Result<Page, StorageError> {
-    let values = engine.scan(Family::Data, range, limit)?;
     let mut page = PageBuilder::new(limit);
-    for (key, value) in values.entries {
-        let summary = rule.summary(&key, &value);
-        if page.share(key, summary).is_break() {
-            break;
+    let mut read_bytes = 0;
+    for part in gaps.parts(range) {
+        let values = engine.scan(Family::Data, part, limit)?;
+        read_bytes += values.read_bytes;
+        let mut entries = values.entries.iter();
+        let flow = entries.try_for_each(|(key, it)| page.share(key.clone(), rule.summary(key, it)));
+        if flow.is_break() || values.more {
+            return Ok(Page { more: true, ..page.finish(read_bytes) });
         }
     }
-    let mut page = page.finish(values.read_bytes);
-    page.more |= values.more;
-    Ok(page)
+    Ok(page.finish(read_bytes))
 }
 
 /// Implements [`Engine::due`] with a scan.

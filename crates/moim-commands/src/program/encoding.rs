@@ -4,16 +4,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::codec::{DecodeError, Put, Reader};
+use moim_core::ring::{PartitionCount, Slot};
 
 use super::{Answers, Channel, Code, MessageTicket, ScriptOptions};
 use crate::acl::Permissions;
 use crate::trace::Caller;
-use crate::{KeyQuery, KeyType, Listings, OwnedArguments, Protocol, TtlPolicy};
+use crate::{
+    Extent, KeyOrder, KeyQuery, KeyType, Listings, OwnedArguments, Protocol, ScanListing, TtlPolicy,
+};
 
 const LAYOUT: u8 = 1;
 /// The flags in the byte of the layout.
 const IGNORES_LIMIT: u8 = 128;
 const HAS_TICKET: u8 = 64;
+const HAS_SCANS: u8 = 32;
 const HAS_SCRIPT_OPTIONS: u8 = 8;
 
 const RESP3: u8 = 1;
@@ -39,6 +43,7 @@ impl Code {
             | mark(HAS_ANSWERS, answers.is_some())
             | mark(RESTRICTED, self.permissions.is_some());
         let flags = mark(IGNORES_LIMIT, self.ignores_limit)
+            | mark(HAS_SCANS, self.listings.as_ref().is_some_and(|it| it.scans.is_some()))
             | mark(HAS_TICKET, self.ticket.is_some())
             | mark(HAS_SCRIPT_OPTIONS, self.script_options.is_some());
         out.extend([LAYOUT | flags, marks]);
@@ -72,6 +77,9 @@ impl Code {
                 out.put_length_prefixed(&query.encode());
                 put_list(out, keys.iter().map(|key| &**key));
             }
+            for scan in listings.scans.iter().flatten() {
+                put_scan(out, scan);
+            }
         }
     }
 
@@ -79,7 +87,7 @@ impl Code {
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let layout = reader.u8("layout")?;
-        if layout & !(IGNORES_LIMIT | HAS_TICKET | HAS_SCRIPT_OPTIONS) != LAYOUT {
+        if layout & !(IGNORES_LIMIT | HAS_TICKET | HAS_SCANS | HAS_SCRIPT_OPTIONS) != LAYOUT {
             return Err(DecodeError::Invalid("layout"));
         }
         let marks = reader.u8("marks")?;
@@ -104,7 +112,9 @@ impl Code {
         let listings = if marks & MAY_LIST == 0 {
             None
         } else {
-            Some(Listings { answers, ..listings(&mut reader)? })
+            let listings = listings(&mut reader)?;
+            let scans = (layout & HAS_SCANS != 0).then(|| scans(&mut reader)).transpose()?;
+            Some(Listings { scans, answers, ..listings })
         };
         reader.finish()?;
         let (is_transaction, wants_wake_up) = (marks & TRANSACTION != 0, marks & WAKE_UP != 0);
@@ -187,11 +197,40 @@ fn listings(reader: &mut Reader) -> Result<Listings, DecodeError> {
     }
     listings.count = reader.varint("key count")?.checked_sub(1);
     for _ in 0..reader.count("listings", reader.remaining())? {
-        let query =
-            KeyQuery::decode(&reader.slice("query")?).ok_or(DecodeError::Invalid("query"))?;
-        listings.patterns.push((query, list(reader)?.into()));
+        listings.patterns.push((query(reader)?, list(reader)?.into()));
     }
     Ok(listings)
+}
+
+fn query(reader: &mut Reader) -> Result<KeyQuery, DecodeError> {
+    KeyQuery::decode(&reader.slice("query")?).ok_or(DecodeError::Invalid("query"))
+}
+
+fn put_scan(out: &mut Vec<u8>, ScanListing { query, extent, keys }: &ScanListing) {
+    out.put_length_prefixed(&query.encode());
+    out.put_varint(extent.order.partitions.get().into());
+    out.put_varint(extent.order.only_slot.map_or(0, |slot| u64::from(slot.get()) + 1));
+    out.put_varint(extent.from);
+    out.put_varint(extent.next);
+    put_list(out, keys.iter().map(|key| &**key));
+}
+
+/// Reads listings up to the end of the program.
+fn scans(reader: &mut Reader) -> Result<Vec<ScanListing>, DecodeError> {
+    let mut scans = Vec::new();
+    while reader.remaining() > 0 {
+        let query = query(reader)?;
+        let partitions = PartitionCount::new(reader.varint("partitions")?);
+        let partitions = partitions.or(Err(DecodeError::Invalid("partitions")))?;
+        let slot =
+            |it| u16::try_from(it).ok().and_then(Slot::new).ok_or(DecodeError::Invalid("slot"));
+        let only_slot = reader.varint("slot")?.checked_sub(1).map(slot).transpose()?;
+        let order = KeyOrder { partitions, only_slot };
+        let extent =
+            Extent { order, from: reader.varint("cursor")?, next: reader.varint("cursor")? };
+        scans.push(ScanListing { query, extent, keys: list(reader)?.into() });
+    }
+    Ok(scans)
 }
 
 impl KeyQuery {

@@ -96,6 +96,15 @@ pub enum Need {
     Key(Bytes),
     /// The keys of the namespace that match this query.
     Listing(KeyQuery),
+    /// Keys for a script's `SCAN`, or more of them if the program has some.
+    Scan {
+        /// The query that the keys match.
+        query: KeyQuery,
+        /// The cursor of the first key.
+        cursor: u64,
+        /// The least number of keys, if so many match.
+        count: u64,
+    },
     /// The number of keys in the namespace.
     Count,
     /// The text of a script that was sent by its SHA-1.

@@ -18,6 +18,7 @@ mod tag {
     pub(super) const SCRIPT_TEXT: u8 = 3;
     pub(super) const REPLY: u8 = 4;
     pub(super) const SUBSCRIBERS: u8 = 5;
+    pub(super) const SCAN: u8 = 6;
     pub(super) const PUBLISHED: u8 = 8;
     pub(super) const TICKET: u8 = 9;
     pub(super) const DENIED: u8 = 16;
@@ -91,6 +92,12 @@ impl ProgramResult {
             Self::WatchedKeyChanged => return None,
             Self::Needs(Need::Key(key)) => (vec![tag::KEY], key.clone()),
             Self::Needs(Need::Listing(query)) => (vec![tag::LISTING], query.encode().into()),
+            Self::Needs(Need::Scan { query, cursor, count }) => {
+                let mut out = vec![tag::SCAN];
+                out.put_varint(*cursor);
+                out.put_varint(*count);
+                (out, query.encode().into())
+            }
             Self::Needs(Need::Count) => (vec![tag::COUNT], Bytes::new()),
             Self::Needs(Need::ScriptText) => (vec![tag::SCRIPT_TEXT], Bytes::new()),
             Self::Needs(Need::Reply(command)) => {
@@ -119,6 +126,13 @@ impl ProgramResult {
         Some(Self::Needs(match bytes.first() {
             Some(&tag::KEY) => Need::Key(bytes.slice(1..)),
             Some(&tag::LISTING) => Need::Listing(KeyQuery::decode(&bytes.slice(1..))?),
+            Some(&tag::SCAN) => {
+                let mut reader = Reader::new(bytes.slice(1..));
+                let cursor = reader.varint("cursor").ok()?;
+                let count = reader.varint("count").ok()?;
+                let query = KeyQuery::decode(&bytes.slice(bytes.len() - reader.remaining()..))?;
+                Need::Scan { query, cursor, count }
+            }
             Some(&tag::COUNT) => Need::Count,
             Some(&tag::SCRIPT_TEXT) => Need::ScriptText,
             Some(&tag::REPLY) => {
@@ -220,6 +234,14 @@ mod tests {
             (ProgramResult::of("+OK\r\n"), Some("+OK\r\n")),
             (ProgramResult::Needs(Need::Key("k".into())), Some("\x00k")),
             (ProgramResult::Needs(Need::Count), Some("\x02")),
+            (
+                ProgramResult::Needs(Need::Scan {
+                    query: KeyQuery { pattern: "a*".into(), only: None },
+                    cursor: 7,
+                    count: 9,
+                }),
+                Some("\x06\x07\x09\x00a*"),
+            ),
             (ProgramResult::Needs(Need::ScriptText), Some("\x03")),
             (full, Some("\x08\x01\x01\x01c\x02hi\x10\x01\x01k:1\r\n")),
         ] {

@@ -117,9 +117,16 @@ fn listings_show_the_writes_of_their_program() {
     let query = KeyQuery { pattern: "*".into(), only: None };
     assert_eq!(run(&code, &mut keys), needs(Need::Listing(query.clone())));
     let patterns = vec![(query, ["a".into(), "c".into()].into())];
-    code.listings = Some(Listings { count: None, patterns: patterns.clone(), answers: None });
+    code.listings = Some(Listings { patterns: patterns.clone(), ..Listings::default() });
     assert_eq!(run(&code, &mut keys), needs(Need::Count));
-    code.listings = Some(Listings { count: Some(2), patterns, answers: None });
+    let order = crate::KeyOrder {
+        partitions: moim_core::ring::PartitionCount::DEFAULT,
+        only_slot: Slot::new(0),
+    };
+    let (query, listed) = patterns[0].clone();
+    let extent = crate::Extent { order, from: 1, next: 2 };
+    let scans = Some(vec![crate::ScanListing { query, extent, keys: listed }]);
+    code.listings = Some(Listings { count: Some(2), patterns, scans, answers: None });
     assert_eq!(run(&code, &mut keys).unwrap(), "*4 :1 +OK *2 $1 b $1 c :2 ");
     let mut bytes = Vec::new();
     code.encode(&mut bytes);

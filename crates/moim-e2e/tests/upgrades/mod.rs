@@ -6,12 +6,14 @@
 //! | `stopped_clusters` | the stopped cluster of each release up to 5 |
 //! | `killed_cluster` | a cluster of release 4 that was killed under load |
 //! | `old_tables` | the sorted tables of release 5 |
+//! | `scripts_and_scans` | the texts that scripts store, and scans, on release 6 and on this version |
 //! | `load` | clients that write during an upgrade |
 
 mod killed_cluster;
 mod load;
 mod old_tables;
 mod previous_release;
+mod scripts_and_scans;
 mod stopped_clusters;
 
 use std::fs;

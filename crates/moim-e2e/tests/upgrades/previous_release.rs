@@ -24,7 +24,7 @@ fn programs() -> Result<(PathBuf, PathBuf)> {
 }
 
 /// Restarts a server with another program.
-fn replace(cluster: &Cluster, server: u16, program: &Path) -> Result<()> {
+pub(super) fn replace(cluster: &Cluster, server: u16, program: &Path) -> Result<()> {
     cluster.stop(server)?;
     set_program(cluster, &[server], program);
     cluster.restart(&[server])?;

@@ -43,8 +43,9 @@ const GUESSED_KEY_BYTES: u64 = 4 << 10;
 /// The most keys that one step reads from a partition.
 const STEP_KEYS_MAX: u16 = 2_048;
 
-/// The most partitions that one step reads, and the most if the survey has found no value in them.
+/// The most partitions that one step reads: with clients, without clients, and if the survey has found no value in them.
 const STEP_PARTITIONS_MAX: usize = 8;
+const IDLE_STEP_PARTITIONS_MAX: usize = 64;
 const STEP_EMPTY_PARTITIONS_MAX: usize = 128;
 
 /// Steps stay small for this long after a client was seen.
@@ -166,6 +167,7 @@ impl<'a> Pages<'a> {
     /// Plans a step in a cluster with one data centre.
     fn plan_nearby(&self, wanted_bytes: u64, has_clients: bool) -> Vec<Piece> {
         let step_bytes = if has_clients { BUSY_STEP_BYTES } else { IDLE_STEP_BYTES };
+        let pieces_max = if has_clients { STEP_PARTITIONS_MAX } else { IDLE_STEP_PARTITIONS_MAX };
         let key_bytes = self.read.1.checked_div(self.read.0).unwrap_or(GUESSED_KEY_BYTES);
         let keys = wanted_bytes.min(step_bytes) / key_bytes.max(1);
         let limit = u16::try_from(keys).unwrap_or(u16::MAX).min(STEP_KEYS_MAX);
@@ -175,9 +177,8 @@ impl<'a> Pages<'a> {
             planned += summary.values;
             // Hints can hold any number of keys that the survey has not counted.
             are_empty &= summary.is_empty();
-            let is_full = planned > u64::from(limit)
-                || self.read.0 == 0
-                || pieces.len() >= STEP_PARTITIONS_MAX;
+            let is_full =
+                planned > u64::from(limit) || self.read.0 == 0 || pieces.len() >= pieces_max;
             if is_full && !are_empty && !pieces.is_empty() {
                 break;
             }

@@ -66,10 +66,11 @@ impl Node {
                     result: consensus.value_sums(namespace, from, state),
                 })
             }
-            OverviewMessage::Keys { op, namespace, partition, .. }
-                if lacks_keys(partition, namespace) =>
+            OverviewMessage::Keys { namespace, ref range, .. }
+                if is_consistent(namespace)
+                    && range.partitions().any(|it| lacks_keys(it, namespace)) =>
             {
-                Some(OverviewMessage::KeysReply { op, result: Err(ReplicaError::NotReady) })
+                message.refusal(ReplicaError::NotReady)
             }
             OverviewMessage::Objects { op, ref question } => {
                 let (namespace, first) = (question.namespace, question.first);

@@ -295,12 +295,12 @@ impl Node {
         }
         let state = &mut self.state;
         match message {
-            OverviewMessage::Keys { op, namespace, partition, from_hash, limit, budget_ms } => {
+            OverviewMessage::Keys { op, namespace, range, budget_ms } => {
                 let asker = state.asker(from, op, budget_ms);
-                self.replica.on_keys(asker, namespace, (partition, from_hash, limit), state);
+                self.replica.on_keys(asker, namespace, *range, state);
             }
             OverviewMessage::KeysReply { op, result } => {
-                self.coordinator.quorums_mut().on_keys_reply(from, op, result, state);
+                self.coordinator.quorums_mut().on_keys_reply(from, op, *result, state);
             }
             OverviewMessage::Count { op, namespace, from: first, budget_ms } => {
                 let asker = state.asker(from, op, budget_ms);
@@ -433,7 +433,7 @@ impl Node {
     }
 
     /// Passes a page that was read from disk to the part that asked for it.
-    fn on_listed(&mut self, id: ReadId, mut page: Result<ListedPage, String>) {
+    fn on_listed(&mut self, id: ReadId, page: Result<ListedPage, String>) {
         let state = &mut self.state;
         state.listed(id);
         if self.consensus.awaits_read(id) {
@@ -477,7 +477,7 @@ impl Node {
             return self.stability.continue_sweep(state);
         }
         state.stats.disk_reads_failed += u64::from(page.is_err());
-        let is_known = self.replica.on_listed(id, &mut page, state);
+        let is_known = self.replica.on_listed(id, &page, state);
         if !is_known {
             self.anti_entropy.on_listed(id, page, state);
         }

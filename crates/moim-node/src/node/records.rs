@@ -266,7 +266,9 @@ impl Node {
             }
             Message::AtomicWrite(step) => is_step_right(step),
             Message::RelayStep(relayed) => is_step_right(&relayed.step),
-            Message::Overview(OverviewMessage::Keys { partition, .. }) => is_right(*partition),
+            Message::Overview(OverviewMessage::Keys { range, .. }) => {
+                range.partitions().all(is_right)
+            }
             Message::Overview(OverviewMessage::Objects { question, .. }) => {
                 let asked = question.first..=question.last;
                 ring.partitions().all().filter(|at| asked.contains(at)).all(is_right)

@@ -228,7 +228,7 @@ impl World {
             "keys" => {
                 let count = PartitionCount::new(256).expect("a power of two");
                 let partition = count.of(moim_core::ring::Slot::of_key(key.as_bytes()));
-                Action::Keys { partition, from_hash: 0, limit: 100 }
+                Action::Keys(Box::new(moim_protocol::listing::KeyRange::of((partition, 0), 100)))
             }
             "count" => {
                 let count = PartitionCount::new(256).expect("a power of two");

@@ -18,7 +18,7 @@ pub use crate::found::Found;
 pub use crate::ids::{BatchId, ReadId, RequestId};
 use crate::membership::{Change, ClusterRecord, Definition, Hello, Settings};
 use crate::message::Message;
-pub use crate::outcome::{CountsPage, Inspection, KeysPage, Outcome, PartitionValues, ReplicaCopy};
+pub use crate::outcome::{CountsPage, Inspection, Outcome, PartitionValues, ReplicaCopy};
 pub use crate::request::{Action, Request};
 pub use crate::status::heat::HeatAnswer;
 use crate::status::heat::Usage;
@@ -127,7 +127,7 @@ pub enum Effect {
         limit: usize,
     },
     /// Like [`Self::List`], but read the summaries of objects instead of their values.
-    ListSummaries(ReadId, SummaryRead),
+    ListSummaries(ReadId, Box<SummaryRead>),
     /// Send a message to a peer, in order. Without an open connection, drop it; the node learns of
     /// the closed connection separately.
     Send(NodeId, Message),

@@ -20,7 +20,7 @@ use moim_core::codec::{DecodeError, Reader};
 use moim_core::merkle::{Cell, CellId, Place, Slice, Trees};
 use moim_core::object::{Collection, Header, Object, RowName, expiry_of};
 use moim_core::ring::{Partition, PartitionCount, SLOTS};
-use moim_storage::{Family, PutMany, Reclaim, Write};
+use moim_storage::{Family, Gaps, PutMany, Reclaim, Write};
 
 pub use self::fences::{
     META_FENCE_LOCKS, META_FENCE_LOST, META_FENCE_PROMISE, META_FENCE_VOTE, fence_key,
@@ -151,6 +151,20 @@ pub fn data_range(partition: Partition, namespace: NamespaceId, from_hash: u32) 
     let [_, _, to @ ..] = after.to_be_bytes();
     debug_assert!(from[..] < to[..], "the key range of a tree is empty");
     (from.freeze(), Bytes::copy_from_slice(&to))
+}
+
+/// Returns the ranges that lie between a namespace's keys in these partitions, which must ascend.
+pub fn data_gaps(partitions: &[Partition], namespace: NamespaceId) -> Gaps {
+    let mut bounds = Vec::with_capacity(2 * PLACE_BYTES * partitions.len());
+    for partition in partitions {
+        let start = u64::from(partition.get()) << 32 | u64::from(namespace.0);
+        for bound in [start, start + 1] {
+            bounds.extend_from_slice(&bound.to_be_bytes()[size_of::<u64>() - PLACE_BYTES..]);
+        }
+    }
+    let bounds = Bytes::from(bounds);
+    let bound = |at: usize| bounds.slice(at * PLACE_BYTES..(at + 1) * PLACE_BYTES);
+    Gaps::new((1..partitions.len()).map(|at| bound(2 * at - 1)..bound(2 * at)).collect())
 }
 
 /// Returns the key ranges of these trees, merging adjacent ranges.
@@ -422,7 +436,7 @@ pub fn decode_refill_terms(value: &[u8]) -> RefillTerms {
 
 /// Decodes the output of [`encode_partitions`].
 pub fn decode_partitions(bits: &[u8]) -> impl Iterator<Item = Partition> {
-    (0..SLOTS).filter_map(partition).filter(|partition| {
+    (0..SLOTS).take(8 * bits.len()).filter_map(partition).filter(|partition| {
         let byte = bits.get(usize::from(partition.get() / 8));
         byte.is_some_and(|byte| byte & (1 << (partition.get() % 8)) != 0)
     })

@@ -8,31 +8,32 @@ use moim_core::ring::Partition;
 
 use super::OpId;
 use crate::failure::ReplicaError;
+use crate::listing::{KeyRange, PAGE_KEYS_MIN};
 use crate::objects;
 use crate::status::heat::HeatReport;
 
-/// A page of one replica's keys, in hash order.
+/// A page of one replica's keys, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyEntries {
     /// Each key with the timestamp of its newest write, and whether it has a live value.
     pub keys: Vec<(Bytes, Hlc, bool)>,
-    /// All keys with hashes below this are listed. `None` means that no keys remain.
+    /// The hash at which the next page starts. `None` means that no keys remain.
     pub complete_below: Option<u32>,
+    /// The partition of that hash, unless it is the first of the range.
+    pub end_partition: Option<Partition>,
+    /// The partitions for which the replica does not answer, in ascending order.
+    pub unfilled: Vec<Partition>,
+    /// The number of live keys that lack the prefix.
+    pub omitted: u16,
 }
 
-/// The maximum number of keys in a page, whatever the request says. It bounds the length of a turn
-/// and the size of a frame.
-const PAGE_KEYS_MAX: u16 = 4_096;
+/// The most objects in a page of a backup, whatever the request says. It bounds the length of a
+/// turn and the size of a frame.
+const PAGE_OBJECTS_MAX: u16 = 4_096;
 
-/// The minimum page size, in keys. All keys with the same hash must fit into one page, or some
-/// would be skipped.
-const PAGE_KEYS_MIN: u16 = 16;
-
-const _: () = assert!(PAGE_KEYS_MIN <= PAGE_KEYS_MAX, "the minimum page size exceeds the maximum");
-
-/// Clamps a requested number of keys to the allowed page sizes.
+/// Clamps a requested number of objects to the allowed page sizes.
 pub fn clamp_limit(limit: u16) -> u16 {
-    limit.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX)
+    limit.clamp(PAGE_KEYS_MIN, PAGE_OBJECTS_MAX)
 }
 
 /// A page of a replica's Merkle tree sums, in partition order.
@@ -56,18 +57,14 @@ impl ValueSums {
 /// A request about many keys or about a node's load, or the reply to one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OverviewMessage {
-    /// Asks a replica for a page of the keys of a partition.
+    /// Asks a replica for a page of keys.
     Keys {
         /// The id to reply with.
         op: OpId,
         /// The namespace to list.
         namespace: NamespaceId,
-        /// The partition to list.
-        partition: Partition,
-        /// The first key hash to list.
-        from_hash: u32,
-        /// The approximate number of keys to return.
-        limit: u16,
+        /// The keys to list.
+        range: Box<KeyRange>,
         /// The time left until the sender's deadline, in milliseconds.
         budget_ms: u32,
     },
@@ -76,7 +73,7 @@ pub enum OverviewMessage {
         /// The request's id.
         op: OpId,
         /// The page.
-        result: Result<KeyEntries, ReplicaError>,
+        result: Box<Result<KeyEntries, ReplicaError>>,
     },
     /// Asks a replica how many values it holds.
     Count {
@@ -128,7 +125,7 @@ impl OverviewMessage {
     /// The reply that rejects this message, if it is a question about keys.
     pub fn refusal(&self, why: ReplicaError) -> Option<Self> {
         match *self {
-            Self::Keys { op, .. } => Some(Self::KeysReply { op, result: Err(why) }),
+            Self::Keys { op, .. } => Some(Self::KeysReply { op, result: Box::new(Err(why)) }),
             Self::Count { op, .. } => Some(Self::CountReply { op, result: Err(why) }),
             Self::Objects { op, .. } => Some(Self::ObjectsReply { op, result: Box::new(Err(why)) }),
             _ => None,

@@ -1,7 +1,7 @@
 //! Reads a page of summaries, for the server and for all simulated disks.
 
 use bytes::Bytes;
-use moim_storage::{Engine, PageLimit, StorageError};
+use moim_storage::{Engine, Gaps, PageLimit, StorageError};
 
 use super::SUMMARY_RULE;
 use crate::disk::ListedPage;
@@ -16,6 +16,8 @@ pub struct SummaryRead {
     pub from: Bytes,
     /// The end of the range, exclusive.
     pub to: Bytes,
+    /// The parts of the range to skip. A read of due entries has none.
+    pub gaps: Gaps,
     /// The maximum number of entries.
     pub limit: usize,
     /// Selects the entries that are due for the sweep at this Unix millisecond. Such a page may be
@@ -26,7 +28,7 @@ pub struct SummaryRead {
 impl SummaryRead {
     /// A request for all entries.
     pub fn new((from, to): (Bytes, Bytes), limit: usize) -> Self {
-        Self { from, to, limit, due_ms: None }
+        Self { from, to, gaps: Gaps::NONE, limit, due_ms: None }
     }
 
     /// Reads the page from an engine. May block.
@@ -34,7 +36,7 @@ impl SummaryRead {
         let range = &self.from[..]..&self.to[..];
         let limit = PageLimit { entries_max: self.limit, bytes_max: PAGE_BYTES_MAX };
         let Some(due_ms) = self.due_ms else {
-            return engine.summaries(SUMMARY_RULE, range, limit).map(ListedPage::from);
+            return engine.summaries(SUMMARY_RULE, range, &self.gaps, limit).map(ListedPage::from);
         };
         let page = engine.due(SUMMARY_RULE, range, due_ms, limit)?;
         Ok(ListedPage {

@@ -136,6 +136,8 @@ mod kind {
     pub(super) const HEAT_REPLY: u8 = 0x13;
     pub(super) const OBJECTS: u8 = 0x18;
     pub(super) const OBJECTS_REPLY: u8 = 0x19;
+    pub(super) const KEY_RANGE: u8 = 0x1a;
+    pub(super) const KEY_RANGE_REPLY: u8 = 0x1b;
     pub(super) const WRITE_BACK: u8 = 0x20;
     pub(super) const HELLO: u8 = 0x80;
     pub(super) const TLS_REQUIRED: u8 = 0xe7;

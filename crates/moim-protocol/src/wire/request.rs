@@ -63,7 +63,7 @@ pub(super) fn put(out: &mut Vec<u8>, request: &Request) {
         | Action::GetEach(_)
         | Action::Idle
         | Action::Inspect
-        | Action::Keys { .. }
+        | Action::Keys(_)
         | Action::Count { .. }
         | Action::Objects { .. }
         | Action::Consistent(_)

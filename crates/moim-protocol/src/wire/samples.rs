@@ -497,19 +497,33 @@ fn overviews(
     namespace: NamespaceId,
     partition: Partition,
     key: &Bytes,
-) -> [OverviewMessage; 11] {
+) -> [OverviewMessage; 13] {
     let entries = KeyEntries {
         keys: vec![(key.clone(), Hlc::from_millis(1), true)],
         complete_below: Some(9),
+        ..KeyEntries::default()
     };
+    let range = Box::new(crate::listing::KeyRange::of((partition, 1), 10));
+    let first = crate::keyspace::partition(1).unwrap();
+    let further: Vec<_> = [2, 9].into_iter().filter_map(crate::keyspace::partition).collect();
+    let wide_entries = KeyEntries {
+        end_partition: Some(further[0]),
+        unfilled: vec![first],
+        omitted: 3,
+        ..entries.clone()
+    };
+    let wide =
+        crate::listing::KeyRange { from: (first, 1), further, prefix: key.clone(), limit: 10 };
     let last_entries = KeyEntries { complete_below: None, ..entries.clone() };
     let cell = Cell { sum: u64::MAX, count: 300 };
     let sums = vec![(partition, Slice::of_life(1, 90_000), cell), (partition, Slice::NEVER, cell)];
     [
-        OverviewMessage::Keys { op, namespace, partition, from_hash: 1, limit: 10, budget_ms: 7 },
-        OverviewMessage::KeysReply { op, result: Ok(entries) },
-        OverviewMessage::KeysReply { op, result: Ok(last_entries) },
-        OverviewMessage::KeysReply { op, result: Err(ReplicaError::Namespace) },
+        OverviewMessage::Keys { op, namespace, range, budget_ms: 7 },
+        OverviewMessage::KeysReply { op, result: Box::new(Ok(entries)) },
+        OverviewMessage::KeysReply { op, result: Box::new(Ok(last_entries)) },
+        OverviewMessage::KeysReply { op, result: Box::new(Err(ReplicaError::Namespace)) },
+        OverviewMessage::Keys { op, namespace, range: Box::new(wide), budget_ms: 7 },
+        OverviewMessage::KeysReply { op, result: Box::new(Ok(wide_entries)) },
         OverviewMessage::Count { op, namespace, from: partition, budget_ms: 7 },
         OverviewMessage::CountReply { op, result: Ok(ValueSums { sums, next: Some(partition) }) },
         OverviewMessage::CountReply { op, result: Ok(ValueSums::default()) },

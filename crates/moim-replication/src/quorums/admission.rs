@@ -45,9 +45,8 @@ impl Quorums {
         }
         let (namespace, key) = (request.namespace, &request.key);
         let target = match request.action {
-            Action::Keys { partition, .. } | Action::Count { from: partition } => {
-                Some(Target::new(namespace, key, partition))
-            }
+            Action::Keys(ref range) => Some(Target::new(namespace, key, range.from.0)),
+            Action::Count { from } => Some(Target::new(namespace, key, from)),
             Action::Objects { query, .. } => {
                 Some(Target::new(namespace, key, query.partitions().0))
             }
@@ -267,7 +266,7 @@ fn check_levels(action: &Action, r: Level, w: Level, copies: u8) -> Result<(), F
         }
         Action::Idle
         | Action::Inspect
-        | Action::Keys { .. }
+        | Action::Keys(_)
         | Action::Count { .. }
         | Action::Objects { .. }
         | Action::Consistent(_)
@@ -324,7 +323,7 @@ fn check_size(limit_bytes: u64, request: &Request) -> Result<(), Failure> {
         | Action::Run(_)
         | Action::Pipeline(_)
         | Action::Inspect
-        | Action::Keys { .. }
+        | Action::Keys(_)
         | Action::Count { .. }
         | Action::Objects { .. }
         | Action::Heat => 0,

@@ -39,7 +39,8 @@
 //! | `notifying` | keyspace notifications for writes that are not programs |
 //! | `heat` | collecting the load reports of all members |
 //! | `idle` | the time since a key was last read |
-//! | `listing` | listing keys, and inspecting every copy of a key |
+//! | `listing` | a page of keys |
+//! | `inspection` | every copy of a key |
 //! | `counting` | counting the values in each partition |
 //! | `objects` | reading a namespace for a backup |
 //! | `regional` | the replies of replicas that have refilled only from their own region |
@@ -56,6 +57,7 @@ mod heat;
 mod hedge;
 mod holders;
 mod idle;
+mod inspection;
 mod listing;
 mod notifying;
 mod objects;

@@ -7,7 +7,9 @@ use moim_protocol::message::OpId;
 use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Target;
 
-use super::{counting, heat, holders, idle, listing, objects, owner_loads, staleness, write};
+use super::{
+    counting, heat, holders, idle, inspection, listing, objects, owner_loads, staleness, write,
+};
 
 /// An operation that is waiting for replicas. All variants are boxed, because every reply accesses
 /// the table, and small entries keep it in the CPU cache.
@@ -16,7 +18,7 @@ pub(crate) enum Operation {
     Write(Box<write::WriteOp>),
     Read(Box<holders::ReadOp>),
     Listing(Box<listing::ListingOp>),
-    Inspect(Box<listing::InspectOp>),
+    Inspect(Box<inspection::InspectOp>),
     Counting(Box<counting::CountingOp>),
     Objects(Box<objects::ObjectsOp>),
     Idle(Box<idle::IdleOp>),

@@ -1,18 +1,18 @@
 //! Answers a coordinator's requests to list this replica's keys and to count its values, one page
 //! at a time.
 //!
-//! Keys are ordered by hash; see [`moim_protocol::keyspace`].
+//! A page of keys is one read from disk, however many partitions it spans. See
+//! [`moim_protocol::listing`] for the order of the keys.
 
-use bytes::Bytes;
 use moim_core::NamespaceId;
-use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 use moim_protocol::api::{ListedPage, ReadId, ReplicaError};
-use moim_protocol::exchange::last_whole_hash;
 use moim_protocol::keyspace;
-use moim_protocol::message::{KeyEntries, Message, OverviewMessage, ValueSums, clamp_limit};
-use moim_protocol::summary::Summary;
+use moim_protocol::listing::{KeyRange, PagePosition};
+use moim_protocol::message::{KeyEntries, Message, OverviewMessage, ValueSums};
+use moim_protocol::rule::Safeguard;
+use moim_protocol::summary::{Summary, SummaryRead};
 use moim_protocol::target::Asker;
 use moim_state::node_state::NodeState;
 
@@ -22,78 +22,124 @@ use super::Replica;
 /// length of a turn and the size of a frame.
 const SUMS_PER_PAGE: usize = 4_096;
 
+/// A page of keys that is being read from disk.
+#[derive(Debug)]
+pub(super) struct KeyListing {
+    asker: Asker,
+    range: KeyRange,
+    unfilled: Vec<Partition>,
+}
+
+impl KeyListing {
+    fn entries(self, page: &ListedPage, state: &mut NodeState) -> KeyEntries {
+        let end = self.end_of(page);
+        let mut entries = KeyEntries {
+            complete_below: end.map(|(_, hash)| hash),
+            end_partition: end
+                .map(|(partition, _)| partition)
+                .filter(|it| *it != self.range.from.0),
+            unfilled: self.unfilled,
+            ..KeyEntries::default()
+        };
+        let sends_tombstones =
+            self.range.prefix.is_empty() || state.keeps(Safeguard::PrefixTombstones);
+        for (persisted, encoded) in &page.entries {
+            let Some((place, hash, key)) = keyspace::place_of(persisted) else { continue };
+            if end.is_some_and(|end| (place.partition, hash) >= end)
+                || keyspace::is_unlisted(persisted)
+            {
+                continue;
+            }
+            let Ok(summary) = Summary::decode(encoded.clone()) else {
+                state.stats.undecodable += 1;
+                continue;
+            };
+            let is_live = summary.is_live(state.now.wall_ms);
+            if !key.starts_with(&self.range.prefix) {
+                entries.omitted += u16::from(is_live);
+            } else if is_live || sends_tombstones {
+                entries.keys.push((persisted.slice_ref(key), summary.written, is_live));
+            }
+        }
+        entries
+    }
+
+    /// Returns the start of the next page. The last hash of a full page may have more keys, so it
+    /// is left for the next page, unless it is the only one.
+    fn end_of(&self, page: &ListedPage) -> Option<PagePosition> {
+        if !page.more {
+            return None;
+        }
+        let places = page.entries.iter().filter_map(|(key, _)| keyspace::place_of(key));
+        let mut positions = places.map(|(place, hash, _)| (place.partition, hash));
+        let first = positions.next()?;
+        match (positions.next_back().filter(|last| *last != first), first.1.checked_add(1)) {
+            (Some(last), _) => Some(last),
+            (None, Some(hash)) => Some((first.0, hash)),
+            (None, None) => Some((self.range.partitions().find(|it| *it > first.0)?, 0)),
+        }
+    }
+}
+
 impl Replica {
     /// Handles a coordinator's request for a page of keys.
     pub fn on_keys(
         &mut self,
         asker: Asker,
         namespace: NamespaceId,
-        page: (Partition, u32, u16),
+        range: KeyRange,
         state: &mut NodeState,
     ) {
-        let (partition, from_hash, limit) = page;
         if asker.until_mono_ms <= state.now.mono_ms {
             state.stats.expired += 1;
             return;
         }
-        let refusal = match () {
-            () if state.halted.is_some() => Some(ReplicaError::Disk),
-            () if state.placement.record().is_none()
-                || !state.is_filled(Place { partition, namespace }) =>
-            {
-                Some(ReplicaError::NotReady)
-            }
-            () if !state.may_list() => Some(ReplicaError::Overloaded),
-            () => None,
+        let is_filled = |&partition: &Partition| {
+            state.is_filled(Place { partition, namespace })
+                || !state.keeps(Safeguard::UnfilledPartitions)
         };
-        if let Some(why) = refusal {
-            let reply =
-                Message::Overview(OverviewMessage::KeysReply { op: asker.op, result: Err(why) });
-            return state.send_plain(asker.node, reply);
+        let (filled, unfilled): (Vec<_>, Vec<_>) = range.partitions().partition(is_filled);
+        let refuse = |why, state: &mut NodeState| {
+            let reply = OverviewMessage::KeysReply { op: asker.op, result: Box::new(Err(why)) };
+            state.send_plain(asker.node, Message::Overview(reply));
+        };
+        if state.halted.is_some() {
+            return refuse(ReplicaError::Disk, state);
         }
-        let range = keyspace::data_range(partition, namespace, from_hash);
-        let id = state.list_summaries(range, usize::from(clamp_limit(limit)));
-        self.listings.insert(id, asker);
+        let (Some(&first), Some(&last), Some(_)) =
+            (filled.first(), filled.last(), state.placement.record())
+        else {
+            return refuse(ReplicaError::NotReady, state);
+        };
+        let from_hash = if first == range.from.0 { range.from.1 } else { 0 };
+        let (from, _) = keyspace::data_range(first, namespace, from_hash);
+        let (_, to) = keyspace::data_range(last, namespace, 0);
+        let gaps = keyspace::data_gaps(&filled, namespace);
+        let read = SummaryRead { gaps, ..SummaryRead::new((from, to), range.keys_max()) };
+        let Some(id) = state.list_keys(read) else {
+            return refuse(ReplicaError::Overloaded, state);
+        };
+        self.listings.insert(id, KeyListing { asker, range, unfilled });
     }
 
     /// Handles a page that was read from disk. Returns whether it was read for a coordinator.
     pub fn on_listed(
         &mut self,
         id: ReadId,
-        page: &mut Result<ListedPage, String>,
+        page: &Result<ListedPage, String>,
         state: &mut NodeState,
     ) -> bool {
-        let Some(asker) = self.listings.remove(&id) else { return false };
+        let Some(listing) = self.listings.remove(&id) else { return false };
+        let asker = listing.asker;
         if asker.until_mono_ms <= state.now.mono_ms {
             state.stats.expired += 1;
             return true;
         }
-        let page = std::mem::replace(page, Ok(ListedPage::default()));
-        let result = page
-            .map(|page| Self::key_entries(page, state))
-            .map_err(|_unreadable| ReplicaError::Disk);
+        let result = page.as_ref().map(|page| listing.entries(page, state));
+        let result = Box::new(result.map_err(|_unreadable| ReplicaError::Disk));
         let reply = OverviewMessage::KeysReply { op: asker.op, result };
         state.send_plain(asker.node, Message::Overview(reply));
         true
-    }
-
-    fn key_entries(page: ListedPage, state: &mut NodeState) -> KeyEntries {
-        let mut keys: Vec<(u32, (Bytes, Hlc, bool))> = Vec::with_capacity(page.entries.len());
-        for (persisted, encoded) in page.entries {
-            let Some((_, hash, key)) = keyspace::split_data_key(&persisted) else { continue };
-            match Summary::decode(encoded) {
-                Ok(summary) => {
-                    let live =
-                        summary.is_live(state.now.wall_ms) && !keyspace::is_unlisted(&persisted);
-                    keys.push((hash, (key, summary.written, live)));
-                }
-                Err(_) => state.stats.undecodable += 1,
-            }
-        }
-        let complete_below = page.more.then(|| last_whole_hash(&keys)).flatten();
-        let kept =
-            keys.into_iter().filter(|(hash, _)| complete_below.is_none_or(|end| *hash < end));
-        KeyEntries { keys: kept.map(|(_, entry)| entry).collect(), complete_below }
     }
 
     /// Handles a coordinator's request for the number of values.

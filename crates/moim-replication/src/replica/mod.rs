@@ -111,8 +111,8 @@ pub struct Replica {
     removal: Option<Box<Removal>>,
     /// The hints and write retries that are in flight.
     sent: SlabMap<OpId, Delivery>,
-    /// The key listings that are being read, each with its requester.
-    listings: SlabMap<ReadId, Asker>,
+    /// The key listings that are being read.
+    listings: SlabMap<ReadId, listing::KeyListing>,
     /// The listings for backups that are being read.
     object_listings: SlabMap<ReadId, ObjectListing>,
 }

@@ -229,6 +229,7 @@ impl Stability {
         sweep.reading = Some(state.read_summaries(SummaryRead {
             from: from.clone(),
             to: keyspace::data_end(),
+            gaps: moim_storage::Gaps::NONE,
             limit: state.options.sweep_page_keys,
             due_ms: if lists_all { None } else { Some(now_ms) },
         }));

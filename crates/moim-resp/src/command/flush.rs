@@ -4,7 +4,6 @@
 //! A walk over many keys takes minutes. Once it has made progress, a failed request does not end it: it waits, and
 //! resumes at the page that has failed.
 
-use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -176,29 +175,31 @@ pub(super) async fn delete_all(server: &RedisServer, walk: &Walk) -> Result<(), 
 /// Deletes all keys, and sets `has_deleted` once a key may be gone. After that, a consistent namespace no longer
 /// reports the command as not done.
 async fn delete(server: &RedisServer, walk: &Walk, has_deleted: &mut bool) -> Result<(), Reply> {
-    let (mut position, mut pauses_ms) = (walk.start(), [].iter());
+    let (mut pager, mut pauses_ms, mut has_listed) = (walk.pager(0), [].iter(), false);
     let id = walk.template.namespace;
     let is_dropped = || server.node.record(|record| record.is_some_and(|it| it.is_deleted(id)));
     let mut batch = Batch::default();
     let result = loop {
-        let pages_before = position.pages;
-        let successes_before = batch.successes;
-        let visit = async |keys| {
-            batch.add(walk, keys, has_deleted).await.map(|()| ControlFlow::Continue(()))
-        };
-        let result = match walk.resume(&mut position, visit).await {
-            Ok(()) => batch.delete(walk, has_deleted).await,
-            failed => failed,
-        };
-        let Err(error) = result else { break Ok(()) };
-        // Another flush may have replaced the generation meanwhile.
-        if position.pages > 0 && is_dropped() {
+        let is_listed = pager.position().is_none();
+        if is_listed && batch.keys.is_empty() {
             break Ok(());
         }
-        if batch.successes > successes_before
-            || (position.pages > pages_before && batch.keys.is_empty())
-        {
+        let successes_before = batch.successes;
+        let result = if is_listed || batch.keys.len() >= BATCH_KEYS {
+            batch.delete(walk, has_deleted).await
+        } else {
+            walk.next_page(&mut pager, BATCH_KEYS).await.map(|page| batch.keys.extend(page.keys))
+        };
+        if batch.successes > successes_before || (result.is_ok() && batch.keys.is_empty()) {
             pauses_ms = RETRY_PAUSES_MS.iter();
+        }
+        let Err(error) = result else {
+            has_listed = true;
+            continue;
+        };
+        // Another flush may have replaced the generation meanwhile.
+        if has_listed && is_dropped() {
+            break Ok(());
         }
         let may_pass = failure::is_transient(&error) || failure::is_in_doubt(&error);
         match pauses_ms.next().filter(|_| may_pass && !server.is_draining()) {
@@ -224,20 +225,6 @@ struct Batch {
 }
 
 impl Batch {
-    /// Adds the keys of a page, after it has deleted a full batch. After an error, the walk lists the page again.
-    async fn add(
-        &mut self,
-        walk: &Walk,
-        keys: Vec<Bytes>,
-        has_deleted: &mut bool,
-    ) -> Result<(), Reply> {
-        if self.keys.len() >= BATCH_KEYS {
-            self.delete(walk, has_deleted).await?;
-        }
-        self.keys.extend(keys);
-        Ok(())
-    }
-
     /// Deletes the keys. After an error, the batch keeps those whose deletion has failed.
     async fn delete(&mut self, walk: &Walk, has_deleted: &mut bool) -> Result<(), Reply> {
         let (namespace, node) = (walk.template.namespace, &walk.router.node);

@@ -4,15 +4,16 @@
 //! node briefly remembers which partitions had keys. The key itself always comes from a new listing.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use moim_commands::KeyOrder;
 use moim_core::NamespaceId;
 use moim_core::ring::Partition;
+use moim_protocol::listing::PAGE_KEYS_MIN;
+use moim_router::keyspace::Walk;
 use moim_router::keyspace::counts::Counts;
-use moim_router::keyspace::{PAGE_KEYS_MIN, Walk};
 
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
@@ -93,18 +94,31 @@ async fn find(server: &RedisServer, mut walk: Walk, port: Port) -> Result<Option
     let first = pick(&walk.partitions, server.router.draw());
     let skipped = walk.partitions.partition_point(|partition| Some(*partition) < first);
     let (before, after) = walk.partitions.split_at(skipped);
-    key_among(&walk, &[after, before].concat(), false).await
+    match key_among(&walk, after, false).await? {
+        None => key_among(&walk, before, true).await,
+        found => Ok(found),
+    }
 }
 
-/// A key of the first of these partitions that has any. A small partition is listed from its beginning.
+/// A key of the first page that has any. The first partition is listed from a random hash, unless it is small.
 async fn key_among(
     walk: &Walk,
     partitions: &[Partition],
     is_small: bool,
 ) -> Result<Option<Bytes>, Reply> {
+    let Some(&first) = partitions.first() else { return Ok(None) };
     let hash = u32::try_from(walk.router.draw() >> 32).unwrap_or(0);
-    let middle = partitions.first().filter(|_| !is_small).map(|partition| (*partition, hash));
-    let mut open: VecDeque<_> =
-        middle.into_iter().chain(partitions.iter().map(|it| (*it, 0))).collect();
-    Ok(pick(&walk.gather(&mut open, 1, usize::MAX).await?, walk.router.draw()))
+    let middle = (!is_small).then_some((&partitions[..1], hash));
+    for (partitions, hash) in middle.into_iter().chain([(partitions, 0)]) {
+        let (router, template) = (Rc::clone(&walk.router), walk.template.clone());
+        let walk = Walk { router, partitions: partitions.to_vec(), template };
+        let mut pager = walk.pager(KeyOrder::cursor((first, hash)));
+        while pager.position().is_some() {
+            let keys = walk.next_page(&mut pager, 1).await?.keys;
+            if !keys.is_empty() {
+                return Ok(pick(&keys, walk.router.draw()));
+            }
+        }
+    }
+    Ok(None)
 }

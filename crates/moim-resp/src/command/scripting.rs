@@ -118,10 +118,9 @@ pub(super) fn check_flush(call: &Call<'_>) -> Result<(), Reply> {
 pub(super) fn flush(call: &Call<'_>) -> Decided {
     check_flush(call)?;
     let broadcast = Broadcast::of(call);
-    let mut walk = script::walk(&call.server().router)?;
+    let walk = script::walk(&call.server().router)?;
     let server = Rc::clone(call.server());
     Ok(Route::Task(Box::pin(async move {
-        walk.pass_over_empty().await;
         let deleted = super::flush::delete_all(&server, &walk).await;
         // This comes last, because another client may fetch a stored script until it is deleted.
         flush_here(&server);

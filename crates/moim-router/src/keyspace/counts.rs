@@ -1,6 +1,6 @@
 //! Key counts of partitions. The owners maintain these counts for anti-entropy, so getting them reads no keys.
 //!
-//! Commands that list all keys use the counts to skip empty partitions; in a small database, nearly all are empty.
+//! A listing that needs a request for each partition uses the counts to skip the empty ones.
 //! Commands that only count keys use them directly where they are exact.
 
 use std::collections::BTreeMap;
@@ -31,76 +31,29 @@ impl Walk {
         &'a self,
         namespaces: &'a [NamespaceId],
     ) -> LocalFuture<'a, Vec<Option<Counts>>> {
-        Box::pin(async move { self.counts_at(namespaces, |_| self.template.r, WAIT_MS).await })
+        Box::pin(
+            async move { counts_at(self.scope(), namespaces, |_| self.template.r, WAIT_MS).await },
+        )
     }
 
-    /// Like [`Self::counts`], but the counts include every acknowledged write. In a consistent namespace only the leader is
-    /// sure to have applied a write, so all owners must answer.
+    /// Like [`Self::counts`], but the counts include every acknowledged write.
     pub fn current_counts<'a>(
         &'a self,
         namespaces: &'a [NamespaceId],
     ) -> LocalFuture<'a, Vec<Option<Counts>>> {
         Box::pin(async move {
-            let node = &self.router.node;
-            let level =
-                |id| if node.is_consistent(id) { Some(Level::All) } else { self.template.r };
-            self.counts_at(namespaces, level, WAIT_MS).await
+            let level = |id| current_level(&self.router.node, &self.template, id);
+            counts_at(self.scope(), namespaces, level, WAIT_MS).await
         })
-    }
-
-    async fn counts_at(
-        &self,
-        namespaces: &[NamespaceId],
-        level: impl Fn(NamespaceId) -> Option<Level>,
-        timeout_ms: u32,
-    ) -> Vec<Option<Counts>> {
-        let Some(first) = self.partitions.first().copied() else {
-            return vec![Some(Counts::new()); namespaces.len()];
-        };
-        let mut counts = vec![Some(Counts::new()); namespaces.len()];
-        let mut open: Vec<(usize, Partition)> =
-            (0..namespaces.len()).map(|at| (at, first)).collect();
-        while !open.is_empty() {
-            let requests = open.iter().map(|&(at, from)| Request {
-                r: level(namespaces[at]),
-                namespace: namespaces[at],
-                action: Action::Count { from },
-                timeout_ms: Some(timeout_ms),
-                ..self.template.clone()
-            });
-            let outcomes = self.router.node.all(requests.collect()).await;
-            let mut later = Vec::new();
-            for ((at, _), outcome) in open.into_iter().zip(outcomes) {
-                let Outcome::Counts(page) = outcome else {
-                    counts[at] = None;
-                    continue;
-                };
-                let values = page.partitions.into_iter().map(|values| (values.partition, values));
-                counts[at].get_or_insert_default().extend(values);
-                later.extend(page.next.map(|next| (at, next)));
-            }
-            open = later;
-        }
-        for counts in counts.iter_mut().flatten() {
-            counts.retain(|partition, _| self.partitions.binary_search(partition).is_ok());
-        }
-        counts
     }
 
     /// Returns the counts of the walk's own namespace.
     pub fn own_counts(&self) -> LocalFuture<'_, Option<Counts>> {
-        Box::pin(
-            async move { self.current_counts(&[self.template.namespace]).await.pop().flatten() },
-        )
+        Box::pin(current(&self.router.node, &self.template, &self.partitions))
     }
 
-    /// Removes the empty partitions from the walk.
-    pub fn pass_over_empty(&mut self) -> LocalFuture<'_, ()> {
-        Box::pin(async move {
-            if let Some(counts) = self.own_counts().await {
-                self.partitions.retain(|partition| counts.contains_key(partition));
-            }
-        })
+    fn scope(&self) -> (&LocalNode, &Request, &[Partition]) {
+        (&self.router.node, &self.template, &self.partitions)
     }
 
     /// Removes the partitions with exact counts from the walk, and returns their number of keys. A count is exact if the owners
@@ -112,7 +65,6 @@ impl Walk {
         let namespace = self.template.namespace;
         let siblings = |policy: &Namespace| policy.conflict == Conflict::Siblings;
         if self.router.node.namespaces(|all| all.get(namespace).is_none_or(siblings)) {
-            self.pass_over_empty().await;
             return 0;
         }
         let Some(counts) = self.counts_for_size().await else { return 0 };
@@ -139,7 +91,7 @@ impl Walk {
             return self.own_counts().await;
         }
         let timeout_ms = self.router.settings.long_timeout_ms;
-        self.counts_at(&[namespace], |_| self.template.r, timeout_ms).await.pop().flatten()
+        counts_at(self.scope(), &[namespace], |_| self.template.r, timeout_ms).await.pop().flatten()
     }
 
     /// Returns the most keys that one owner would read for a listing of these partitions.
@@ -158,6 +110,62 @@ impl Walk {
             by_owner.values().copied().max().unwrap_or(0)
         })
     }
+}
+
+/// Returns the counts of the namespace of `template` in these partitions. They include every acknowledged write.
+pub(super) async fn current(
+    node: &LocalNode,
+    template: &Request,
+    partitions: &[Partition],
+) -> Option<Counts> {
+    let level = |id| current_level(node, template, id);
+    counts_at((node, template, partitions), &[template.namespace], level, WAIT_MS)
+        .await
+        .pop()
+        .flatten()
+}
+
+/// In a consistent namespace only the leader is sure to have applied a write, so all owners must answer.
+fn current_level(node: &LocalNode, template: &Request, namespace: NamespaceId) -> Option<Level> {
+    if node.is_consistent(namespace) { Some(Level::All) } else { template.r }
+}
+
+async fn counts_at(
+    (node, template, partitions): (&LocalNode, &Request, &[Partition]),
+    namespaces: &[NamespaceId],
+    level: impl Fn(NamespaceId) -> Option<Level>,
+    timeout_ms: u32,
+) -> Vec<Option<Counts>> {
+    let Some(first) = partitions.first().copied() else {
+        return vec![Some(Counts::new()); namespaces.len()];
+    };
+    let mut counts = vec![Some(Counts::new()); namespaces.len()];
+    let mut open: Vec<(usize, Partition)> = (0..namespaces.len()).map(|at| (at, first)).collect();
+    while !open.is_empty() {
+        let requests = open.iter().map(|&(at, from)| Request {
+            r: level(namespaces[at]),
+            namespace: namespaces[at],
+            action: Action::Count { from },
+            timeout_ms: Some(timeout_ms),
+            ..template.clone()
+        });
+        let outcomes = node.all(requests.collect()).await;
+        let mut later = Vec::new();
+        for ((at, _), outcome) in open.into_iter().zip(outcomes) {
+            let Outcome::Counts(page) = outcome else {
+                counts[at] = None;
+                continue;
+            };
+            let values = page.partitions.into_iter().map(|values| (values.partition, values));
+            counts[at].get_or_insert_default().extend(values);
+            later.extend(page.next.map(|next| (at, next)));
+        }
+        open = later;
+    }
+    for counts in counts.iter_mut().flatten() {
+        counts.retain(|partition, _| partitions.binary_search(partition).is_ok());
+    }
+    counts
 }
 
 /// An estimate of a namespace's keys. A partly expired time slice counts in proportion to its remaining time.

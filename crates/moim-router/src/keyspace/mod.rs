@@ -1,42 +1,31 @@
-//! Commands about all keys, such as `SCAN` and `KEYS`. They page through the partitions, a limited number at a time.
+//! Commands about all keys, such as `SCAN` and `KEYS`. They read the keys in pages; see [`pager`].
 //!
 //! A cursor consists of a partition and a hash, so the server keeps no state between two calls of `SCAN`, and any node
-//! can continue a scan. A key that exists during the whole scan is listed at least once, even if partitions move.
+//! or script can continue a scan. A key that exists during the whole scan is listed at least once, even if partitions move.
 //!
 //! On the cluster port these commands cover only the partitions that this node leads, so that a client can add up the
 //! results of all nodes.
 
 pub mod counts;
+pub mod pager;
 
-use std::collections::VecDeque;
-use std::ops::ControlFlow;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use moim_commands::glob::{Glob, PATTERN_BYTES_MAX};
+use moim_commands::glob::{Glob, PATTERN_BYTES_MAX, literal_prefix};
 use moim_commands::program::reply_too_large;
-use moim_commands::{KeyType, Protocol, Reply, syntax_error};
+use moim_commands::{FORMER_CURSORS, KeyOrder, KeyQuery, KeyType, Protocol, Reply, syntax_error};
 use moim_core::ring::{Partition, Slot};
-use moim_protocol::api::{Action, KeysPage};
+use moim_protocol::api::Action;
+use moim_protocol::listing::KeysPage;
 use moim_protocol::{Outcome, Request};
 
+use self::pager::Pager;
 use crate::answer::mismatch;
 use crate::{Call, Connection, Decided, LocalFuture, LocalNode, Route, Router, failure};
 
-/// The number of partitions that are listed concurrently.
-const PARTITIONS_AT_ONCE: usize = 64;
-
-/// The most pages that one `SCAN` reads. This limits its latency in a namespace with few keys.
-const SCAN_PAGES_MAX: usize = 1_024;
-
-/// After this many pages, a scan fetches the key counts so that it can skip empty partitions.
-const PAGES_UNTIL_COUNTED: usize = 32;
-
-/// The smallest page size. Deleted keys count towards the size of a page.
-pub const PAGE_KEYS_MIN: u16 = 16;
-
-/// The page size of a command that lists all keys.
-const PAGE_KEYS: u16 = 1_000;
+/// The most pages without a live key that one `SCAN` reads. This limits its latency.
+const SCAN_EMPTY_PAGES_MAX: usize = 1_024;
 
 /// `SCAN` stops when its reply reaches the output limit divided by this number. The last page can exceed that size.
 const SCAN_BYTES_SHARE: usize = 4;
@@ -52,9 +41,6 @@ const PART_BYTES: usize = 4_096;
 
 /// The most bytes of the header of an array.
 const HEADER_BYTES_MAX: usize = 24;
-
-/// The start of a page: a partition and a hash.
-type PagePosition = (Partition, u32);
 
 /// The partitions and the namespace that a command lists.
 #[derive(Clone)]
@@ -110,119 +96,97 @@ impl Walk {
     /// The number of keys.
     pub(crate) async fn size(mut self) -> Result<u64, Reply> {
         let mut count = self.take_counted().await;
-        let add = async |keys: Vec<Bytes>| {
-            count += keys.len() as u64;
-            Ok(ControlFlow::Continue(()))
-        };
-        self.each_page(add).await.map(|()| count)
+        let mut pager = self.pager(0);
+        while pager.position().is_some() {
+            count += self.next_page(&mut pager, usize::MAX).await?.keys.len() as u64;
+        }
+        Ok(count)
     }
 
-    /// The keys that match a pattern, unless a reply with them would take more than `bytes_max`.
-    pub(crate) async fn list(self, pattern: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, Reply> {
+    /// The keys that match a query, unless a reply with them would take more than `bytes_max`.
+    pub(crate) async fn list(
+        &self,
+        query: &KeyQuery,
+        bytes_max: usize,
+    ) -> Result<Vec<Bytes>, Reply> {
+        Ok(self.list_from(query, (0, usize::MAX), bytes_max).await?.1)
+    }
+
+    /// Like [`Self::list`], but begins at a cursor, and stops once it has `count` keys. Also returns the next cursor.
+    pub(crate) async fn list_from(
+        &self,
+        query: &KeyQuery,
+        (cursor, count): (u64, usize),
+        bytes_max: usize,
+    ) -> Result<(u64, Vec<Bytes>), Reply> {
         let mut listed = Vec::new();
         // A listed key shares the memory of its whole page, so it is copied.
-        let collect = |key: Bytes| listed.push(Bytes::copy_from_slice(&key));
-        self.each_match(pattern, bytes_max, collect).await.map(|()| listed)
+        let mut collect = |key: Bytes| listed.push(Bytes::copy_from_slice(&key));
+        let next = self.each_match(query, (cursor, count), bytes_max, &mut collect).await?;
+        Ok((next, listed))
     }
 
     async fn each_match(
-        mut self,
-        pattern: &[u8],
+        &self,
+        query: &KeyQuery,
+        (cursor, count): (u64, usize),
         bytes_max: usize,
-        mut visit: impl FnMut(Bytes),
-    ) -> Result<(), Reply> {
-        let (mut sieve, mut bytes) = (Sieve::of(pattern, self.node())?, 0);
-        let collect = async |keys: Vec<Bytes>| {
-            for key in sieve.pick(keys).await {
-                bytes += size_of::<Reply>() + key.len();
-                visit(key);
+        visit: &mut dyn FnMut(Bytes),
+    ) -> Result<u64, Reply> {
+        let mut sieve = Sieve::of(&query.pattern, self.node())?;
+        let mut pager = self.pager(cursor);
+        pager.prefix = sieve.prefix.clone();
+        let (mut missing, mut skipped, mut bytes) = (count, 0, 0);
+        while missing > 0 && pager.position().is_some() {
+            // The pages grow if few keys match.
+            let page = self.next_page(&mut pager, missing.saturating_add(skipped)).await?;
+            let examined = page.keys.len() + page.omitted;
+            let mut keys = sieve.pick(page.keys).await;
+            if let Some(only) = query.only {
+                keys = self.of_type(keys, only).await?;
             }
+            skipped += examined - keys.len();
+            missing = missing.saturating_sub(keys.len());
+            bytes += reply_bytes(&keys);
             if bytes > bytes_max {
-                Err(reply_too_large(bytes_max))
-            } else {
-                Ok(ControlFlow::Continue(()))
+                return Err(reply_too_large(bytes_max));
             }
-        };
-        self.pass_over_empty().await;
-        self.each_page(collect).await
+            keys.into_iter().for_each(&mut *visit);
+        }
+        Ok(pager.position().map_or(0, KeyOrder::cursor))
     }
 
     fn node(&self) -> &LocalNode {
         &self.router.node
     }
 
-    fn request(&self, partition: Partition, from_hash: u32, limit: u16) -> Request {
-        Request { action: Action::Keys { partition, from_hash, limit }, ..self.template.clone() }
+    /// Creates a pager that starts at a cursor. It skips a partition that this node no longer leads, because the new
+    /// leader lists its keys.
+    pub fn pager(&self, cursor: u64) -> Pager {
+        let hash = u32::try_from(cursor & u64::from(u32::MAX)).unwrap_or(0);
+        let partitions = self.partitions.iter().copied();
+        Pager::new(self.node(), &self.router.page_budget, &self.template, partitions)
+            .starting_at(cursor >> 32, hash)
     }
 
-    /// Reads one page of each of these partitions, and returns the pages in the same order.
-    async fn pages(&self, wanted: &[PagePosition], limit: u16) -> Result<Vec<KeysPage>, Reply> {
-        let requests =
-            wanted.iter().map(|(partition, from)| self.request(*partition, *from, limit));
-        let outcomes = self.node().all(requests.collect()).await;
-        outcomes.into_iter().map(|outcome| self.page(outcome)).collect()
-    }
-
-    fn page(&self, outcome: Outcome) -> Result<KeysPage, Reply> {
-        match outcome {
-            Outcome::Keys(page) => Ok(page),
-            Outcome::Failed(failure) => {
-                Err(failure::reply(&failure, self.template.namespace, self.node()))
-            }
-            _ => Err(mismatch()),
-        }
-    }
-
-    /// Visits all pages of all partitions. `visit` may stop the walk.
-    pub(crate) async fn each_page(
-        &self,
-        visit: impl AsyncFnMut(Vec<Bytes>) -> Result<ControlFlow<()>, Reply>,
-    ) -> Result<(), Reply> {
-        self.resume(&mut self.start(), visit).await
-    }
-
-    /// The position of a walk that has not begun.
-    pub fn start(&self) -> Position {
-        Position {
-            open: self.partitions.iter().map(|partition| (*partition, 0)).collect(),
-            pages: 0,
-        }
-    }
-
-    /// Visits the pages from a position on. After a failure, the position is at the page that has failed.
-    pub async fn resume(
-        &self,
-        position: &mut Position,
-        mut visit: impl AsyncFnMut(Vec<Bytes>) -> Result<ControlFlow<()>, Reply>,
-    ) -> Result<(), Reply> {
-        while !position.open.is_empty() {
-            let wanted: Vec<_> = position.open.iter().copied().take(PARTITIONS_AT_ONCE).collect();
-            let pages = self.pages(&wanted, PAGE_KEYS).await?;
-            for ((partition, _), page) in wanted.into_iter().zip(pages) {
-                if !page.keys.is_empty() && visit(page.keys).await?.is_break() {
-                    return Ok(());
-                }
-                position.open.pop_front();
-                position.open.extend(page.next_hash.map(|next_hash| (partition, next_hash)));
-                position.pages += 1;
-            }
-        }
-        Ok(())
+    /// Like [`Pager::next_page`], with an error reply for a failure.
+    pub async fn next_page(&self, pager: &mut Pager, wanted: usize) -> Result<KeysPage, Reply> {
+        let page = pager.next_page(wanted).await;
+        page.map_err(|failure| failure::reply(&failure, self.template.namespace, self.node()))
     }
 }
 
-/// The progress of a walk.
-pub struct Position {
-    /// The next page of each partition that is not finished.
-    open: VecDeque<PagePosition>,
-    /// The number of pages that are finished.
-    pub pages: u64,
+/// The memory of these keys in a reply.
+fn reply_bytes(keys: &[Bytes]) -> usize {
+    keys.iter().map(|key| size_of::<Reply>() + key.len()).sum()
 }
 
 /// Selects the keys that match a pattern. Matching can be slow, so it yields to other tasks regularly.
 struct Sieve {
     node: LocalNode,
     pattern: Glob,
+    /// The start of every match.
+    prefix: Bytes,
     /// Steps since the last pause.
     steps: usize,
 }
@@ -239,7 +203,8 @@ impl Sieve {
             let text = format!("ERR pattern of {} bytes, the limit is {limit}", pattern.len());
             return Err(Reply::error(text));
         }
-        Ok(Self { node: node.clone(), pattern: Glob::new(pattern), steps: 0 })
+        let prefix = Bytes::copy_from_slice(literal_prefix(pattern));
+        Ok(Self { node: node.clone(), pattern: Glob::new(pattern), prefix, steps: 0 })
     }
 
     async fn pick(&mut self, keys: Vec<Bytes>) -> Vec<Bytes> {
@@ -269,16 +234,17 @@ impl Sieve {
 }
 
 pub(crate) fn keys(call: &Call<'_>) -> Decided {
-    let (pattern, walk) = (call.get(1).to_vec(), Walk::narrow(call.connection)?);
+    let query = KeyQuery { pattern: Bytes::copy_from_slice(call.get(1)), only: None };
+    let walk = Walk::narrow(call.connection)?;
     let bytes_max = call.router().settings.output_bytes_max;
     Ok(Route::Task(Box::pin(async move {
         // The keys are encoded as they arrive, after some room for the header. They have the same bytes in both protocols.
         let (mut encoded, mut count) = (vec![0; HEADER_BYTES_MAX], 0);
-        let encode = |key| {
+        let mut encode = |key| {
             Reply::Bulk(key).encode(Protocol::Resp2, &mut encoded);
             count += 1;
         };
-        if let Err(error) = walk.each_match(&pattern, bytes_max, encode).await {
+        if let Err(error) = walk.each_match(&query, (0, usize::MAX), bytes_max, &mut encode).await {
             return error;
         }
         let mut header = Vec::new();
@@ -324,7 +290,7 @@ pub fn cluster_scan(call: &Call<'_>) -> Decided {
 
 fn scan_page(cursor: u64, mut options: ScanOptions, walk: Walk) -> Route {
     Route::Task(Box::pin(async move {
-        let (next, mut keys) = match walk.scan(cursor, options.count).await {
+        let (next, mut keys) = match walk.scan(cursor, &options).await {
             Err(error) => return error,
             Ok(found) => found,
         };
@@ -390,18 +356,9 @@ fn scan_options(call: &Call<'_>) -> Result<ScanOptions, Reply> {
     Ok(options)
 }
 
-/// The partition and hash of a cursor.
-fn split_cursor(cursor: u64) -> (u64, u32) {
-    (cursor >> 32, u32::try_from(cursor & u64::from(u32::MAX)).unwrap_or(0))
-}
-
 impl Walk {
     /// The keys whose values have this type. A listing does not contain types, so each key is read.
-    pub(crate) async fn of_type(
-        &self,
-        keys: Vec<Bytes>,
-        only: KeyType,
-    ) -> Result<Vec<Bytes>, Reply> {
+    async fn of_type(&self, keys: Vec<Bytes>, only: KeyType) -> Result<Vec<Bytes>, Reply> {
         let peek =
             |key: &Bytes| Request { key: key.clone(), action: Action::Peek, ..self.template };
         let (reads, mut keys) = (keys.iter().map(peek).collect(), keys.into_iter());
@@ -420,89 +377,28 @@ impl Walk {
         self.node().for_each(reads, pick).await.map(|()| picked)
     }
 
-    /// Returns the next cursor, and the keys from this cursor on.
-    async fn scan(&self, cursor: u64, count: usize) -> Result<(u64, Vec<Bytes>), Reply> {
-        // A script scans in another order, so only a new start misses no key.
-        let cursor = if moim_commands::SCRIPT_CURSORS.contains(&cursor) { 0 } else { cursor };
-        let (number, hash) = split_cursor(cursor);
-        let number_of = |partition: Partition| u64::from(partition.get());
-        // The scan skips a partition that this node no longer leads. The new leader lists its keys.
-        let ahead = self.partitions.iter().filter(|partition| number_of(**partition) >= number);
-        let from = |partition| (partition, if number_of(partition) == number { hash } else { 0 });
-        let mut open: VecDeque<PagePosition> = ahead.copied().map(from).collect();
-        let keys = self.gather(&mut open, count, SCAN_PAGES_MAX).await?;
-        let next = open
-            .front()
-            .map_or(0, |(partition, hash)| number_of(*partition) << 32 | u64::from(*hash));
-        Ok((next, keys))
+    /// Returns the next cursor, and the keys from this cursor on. As in Redis, `COUNT` limits the live keys that are
+    /// examined, whether they match or not.
+    async fn scan(&self, cursor: u64, options: &ScanOptions) -> Result<(u64, Vec<Bytes>), Reply> {
+        // After a cursor of another order, only a new start misses no key.
+        let mut pager = self.pager(if FORMER_CURSORS.contains(&cursor) { 0 } else { cursor });
+        pager.prefix = options.sieve.as_ref().map(|it| it.prefix.clone()).unwrap_or_default();
+        let bytes_max = self.router.settings.output_bytes_max / SCAN_BYTES_SHARE;
+        let (mut keys, mut missing, mut bytes, mut empty_pages) = (Vec::new(), options.count, 0, 0);
+        while missing > 0
+            && bytes <= bytes_max
+            && empty_pages < SCAN_EMPTY_PAGES_MAX
+            && pager.position().is_some()
+        {
+            let page = self.next_page(&mut pager, missing).await?;
+            let live = page.keys.len() + page.omitted;
+            missing = missing.saturating_sub(live);
+            empty_pages += usize::from(live == 0);
+            bytes += reply_bytes(&page.keys);
+            keys.extend(page.keys);
+        }
+        Ok((pager.position().map_or(0, KeyOrder::cursor), keys))
     }
-
-    /// Reads keys from the `open` positions. It stops when it has `count` keys, has read `pages_max` pages, or has filled the
-    /// reply. The unread positions stay in `open`, in order.
-    pub fn gather<'a>(
-        &'a self,
-        open: &'a mut VecDeque<PagePosition>,
-        count: usize,
-        mut pages_max: usize,
-    ) -> LocalFuture<'a, Result<Vec<Bytes>, Reply>> {
-        Box::pin(async move {
-            let bytes_max = self.router.settings.output_bytes_max / SCAN_BYTES_SHARE;
-            let (mut keys, mut bytes, mut seen, mut at_once) = (Vec::new(), 0, 0, 1);
-            let enough = |keys: usize, bytes: usize| keys >= count || bytes > bytes_max;
-            let mut counted = false;
-            let mut limit_min = PAGE_KEYS_MIN;
-            while !enough(keys.len(), bytes) && seen < pages_max && !open.is_empty() {
-                if !counted && seen >= PAGES_UNTIL_COUNTED {
-                    counted = true;
-                    if let Some(counts) = self.own_counts().await {
-                        open.retain(|(partition, _)| counts.contains_key(partition));
-                        // Only partitions with keys remain after this.
-                        pages_max = usize::MAX;
-                        continue;
-                    }
-                }
-                let window: Vec<PagePosition> = open.drain(..open.len().min(at_once)).collect();
-                seen += window.len();
-                // Ask for one extra key, because the last key of a full page is left for the next page.
-                let missing = u16::try_from(count - keys.len()).unwrap_or(u16::MAX);
-                let limit = missing.saturating_add(1).clamp(limit_min, PAGE_KEYS);
-                let pages = self.pages(&window, limit).await?;
-                let mut has_only_dead_keys = false;
-                let mut left = window.into_iter().zip(pages);
-                while let Some(((partition, _), page)) = left.next() {
-                    has_only_dead_keys = page.keys.is_empty() && page.next_hash.is_some();
-                    bytes +=
-                        page.keys.iter().map(|key| size_of::<Reply>() + key.len()).sum::<usize>();
-                    keys.extend(page.keys);
-                    let next = page.next_hash.map(|hash| (partition, hash));
-                    if next.is_some() || enough(keys.len(), bytes) {
-                        let later: Vec<PagePosition> = left.map(|(place, _)| place).collect();
-                        next.into_iter()
-                            .chain(later)
-                            .rev()
-                            .for_each(|place| open.push_front(place));
-                        break;
-                    }
-                }
-                if has_only_dead_keys {
-                    // More dead keys probably follow, so pages of later partitions would be wasted.
-                    limit_min = (2 * limit).min(PAGE_KEYS);
-                    at_once = 1;
-                    continue;
-                }
-                // Ask for at most one page of keys in total. If the first partition has more, the others must be read again.
-                let missing = count.saturating_sub(keys.len()).min(PAGE_KEYS.into());
-                at_once = next_window(at_once, missing, keys.len(), seen);
-            }
-            Ok(keys)
-        })
-    }
-}
-
-/// Estimates from the keys found so far how many partitions to ask next. The number doubles while no key was found.
-fn next_window(at_once: usize, missing: usize, found: usize, seen: usize) -> usize {
-    let guess = if found == 0 { 2 * at_once } else { (missing * seen).div_ceil(found) };
-    guess.clamp(1, PARTITIONS_AT_ONCE)
 }
 
 /// Returns up to `limit` keys of one slot, for `CLUSTER COUNTKEYSINSLOT` and `GETKEYSINSLOT`.
@@ -515,15 +411,11 @@ pub fn keys_of_slot(
         let mut found = Vec::new();
         let only_slot = walk.node().only_slot(walk.template.namespace);
         let in_slot = |key: &Bytes| only_slot.unwrap_or_else(|| Slot::of_key(key)).get() == slot;
-        walk.each_page(async |keys| {
-            found.extend(keys.into_iter().filter(in_slot));
-            Ok(if found.len() >= limit {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            })
-        })
-        .await?;
+        let mut pager = walk.pager(0);
+        while found.len() < limit && pager.position().is_some() {
+            let page = walk.next_page(&mut pager, usize::MAX).await?;
+            found.extend(page.keys.into_iter().filter(in_slot));
+        }
         found.truncate(limit);
         Ok(found)
     })

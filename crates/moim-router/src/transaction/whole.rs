@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use moim_commands::program::{Channel, reply_too_large};
-use moim_commands::{Flag, KEYS_MAX, Reply, WRITTEN_BYTES_MAX, check_flush};
+use moim_commands::{Flag, KEYS_MAX, KeyQuery, Reply, WRITTEN_BYTES_MAX, check_flush};
 use moim_protocol::Request;
 use moim_protocol::namespace::{Conflict, Namespace};
 use moim_protocol::pubsub::Publication;
@@ -169,6 +169,6 @@ async fn list_keys(connection: &Connection, template: &Request) -> Option<Vec<By
     }
     let bytes_max = usize::try_from(WRITTEN_BYTES_MAX / 4).ok()?;
     let walk = Walk::of(connection, template.clone()).ok()?.without_unused_groups();
-    let keys = walk.list(b"*", bytes_max).await.ok()?;
+    let keys = walk.list(&KeyQuery { pattern: "*".into(), only: None }, bytes_max).await.ok()?;
     (keys.len() <= connection.atomic_keys_max()).then_some(keys)
 }

@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use moim_storage::summary::{DuePage, SummaryRule};
 use moim_storage::{
-    Batch, Cached, CompactionThrottle, CopyValue, Durability, Engine, EngineStats, Family, Page,
-    PageLimit, Snapshot, StorageError,
+    Batch, Cached, CompactionThrottle, CopyValue, Durability, Engine, EngineStats, Family, Gaps,
+    Page, PageLimit, Snapshot, StorageError,
 };
 
 use super::DiskWatch;
@@ -104,9 +104,10 @@ impl Engine for WatchedEngine {
         &self,
         rule: SummaryRule,
         range: Range<&[u8]>,
+        gaps: &Gaps,
         limit: PageLimit,
     ) -> Result<Page, StorageError> {
-        self.inner.summaries(rule, range, limit)
+        self.inner.summaries(rule, range, gaps, limit)
     }
 
     fn due(

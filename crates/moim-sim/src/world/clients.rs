@@ -8,7 +8,10 @@ use moim_core::NamespaceId;
 use moim_core::clock::{Hlc, VersionVector};
 use moim_core::object::Context;
 use moim_core::quorum::Level;
+use moim_core::ring::Partition;
 use moim_protocol::api::{Action, Expiry, Failure, Found, Inspection, Intent};
+use moim_protocol::listing::KeyRange;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::program::Program;
 use moim_protocol::update::Condition;
@@ -384,26 +387,36 @@ impl World {
         }
     }
 
-    /// All keys of the partition of `key`, as `coordinator` lists them, a few at a time.
+    /// All keys of the partitions around `key`, as `coordinator` lists them, a few at a time.
     pub(crate) fn list(&mut self, coordinator: usize, key: &Key) -> Option<Vec<Bytes>> {
         let partition = self.servers[coordinator]
             .node
             .as_ref()?
             .record()?
             .partition_of(namespace(&self.key_now(key)), key.name.as_bytes());
-        let (mut keys, mut from_hash) = (Vec::new(), 0);
+        let (mut keys, mut range) = (Vec::new(), self.range_around(partition, 2));
         loop {
-            let action = Action::Keys { partition, from_hash, limit: 2 };
+            let action = Action::Keys(Box::new(range.clone()));
             let Some(Outcome::Keys(page)) = self.look(coordinator, key, action) else {
                 return None;
             };
             keys.extend(page.keys);
-            match page.next_hash {
-                Some(next) if next > from_hash => from_hash = next,
+            match page.next {
+                Some(next) if next > range.from => range.from = next,
                 Some(_) => return None,
                 None => return Some(keys),
             }
+            range.further.retain(|it| *it > range.from.0);
         }
+    }
+
+    /// The range of a partition. It includes the two neighbours once all nodes let a page span partitions.
+    pub(crate) fn range_around(&self, partition: Partition, limit: u16) -> KeyRange {
+        let is_raised = self.nodes().all(|node| node.feature_level() >= FeatureLevel::SIX);
+        let all = self.latest_record().into_iter().flat_map(|it| it.ring.partitions().all());
+        let mut near = all.filter(|it| it.get().abs_diff(partition.get()) <= is_raised.into());
+        let first = near.next().unwrap_or(partition);
+        KeyRange { further: near.collect(), ..KeyRange::of((first, 0), limit) }
     }
 }
 

@@ -167,7 +167,17 @@ impl Disk {
 
     /// A page of summaries.
     pub(crate) fn list_summaries(&self, read: &SummaryRead) -> ListedPage {
-        read.summarize(&self.list(Family::Data, &read.from, &read.to, read.limit))
+        let mut values = ListedPage::default();
+        for part in read.gaps.parts(&read.from..&read.to) {
+            let [from, to] = [part.start, part.end].map(Bytes::copy_from_slice);
+            let page = self.list(Family::Data, &from, &to, read.limit - values.entries.len());
+            values.entries.extend(page.entries);
+            values.more = page.more;
+            if values.more {
+                break;
+            }
+        }
+        read.summarize(&values)
     }
 
     /// Reclaims the data that the node's compaction rule allows. Returns the number of entries that

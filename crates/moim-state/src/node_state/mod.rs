@@ -205,6 +205,8 @@ pub struct NodeState {
     prefetcher: Prefetcher,
     /// The page reads in progress.
     listings: BTreeSet<ReadId>,
+    /// The same for the pages of keys that clients list.
+    key_pages: BTreeSet<ReadId>,
     /// The bytes that background scans owe to the rate limiter.
     unpaid_scan_bytes: u64,
     /// The last operation id that was issued.
@@ -293,6 +295,7 @@ impl NodeState {
             limits: limits::Limits::default(),
             prefetcher: Prefetcher::default(),
             listings: BTreeSet::new(),
+            key_pages: BTreeSet::new(),
             unpaid_scan_bytes: 0,
             last_op: OpId(boot.run),
             started_mono_ms: now.mono_ms,
@@ -482,7 +485,7 @@ impl NodeState {
 
     /// Whether a page read that began before the read `id` is still in progress.
     pub fn is_listing_before(&self, id: ReadId) -> bool {
-        self.listings.first().is_some_and(|&oldest| oldest < id)
+        self.listings.first().into_iter().chain(self.key_pages.first()).any(|&oldest| oldest < id)
     }
 
     /// Whether this node may list a tree's keys. In a consistent namespace, the group has been asked already.
@@ -494,6 +497,7 @@ impl NodeState {
     /// Records that a page read has finished.
     pub fn listed(&mut self, id: ReadId) {
         self.listings.remove(&id);
+        self.key_pages.remove(&id);
     }
 
     /// Persists the partitions that still need a refill and the lost places, if they have changed.

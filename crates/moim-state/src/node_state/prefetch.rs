@@ -123,7 +123,7 @@ fn key_of(input: &Input) -> Option<(NamespaceId, &Bytes, bool)> {
                 | Action::Run(_)
                 | Action::Pipeline(_) => true,
                 Action::Inspect
-                | Action::Keys { .. }
+                | Action::Keys(_)
                 | Action::Count { .. }
                 | Action::Objects { .. }
                 | Action::Consistent(_)

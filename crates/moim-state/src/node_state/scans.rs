@@ -20,10 +20,21 @@ impl NodeState {
         id
     }
 
+    /// Starts reading a page of keys for a client, unless too many are in progress. These pages have
+    /// a limit of their own, so that they take no places from backups and repair.
+    pub fn list_keys(&mut self, read: SummaryRead) -> Option<ReadId> {
+        if self.key_pages.len() >= self.options.listings_max {
+            return None;
+        }
+        let id = self.read_summaries(read);
+        self.key_pages.insert(id);
+        Some(id)
+    }
+
     /// Starts reading a page of summaries for a job that limits its own reads.
     pub fn read_summaries(&mut self, read: SummaryRead) -> ReadId {
         let id = self.store.next_read();
-        self.effects.push(Effect::ListSummaries(id, read));
+        self.effects.push(Effect::ListSummaries(id, Box::new(read)));
         id
     }
 

@@ -173,9 +173,7 @@ impl Delivery {
                 self.queues.queue_update(job, Task::Pipeline(programs), &mut self.quorums, state);
             }
             Action::Inspect => self.quorums.begin_inspect(job, state),
-            Action::Keys { from_hash, limit, .. } => {
-                self.quorums.begin_listing(job, from_hash, limit, state);
-            }
+            Action::Keys(range) => self.quorums.begin_listing(job, *range, state),
             Action::Count { from } => self.quorums.begin_counting(job, from, state),
             Action::Objects { query, allow_incomplete } => {
                 self.quorums.begin_objects(job, query, allow_incomplete, state);

@@ -54,8 +54,8 @@ struct Extent(Option<NamespaceId>, Option<RangeInclusive<Partition>>);
 impl Extent {
     fn of(message: &Message) -> Option<Self> {
         Some(match message {
-            &Message::Overview(OverviewMessage::Keys { namespace, partition, .. }) => {
-                Self(Some(namespace), Some(partition..=partition))
+            Message::Overview(OverviewMessage::Keys { namespace, range, .. }) => {
+                Self(Some(*namespace), Some(range.from.0..=range.last()))
             }
             Message::Overview(OverviewMessage::Objects { question, .. }) => {
                 Self(Some(question.namespace), Some(question.first..=question.last))

@@ -7,29 +7,31 @@ use crate::files::Files;
 use crate::memtable::Lookup;
 use crate::page::PageBuilder;
 use crate::summary::{self, DuePage, SummaryRule};
-use crate::{Family, Page, PageLimit, StorageError};
+use crate::{Family, Gaps, Page, PageLimit, StorageError};
 
 /// Implements [`crate::Engine::summaries`].
 pub(super) fn summaries<F: Files, T: Tables>(
     engine: &LsmEngine<F, T>,
     rule: SummaryRule,
     range: Range<&[u8]>,
+    gaps: &Gaps,
     limit: PageLimit,
 ) -> Result<Page, StorageError> {
     view::first_page(range, |range| {
         let memtables = engine.inner.memtables.read();
         let Some(tables) = engine.inner.tables.summary_view(rule) else {
             drop(memtables);
-            let page = summary::scan_summaries(engine, rule, &range.start..&range.end, limit)?;
+            let page =
+                summary::scan_summaries(engine, rule, &range.start..&range.end, gaps, limit)?;
             return Ok((page, range.end));
         };
-        let slices = memtables.layers().map(|table| table.slice(Family::Data, &range, limit));
+        let slices = memtables.layers().map(|table| table.slice(Family::Data, &range, gaps, limit));
         let mut slices: Vec<_> = slices.collect();
         drop(memtables);
         for (key, value) in slices.iter_mut().flat_map(|slice| &mut slice.entries) {
             *value = value.as_ref().map(|value| rule.summary(key, value));
         }
-        merge::page(slices, &*tables, Family::Data, range, limit)
+        merge::page(slices, &*tables, Family::Data, range, gaps, limit)
     })
 }
 

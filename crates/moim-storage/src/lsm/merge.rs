@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::memtable::{Ranges, Slice};
 use crate::page::PageBuilder;
-use crate::{Family, Page, PageLimit, Snapshot, StorageError};
+use crate::{Family, Gaps, Page, PageLimit, Snapshot, StorageError};
 
 /// The merged entries of the memory tables at the start of a range.
 struct Overlay {
@@ -48,20 +48,21 @@ impl Overlay {
     }
 }
 
-/// Returns one page of `range`, as far as the slices reach. If the page is empty but has `more`, the scan continues at
+/// Returns one page of `range` without the gaps, as far as the slices reach. If the page is empty but has `more`, the scan continues at
 /// the returned key.
 pub(super) fn page(
     slices: Vec<Slice>,
     tables: &dyn Snapshot,
     family: Family,
     range: Range<Bytes>,
+    gaps: &Gaps,
     limit: PageLimit,
 ) -> Result<(Page, Bytes), StorageError> {
     let overlay = Overlay::of(slices, &range.end);
     let mut builder = PageBuilder::new(limit);
     let mut newer = overlay.entries.into_iter().peekable();
     let mut read_bytes = 0;
-    // The visit of the tables restarts after each range that a memory table has deleted.
+    // The visit of the tables restarts after each range that a memory table has deleted, and after each gap that has keys.
     let mut next = Some(overlay.erased.end_of(&range.start).unwrap_or(&range.start));
     while let Some(from) = next.take() {
         read_bytes += tables.visit(family, &from[..]..&overlay.until[..], &mut |key, value| {
@@ -72,7 +73,7 @@ pub(super) fn page(
                     builder.share(newer_key, newer_value)?;
                 }
             }
-            next = overlay.erased.end_of(key);
+            next = overlay.erased.end_of(key).or_else(|| gaps.end_of(key));
             match next {
                 Some(_) => ControlFlow::Break(()),
                 None if is_hidden => ControlFlow::Continue(()),

@@ -59,8 +59,8 @@ use crate::memtable::{Lookup, Memtable};
 use crate::patch::{self, PatchRule, Patches};
 use crate::summary::{DuePage, SummaryRule};
 use crate::{
-    Batch, Cached, CompactionThrottle, CopyValue, Durability, Engine, EngineStats, Family, Page,
-    PageLimit, ReclaimRule, Snapshot, StorageError, Write,
+    Batch, Cached, CompactionThrottle, CopyValue, Durability, Engine, EngineStats, Family, Gaps,
+    Page, PageLimit, ReclaimRule, Snapshot, StorageError, Write,
 };
 
 /// A log-structured merge tree: a commit log and memory tables above sorted tables.
@@ -346,11 +346,12 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
     ) -> Result<Page, StorageError> {
         view::first_page(range, |range| {
             let memtables = self.inner.memtables.read();
-            let slices = memtables.layers().map(|table| table.slice(family, &range, limit));
+            let slices =
+                memtables.layers().map(|table| table.slice(family, &range, &Gaps::NONE, limit));
             let slices = slices.collect();
             let tables = self.inner.tables.snapshot();
             drop(memtables);
-            merge::page(slices, &*tables, family, range, limit)
+            merge::page(slices, &*tables, family, range, &Gaps::NONE, limit)
         })
     }
 
@@ -358,9 +359,10 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
         &self,
         rule: SummaryRule,
         range: Range<&[u8]>,
+        gaps: &Gaps,
         limit: PageLimit,
     ) -> Result<Page, StorageError> {
-        listing::summaries(self, rule, range, limit)
+        listing::summaries(self, rule, range, gaps, limit)
     }
 
     fn due(

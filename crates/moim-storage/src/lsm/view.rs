@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::merge;
 use crate::memtable::Memtable;
-use crate::{Family, Page, PageLimit, Snapshot, StorageError};
+use crate::{Family, Gaps, Page, PageLimit, Snapshot, StorageError};
 
 /// The engine at one moment.
 pub(super) struct EngineView<'engine> {
@@ -30,8 +30,9 @@ impl Snapshot for EngineView<'_> {
         limit: PageLimit,
     ) -> Result<Page, StorageError> {
         first_page(range, |range| {
-            let slices = self.layers.iter().map(|table| table.slice(family, &range, limit));
-            merge::page(slices.collect(), &*self.tables, family, range, limit)
+            let slices =
+                self.layers.iter().map(|table| table.slice(family, &range, &Gaps::NONE, limit));
+            merge::page(slices.collect(), &*self.tables, family, range, &Gaps::NONE, limit)
         })
     }
 }

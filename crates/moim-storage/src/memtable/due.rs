@@ -9,7 +9,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::Memtable;
-use super::key::Sought;
 use crate::summary::{NEVER, SummaryRule, has_come};
 use crate::{Family, PageLimit};
 
@@ -82,9 +81,8 @@ impl Memtable {
             return found;
         }
         let table = self.table(Family::Data);
-        let bounds = (&Sought::new(&from), &Sought::new(range.end));
-        let entries = table.order.within(bounds, SEARCH_ENTRIES + 1, &table.entries);
-        for (seen, entry) in entries.enumerate() {
+        let order = table.order.view(&table.entries);
+        for (seen, entry) in order.within(&from[..]..range.end).enumerate() {
             let key = entry.key.to_bytes();
             if seen == SEARCH_ENTRIES || found.values.len() >= limit.entries_max.max(1) {
                 found.next = Some(key);

@@ -40,7 +40,7 @@ use self::key::{Key, Sought};
 use self::order::{Order, PLACE_BYTES};
 use self::value::Value;
 use crate::heap::block_bytes;
-use crate::{Batch, Family, PageLimit, Write};
+use crate::{Batch, Family, Gaps, PageLimit, Write};
 
 /// The overhead of an entry: its cache line, its slot in the order, and its cells in a half-full index.
 const ENTRY_OVERHEAD_BYTES: usize = size_of::<Entry>() + PLACE_BYTES + 8;
@@ -371,17 +371,22 @@ impl Memtable {
         &self.families[family.index()]
     }
 
-    /// Returns the start of a range, as far as a page of `limit` can need it.
-    pub(crate) fn slice(&self, family: Family, range: &Range<Bytes>, limit: PageLimit) -> Slice {
+    /// Returns the start of a range, as far as a page of `limit` can need it. It omits the keys in the gaps.
+    pub(crate) fn slice(
+        &self,
+        family: Family,
+        range: &Range<Bytes>,
+        gaps: &Gaps,
+        limit: PageLimit,
+    ) -> Slice {
         let table = self.table(family);
         let entries = Vec::with_capacity(limit.room() + 1);
         let mut slice = Slice { entries, until: range.end.clone(), ..Slice::default() };
         let deletions_max = limit.entries_max.max(DELETIONS_PER_SLICE);
-        // Include one entry that shows whether there are more, and one that marks the end of the slice.
-        let at_most = limit.entries_max.saturating_add(deletions_max).saturating_add(3);
         let (mut values, mut deletions, mut bytes) = (0_usize, 0_usize, 0);
-        let bounds = (&Sought::new(&range.start), &Sought::new(&range.end));
-        for Entry { key, value } in table.order.within(bounds, at_most, &table.entries) {
+        let order = table.order.view(&table.entries);
+        let parts = gaps.parts(&range.start..&range.end);
+        for Entry { key, value } in parts.flat_map(|part| order.within(part)) {
             if values > limit.entries_max || bytes > limit.bytes_max || deletions > deletions_max {
                 slice.until = key.to_bytes();
                 break;

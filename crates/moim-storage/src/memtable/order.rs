@@ -1,12 +1,16 @@
 //! Keeps a family's keys in sorted order.
 //!
 //! A new key is appended to an unsorted list. Once that list is long enough, it is merged into the sorted list in one
-//! pass, which moves contiguous memory. Until then, a range read sorts the few new keys that fall in its range.
+//! pass, which moves contiguous memory. Until then, a range read sorts the new keys in place, so that later reads
+//! need only a binary search.
 //!
-//! Invariant: every key appears exactly once, in one of the two lists.
+//! Invariant: every key appears exactly once, in one of the lists.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
+use std::ops::Range;
+
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::entries::{Entries, Entry};
 use super::key::Sought;
@@ -34,17 +38,39 @@ pub(super) const PLACE_BYTES: usize =
     size_of::<OrderEntry>() + size_of::<OrderEntry>() / GROWTH_SHARE;
 
 /// The sort order of a family's entries.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct Order {
     sorted: Vec<OrderEntry>,
-    recent: Vec<OrderEntry>,
+    /// Only readers take the lock. A writer has exclusive access.
+    recent: RwLock<Recent>,
+}
+
+/// The keys that were added since the last merge.
+#[derive(Clone, Debug, Default)]
+struct Recent {
+    sorted: Vec<OrderEntry>,
+    unsorted: Vec<OrderEntry>,
+}
+
+/// An order that is ready for range reads.
+pub(super) struct OrderView<'a> {
+    sorted: &'a [OrderEntry],
+    recent: RwLockReadGuard<'a, Recent>,
+    entries: &'a Entries,
+}
+
+impl Clone for Order {
+    fn clone(&self) -> Self {
+        Self { sorted: self.sorted.clone(), recent: RwLock::new(self.recent.read().clone()) }
+    }
 }
 
 impl Order {
     /// Adds a new key.
     pub(super) fn add(&mut self, prefix: u128, position: u32, entries: &Entries) {
-        self.recent.push(OrderEntry { prefix, position });
-        if self.recent.len() >= self.recent_max() {
+        let recent = self.recent.get_mut();
+        recent.unsorted.push(OrderEntry { prefix, position });
+        if recent.len() >= self.recent_max() {
             self.sort_in(entries);
         }
     }
@@ -60,72 +86,72 @@ impl Order {
         (from, to): (&Sought<'_>, &Sought<'_>),
         entries: &Entries,
     ) -> Vec<u32> {
-        // A dropped namespace has thousands of ranges, which must not each search many recent keys.
-        if self.recent.len() > self.recent_max() / RECENT_SHARE {
-            self.sort_in(entries);
+        let recent = self.recent.get_mut();
+        recent.sort(entries);
+        let mut gone = Vec::new();
+        for list in [&mut recent.sorted, &mut self.sorted] {
+            let start = start_of(list, from, entries);
+            let end = start + start_of(&list[start..], to, entries);
+            gone.extend(list.drain(start..end).map(|place| place.position));
         }
-        let is_within = |place: &mut OrderEntry| place.is_within(from, to, entries);
-        let recent = self.recent.extract_if(.., is_within).map(|place| place.position);
-        let mut gone: Vec<u32> = recent.collect();
-        let range = self.sorted_range(from, to, entries);
-        gone.extend(self.sorted.drain(range).map(|place| place.position));
         gone
     }
 
     /// All entries, in order.
     pub(super) fn all<'a>(&'a self, entries: &'a Entries) -> impl Iterator<Item = &'a Entry> {
-        let mut recent = self.recent.clone();
-        sort(&mut recent, entries);
-        merged(&self.sorted, recent, entries)
+        // A flush takes long, so it must not hold the lock.
+        let recent = self.view(entries).recent.sorted.clone();
+        merged(self.sorted.iter().copied(), recent.into_iter(), entries)
     }
 
-    /// Returns the entries in `from..to` in order. Entries after the first `at_most` may be missing.
-    pub(super) fn within<'a>(
-        &'a self,
-        (from, to): (&Sought<'_>, &Sought<'_>),
-        at_most: usize,
-        entries: &'a Entries,
-    ) -> impl Iterator<Item = &'a Entry> {
-        // Allocate once, for the reason given at `PageLimit::room`.
-        let mut recent = Vec::<OrderEntry>::with_capacity(self.recent.capacity());
-        recent.extend(self.recent.iter().filter(|place| place.is_within(from, to, entries)));
-        if recent.len() > at_most {
-            recent.select_nth_unstable_by(at_most, |a, b| a.compare(b, entries));
-            recent.truncate(at_most);
+    /// Sorts the new keys if there are any. A thread must not hold two views of one order.
+    pub(super) fn view<'a>(&'a self, entries: &'a Entries) -> OrderView<'a> {
+        let mut recent = self.recent.read();
+        if !recent.unsorted.is_empty() {
+            drop(recent);
+            let mut exclusive = self.recent.write();
+            exclusive.sort(entries);
+            recent = RwLockWriteGuard::downgrade(exclusive);
         }
-        sort(&mut recent, entries);
-        merged(&self.sorted[self.sorted_range(from, to, entries)], recent, entries)
+        OrderView { sorted: &self.sorted, recent, entries }
     }
 
-    fn sorted_range(
-        &self,
-        from: &Sought<'_>,
-        to: &Sought<'_>,
-        entries: &Entries,
-    ) -> std::ops::Range<usize> {
-        let below = |key| move |place: &OrderEntry| place.compare_key(key, entries).is_lt();
-        let start = self.sorted.partition_point(below(from));
-        start..start + self.sorted[start..].partition_point(below(to))
-    }
-
-    /// Merges in place from the end, so that no key is overwritten before it has moved.
     fn sort_in(&mut self, entries: &Entries) {
-        sort(&mut self.recent, entries);
-        let mut left = self.sorted.len();
-        if self.sorted.capacity() - left < self.recent.len() {
-            self.sorted.reserve_exact(self.recent.len().max(left / GROWTH_SHARE));
+        let recent = self.recent.get_mut();
+        recent.sort(entries);
+        merge_into(&mut self.sorted, &mut recent.sorted, entries);
+        // Without readers, one buffer serves all batches.
+        if recent.unsorted.capacity() == 0 {
+            std::mem::swap(&mut recent.sorted, &mut recent.unsorted);
         }
-        self.sorted.extend_from_slice(&self.recent);
-        let mut at = self.sorted.len();
-        for place in self.recent.drain(..).rev() {
-            while left > 0 && self.sorted[left - 1].compare(&place, entries).is_gt() {
-                left -= 1;
-                at -= 1;
-                self.sorted[at] = self.sorted[left];
-            }
-            at -= 1;
-            self.sorted[at] = place;
+    }
+}
+
+impl Recent {
+    fn len(&self) -> usize {
+        self.sorted.len() + self.unsorted.len()
+    }
+
+    fn sort(&mut self, entries: &Entries) {
+        self.unsorted.sort_unstable_by(|a, b| a.compare(b, entries));
+        if self.sorted.is_empty() {
+            std::mem::swap(&mut self.sorted, &mut self.unsorted);
+        } else {
+            merge_into(&mut self.sorted, &mut self.unsorted, entries);
         }
+    }
+}
+
+impl OrderView<'_> {
+    /// Returns the entries in a range, in order.
+    pub(super) fn within<'a>(&'a self, range: Range<&'a [u8]>) -> impl Iterator<Item = &'a Entry> {
+        let (from, entries) = (Sought::new(range.start), self.entries);
+        let part = |list: &'a [OrderEntry]| {
+            let to = Sought::new(range.end);
+            let rest = list[start_of(list, &from, entries)..].iter().copied();
+            rest.take_while(move |place| place.compare_key(&to, entries).is_lt())
+        };
+        merged(part(self.sorted), part(&self.recent.sorted), entries)
     }
 }
 
@@ -139,24 +165,40 @@ impl OrderEntry {
         let own = || entries.get(self.position).key.parts();
         { self.prefix }.cmp(&key.prefix()).then_with(|| own().cmp(key))
     }
+}
 
-    fn is_within(&self, from: &Sought<'_>, to: &Sought<'_>, entries: &Entries) -> bool {
-        self.compare_key(from, entries).is_ge() && self.compare_key(to, entries).is_lt()
+/// The number of keys below `key` in a sorted list.
+fn start_of(list: &[OrderEntry], key: &Sought<'_>, entries: &Entries) -> usize {
+    list.partition_point(|place| place.compare_key(key, entries).is_lt())
+}
+
+/// Moves the keys of one sorted list into another. It merges in place from the end, so that no key is overwritten
+/// before it has moved.
+fn merge_into(sorted: &mut Vec<OrderEntry>, added: &mut Vec<OrderEntry>, entries: &Entries) {
+    let mut left = sorted.len();
+    if sorted.capacity() - left < added.len() {
+        sorted.reserve_exact(added.len().max(left / GROWTH_SHARE));
+    }
+    sorted.extend_from_slice(added);
+    let mut at = sorted.len();
+    for place in added.drain(..).rev() {
+        while left > 0 && sorted[left - 1].compare(&place, entries).is_gt() {
+            left -= 1;
+            at -= 1;
+            sorted[at] = sorted[left];
+        }
+        at -= 1;
+        sorted[at] = place;
     }
 }
 
-fn sort(places: &mut [OrderEntry], entries: &Entries) {
-    places.sort_unstable_by(|a, b| a.compare(b, entries));
-}
-
 /// Merges two sorted sequences.
-fn merged<'a>(
-    sorted: &'a [OrderEntry],
-    recent: Vec<OrderEntry>,
-    entries: &'a Entries,
-) -> impl Iterator<Item = &'a Entry> {
-    let (mut sorted, mut recent) =
-        (sorted.iter().copied().peekable(), recent.into_iter().peekable());
+fn merged(
+    sorted: impl Iterator<Item = OrderEntry>,
+    recent: impl Iterator<Item = OrderEntry>,
+    entries: &Entries,
+) -> impl Iterator<Item = &Entry> {
+    let (mut sorted, mut recent) = (sorted.peekable(), recent.peekable());
     std::iter::from_fn(move || {
         let place = next_of(&mut sorted, &mut recent, entries)?;
         Some(entries.get(place.position))

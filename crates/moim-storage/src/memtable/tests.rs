@@ -58,9 +58,11 @@ fn bytes_are_released_with_their_entries() {
 fn a_slice_ends_where_the_page_must_and_says_so() {
     let table = table(&[put("a", "1"), put("b", "1"), put("c", "1"), put("d", "1")]);
     let range = Bytes::from("a")..Bytes::from("z");
-    let slice = table.slice(Data, &range, PageLimit { entries_max: 2, bytes_max: usize::MAX });
+    let slice =
+        table.slice(Data, &range, &Gaps::NONE, PageLimit { entries_max: 2, bytes_max: usize::MAX });
     assert_eq!((slice.entries.len(), &slice.until[..]), (3, &b"d"[..]));
-    let all = table.slice(Data, &range, PageLimit { entries_max: 9, bytes_max: usize::MAX });
+    let all =
+        table.slice(Data, &range, &Gaps::NONE, PageLimit { entries_max: 9, bytes_max: usize::MAX });
     assert_eq!((all.entries.len(), &all.until[..]), (4, &b"z"[..]));
 }
 
@@ -211,12 +213,12 @@ impl Model {
             assert_eq!(table.get(Data, key), Lookup::Known(value.clone()));
         }
         let top = Bytes::from(vec![0xff; 40]);
-        let slice = table.slice(Data, &(Bytes::new()..top), WHOLE);
+        let slice = table.slice(Data, &(Bytes::new()..top), &Gaps::NONE, WHOLE);
         assert!(slice.entries.iter().map(|(key, value)| (key, value)).eq(&self.entries));
     }
 
     fn check_slice(&self, table: &Memtable, range: &Range<Bytes>, entries_max: usize) {
-        let slice = table.slice(Data, range, PageLimit { entries_max, ..WHOLE });
+        let slice = table.slice(Data, range, &Gaps::NONE, PageLimit { entries_max, ..WHOLE });
         assert!(slice.until <= range.end || range.is_empty());
         let known = |key: &Bytes| *key >= range.start && *key < slice.until;
         let expected = self.entries.iter().filter(|(key, _)| known(key));

@@ -8,7 +8,7 @@ use moim_storage::Family::Data;
 use moim_storage::files::memory::MemoryFiles;
 use moim_storage::lsm::{LsmEngine, LsmOptions};
 use moim_storage::tables::{TableEngine, TableOptions};
-use moim_storage::{Durability, Engine, PageLimit, Reclaim, ReclaimRule, Write};
+use moim_storage::{Durability, Engine, Gaps, PageLimit, Reclaim, ReclaimRule, Write};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::listing::{self, RULE};
@@ -176,7 +176,8 @@ fn listings_of_small_partitions_share_their_blocks() {
     let before = store.files.read_bytes();
     let list = |partition: u16| {
         let [from, to] = [partition, partition + 1].map(u16::to_be_bytes);
-        store.engine.summaries(RULE, &from..&to, entries(100)).unwrap().entries.len() as u64
+        store.engine.summaries(RULE, &from..&to, &Gaps::NONE, entries(100)).unwrap().entries.len()
+            as u64
     };
     assert_eq!((0..4_096).map(list).sum::<u64>(), SESSIONS);
     let percent = store.percent_of_tables(store.files.read_bytes() - before);

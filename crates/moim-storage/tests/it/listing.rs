@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use moim_storage::summary::{Due, NEVER, SummaryRule};
-use moim_storage::{Engine, Family, PageLimit, StorageError};
+use moim_storage::{Engine, Family, Gaps, PageLimit, StorageError};
 
 const TOP: &[u8] = &[0xff; 40];
 
@@ -21,11 +21,19 @@ pub(crate) fn summaries(
     engine: &dyn Engine,
     limit: PageLimit,
 ) -> Result<(Entries, u64), StorageError> {
+    summaries_between(engine, &Gaps::NONE, limit)
+}
+
+fn summaries_between(
+    engine: &dyn Engine,
+    gaps: &Gaps,
+    limit: PageLimit,
+) -> Result<(Entries, u64), StorageError> {
     let mut entries = Entries::new();
     let mut read_bytes = 0;
     loop {
         let from = entries.last().map_or(Vec::new(), |(last, _)| [&last[..], &[0]].concat());
-        let page = engine.summaries(RULE, &from..TOP, limit)?;
+        let page = engine.summaries(RULE, &from..TOP, gaps, limit)?;
         assert!(page.entries.len() <= limit.entries_max, "the page is too long");
         assert!(!page.more || !page.entries.is_empty(), "the listing makes no progress");
         read_bytes += page.read_bytes;
@@ -65,7 +73,14 @@ pub(crate) fn compare_with_scan(engine: &dyn Engine, limit: PageLimit) {
         let due = values.iter().filter(|it| it.0 < end && RULE.sweep_ms(&it.0, &it.1) <= now_ms);
         due.map(|(key, value)| (key.clone(), RULE.summary(key, value))).collect()
     };
-    assert_eq!(summaries(engine, limit).unwrap().0, expected(TOP, NEVER));
+    let all = expected(TOP, NEVER);
+    assert_eq!(summaries(engine, limit).unwrap().0, all);
+    // Each gap has the first two of five keys.
+    let gaps = all.chunks_exact(5).map(|it| it[0].0.clone()..it[2].0.clone());
+    let gaps: Vec<_> = gaps.collect();
+    let mut outside = all;
+    outside.retain(|(key, _)| !gaps.iter().any(|gap| gap.contains(key)));
+    assert_eq!(summaries_between(engine, &Gaps::new(gaps), limit).unwrap().0, outside);
     // Each pass leaves times behind, which must not hide an entry from a later pass.
     for (end, now_ms) in [(TOP, 40), (b"a", 128), (TOP, 255), (TOP, 40)] {
         assert_eq!(due(engine, end, now_ms, limit).0, expected(end, now_ms), "at {now_ms}");

@@ -252,7 +252,9 @@ mod tests {
                     }
                 }
                 (0..shrinking).for_each(|at| cluster.shrink(at, false));
-                waiting.iter().for_each(|(to, object)| cluster.take(*to, object));
+                for (to, object) in waiting {
+                    cluster.take(*to, object);
+                }
                 cluster.healed()
             });
             shrunk != whole

@@ -6,6 +6,7 @@ use moim_core::ring::Partition;
 use moim_protocol::Outcome;
 use moim_protocol::api::{Action, Failure};
 use moim_protocol::consistent::{Change, ChangeKind, Operation, Watch};
+use moim_protocol::listing::KeyRange;
 
 use super::requests::{COUNTER, number};
 use super::{Act, PATIENCE_US, Sent, TAGS, Verdict, namespace};
@@ -98,7 +99,7 @@ impl Act<'_> {
         let counters = (0..self.rounds.len()).filter(has_counter);
         let counters = counters.map(|round| self.key(round, COUNTER)).collect();
         let action = if self.random.chance(500) {
-            Action::Keys { partition, from_hash: 0, limit: 1_000 }
+            Action::Keys(Box::new(KeyRange::of((partition, 0), 1_000)))
         } else {
             Action::Count { from: partition }
         };
@@ -115,7 +116,7 @@ impl Act<'_> {
 /// Checks that a listing or a count includes the counters.
 fn check_listing(outcome: &Outcome, partition: Partition, counters: &[String]) -> Verdict {
     let is_complete = match outcome {
-        Outcome::Keys(page) if page.next_hash.is_none() => {
+        Outcome::Keys(page) if page.next.is_none() => {
             counters.iter().all(|counter| page.keys.contains(&Bytes::from(counter.clone())))
         }
         Outcome::Counts(page) => {

@@ -13,7 +13,7 @@ use moim_protocol::objects::{Objects, Query};
 use super::{Sender, code_of};
 use crate::world::World;
 
-/// A page of this many keys holds a whole partition.
+/// A page of this many keys holds three whole partitions.
 const PAGE_KEYS: u16 = 1_000;
 
 /// Two keys, and their last step.
@@ -75,7 +75,7 @@ impl Listings {
         let expected = Expected { partition, keys, exist: !*is_deleted };
         let query = Query::Chunk { partition, from_hash: 0, limit: PAGE_KEYS };
         let mut actions = vec![
-            Action::Keys { partition, from_hash: 0, limit: PAGE_KEYS },
+            Action::Keys(Box::new(world.range_around(partition, PAGE_KEYS))),
             Action::Objects { query, allow_incomplete: false },
         ];
         // Other keys may share the partition, so a count proves nothing about a deletion.
@@ -126,7 +126,7 @@ impl Expected {
     /// Returns `None` if the outcome is a failure, a part of the partition, or a count that is marked as approximate.
     fn is_met_by(&self, outcome: &Outcome) -> Option<bool> {
         let listed: Vec<&[u8]> = match outcome {
-            Outcome::Keys(page) if page.next_hash.is_none() => {
+            Outcome::Keys(page) if page.next.is_none() => {
                 page.keys.iter().map(|key| &**key).collect()
             }
             Outcome::Objects(objects) => match &**objects {
@@ -152,7 +152,8 @@ impl Expected {
 #[cfg(test)]
 mod tests {
     use moim_core::ring::PartitionCount;
-    use moim_protocol::api::{CountsPage, KeysPage};
+    use moim_protocol::api::CountsPage;
+    use moim_protocol::listing::KeysPage;
 
     use super::*;
 
@@ -161,8 +162,9 @@ mod tests {
         let partition = PartitionCount::DEFAULT.partition(0).unwrap();
         let created = Expected { partition, keys: vec!["key".to_owned()], exist: true };
         let deleted = Expected { exist: false, ..created.clone() };
-        let listing =
-            |key: &'static str| Outcome::Keys(KeysPage { keys: vec![key.into()], next_hash: None });
+        let listing = |key: &'static str| {
+            Outcome::Keys(KeysPage { keys: vec![key.into()], ..KeysPage::default() })
+        };
         assert_eq!(created.is_met_by(&listing("key")), Some(true));
         assert_eq!(created.is_met_by(&listing("other")), Some(false));
         assert_eq!(deleted.is_met_by(&listing("key")), Some(false));

@@ -27,6 +27,7 @@ mod refreshes;
 mod regions;
 mod ring_changes;
 mod routers;
+mod scans;
 mod staged_copies;
 mod timers;
 

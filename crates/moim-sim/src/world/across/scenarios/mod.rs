@@ -463,7 +463,7 @@ fn a_delegated_request_runs_once_although_its_coordinator_crashes() {
         // The receipt is still stored.
         let partition = it.act.world.latest_record().unwrap().ring.partition_of(b"h");
         let looks = [
-            Action::Keys { partition, from_hash: 0, limit: 99 },
+            Action::Keys(Box::new(moim_protocol::listing::KeyRange::of((partition, 0), 99))),
             Action::Count { from: partition },
         ]
         .map(|action| it.plain(node, "", action));

@@ -103,7 +103,10 @@ fn a_listing_after_the_reply_has_the_new_key() {
         let filter = it.commit(BOTH)?;
         let partition =
             it.act.world.latest_record().unwrap().ring.partition_of(it.second.as_bytes());
-        let look = it.plain(a, "", Action::Keys { partition, from_hash: 0, limit: 99 });
+        // The key is not in the first partition of the page.
+        let range = it.act.world.range_around(partition, 99);
+        ensure(range.from.0 < partition)?;
+        let look = it.plain(a, "", Action::Keys(Box::new(range)));
         it.wait(MOMENT_US);
         it.restore(filter);
         ensure(matches!(it.act.outcome(look), Some(Outcome::Keys(page)) if page.keys.len() == 1))
