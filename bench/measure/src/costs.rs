@@ -23,7 +23,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
     /// The numbers of servers in the larger clusters, which have two nodes each
-    #[arg(long, default_value = "6,12", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(3..=19))]
+    #[arg(long, default_value = "3,6", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(3..=19))]
     servers: Vec<u16>,
 }
 
@@ -41,7 +41,10 @@ const FITTED: [Load; 7] = [
     (0, 1, 20, 4),
 ];
 
-/// The load of the larger clusters. They batch less, so the machine sustains only a lower rate.
+/// The loads of nine nodes with plain clients, which show the price of a write to a peer.
+const SPREAD: [Load; 2] = [(5, 1, 2_000, 8), (5, 1, 2_000, 3)];
+
+/// The load of the clusters with shards. They batch less, so the machine sustains only a lower rate.
 const CHECKED: [Load; 1] = [(5, 1, 2_000, 5)];
 
 pub(crate) fn measure(options: &Options) -> Result<()> {
@@ -51,18 +54,22 @@ pub(crate) fn measure(options: &Options) -> Result<()> {
     let waits = syncs.quantiles_ms([0, 500, 900, 990, 999]).map(|ms| format!("{:.0}", ms * 1e3));
     let mut text =
         format!("cores {}\nsync_waits_us {}\n", thread::available_parallelism()?, waits.join(" "));
-    println!("{text}# nodes, requests/s, reads, writes, value bytes, CPU µs, p99 ms");
+    println!(
+        "{text}# servers, shards, plain clients, requests/s, reads, writes, value bytes, CPU µs, p99 ms"
+    );
     let larger = options.servers.iter().map(|&servers| (servers, 2, &CHECKED[..]));
-    for (servers, shards, loads) in std::iter::once((3, 1, &FITTED[..])).chain(larger) {
+    for (servers, shards, loads) in
+        [(3, 1, &FITTED[..]), (9, 1, &SPREAD[..])].into_iter().chain(larger)
+    {
         let cluster = Cluster::with_shards(servers, shards)?;
         cluster.start_founders()?;
         let fill = ["--fill", "--duration", "0s", "--value-size", "2000", "--connections", "4"];
         eventually("all keys are written", || cluster.bench(options.rate.into(), &fill))?;
-        if shards == 1 {
+        if servers * shards == 3 {
             text.push_str(&idle(&cluster, lasts)?);
         }
         for &load in loads {
-            let line = run(&cluster, servers * shards, load, options)?;
+            let line = run(&cluster, (servers, shards), load, options)?;
             print!("{line}");
             text.push_str(&line);
             fs::write(&options.output, &text)
@@ -81,16 +88,26 @@ fn idle(cluster: &Cluster, lasts: Duration) -> Result<String> {
     Ok(format!("idle_us {:.0}\n", (total_cpu_seconds(cluster)? - before) * 1e6 / node_seconds))
 }
 
-fn run(cluster: &Cluster, nodes: u16, load: Load, options: &Options) -> Result<String> {
+fn run(
+    cluster: &Cluster,
+    (servers, shards): (u16, u16),
+    load: Load,
+    options: &Options,
+) -> Result<String> {
     let (reads, writes, value_bytes, divisor) = load;
     let (rate, seconds) = (3 * options.rate / divisor, options.seconds);
+    let is_plain = servers * shards > 3;
+    let clients = if is_plain { "" } else { "--cluster " };
     let arguments = format!(
-        "--cluster --zipf 0 --connections 96 --reads {reads} --writes {writes} --value-size {value_bytes} \
+        "{clients}--zipf 0 --connections 96 --reads {reads} --writes {writes} --value-size {value_bytes} \
          --rate {rate} --duration {seconds}s"
     );
     let report = Report::of(cluster, options.rate.into(), &arguments)?;
     let cpu_us = report.figure("/cpu/seconds")? * 1e6 / report.figure("/requests_answered")?;
     ensure!(report.failed() == 0, "requests failed at {rate} a second; lower --rate");
     let (reached, p99_ms) = (report.figure("/requests_per_second")?, report.latency_ms("p99"));
-    Ok(format!("run {nodes} {reached:.0} {reads} {writes} {value_bytes} {cpu_us:.1} {p99_ms:.2}\n"))
+    Ok(format!(
+        "run {servers} {shards} {} {reached:.0} {reads} {writes} {value_bytes} {cpu_us:.1} {p99_ms:.2}\n",
+        u8::from(is_plain)
+    ))
 }

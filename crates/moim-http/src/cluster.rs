@@ -187,6 +187,7 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         timestamps_ahead_ms: site.context.handle.view(NodeApi::timestamps_ahead_ms),
         memory_bytes: metrics::memory_bytes(),
         busy_percent: Some(stats.busy_per_mille / 10),
+        input_wait_us: Some(site.context.handle.shared().stats.input_wait_us()),
         cpu_cores: site.history.borrow().cpu_cores(),
         connections: site.context.connections(),
         reached_limits: reached_limits(site),

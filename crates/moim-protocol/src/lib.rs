@@ -45,6 +45,7 @@
 //! | `keyspace` | the layout of all persisted keys |
 //! | `limits` | the sizes and counters of namespaces |
 //! | `fields` | the encoding of fields that messages and stored records share |
+//! | `group_commit` | the wait between two syncs of the commit log |
 //! | `disk` | the disk's answers |
 //! | `time` | the time of a turn |
 //! | `ids` | the numbers of requests, operations, batches and disk reads |
@@ -62,6 +63,7 @@ pub mod exchange;
 mod failure;
 pub mod fields;
 pub mod found;
+pub mod group_commit;
 mod ids;
 pub mod keyspace;
 pub mod lease;

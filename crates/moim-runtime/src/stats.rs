@@ -14,6 +14,9 @@ use crate::recent_waits::RecentWaits;
 /// A commit time counts if it shows in this many recent seconds, so that a short compaction does not.
 const COMMIT_SECONDS_MIN: usize = 10;
 
+/// The period over which the waits of inputs are averaged, in milliseconds.
+const INPUT_WAIT_PERIOD_MS: u64 = 2_000;
+
 /// The loop's counters since the start.
 #[derive(Debug, Default)]
 pub struct LoopStats {
@@ -23,10 +26,21 @@ pub struct LoopStats {
     pub(crate) inputs: Cell<u64>,
     /// The client connections that had input, each counted once per pass.
     pub(crate) heard: Cell<u64>,
+    input_waits: Cell<InputWaits>,
     /// How long reads took.
     pub reads: Reads,
     /// How long successful writes and programs took.
     pub writes: Latencies,
+}
+
+/// The waits of the passes in one period, each weighted by its length. Long passes have more inputs.
+#[derive(Clone, Copy, Debug, Default)]
+struct InputWaits {
+    period: u64,
+    sum_us: u64,
+    sum_of_squares: u64,
+    /// The means of the two periods before.
+    means_us: [u64; 2],
 }
 
 /// The committer's counters since the start.
@@ -62,6 +76,28 @@ impl LoopStats {
     pub(crate) fn turned(&self, inputs: usize) {
         self.turns.set(self.turns.get() + 1);
         self.inputs.set(self.inputs.get() + inputs as u64);
+    }
+
+    /// Records how long the oldest input of a pass may have waited.
+    pub(crate) fn waited(&self, wait: Duration, mono_ms: u64) {
+        let (mut waits, period) = (self.input_waits.get(), mono_ms / INPUT_WAIT_PERIOD_MS);
+        if waits.period != period {
+            let mean_us = waits.sum_of_squares / waits.sum_us.max(1);
+            waits = InputWaits {
+                period,
+                means_us: [mean_us, waits.means_us[0]],
+                ..InputWaits::default()
+            };
+        }
+        let us = micros(wait);
+        waits.sum_us = waits.sum_us.saturating_add(us);
+        waits.sum_of_squares = waits.sum_of_squares.saturating_add(us.saturating_mul(us));
+        self.input_waits.set(waits);
+    }
+
+    /// Returns how long inputs have recently waited for a pass, in microseconds. It ignores a single stall.
+    pub fn input_wait_us(&self) -> u64 {
+        self.input_waits.get().means_us.into_iter().min().unwrap_or(0)
     }
 
     /// Records the latency of a read or write that succeeded.
@@ -101,6 +137,11 @@ impl LoopStats {
                 "moim_turn_connections_total",
                 "Client connections that supplied input to a turn, summed over all turns.",
                 self.heard.get(),
+            ),
+            Metric::gauge(
+                "moim_input_wait_seconds",
+                "How long inputs have recently waited for the node's loop. A node is near its capacity at about a millisecond.",
+                Duration::from_micros(self.input_wait_us()).as_secs_f64(),
             ),
             self.reads.metric(),
         ]

@@ -203,8 +203,9 @@ impl TurnTask {
         self.busy_pings.begin_pass(began.into_std());
         self.links.allow_quiet(handle.view(NodeApi::extra_quiet_ms));
         let checked_for = std::mem::take(&mut self.checked_for);
-        let waited_ms = shared.inbox.waited(began).saturating_sub(checked_for).as_millis();
-        if waited_ms > 0 {
+        let waited = shared.inbox.waited(began).saturating_sub(checked_for);
+        shared.stats.waited(waited, self.now.mono_ms);
+        if let waited_ms @ 1.. = waited.as_millis() {
             self.inputs.push(Input::Queued(u32::try_from(waited_ms).unwrap_or(u32::MAX)));
         }
         if !self.abandoned.is_empty() {

@@ -91,6 +91,11 @@ impl Home {
         Ok(home)
     }
 
+    /// Returns the number of shards in an existing directory.
+    pub(super) fn stored_shards(path: &Path) -> Result<Option<u32>, ServerError> {
+        Ok(Layout::read(path)?.map(|it| it.shards))
+    }
+
     /// Creates the directories of the missing shards, unless there is an obstacle.
     pub(super) fn add_shards(
         &self,

@@ -43,6 +43,7 @@ mod salvage;
 mod scrub;
 mod session;
 mod settings;
+mod shard_count;
 mod space;
 mod stopping;
 mod transfer_log;
@@ -106,6 +107,8 @@ pub fn start(mut config: Config) -> Result<Server, ServerError> {
     for warning in config.warnings() {
         warn!("{warning}");
     }
+    shard_count::settle(&mut config)
+        .map_err(|error| ownership::explain(error, &config.node.data_dir))?;
     descriptors::provide(&mut config.node);
     compare_memory(config.node.memory_bytes);
     if config.node.memory_bytes < LARGE_PAGES_FROM_BYTES {

@@ -153,7 +153,7 @@ fn announced(host: &str, listen: SocketAddr) -> String {
     }
 }
 
-fn listen(
+pub(super) fn listen(
     setting: &'static str,
     address: SocketAddr,
 ) -> Result<(TcpListener, SocketAddr), ServerError> {

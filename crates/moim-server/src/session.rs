@@ -366,6 +366,8 @@ impl NodeSession {
         if self.shard.number() == 0 {
             spawn_local(switches::follow_configuration(self.handle.clone()));
             spawn_local(super::ring_change_log::watch(self.handle.clone()));
+            let (links, founders) = (Rc::clone(&self.links), self.config.node.founding_servers());
+            spawn_local(super::shard_count::check_founders(self.handle.clone(), links, founders));
         }
         spawn_local(super::data_loss_log::watch(self.handle.clone(), self.is_former_member));
         spawn_local(super::transfer_log::watch(self.handle.clone()));

@@ -16,7 +16,7 @@ pub(crate) struct Arguments {
     /// The directory for this server's identity and data.
     #[arg(long, value_name = "DIR")]
     data: Option<String>,
-    /// The number of nodes in this server, at most one for each core.
+    /// The number of nodes in this server, at most one for each core, or auto.
     #[arg(long, value_name = "K", env = "MOIM_SHARDS")]
     shards: Option<String>,
     /// Listen for Redis clients here.

@@ -42,7 +42,8 @@ settings:
 # MOIM_LOG.
 logLevel: info
 
-# A server takes half of its memory limit as node.memory_bytes. Give it one core for each shard.
+# A server takes half of its memory limit as node.memory_bytes. For pods with a limit of eight cores or more, set
+# `settings: {node: {shards: auto}}` before the first start. See docs/operations/install.md#shards.
 resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 2Gi}

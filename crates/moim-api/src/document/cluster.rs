@@ -381,6 +381,9 @@ pub struct Local {
     pub memory_bytes: u64,
     /// The recent share of time in which its thread ran or waited for a CPU, in percent. Versions before 0.5.0 omit it.
     pub busy_percent: Option<u64>,
+    /// How long inputs have recently waited for its thread, in microseconds. A busy thread has spare capacity until this
+    /// reaches about 1000. Versions before 0.7.0 omit it.
+    pub input_wait_us: Option<u64>,
     /// The recent CPU use of the process, in cores. Of the nodes of one server, only the first reports it.
     pub cpu_cores: Option<f64>,
     /// Its Redis and Memcached connections. Versions before 0.4.0 omit it.

@@ -26,10 +26,12 @@ mod redeal;
 mod shards;
 mod slot;
 mod teams;
+mod voters;
 
 pub use claim::claim;
 pub use copies::{Copies, CopiesError};
 pub use slot::{Partition, PartitionCount, PartitionCountError, SLOTS, Slot, hash_tag};
+pub use voters::without_dominance;
 
 use crate::quorum::COPIES_MAX;
 use crate::sort::CompactSort as _;

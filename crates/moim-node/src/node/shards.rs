@@ -1,4 +1,4 @@
-//! Chooses the shard of this server that should coordinate a plain request. Only an owner has the short paths.
+//! Chooses the shard of this server that should coordinate a plain request.
 
 use moim_core::NodeId;
 use moim_protocol::api::{Action, Request};
@@ -7,7 +7,7 @@ use moim_state::owners::majority;
 use super::Node;
 
 impl Node {
-    /// Returns the other shard of this server that owns a request's key, if that shard can take the request now.
+    /// Returns the other shard of this server that coordinates a request's key, if that shard can take the request now.
     pub fn owning_shard(&self, request: &Request) -> Option<NodeId> {
         let (state, namespace) = (&self.state, request.namespace);
         let placement = &state.placement;
@@ -20,15 +20,13 @@ impl Node {
         };
         let policy = placement.policy(namespace).filter(|it| !it.is_consistent())?;
         let partition = placement.partition_of(namespace, &request.key)?;
-        let (owners, sets) = placement.owners_for(partition, policy);
-        let shard = owners.into_iter().find(|it| placement.other_shards().contains(it))?;
+        let (shard, copies) = placement.coordinating_shard(partition, policy)?;
         // Only a connection's own node keeps its weak writes and its notifications in order.
         let keeps_order = || {
-            request.w.unwrap_or(policy.w).resolve(sets.in_force) >= majority(sets.in_force)
+            request.w.unwrap_or(policy.w).resolve(copies) >= majority(copies)
                 && state.notifier(namespace).is_none()
         };
-        (!sets.is_moving()
-            && state.can_ask(shard)
+        (state.can_ask(shard)
             && state.peers.record_of(shard) == placement.version()
             && (!is_write || (keeps_order() && !state.is_full(shard))))
         .then_some(shard)

@@ -14,8 +14,9 @@
 //! The ordinary rule that the higher version wins then excludes the lost members.
 
 use moim_core::NodeId;
+use moim_core::ring::without_dominance;
 
-use super::ClusterRecord;
+use super::{ClusterRecord, FeatureLevel};
 
 /// The versions that one lineage of records can use.
 const LINEAGE_VERSIONS: u64 = 100_000_000;
@@ -58,12 +59,18 @@ impl ClusterRecord {
     }
 
     /// Returns the members that vote on the next version: those in the ring in force, except for
-    /// excluded ones.
+    /// excluded ones. From feature level 6, no machine has half of the votes if there are three.
     pub fn voters(&self) -> Vec<NodeId> {
-        let in_force = self.ring.members().iter().map(|member| member.node);
-        let voters: Vec<_> = in_force.clone().filter(|&node| !self.is_excluded(node)).collect();
+        let in_force = self.ring.members().iter();
+        let mut voters: Vec<_> = in_force.clone().filter(|it| !self.is_excluded(it.node)).collect();
         // A register needs acceptors, even if the last survivor has been removed.
-        if voters.is_empty() { in_force.collect() } else { voters }
+        if voters.is_empty() {
+            voters.extend(in_force);
+        }
+        if self.level >= FeatureLevel::SIX {
+            voters = without_dominance(voters, |it| it.machine);
+        }
+        voters.into_iter().map(|it| it.node).collect()
     }
 }
 

@@ -16,6 +16,18 @@ pub enum Greeting {
     Hello(Box<Hello>, TlsOffer),
     /// The node sends its hello only inside TLS, with its configured certificate.
     TlsRequired,
+    /// The server's number of shards. A server that has no node yet sends this instead of a hello. Other servers send it
+    /// on request.
+    Shards(ShardCount),
+}
+
+/// The number of shards that a server has, or that a new founder offers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardCount {
+    /// The number.
+    pub shards: u8,
+    /// Whether the server has created its shards.
+    pub is_final: bool,
 }
 
 /// The kinds of TLS that the accepting side supports.
@@ -48,6 +60,7 @@ pub fn encode_greeting(greeting: &Greeting, frame: &mut Vec<u8>) {
             runs::put_seen(out, &hello.seen);
         }
         Greeting::TlsRequired => out.put_u8(kind::TLS_REQUIRED),
+        Greeting::Shards(it) => out.put_slice(&[kind::SHARDS, it.shards, it.is_final.into()]),
     });
 }
 
@@ -69,6 +82,10 @@ pub fn decode_greeting(body: &Bytes) -> Result<Greeting, DecodeError> {
             Ok(Greeting::Hello(hello, TlsOffer { has_certificate, throwaway }))
         }
         kind::TLS_REQUIRED => Ok(Greeting::TlsRequired),
+        kind::SHARDS => Ok(Greeting::Shards(ShardCount {
+            shards: reader.u8("shards")?.max(1),
+            is_final: reader.u8("shards")? != 0,
+        })),
         _ => Err(DecodeError::Invalid("first frame (not a hello)")),
     }
 }

@@ -74,7 +74,9 @@ pub use vote::StoredVotes;
 use codec::{Codec, Field, Variants};
 use message::{operation, put_head, put_message, put_target};
 
-pub use self::greeting::{Greeting, Throwaway, TlsOffer, decode_greeting, encode_greeting};
+pub use self::greeting::{
+    Greeting, ShardCount, Throwaway, TlsOffer, decode_greeting, encode_greeting,
+};
 use crate::membership::{Hello, Proof};
 use crate::message::{MembershipMessage, Message, OpId, ReadResult, WriteResult};
 use crate::pubsub::ChannelMessage;
@@ -140,6 +142,7 @@ mod kind {
     pub(super) const KEY_RANGE_REPLY: u8 = 0x1b;
     pub(super) const WRITE_BACK: u8 = 0x20;
     pub(super) const HELLO: u8 = 0x80;
+    pub(super) const SHARDS: u8 = 0xe6;
     pub(super) const TLS_REQUIRED: u8 = 0xe7;
     pub(super) const REPORT: u8 = 0xe8;
     pub(super) const PING: u8 = 0x81;

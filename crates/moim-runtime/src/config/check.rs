@@ -176,6 +176,7 @@ fn check_times(node: &NodeConfig) -> Result<(), ConfigError> {
 fn check_experiments(node: &NodeConfig) -> Result<(), ConfigError> {
     let has_prefix = !node.id_prefix.is_empty();
     let settings = [
+        ("node.assumed_cores", node.assumed_cores > 0),
         ("node.far_delay_ms", node.far_delay_ms > 0),
         ("node.id_prefix", has_prefix),
         ("node.manual_repair", node.manual_repair),

@@ -135,10 +135,13 @@ pub(super) const KEYS: &[Key<Config>] = &[
         node.data_dir,
         "The directory for this server's identity, lock file and data. Each server needs its own. Never start a second server on a copy of it."
     ),
-    key!(
-        node.shards,
-        "The number of nodes in this server, at most one for each core. Each node has its own thread, storage engine and share of the data. The nodes share the server's memory, weight, Redis port and HTTP port, and never hold two replicas of one key. They use consecutive ports starting at listen_cluster and listen_peer. A server that starts with a higher number adds shards. The number cannot be lowered."
-    ),
+    Key {
+        table: "node",
+        name: "shards",
+        comment: "The number of nodes in this server, at most one for each core. With 'auto', a new server takes half of its cores, but at most 16, one for each GiB of its budget, and as many as the other servers. It takes one if that leaves fewer than four. With 'auto' or without this setting, a data directory keeps its number. Each node has its own thread, storage engine and share of the data. The nodes share the server's memory, weight, Redis port and HTTP port, and never hold two replicas of one key. They use consecutive ports starting at listen_cluster and listen_peer. A server that starts with a higher number adds shards. The number cannot be lowered.",
+        show: |config| config.node.show_shards(),
+        set: |config, value| config.node.set_shards(value),
+    },
     key!(
         node.engine,
         "The storage engine. 'lsm' stores data on disk, in a commit log and sorted tables. 'memory' loses all data when the server stops, and is meant for experiments. 'auto' and 'rocksdb' are older names for 'lsm'."
@@ -227,7 +230,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     key!(node.dc, "The data centre. It is fixed when the server founds or joins a cluster."),
     key!(
         node.weight,
-        "The capacity of this server relative to the others. Its share of the data is proportional to it. At least 1 for each shard. Use `moim node weight` to change the weight of a member."
+        "The capacity of this server relative to the others. Its share of the data is proportional to it. At least 1 for each shard. The default moves by up to 5 if the shards then get equal shares. Use `moim node weight` to change the weight of a member."
     ),
     key!(
         node.machine_id,
@@ -280,7 +283,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.memory_bytes,
-        "The memory budget of this server. It covers the next five settings, the clients' buffers (1/16) and everything else (1/8). Shards get equal parts. At least 67108864 for each shard. These shares apply to the first GiB of a shard; nearly all further memory goes to the cache, unless cache_bytes is set. 0 means half of the container's memory. Without a container it means half of the machine's memory, times the share of the cores that have a shard, and at least 1 GiB if that fits in the half."
+        "The memory budget of this server. It covers the next five settings, the clients' buffers (1/16) and everything else (1/8). Shards get equal parts. At least 67108864 for each shard. These shares apply to the first GiB of a shard; nearly all further memory goes to the cache, unless cache_bytes is set. 0 means half of the container's memory. Without a container it means half of the machine's memory. Unless shards is 'auto', that half is multiplied by the share of the cores that have a shard, but it stays at least 1 GiB if that fits."
     ),
     key!(
         node.cache_bytes,
@@ -405,6 +408,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "How long a stopping node keeps idle Redis clients connected after it has closed its ports. Active clients are disconnected after a reply."
     ),
     key!(node.stop_timeout_ms, "How long a stopping node waits for requests in progress."),
+    key!(
+        node.assumed_cores,
+        "The number of cores from which shards = 'auto' chooses. 0 means the cores that the process may use. Do not use it in production."
+    ),
     key!(
         node.far_delay_ms,
         "An artificial delay for messages from other data centres, to simulate several on one machine. Do not use it in production."

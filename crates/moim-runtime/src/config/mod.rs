@@ -50,6 +50,7 @@ pub use self::namespaces::{check_name, with_settings};
 pub use self::preset::expand_preset;
 pub use self::reference::SettingReference;
 pub use self::setting::{DurabilityKind, EngineKind, OptionalAddress, PlainPortMode};
+pub use self::shards::offered_shards;
 pub use self::size_limit::SizeLimit;
 pub use self::size_limit::parse_size;
 pub use self::text_file::{hidden_characters, read_password, read_text};
@@ -79,6 +80,8 @@ pub struct Config {
     /// The keys that the operator set, such as `cluster.n` or `cluster.namespaces.carts`.
     explicit: BTreeSet<String>,
     warnings: Vec<String>,
+    /// Whether the memory budget follows from the machine and the number of shards.
+    has_default_budget: bool,
 }
 
 /// Configurations are equal if they have the same values, however those were set.
@@ -110,6 +113,8 @@ pub struct ClusterConfig {
 pub struct NodeConfig {
     pub data_dir: PathBuf,
     pub shards: u32,
+    /// Whether `shards` is `auto`. The server then chooses the number when it starts.
+    pub chooses_shards: bool,
     pub engine: EngineKind,
     pub durability: DurabilityKind,
     pub durability_interval_ms: u32,
@@ -174,6 +179,7 @@ pub struct NodeConfig {
     pub stop_notice_ms: u32,
     pub stop_linger_ms: u32,
     pub stop_timeout_ms: u32,
+    pub assumed_cores: u32,
     pub far_delay_ms: u32,
     pub id_prefix: String,
     pub manual_repair: bool,
@@ -207,6 +213,7 @@ impl Default for NodeConfig {
         Self {
             data_dir: PathBuf::from("moim-data"),
             shards: 1,
+            chooses_shards: false,
             engine: EngineKind::Lsm,
             durability: DurabilityKind::Sync,
             durability_interval_ms: 1_000,
@@ -271,6 +278,7 @@ impl Default for NodeConfig {
             stop_notice_ms: 6_500,
             stop_linger_ms: 1_000,
             stop_timeout_ms: 10_000,
+            assumed_cores: 0,
             far_delay_ms: 0,
             id_prefix: String::new(),
             manual_repair: false,
@@ -379,10 +387,8 @@ impl Config {
         }
         let has_file = overrides.file.is_some() || Path::new(FILE_DEFAULT).exists();
         config.review_environment(&environment, has_file)?;
-        if config.node.memory_bytes == 0 {
-            config.node.memory_bytes =
-                memory::budget(allowance, config.node.shards, crate::allowance::machine_cores());
-        }
+        config.has_default_budget = config.node.memory_bytes == 0;
+        config.derive_budget(allowance);
         config.finish()?;
         Ok(config)
     }
@@ -413,6 +419,27 @@ impl Config {
     /// Returns a warning for each setting or variable that has no effect or looks like a mistake.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
+    }
+
+    fn derive_budget(&mut self, allowance: Option<&Allowance>) {
+        if self.has_default_budget {
+            // A server that chooses its shards has the machine to itself.
+            let cores =
+                if self.node.chooses_shards { Some(1) } else { crate::allowance::machine_cores() };
+            self.node.memory_bytes = memory::budget(allowance, self.node.shards, cores);
+        }
+    }
+
+    /// Sets the number of shards that the server starts with, and the defaults that follow from it.
+    pub fn settle_shards(&mut self, shards: u32) -> Result<(), ConfigError> {
+        if shards != self.node.shards {
+            self.node.shards = shards;
+            self.derive_budget(Allowance::of_this_process().as_ref());
+        }
+        if !self.is_explicit("node.weight") {
+            self.node.weight = shards::divisible_weight(self.node.weight, shards);
+        }
+        check::check(self)
     }
 
     fn read_file(&mut self, path: &Path) -> Result<(), ConfigError> {

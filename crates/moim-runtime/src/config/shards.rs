@@ -5,14 +5,66 @@ use std::net::SocketAddr;
 
 use moim_core::ring::MEMBERS_MAX;
 use moim_protocol::options::Options;
+use toml::Value;
 
+use super::setting::Setting;
 use super::{ConfigError, NodeConfig};
 
 /// More shards would not fit between the default ports, and the intended machines have no more
 /// cores.
 const SHARDS_MAX: u32 = 100;
 
+/// The range of the shards that a server offers with `auto`. Fewer shards gain too little for their costs.
+const OFFERS: std::ops::RangeInclusive<u32> = 4..=16;
+
+/// Each offered shard has at least this much of the memory budget.
+const OFFERED_SHARD_BYTES: u64 = 1 << 30;
+
+/// Returns the shards that a machine offers with `auto`. Half of its cores remain for the disk and the kernel.
+pub fn offered_shards(cores: f64, memory_bytes: u64) -> u32 {
+    let fits = |&shards: &u32| {
+        f64::from(2 * shards) <= cores && u64::from(shards) * OFFERED_SHARD_BYTES <= memory_bytes
+    };
+    OFFERS.rev().find(fits).unwrap_or(1)
+}
+
+/// Rounds a default weight, so that the shards get equal shares. It stays if that would change it by over 5 %.
+pub(super) fn divisible_weight(weight: u32, shards: u32) -> u32 {
+    let rounded = (weight + shards / 2) / shards * shards;
+    if rounded.abs_diff(weight) <= weight / 20 { rounded } else { weight }
+}
+
 impl NodeConfig {
+    /// The shards that this server offers with `auto`.
+    pub fn offered_shards(&self) -> u32 {
+        let assumed = (self.assumed_cores > 0).then(|| self.assumed_cores.into());
+        offered_shards(
+            assumed.or_else(crate::allowance::cpu_limit_cores).unwrap_or(1.0),
+            self.memory_bytes,
+        )
+    }
+
+    /// The first peer address of each founding server, with the number of shards that `found` expects there.
+    pub fn founding_servers(&self) -> Vec<(String, u32)> {
+        let servers = self.found.iter().filter_map(|address| ports(address, self.shards));
+        servers
+            .map(|(host, ports)| {
+                (format!("{host}:{}", ports.start()), ports.end() - ports.start() + 1)
+            })
+            .collect()
+    }
+
+    pub(super) fn show_shards(&self) -> Value {
+        if self.chooses_shards { "auto".into() } else { self.shards.show() }
+    }
+
+    pub(super) fn set_shards(&mut self, value: &Value) -> Result<(), String> {
+        self.chooses_shards = value.as_str() == Some("auto");
+        let number = if self.chooses_shards { Ok(1) } else { Setting::read(value) };
+        self.shards = number.map_err(|expected| format!("{expected}, or 'auto'"))?;
+        Ok(())
+    }
+
     /// Returns the configuration of one node, counted from 0: its ports, its directory and its
     /// share of the server's resources. A single shard gets everything.
     #[must_use]
@@ -207,6 +259,27 @@ mod tests {
         };
         assert_eq!(ports(&shards[0]), [6379, 6479, 7379, 8379]);
         assert_eq!(ports(&shards[2]), [6379, 6481, 7379, 8381]);
+    }
+
+    #[test]
+    fn a_machine_offers_half_of_its_cores_within_its_memory() {
+        for (cores, gib, shards) in [
+            (32.0, 64, 16),
+            (128.0, 64, 16),
+            (12.5, 64, 6),
+            (8.0, 4, 4),
+            (7.9, 64, 1),
+            (64.0, 9, 9),
+            (64.0, 1, 1),
+        ] {
+            assert_eq!(offered_shards(cores, gib << 30), shards, "{cores} cores, {gib} GiB");
+        }
+    }
+
+    #[test]
+    fn the_default_weight_gives_each_offered_shard_the_same_share() {
+        assert!((1..=16).all(|shards| divisible_weight(100, shards).is_multiple_of(shards)));
+        assert_eq!([1, 16, 64].map(|shards| divisible_weight(100, shards)), [100, 96, 100]);
     }
 
     #[test]

@@ -426,7 +426,7 @@ fn variables_of_kubernetes_services_are_no_settings() {
 
 #[test]
 fn every_number_has_its_unit_in_its_name() {
-    let plain = ["partitions", "n", "weight", "shards"];
+    let plain = ["partitions", "n", "weight", "shards", "assumed_cores"];
     for key in KEYS {
         if key.show(&Config::default()).is_integer() && !plain.contains(&key.name) {
             let units = [

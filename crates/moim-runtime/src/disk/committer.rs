@@ -1,7 +1,7 @@
 //! The thread that commits batches to the storage engine.
 //!
 //! It commits in groups. One sync covers all batches that arrived during the previous sync, or during the short wait
-//! that `group_commit` chooses.
+//! that [`Pacing`] chooses.
 //!
 //! If a group does not fit on the disk, the thread retries it unchanged, before any later group, until it fits. The
 //! engine has applied nothing of it, so no write is lost, repeated or reordered. The group is not reported as durable
@@ -24,12 +24,12 @@ use std::time::{Duration, Instant};
 
 use moim_protocol::Input;
 use moim_protocol::api::BatchId;
+use moim_protocol::group_commit::{Pacing, Saturation, has_vote};
 use moim_storage::{Batch, Durability, Engine, StorageError, Write};
 use parking_lot::{Condvar, Mutex};
 use tracing::{error, info, warn};
 
 use super::group::{batch_bytes, free, is_vital};
-use super::group_commit::{Saturation, delay};
 use super::{Faults, InjectedLatency, Room, Syncing};
 use crate::inbox::Mailbox;
 use crate::stats::DiskStats;
@@ -86,11 +86,18 @@ struct CommitState {
 #[derive(Default)]
 struct PendingBatches {
     batches: VecDeque<(BatchId, Batch)>,
-    /// The thread has nothing to do and must be woken.
-    idle: bool,
+    /// Set while the thread sleeps.
+    awaited: Option<Awaited>,
     /// Whether enough bytes are unsynced to start a background sync.
     sync_is_due: bool,
     closing: bool,
+}
+
+/// The event for which the loop must wake the thread.
+#[derive(Clone, Copy)]
+enum Awaited {
+    Batch,
+    Vote,
 }
 
 impl Committer {
@@ -147,10 +154,13 @@ impl Committer {
             return;
         }
         let mut queue = self.shared.queue.lock();
+        let ended = queue.awaited.take_if(|awaited| match awaited {
+            Awaited::Batch => true,
+            Awaited::Vote => self.turn.iter().any(|(_, batch)| has_vote(batch)),
+        });
         queue.batches.extend(self.turn.drain(..));
-        let idle = std::mem::take(&mut queue.idle);
         drop(queue);
-        if idle {
+        if ended.is_some() {
             self.shared.arrived.notify_one();
         }
     }
@@ -204,6 +214,19 @@ impl CommitState {
         queue.closing
     }
 
+    /// Waits until `wait` has passed, or a batch has a vote.
+    fn await_vote(&self, wait: Duration) {
+        if wait.is_zero() {
+            return;
+        }
+        let mut queue = self.queue.lock();
+        if !queue.batches.iter().any(|(_, batch)| has_vote(batch)) {
+            queue.awaited = Some(Awaited::Vote);
+            self.arrived.wait_while_for(&mut queue, |queue| queue.awaited.is_some(), wait);
+            queue.awaited = None;
+        }
+    }
+
     /// Waits for `every`, or until a sync is due or the disk is closed. Returns whether it is
     /// closed.
     fn until_sync_is_due(&self, every: Duration) -> bool {
@@ -214,15 +237,15 @@ impl CommitState {
         queue.closing
     }
 
-    /// Waits for the next group, and returns it with the id of its last batch. Returns `None` if no
-    /// more will come.
-    fn next_group(&self) -> Option<(BatchId, Vec<Batch>)> {
+    /// Waits for the next group, and returns it with the id of its last batch and whether it is full.
+    /// Returns `None` if no more will come.
+    fn next_group(&self) -> Option<(BatchId, Vec<Batch>, bool)> {
         let mut queue = self.queue.lock();
         while queue.batches.is_empty() {
             if queue.closing {
                 return None;
             }
-            queue.idle = true;
+            queue.awaited = Some(Awaited::Batch);
             self.arrived.wait(&mut queue);
         }
         let (mut last, mut group, mut bytes) = (BatchId::default(), Vec::new(), 0);
@@ -237,7 +260,7 @@ impl CommitState {
             last = id;
             group.push(batch);
         }
-        Some((last, group))
+        Some((last, group, !queue.batches.is_empty()))
     }
 }
 
@@ -262,8 +285,8 @@ impl CommitWorker {
     /// The committer's thread.
     fn run(&self) {
         let _guard = PanicGuard(self);
-        let mut last_begun = Instant::now();
-        while let Some((last, mut group)) = self.shared.next_group() {
+        let (mut last_begun, mut pacing) = (Instant::now(), Pacing::default());
+        while let Some((last, mut group, is_full)) = self.shared.next_group() {
             let begun = Instant::now();
             self.observers.injected_latency.before_commit();
             let mut applied = self.apply(&mut group);
@@ -276,19 +299,22 @@ impl CommitWorker {
             }
             match applied {
                 Ok(()) => {
-                    self.observers.stats.committed(group.len(), begun.elapsed());
+                    let took = begun.elapsed();
+                    self.observers.stats.committed(group.len(), took);
                     let since_last = begun - std::mem::replace(&mut last_begun, begun);
                     let is_saturated = self.shared.is_saturated.load(Ordering::Relaxed);
                     // The delay lets more writes join the next group. Without a sync, small groups are cheap and need
                     // no delay.
-                    let wait = match self.syncing {
-                        Syncing::EveryGroup => delay(&group, since_last, is_saturated),
-                        Syncing::Interval(_) | Syncing::LeftToSystem => Duration::ZERO,
+                    let wait = if self.syncing == Syncing::EveryGroup && !is_full {
+                        let batches: Vec<_> = group.iter().collect();
+                        pacing.wait_after(&batches, took, since_last, is_saturated)
+                    } else {
+                        Duration::ZERO
                     };
                     self.shared.applied.fetch_max(last.0, Ordering::Release);
                     self.shared.leave(group);
                     self.mailbox.push(Input::Durable(last));
-                    std::thread::sleep(wait);
+                    self.shared.await_vote(wait);
                 }
                 Err(StorageError::Full(why)) => {
                     return warn!(

@@ -20,7 +20,6 @@ mod committer;
 mod compaction;
 mod faults;
 mod group;
-mod group_commit;
 mod injected_latency;
 mod pages;
 mod readers;

@@ -1,4 +1,5 @@
-//! Hands plain requests to the shard of this server that owns their keys, and returns their outcomes.
+//! Hands plain requests to the shard of this server that coordinates their keys, and returns their outcomes. That shard
+//! is called the *owner* here, although the keys may be on other servers.
 //!
 //! Each pass puts its requests into the owner's tray together. The owner treats them like those of its own clients. If it leaves
 //! them in the tray, the sender takes them back, so a busy or stopped shard delays them only briefly.

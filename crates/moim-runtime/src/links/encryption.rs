@@ -12,12 +12,13 @@
 
 use bytes::Bytes;
 use moim_protocol::membership::Hello;
-use moim_protocol::wire::{self, Greeting, Throwaway, TlsOffer};
+use moim_protocol::wire::{self, Greeting, ShardCount, Throwaway, TlsOffer};
 use moim_tls::Mode;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::Links;
 use super::hello::{self, HelloError, SentHello, ended};
+use super::shard_counts::{QUESTION_BYTE, tell_shards};
 use crate::net::{HandshakeError, Protocol, Stream, TLS_FIRST_BYTE};
 
 /// The dialing side sends this byte ahead of a handshake with a throwaway certificate. No frame
@@ -46,7 +47,14 @@ impl Links {
             (TLS_FIRST_BYTE, _) if offer.has_certificate => {
                 transport.accept(stream, Protocol::Peer).await
             }
-            (_, Greeting::TlsRequired) => return Err(HelloError::NoTlsThere),
+            (QUESTION_BYTE, _) => {
+                stream.read_u8().await.map_err(ended)?;
+                let shards = self.local.get().map_or(1, |it| it.shard.count());
+                let shards = u8::try_from(shards).unwrap_or(u8::MAX);
+                tell_shards(stream, ShardCount { shards, is_final: true }).await;
+                return Err(HelloError::Closed);
+            }
+            (_, Greeting::TlsRequired | Greeting::Shards(_)) => return Err(HelloError::NoTlsThere),
             (THROWAWAY_BYTE, _) => {
                 stream.read_u8().await.map_err(ended)?;
                 transport.accept_throwaway(stream).await
@@ -70,6 +78,7 @@ impl Links {
     ) -> Result<SentHello, HelloError> {
         let transport = &self.trust.transport;
         let handshake = match (greeting, transport.mode()) {
+            (Greeting::Shards(_), _) => return Err(HelloError::ChoosesShards),
             (Greeting::TlsRequired, Mode::Off) => {
                 // A hello lets the other side log the reason too.
                 hello::say_at_once(stream, &SentHello::new((self.hello)()).frame)?;

@@ -44,6 +44,8 @@ pub(super) enum HelloError {
     /// This node requires TLS, and the other side has it off.
     NoTlsThere,
     Tls(HandshakeError),
+    /// The other side has no node yet.
+    ChoosesShards,
 }
 
 impl fmt::Display for HelloError {
@@ -60,6 +62,7 @@ impl fmt::Display for HelloError {
                 )
             }
             Self::Malformed(error) => write!(f, "its hello is malformed: {error}"),
+            Self::ChoosesShards => f.write_str("it is still choosing its number of shards"),
             Self::Io(error) => error.fmt(f),
             Self::Tls(error) => error.fmt(f),
             Self::NoTlsHere => f.write_str(

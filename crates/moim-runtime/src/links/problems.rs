@@ -21,7 +21,7 @@ impl Links {
     }
 
     /// Logs a problem that an operator must fix, and keeps it for the readiness check.
-    pub(super) fn report(&self, peer: &str, problem: &str) {
+    pub fn report(&self, peer: &str, problem: &str) {
         let text = format!("cannot connect to {peer}: {problem}");
         if self.log.borrow_mut().admits(peer, problem) {
             warn!("{text}");

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::process::ExitCode;
 use std::str::FromStr;
 
-use crate::large::{self, Costs, Failure, Layout, Load, RealRuns, Run, Scenario};
+use crate::large::{self, Costs, Failure, Layout, Load, RealRuns, Run, Scenario, Steady};
 use moim_core::ring::{MEMBERS_MAX, PartitionCount};
 
 use super::commands::{Progress, say};
@@ -17,12 +17,15 @@ The defaults are the session store of the guide.
 Usage: moim-sim large [OPTIONS]
 
 Options:
-  --servers N        The number of servers [default: 12].
+  --servers N        The number of servers [default: 9].
   --shards N         The nodes in each server [default: 16].
   --rate N           The requests in a second [default: 1200000].
   --mix G:S:R        The shares of GET, SET and GETEX [default: 20:3:1].
   --plain-clients    Send each request to any node, instead of the first owner of its key.
   --hop-us N         The one-way delay of the network [default: 100].
+  --sync-us N        The usual duration of a sync [default: that of the cost model].
+  --steady           Simulate no failure, and print the syncs and the latencies.
+  --capacity MS      Simulate no failure, and search for the highest rate with this p99.9, for both kinds of clients.
   --failures A,B,…   Any of kill, pause, slow and slow-disk, or none [default: all four].
   --failure-ms N     How long each failure is simulated [default: 1000].
   --seed S           The seed [default: 1].
@@ -39,6 +42,9 @@ struct Options {
     scenario: Scenario,
     failures: Vec<Failure>,
     real_runs: Option<RealRuns>,
+    sync_us: Option<u64>,
+    is_steady: bool,
+    capacity_ms: Option<u32>,
     documents: bool,
 }
 
@@ -65,7 +71,7 @@ impl Options {
     fn parse(words: &[String]) -> Result<Self, String> {
         let partitions = PartitionCount::DEFAULT;
         let mut scenario = Scenario {
-            layout: Layout { servers: 12, shards: 16, partitions, hop_us: 100, shared_cores: 0 },
+            layout: Layout { servers: 9, shards: 16, partitions, hop_us: 100, shared_cores: 0 },
             load: Load {
                 rate: 1_200_000,
                 mix: [20, 3, 1],
@@ -78,6 +84,7 @@ impl Options {
             seed: 1,
         };
         let (mut failures, mut real_runs, mut documents) = (Failure::ALL.to_vec(), None, false);
+        let (mut sync_us, mut is_steady, mut capacity_ms) = (None, false, None);
         let mut words = words.iter().map(String::as_str);
         while let Some(flag) = words.next() {
             let mut value = || words.next().ok_or_else(|| format!("{flag} needs a value"));
@@ -88,6 +95,9 @@ impl Options {
                 "--mix" => scenario.load.mix = mix(value()?)?,
                 "--plain-clients" => scenario.load.is_plain = true,
                 "--hop-us" => scenario.layout.hop_us = number(flag, value()?, 1..=100_000)?,
+                "--sync-us" => sync_us = Some(number(flag, value()?, 1..=100_000)?),
+                "--steady" => is_steady = true,
+                "--capacity" => capacity_ms = Some(number(flag, value()?, 1..=500)?),
                 "--failures" => failures = named_failures(value()?)?,
                 "--failure-ms" => scenario.failure_ms = number(flag, value()?, 1..=60_000)?,
                 "--seed" => scenario.seed = number(flag, value()?, 0..=u64::MAX)?,
@@ -102,7 +112,7 @@ impl Options {
                 "a cluster has at most {MEMBERS_MAX} nodes: use fewer servers or shards"
             ));
         }
-        Ok(Self { scenario, failures, real_runs, documents })
+        Ok(Self { scenario, failures, real_runs, sync_us, is_steady, capacity_ms, documents })
     }
 
     fn run(mut self) -> Result<(), String> {
@@ -116,7 +126,18 @@ impl Options {
             }
             self.scenario.costs = costs;
         }
-        let Scenario { layout, costs, .. } = &self.scenario;
+        if let Some(sync_us) = self.sync_us {
+            self.scenario.costs.set_sync_us(sync_us);
+        }
+        if let Some(limit_ms) = self.capacity_ms {
+            return self.search_capacity(limit_ms);
+        }
+        let Scenario { layout, costs, load, .. } = &self.scenario;
+        if self.is_steady {
+            let run = self.scenario.steady((load.rate / layout.nodes() as u64).max(1));
+            say!("| {}\n| {}", Steady::HEADINGS, run.cells());
+            return Ok(());
+        }
         let (mean, most) = large::idle_messages_per_second(*layout, costs);
         let idle = format!(
             "An idle node among {} sends {mean} messages a second, and the busiest sends {most}.",
@@ -145,6 +166,44 @@ impl Options {
                 Err(format!("{count} requests to healthy servers failed, or ran without a leader"))
             }
         }
+    }
+
+    fn search_capacity(mut self, limit_ms: u32) -> Result<(), String> {
+        let Scenario {
+            layout: Layout { servers, shards, .. },
+            load: Load { mix: [gets, sets, refreshes], .. },
+            ..
+        } = self.scenario;
+        let mut lines = vec![
+            format!(
+                "These are {servers} servers of {shards} shards with syncs of {}. The mix of `GET`, `SET` and `GETEX` is \
+                 {gets}:{sets}:{refreshes}, and the limit on the p99.9 is {limit_ms} ms.\n",
+                self.sync_time()
+            ),
+            format!("| clients | share of the capacity | {}", Steady::HEADINGS),
+            format!("|---|{}", "---:|".repeat(9)),
+        ];
+        for (clients, is_plain) in [("cluster", false), ("plain", true)] {
+            self.scenario.load.is_plain = is_plain;
+            let show = |rate| {
+                eprintln!("{clients} clients: trying {rate} requests a second for each node");
+            };
+            let runs = self.scenario.capacity(limit_ms.into(), show);
+            if runs.is_empty() {
+                return Err(format!("no rate has a p99.9 within {limit_ms} ms: raise --capacity"));
+            }
+            lines.extend(
+                runs.iter()
+                    .map(|(percent, run)| format!("| {clients} | {percent} % | {}", run.cells())),
+            );
+        }
+        let text = lines.join("\n") + "\n";
+        say!("{text}");
+        if self.documents { write_section(PAGE, "capacity", &text) } else { Ok(()) }
+    }
+
+    fn sync_time(&self) -> String {
+        self.sync_us.map_or_else(|| "the measured duration".to_owned(), |us| format!("{us} µs"))
     }
 
     /// Writes the summary and the plot into both languages of the guide.
@@ -196,9 +255,10 @@ impl Options {
         let (rate, [gets, sets, refreshes]) = (load.rate, load.mix);
         format!(
             "| simulated | |\n|---|---|\n| servers | {servers} |\n| shards | {shards} |\n| requests/s | {rate} |\n\
-             | GET:SET:GETEX | {gets}:{sets}:{refreshes} |\n| clients | {} |\n| network delay | {hop_us} µs each way |\n\
+             | GET:SET:GETEX | {gets}:{sets}:{refreshes} |\n| clients | {} |\n| network delay | {hop_us} µs each way |\n| syncs | {} |\n\
              | each failure | its first {failure_ms} ms |\n| cost model | {} |\n| cores in use | {:.0} % |\n",
             if load.is_plain { "plain" } else { "cluster" },
+            self.sync_time(),
             costs.source,
             run.cores_used * 100.0,
         )

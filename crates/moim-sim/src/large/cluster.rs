@@ -3,7 +3,7 @@
 //! It is separate from `world`, which records every request and charges no CPU time.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::ops::Range;
 
 use moim_commands::program::NoScripts;
@@ -17,6 +17,7 @@ use moim_protocol::message::Message;
 use moim_protocol::status::NodeStats;
 use moim_protocol::{Boot, Input, Now, Outcome, RequestId, wire};
 
+use super::committer::Committer;
 use super::costs::{Costs, Work, whole};
 use super::{MS, SECOND};
 use crate::random::Random;
@@ -26,6 +27,9 @@ use crate::world::disk::Disk;
 const BEGIN_MS: u64 = 1_750_000_000_000;
 
 const ZONES: usize = 3;
+
+/// The time that a request or its outcome takes to another shard of the same server.
+const HAND_OVER_US: u64 = 10;
 
 /// The size and the network of a cluster.
 #[derive(Clone, Copy, Debug)]
@@ -85,8 +89,9 @@ pub(super) fn index_of(node: NodeId) -> usize {
 pub(super) struct Shard {
     pub(super) node: Node,
     disk: Disk,
+    committer: Committer,
     /// The inputs with the times of their arrival, in order.
-    inbox: VecDeque<(u64, Input)>,
+    inbox: VecDeque<(u64, Arrival)>,
     /// Shifts the node's clock, so that the timers of all nodes do not fire together.
     clock_us: u64,
     /// The error of the node's wall clock.
@@ -101,10 +106,18 @@ pub(super) struct Shard {
     pub(super) is_dead: bool,
 }
 
+enum Arrival {
+    Input(Input),
+    /// The outcome of a request that the node has handed to another shard.
+    Outcome(RequestId, Outcome),
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Turn(usize),
     Synced(usize),
+    /// The committer's wait is over.
+    Waited(usize),
 }
 
 /// Sees each message with its sender and receiver, and returns whether it arrives.
@@ -128,6 +141,8 @@ pub(super) struct Cluster {
     /// Events with their times, and serial numbers that keep their order.
     events: BinaryHeap<Reverse<(u64, u64, Event)>>,
     serial: u64,
+    /// The requests that were handed over, each with the node of its client.
+    handed_over: BTreeMap<u64, usize>,
     /// When each shared core is free.
     cores_us: Vec<u64>,
     random: Random,
@@ -163,6 +178,7 @@ impl Cluster {
             channel_events: Vec::new(),
             events: BinaryHeap::new(),
             serial: 0,
+            handed_over: BTreeMap::new(),
             cores_us: vec![0; layout.shared_cores],
             random: Random::new(seed).fork("cluster"),
             inputs: Vec::new(),
@@ -196,6 +212,7 @@ impl Cluster {
                 node: Node::new(now_at(self.now_us + clock_us), boot)
                     .expect("an empty disk is valid"),
                 disk: Disk::default(),
+                committer: Committer::default(),
                 inbox: VecDeque::new(),
                 clock_us,
                 ahead_ms: 0,
@@ -225,9 +242,13 @@ impl Cluster {
 
     /// Gives a node an input at a time that has not passed.
     pub(super) fn deliver(&mut self, to: usize, at_us: u64, input: Input) {
+        self.arrive(to, at_us, Arrival::Input(input));
+    }
+
+    fn arrive(&mut self, to: usize, at_us: u64, arrival: Arrival) {
         let Shard { inbox, is_dead: false, .. } = &mut self.shards[to] else { return };
         let later = inbox.iter().rev().take_while(|(other_us, _)| *other_us > at_us).count();
-        inbox.insert(inbox.len() - later, (at_us, input));
+        inbox.insert(inbox.len() - later, (at_us, arrival));
         self.plan_turn(to, at_us);
     }
 
@@ -244,11 +265,18 @@ impl Cluster {
                 }
                 Event::Turn(_) => {}
                 Event::Synced(index) => {
-                    if let Some(batch) = self.shards[index].disk.end_sync() {
+                    let Shard { committer, disk, .. } = &mut self.shards[index];
+                    let (durable, until_us) =
+                        (committer.end_sync(disk, at_us), committer.waits_until_us);
+                    if let Some(batch) = durable {
                         self.deliver(index, at_us, Input::Durable(batch));
                     }
                     self.begin_sync(index, at_us);
+                    if until_us > at_us {
+                        self.plan(until_us, Event::Waited(index));
+                    }
                 }
+                Event::Waited(index) => self.begin_sync(index, at_us),
             }
         }
         self.now_us = until_us;
@@ -281,12 +309,9 @@ impl Cluster {
             return self.plan_turn(index, free_us);
         }
         let before_us = self.costs.cpu_us(self.work.amounts());
-        while let Some((_, input)) = shard.inbox.pop_front_if(|it| it.0 <= self.now_us) {
-            self.work.syncs += u64::from(matches!(input, Input::Durable(_)));
-            self.work.inputs += 1;
-            self.inputs.push(input);
-        }
         let mut effects = std::mem::take(&mut self.effects);
+        let handed = self.take_inputs(index, &mut effects);
+        let shard = &mut self.shards[index];
         let mut now = now_at(self.now_us + shard.clock_us);
         now.wall_ms += shard.ahead_ms;
         answer_locally(&mut shard.node, now, &mut self.inputs, &mut effects);
@@ -300,6 +325,9 @@ impl Cluster {
         for effect in effects.drain(..) {
             self.carry_out(index, effect, end_us);
         }
+        for (to, request) in handed {
+            self.deliver(to, end_us + HAND_OVER_US, request);
+        }
         self.effects = effects;
         self.begin_sync(index, end_us);
         let shard = &self.shards[index];
@@ -308,6 +336,35 @@ impl Cluster {
         {
             self.plan_turn(index, next_us);
         }
+    }
+
+    /// Moves a node's waiting inputs into its turn. Returns the requests that it hands to other shards.
+    fn take_inputs(&mut self, index: usize, effects: &mut Vec<Effect>) -> Vec<(usize, Input)> {
+        let (shard, mut handed, mut clients) = (&mut self.shards[index], Vec::new(), 0);
+        while let Some((_, arrival)) = shard.inbox.pop_front_if(|it| it.0 <= self.now_us) {
+            self.work.inputs += 1;
+            let input = match arrival {
+                Arrival::Input(input) => input,
+                Arrival::Outcome(id, outcome) => {
+                    effects.push(Effect::Reply(id, outcome));
+                    continue;
+                }
+            };
+            self.work.syncs += u64::from(matches!(input, Input::Durable(_)));
+            if let Input::Request(id, request) = &input
+                && !self.handed_over.contains_key(&id.0)
+            {
+                clients += 1;
+                if let Some(other) = shard.node.owning_shard(request) {
+                    self.handed_over.insert(id.0, index);
+                    handed.push((index_of(other), input));
+                    continue;
+                }
+            }
+            self.inputs.push(input);
+        }
+        shard.committer.turned(clients);
+        handed
     }
 
     fn charge(&mut self, effects: &[Effect]) {
@@ -320,8 +377,8 @@ impl Cluster {
                     self.work.bytes += self.frame.len() as u64;
                     receivers.push(*to);
                 }
-                Effect::Reply(..) => {
-                    self.work.socket_writes += 1;
+                Effect::Reply(id, _) if !self.handed_over.contains_key(&id.0) => {
+                    self.work.replies += 1;
                     self.work.bytes += self.request_bytes;
                 }
                 Effect::Commit(_, batch) => self.work.records += batch.len() as u64,
@@ -330,7 +387,7 @@ impl Cluster {
         }
         receivers.sort_unstable();
         receivers.dedup();
-        self.work.socket_writes += receivers.len() as u64;
+        self.work.peer_writes += receivers.len() as u64;
         self.work.turns += 1;
     }
 
@@ -359,7 +416,12 @@ impl Cluster {
                     self.deliver(to, arrival_us, Input::Peer(id_of(index), message));
                 }
             }
-            Effect::Reply(id, outcome) => self.replies.push((arrival_us, id, outcome)),
+            Effect::Reply(id, outcome) => match self.handed_over.remove(&id.0) {
+                Some(sender) => {
+                    self.arrive(sender, at_us + HAND_OVER_US, Arrival::Outcome(id, outcome));
+                }
+                None => self.replies.push((arrival_us, id, outcome)),
+            },
             #[cfg(test)]
             Effect::Channels(event) => self.channel_events.push(*event),
             Effect::Halted(reason) => panic!("node {index} has halted: {reason}"),
@@ -369,7 +431,7 @@ impl Cluster {
 
     fn begin_sync(&mut self, index: usize, at_us: u64) {
         let shard = &mut self.shards[index];
-        if shard.disk.begin_sync() {
+        if shard.committer.begin_sync(&mut shard.disk, at_us) {
             let wait_us = self.costs.draw_sync_us(&mut self.random) + shard.extra_sync_us;
             self.plan(at_us + wait_us, Event::Synced(index));
         }

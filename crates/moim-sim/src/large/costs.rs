@@ -6,8 +6,8 @@ use std::str::FromStr;
 use crate::random::Random;
 
 /// The names of the prices, in the order of [`Work::amounts`].
-const PRICES: [&str; 6] =
-    ["turn_us", "input_us", "socket_write_us", "kilobyte_us", "record_us", "sync_us"];
+const PRICES: [&str; 7] =
+    ["turn_us", "input_us", "reply_us", "peer_write_us", "kilobyte_us", "record_us", "sync_us"];
 
 /// The quantiles that describe the duration of a sync, in thousandths.
 const QUANTILES: [u64; 5] = [0, 500, 900, 990, 999];
@@ -20,8 +20,10 @@ const NUMBER_MAX: f64 = 1e7;
 pub(super) struct Work {
     pub(super) turns: u64,
     pub(super) inputs: u64,
-    /// One for each reply, and one for each peer that a turn sends to. The price includes the read at the other end.
-    pub(super) socket_writes: u64,
+    /// The replies to clients. The price includes the read of the request.
+    pub(super) replies: u64,
+    /// One for each peer that a turn sends to. The price includes the read at the other end.
+    pub(super) peer_writes: u64,
     pub(super) bytes: u64,
     /// The records in the batches for the disk.
     pub(super) records: u64,
@@ -29,10 +31,11 @@ pub(super) struct Work {
 }
 
 impl Work {
-    pub(super) fn amounts(&self) -> [f64; 6] {
-        let Self { turns, inputs, socket_writes, bytes, records, syncs } = *self;
-        let mut amounts = [turns, inputs, socket_writes, bytes, records, syncs].map(|it| it as f64);
-        amounts[3] /= 1e3;
+    pub(super) fn amounts(&self) -> [f64; 7] {
+        let Self { turns, inputs, replies, peer_writes, bytes, records, syncs } = *self;
+        let mut amounts =
+            [turns, inputs, replies, peer_writes, bytes, records, syncs].map(|it| it as f64);
+        amounts[4] /= 1e3;
         amounts
     }
 }
@@ -42,7 +45,7 @@ impl Work {
 pub struct Costs {
     /// Where the figures come from.
     pub source: String,
-    pub(super) prices_us: [f64; 6],
+    pub(super) prices_us: [f64; 7],
     pub(super) sync_waits_us: [u64; 5],
 }
 
@@ -50,7 +53,12 @@ impl Costs {
     /// The file with the default costs, from the root of the checkout.
     pub const PATH: &str = "crates/moim-sim/src/large/costs.txt";
 
-    pub(super) fn cpu_us(&self, amounts: [f64; 6]) -> f64 {
+    /// Makes a sync take about this long, as on a cloud disk. One in a hundred takes a quarter longer.
+    pub fn set_sync_us(&mut self, median_us: u64) {
+        self.sync_waits_us = [90, 100, 110, 125, 150].map(|percent| median_us * percent / 100);
+    }
+
+    pub(super) fn cpu_us(&self, amounts: [f64; 7]) -> f64 {
         amounts.iter().zip(self.prices_us).map(|(amount, price)| amount * price).sum()
     }
 
@@ -71,7 +79,7 @@ impl FromStr for Costs {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut prices_us = [0.0; 6];
+        let mut prices_us = [0.0; 7];
         for (price, name) in prices_us.iter_mut().zip(PRICES) {
             [*price] = numbers(line(text, name)?)?;
         }

@@ -1,4 +1,4 @@
-//! Fits the cost model to runs of three real nodes, and compares it with the runs of larger clusters.
+//! Fits the cost model to runs of real nodes, and compares it with the runs of larger clusters.
 //!
 //! The simulation of a run counts its turns, inputs and other work. The fit chooses the prices that explain the measured CPU
 //! time best. Prices change the batching and so the counts, so both steps are repeated.
@@ -12,11 +12,11 @@ use super::clients::{Clients, Latencies, Load};
 use super::cluster::{Cluster, Layout};
 use super::costs::{Costs, Work, line, numbers, sync_waits_us, whole};
 
-/// Only the runs with this many nodes are fitted.
-const FITTED_NODES: usize = 3;
+/// Only the runs of servers with one shard are fitted. The others check the model.
+const FITTED_SHARDS: usize = 1;
 
 /// The plausible ratios of the prices, at which the search starts.
-const FIRST_PRICES_US: [f64; 6] = [4.0, 2.0, 10.0, 0.5, 2.0, 25.0];
+const FIRST_PRICES_US: [f64; 7] = [4.0, 2.0, 10.0, 10.0, 0.5, 2.0, 25.0];
 
 /// No price falls below this share of its first ratio. Noise could otherwise make large batches free.
 const PRICE_SHARE_MIN: f64 = 0.2;
@@ -40,6 +40,7 @@ pub struct RealRuns {
 #[derive(Debug)]
 struct RealRun {
     nodes: usize,
+    shards: usize,
     load: Load,
     /// The CPU time of all servers for one request.
     cpu_us: f64,
@@ -55,7 +56,9 @@ impl FromStr for RealRuns {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let run = |line: &str| {
-            let [nodes, rate, gets, sets, value_bytes, cpu_us, p99_ms] = numbers(line)?;
+            let [servers, shards, is_plain, rate, gets, sets, value_bytes, cpu_us, p99_ms] =
+                numbers(line)?;
+            let nodes = servers.round() * shards.round();
             if !(3.0..=1_000.0).contains(&nodes) || rate < 10.0 || gets.max(sets).min(cpu_us) < 1.0
             {
                 return Err(format!("'{line}' needs 3 to 1000 nodes, some load and some CPU time"));
@@ -65,14 +68,14 @@ impl FromStr for RealRuns {
                 mix: [count(gets), count(sets), 0],
                 keys_per_node: count((rate / nodes / 8.0).ceil()),
                 value_bytes: count(value_bytes),
-                is_plain: false,
+                is_plain: is_plain > 0.0,
             };
-            Ok(RealRun { nodes: count(nodes), load, cpu_us, p99_ms })
+            Ok(RealRun { nodes: count(nodes), shards: count(shards), load, cpu_us, p99_ms })
         };
         let runs = text.lines().filter_map(|line| line.strip_prefix("run "));
         let runs: Vec<RealRun> = runs.map(run).collect::<Result<_, String>>()?;
-        if !runs.iter().any(|run| run.nodes == FITTED_NODES) {
-            return Err(format!("no run has {FITTED_NODES} nodes"));
+        if !runs.iter().any(|run| run.shards == FITTED_SHARDS) {
+            return Err("no run has servers with one shard".to_owned());
         }
         let [cores] = numbers(line(text, "cores")?)?;
         let [idle_us] = numbers(line(text, "idle_us")?)?;
@@ -83,10 +86,10 @@ impl FromStr for RealRuns {
 impl RealRuns {
     /// Returns the fitted costs.
     pub fn fit(&self) -> Costs {
-        let fitted: Vec<_> = self.runs.iter().filter(|run| run.nodes == FITTED_NODES).collect();
+        let fitted: Vec<_> = self.runs.iter().filter(|run| run.shards == FITTED_SHARDS).collect();
         let mut costs = Costs {
             source: format!(
-                "fitted on {} runs of three nodes on {} cores",
+                "fitted on {} runs of real servers on {} cores",
                 fitted.len(),
                 self.cores
             ),
@@ -108,18 +111,26 @@ impl RealRuns {
     pub fn table(&self, costs: &Costs) -> String {
         let row = |run: &RealRun| {
             let (amounts, simulated_ms) = self.simulate(run, costs);
-            let RealRun { nodes, load: Load { rate, mix, value_bytes, .. }, cpu_us, p99_ms } = run;
+            let RealRun {
+                nodes,
+                shards,
+                load: Load { rate, mix, value_bytes, is_plain, .. },
+                cpu_us,
+                p99_ms,
+            } = run;
             let (model_us, [gets, sets, _]) =
                 (costs.cpu_us(amounts) + self.idle_share_us(run), mix);
             format!(
-                "| {nodes} | {gets}:{sets} | {value_bytes} | {} | {cpu_us:.1} | {model_us:.1} | {:+.0} % | {p99_ms:.1} | \
+                "| {} × {shards} | {} | {gets}:{sets} | {value_bytes} | {} | {cpu_us:.1} | {model_us:.1} | {:+.0} % | {p99_ms:.1} | \
                  {simulated_ms:.1} |\n",
+                nodes / shards,
+                if *is_plain { "plain" } else { "cluster" },
                 rate / *nodes as u64,
                 (model_us / cpu_us - 1.0) * 100.0
             )
         };
-        let heading = "| nodes | GET:SET | value bytes | requests/s of a node | measured CPU µs | simulated CPU µs | error | \
-                       measured p99 ms | simulated p99 ms |\n|---:|---|---:|---:|---:|---:|---:|---:|---:|\n";
+        let heading = "| servers × shards | clients | GET:SET | value bytes | requests/s of a node | measured CPU µs | simulated CPU µs | error | \
+                       measured p99 ms | simulated p99 ms |\n|---|---|---|---:|---:|---:|---:|---:|---:|---:|\n";
         std::iter::once(heading.to_owned()).chain(self.runs.iter().map(row)).collect()
     }
 
@@ -128,10 +139,10 @@ impl RealRuns {
     }
 
     /// Returns the work for one request, and the p99 of the slower command in milliseconds.
-    fn simulate(&self, run: &RealRun, costs: &Costs) -> ([f64; 6], f64) {
+    fn simulate(&self, run: &RealRun, costs: &Costs) -> ([f64; 7], f64) {
         let layout = Layout {
-            servers: run.nodes,
-            shards: 1,
+            servers: run.nodes / run.shards,
+            shards: run.shards,
             partitions: PartitionCount::new(256).expect("256 is a power of two"),
             hop_us: LOOPBACK_US,
             shared_cores: self.cores,
@@ -151,7 +162,7 @@ impl RealRuns {
 
 /// Moves the prices towards those for which each row costs 1, by least squares. The steps are multiplicative, so no price
 /// turns negative, and prices that the rows cannot tell apart keep their ratio.
-fn solve(costs: &mut Costs, rows: &[[f64; 6]]) {
+fn solve(costs: &mut Costs, rows: &[[f64; 7]]) {
     let first = Costs { prices_us: FIRST_PRICES_US, ..costs.clone() };
     let scale = rows.len() as f64 / rows.iter().map(|&row| first.cpu_us(row)).sum::<f64>();
     for _ in 0..SOLVER_STEPS {
@@ -173,15 +184,15 @@ mod tests {
 
     #[test]
     fn the_solver_finds_prices_that_explain_the_runs() {
-        let truth = Costs { prices_us: [9.0, 1.0, 20.0, 2.0, 5.0, 60.0], ..Costs::default() };
+        let truth = Costs { prices_us: [9.0, 1.0, 20.0, 20.0, 2.0, 5.0, 60.0], ..Costs::default() };
         let runs = [
-            [4.0, 3.0, 3.0, 2.0, 0.0, 0.0],
-            [1.0, 3.0, 1.5, 2.0, 0.0, 0.0],
-            [9.0, 8.0, 5.0, 6.0, 9.0, 3.0],
-            [2.0, 6.0, 2.0, 6.0, 4.0, 0.5],
+            [4.0, 3.0, 1.0, 2.0, 2.0, 0.0, 0.0],
+            [1.0, 3.0, 1.0, 0.5, 2.0, 0.0, 0.0],
+            [9.0, 8.0, 1.0, 4.0, 6.0, 9.0, 3.0],
+            [2.0, 6.0, 1.0, 1.0, 6.0, 4.0, 0.5],
         ];
         let rows = runs.map(|run| run.map(|amount| amount / truth.cpu_us(run)));
-        let mut costs = Costs { prices_us: [1.0; 6], ..Costs::default() };
+        let mut costs = Costs { prices_us: [1.0; 7], ..Costs::default() };
         (0..ROUNDS).for_each(|_| solve(&mut costs, &rows));
         assert!(rows.iter().all(|&row| (costs.cpu_us(row) - 1.0).abs() < 0.05), "{costs}");
     }
@@ -190,7 +201,7 @@ mod tests {
     fn files_are_checked_and_costs_are_read_as_they_are_written() {
         assert_eq!(Costs::default().to_string().parse(), Ok(Costs::default()));
         for (text, cause) in
-            [("", "no run"), ("run 3 x", "7 numbers"), ("run 3 0 1 1 9 9 9", "load")]
+            [("", "no run"), ("run 3 x", "9 numbers"), ("run 3 1 0 0 1 1 9 9 9", "load")]
         {
             assert!(text.parse::<RealRuns>().unwrap_err().contains(cause), "{text}");
         }

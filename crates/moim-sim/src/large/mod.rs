@@ -6,6 +6,8 @@
 //! | file | contents |
 //! |---|---|
 //! | `cluster` | nodes, disks and the network |
+//! | `committer` | the times at which a disk syncs |
+//! | `capacity` | the healthy cluster, and its highest rate |
 //! | `clients` | the load, and retries on other servers |
 //! | `costs` | the prices of the work in a turn, and the duration of syncs |
 //! | `fit` | deriving those prices from runs of real servers |
@@ -14,8 +16,10 @@
 
 #![expect(clippy::cast_precision_loss, reason = "counts and times are far below 2^52")]
 
+mod capacity;
 mod clients;
 mod cluster;
+mod committer;
 mod costs;
 mod failures;
 mod fit;
@@ -23,6 +27,7 @@ mod plot;
 #[cfg(test)]
 mod tests;
 
+pub use capacity::Steady;
 pub use clients::Load;
 pub use cluster::Layout;
 pub use costs::Costs;

@@ -74,6 +74,12 @@ impl Disk {
         idle
     }
 
+    /// The batches that the running sync covers, and those that wait for the next one.
+    pub(crate) fn pending(&self) -> (Vec<&Batch>, impl Iterator<Item = &Batch>) {
+        let mut all = self.unsynced.iter().map(|(_, batch)| batch);
+        (all.by_ref().take(self.syncing).collect(), all)
+    }
+
     /// Finishes the running sync. Returns the last batch that it made durable.
     pub(crate) fn end_sync(&mut self) -> Option<BatchId> {
         let done: Vec<_> = self.unsynced.drain(..std::mem::take(&mut self.syncing)).collect();

@@ -9,6 +9,7 @@
 //!
 //! `peers` tracks which owners are reachable. `membership` and `ring_change` produce the record.
 
+mod coordinators;
 mod fenced;
 mod groups;
 mod moved;

@@ -25,6 +25,8 @@ pub(super) struct OwnerTable {
     pub(super) lists: Vec<(Owners, OwnerSets)>,
     /// One bit per partition, set if this node is an owner. A replica needs nothing more.
     own: Vec<u64>,
+    /// For each list, the shard of this server that coordinates its plain requests.
+    pub(super) coordinators: Vec<NodeId>,
     pub(super) fenced: FencedGroups,
     pub(super) regions: Regions,
 }
@@ -42,12 +44,13 @@ impl OwnerTable {
             })
         };
         let by_partition: Vec<u16> = record.ring.partitions().all().map(&mut list_of).collect();
+        let coordinators = super::coordinators::deal(own, &record.ring, &by_partition, &lists);
         let bit = |list: &u16| u64::from(lists[usize::from(*list)].0.contains(&own));
         let word = |some: &[u16]| some.iter().rfold(0, |word, list| word << 1 | bit(list));
         let own = by_partition.chunks(WORD_BITS).map(word).collect();
         let (in_force, next) = (factors.in_force.clone(), factors.next.clone());
         let fenced = FencedGroups::of_record(record, &by_partition, &lists);
-        Self { in_force, next, by_partition, lists, own, fenced, regions }
+        Self { in_force, next, by_partition, lists, own, coordinators, fenced, regions }
     }
 
     /// The number of current owners of each partition.

@@ -44,15 +44,15 @@ pub(super) struct Server {
     pub(super) figures: Figures,
 }
 
-/// CPU use in percent, operations per second, p99 latency in milliseconds, and disk use in percent. The order is that
-/// of [`Policy::ranges`].
-pub(super) type Figures = [f64; 4];
+/// CPU use in percent, operations per second, p99 latency in milliseconds, disk use in percent, and the wait of inputs
+/// in microseconds. The order is that of [`Policy::ranges`].
+pub(super) type Figures = [f64; 5];
 
 /// Whether each figure is averaged over the servers. Otherwise the worst server counts.
-const IS_AVERAGED: [bool; 4] = [true, true, false, false];
+const IS_AVERAGED: [bool; 5] = [true, true, false, false, true];
 
 /// Whether each figure is redistributed when a server leaves. Latency is not.
-const IS_SHARED: [bool; 4] = [true, true, false, true];
+const IS_SHARED: [bool; 5] = [true, true, false, true, true];
 
 /// The autoscaler's next action.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -191,8 +191,7 @@ fn averages(steady: &[Sample], over_ms: u32) -> Option<Figures> {
     if 2 * of.len() <= recent().count() {
         return None;
     }
-    let mean = |at: usize| mean(of.iter().map(|figures| figures[at]));
-    Some([mean(0), mean(1), mean(2), mean(3)])
+    Some(std::array::from_fn(|at| mean(of.iter().map(|figures| figures[at]))))
 }
 
 fn mean(figures: impl ExactSizeIterator<Item = f64>) -> f64 {
@@ -239,7 +238,7 @@ mod tests {
             address: format!("127.0.0.1:80{number:02}"),
             dc: String::new(),
             zone: String::new(),
-            figures: [load / f64::from(servers), 0.0, 0.0, 10.0],
+            figures: [load / f64::from(servers), 0.0, 0.0, 10.0, 0.0],
         };
         Sample {
             at_ms: second * EVERY_MS,
@@ -302,7 +301,7 @@ mod tests {
         assert_eq!(kind(&peak), "keep");
         // Each figure counts alone.
         for server in peak.iter_mut().flat_map(|it| &mut it.servers) {
-            server.figures = [10.0, 0.0, 0.0, 76.0];
+            server.figures = [10.0, 0.0, 0.0, 76.0, 0.0];
         }
         let Decision::Add { reason } = decide(&policy(), &peak) else { panic!("disks are full") };
         assert_eq!(reason, "disk_percent is 76, above 75");

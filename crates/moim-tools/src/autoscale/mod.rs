@@ -148,6 +148,7 @@ struct Said<'a> {
     operations_per_second: f64,
     p99_ms: f64,
     disk_percent: f64,
+    input_wait_us: f64,
 }
 
 impl Scaler {
@@ -215,7 +216,8 @@ impl Scaler {
         }
         self.said = Some(decision.clone());
         let Some(latest) = self.samples.last() else { return };
-        let [processors_percent, operations_per_second, p99_ms, disk_percent] = latest.figures();
+        let [processors_percent, operations_per_second, p99_ms, disk_percent, input_wait_us] =
+            latest.figures();
         let servers = latest.servers.len();
         let recommended = self.recommended.load(Ordering::Relaxed);
         let said = Said {
@@ -226,6 +228,7 @@ impl Scaler {
             operations_per_second,
             p99_ms,
             disk_percent,
+            input_wait_us,
         };
         let figures = format!(
             "; {servers} servers, processors {processors_percent:.0} %, {operations_per_second:.0} operations/s each, \

@@ -209,6 +209,9 @@ impl Observer {
             // A node with few requests reports no latency, and counts as fast.
             most(|local| local.p99_ms.map_or(0.0, f64::from)),
             most(disk_percent),
+            most(|local| {
+                local.input_wait_us.map_or(0, |us| u32::try_from(us).unwrap_or(u32::MAX)).into()
+            }),
         ])
     }
 }
@@ -383,7 +386,10 @@ mod tests {
             cpu: Cpu { at: began + Duration::from_secs(after_s), seconds, limit_cores: None },
         };
         assert!(observer.server("a", 2, Some(answer(0, 8.0))).is_err());
-        assert_eq!(observer.server("a", 2, Some(answer(10, 18.0))), Ok([50.0, 7.0, 7.0, 60.0]));
+        assert_eq!(
+            observer.server("a", 2, Some(answer(10, 18.0))),
+            Ok([50.0, 7.0, 7.0, 60.0, 0.0])
+        );
         assert!(observer.server("a", 2, Some(answer(20, 1.0))).is_err(), "it has started again");
         assert!(observer.server("a", 3, Some(answer(30, 2.0))).is_err(), "a node is missing");
         assert!(observer.server("a", 2, None).is_err());

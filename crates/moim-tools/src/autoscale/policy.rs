@@ -21,6 +21,8 @@ pub(super) struct Policy {
     pub(super) p99_ms_max: u32,
     pub(super) disk_percent_min: u32,
     pub(super) disk_percent_max: u32,
+    pub(super) input_wait_us_min: u32,
+    pub(super) input_wait_us_max: u32,
     pub(super) sample_every_ms: u32,
     pub(super) add_after_ms: u32,
     pub(super) remove_after_ms: u32,
@@ -47,6 +49,8 @@ impl Default for Policy {
             p99_ms_max: 0,
             disk_percent_min: 50,
             disk_percent_max: 75,
+            input_wait_us_min: 0,
+            input_wait_us_max: 0,
             sample_every_ms: 5_000,
             add_after_ms: 60_000,
             remove_after_ms: 900_000,
@@ -62,7 +66,7 @@ impl Default for Policy {
 }
 
 /// Every key in the order in which it is printed, and what it means.
-const KEYS: [(&str, &str); 21] = [
+const KEYS: [(&str, &str); 23] = [
     (
         "servers_min",
         "Minimum number of servers. The cluster also never shrinks below the number of replicas.",
@@ -89,6 +93,11 @@ const KEYS: [(&str, &str); 21] = [
         "Use of the fullest server's data file system, including other programs' files. Moving data takes time, so leave room for the writes during that time.",
     ),
     ("disk_percent_max", ""),
+    (
+        "input_wait_us_min",
+        "How long requests wait for the busiest node of a server, averaged over all servers. A node uses nearly a whole core at half of its capacity, so this shows the remaining capacity better than CPU use. To scale by it, set the maximum to about 500, and processors_percent_max to 0.",
+    ),
+    ("input_wait_us_max", ""),
     ("sample_every_ms", "Interval between samples of the cluster. At least 500."),
     ("add_after_ms", "Period over which measurements are averaged before a server is added."),
     ("remove_after_ms", "Period over which measurements are averaged before a server is removed."),
@@ -158,7 +167,7 @@ impl Policy {
     }
 
     /// Returns the name, the minimum and the maximum of each figure.
-    pub(super) fn ranges(&self) -> [(&'static str, u32, u32); 4] {
+    pub(super) fn ranges(&self) -> [(&'static str, u32, u32); 5] {
         let range = |name, min, max| (name, if min == 0 { max / 2 } else { min }, max);
         [
             range("processors_percent", self.processors_percent_min, self.processors_percent_max),
@@ -169,6 +178,7 @@ impl Policy {
             ),
             range("p99_ms", self.p99_ms_min, self.p99_ms_max),
             range("disk_percent", self.disk_percent_min, self.disk_percent_max),
+            range("input_wait_us", self.input_wait_us_min, self.input_wait_us_max),
         ]
     }
 

@@ -34,6 +34,17 @@ pub(super) fn leased_read_cost() -> Option<f64> {
     lines("leased_us").next().map(|[usual_us, leased_us]| leased_us / usual_us)
 }
 
+/// The capacity of a shard with cluster clients and with plain clients, in requests a second.
+pub(super) fn capacities() -> [f64; 2] {
+    lines("capacities").next().expect("the manual has the capacities")
+}
+
+/// Shares of a shard's capacity, each with the share of the time in which the shard runs.
+pub(super) fn busy_shares() -> Vec<(f64, f64)> {
+    let shares = lines("busy_percent").map(|[used, busy]| (used / 100.0, busy / 100.0));
+    std::iter::once((0.0, 0.0)).chain(shares).collect()
+}
+
 pub(super) fn simulated() -> Option<Simulated> {
     let [requests_per_node, healthy_p99_ms, failing_p99_ms] = lines("simulated").next()?;
     Some(Simulated { requests_per_node, healthy_p99_ms, failing_p99_ms })
@@ -90,11 +101,20 @@ pub(super) mod tests {
         lines
     }
 
+    fn capacities(page: &str) -> Vec<String> {
+        let section = page.split("<!-- capacity: ").nth(1).unwrap();
+        let [cluster, plain] = ["cluster", "plain"].map(|it| rows(section, &[it, "100 %"])[0][0]);
+        let busy = |row: Vec<&str>| format!("busy_percent {} {}", row[0], row[2]).replace(" %", "");
+        let busy = rows(section, &["cluster"]).into_iter().map(busy);
+        std::iter::once(format!("capacities {cluster} {plain}")).chain(busy).collect()
+    }
+
     #[test]
     fn the_reference_figures_are_those_of_the_manual() {
         let lines = [
             leases(&read("docs/performance.md")),
             large_clusters(&read("docs/internals/large-clusters.md")),
+            capacities(&read("docs/internals/large-clusters.md")),
         ];
         keep_current(
             "crates/moim-tools/src/capacity/figures.txt",

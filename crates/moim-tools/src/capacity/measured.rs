@@ -1,4 +1,4 @@
-//! The CPU cost of an operation. It is either the fitted price, or measured on the user's machines with `moim
+//! The CPU cost of an operation. It is either the price in a full shard, or measured on the user's machines with `moim
 //! bench --json FILE`.
 
 use std::path::Path;
@@ -7,8 +7,8 @@ use moim_runtime::config::read_text;
 use serde::{Deserialize, Serialize};
 
 use super::figures;
-use super::model::Costs;
-use super::node_cost::NodeCost;
+use super::model::{Costs, interpolate};
+use super::shard::{self, NodeCost};
 use crate::ending::Trouble;
 
 /// The number of copies with which the documented costs were measured.
@@ -94,26 +94,26 @@ impl Report {
     }
 }
 
-/// The fitted costs, for this number of copies. A read asks a majority of them, and a write asks all.
+/// The costs in a full shard, for this number of copies. A read asks a majority of them, and a write asks all.
 fn documented(copies: u32, is_hash: bool) -> Costs {
     let majority = f64::from(copies / 2 + 1);
     let kind = if is_hash { "hash" } else { "string" };
-    let read_us = figures::price(&format!("{kind}_read_us")) * majority / 2.0;
-    let write_us = figures::price(&format!("{kind}_write_us")) * f64::from(copies) / COPIES;
-    let node_us = NodeCost::fitted();
+    let price = |name| figures::price(&format!("{kind}_{name}_us")) * shard::price_factor();
+    let read_us = price("read") * majority / 2.0;
+    let write_us = price("write") * f64::from(copies) / COPIES;
+    let busy_shares = figures::busy_shares();
     let with_factor = |rate: f64| {
-        let requests_us = rate * (5.0 * read_us + write_us) / 6.0;
-        (rate, node_us.total_us(requests_us) / requests_us)
+        let used = rate * shard::mix_us(read_us, write_us) / 1e6;
+        (rate, interpolate(&busy_shares, used).unwrap_or(used).max(used) / used)
     };
     Costs {
         read_us,
         write_us,
-        forward_us: figures::price("forward_us"),
-        node_us,
+        forward_us: shard::forward_us(),
+        node_us: NodeCost::default(),
         by_rate: [500.0, 2_000.0, 6_000.0].map(with_factor).to_vec(),
-        source:
-            "docs/performance.md: sessions of 2 KB, no pipelines, synced writes, two shared cores"
-                .to_owned(),
+        busy_shares,
+        source: "docs/internals/large-clusters.md: a full shard with sessions of 2 KB, no pipelines, syncs of 1 ms".to_owned(),
     }
 }
 
@@ -147,8 +147,9 @@ pub(super) fn costs(copies: u32, is_hash: bool, reports: &[Report]) -> Costs {
         read_us: read_us * wanted.read_us / documented.read_us,
         write_us: write_us * wanted.write_us / documented.write_us,
         forward_us: wanted.forward_us,
-        // A report includes the fixed cost of its nodes, and does not say how many nodes there were.
         node_us: NodeCost::default(),
+        // A report has the CPU time at its own rate, and does not show the capacity.
+        busy_shares: Vec::new(),
         by_rate: Vec::new(),
         source: "measured (--measured)".to_owned(),
     }
@@ -173,8 +174,8 @@ mod tests {
             let Costs { read_us, write_us, .. } = costs(3, false, reports);
             (read_us.round(), write_us.round())
         };
-        let [get, set, hset] =
-            ["string_read_us", "string_write_us", "hash_write_us"].map(figures::price);
+        let [get, set, hset] = ["string_read_us", "string_write_us", "hash_write_us"]
+            .map(|it| figures::price(it) * shard::price_factor());
         assert_eq!(of(&[]), (get.round(), set.round()));
         assert_eq!(of(&[report(1e4, 0.0, 0.5)]), (50.0, (50.0 * set / get).round()));
         assert_eq!(of(&[report(1e4, 0.0, 0.5), report(0.0, 1e4, 0.9)]), (50.0, 90.0));
@@ -183,7 +184,7 @@ mod tests {
         let five = costs(5, false, &[report(1e4, 0.0, 0.5), report(0.0, 1e4, 0.9)]);
         assert_eq!((five.read_us.round(), five.write_us.round()), (75.0, 150.0));
         let one = documented(1, false);
-        assert_eq!((one.read_us, one.write_us), (get / 2.0, set / 3.0));
+        assert!((one.read_us - get / 2.0).abs() + (one.write_us - set / 3.0).abs() < 1e-9);
         assert!((documented(3, true).write_us - hset).abs() < 1e-9);
     }
 

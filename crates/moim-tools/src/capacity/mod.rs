@@ -13,9 +13,9 @@ mod leases;
 mod measured;
 mod memory;
 mod model;
-mod node_cost;
 mod remarks;
 mod report;
+mod shard;
 
 use std::path::PathBuf;
 
@@ -134,6 +134,9 @@ struct MachineFlags {
     /// How much of the processors may be used.
     #[arg(long, value_name = "SHARE", default_value = "45%", value_parser = amount::share)]
     cores_used: f64,
+    /// How much of a shard's capacity may be used. The capacity is the highest rate that a shard serves within 10 ms.
+    #[arg(long, value_name = "SHARE", default_value = "45%", value_parser = amount::share)]
+    capacity_used: f64,
 }
 
 /// How often servers and zones fail. The defaults are assumptions.
@@ -206,7 +209,8 @@ impl Arguments {
             plans: Plans::of(&model),
             needs: model.needs(),
             usage,
-            processors_used_without_a_zone: model.without_a_zone(&usage),
+            processors_used_without_a_zone: model.without_a_zone(&usage).processors_used,
+            capacity_used_without_a_zone: model.without_a_zone(&usage).capacity_used,
             unavailable: unavailable(placement, &failures),
             latency: Latency::at(cores_busy, &seen),
             wanted: Wanted {
@@ -220,14 +224,23 @@ impl Arguments {
     }
 
     fn model(&self, reports: &[measured::Report]) -> Result<Model, Trouble> {
-        let MachineFlags { cores, memory, disk, disk_used, disk_speed, disk_wear, cores_used } =
-            self.machine;
+        let MachineFlags {
+            cores,
+            memory,
+            disk,
+            disk_used,
+            disk_speed,
+            disk_wear,
+            cores_used,
+            capacity_used,
+        } = self.machine;
         let positive = [
             ("--value-size", self.value_size),
             ("--memory", memory),
             ("--disk", disk),
             ("--disk-used", disk_used),
             ("--cores-used", cores_used),
+            ("--capacity-used", capacity_used),
             ("--background-rate", self.background_rate),
         ];
         if let Some((flag, _)) = positive.iter().find(|(_, amount)| *amount <= 0.0) {
@@ -257,6 +270,7 @@ impl Arguments {
                 memory_bytes: memory,
                 disk_bytes: disk,
                 processors_used_max: cores_used,
+                capacity_used_max: capacity_used,
                 disk_used_max: disk_used,
                 disk_bytes_per_second: (disk_wear * disk / remarks::DAY_SECONDS)
                     .min(disk_speed.unwrap_or(f64::INFINITY)),
@@ -282,7 +296,7 @@ fn too_much(model: &Model, resource: Resource) -> Trouble {
     let log = amount::show_bytes(model.usage(model.servers_max()).log_bytes);
     let remedy = match resource {
         Resource::Processors => {
-            let limit = "a cluster has at most 1,000 nodes, and each node uses one core";
+            let limit = "a cluster has at most 1,000 nodes, and each node has a limited capacity";
             if let Some((clusters, servers)) = model.divided() {
                 let place = if model.data_centres > 1 { " in each data centre" } else { "" };
                 return Trouble::failed(format!(
@@ -292,7 +306,9 @@ fn too_much(model: &Model, resource: Resource) -> Trouble {
                     Plans::of(model)
                 ));
             }
-            format!("raise --cores-used, or plan for a part of the load; {limit}")
+            format!(
+                "raise --capacity-used and --cores-used, or plan for a part of the load; {limit}"
+            )
         }
         Resource::Memory => {
             "take machines with more memory (--memory), or hold less in it (--in-memory)".to_owned()
@@ -324,6 +340,18 @@ mod tests {
         let words = std::iter::once("plan").chain(line.split(' '));
         let plan = Line::try_parse_from(words).map_err(|error| error.to_string())?.plan;
         plan.answer(&[]).map_err(|trouble| trouble.words().to_owned())
+    }
+
+    #[test]
+    fn the_planned_capacity_is_the_simulated_one() {
+        for (kind, rate) in ["cluster", "plain"].into_iter().zip(figures::capacities()) {
+            let [reads, writes] = [5.0, 1.0].map(|share| (rate * 36.0 * share / 6.0).round());
+            let line = format!(
+                "--keys 1M --reads {reads} --writes {writes} --servers 9 --cores 8 --{kind}-clients"
+            );
+            let used = plan(&line).unwrap().usage.capacity_used.unwrap();
+            assert!((used - 1.0).abs() < 0.15, "{used} with {kind} clients");
+        }
     }
 
     #[test]
@@ -459,8 +487,7 @@ mod tests {
 
     #[test]
     fn the_answer_names_its_limits_and_its_evidence() {
-        let line =
-            "--keys 50M --reads 1M --writes 200k --p99 10ms --cores 16 --servers 24 --from 12";
+        let line = "--keys 50M --reads 1M --writes 200k --p99 10ms --cores 32 --memory 64GB --servers 24 --from 12";
         let mut answer =
             plan(&format!("{line} --cluster-clients --clients 2000 --data-centres 2")).unwrap();
         answer.simulated = Some(figures::Simulated {
@@ -471,7 +498,7 @@ mod tests {
         let text = answer.text();
         for part in [
             "node.redis_connections_max = 32000",
-            "node.weight = 112",
+            "node.shards = \"auto\" chooses",
             "768 nodes, and clusters above 300 are untested",
             "from 12 servers moves 158 GB",
             "400 MB/s",

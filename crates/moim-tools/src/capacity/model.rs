@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::disk_writes::DiskWrites;
 use super::memory::{Budget, cached_bytes, index_bytes, tree_bytes};
-use super::node_cost::NodeCost;
+use super::shard::NodeCost;
 
 /// The maximum number of servers. Gossip and connections have not been measured in larger clusters.
 pub(super) const SERVERS_MAX: u32 = 1_000;
@@ -16,6 +16,9 @@ pub(super) const SERVERS_MAX: u32 = 1_000;
 /// The maximum number of nodes in a server, and in a cluster.
 const SHARDS_MAX: f64 = 100.0;
 const NODES_MAX: u32 = 1_000;
+
+/// A shard's loop uses one core. Its committer, flushes, compactions and the kernel use another.
+const CORES_PER_SHARD: f64 = 2.0;
 
 /// The most clusters among which the planner divides a load.
 const CLUSTERS_MAX: u32 = 100;
@@ -78,6 +81,7 @@ pub(super) struct Machine {
     pub(super) memory_bytes: f64,
     pub(super) disk_bytes: f64,
     pub(super) processors_used_max: f64,
+    pub(super) capacity_used_max: f64,
     pub(super) disk_used_max: f64,
     /// The rate of writes that the disk sustains, given its speed and its endurance.
     pub(super) disk_bytes_per_second: f64,
@@ -91,9 +95,12 @@ pub(super) struct Costs {
     /// The additional price of a request that arrives at a node without a copy of its key.
     pub(super) forward_us: f64,
     pub(super) node_us: NodeCost,
-    /// For readers of the JSON: rates of one node, each with the factor by which `node_us` raises the cost of five reads and
-    /// one write.
+    /// For readers of the JSON: rates of one node, each with the factor by which five reads and one write cost more than in a
+    /// full shard.
     pub(super) by_rate: Vec<(f64, f64)>,
+    /// Shares of a shard's capacity, each with the share of a core that the shard then uses. It is empty if the prices are
+    /// not those of a full shard.
+    pub(super) busy_shares: Vec<(f64, f64)>,
     /// The origin of these costs, as shown in the answer.
     pub(super) source: String,
 }
@@ -126,9 +133,12 @@ pub(super) struct Need {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(super) struct Usage {
     pub(super) servers: u32,
-    /// The usable cores of each server. Each node uses one core.
+    /// The usable cores of each server.
     pub(super) cores: f64,
+    pub(super) shards: f64,
     pub(super) requests_per_node: f64,
+    /// The used share of each shard's capacity, if that is known.
+    pub(super) capacity_used: Option<f64>,
     /// The used shares of those cores and of each server's disk.
     pub(super) processors_used: f64,
     pub(super) disk_used: f64,
@@ -161,6 +171,13 @@ pub(super) struct Model {
     pub(super) costs: Costs,
 }
 
+impl Machine {
+    fn has_processors_for(&self, usage: &Usage) -> bool {
+        usage.processors_used <= self.processors_used_max
+            && usage.capacity_used.is_none_or(|used| used <= self.capacity_used_max)
+    }
+}
+
 impl Model {
     /// Returns the number of servers that each resource requires.
     pub(super) fn needs(&self) -> Vec<Need> {
@@ -175,10 +192,10 @@ impl Model {
     fn has_enough(&self, resource: Resource, servers: u32) -> bool {
         let (machine, usage) = (&self.machine, self.usage(servers));
         match resource {
-            Resource::Processors => usage.processors_used <= machine.processors_used_max,
+            Resource::Processors => machine.has_processors_for(&usage),
             Resource::Memory => {
                 usage.in_memory >= self.workload.in_memory
-                    && self.budget(servers, usage.cores).0.holds_indexes
+                    && self.budget(servers, usage.shards).0.holds_indexes
             }
             Resource::Disk => usage.disk_used <= machine.disk_used_max,
             Resource::DiskWrites => {
@@ -235,15 +252,21 @@ impl Model {
         let (reads, writes) = (self.local_reads(), workload.writes_per_second);
         let each = 1.0 / f64::from(servers);
         let shards_max = (NODES_MAX / servers / self.data_centres).max(1);
-        let cores = machine.cores.min(SHARDS_MAX).min(f64::from(shards_max));
-        let (budget, in_memory) = self.budget(servers, cores);
-        let requests_per_node = (reads + writes) * each / cores;
-        let nodes = f64::from(servers) * cores;
+        let shards = (machine.cores / CORES_PER_SHARD)
+            .floor()
+            .clamp(1.0, SHARDS_MAX)
+            .min(f64::from(shards_max));
+        let cores = machine.cores.min(CORES_PER_SHARD * shards);
+        let (budget, in_memory) = self.budget(servers, shards);
+        let requests_per_node = (reads + writes) * each / shards;
+        let nodes = f64::from(servers) * shards;
         let copies = f64::from(workload.copies);
-        let forwarded = if workload.ask_any_node { (1.0 - copies / nodes).max(0.0) } else { 0.0 };
+        let forwarded = if workload.ask_any_node { (1.0 - copies * each).max(0.0) } else { 0.0 };
         let requests_us = reads * self.costs.read_us * read_cost(1.0 - in_memory)
             + writes * self.costs.write_us
             + (reads + writes) * forwarded * self.costs.forward_us;
+        let load = requests_us / nodes / 1e6;
+        let busy = interpolate(&self.costs.busy_shares, load);
         let keys = self.stored_bytes() / self.copy_bytes() / nodes;
         let log_bytes = if matches!(workload.data, Data::Keys(_)) { budget.log } else { 0.0 };
         let used_bytes = self.table_bytes() * (1.0 + self.summary_share()) * each + log_bytes;
@@ -253,13 +276,15 @@ impl Model {
         Usage {
             servers,
             cores,
+            shards,
             requests_per_node,
-            processors_used: self.costs.node_us.total_us(requests_us / nodes) / 1e6,
+            capacity_used: busy.map(|_| load),
+            processors_used: busy.unwrap_or(load).max(load) * shards / cores,
             disk_used: used_bytes / machine.disk_bytes,
             log_bytes,
-            log_bytes_per_second: written.log_bytes * cores,
-            disk_bytes_per_second_max: written.all_bytes * cores,
-            syncs_per_second: written.syncs * cores,
+            log_bytes_per_second: written.log_bytes * shards,
+            disk_bytes_per_second_max: written.all_bytes * shards,
+            syncs_per_second: written.syncs * shards,
             memory_bytes: budget.total,
             index_bytes: self.index_bytes(servers),
             in_memory,
@@ -286,7 +311,7 @@ impl Model {
         for _ in 0..80 {
             let factor = f64::midpoint(low, high);
             let usage = self.usage_at(servers, factor);
-            if usage.processors_used <= self.machine.processors_used_max
+            if self.machine.has_processors_for(&usage)
                 && usage.disk_bytes_per_second_max <= self.machine.disk_bytes_per_second
             {
                 low = factor;
@@ -297,11 +322,11 @@ impl Model {
         low
     }
 
-    /// Returns the CPU usage while one zone is down. With a single zone, it assumes that one server is down.
-    pub(super) fn without_a_zone(&self, usage: &Usage) -> f64 {
+    /// Returns the usage while one zone is down. With a single zone, it assumes that one server is down.
+    pub(super) fn without_a_zone(&self, usage: &Usage) -> Usage {
         let all = f64::from(usage.servers);
         let away = if self.zones > 1 { all / f64::from(self.zones) } else { 1.0 };
-        self.usage_at(usage.servers, all / (all - away).max(1.0)).processors_used
+        self.usage_at(usage.servers, all / (all - away).max(1.0))
     }
 
     /// Returns the size of the data on all disks, including copies and the expected growth.
@@ -375,7 +400,7 @@ fn read_cost(misses: f64) -> f64 {
 }
 
 /// The value of a line through `points` at `x`, or that of the last point beyond them.
-fn interpolate(points: &[(f64, f64)], x: f64) -> Option<f64> {
+pub(super) fn interpolate(points: &[(f64, f64)], x: f64) -> Option<f64> {
     let around = points.iter().zip(points.iter().skip(1)).find(|(_, (until, _))| x <= *until);
     let between =
         around.map(|((from, low), (until, high))| low + (high - low) * (x - from) / (until - from));
@@ -408,6 +433,7 @@ pub(super) mod tests {
                 memory_bytes: 64e9,
                 disk_bytes: 1e12,
                 processors_used_max: 0.45,
+                capacity_used_max: 0.45,
                 disk_used_max: 0.8,
                 disk_bytes_per_second: 1e10,
             },
@@ -419,6 +445,7 @@ pub(super) mod tests {
                 forward_us: 20.0,
                 node_us: NodeCost::default(),
                 by_rate: Vec::new(),
+                busy_shares: Vec::new(),
                 source: String::new(),
             },
         }
@@ -452,11 +479,11 @@ pub(super) mod tests {
     fn the_processor_count_follows_from_the_sessions() {
         let model = sessions();
         // Reads from memory need 36 cores and writes need 14.4. At 45 % usage, that is seven machines. Cache misses
-        // raise the number to ten.
+        // raise the number to ten, whose memory holds all data.
         assert_eq!(model.least(), Ok((10, Resource::Processors)));
-        let usage = model.usage(10);
-        assert!(usage.processors_used > 0.4 && usage.in_memory < 0.5, "{usage:?}");
-        is_near(usage.network_bytes_per_second, 1.4e6 * 2e3 / 10.0);
+        let usage = model.usage(9);
+        assert!(usage.processors_used > 0.45 && usage.in_memory < 0.6, "{usage:?}");
+        is_near(model.usage(10).network_bytes_per_second, 1.4e6 * 2e3 / 10.0);
         let mut roomy = model;
         roomy.machine.memory_bytes = 1e12;
         roomy.machine.disk_bytes = 1e13;
@@ -467,12 +494,12 @@ pub(super) mod tests {
     #[test]
     fn a_cluster_has_a_thousand_nodes_at_the_most() {
         let mut model = sessions();
-        for (servers, cores) in [(1, 16.0), (62, 16.0), (250, 4.0), (1_000, 1.0)] {
-            is_near(model.usage(servers).cores, cores);
+        for (servers, shards) in [(1, 8.0), (125, 8.0), (250, 4.0), (1_000, 1.0)] {
+            is_near(model.usage(servers).shards, shards);
         }
-        model.machine.cores = 128.0;
+        model.machine.cores = 256.0;
         // A server has at most 100 nodes.
-        is_near(model.usage(1).cores, 100.0);
+        is_near(model.usage(1).shards, 100.0);
         model.workload.reads_per_second = 1e8;
         assert_eq!(model.least(), Err(Resource::Processors));
     }
@@ -481,7 +508,7 @@ pub(super) mod tests {
     fn each_resource_can_decide() {
         let mut model = sessions();
         model.workload.in_memory = 1.0;
-        assert_eq!(model.least(), Ok((12, Resource::Memory)));
+        assert_eq!(model.least(), Ok((10, Resource::Memory)));
         model.machine.disk_bytes_per_second = model.usage(27).disk_bytes_per_second_max;
         assert_eq!(model.least(), Ok((27, Resource::DiskWrites)));
         model.workload = Workload {
@@ -507,12 +534,17 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn plain_clients_do_not_multiply_the_fixed_cost_of_a_node() {
+    fn the_capacity_of_the_shards_decides_and_not_their_cpu_time() {
         let mut model = sessions();
-        model.costs.node_us = NodeCost { idle: 1e4, fixed: 1e5, half_at: 0.0 };
-        is_near(model.usage(12).processors_used, 0.11 + 50.4 / 192.0);
+        (model.machine.memory_bytes, model.machine.disk_bytes) = (1e12, 1e13);
+        model.costs.busy_shares = vec![(0.0, 0.0), (0.45, 0.8), (1.0, 1.0)];
+        assert_eq!(model.least(), Ok((14, Resource::Processors)));
+        is_near(model.usage(14).capacity_used.unwrap(), 50.4 / 112.0);
+        is_near(model.usage(14).processors_used, 0.4);
+        model.machine.processors_used_max = 0.2;
+        assert!(model.least().unwrap().0 >= 28);
         model.workload.ask_any_node = true;
-        is_near(model.usage(12).processors_used, 0.11 + (50.4 + 24.0 * 189.0 / 192.0) / 192.0);
+        is_near(model.usage(12).capacity_used.unwrap(), (50.4 + 24.0 * 0.75) / 96.0);
     }
 
     #[test]

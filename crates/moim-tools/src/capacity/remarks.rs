@@ -1,6 +1,8 @@
 //! The lines of the answer about disks, connections, growth, settings, and the evidence for it all.
 
-use super::amount::{show, show_bytes, show_count, show_seconds};
+use moim_runtime::config::offered_shards;
+
+use super::amount::{show, show_bytes, show_count, show_seconds, show_share};
 use super::figures::Simulated;
 use super::growth::Growth;
 use super::model::{Model, Usage};
@@ -12,11 +14,14 @@ pub(super) const DAY_SECONDS: f64 = 86_400.0;
 const CONNECTIONS_DEFAULT: f64 = 10_000.0;
 const WEIGHT_DEFAULT: f64 = 100.0;
 
+/// Up to this many shards, the default weight gives them equal shares.
+const SHARDS_ROUNDED_MAX: f64 = 16.0;
+
 /// Every node connects to every other and votes on the record. That is not meant for more nodes than this.
 const NODES_TESTED_MAX: f64 = 300.0;
 
-/// The largest cluster among the loads to which the prices are fitted.
-const NODES_MEASURED_MAX: f64 = 9.0;
+/// The capacity with plain clients was simulated on this many servers.
+const SERVERS_SIMULATED: u32 = 9;
 
 /// The prices are those of small values, and say little above this size.
 const PAIR_BYTES_PRICED_MAX: f64 = 10_000.0;
@@ -24,7 +29,7 @@ const PAIR_BYTES_PRICED_MAX: f64 = 10_000.0;
 /// Whether a planned node has at most the work of a simulated one.
 pub(super) fn is_like(simulated: &Simulated, model: &Model, usage: &Usage) -> bool {
     let workload = &model.workload;
-    let writes_per_node = workload.writes_per_second / f64::from(usage.servers) / usage.cores;
+    let writes_per_node = workload.writes_per_second / f64::from(usage.servers) / usage.shards;
     usage.requests_per_node.round() <= simulated.requests_per_node
         && (6.0 * writes_per_node).round() <= simulated.requests_per_node
         && usage.in_memory >= 1.0
@@ -67,7 +72,7 @@ impl Answer {
         if self.model.workload.ask_any_node {
             1.0 / f64::from(self.usage.servers)
         } else {
-            self.usage.cores
+            self.usage.shards
         }
     }
 
@@ -102,13 +107,32 @@ impl Answer {
         ))
     }
 
+    pub(super) fn shards(&self) -> String {
+        let Usage { shards, memory_bytes, capacity_used, .. } = self.usage;
+        let used = capacity_used.filter(|it| *it > 0.0);
+        let used = used
+            .map_or_else(String::new, |it| format!(", at {} of their capacity", show_share(it)));
+        #[expect(
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "a positive size"
+        )]
+        let offer = f64::from(offered_shards(self.model.machine.cores, memory_bytes as u64));
+        let auto = if shards > 1.0 && (offer - shards).abs() < 0.5 {
+            "; node.shards = \"auto\" chooses that number"
+        } else {
+            ""
+        };
+        format!("{shards} on each server{used}{auto}")
+    }
+
     pub(super) fn settings(&self) -> String {
-        let Usage { cores, memory_bytes, .. } = self.usage;
+        let Usage { shards, memory_bytes, .. } = self.usage;
         let mut settings =
-            vec![format!("node.shards = {cores}, node.memory_bytes = {memory_bytes:.0}")];
-        // The shards divide the weight into whole numbers, which should be equal.
-        let weight = (WEIGHT_DEFAULT / cores).ceil() * cores;
-        if weight > WEIGHT_DEFAULT {
+            vec![format!("node.shards = {shards}, node.memory_bytes = {memory_bytes:.0}")];
+        // The shards divide the weight into whole numbers. A server itself rounds the default for a few shards.
+        let weight = (WEIGHT_DEFAULT / shards).ceil() * shards;
+        if weight > WEIGHT_DEFAULT && shards > SHARDS_ROUNDED_MAX {
             settings.push(format!("node.weight = {weight}"));
         }
         if self.connections_max() > CONNECTIONS_DEFAULT {
@@ -129,6 +153,12 @@ impl Answer {
             let how =
                 if self.is_own_measurement { "in your runs" } else { "on three to nine nodes" };
             rows.push(("measured", format!("CPU time, {how}")));
+            if self.usage.capacity_used.is_some() {
+                rows.push((
+                    "simulated",
+                    "the capacity of a shard, and its CPU time at each load".to_owned(),
+                ));
+            }
         }
         if self.simulated.is_some() && self.wanted.p99_ms.is_some() {
             rows.push((
@@ -140,7 +170,7 @@ impl Answer {
             "calculated",
             "everything else, from these figures and the assumed failures".to_owned(),
         ));
-        if self.usage.cores < self.model.machine.cores
+        if self.usage.cores + 1.0 < self.model.machine.cores
             && let Some((clusters, servers)) = self.model.divided()
             && clusters * servers < self.servers_needed
         {
@@ -154,18 +184,18 @@ impl Answer {
                 "values of this size; the plan ignores the limits of the network and of disk reads";
             rows.push(("untested", text.to_owned()));
         }
-        if self.usage.cores > 2.0 {
+        if self.usage.shards > 2.0 {
             rows.push((
                 "untested",
                 "that each shard adds a whole core, and that the shards can share one disk"
                     .to_owned(),
             ));
         }
-        let nodes = f64::from(self.usage.servers * data_centres) * self.usage.cores;
-        if workload.ask_any_node && rate > 0.0 && nodes > NODES_MEASURED_MAX {
+        let nodes = f64::from(self.usage.servers * data_centres) * self.usage.shards;
+        if workload.ask_any_node && rate > 0.0 && self.usage.servers > SERVERS_SIMULATED {
             rows.push((
                 "untested",
-                "the price of plain clients above nine nodes, where fewer requests share a message"
+                "the price of plain clients above nine servers, where fewer requests share a message"
                     .to_owned(),
             ));
         }

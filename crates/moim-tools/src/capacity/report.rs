@@ -27,6 +27,7 @@ pub(super) struct Answer {
     /// The usage with the number of servers from `--servers`, or else with `servers_needed`.
     pub(super) usage: Usage,
     pub(super) processors_used_without_a_zone: f64,
+    pub(super) capacity_used_without_a_zone: Option<f64>,
     pub(super) unavailable: Unavailable,
     pub(super) latency: Latency,
     /// The simulator's latency, if it applies to this plan.
@@ -80,6 +81,7 @@ impl Answer {
             self.has_load().then(|| ("plans", self.plans.to_string())),
             self.distance().map(|words| ("distance", words)),
             self.growth().map(|words| ("growth", words)),
+            self.has_load().then(|| ("shards", self.shards())),
             Some(("settings", self.settings())),
         ];
         let facts: Vec<_> =
@@ -170,10 +172,15 @@ impl Answer {
             return data;
         }
         let away = if self.model.zones > 1 { "zone" } else { "server" };
+        let used = match self.capacity_used_without_a_zone {
+            Some(used) => format!("{} of the capacity is", show_share(used)),
+            None => {
+                format!("{} of the processors are", show_share(self.processors_used_without_a_zone))
+            }
+        };
         format!(
-            "{} times the load, {data}; with a {away} away, {} of the processors are in use",
+            "{} times the load, {data}; with a {away} away, {used} in use",
             show(self.model.load_headroom(usage.servers)),
-            show_share(self.processors_used_without_a_zone)
         )
     }
 
@@ -183,7 +190,7 @@ impl Answer {
 
     fn p99(&self, wanted_ms: u64) -> String {
         let rate =
-            (self.usage.requests_per_node * self.usage.cores * SERVERS_MEASURED).round().max(1.0);
+            (self.usage.requests_per_node * self.usage.shards * SERVERS_MEASURED).round().max(1.0);
         let measure =
             format!("`moim bench --rate {rate:.0} --json FILE` on three such machines measures it");
         let wanted = format!("{wanted_ms} ms wanted");
@@ -275,17 +282,15 @@ impl Answer {
         let [reads, writes] = [*reads_per_second, *writes_per_second].map(show_count);
         let clients = match ask_any_node {
             true => format!(
-                "ask any node, which adds {} µs unless it owns the key",
+                "ask any node, which adds {} µs unless its server owns the key",
                 show(costs.forward_us)
             ),
             false => "ask an owner of the key".to_owned(),
         };
-        let node = match costs.node_us.idle + costs.node_us.fixed {
-            0.0 => "its fixed cost is part of these prices".to_owned(),
-            us => format!(
-                "up to {} of its core in addition, for wake-ups and syncs",
-                show_share(us / 1e6)
-            ),
+        let node = if costs.busy_shares.is_empty() {
+            "its fixed cost is part of these prices"
+        } else {
+            "pays these prices when it is full, and more at a lower load"
         };
         let read = format!("{} µs of all servers' processors, from memory", show(costs.read_us));
         [
@@ -293,7 +298,7 @@ impl Answer {
             ("clients", clients),
             ("a read", read),
             ("a write", format!("{} µs", show(costs.write_us))),
-            ("a node", node),
+            ("a node", node.to_owned()),
             ("source", costs.source.clone()),
         ]
     }

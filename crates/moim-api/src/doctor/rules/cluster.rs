@@ -1,6 +1,7 @@
 //! Rules about the cluster as a whole: its majority, ring changes and versions.
 
 use moim_core::maps::VecMap;
+use moim_core::ring::without_dominance;
 
 use crate::document::{self, RingChange};
 
@@ -9,14 +10,20 @@ use super::servers::{is_halted, is_up_for_peers};
 use crate::doctor::survey::{Silence, Survey};
 use crate::document::{Check, Finding};
 
+/// From this feature level on, no machine has half of the votes.
+const BALANCED_VOTES_LEVEL: u8 = 6;
+
 /// Reports that too few members run for the cluster to agree on a change.
 pub(super) fn majority(survey: &Survey) -> Vec<Finding> {
     let status = &survey.best.status;
     let moving = status.ring_change.iter().flat_map(|change| &change.nodes);
     let joiners: Vec<_> =
         moving.filter(|node| node.role == "joins").map(|node| &node.node).collect();
-    let voters: Vec<_> =
+    let mut voters: Vec<_> =
         survey.best.nodes.iter().filter(|node| !joiners.contains(&&node.node)).collect();
+    if status.upgrade.as_ref().is_some_and(|it| it.level >= BALANCED_VOTES_LEVEL) {
+        voters = without_dominance(voters, |node| node.machine.clone());
+    }
     let running = voters.iter().filter(|node| runs(node, survey)).count();
     if status.cluster.is_none() || 2 * running > voters.len() {
         return Vec::new();

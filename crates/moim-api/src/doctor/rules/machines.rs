@@ -24,8 +24,13 @@ const DISK_AMPLE_BYTES: u64 = 1 << 30;
 /// A server gets a warning when it has this percentage of its limit of files open.
 const FILES_USED_PERCENT_MAX: u64 = 80;
 
-/// A node's thread is saturated if it is busy for this percentage of the time.
+/// A node's thread is saturated if it is busy for this percentage of the time, and if its inputs wait
+/// this many microseconds. A thread is already that busy at half of its capacity.
 const BUSY_PERCENT_MIN: u64 = 90;
+const INPUT_WAIT_US_MIN: u64 = 1_000;
+
+/// The most shards that the doctor recommends at once, like `node.shards = "auto"`.
+const SHARDS_RECOMMENDED_MAX: u32 = 16;
 
 /// A busy thread mostly waits for other processes if its own process uses fewer cores than this.
 const RUNNING_CORES_MIN: f64 = 0.8;
@@ -244,17 +249,27 @@ pub(super) fn open_files(survey: &Survey) -> Vec<Finding> {
 
 /// Reports servers that leave cores unused although one of their nodes is saturated.
 pub(super) fn cores(survey: &Survey) -> Vec<Finding> {
-    const REMEDY: &str = "If the other servers are less busy, run `moim status --hot` and spread the clients over all servers. \
-         Otherwise restart each server with more shards (docs/operations/resizing.md#add-shards).";
     let check = |answer: &Answer| {
         let status = &answer.status;
         let (used, limit) = (status.local.cpu_cores?, status.server.as_ref()?.cpu_limit_cores?);
-        let busy = locals(answer).iter().filter_map(|local| local.busy_percent).max()?;
+        let is_behind =
+            |local: &&Local| local.input_wait_us.is_none_or(|us| us >= INPUT_WAIT_US_MIN);
+        let busy = locals(answer)
+            .into_iter()
+            .filter(is_behind)
+            .filter_map(|local| local.busy_percent)
+            .max()?;
+        let fitting = (1..=SHARDS_RECOMMENDED_MAX).filter(|&it| f64::from(2 * it) <= limit).count();
+        let remedy = format!(
+            "If the other servers are less busy, run `moim status --hot` and spread the clients over all servers. \
+             Otherwise restart each server with node.shards = {} (docs/operations/resizing.md#add-shards).",
+            fitting.max(locals(answer).len() + 1)
+        );
         let problem = format!(
             "A node runs on one core, and is busy {busy} % of the time. The server uses only {used:.1} of its {limit} cores."
         );
         (busy >= BUSY_PERCENT_MIN && used >= RUNNING_CORES_MIN && limit - used >= UNUSED_CORES_MIN)
-            .then(|| Finding::note(Check::Cores, problem, REMEDY))
+            .then(|| Finding::note(Check::Cores, problem, remedy))
     };
     survey
         .answers()

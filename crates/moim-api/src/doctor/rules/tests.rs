@@ -583,6 +583,11 @@ fn a_saturated_node_is_reported_only_beside_unused_cores() {
         survey
     };
     assert_findings(&with(97, 1.2, Some(8.0)), &[(Note, Check::Cores, "only 1.2 of its 8 cores")]);
+    let mut survey = with(97, 1.2, Some(8.0));
+    local(&mut survey, 0).input_wait_us = Some(1_500);
+    assert_findings(&survey, &[(Note, Check::Cores, "node.shards = 4")]);
+    local(&mut survey, 0).input_wait_us = Some(200);
+    assert_findings(&survey, &[]);
     for (busy, used, limit) in
         [(60, 1.2, Some(8.0)), (97, 0.3, Some(8.0)), (97, 1.6, Some(2.0)), (97, 1.2, None)]
     {
@@ -877,7 +882,8 @@ fn a_server_with_slow_links_is_named_and_its_peers_are_not() {
 
 #[test]
 fn slow_links_name_no_server_unless_the_other_links_are_faster() {
-    let cases: [fn(usize, usize) -> Option<u64>; 4] = [
+    let cases: [fn(usize, usize) -> Option<u64>; 5] = [
+        |from, _| Some(if from == 1 { 85 } else { 8 }),
         |from, to| Some(if from == 1 || to == 1 { 390 } else { 100 }),
         |from, to| Some(if from == 1 || to == 1 { 74 } else { 1 }),
         |from, to| Some(if from + to == 1 { 500 } else { 1 }),

@@ -221,8 +221,8 @@ export const SENTENCES = {
   "The server uses only {} of its {} cores.": "서버는 코어 {1}개 중 {0}개만 사용합니다.",
   "If the other servers are less busy, run {} and spread the clients over all servers.":
     "다른 서버가 더 한가하다면 {0} 명령을 실행하고 클라이언트를 모든 서버에 분산하세요.",
-  "Otherwise restart each server with more shards ({}).":
-    "그렇지 않다면 샤드 수를 늘려 각 서버를 다시 시작하세요({0}).",
+  "Otherwise restart each server with node.shards = {} ({}).":
+    "그렇지 않다면 node.shards = {0} 설정으로 각 서버를 다시 시작하세요({1}).",
 
   // Servers and their addresses
   "A server answers at the address of node {}, but has no peer connection to this node.":

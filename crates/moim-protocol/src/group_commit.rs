@@ -6,11 +6,16 @@
 //!
 //! While the event loop keeps up, the wait only delays the writers, and it grows with their number. A single writer
 //! never waits, because it sends its next write only after this one is answered. When the loop is saturated, all
-//! requests wait for the CPU anyway. A group then waits until [`ENOUGH`] writes have arrived.
+//! requests wait for the CPU anyway. A group then waits until `ENOUGH` writes have arrived.
+//!
+//! A fenced step needs a follower's sync and then the leader's, so a vote ends the wait. While votes keep arriving,
+//! the committer waits for the next one. Each owner then syncs once for each step, and plain writes share that sync.
 
 use std::time::Duration;
 
 use moim_storage::{Batch, Family, Write};
+
+use crate::keyspace::META_FENCE_VOTE;
 
 /// The delay for each write of the previous group. Two writes cause a delay of about one sync.
 const DELAY_EACH: Duration = Duration::from_micros(150);
@@ -22,10 +27,45 @@ const DELAY_MAX: Duration = Duration::from_millis(1);
 /// The number of writes at which a group's fixed cost per write becomes negligible.
 const ENOUGH: u32 = 16;
 
-/// Returns the delay before the next group. `since_last` is the time between the starts of the
-/// previous group and this one.
-pub(super) fn delay(group: &[Batch], since_last: Duration, is_saturated: bool) -> Duration {
-    let writes = of_clients(group);
+/// The longest wait for a vote. On a slower disk, that wait would delay the plain writes too much.
+const VOTE_WAIT_MAX: Duration = Duration::from_millis(6);
+
+/// Chooses the waits between the groups of one committer.
+#[derive(Debug, Default)]
+pub struct Pacing {
+    last_took: Duration,
+}
+
+impl Pacing {
+    /// Returns how long the next group waits, unless it [has a vote](has_vote). `took` is the duration of this group's
+    /// commit. `since_last` is the time between the starts of the previous group and this one.
+    pub fn wait_after(
+        &mut self,
+        group: &[&Batch],
+        took: Duration,
+        since_last: Duration,
+        is_saturated: bool,
+    ) -> Duration {
+        // One slow sync must not cause a long wait.
+        let recent = took.min(std::mem::replace(&mut self.last_took, took));
+        let writes = group.iter().map(|batch| of_clients(batch));
+        let delay = delay(writes.clone().fold(0, u32::saturating_add), since_last, is_saturated);
+        // All writes of one batch may come from a lone writer.
+        let is_shared = writes.filter(|&count| count > 0).count() > 1;
+        if is_shared && group.iter().any(|batch| has_vote(batch)) {
+            return delay.max((2 * recent).min(VOTE_WAIT_MAX));
+        }
+        delay
+    }
+}
+
+/// Whether a batch stores a vote on a fenced step.
+pub fn has_vote(batch: &Batch) -> bool {
+    let is_vote = |write: &Write| matches!(write, Write::Put { family: Family::Meta, key, .. } if key.starts_with(META_FENCE_VOTE));
+    batch.iter().any(is_vote)
+}
+
+fn delay(writes: u32, since_last: Duration, is_saturated: bool) -> Duration {
     let delay = DELAY_EACH.saturating_mul(writes).min(DELAY_MAX);
     match writes {
         0 => Duration::ZERO,
@@ -38,10 +78,10 @@ pub(super) fn delay(group: &[Batch], since_last: Duration, is_saturated: bool) -
     }
 }
 
-/// How many writes of clients are in a group.
-fn of_clients(group: &[Batch]) -> u32 {
+/// How many writes of clients are in a batch.
+fn of_clients(batch: &Batch) -> u32 {
     let is_one = |write: &&Write| matches!(write, Write::Put { family: Family::Data, .. });
-    u32::try_from(group.iter().flatten().filter(is_one).count()).unwrap_or(u32::MAX)
+    u32::try_from(batch.iter().filter(is_one).count()).unwrap_or(u32::MAX)
 }
 
 /// The number of turns over which active connections are averaged. That is about 25 ms of a busy
@@ -50,7 +90,7 @@ const TURNS: u64 = 256;
 
 /// Whether the loop keeps up.
 #[derive(Debug, Default)]
-pub(super) struct Saturation {
+pub struct Saturation {
     /// The sum of the connections in the recent turns, in 256ths.
     sum: u64,
 }
@@ -63,7 +103,7 @@ impl Saturation {
     const CONNECTIONS: u64 = 3 * 256 / 2;
 
     /// Records how many connections had input in a turn. Returns whether the loop is saturated.
-    pub(super) fn turned(&mut self, connections: usize) -> bool {
+    pub fn turned(&mut self, connections: usize) -> bool {
         self.sum -= self.sum / TURNS;
         self.sum += (connections as u64) << 8;
         self.sum / TURNS > Self::CONNECTIONS
@@ -74,14 +114,34 @@ impl Saturation {
 mod tests {
     use super::*;
 
+    const MS: Duration = Duration::from_millis(1);
+
+    fn put(family: Family, key: &'static [u8]) -> Write {
+        Write::Put { family, key: key.into(), value: "value".into() }
+    }
+
     /// Returns the delay after a group of `writes` writes that began a millisecond after the
     /// previous group.
     fn wait(writes: usize, is_saturated: bool) -> Duration {
-        let put = |family| Write::Put { family, key: "key".into(), value: "value".into() };
-        let beside = vec![put(Family::Trees), put(Family::Meta)];
-        let group: Vec<_> =
-            std::iter::repeat_n(vec![put(Family::Data)], writes).chain([beside]).collect();
-        delay(&group, Duration::from_millis(1), is_saturated)
+        let (write, beside) = (
+            vec![put(Family::Data, b"k")],
+            vec![put(Family::Trees, b"k"), put(Family::Meta, b"k")],
+        );
+        let group: Vec<_> = std::iter::repeat_n(&write, writes).chain([&beside]).collect();
+        Pacing { last_took: MS }.wait_after(&group, MS, MS, is_saturated)
+    }
+
+    #[test]
+    fn only_several_writers_wait_for_the_next_vote() {
+        let write = vec![put(Family::Data, b"k")];
+        let step = vec![put(Family::Data, b"k"), put(Family::Meta, META_FENCE_VOTE)];
+        let mut pacing = Pacing { last_took: 2 * MS };
+        let mut wait = |group: &[&Batch], took_ms| {
+            pacing.wait_after(group, took_ms * MS, MS, false).as_millis()
+        };
+        assert_eq!(wait(&[&step], 2), 0);
+        assert_eq!(wait(&[&write, &step], 2), 4);
+        assert_eq!([500, 500].map(|took_ms| wait(&[&write, &step], took_ms)), [4, 6]);
     }
 
     #[test]
