@@ -160,6 +160,7 @@ impl Arguments {
             restart: flags.restart,
             overwrites: flags.overwrite,
             allows_stale: self.allow_stale,
+            skips_unsupported: self.skip_unsupported,
         };
         let work = if flags.follow { transfer::until_cut_over(job) } else { job.clone() };
         let cluster = transfer::connect(&self.connection, &work)?;

@@ -201,6 +201,64 @@ fn the_targets_own_keys_and_libraries_need_overwrite() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn a_failed_write_or_an_earlier_export_gives_no_right_to_the_targets_keys() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let target = Redis::start(&cluster, 11, "")?;
+    run(&cluster, 1, &["MSET a moim b moim"])?;
+    target.run("CONFIG SET min-replicas-to-write 1")?;
+    export(&cluster, &target.url(), "")?.exited_with(1)?;
+    target.run("CONFIG SET min-replicas-to-write 0")?;
+    target.run("SET a own")?;
+    export(&cluster, &target.url(), "")?.exited_with(1)?;
+    ensure!(get(&target, "0", "a")? == Reply::from("own"));
+
+    step!("a database that was not in use has a key");
+    target.run("MOVE a 1")?;
+    let following = follow(&cluster, &target.url(), "")?;
+    run(&cluster, 1, &["SELECT 1", "SET c moim"])?;
+    ensure!(following.wait(TIMEOUT)?.exited_with(1)?.stderr.contains("database 1"));
+
+    step!("another server has the target's address");
+    drop(target);
+    let target = Redis::start(&cluster, 11, "")?;
+    target.run("SET b own")?;
+    run(&cluster, 1, &["DEL b"])?;
+    export(&cluster, &target.url(), "")?.exited_with(1)?;
+    ensure!(get(&target, "0", "b")? == Reply::from("own"));
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_cut_over_notices_deletions_a_flushed_target_and_keys_that_were_left_out() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let target = Redis::start(&cluster, 11, "")?;
+    cluster.shell(1, "moim namespace create jobs")?.successful()?;
+    run(&cluster, 1, &["SELECT jobs", "SET job 1"])?;
+    cluster.call(1, &["EVAL", "for i = 1, 2000 do redis.call('SET', i, i) end", "0"])?;
+    export(&cluster, &target.url(), "")?.exited_with(1)?;
+
+    step!("a client deletes keys during the cut-over");
+    let mut busy = follow(&cluster, &target.url(), "--database jobs=1")?;
+    busy.signal(Signal::TERM)?;
+    let mut key = 0;
+    wait_until("the export gives up", || {
+        key += 1;
+        run(&cluster, 1, &[&format!("DEL {key}")])?;
+        Ok(busy.stderr()?.contains("--allow-stale"))
+    })?;
+    busy.wait(TIMEOUT)?.exited_with(1)?;
+
+    step!("Moim closes idle connections, and a client flushes the target");
+    run(&cluster, 1, &["CONFIG SET timeout 3"])?;
+    let slow = follow(&cluster, &target.url(), "--database jobs=1 --bytes-per-second 5000")?;
+    target.run("FLUSHALL")?;
+    cut_over(slow)?;
+    ensure_exported(&cluster, 1, &target, &["0"])
+}
+
+#[test]
+#[ignore = "long"]
 fn each_kind_of_namespace_is_followed_and_unsupported_keys_are_named() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     let script =
@@ -291,7 +349,7 @@ fn more_deadlines_than_a_server_tracks_cause_no_full_copy() -> Result<()> {
     let target = Redis::start(&cluster, 11, "")?;
     let export = follow(&cluster, &target.url(), "")?;
     let mut cache = cluster.redis(1)?;
-    cache.expect(&["CLIENT", "TRACKING", "ON"])?;
+    cache.send(b"HELLO 3\r\nCLIENT TRACKING ON\r\n")?;
     let flushes = || cluster.metric(1, "moim_tracking_flushes_total");
     let before = flushes()?;
     let script = "for i = 1, 2000 do redis.call('SET', 'brief:' .. i, i, 'PX', 1000) end";
@@ -327,7 +385,7 @@ fn users_with_the_documented_rights_export_over_tls() -> Result<()> {
         "--tls-port {port} --tls-cert-file tls/node.pem --tls-key-file tls/node.key --tls-ca-cert-file tls/ca.pem"
     );
     let target = Redis::start(&cluster, 11, &flags)?;
-    target.run("ACL SETUSER mover on >secret ~* +info +select +restore +unlink +dump +pexpiretime +function|list +function|load")?;
+    target.run("ACL SETUSER mover on >secret ~* +info +select +exists +restore +unlink +dump +pexpiretime +function|list +function|load")?;
     let url = format!("rediss://mover@127.0.0.1:{port}");
     let flags = "--user reader --password-file reader --tls-ca tls/ca.pem --target-password-file password \
                  --target-tls-ca tls/ca.pem --target-tls-cert tls/node.pem --target-tls-key tls/node.key";

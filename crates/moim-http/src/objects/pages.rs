@@ -347,7 +347,7 @@ fn refusal(site: &Site, failure: &Failure) -> Refusal {
         });
         problem.detail = format!(
             "a write that was acknowledged at {level} may be only on nodes that cannot be read now ({}). Retry when \
-             they are back, or accept the loss with --allow-incomplete (allow_incomplete=true)",
+             they are back, or let a backup or a file accept the loss with --allow-incomplete (allow_incomplete=true)",
             nodes.collect::<Vec<_>>().join("; ")
         );
     }

@@ -60,7 +60,7 @@ pub(super) fn links(survey: &Survey) -> Vec<Finding> {
             return None;
         }
         let own_ms = lower_median(own)?;
-        if own_ms < PING_MS_MIN || !is_measured_by_a_peer(server, survey) {
+        if own_ms < PING_MS_MIN || !is_slow_for_a_peer(server, survey) {
             return None;
         }
         // A link without a figure is too busy to be pinged, so it has not stalled.
@@ -92,11 +92,11 @@ fn measured_links(survey: &Survey) -> VecMap<(&str, [&str; 2]), u64> {
     links
 }
 
-/// Whether another server has timed this one. Older servers time no link, so nothing shows that
-/// the links between them are faster.
-fn is_measured_by_a_peer(server: &Server, survey: &Survey) -> bool {
+/// Whether another server has measured a slow ping to this one. A healthy server among stalled ones
+/// measures slow pings too, but answers quickly.
+fn is_slow_for_a_peer(server: &Server, survey: &Survey) -> bool {
     let mut views = survey.neighbours(server).flat_map(|answer| &answer.nodes);
-    views.any(|seen| seen.addresses.http == server.address && seen.ping_ms.is_some())
+    views.any(|seen| seen.addresses.http == server.address && seen.ping_ms >= Some(PING_MS_MIN))
 }
 
 fn lower_median(mut values: Vec<u64>) -> Option<u64> {

@@ -119,6 +119,11 @@ impl Feed {
         Err(Error::failed("the thread that listens to Moim has ended"))
     }
 
+    /// The flag that is raised when the listener ends.
+    pub(super) fn stop(&self) -> &Interrupt {
+        &self.shared.stop
+    }
+
     /// Fails if the listener has failed.
     pub(super) fn check(&self) -> Result<()> {
         self.shared.failure.get().cloned().map_or(Ok(()), Err)

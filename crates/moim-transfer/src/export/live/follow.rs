@@ -92,7 +92,7 @@ impl Copier<'_> {
             }
             previous = took;
             if checked.elapsed() >= CHECK_INTERVAL {
-                self.check(moim, false)?;
+                self.check(feed, moim, false)?;
                 checked = Instant::now();
             }
         }
@@ -112,6 +112,7 @@ impl Copier<'_> {
             feed.take_changes()?;
             self.job.interrupt.sleep(GAP_PAUSE)?;
             self.copy_all()?;
+            self.reconnect(feed, moim)?;
             self.job.progress.begin("following");
         } else {
             let mut keys = Vec::new();
@@ -127,6 +128,12 @@ impl Copier<'_> {
         }
         feed.set_copied();
         Ok(changes.has_gap)
+    }
+
+    /// Replaces the connection for reads after a long copy, because Moim may have closed it as idle.
+    fn reconnect(&self, feed: &Feed, moim: &mut Connection) -> Result<()> {
+        [*moim, _] = reader::connect(self.cluster, Some(&moim.address), feed.stop())?;
+        Ok(())
     }
 
     /// Copies the keys with these names from each namespace that is in use.
@@ -184,7 +191,7 @@ impl Copier<'_> {
 
     /// Copies the first keys of the namespaces that were empty, and checks the target. Only the cut-over reads all
     /// those namespaces. Before it, the approximate counts of `INFO` are enough.
-    fn check(&mut self, moim: &mut Connection, is_cut_over: bool) -> Result<()> {
+    fn check(&mut self, feed: &Feed, moim: &mut Connection, is_cut_over: bool) -> Result<()> {
         let counts = moim.info("keyspace")?;
         for at in 0..self.spaces.len() {
             let Space { policy, is_used, .. } = &self.spaces[at];
@@ -194,9 +201,12 @@ impl Copier<'_> {
             if !is_used && (has_keys || is_cut_over) {
                 self.spaces[at].is_used = has_keys;
                 self.copy_space(at, &mut |_| Ok(()))?;
+                if self.spaces[at].is_used {
+                    self.reconnect(feed, moim)?;
+                }
             }
         }
-        self.writer.check_target()
+        self.writer.server.check()
     }
 
     fn cut_over(&mut self, feed: &Feed, moim: &mut Connection) -> Result<()> {
@@ -209,7 +219,7 @@ impl Copier<'_> {
             // Repairs and expiry also cause invalidations, so only a change in the target counts as a write.
             self.writer.has_changed = Some(false);
             let has_gap = self.copy_changes(feed, moim)?;
-            self.check(moim, true)?;
+            self.check(feed, moim, true)?;
             match self.writer.has_changed.take() {
                 Some(true) => busy_rounds += 1,
                 _ if has_gap => {}

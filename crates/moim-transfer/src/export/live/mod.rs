@@ -12,13 +12,15 @@
 //! | `follow` | copies changes until the cut-over |
 //! | `feed` | learns which keys have changed, and shows the lag |
 //! | `reader` | reads changed keys from Moim's Redis port |
-//! | `writer` | checks the target, and writes keys and libraries to it |
+//! | `server` | connects to the target, and checks it |
+//! | `writer` | writes keys and libraries to the target |
 //! | `owned` | the keys that the export may replace or delete |
 
 mod feed;
 mod follow;
 mod owned;
 mod reader;
+mod server;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -45,6 +47,7 @@ const WRITTEN_EARLIER: u8 = 1;
 
 /// The options of an export to a server.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command")]
 pub struct Options {
     /// The keys, and the databases of their namespaces.
     pub request: Request,
@@ -60,6 +63,8 @@ pub struct Options {
     pub overwrites: bool,
     /// Whether a cut-over succeeds although clients still write.
     pub allows_stale: bool,
+    /// Whether the export is finished although it has left keys out.
+    pub skips_unsupported: bool,
 }
 
 /// An exported namespace.
@@ -91,14 +96,20 @@ pub fn export(
     cut_over: Option<&Interrupt>,
 ) -> Result<Report> {
     let Options { request, target, state_directory, restart, .. } = options;
-    let identity = format!("{:?}", (cluster.cluster_id()?, &target.url.address, request));
-    let server = writer::connect(target, job)?;
+    // A second run may add `--database`, and must still find the first one's keys.
+    let keys = (&request.namespace, &request.prefix);
+    let place = (&target.url.address, target.url.database);
+    let identity = format!("{:?}", (cluster.cluster_id()?, place, keys));
+    let server = server::connect(target, job)?;
     let state = State::open_in(state_directory, "export", &identity, *restart)?;
     let writer = Writer::new(job, server, Owned::open(state.directory())?, options.overwrites);
     let mut copier = Copier { cluster, job, options, writer, spaces: Vec::new(), retries: 0 };
     copier.run(cut_over).map_err(with_resume_remedy)?;
-    state.remove()?;
-    Ok(copier.writer.finish())
+    let report = copier.writer.finish();
+    if report.left_out.is_empty() || options.skips_unsupported {
+        state.remove()?;
+    }
+    Ok(report)
 }
 
 impl Copier<'_> {
@@ -113,7 +124,7 @@ impl Copier<'_> {
             await_retry(self.job, error, self.retries, cut_over)?;
             self.retries += 1;
             self.cluster.avoid_hung_member();
-            result = writer::connect(&self.options.target, self.job).and_then(|server| {
+            result = server::connect(&self.options.target, self.job).and_then(|server| {
                 self.writer.switch_to(server);
                 self.attempt(cut_over)
             });
@@ -137,7 +148,7 @@ impl Copier<'_> {
                  migrate, stop the writers first or use --follow",
             );
         }
-        self.writer.check_target()
+        self.writer.server.check()
     }
 
     /// Makes a full copy. Returns the fingerprints that the namespaces had before it.

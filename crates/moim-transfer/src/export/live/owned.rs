@@ -26,12 +26,9 @@ impl Owned {
         Ok(Self { ledger: Ledger::open(directory)?, filter: vec![0; FILTER_BYTES] })
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.ledger.is_empty()
-    }
-
     /// Passes the id of each key to `visit`.
     pub(super) fn list(&mut self, mut visit: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
+        self.filter.fill(0);
         self.ledger.compact(|id| {
             mark(&mut self.filter, id);
             visit(id)
@@ -60,7 +57,7 @@ impl Owned {
         if entries.is_empty() { Ok(()) } else { self.ledger.before_writing(&entries) }
     }
 
-    /// Takes keys out of the ledger that have turned out to be the target's own.
+    /// Takes keys out of the ledger that the target has rejected.
     pub(super) fn remove(&mut self, database: &str, keys: &[Bytes]) -> Result<()> {
         let deletions = keys.iter().map(|key| entry(database, KeyRecord::deletion(key.clone())));
         self.ledger.after_writing(&deletions.collect::<Vec<_>>())

@@ -1,20 +1,19 @@
-//! Checks the target, and writes keys and function libraries to it in batches.
+//! Writes keys and function libraries to the target in batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use moim_api::record::{BATCH_BYTES, Bytes, KeyRecord, ValueType};
-use moim_commands::payload::{self, FIRST_VALKEY_VERSION, PieceWriter};
+use moim_commands::payload::{self, PieceWriter};
 
 use super::Space;
 use super::owned::Owned;
+use super::server::Server;
 use crate::export::{Report, rdb, remainder, tally};
 use crate::import::entry::{id, split_id};
-use crate::import::live::Access;
-use crate::import::live::connection::{Connection, Reply};
+use crate::import::live::connection::Reply;
 use crate::rows::excerpt;
 use crate::rows::large::Pieces;
-use crate::text::counted;
-use crate::{Error, ErrorKind, Job, Result};
+use crate::{Error, Job, Result};
 
 const BATCH_KEYS_MAX: usize = 1_000;
 
@@ -27,66 +26,23 @@ const REMEMBERED_MAX: usize = 1_000;
 /// The name of the function libraries in the ledger, in place of a database.
 const LIBRARIES: &str = "libraries";
 
+/// The ledger has an entry with this name for each database that the export may fill.
+const DATABASES: &str = "databases";
+
+/// A key that is deleted this close to its deadline may have expired on Moim's clock.
+const CLOCK_ERROR_MS: u64 = 1_000;
+
 const SIBLINGS: &str = "Redis has no siblings; resolve them, or export JSON Lines";
 const FIELD_DEADLINES: &str = "the target has no deadlines of fields; use Redis 7.4 or Valkey 9";
 const TOO_LARGE: &str = "Redis accepts at most 512 MiB in one RESTORE; export an RDB file instead";
 
-/// A connection to the target.
-pub(super) struct Server {
-    connection: Connection,
-    /// The newest version of the RDB format that both sides know.
-    version: u16,
-    /// The keys that the target had evicted when the export connected.
-    evicted: u64,
-}
-
-/// Connects to the target, and checks that it is one writable Redis or Valkey server.
-pub(super) fn connect(access: &Access, job: &Job) -> Result<Server> {
-    let mut connection = Connection::open(access, &access.url.address, &job.interrupt)?;
-    let info = connection.info("default").map_err(|error| match error.kind() {
-        ErrorKind::Unavailable if !access.url.uses_tls => {
-            error.with_remedy("use rediss:// if the server requires TLS")
-        }
-        _ => error,
-    })?;
-    let field = |name: &str| info.get(name).map(String::as_str);
-    let release = |name: &str| -> Vec<u32> {
-        field(name).unwrap_or_default().split('.').map_while(|it| it.parse().ok()).collect()
-    };
-    let unfit = match (field("redis_mode").or_else(|| field("server_mode")), field("role")) {
-        _ if info.contains_key("moim_version") => {
-            Some("Moim; run `moim import` on that cluster instead")
-        }
-        (Some("cluster"), _) => {
-            Some("a Redis Cluster; export to one server that is not in cluster mode")
-        }
-        (Some("sentinel"), _) => Some("a Sentinel; name the master in --to"),
-        (_, Some("slave")) => Some("a replica; name its master in --to"),
-        _ => None,
-    };
-    if let Some(unfit) = unfit {
-        return Err(Error::failed(format!("{connection} is {unfit}")));
-    }
-    // Valkey calls itself Redis 7.2.
-    let version = match (&release("valkey_version")[..], &release("redis_version")[..]) {
-        ([9..=u32::MAX, ..], _) => FIRST_VALKEY_VERSION,
-        (_, [8..=u32::MAX, ..] | [7, 4..=u32::MAX, ..]) => 12,
-        (_, [7, 2..=u32::MAX, ..]) => 11,
-        (_, [7, ..]) => 10,
-        _ => 9,
-    };
-    Ok(Server { connection, version, evicted: evicted(&info) })
-}
-
-fn evicted(info: &BTreeMap<String, String>) -> u64 {
-    info.get("evicted_keys").and_then(|it| it.parse().ok()).unwrap_or(0)
-}
-
 pub(super) struct Writer<'a> {
     job: &'a Job,
-    server: Server,
+    pub(super) server: Server,
     owned: Owned,
     overwrites: bool,
+    /// The databases that this process may fill, even after a restart of the target.
+    claimed: BTreeSet<u8>,
     /// The database of the batch.
     database: u8,
     /// The keys of the batch, each with its payload and deadline unless it is deleted.
@@ -109,6 +65,7 @@ impl<'a> Writer<'a> {
             server,
             owned,
             overwrites,
+            claimed: BTreeSet::new(),
             database: 0,
             batch: Vec::new(),
             batch_bytes: 0,
@@ -132,22 +89,33 @@ impl<'a> Writer<'a> {
         spaces: &[Space],
         visit: impl FnMut(&[u8]) -> Result<()>,
     ) -> Result<()> {
-        if self.owned.is_empty() && !self.overwrites {
+        self.report = Report { changes: self.report.changes, ..Report::default() };
+        self.left_out.clear();
+        self.is_updating = false;
+        self.owned.list(visit)?;
+        let mut used = spaces.iter().filter(|it| it.is_used).filter_map(|it| it.database.ok());
+        used.try_for_each(|number| self.claim(number))
+    }
+
+    /// Fails if a database has keys of its own before the export's first write. An earlier export's claim holds only
+    /// for the same run of the target, because another server may have its address now.
+    fn claim(&mut self, number: u8) -> Result<()> {
+        let entry = Bytes::from(format!("{number} {}", self.server.run_id));
+        if !self.owned.may_have(DATABASES, &entry) {
             let connection = &mut self.server.connection;
-            let keyspace = connection.info("keyspace")?;
-            let mut used = spaces.iter().filter(|it| it.is_used).filter_map(|it| it.database.ok());
-            if let Some(number) = used.find(|number| keyspace.contains_key(&format!("db{number}")))
+            if !self.overwrites
+                && !self.claimed.contains(&number)
+                && connection.info("keyspace")?.contains_key(&format!("db{number}"))
             {
                 return Err(Error::failed(format!(
                     "database {number} of {connection} has keys of its own. If they are an old copy, delete them with FLUSHDB. \
                      Otherwise choose an empty database with --database, or add --overwrite to replace the keys that Moim has too"
                 )));
             }
+            self.owned.add(DATABASES, [&entry].into_iter())?;
         }
-        self.report = Report { changes: self.report.changes, ..Report::default() };
-        self.left_out.clear();
-        self.is_updating = false;
-        self.owned.list(visit)
+        self.claimed.insert(number);
+        Ok(())
     }
 
     /// Loads function libraries. The report names those that the target rejects.
@@ -287,74 +255,84 @@ impl<'a> Writer<'a> {
             return Ok(());
         }
         let (batch, database) = (std::mem::take(&mut self.batch), self.database.to_string());
-        let is_watching = self.is_updating && self.has_changed.is_some();
+        self.claim(self.database)?;
+        self.server.connection.select(self.database.into())?;
+        let written = || batch.iter().filter(|it| it.1.is_some()).map(|it| &it.0);
+        let new: BTreeSet<_> =
+            written().filter(|key| !self.owned.may_have(&database, key)).collect();
+        if !self.overwrites {
+            self.check_free(&new)?;
+        }
+        self.owned.add(&database, written())?;
+        let reads = if self.is_updating && self.has_changed.is_some() { 2 } else { 0 };
         let connection = &mut self.server.connection;
-        connection.select(self.database.into())?;
         for (key, value) in &batch {
-            let Some((payload, expires_ms)) = value else {
-                connection.queue(&[b"UNLINK", key]);
-                continue;
-            };
-            let deadline = expires_ms.to_string();
-            let mut words: Vec<&[u8]> =
-                vec![b"RESTORE", key, deadline.as_bytes(), payload, b"ABSTTL"];
-            if self.overwrites || self.owned.may_have(&database, key) {
-                words.push(b"REPLACE");
+            let deadline = value.as_ref().map(|it| it.1.to_string()).unwrap_or_default();
+            let mut words: Vec<&[u8]> = vec![b"UNLINK", key];
+            if let Some((payload, _)) = value {
+                words = vec![b"RESTORE", key, deadline.as_bytes(), payload, b"ABSTTL"];
+                words.extend((self.overwrites || !new.contains(key)).then_some(&b"REPLACE"[..]));
             }
-            let reads: [&[&[u8]]; 2] = [&[b"DUMP", key], &[b"PEXPIRETIME", key]];
-            let reads = &reads[..if is_watching { 2 } else { 0 }];
-            for command in reads.iter().chain([&&words[..]]).chain(reads) {
+            let both: [&[&[u8]]; 2] = [&[b"DUMP", key], &[b"PEXPIRETIME", key]];
+            for command in both[..reads].iter().chain([&&words[..]]).chain(&both[..reads]) {
                 connection.queue(command);
             }
         }
-        self.owned.add(&database, batch.iter().filter(|it| it.1.is_some()).map(|it| &it.0))?;
         connection.flush()?;
-        let (mut taken, mut rejected) = (Vec::new(), None);
+        let (mut unwritten, mut rejected) = (Vec::new(), None);
         for (key, value) in &batch {
-            let reads = if is_watching && value.is_some() { 2 } else { 0 };
             let replies =
                 (0..=2 * reads).map(|_| connection.receive()).collect::<Result<Vec<_>>>()?;
-            // A rejected `DUMP` does not show that the value is the same.
-            if reads > 0
-                && (replies[..reads] != replies[reads + 1..]
-                    || matches!(replies[0], Reply::Error(_)))
-            {
+            if reads > 0 && is_change(&replies[..reads], &replies[reads + 1..], value.is_none()) {
                 self.has_changed = Some(true);
             }
-            match &replies[reads] {
-                Reply::Error(error) if error.starts_with("BUSYKEY") => taken.push(key.clone()),
-                Reply::Error(error) => {
-                    rejected = Some(format!("the key {}: {error}", excerpt(key)));
-                }
-                _ => {}
+            if let Reply::Error(error) = &replies[reads] {
+                unwritten.extend(new.contains(key).then(|| key.clone()));
+                rejected = Some((key, error.clone()));
             }
         }
-        self.owned.remove(&database, &taken)?;
-        if let Some(key) = taken.first() {
-            return Err(Error::failed(format!(
-                "another client has written the key {} in database {database} of {connection}, and Moim has it too; stop \
-                 that client, and run the command again with --overwrite or after deleting the key",
+        self.owned.remove(&database, &unwritten)?;
+        match rejected {
+            Some((key, error)) if error.starts_with("BUSYKEY") => Err(self.taken(key)),
+            Some((key, error)) => Err(Error::failed(format!(
+                "{connection} rejected the key {}: {error}; correct that, and run the same command again",
                 excerpt(key)
-            )));
+            ))),
+            None => {
+                self.job.advance(batch.len() as u64, std::mem::take(&mut self.batch_bytes) as u64)
+            }
         }
-        if let Some(rejected) = rejected {
-            return Err(Error::failed(format!(
-                "{connection} rejected {rejected}; correct that, and run the same command again"
-            )));
-        }
-        self.job.advance(batch.len() as u64, std::mem::take(&mut self.batch_bytes) as u64)
     }
 
-    /// Fails if the target may have lost keys. A restart shows as a broken connection.
-    pub(super) fn check_target(&mut self) -> Result<()> {
-        let Server { connection, evicted: before, .. } = &mut self.server;
-        match evicted(&connection.info("stats")?).saturating_sub(*before) {
-            0 => Ok(()),
-            count => Err(Error::failed(format!(
-                "{connection} has evicted {}; raise its maxmemory, and run the same command again",
-                counted(count, "key")
-            ))),
+    /// Fails if the target has one of these keys. This comes before the ledger names them, because the reply to a write
+    /// can be lost.
+    fn check_free(&mut self, keys: &BTreeSet<&Bytes>) -> Result<()> {
+        let connection = &mut self.server.connection;
+        for key in keys {
+            connection.queue(&[b"EXISTS", key]);
         }
+        connection.flush()?;
+        for key in keys {
+            match self.server.connection.receive()? {
+                Reply::Integer(0) => {}
+                Reply::Error(error) => {
+                    let target = &self.server.connection;
+                    return Err(Error::failed(format!("{target} rejected EXISTS: {error}")));
+                }
+                _ => return Err(self.taken(key)),
+            }
+        }
+        Ok(())
+    }
+
+    fn taken(&self, key: &[u8]) -> Error {
+        Error::failed(format!(
+            "another client has written the key {} in database {} of {}, and Moim has it too; stop that client, and run \
+             the command again with --overwrite or after deleting the key",
+            excerpt(key),
+            self.database,
+            self.server.connection
+        ))
     }
 
     pub(super) fn finish(mut self) -> Report {
@@ -362,5 +340,16 @@ impl<'a> Writer<'a> {
             tally(&mut self.report.left_out, reason, split_id(id).map_or(&[], |(_, key, _)| key));
         }
         self.report
+    }
+}
+
+/// Whether a client's write has changed a key. `before` and `after` are the replies to `DUMP` and `PEXPIRETIME`.
+fn is_change(before: &[Reply], after: &[Reply], is_deletion: bool) -> bool {
+    let is_due = |ms: i64| u64::try_from(ms).is_ok_and(|ms| ms <= crate::now_ms() + CLOCK_ERROR_MS);
+    match before {
+        // A rejected `DUMP` does not show that the value is the same.
+        [Reply::Error(_), _] => true,
+        [_, Reply::Integer(deadline_ms)] if is_deletion && is_due(*deadline_ms) => false,
+        _ => before != after,
     }
 }
