@@ -114,7 +114,7 @@ fn is_periodic(message: &Message) -> bool {
         | Message::Limits(_)
         | Message::Lag(_)
         | Message::Complete { .. }
-        | Message::Compared { .. }
+        | Message::Shrunk(_)
         | Message::Membership(moim_protocol::message::MembershipMessage::Lifetimes(_))
         | Message::Exchange { .. }
         | Message::ExchangeReply { .. } => true,

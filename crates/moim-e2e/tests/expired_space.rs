@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use moim_e2e::redis::command;
-use moim_e2e::{Cluster, Connection, Reply, SmallDisk, eventually, eventually_within, step};
+use moim_e2e::{
+    Cluster, Connection, Reply, SmallDisk, eventually, eventually_within, step, wait_until,
+};
 
 const ALL: [u16; 3] = [1, 2, 3];
 const SURVIVORS: [u16; 2] = [1, 2];
@@ -147,6 +149,39 @@ fn expired_hashes_free_their_space_while_a_link_is_down() -> Result<()> {
     let mut client = cluster.redis_at(3, "ALL")?;
     ensure!(eventually("all copies answer", || client.expect(&["DBSIZE"]))? == Reply::Integer(0));
     Ok(())
+}
+
+/// Comparisons skip the hashes, because each deadline is near. So server 1 never hears of the refreshes.
+#[test]
+#[ignore = "long"]
+fn a_hash_that_is_refreshed_often_behind_a_failed_link_keeps_its_fields() -> Result<()> {
+    let cluster = Cluster::in_namespaces(3, 3)?;
+    cluster.configure_all(|server| {
+        server.set("node.dc", format!("dc-{}", server.number));
+        server.set("cluster.n", "dc-1:1,dc-2:1,dc-3:1");
+        server.set("cluster.r", "LOCAL_QUORUM");
+        server.set("cluster.w", "LOCAL_QUORUM");
+    });
+    cluster.start_founders()?;
+    let call = |server, line: &str| cluster.call(server, &line.split(' ').collect::<Vec<_>>());
+    call(3, "HSET k user alice cart 3")?;
+    wait_until("the hash arrives", || Ok(call(1, "HLEN k")? == Reply::Integer(2)))?;
+    cluster.network().cut(&[1], &[3])?;
+    call(1, "EXPIRE k 4")?;
+    call(1, "HSET k note x")?;
+    call(1, "HSET idle note x")?;
+    call(1, "EXPIRE idle 15")?;
+    let refresh_until = |what, is_done: &dyn Fn() -> Result<bool>| {
+        wait_until(what, || {
+            ensure!(call(3, "EXPIRE k 4")? == Reply::Integer(1), "the hash is gone");
+            std::thread::sleep(Duration::from_millis(300));
+            is_done()
+        })
+    };
+    let shrunk = || cluster.metric(1, "moim_collections_shrunk_total");
+    refresh_until("the idle hash shrinks", &|| Ok(shrunk()? > 0.0))?;
+    cluster.network().heal()?;
+    refresh_until("the copies merge", &|| Ok(call(1, "HLEN k")? == Reply::Integer(3)))
 }
 
 /// Writes 60 MB of hashes, and 20 MB more after they have expired.

@@ -424,8 +424,6 @@ rules! {
     ReplacedWriters "guard-replaced-writers",
     /// A write to a shrunk collection only hides the elements that an absent member may have refreshed.
     HiddenElements "guard-hidden-elements",
-    /// A third owner stands in for an unreachable one only as far as it has compared with all owners.
-    ThirdOwner "guard-third-owner",
     /// Comparisons let a replica shrink a collection but not forget it, because an older write may still arrive.
     KeptHeads "guard-kept-heads",
     /// An owner keeps a due deadline row until it knows that the key has been examined.

@@ -219,7 +219,7 @@ impl Node {
                 state.send_plain(from, Message::Unsupported { op });
             }
             Message::Complete { until } => self.stability.on_complete(from, until, state),
-            Message::Compared { since } => state.on_compared(from, since),
+            Message::Shrunk(shrunk) => self.replica.on_shrunk(&shrunk, state),
             Message::Pong | Message::Unknown { op: None } => {}
         }
     }

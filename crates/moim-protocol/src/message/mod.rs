@@ -73,6 +73,17 @@ pub struct KeyWrite {
     pub object: Bytes,
 }
 
+/// An expired collection that an owner has shrunk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shrunk {
+    /// The key's namespace.
+    pub namespace: NamespaceId,
+    /// The key.
+    pub key: Bytes,
+    /// The encoded collection, which has only its head.
+    pub object: Bytes,
+}
+
 /// The content of a [`Message::WriteBack`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteBack {
@@ -249,12 +260,8 @@ pub enum Message {
         /// The time up to which the partitions are complete.
         until: Hlc,
     },
-    /// Announces that the sender has compared each of its partitions with all other owners since a
-    /// time. Needs feature level 6.
-    Compared {
-        /// The start of the earliest of those comparisons.
-        since: Hlc,
-    },
+    /// Tells an end of a failed link that the sender has shrunk a collection. Needs feature level 6.
+    Shrunk(Box<Shrunk>),
     /// A message of pub/sub.
     Channels(Box<crate::pubsub::ChannelMessage>),
     /// A message about client-side caching.

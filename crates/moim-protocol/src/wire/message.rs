@@ -8,7 +8,11 @@ use moim_core::{NamespaceId, NodeId};
 
 use super::codec::{Codec, Field};
 use super::{NO_OPERATION, atomic_write, gossip, kind, outcome, overview, relay, request};
-use crate::message::{Message, OpId, ReadPart, ReadResult, WriteBack, WriteResult};
+use crate::message::{Message, OpId, ReadPart, ReadResult, Shrunk, WriteBack, WriteResult};
+
+super::layout::structs! {
+    Shrunk { namespace, key, object };
+}
 
 #[expect(clippy::too_many_lines, reason = "one arm for each kind of message")]
 pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
@@ -81,7 +85,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         Message::Lag(message) => put_with_kind(out, kind::LAG, message),
         Message::DiskFull(is_full) => out.put_slice(&[kind::DISK_FULL, u8::from(*is_full)]),
         Message::Complete { until } => put_with_kind(out, kind::COMPLETE, until),
-        Message::Compared { since } => put_with_kind(out, kind::COMPARED, since),
+        Message::Shrunk(shrunk) => put_with_kind(out, kind::SHRUNK, shrunk),
         Message::Gossip(entries) => {
             out.put_u8(kind::GOSSIP);
             gossip::Entries::put(out, entries);

@@ -160,7 +160,7 @@ mod kind {
     pub(super) const JOIN: u8 = 0x95;
     pub(super) const PROOF: u8 = 0x96;
     pub(super) const CHECKED: u8 = 0x97;
-    pub(super) const COMPARED: u8 = 0x98;
+    pub(super) const SHRUNK: u8 = 0x98;
     pub(super) const LIFETIMES: u8 = 0x9b;
     pub(super) const WITHDRAW: u8 = 0x9c;
     pub(super) const SETTINGS: u8 = 0xa8;
@@ -335,7 +335,7 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::DISK_FULL => Ok(Message::DiskFull(reader.u8("is full")? == 1)),
         kind::GOSSIP => Ok(Message::Gossip(gossip::Entries::take(&mut reader, "gossip")?)),
         kind::COMPLETE => Ok(Message::Complete { until: Hlc::from_u64(reader.u64("time")?) }),
-        kind::COMPARED => Ok(Message::Compared { since: Hlc::from_u64(reader.u64("time")?) }),
+        kind::SHRUNK => Ok(Message::Shrunk(Field::take(&mut reader, "shrunk collection")?)),
         kind::ATOMIC_WRITE => Ok(Message::AtomicWrite(Box::new(atomic_write::take(&mut reader)?))),
         kind::ATOMIC_WRITE_REPLY => {
             Ok(Message::AtomicWriteReply(atomic_write::results(&mut reader)?))

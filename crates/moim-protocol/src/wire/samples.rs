@@ -467,7 +467,11 @@ pub(super) fn recorded_messages() -> Vec<Message> {
     all.extend([
         Message::Membership(MembershipMessage::Founding { digest: 8 }),
         Message::Complete { until: Hlc::from_millis(1 << 40) },
-        Message::Compared { since: Hlc::from_millis(1 << 40) },
+        Message::Shrunk(Box::new(crate::message::Shrunk {
+            namespace: NamespaceId(3),
+            key: Bytes::from_static(b"key"),
+            object: Bytes::from_static(b"head"),
+        })),
         Message::Gossip(vec![]),
         Message::Gossip(gossip_entries()),
         Message::Handover { op },

@@ -33,7 +33,7 @@ impl Work {
     ) -> Option<(Hlc, BatchId)> {
         let (until, batch) = state.implied(self.data_key(), held)?;
         let applies = match self {
-            Self::Forget { .. } | Self::Evict(_) => false,
+            Self::Forget { .. } | Self::Shrink { .. } | Self::Evict(_) => false,
             Self::Read { .. } => state.keeps(EvictionRule::Read),
             _ => true,
         };

@@ -62,6 +62,8 @@ pub enum Work {
     Release { target: Target },
     /// Remove or prune the object if it is stable.
     Forget { target: Target },
+    /// Replace an expired collection with the head that another owner has kept of it.
+    Shrink { target: Target, shrunk: StoredObject },
     /// Evict the object unless it has been written again.
     Evict(Victim),
 }
@@ -81,6 +83,7 @@ impl Work {
             | Self::CatchUp { target }
             | Self::Release { target }
             | Self::Evict(Victim { target, .. })
+            | Self::Shrink { target, .. }
             | Self::Forget { target } => &target.data_key,
             Self::MakeSibling(write) => &write.admitted.target.data_key,
             Self::HandOff(handoff) => &handoff.target.data_key,
@@ -122,6 +125,7 @@ impl Work {
             Self::HandOff(_)
             | Self::Release { .. }
             | Self::Forget { .. }
+            | Self::Shrink { .. }
             | Self::Evict(_)
             | Self::CatchUp { .. }
             | Self::ComparedKey { .. }
@@ -234,8 +238,8 @@ impl Replica {
             Work::MakeSibling(write) => Self::not_made(&write, why, state),
             Work::HandOff(handoff) => self.handoff_failed(&handoff, state),
             Work::Release { target } => self.release_failed(&target, state),
-            // The next sweep tries again.
-            Work::Forget { .. } => {}
+            // A later sweep frees the space.
+            Work::Forget { .. } | Work::Shrink { .. } => {}
             Work::Evict(victim) => Self::end_eviction(&victim, state),
         }
     }
@@ -407,6 +411,7 @@ impl Replica {
             Work::HandOff(handoff) => self.send_hint(handoff, stored, batch, state),
             Work::Release { target } => self.release(&target, state),
             Work::Forget { target } => Self::forget(&target, stored, state),
+            Work::Shrink { target, shrunk } => Self::adopt_head(target, stored, shrunk, state),
         }
     }
 }

@@ -53,9 +53,7 @@
 //! have the same fixed lifetime, headers live no longer than their values.
 //!
 //! **An absent member or a failed link** stops the stable time. Expired collections then keep only
-//! their heads where that is safe; see `replica/shrink`. For that, each node tells its co-owners since
-//! when it has compared with all of them. Such reports cannot replace the steps above, because the
-//! writes that wait for the failed link hold back the low watermark.
+//! their heads where that is safe; see `replica/shrink`.
 //!
 //! **A ring change** stops anything from being forgotten in the partitions that move. A new owner knows nothing about
 //! the partition at first and rejects nothing. Earlier comparisons no longer count, and all owners start again at step
@@ -104,26 +102,18 @@ pub struct Stability {
     low_watermarks: Track,
     /// The history of how far each co-owner has reported being complete, on its current connection.
     complete: VecMap<NodeId, Track>,
-    /// The next partition to process. `least` has the lowest times found so far in this pass.
+    /// The next partition to process. `least` is the lowest completeness found so far in this pass.
     next: u16,
-    least: Option<Reached>,
+    least: Option<Hlc>,
     /// When this node started tracking stability, in Unix milliseconds.
     started_ms: u64,
-    /// The times that all partitions of this node have reached.
-    own: Reached,
+    /// The time up to which this node is complete in all partitions that it owns.
+    own_complete: Hlc,
     /// The batch that writes the completeness to disk.
     kept_batch: BatchId,
     /// The time up to which all partitions are stable.
     stable: Hlc,
     sweep: Sweep,
-}
-
-/// How far this node has got in some partitions.
-#[derive(Clone, Copy, Debug, Default)]
-struct Reached {
-    complete: Hlc,
-    /// It has compared with all other owners since this time.
-    compared: Hlc,
 }
 
 impl Stability {
@@ -143,7 +133,6 @@ impl Stability {
     /// Discards a peer's reported completeness, because the peer may restart and lose it.
     pub fn forget_completeness_of(&mut self, node: NodeId, state: &mut NodeState) {
         self.complete.remove(&node);
-        state.completeness.comparisons.reported.remove(&node);
         for progress in state.completeness.progress.values_mut() {
             progress.begin_again();
         }
@@ -158,9 +147,8 @@ impl Stability {
         state: &mut NodeState,
     ) {
         self.complete.clear();
-        (self.next, self.least, self.own) = (0, None, Reached::default());
+        (self.next, self.least, self.own_complete) = (0, None, Hlc::ZERO);
         let NodeState { completeness, placement, .. } = state;
-        completeness.comparisons.reported.clear();
         let all = placement.ring().into_iter().flat_map(|ring| ring.partitions().all());
         for partition in all.filter(|&partition| !placement.is_known_at(before, partition)) {
             completeness.comparisons.forget(partition);
@@ -206,26 +194,25 @@ impl Stability {
                 continue;
             }
             owners.retain(|owner| *owner != own);
-            let reached = self.advance_partition(partition, &owners, low_watermark, state);
-            let least = self.least.get_or_insert(reached);
-            least.complete = least.complete.min(reached.complete);
-            least.compared = least.compared.min(reached.compared);
+            let complete = self.advance_partition(partition, &owners, low_watermark, state);
+            let least = self.least.unwrap_or(complete).min(complete);
+            self.least = Some(least);
         }
     }
 
-    /// Advances one partition.
+    /// Advances one partition and returns the time up to which it is complete on this node.
     fn advance_partition(
         &mut self,
         partition: Partition,
         others: &[NodeId],
         low_watermark: Hlc,
         state: &mut NodeState,
-    ) -> Reached {
+    ) -> Hlc {
         debug_assert!(!state.placement.is_moving(partition), "the partition is moving");
         debug_assert!(!others.contains(&state.own()), "a node would wait to compare with itself");
         if !state.completeness.is_filled(partition) {
             state.completeness.progress.remove(&partition);
-            return Reached::default();
+            return Hlc::ZERO;
         }
         let now = state.clock.last();
         // The start of the last comparison that found this node and the other equal.
@@ -243,14 +230,14 @@ impl Stability {
         let progress = state.completeness.progress.entry(partition).or_default();
         progress.advance((now, low_watermark), watermark, everywhere);
         progress.shared = progress.shared.max(reported.min(progress.complete));
-        Reached { complete: progress.complete, compared }
+        progress.complete
     }
 
     /// Ends a pass over all partitions. Their lowest completeness becomes the value that is reported to co-owners.
     fn end_pass(&mut self, state: &mut NodeState) {
         self.next = 0;
         if let Some(least) = self.least.take() {
-            self.own = least;
+            self.own_complete = least;
             self.keep_completeness(state);
         }
     }
@@ -277,8 +264,7 @@ impl Stability {
     }
 
     fn tell_completeness(&self, state: &mut NodeState) {
-        let Reached { complete: until, compared: since } = self.own;
-        let relays = state.has_failed_link() && state.feature_level() >= FeatureLevel::SIX;
+        let until = self.own_complete;
         debug_assert!(
             self.kept_batch <= state.store.last_batch(),
             "the complete time was not written"
@@ -286,9 +272,6 @@ impl Stability {
         for node in state.placement.co_owners().to_vec() {
             if state.peers.is_connected(node) {
                 state.send(node, self.kept_batch, Message::Complete { until });
-                if relays {
-                    state.send_plain(node, Message::Compared { since });
-                }
             }
         }
     }

@@ -3,11 +3,8 @@
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
-use moim_core::maps::VecMap;
 use moim_core::ring::Partition;
 use smallvec::SmallVec;
-
-use super::Track;
 
 /// The number of comparisons kept per peer and partition: the latest that counts, the next that will, and the newest.
 const KEPT_MAX: usize = 3;
@@ -26,8 +23,6 @@ pub struct Comparisons {
     /// Indexed by partition, because all partitions are visited every second and each has few owners.
     by_partition: Vec<Vec<(NodeId, SmallVec<[EqualityRecord; KEPT_MAX]>)>>,
     passed_ms: u64,
-    /// Since when each peer has compared with all other owners, as it has reported on its current connection.
-    pub reported: VecMap<NodeId, Track>,
 }
 
 impl Comparisons {
@@ -91,12 +86,6 @@ impl Comparisons {
         let counting = kept.iter().filter(|equal| equal.horizon_ms <= passed_ms);
         counting.map(|equal| equal.since).max()
     }
-
-    /// Returns the time up to which a peer has brought this node the live versions of all owners.
-    /// The peer has compared with them after that time, and this node has then compared with the peer.
-    pub fn relayed_until(&self, peer: NodeId, partition: Partition) -> Option<Hlc> {
-        Some(self.reported.get(&peer)?.before(self.equal_at(peer, partition, u64::MAX)?))
-    }
 }
 
 #[cfg(test)]
@@ -120,24 +109,5 @@ mod tests {
         comparisons.pass(45);
         assert_eq!(comparisons.equal_since(peer, partition), since(40));
         assert_eq!(comparisons.equal_since(NodeId(3), partition), None);
-    }
-
-    #[test]
-    fn a_peers_report_counts_only_after_a_later_comparison_with_that_peer() {
-        let partition = PartitionCount::DEFAULT.partition(1).expect("below 4096");
-        let peer = NodeId(2);
-        let mut comparisons = Comparisons::default();
-        comparisons
-            .reported
-            .entry(peer)
-            .or_default()
-            .grow(Hlc::from_millis(20), Hlc::from_millis(7));
-        for (compared_ms, relayed_ms) in [(10, 0), (20, 0), (21, 7)] {
-            comparisons.note(peer, partition, Hlc::from_millis(compared_ms), 0);
-            assert_eq!(
-                comparisons.relayed_until(peer, partition),
-                Some(Hlc::from_millis(relayed_ms))
-            );
-        }
     }
 }

@@ -50,17 +50,6 @@ impl NodeState {
         self.absence_seen.filter(|_| self.absences.is_empty())
     }
 
-    /// Handles a co-owner's report that it has compared with all other owners.
-    pub fn on_compared(&mut self, from: NodeId, since: Hlc) {
-        // With another record, the peer has other partitions.
-        if self.peers.record_of(from) == self.placement.version() {
-            let reported = &mut self.completeness.comparisons.reported;
-            if !reported.entry(from).or_default().grow(self.clock.last(), since) {
-                reported.remove(&from);
-            }
-        }
-    }
-
     fn current_time(&self) -> Hlc {
         self.clock.last().max(Hlc::from_millis(self.now.wall_ms))
     }

@@ -62,6 +62,11 @@ impl Collection {
         matches!(self.0.storage, Storage::Shrunk(_))
     }
 
+    /// Whether the other state is this one or an earlier one.
+    pub fn has_all_writes_of(&self, other: &Self) -> bool {
+        self.digest() == other.digest() || self.0.head.covers(&other.0.head)
+    }
+
     /// Returns a lower bound of the times of the writes that the head lists.
     pub fn first_written(&self) -> Hlc {
         self.0.head.writers.iter().map(|writer| writer.first).min().unwrap_or_default()
@@ -238,20 +243,32 @@ mod tests {
         histories
     }
 
-    /// Counts the histories whose result changes if all replicas shrink after these comparisons.
-    fn changed_by_shrinking(comparisons: &[[usize; 2]]) -> usize {
+    /// Counts the histories whose result changes if replica 1 shrinks after it has heard from both others.
+    /// With `adopts`, the others take its head. Otherwise they shrink their own copies.
+    fn changed_by_shrinking(adopts: bool) -> usize {
         let is_changed = |(cluster, waiting): &(Cluster, Vec<(usize, Object)>)| {
-            let [shrunk, whole] = [3, 0].map(|shrinking| {
+            let [shrunk, whole] = [true, false].map(|shrinks| {
                 let mut cluster = cluster.clone();
                 cluster.now_ms = 5_000;
-                for &[one, other] in comparisons {
-                    // The trees have no expired collections.
-                    if !cluster.shown(one).is_empty() || !cluster.shown(other).is_empty() {
-                        cluster.send(one, other);
-                        cluster.send(other, one);
+                // The trees have no expired collections.
+                for end in [0, 2] {
+                    if !cluster.shown(end).is_empty() {
+                        cluster.send(end, 1);
                     }
                 }
-                (0..shrinking).for_each(|at| cluster.shrink(at, false));
+                for at in [1, 0, 2].into_iter().filter(|_| shrinks) {
+                    let copies = [1, at].map(|it| &cluster.replicas[it].object);
+                    if at == 1 || !adopts {
+                        cluster.shrink(at, false);
+                    } else if let [Some(Object::Collection(third)), Some(Object::Collection(own))] =
+                        copies
+                        && third.is_shrunk()
+                        && third.has_all_writes_of(own)
+                        && own.has_expired(cluster.now_ms)
+                    {
+                        cluster.replicas[at].object = copies[0].clone();
+                    }
+                }
                 for (to, object) in waiting {
                     cluster.take(*to, object);
                 }
@@ -264,10 +281,9 @@ mod tests {
 
     #[test]
     #[ignore = "slow"]
-    fn comparisons_through_a_third_owner_make_shrinking_safe_in_every_short_history() {
-        assert_eq!(changed_by_shrinking(&[[1, 2], [1, 0], [0, 1], [2, 1]]), 0);
-        assert_eq!(changed_by_shrinking(&[[1, 0], [1, 2], [0, 1], [2, 1]]), 0);
-        assert!(changed_by_shrinking(&[[1, 0], [1, 2]]) > 0, "the order of comparisons matters");
+    fn the_news_from_a_third_owner_makes_shrinking_safe_in_every_short_history() {
+        assert_eq!(changed_by_shrinking(true), 0);
+        assert_ne!(changed_by_shrinking(false), 0);
     }
 
     #[test]
