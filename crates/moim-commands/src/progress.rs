@@ -3,20 +3,18 @@
 //! The report has no effect on the command, so simulations need none.
 
 use std::cell::RefCell;
-use std::time::Duration;
 
 /// A program reports once for each such amount of counted work, in nanoseconds.
 const INTERVAL_NS: u64 = 1 << 21;
 
-type Report = Box<dyn Fn(Duration)>;
+type Report = Box<dyn Fn()>;
 
 thread_local! {
     static REPORT: RefCell<Option<Report>> = const { RefCell::new(None) };
 }
 
-/// Sets the callback for the commands on this thread. It receives the time that a typical processor
-/// needs until the next report. It must not run a command.
-pub fn on_progress(report: impl Fn(Duration) + 'static) {
+/// Sets the callback for the commands on this thread. It must not run a command.
+pub fn on_progress(report: impl Fn() + 'static) {
     REPORT.set(Some(Box::new(report)));
 }
 
@@ -24,13 +22,13 @@ pub fn on_progress(report: impl Fn(Duration) + 'static) {
 #[inline]
 pub(crate) fn note(total_ns: u64, added_ns: u64) {
     if total_ns % INTERVAL_NS < added_ns {
-        report(added_ns.saturating_add(INTERVAL_NS));
+        report();
     }
 }
 
 #[cold]
-fn report(expected_ns: u64) {
-    REPORT.with_borrow(|report| report.iter().for_each(|it| it(Duration::from_nanos(expected_ns))));
+fn report() {
+    REPORT.with_borrow(|report| report.iter().for_each(|it| it()));
 }
 
 #[cfg(test)]
@@ -42,12 +40,12 @@ mod tests {
 
     #[test]
     fn small_amounts_are_reported_together_and_a_large_one_at_once() {
-        let reports = Rc::new(RefCell::new(Vec::new()));
+        let reports = Rc::new(RefCell::new(0));
         let shared = Rc::clone(&reports);
-        on_progress(move |expected| shared.borrow_mut().push(expected.as_millis()));
+        on_progress(move || *shared.borrow_mut() += 1);
         let mut keys = Keys::new(Rules::default());
         (0..50_000).for_each(|_| keys.spend(100).unwrap());
         keys.spend(900_000_000).unwrap();
-        assert_eq!(*reports.borrow(), [2, 2, 902]);
+        assert_eq!(*reports.borrow(), 3);
     }
 }

@@ -91,9 +91,9 @@ impl TurnTask {
             pings.on_progress(now);
         });
         let pings = Rc::clone(&busy_pings);
-        moim_commands::progress::on_progress(move |expected| {
+        moim_commands::progress::on_progress(move || {
             let now = std::time::Instant::now();
-            interruptions::expect_work(now, expected);
+            interruptions::expect_work(now);
             pings.on_progress(now);
         });
         let now = handle.now();

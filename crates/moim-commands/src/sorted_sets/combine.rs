@@ -235,7 +235,8 @@ impl Combination {
     fn union(&self, keys: &mut Keys) -> Result<Vec<Member>, Reply> {
         keys.spend(self.sources.iter().map(|source| source.len() as u64 * LOOKUP_NS).sum())?;
         let mut scores = BTreeMap::new();
-        for (name, next) in self.sources.iter().flat_map(Source::iter) {
+        for ((name, next), count) in self.sources.iter().flat_map(Source::iter).zip(1..) {
+            crate::progress::note(count * LOOKUP_NS, LOOKUP_NS);
             keys.spend(lookup_ns(name) - LOOKUP_NS)?;
             self.check_result(keys, scores.len())?;
             let aggregate = |score: &mut f64| *score = self.aggregate.apply(*score, next);

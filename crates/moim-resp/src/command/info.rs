@@ -171,7 +171,7 @@ fn own_info(call: &Call<'_>) -> Decided {
         return Ok(Route::Done(Reply::Verbatim(lines.0)));
     }
     // A node without a ring knows of no keys.
-    let (Some(at), Ok(walk)) = (keyspace_at, Walk::new(&call.connection.routed())) else {
+    let Some((at, walk)) = keyspace_at.and_then(|at| Some((at, own_walk(call)?))) else {
         return Ok(Route::Done(Reply::Verbatim(lines.0)));
     };
     let mut counted = databases(&walk.router.node);
@@ -185,6 +185,14 @@ fn own_info(call: &Call<'_>) -> Decided {
         text.insert_str(at, &section);
         Reply::Verbatim(text)
     })))
+}
+
+/// The partitions that `INFO` counts. It keeps counting them while the nodes' slot tables differ.
+fn own_walk(call: &Call<'_>) -> Option<Walk> {
+    let connection = call.connection.routed();
+    Walk::new(&connection).ok().or_else(|| {
+        Some(Walk::over(&connection, call.server().slot_table()?.own_partitions().collect()))
+    })
 }
 
 /// Removes the databases whose counts need another data centre, and returns their last lines. If

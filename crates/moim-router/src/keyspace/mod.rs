@@ -59,6 +59,12 @@ impl Walk {
         Self::of(connection, connection.request(b"", Action::Get))
     }
 
+    /// Creates a walk over these partitions, which must ascend.
+    pub fn over(connection: &Connection, partitions: Vec<Partition>) -> Self {
+        let template = connection.request(b"", Action::Get);
+        Self { router: Rc::clone(&connection.router), partitions, template }
+    }
+
     /// Like [`Self::new`], without the partitions that a consistent namespace with one slot does not use.
     pub fn narrow(connection: &Connection) -> Result<Self, Reply> {
         Self::new(connection).map(Self::without_unused_groups)

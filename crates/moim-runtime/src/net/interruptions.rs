@@ -3,7 +3,7 @@
 //!
 //! The thread has stalled if it has not reported the time for [`STALL`]. The node's loop and the
 //! connections report it before they act, so the first task that runs after a stall detects it. A
-//! slow command or script reports it too, so it is no stall.
+//! slow command or script reports it too. The CPU time of a command's long steps does not count.
 //!
 //! The monotonic clock stops while a machine is suspended, so a gap on the wall clock counts too.
 //! A clock that is set ahead then looks like a stall, which only causes a check of the connections.
@@ -12,13 +12,11 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
+use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::Notify;
 
 /// The shortest gap that counts as a stall. An idle server calls [`check`] four times a second.
 pub const STALL: Duration = Duration::from_millis(450);
-
-/// A slow machine may take this many times longer for a command than a typical processor.
-const SLOWNESS_MAX: u32 = 4;
 
 /// TCP may deliver old input for this long after a cut.
 const AFTER_CUT: Duration = Duration::from_secs(30);
@@ -37,6 +35,8 @@ struct Interruptions {
     /// The thread has stalled if it has not reported the time by then. It is `None` before the
     /// first check.
     deadline: Cell<Option<Moment>>,
+    /// The thread's CPU time at the last report, if a command made that.
+    working_since: Cell<Option<Duration>>,
     /// The latest check that found a cut.
     cut: Cell<Option<Instant>>,
     stall: Cell<Option<Stall>>,
@@ -80,12 +80,17 @@ pub fn check(is_cut_off: bool) {
 /// Reports that this thread runs, and returns how often it has stalled.
 #[inline]
 pub(crate) fn count_stalls(now: Instant) -> u64 {
-    INTERRUPTIONS.with(|it| it.count_stalls(Moment::now(now), STALL))
+    INTERRUPTIONS.with(|it| it.count_stalls(Moment::now(now)))
 }
 
-/// Reports that this thread runs, and begins work that takes a typical processor so long.
-pub(crate) fn expect_work(now: Instant, time: Duration) {
-    INTERRUPTIONS.with(|it| it.count_stalls(Moment::now(now), STALL + time * SLOWNESS_MAX));
+/// Reports that this thread runs, and begins a command's next step.
+pub(crate) fn expect_work(now: Instant) {
+    count_stalls(now);
+    INTERRUPTIONS.with(|it| it.working_since.set(Some(cpu_time())));
+}
+
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 /// Waits until this thread has stalled more than `known` times.
@@ -99,7 +104,7 @@ pub(super) async fn next_stall(known: u64) {
 /// Postpones a client's deadline that has passed during the latest stall, or just after it.
 pub fn postpone(due: Instant, now: Instant) -> Instant {
     INTERRUPTIONS.with(|it| {
-        it.count_stalls(Moment::now(now), STALL);
+        it.count_stalls(Moment::now(now));
         let stall = it.stall.get().filter(|stall| stall.began < due);
         stall.map_or(due, |stall| due.max(stall.ended + AFTER_STALL_MIN))
     })
@@ -125,6 +130,7 @@ impl Interruptions {
     const fn new() -> Self {
         Self {
             deadline: Cell::new(None),
+            working_since: Cell::new(None),
             cut: Cell::new(None),
             stall: Cell::new(None),
             stalls: Cell::new(0),
@@ -135,20 +141,23 @@ impl Interruptions {
         if is_cut_off {
             self.cut.set(Some(now.mono));
         }
-        self.count_stalls(now, STALL);
+        self.count_stalls(now);
         self.deadline.set(Some(now.plus(STALL)));
     }
 
-    /// The next report is due within `allowed`.
     #[inline]
-    fn count_stalls(&self, now: Moment, allowed: Duration) -> u64 {
-        if let Some(deadline) = self.deadline.get() {
+    fn count_stalls(&self, now: Moment) -> u64 {
+        if let Some(mut deadline) = self.deadline.get() {
+            if let Some(since) = self.working_since.take() {
+                deadline = deadline.plus(cpu_time().saturating_sub(since));
+            }
             if now.mono >= deadline.mono || now.wall >= deadline.wall {
                 self.note_stall(deadline, now);
             }
-            let next = now.plus(allowed);
-            let (mono, wall) = (deadline.mono.max(next.mono), deadline.wall.max(next.wall));
-            self.deadline.set(Some(Moment { mono, wall }));
+            // A caller may have read the monotonic clock before the last report.
+            let next = now.plus(STALL);
+            let mono = self.deadline.get().map_or(next.mono, |it| it.mono.max(next.mono));
+            self.deadline.set(Some(Moment { mono, ..next }));
         }
         self.stalls.get()
     }
@@ -188,23 +197,24 @@ mod tests {
         let (start, interruptions) = (Instant::now(), Interruptions::new());
         let at = |mono_ms, wall_ms| moment(start, mono_ms, wall_ms);
         interruptions.check(false, at(0, 0));
-        assert_eq!(interruptions.count_stalls(at(100, 2_600), STALL), 1);
-        assert_eq!(interruptions.count_stalls(at(200, 2_700), STALL), 1);
+        assert_eq!(interruptions.count_stalls(at(100, 2_600)), 1);
+        assert_eq!(interruptions.count_stalls(at(200, 2_700)), 1);
         assert!(interruptions.may_have_delayed(start, at(2_500, 0).mono));
         // A clock that is set back hides no later suspension.
         interruptions.check(false, at(300, 0));
-        assert_eq!(interruptions.count_stalls(at(400, 1_000), STALL), 2);
+        assert_eq!(interruptions.count_stalls(at(400, 1_000)), 2);
     }
 
     #[test]
-    fn announced_work_is_no_stall() {
+    fn only_the_cpu_time_of_a_commands_step_is_no_stall() {
         let (start, interruptions) = (Instant::now(), Interruptions::new());
         let at = |ms| moment(start, ms, ms);
         interruptions.check(false, at(0));
-        interruptions.count_stalls(at(100), Duration::from_secs(2));
-        interruptions.check(false, at(2_000));
-        assert_eq!(interruptions.stalls.get(), 0);
-        assert_eq!(interruptions.count_stalls(at(2_500), STALL), 1);
+        while cpu_time() < Duration::from_millis(20) {}
+        interruptions.working_since.set(Some(Duration::ZERO));
+        assert_eq!(interruptions.count_stalls(at(460)), 0);
+        interruptions.working_since.set(Some(Duration::ZERO));
+        assert_eq!(interruptions.count_stalls(at(1_460)), 1);
     }
 
     #[test]
@@ -213,7 +223,7 @@ mod tests {
         let at = |ms| moment(start, ms, ms);
         let interruptions = Interruptions::new();
         let is_delayed = |heard, now| {
-            interruptions.count_stalls(at(now), STALL);
+            interruptions.count_stalls(at(now));
             interruptions.may_have_delayed(at(heard).mono, at(now).mono)
         };
         interruptions.check(false, at(0));
