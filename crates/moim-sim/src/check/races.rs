@@ -17,6 +17,9 @@ pub const NIL: &str = "nil";
 /// Nodes count whole milliseconds, so a key may outlive its deadline by this many microseconds.
 const ROUNDING_US: u64 = 1_000;
 
+/// A plain write that takes this many microseconds has waited for an owner that stopped answering.
+const SILENCE_US: u64 = 400_000;
+
 /// A command, with the numbers of its keys. It writes the [`value`] of its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
@@ -132,7 +135,14 @@ pub fn check(requests: &[Request], deadline_us: Option<u64>, faults: Faults) -> 
         End::Unknown => false,
         End::Replied(..) => !excuses_reads || id + 1 == requests.len(),
     };
-    let ids: Vec<usize> = (0..requests.len()).filter(is_judged).collect();
+    // Such a write can appear twice before its reply, as `docs/guarantees.md` says.
+    let may_repeat = |&id: &usize| {
+        let Request { form, commands, start, end, .. } = &requests[id];
+        matches!((form, &commands[..], end), (Form::Plain, [Command::Set(_)], End::Replied(end, _))
+            if end.at_us >= start.at_us + SILENCE_US)
+    };
+    let all = 0..requests.len();
+    let ids: Vec<usize> = all.clone().filter(is_judged).chain(all.filter(may_repeat)).collect();
     // The expiry is one more event, after the requests. It takes effect at some time after the deadline.
     let expiry = |at_us| Span { start: Moment { at_us, step: 0 }, end: None, is_read: false };
     let spans: Vec<Span> =

@@ -114,6 +114,13 @@ impl World {
         }
     }
 
+    /// A node's time after its correction.
+    fn node_time_ms(&self, node: usize) -> u64 {
+        let server = &self.servers[node];
+        let machine = server.now(self.now_us);
+        server.node.as_ref().map_or(machine, |it| it.correction().apply(machine)).wall_ms
+    }
+
     fn wall_ms_range(&self, members: &[usize]) -> (u64, u64) {
         let clocks = members.iter().map(|&node| self.wall_ms(node));
         (clocks.clone().min().unwrap_or(0), clocks.max().unwrap_or(0))
@@ -328,7 +335,7 @@ impl Act<'_> {
         let Some(story) = self.stories.last() else { return Ok(()) };
         let (key, deadline_ms) = (self.world.key_now(&story.key), story.deadlines_ms[0]);
         let first = self.world.leaders_of(namespace(&key), key.name.as_bytes())[0];
-        self.wait_until(|world| world.wall_ms(first) >= deadline_ms);
+        self.wait_until(|world| world.node_time_ms(first) >= deadline_ms);
         let put =
             Action::Put { value: Bytes::from("w").into(), expiry: Expiry::Default, context: None };
         let action = if self.random.chance(500) { put } else { program_of(&key, "set @ w") };

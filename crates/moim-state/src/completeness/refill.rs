@@ -351,8 +351,12 @@ fn is_enough(
             || !placement.owns_place(Place { partition, namespace: id })
             || (matches!(policy.w, Level::Count(_) | Level::Quorum | Level::All)
                 && is_enough_of(policy, &others, compared, true, 1, false));
-        let counts =
-            |peer: &NodeId| compared.get(peer).is_some_and(|&had_all| had_all || accepts_loss);
+        // While a partition moves between two shards of this server, they hold one copy and lose it together.
+        let has_source = others.iter().any(|peer| compared.get(peer) == Some(&true));
+        let is_same_loss = |peer: &NodeId| has_source && placement.other_shards().contains(peer);
+        let counts = |peer: &NodeId| {
+            compared.get(peer).is_some_and(|&had_all| had_all || accepts_loss || is_same_loss(peer))
+        };
         let is_exhausted =
             |others: &[NodeId]| others.iter().all(|peer| placement.is_gone(*peer) || counts(peer));
         has_all_writes(placement, partition, policy, compared, is_move, is_exhausted)

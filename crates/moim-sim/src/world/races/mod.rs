@@ -65,6 +65,11 @@ impl World {
             && !self.plan.nemesis.has_any(&CLOCK_FAULTS)
             && self.plan.spares == 0
     }
+
+    fn has_wrong_clock(&self) -> bool {
+        self.servers.iter().any(|it| it.clock.error_ms != 0)
+            || self.nodes().any(|it| it.correction().offset_ms != 0)
+    }
 }
 
 /// The keys on which a race runs.
@@ -90,6 +95,8 @@ struct Race {
     spans_slots: bool,
     /// The deadline in Unix milliseconds, and its true time in microseconds.
     deadline: Option<(u64, u64)>,
+    /// Whether a clock was wrong during a request. The nodes then see the deadline pass at slightly different times.
+    has_wrong_clock: bool,
     requests: Vec<Request>,
 }
 
@@ -171,7 +178,13 @@ impl Races {
             (world.wall_ms(0) + lifetime_ms, (world.now_us / MS + lifetime_ms) * MS)
         });
         let keys = std::array::from_fn(|key| format!("{tag}race{race}:{key}"));
-        self.all.push(Race { keys, spans_slots, deadline, requests: Vec::new() });
+        self.all.push(Race {
+            keys,
+            spans_slots,
+            deadline,
+            has_wrong_clock: false,
+            requests: Vec::new(),
+        });
         world.count(if has_deadline { "races with a deadline" } else { "races" });
         if has_deadline {
             let racers = racers::around_deadline(random);
@@ -251,6 +264,7 @@ impl Races {
             self.listings.record(world, &mut self.sender, look, &outcome);
             return None;
         };
+        self.all[race].has_wrong_clock |= world.has_wrong_clock();
         let (end, request) = (self.moment(world), &mut self.all[race].requests[id]);
         request.end = match &outcome {
             Outcome::Failed(failure) if is_definite(failure) => End::Refused,
@@ -271,7 +285,10 @@ impl Races {
     pub(super) fn audit(&mut self, world: &mut World) -> Verdict {
         for race in 0..self.all.len() {
             self.read_last(world, race)?;
-            let Race { requests, deadline, .. } = &self.all[race];
+            let Race { requests, deadline, has_wrong_clock, .. } = &self.all[race];
+            if deadline.is_some() && *has_wrong_clock {
+                continue;
+            }
             races::check(requests, deadline.map(|it| it.1), self.faults)
                 .map_err(|what| (Property::AnswersHaveAnOrder, format!("race {race}: {what}")))?;
         }

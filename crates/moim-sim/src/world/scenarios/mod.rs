@@ -28,6 +28,7 @@ mod regions;
 mod ring_changes;
 mod routers;
 mod scans;
+mod shard_moves;
 mod staged_copies;
 mod timers;
 
@@ -86,6 +87,11 @@ fn founded_in_shards(seed: u64, servers: usize, shards: usize) -> World {
 
 /// The world of [`founded_in_shards`], before its nodes start.
 fn planned_in_shards(seed: u64, servers: usize, shards: usize) -> World {
+    let (settings, plan) = plan_in_shards(seed, servers, shards);
+    World::with_plan(&settings, plan)
+}
+
+fn plan_in_shards(seed: u64, servers: usize, shards: usize) -> (Settings, Plan) {
     let nodes = servers * shards;
     let (profile, workload) = (Some(Profile::Calm), Some(Workload::Usual));
     let settings =
@@ -102,7 +108,7 @@ fn planned_in_shards(seed: u64, servers: usize, shards: usize) -> World {
         logged: false,
         ..Plan::draw(&settings, &mut crate::random::Random::new(seed))
     };
-    World::with_plan(&settings, plan)
+    (settings, plan)
 }
 
 /// Runs the world until `done` holds, for at most `seconds`. The condition is checked only four times a second.
