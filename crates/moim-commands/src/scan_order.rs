@@ -51,11 +51,13 @@ impl KeyOrder {
         Self::cursor((self.partition_of(key), 0)) | moim_core::fingerprint(key) >> 32
     }
 
-    /// Estimates all matches from the number of those before a cursor.
-    fn extrapolate(self, matches: u64, cursor: u64) -> u64 {
-        let (covered, all) = match self.only_slot {
-            Some(_) => (cursor & u64::from(u32::MAX), 1 << 32),
-            None => (cursor, u64::from(self.partitions.get()) << 32),
+    /// Estimates all matches from the number of those between two cursors.
+    fn extrapolate(self, matches: u64, first: u64, cursor: u64) -> u64 {
+        // Keys with one hash tag share a partition.
+        let (covered, all) = if first >> 32 == cursor >> 32 {
+            (cursor & u64::from(u32::MAX), 1 << 32)
+        } else {
+            (cursor, u64::from(self.partitions.get()) << 32)
         };
         let estimate = u128::from(matches) * u128::from(all) / u128::from(covered.max(1));
         u64::try_from(estimate).unwrap_or(u64::MAX)
@@ -106,7 +108,8 @@ impl ScanOrder {
         let unfinished = self.extent.filter(|it| it.next != 0);
         let count_min = if cursor == 0 && self.keys.len() > FULL_PAGE_KEYS {
             let listed = self.keys.len() as u64;
-            let all = unfinished.map_or(listed, |it| it.order.extrapolate(listed, it.next));
+            let all = unfinished
+                .map_or(listed, |it| it.order.extrapolate(listed, self.keys[0].0, it.next));
             usize::try_from(all / PAGES_WANTED).unwrap_or(usize::MAX).min(PAGE_KEYS_DEFAULT)
         } else {
             FULL_PAGE_KEYS
@@ -155,6 +158,16 @@ mod tests {
             assert_eq!(sizes(9_000, 100), [100, 6_000, 2_900]);
             assert_eq!(sizes(9_000, 10_000), [9_000]);
         }
+    }
+
+    #[test]
+    fn the_first_page_grows_with_the_keys_of_one_hash_tag() {
+        let quarter = (ORDER.cursor_of(b"{a}") >> 32 << 32) + (1 << 30);
+        let query = KeyQuery { pattern: Bytes::from_static(b"*"), only: None };
+        let keys = (0..40_000).map(|it| Bytes::from(format!("{{a}}{it}"))).collect();
+        let order =
+            ScanOrder::new(query, Some(Extent { order: ORDER, from: 0, next: quarter }), keys);
+        assert!(order.page(0, 10).unwrap().1.len().abs_diff(40_000 / 256) < 10);
     }
 
     #[test]

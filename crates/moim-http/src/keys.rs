@@ -82,9 +82,9 @@ pub(super) async fn answer(
     let mut pager = Pager::new(&node, &site.page_budget, &template, partitions.all())
         .starting_at(from.partition.into(), from.hash);
     pager.prefix = Bytes::copy_from_slice(query.bytes("prefix").unwrap_or_default());
-    let keys = page(site, &mut pager, limit, &|key| caller.may_see(&name, key)).await?;
-    let next =
-        pager.position().map(|(partition, hash)| Position { partition: partition.get(), hash });
+    let mut keys = page(site, &mut pager, limit, &|key| caller.may_see(&name, key)).await?;
+    let next = pager.split_off(&mut keys, limit).map(|rest| rest.0).or(pager.position());
+    let next = next.map(|(partition, hash)| Position { partition: partition.get(), hash });
     Ok(reply::json_in(room, StatusCode::OK, &document(&keys, next)))
 }
 
@@ -103,7 +103,7 @@ fn document(keys: &[Bytes], next: Option<Position>) -> KeysPage {
     page
 }
 
-/// Collects about `limit` keys. `is_visible` says whether the user's rules cover a key.
+/// Collects at least `limit` keys, unless that takes too long. `is_visible` says whether the user's rules cover a key.
 async fn page(
     site: &Site,
     pager: &mut Pager,

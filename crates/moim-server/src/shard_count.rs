@@ -162,7 +162,7 @@ fn describe(founders: &[(String, u32)]) -> String {
         founders.iter().map(|(address, shards)| format!("{address} has {shards}")).collect();
     let ranges: Vec<_> = founders.iter().map(range).collect();
     format!(
-        "they have different numbers of shards ({}). Start them with the same node.shards and empty data \
+        "they have different numbers of shards ({}). Stop all founders, and start them with the same node.shards and empty data \
          directories, or keep their numbers with --found {}",
         numbers.join(", "),
         ranges.join(",")

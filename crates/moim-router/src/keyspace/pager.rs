@@ -118,10 +118,11 @@ impl Pager {
             let Some((_, last, mut page)) = self.ahead.pop_front() else {
                 return Ok(KeysPage::default());
             };
-            let rest = self.order.and_then(|order| split_off(&mut page, wanted, order));
+            let rest = self.split_off(&mut page.keys, wanted);
             let is_full = rest.is_none() && page.next.is_some();
-            if let Some(((first, _), rest)) = page.next.zip(rest) {
-                self.ahead.push_front((first, last, rest));
+            if let Some((start, keys)) = rest {
+                let next = page.next.replace(start);
+                self.ahead.push_front((start.0, last, KeysPage { keys, omitted: 0, next }));
             }
             let is_finished = |it: &Partition| page.next.map_or(*it <= last, |next| *it < next.0);
             let finished = self.open.partition_point(is_finished);
@@ -136,6 +137,19 @@ impl Pager {
             }
             Ok(page)
         })
+    }
+
+    /// Keeps `wanted` of some listed keys, and those with the same position as the last. Returns the others with their
+    /// position, if there are any.
+    pub fn split_off(
+        &self,
+        keys: &mut Vec<Bytes>,
+        wanted: usize,
+    ) -> Option<(PagePosition, Vec<Bytes>)> {
+        let order = self.order?;
+        let position = |at: usize| (order.partition_of(&keys[at]), key_hash(&keys[at]));
+        let at = (wanted.max(1)..keys.len()).find(|&at| position(at) != position(at - 1))?;
+        Some((position(at), keys.split_off(at)))
     }
 
     /// Sends the requests for the first open partitions.
@@ -201,13 +215,4 @@ impl Pager {
             self.open.retain(|partition| counts.contains_key(partition));
         }
     }
-}
-
-/// Ends a page after `wanted` keys, and returns the rest. Keys with the same position stay together.
-fn split_off(page: &mut KeysPage, wanted: usize, order: KeyOrder) -> Option<KeysPage> {
-    let position = |at: usize| (order.partition_of(&page.keys[at]), key_hash(&page.keys[at]));
-    let at = (wanted.max(1)..page.keys.len()).find(|&at| position(at) != position(at - 1))?;
-    let start = position(at);
-    let next = page.next.replace(start);
-    Some(KeysPage { keys: page.keys.split_off(at), omitted: 0, next })
 }

@@ -36,6 +36,8 @@ pub(super) struct Observer {
     /// The number of cores that count as 100 percent. If 0, it is one for each node of a server, or the server's CPU
     /// limit if that is lower.
     cores: u32,
+    /// Whether the policy uses the wait of inputs, which version 0.6.0 does not report.
+    pub(super) needs_input_wait: bool,
     /// Each server's CPU time in the previous sample.
     cpu: BTreeMap<String, Cpu>,
     nodes: Nodes,
@@ -59,7 +61,7 @@ impl Observer {
     pub(super) fn new(node: &Node, cores: u32) -> Self {
         let node = node.beside(node.address().to_owned(), PATIENCE);
         let (others, cpu, nodes) = (Vec::new(), BTreeMap::new(), Nodes::default());
-        Self { node, others, began: Instant::now(), cores, cpu, nodes }
+        Self { node, others, began: Instant::now(), cores, needs_input_wait: false, cpu, nodes }
     }
 
     /// A node that answered the last time.
@@ -195,6 +197,9 @@ impl Observer {
         let before = self.cpu.insert(address.to_owned(), cpu);
         if !is_ready || locals.len() < nodes {
             return Err("does not serve yet");
+        }
+        if self.needs_input_wait && locals.iter().any(|it| it.input_wait_us.is_none()) {
+            return Err("does not report the wait of its inputs; upgrade it");
         }
         let before = before.filter(|before| before.seconds <= cpu.seconds);
         let before = before.ok_or("has not been observed long enough to measure its load")?;

@@ -134,9 +134,10 @@ struct MachineFlags {
     /// How much of the processors may be used.
     #[arg(long, value_name = "SHARE", default_value = "45%", value_parser = amount::share)]
     cores_used: f64,
-    /// How much of a shard's capacity may be used. The capacity is the highest rate that a shard serves within 10 ms.
-    #[arg(long, value_name = "SHARE", default_value = "45%", value_parser = amount::share)]
-    capacity_used: f64,
+    /// How much of a shard's capacity may be used. The capacity is the highest rate that a shard serves within 10 ms
+    /// [default: that of --cores-used].
+    #[arg(long, value_name = "SHARE", value_parser = amount::share)]
+    capacity_used: Option<f64>,
 }
 
 /// How often servers and zones fail. The defaults are assumptions.
@@ -189,7 +190,7 @@ impl Arguments {
         let placement =
             Placement { servers: usage.servers, zones, copies: self.copies.min(usage.servers) };
         let seen: Vec<_> = reports.iter().map(measured::Report::seen).collect();
-        let cores_busy = usage.processors_used * usage.cores;
+        let cores_busy = usage.processors_used * usage.usable_cores;
         if let Some(from) = self.from.filter(|&from| from >= usage.servers) {
             let to = usage.servers;
             return Err(Trouble::usage(format!(
@@ -234,6 +235,7 @@ impl Arguments {
             cores_used,
             capacity_used,
         } = self.machine;
+        let capacity_used = capacity_used.unwrap_or(cores_used);
         let positive = [
             ("--value-size", self.value_size),
             ("--memory", memory),
@@ -449,6 +451,19 @@ mod tests {
         let plans = plan(&format!("{line} --cluster-clients")).unwrap().plans;
         assert!(plans.plain_clients.unwrap().clusters > 1);
         assert!(plan(&line).unwrap_err().ends_with(&plans.to_string()));
+    }
+
+    #[test]
+    fn the_flag_and_the_field_for_cores_keep_their_meaning() {
+        let with = |share| {
+            plan(&format!("--keys 1M --reads 600k --cores 8 --cores-used {share}")).unwrap()
+        };
+        assert!(3 * with("80%").servers_needed < 2 * with("45%").servers_needed);
+        assert_eq!(
+            serde_json::json!(with("45%"))["usage"]["cores"],
+            4.0,
+            "scripts set node.shards from it"
+        );
     }
 
     #[test]

@@ -133,8 +133,9 @@ pub(super) struct Need {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(super) struct Usage {
     pub(super) servers: u32,
-    /// The usable cores of each server.
-    pub(super) cores: f64,
+    pub(super) usable_cores: f64,
+    /// Earlier plans had one shard for each core, which explains its name in the JSON.
+    #[serde(rename = "cores")]
     pub(super) shards: f64,
     pub(super) requests_per_node: f64,
     /// The used share of each shard's capacity, if that is known.
@@ -275,7 +276,7 @@ impl Model {
             DiskWrites::of(workload, writes * copies / nodes, keys, budget.memtable, free_bytes);
         Usage {
             servers,
-            cores,
+            usable_cores: cores,
             shards,
             requests_per_node,
             capacity_used: busy.map(|_| load),

@@ -170,7 +170,7 @@ impl Answer {
             "calculated",
             "everything else, from these figures and the assumed failures".to_owned(),
         ));
-        if self.usage.cores + 1.0 < self.model.machine.cores
+        if self.usage.usable_cores + 1.0 < self.model.machine.cores
             && let Some((clusters, servers)) = self.model.divided()
             && clusters * servers < self.servers_needed
         {

@@ -116,7 +116,7 @@ impl Answer {
     fn resources(&self) -> Vec<Vec<String>> {
         let Usage {
             servers,
-            cores: each_cores,
+            usable_cores: each_cores,
             processors_used,
             disk_used,
             in_memory,

@@ -42,6 +42,10 @@ impl Ledger {
         Ok(ledger)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
     pub(crate) fn before_writing(&mut self, batch: &[Entry]) -> Result<()> {
         self.append(batch, ADDED)
             .and_then(|()| sync(&self.file))
