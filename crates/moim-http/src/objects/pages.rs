@@ -27,8 +27,8 @@ use crate::site::Site;
 /// The partitions that one survey covers.
 const SURVEY_PARTITIONS: u16 = 512;
 
-/// The surveys that run at once if they wait for other data centres.
-const REMOTE_SURVEYS: u16 = 8;
+/// The surveys that run at once if no client is at work, or if they wait for other data centres.
+const SURVEYS_MAX: u16 = 8;
 
 /// The most samples that are kept for next pages.
 const SAMPLES_MAX: usize = 32;
@@ -152,7 +152,7 @@ impl<'a> Pages<'a> {
     }
 
     async fn survey_next(&mut self) -> Result<(), Refusal> {
-        let end = self.end.min(self.surveyed + survey_width(self.scope));
+        let end = self.end.min(self.surveyed + survey_width(self.site, self.scope));
         for summary in survey(self.site, self.scope, &self.selection, self.surveyed..end).await? {
             if summary.is_empty() && !self.scope.may_be_stale(&summary, self.selection.w) {
                 self.coverage = self.coverage.and(summary.coverage);
@@ -190,8 +190,7 @@ impl<'a> Pages<'a> {
     }
 
     async fn read_next(&mut self, wanted_bytes: u64) -> Result<Vec<(Bytes, Found)>, Refusal> {
-        let has_clients =
-            self.site.transfers.clients_seen.get().is_some_and(|at| at.elapsed() < BUSY_FOR);
+        let has_clients = has_clients(self.site);
         let pieces = if self.scope.reads_remotely {
             self.sample.plan(self.ahead.iter(), self.cursor.hash, wanted_bytes)
         } else {
@@ -270,8 +269,13 @@ pub(super) async fn read_whole(
 }
 
 /// The most partitions for one call of [`survey`].
-pub(super) fn survey_width(scope: &Scope) -> u16 {
-    if scope.reads_remotely { REMOTE_SURVEYS * SURVEY_PARTITIONS } else { SURVEY_PARTITIONS }
+pub(super) fn survey_width(site: &Site, scope: &Scope) -> u16 {
+    let is_wide = scope.reads_remotely || !has_clients(site);
+    if is_wide { SURVEYS_MAX * SURVEY_PARTITIONS } else { SURVEY_PARTITIONS }
+}
+
+fn has_clients(site: &Site) -> bool {
+    site.transfers.clients_seen.get().is_some_and(|at| at.elapsed() < BUSY_FOR)
 }
 
 /// Summarises a range of partitions that is not empty. It omits the partitions that a namespace with one slot never uses.

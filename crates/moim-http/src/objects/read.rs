@@ -170,8 +170,9 @@ pub(super) async fn fingerprint(site: &Site, scope: &Scope, request: &Parts) -> 
     hash.update(format!("{} {} {} {end}", scope.cluster, scope.id.0, from.partition));
     let (mut values, mut is_known, mut silent) = (0, true, 0_u8);
     let mut occupied = Vec::new();
-    for first in (from.partition..end).step_by(survey_width(scope).into()) {
-        let range = first..end.min(first + survey_width(scope));
+    let width = survey_width(site, scope);
+    for first in (from.partition..end).step_by(width.into()) {
+        let range = first..end.min(first + width);
         for summary in survey(site, scope, &selection, range).await? {
             values += summary.values;
             if !summary.is_empty() || scope.may_be_stale(&summary, selection.w) {

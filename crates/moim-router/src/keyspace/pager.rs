@@ -30,8 +30,8 @@ const SHORT_PAGE_KEYS: usize = 1_000;
 /// keys that do not fit into the page.
 const GROWTH_MAX: usize = 16;
 
-/// A page takes a place in the [`PageBudget`] for this many keys.
-const KEYS_PER_PLACE: usize = 256;
+/// A page takes a place in the [`PageBudget`] for this many keys. So other work waits behind two full pages at most.
+const KEYS_PER_PLACE: usize = 128;
 
 /// Limits the pages that listings have in progress. Further listings wait for their turn, so they do not overload the
 /// owners.
