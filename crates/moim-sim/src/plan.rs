@@ -593,7 +593,12 @@ impl Plan {
     pub fn is_fenced_throughout(&self) -> bool {
         let unfences = [Fault::Copies, Fault::Namespace, Fault::DamagedDisks];
         let Shape { n, w, .. } = self.shape;
-        2 * w > n && self.profile != Profile::Centres && !self.nemesis.has_any(&unfences)
+        // A counter starts again after the loss of its only copy.
+        let loses_keys = n == 1 && self.disks_lost_max() > 0;
+        2 * w > n
+            && self.profile != Profile::Centres
+            && !self.nemesis.has_any(&unfences)
+            && !loses_keys
     }
 
     /// Whether nodes keep their write retries, because the run has no crash and no lost disk.

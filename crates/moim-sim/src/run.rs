@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use moim_protocol::route::RouteCounts;
 
 use crate::check::{Conditions, Findings, Levels, Property, Violation, judge};
-use crate::history::Key;
+use crate::history::{Answer, Key, Operation};
 use crate::nemesis::Fault;
 use crate::plan::{Settings, Workload};
 use crate::profile::Profile;
@@ -434,8 +434,14 @@ impl Stage {
             self.fail(Property::RequestsSucceed, "the clients did not finish".to_owned());
         }
         if self.world.plan.profile == Profile::Calm {
-            let failed =
-                self.world.history.iter().find(|operation| operation.has_failed()).cloned();
+            // A node that starts with a wrong clock rejects the writes that it has held meanwhile.
+            let has_wrong_clocks = self.world.plan.clocks.iter().any(|&it| it != (0, 0));
+            let is_excused = |it: &&Operation| {
+                has_wrong_clocks
+                    && matches!(&it.answer, Answer::Refused(why) if why.contains("ClockCorrected"))
+            };
+            let mut failed = self.world.history.iter().filter(|it| it.has_failed());
+            let failed = failed.find(|it| !is_excused(it)).cloned();
             if let Some(operation) = failed {
                 let what = "a request failed in a run without faults".to_owned();
                 self.findings.add(true, Property::RequestsSucceed, what, &[&operation]);

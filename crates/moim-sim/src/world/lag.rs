@@ -106,11 +106,22 @@ impl World {
         let is_live = |copy: &Object| copy.created_ms(self.wall_ms_max()).is_some();
         let at_home =
             PendingWrite { region: self.plan.region_of(entry.coordinator), ..write.clone() };
-        let is_gone =
-            self.regional_copies(&at_home).iter().any(|it| !it.as_ref().is_some_and(is_live))
-                || (1..=self.wall_ms_max()).contains(&entry.expires_ms());
+        let at_home = self.regional_copies(&at_home);
+        // Neither does a deleted sibling, if the copy has the same values as one that has had it.
+        let values =
+            |copy: &Object| copy.live(self.wall_ms_max()).map(|it| it.dot).collect::<Vec<_>>();
+        let is_like_home = |copy: &Object| {
+            let is_same = |it: &Object| self.includes(write, it) && values(it) == values(copy);
+            matches!(copy, Object::Siblings(_))
+                && is_live(copy)
+                && at_home.iter().flatten().any(is_same)
+        };
+        let is_gone = at_home.iter().any(|it| !it.as_ref().is_some_and(is_live))
+            || (1..=self.wall_ms_max()).contains(&entry.expires_ms());
         let has_write = |copy: &&Option<Object>| match copy {
-            Some(copy) => self.includes(write, copy) || (is_gone && !is_live(copy)),
+            Some(copy) => {
+                self.includes(write, copy) || (is_gone && !is_live(copy)) || is_like_home(copy)
+            }
             None => is_gone,
         };
         let copies = self.regional_copies(write);
