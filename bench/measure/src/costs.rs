@@ -17,7 +17,7 @@ pub(crate) struct Options {
     #[arg(long, default_value = "target/real-runs.txt")]
     output: PathBuf,
     /// The highest rate of a node, in requests a second
-    #[arg(long, default_value_t = 6_250, value_parser = clap::value_parser!(u32).range(200..))]
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(200..))]
     rate: u32,
     /// The length of each run
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
@@ -31,21 +31,25 @@ pub(crate) struct Options {
 type Load = (u32, u32, u32, u32);
 
 /// The loads of three nodes. Those with one kind of request or with small values tell the prices apart.
-const FITTED: [Load; 7] = [
-    (5, 1, 2_000, 12),
-    (5, 1, 2_000, 3),
+/// The high rates show the prices of a full node.
+const FITTED: [Load; 10] = [
+    (5, 1, 2_000, 20),
+    (5, 1, 2_000, 5),
+    (5, 1, 2_000, 2),
     (5, 1, 2_000, 1),
-    (1, 0, 2_000, 3),
-    (0, 1, 2_000, 18),
-    (0, 1, 2_000, 4),
-    (0, 1, 20, 4),
+    (1, 0, 2_000, 5),
+    (1, 0, 2_000, 1),
+    (0, 1, 2_000, 30),
+    (0, 1, 2_000, 6),
+    (0, 1, 2_000, 2),
+    (0, 1, 20, 2),
 ];
 
 /// The loads of nine nodes with plain clients, which show the price of a write to a peer.
-const SPREAD: [Load; 2] = [(5, 1, 2_000, 8), (5, 1, 2_000, 3)];
+const SPREAD: [Load; 3] = [(5, 1, 2_000, 12), (5, 1, 2_000, 5), (5, 1, 2_000, 2)];
 
 /// The load of the clusters with shards. They batch less, so the machine sustains only a lower rate.
-const CHECKED: [Load; 1] = [(5, 1, 2_000, 5)];
+const CHECKED: [Load; 2] = [(5, 1, 2_000, 8), (5, 1, 2_000, 3)];
 
 pub(crate) fn measure(options: &Options) -> Result<()> {
     let (noise, scratch) = (vec![1; 1 << 20], tempfile::tempdir()?);
@@ -67,6 +71,7 @@ pub(crate) fn measure(options: &Options) -> Result<()> {
         eventually("all keys are written", || cluster.bench(options.rate.into(), &fill))?;
         if servers * shards == 3 {
             text.push_str(&idle(&cluster, lasts)?);
+            text.push_str(&full(&cluster, options)?);
         }
         for &load in loads {
             let line = run(&cluster, (servers, shards), load, options)?;
@@ -86,6 +91,17 @@ fn idle(cluster: &Cluster, lasts: Duration) -> Result<String> {
     thread::sleep(3 * lasts);
     let node_seconds = 9.0 * lasts.as_secs_f64();
     Ok(format!("idle_us {:.0}\n", (total_cpu_seconds(cluster)? - before) * 1e6 / node_seconds))
+}
+
+/// Measures the CPU time of a request of the first load on saturated nodes.
+fn full(cluster: &Cluster, options: &Options) -> Result<String> {
+    let ((reads, writes, value_bytes, _), seconds) = (FITTED[0], options.seconds);
+    let arguments = format!(
+        "--cluster --zipf 0 --connections 600 --reads {reads} --writes {writes} --value-size {value_bytes} --duration {seconds}s"
+    );
+    let report = Report::of(cluster, options.rate.into(), &arguments)?;
+    let cpu_us = report.figure("/cpu/seconds")? * 1e6 / report.figure("/requests_answered")?;
+    Ok(format!("full_us {cpu_us:.1}\n"))
 }
 
 fn run(

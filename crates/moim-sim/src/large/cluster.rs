@@ -18,7 +18,7 @@ use moim_protocol::status::NodeStats;
 use moim_protocol::{Boot, Input, Now, Outcome, RequestId, wire};
 
 use super::committer::Committer;
-use super::costs::{Costs, Work, whole};
+use super::costs::{COLD_US, Costs, Work, whole};
 use super::{MS, SECOND};
 use crate::random::Random;
 use crate::world::disk::Disk;
@@ -100,6 +100,8 @@ pub(super) struct Shard {
     planned_us: u64,
     /// The node begins no turn before this time.
     pub(super) busy_until_us: u64,
+    /// The end of its last turn.
+    ran_until_us: u64,
     /// The node begins turns only at multiples of this time.
     pub(super) period_us: u64,
     pub(super) extra_sync_us: u64,
@@ -209,6 +211,7 @@ impl Cluster {
             configure(&mut boot);
             let clock_us = self.random.between(MS, 2 * MS);
             self.shards.push(Shard {
+                ran_until_us: 0,
                 node: Node::new(now_at(self.now_us + clock_us), boot)
                     .expect("an empty disk is valid"),
                 disk: Disk::default(),
@@ -309,6 +312,7 @@ impl Cluster {
             return self.plan_turn(index, free_us);
         }
         let before_us = self.costs.cpu_us(self.work.amounts());
+        self.work.idle_us += (self.now_us - self.shards[index].ran_until_us).min(COLD_US);
         let mut effects = std::mem::take(&mut self.effects);
         let handed = self.take_inputs(index, &mut effects);
         let shard = &mut self.shards[index];
@@ -319,6 +323,7 @@ impl Cluster {
         self.charge(&effects);
         let end_us = self.now_us + whole(self.costs.cpu_us(self.work.amounts()) - before_us).max(1);
         self.shards[index].busy_until_us = end_us;
+        self.shards[index].ran_until_us = end_us;
         if let Some(core_us) = self.cores_us.iter_mut().min() {
             *core_us = end_us;
         }

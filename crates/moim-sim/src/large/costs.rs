@@ -6,11 +6,22 @@ use std::str::FromStr;
 use crate::random::Random;
 
 /// The names of the prices, in the order of [`Work::amounts`].
-const PRICES: [&str; 7] =
-    ["turn_us", "input_us", "reply_us", "peer_write_us", "kilobyte_us", "record_us", "sync_us"];
+const PRICES: [&str; 8] = [
+    "turn_us",
+    "input_us",
+    "reply_us",
+    "peer_write_us",
+    "kilobyte_us",
+    "record_us",
+    "sync_us",
+    "wake_us",
+];
 
 /// The quantiles that describe the duration of a sync, in thousandths.
 const QUANTILES: [u64; 5] = [0, 500, 900, 990, 999];
+
+/// After a pause of this many microseconds, a turn pays the whole price for a sleeping core and cold caches.
+pub(super) const COLD_US: u64 = 300;
 
 /// The largest number in a file of costs or runs.
 const NUMBER_MAX: f64 = 1e7;
@@ -28,14 +39,17 @@ pub(super) struct Work {
     /// The records in the batches for the disk.
     pub(super) records: u64,
     pub(super) syncs: u64,
+    /// The idle time before each turn, up to [`COLD_US`].
+    pub(super) idle_us: u64,
 }
 
 impl Work {
-    pub(super) fn amounts(&self) -> [f64; 7] {
-        let Self { turns, inputs, replies, peer_writes, bytes, records, syncs } = *self;
-        let mut amounts =
-            [turns, inputs, replies, peer_writes, bytes, records, syncs].map(|it| it as f64);
+    pub(super) fn amounts(&self) -> [f64; 8] {
+        let Self { turns, inputs, replies, peer_writes, bytes, records, syncs, idle_us } = *self;
+        let mut amounts = [turns, inputs, replies, peer_writes, bytes, records, syncs, idle_us]
+            .map(|it| it as f64);
         amounts[4] /= 1e3;
+        amounts[7] /= COLD_US as f64;
         amounts
     }
 }
@@ -45,7 +59,7 @@ impl Work {
 pub struct Costs {
     /// Where the figures come from.
     pub source: String,
-    pub(super) prices_us: [f64; 7],
+    pub(super) prices_us: [f64; 8],
     pub(super) sync_waits_us: [u64; 5],
 }
 
@@ -58,7 +72,7 @@ impl Costs {
         self.sync_waits_us = [90, 100, 110, 125, 150].map(|percent| median_us * percent / 100);
     }
 
-    pub(super) fn cpu_us(&self, amounts: [f64; 7]) -> f64 {
+    pub(super) fn cpu_us(&self, amounts: [f64; 8]) -> f64 {
         amounts.iter().zip(self.prices_us).map(|(amount, price)| amount * price).sum()
     }
 
@@ -79,7 +93,7 @@ impl FromStr for Costs {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut prices_us = [0.0; 7];
+        let mut prices_us = [0.0; 8];
         for (price, name) in prices_us.iter_mut().zip(PRICES) {
             [*price] = numbers(line(text, name)?)?;
         }

@@ -16,10 +16,13 @@ use super::costs::{Costs, Work, line, numbers, sync_waits_us, whole};
 const FITTED_SHARDS: usize = 1;
 
 /// The plausible ratios of the prices, at which the search starts.
-const FIRST_PRICES_US: [f64; 7] = [4.0, 2.0, 10.0, 10.0, 0.5, 2.0, 25.0];
+const FIRST_PRICES_US: [f64; 8] = [4.0, 2.0, 10.0, 10.0, 0.5, 2.0, 25.0, 25.0];
 
 /// No price falls below this share of its first ratio. Noise could otherwise make large batches free.
 const PRICE_SHARE_MIN: f64 = 0.2;
+
+/// The prices that requests cannot share: those of inputs, replies, bytes and records.
+const UNSHARED: [usize; 4] = [1, 2, 4, 5];
 
 const ROUNDS: usize = 4;
 const SOLVER_STEPS: usize = 300;
@@ -33,6 +36,8 @@ pub struct RealRuns {
     cores: usize,
     /// The CPU time of an idle node in a second. The model adds it to the priced work.
     idle_us: f64,
+    /// The CPU time of the first run's request on saturated nodes, which share all the work that they can.
+    full_us: f64,
     sync_waits_us: [u64; 5],
     runs: Vec<RealRun>,
 }
@@ -79,7 +84,14 @@ impl FromStr for RealRuns {
         }
         let [cores] = numbers(line(text, "cores")?)?;
         let [idle_us] = numbers(line(text, "idle_us")?)?;
-        Ok(Self { cores: count(cores), idle_us, sync_waits_us: sync_waits_us(text)?, runs })
+        let [full_us] = numbers(line(text, "full_us")?)?;
+        Ok(Self {
+            cores: count(cores),
+            idle_us,
+            full_us,
+            sync_waits_us: sync_waits_us(text)?,
+            runs,
+        })
     }
 }
 
@@ -96,13 +108,21 @@ impl RealRuns {
             sync_waits_us: self.sync_waits_us,
             prices_us: FIRST_PRICES_US,
         };
+        // A free fit would charge nearly everything to shared work, and overestimate a node's capacity.
+        let (amounts, _) = self.simulate(fitted[0], &costs);
+        let factor = self.full_us
+            / UNSHARED.iter().map(|&at| amounts[at] * FIRST_PRICES_US[at]).sum::<f64>();
+        let mut least_us = FIRST_PRICES_US.map(|it| it * factor * PRICE_SHARE_MIN);
+        for at in UNSHARED {
+            least_us[at] = FIRST_PRICES_US[at] * factor;
+        }
         for _ in 0..ROUNDS {
             let relative = |run: &&RealRun| {
                 let work_us = (run.cpu_us - self.idle_share_us(run)).max(run.cpu_us / 2.0);
                 self.simulate(run, &costs).0.map(|it| it / work_us)
             };
             let rows: Vec<_> = fitted.iter().map(relative).collect();
-            solve(&mut costs, &rows);
+            solve(&mut costs, &rows, least_us);
         }
         costs
     }
@@ -139,7 +159,7 @@ impl RealRuns {
     }
 
     /// Returns the work for one request, and the p99 of the slower command in milliseconds.
-    fn simulate(&self, run: &RealRun, costs: &Costs) -> ([f64; 7], f64) {
+    fn simulate(&self, run: &RealRun, costs: &Costs) -> ([f64; 8], f64) {
         let layout = Layout {
             servers: run.nodes / run.shards,
             shards: run.shards,
@@ -162,17 +182,14 @@ impl RealRuns {
 
 /// Moves the prices towards those for which each row costs 1, by least squares. The steps are multiplicative, so no price
 /// turns negative, and prices that the rows cannot tell apart keep their ratio.
-fn solve(costs: &mut Costs, rows: &[[f64; 7]]) {
-    let first = Costs { prices_us: FIRST_PRICES_US, ..costs.clone() };
-    let scale = rows.len() as f64 / rows.iter().map(|&row| first.cpu_us(row)).sum::<f64>();
+fn solve(costs: &mut Costs, rows: &[[f64; 8]], least_us: [f64; 8]) {
     for _ in 0..SOLVER_STEPS {
         let predicted: Vec<f64> = rows.iter().map(|&row| costs.cpu_us(row)).collect();
         for (at, price) in costs.prices_us.iter_mut().enumerate() {
             let wanted: f64 = rows.iter().map(|row| row[at]).sum();
             let found: f64 = rows.iter().zip(&predicted).map(|(row, it)| row[at] * it).sum();
             if found > 0.0 {
-                *price =
-                    (*price * wanted / found).max(FIRST_PRICES_US[at] * scale * PRICE_SHARE_MIN);
+                *price = (*price * wanted / found).max(least_us[at]);
             }
         }
     }
@@ -184,16 +201,17 @@ mod tests {
 
     #[test]
     fn the_solver_finds_prices_that_explain_the_runs() {
-        let truth = Costs { prices_us: [9.0, 1.0, 20.0, 20.0, 2.0, 5.0, 60.0], ..Costs::default() };
+        let truth =
+            Costs { prices_us: [9.0, 1.0, 20.0, 20.0, 2.0, 5.0, 60.0, 0.0], ..Costs::default() };
         let runs = [
-            [4.0, 3.0, 1.0, 2.0, 2.0, 0.0, 0.0],
-            [1.0, 3.0, 1.0, 0.5, 2.0, 0.0, 0.0],
-            [9.0, 8.0, 1.0, 4.0, 6.0, 9.0, 3.0],
-            [2.0, 6.0, 1.0, 1.0, 6.0, 4.0, 0.5],
+            [4.0, 3.0, 1.0, 2.0, 2.0, 0.0, 0.0, 0.0],
+            [1.0, 3.0, 1.0, 0.5, 2.0, 0.0, 0.0, 0.0],
+            [9.0, 8.0, 1.0, 4.0, 6.0, 9.0, 3.0, 0.0],
+            [2.0, 6.0, 1.0, 1.0, 6.0, 4.0, 0.5, 0.0],
         ];
         let rows = runs.map(|run| run.map(|amount| amount / truth.cpu_us(run)));
-        let mut costs = Costs { prices_us: [1.0; 7], ..Costs::default() };
-        (0..ROUNDS).for_each(|_| solve(&mut costs, &rows));
+        let mut costs = Costs { prices_us: [1.0; 8], ..Costs::default() };
+        (0..ROUNDS).for_each(|_| solve(&mut costs, &rows, [0.1; 8]));
         assert!(rows.iter().all(|&row| (costs.cpu_us(row) - 1.0).abs() < 0.05), "{costs}");
     }
 

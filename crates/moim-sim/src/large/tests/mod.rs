@@ -21,7 +21,7 @@ fn layout(servers: usize, shards: usize) -> Layout {
 fn costs() -> Costs {
     Costs {
         source: String::new(),
-        prices_us: [4.0, 2.0, 10.0, 10.0, 0.5, 2.0, 25.0],
+        prices_us: [4.0, 2.0, 10.0, 10.0, 0.5, 2.0, 25.0, 0.0],
         sync_waits_us: [200, 400, 600, 800, 1_000],
     }
 }
