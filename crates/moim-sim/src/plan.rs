@@ -601,6 +601,11 @@ impl Plan {
             && !loses_keys
     }
 
+    /// Whether a clock is off or drifts from the start.
+    pub(crate) fn has_unequal_clocks(&self) -> bool {
+        self.clocks.iter().any(|&it| it != (0, 0))
+    }
+
     /// Whether nodes keep their write retries, because the run has no crash and no lost disk.
     pub fn keeps_owed(&self) -> bool {
         let forgets = [

@@ -435,7 +435,7 @@ impl Stage {
         }
         if self.world.plan.profile == Profile::Calm {
             // A node that starts with a wrong clock rejects the writes that it has held meanwhile.
-            let has_wrong_clocks = self.world.plan.clocks.iter().any(|&it| it != (0, 0));
+            let has_wrong_clocks = self.world.plan.has_unequal_clocks();
             let is_excused = |it: &&Operation| {
                 has_wrong_clocks
                     && matches!(&it.answer, Answer::Refused(why) if why.contains("ClockCorrected"))

@@ -195,7 +195,7 @@ impl Act<'_> {
     pub(super) fn record(&mut self, look: u64, sent: &Sent, outcome: &Outcome) {
         let must_serve = self
             .must_serve(sent.node, self.rounds[sent.round].history[sent.id].start_us)
-            && !self.world.needs_faulty_link(look);
+            && !self.world.may_fail(look, outcome);
         let round = &mut self.rounds[sent.round];
         let transaction = &mut round.history[sent.id];
         transaction.end_us = Some(self.world.now_us);

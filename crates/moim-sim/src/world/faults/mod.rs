@@ -108,8 +108,6 @@ impl World {
         match (self.plan.servers(), kind) {
             // Each request needs both servers.
             (2, _) => 0..self.servers.len(),
-            // A node rejects the writes that it has held if the other clocks then move its time.
-            (_, 7) if self.plan.clocks.iter().any(|&it| it != (0, 0)) => self.shards_of(node),
             (_, 0 | 7) | (1, 1 | 4) => 0..0,
             _ => self.shards_of(node),
         }

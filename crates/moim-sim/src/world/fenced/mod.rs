@@ -271,7 +271,7 @@ impl<'world> Act<'world> {
                     .collect(),
             ),
         };
-        if !matches!(request.end, End::Saw(_)) && !self.world.needs_faulty_link(look) {
+        if !matches!(request.end, End::Saw(_)) && !self.world.may_fail(look, &outcome) {
             let Request { node, start_us, .. } = *request;
             let what = format!("{request:?}: {outcome:?}");
             self.judge_error(Failed { node, start_us, what });

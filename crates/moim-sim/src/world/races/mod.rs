@@ -61,7 +61,7 @@ impl World {
     /// Whether all nodes see a key expire at the same moment. Each compares the deadline with its own clock, and a ring
     /// change does not move a value that is about to expire.
     fn has_exact_deadlines(&self) -> bool {
-        self.plan.clocks.iter().all(|&it| it == (0, 0))
+        !self.plan.has_unequal_clocks()
             && !self.plan.nemesis.has_any(&CLOCK_FAULTS)
             && self.plan.spares == 0
     }
@@ -271,7 +271,7 @@ impl Races {
             Outcome::Failed(_) => End::Unknown,
             _ => End::Replied(end, texts(&outcome)),
         };
-        let is_error = matches!(outcome, Outcome::Failed(_)) && !world.needs_faulty_link(look);
+        let is_error = matches!(outcome, Outcome::Failed(_)) && !world.may_fail(look, &outcome);
         let failed = is_error.then(|| Failed {
             node: request.node,
             start_us: request.start.at_us,

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::quorum::Level;
 use moim_protocol::Request;
-use moim_protocol::api::Action;
+use moim_protocol::api::{Action, Failure, NotReady, Outcome};
 
 use super::{AcrossAct, Event, FencedAct, World};
 use crate::check::Property;
@@ -177,9 +177,12 @@ impl World {
         self.regional.faulty_until_us.get(&node).is_some_and(|&it| it >= start_us)
     }
 
-    /// Whether a request may fail because its levels need the long link.
-    pub(super) fn needs_faulty_link(&self, look: u64) -> bool {
-        self.regional.distant.contains(&look)
+    /// Whether a request may fail because its levels need the long link, or because the clocks differ from the start.
+    /// Their difference is a second fault, and a node rejects the writes that it has held if its time then moves.
+    pub(super) fn may_fail(&self, look: u64, outcome: &Outcome) -> bool {
+        let is_corrected =
+            matches!(outcome, Outcome::Failed(Failure::NotReady(NotReady::ClockCorrected)));
+        self.regional.distant.contains(&look) || (is_corrected && self.plan.has_unequal_clocks())
     }
 
     /// Heals all faults, and waits until all regions have the same data and no work is left.
