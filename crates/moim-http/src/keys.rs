@@ -83,7 +83,7 @@ pub(super) async fn answer(
         .starting_at(from.partition.into(), from.hash);
     pager.prefix = Bytes::copy_from_slice(query.bytes("prefix").unwrap_or_default());
     let mut keys = page(site, &mut pager, limit, &|key| caller.may_see(&name, key)).await?;
-    let next = pager.split_off(&mut keys, limit).map(|rest| rest.0).or(pager.position());
+    let next = pager.split_off(&mut keys, limit).map(|rest| rest.0).or_else(|| pager.position());
     let next = next.map(|(partition, hash)| Position { partition: partition.get(), hash });
     Ok(reply::json_in(room, StatusCode::OK, &document(&keys, next)))
 }

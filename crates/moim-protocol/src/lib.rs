@@ -42,10 +42,10 @@
 //! | `summary` | the description of an object without its values |
 //! | `abridged` | an object without the values that its receiver has |
 //! | `stored` | an object with its encoding |
+//! | `group_commit` | the wait between two syncs of the commit log |
 //! | `keyspace` | the layout of all persisted keys |
 //! | `limits` | the sizes and counters of namespaces |
 //! | `fields` | the encoding of fields that messages and stored records share |
-//! | `group_commit` | the wait between two syncs of the commit log |
 //! | `disk` | the disk's answers |
 //! | `time` | the time of a turn |
 //! | `ids` | the numbers of requests, operations, batches and disk reads |
