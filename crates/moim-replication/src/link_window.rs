@@ -5,7 +5,8 @@
 //! little. It halves when they wait longer. So the link is full, and pings still pass in time.
 //!
 //! A lost packet delays the replies behind it by a round trip, although the link has room. A full
-//! link delays all replies. So the window halves only after two round trips without a timely reply.
+//! link delays all replies. So the window halves only after two round trips without a timely reply,
+//! or after a very late one.
 
 /// The limits for one use of a window. Delays count from the quickest reply.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +35,10 @@ const MANY_PACKETS_BYTES: u64 = 128 << 10;
 
 /// The most time that a retransmission is assumed to take.
 const RETRANSMISSION_MS_MAX: u64 = 300;
+
+/// Lost packets rarely delay a reply by more than this many further round trips. A later reply shows a backlog on one
+/// connection, even if the others still answer in time.
+const LOSSES_MAX: u64 = 2;
 
 /// See the module's documentation.
 #[derive(Debug)]
@@ -128,7 +133,8 @@ impl Window {
         let took_ms = mono_ms - sent_ms;
         if took_ms > self.timely_ms() {
             self.late_mono_ms.get_or_insert(mono_ms);
-            if self.is_congested(mono_ms) {
+            let explained_ms = self.timely_ms() + LOSSES_MAX * self.quickest_ms.unwrap_or(0);
+            if self.is_congested(mono_ms) || took_ms > explained_ms {
                 self.shrink(sent_ms, mono_ms);
             }
         } else {
