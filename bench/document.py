@@ -1,4 +1,4 @@
-"""docs/performance.md: the part between the markers, and the plots beside it. The tables of each stage are printed only."""
+"""Writes results between the markers of a page, and the plots beside it. The tables of each stage are printed only."""
 import os, re, textwrap
 
 import alternatives, plot
@@ -51,7 +51,7 @@ def replaced(text: str, markers: tuple[str, str], content: str) -> str:
     before, begin, rest = text.partition(markers[0])
     _, end, after = rest.partition(markers[1])
     if not begin or not end:
-        raise Trouble(f"performance.md: the markers {markers[0]} and {markers[1]} are missing")
+        raise Trouble(f"the page lacks the markers {markers[0]} and {markers[1]}")
     return f"{before}{begin}\n\n{content}\n{end}{after}"
 
 

@@ -10,6 +10,8 @@ from processes import Trouble
 from results import Results
 
 PAGE = os.path.join(ROOT, "docs/performance.md")
+BENCHMARKS_PAGE = os.path.join(ROOT, "docs/internals/benchmarks.md")
+SESSIONS_PAGE = os.path.join(ROOT, "docs/internals/session-benchmarks.md")
 
 
 def parser(name: str, description: str | None) -> argparse.ArgumentParser:
@@ -21,7 +23,7 @@ def parser(name: str, description: str | None) -> argparse.ArgumentParser:
     add("--directory", type=os.path.abspath, help="where the servers keep their data during the run")
     add("--results", metavar="FILE", help="where the results are saved")
     add("--fresh", action="store_true", help="measure again, even if results are saved")
-    add("--document", action="store_true", help="write the results into docs/performance.md")
+    add("--document", action="store_true", help="write the results into the manual")
     return flags
 
 

@@ -3,7 +3,7 @@ import errno, os, runpy, shutil, signal, subprocess, sys, tempfile, unittest
 from types import SimpleNamespace
 from unittest import mock
 
-import alternatives, consistent, costs, disk, document, engine, etcd_load, goals, plot, report, servers
+import alternatives, consistent, costs, disk, document, engine, etcd_load, goals, plot, report, saved_run, servers
 from failures.tests import FailureAccounting
 from regions.tests import RegionAccounting
 from plan import SWEEPS, Planner
@@ -184,6 +184,16 @@ class Tests(unittest.TestCase):
         self.assertTrue(text.startswith("# Ours\n") and text.endswith("\n\nafter\n"), text)
         self.assertNotIn("old", text)
         self.assertTrue(all(os.path.exists(file) for file in written))
+
+    def test_each_page_has_the_markers_of_its_tables(self) -> None:
+        pages = {saved_run.PAGE: ["failures", "regions", "ycsb", "ycsb-large", "costs"],
+                 saved_run.BENCHMARKS_PAGE: ["libraries", "sessions", "planner"],
+                 saved_run.SESSIONS_PAGE: ["mix", "availability"]}
+        for path, names in pages.items():
+            with open(path) as page:
+                text = page.read()
+            for name in names:
+                self.assertIn("777", document.replaced(text, (f"<!-- {name}: begin -->", f"<!-- {name}: end -->"), "777"))
 
     def test_an_optional_section_is_appended_once(self):
         for markers in (consistent.MARKERS, costs.data_types.MARKERS, document.ALTERNATIVES, (document.BEGIN, document.END)):

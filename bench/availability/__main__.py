@@ -18,6 +18,7 @@ import document
 import installers
 import machine
 import packages
+import saved_run
 import volumes
 from processes import Trouble, leave_on_signals
 
@@ -53,7 +54,7 @@ def parse() -> argparse.Namespace:
     add("--data-times", type=float, default=5, help="a server's data as a multiple of that budget (%(default)s)")
     add("--directory", default=volumes.IN_MEMORY, help="where the servers store their data (%(default)s)")
     add("--again", action="store_true", help="discard the saved results of this run")
-    add("--document", action="store_true", help="write the table and the plot into docs/performance.md")
+    add("--document", action="store_true", help="write the table and the plot into the manual")
     options = parser.parse_args()
     if options.data_times <= 0:
         parser.error("--data-times must be above 0")
@@ -107,10 +108,9 @@ def main() -> int:
     if options.document:
         if options.events != USUAL_EVENTS or not summary.halves(results.samples):
             raise Trouble("--document needs a run of all events that lasts at least 30 minutes")
-        docs = Path(installers.ROOT, "docs")
-        shutil.copy(directory / CHART, docs)
+        shutil.copy(directory / CHART, Path(saved_run.SESSIONS_PAGE).parent)
         image = f"![The latency, lag, memory and disk use through the events]({CHART})"
-        document.write_section(str(docs / "performance.md"), MARKERS, f"{image}\n\n{report}")
+        document.write_section(saved_run.SESSIONS_PAGE, MARKERS, f"{image}\n\n{report}")
     return 1 if violations else 0
 
 

@@ -30,10 +30,6 @@ from mix.tables import KVROCKS, MOIM, OTHER, TABLES, VALKEY
 MARKERS = "<!-- mix: begin -->", "<!-- mix: end -->"
 # The sessions and the large sorted set fit into the object cache.
 MEMORY_BYTES = 4 << 30
-LEGEND = (f"The mix has ten reads, one save and one `EXPIRE` of 2 KB sessions. It is *saturated* with {client.CONNECTIONS} "
-          f"busy connections,\nand *moderate* at {loads.MODERATE_RATE:,} requests a second. A load of one command has "
-          f"{loads.UPDATE_RATE} a second. Disk bytes are for one copy of a write.\n"
-          "[The method](internals/session-benchmarks.md#the-session-mix) has the details.\n")
 
 
 def parse(arguments: list[str]) -> argparse.Namespace:
@@ -112,11 +108,13 @@ def main(arguments: list[str]) -> None:
     facts["sizes"] = f"{options.keys:,} sessions of each kind, {options.members:,} members"
     rounds = (f"{results.rounds(name, results.tests(name)[-1])} of {name}" for name in results.stages())
     facts["rounds"] = f"{', '.join(rounds)}, with --seconds {options.seconds:g}"
+    method = document.method('make bench ARGS="--mix --document"', facts)
     if options.beside:
         facts["beside"] = machine.program(options.beside)
-    details = {name: tables.details(results, name) for name in TABLES if name in results.stages()}
-    print(*details.values(), tables.aims(results, [MOIM, OTHER] if options.beside else [MOIM]), report.facts(facts), sep="\n")
+    measured = [name for name in TABLES if name in results.stages()]
+    details = [tables.details(results, name) for name in measured]
+    print(*details, tables.aims(results, [MOIM, OTHER] if options.beside else [MOIM]), report.facts(facts), sep="\n")
     if options.document:
-        published = [table for name, table in details.items() if not parts[name].counts_calls]
-        method = document.method('make bench ARGS="--mix --document"', facts)
-        document.write_section(saved_run.PAGE, MARKERS, "\n".join([LEGEND, *published, method]))
+        # The manual shows only one program of Moim.
+        published = [tables.details(results, name, without=OTHER) for name in measured if not parts[name].counts_calls]
+        document.write_section(saved_run.SESSIONS_PAGE, MARKERS, "\n".join([*published, method]))

@@ -73,8 +73,8 @@ def aims(results: Results, programs: list[str]) -> str:
     return report.table(["figure", *programs, "aim", ""], rows)
 
 
-def details(results: Results, part: str) -> str:
+def details(results: Results, part: str, without: str = "") -> str:
     heading, figures = TABLES[part]
     rows = [[f"{load}: {store}", *(cell(summary(results, part, load, store, figure)) for figure in figures)]
-            for load in results.tests(part) for store in results.subjects(part, load)]
+            for load in results.tests(part) for store in results.subjects(part, load) if store != without]
     return report.table([heading, *(TITLES[figure] for figure in figures)], rows)

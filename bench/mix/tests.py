@@ -35,3 +35,13 @@ class MixAccounting(unittest.TestCase):
         table = tables.aims(results, ["Moim"])
         self.assertRegex(table, r"CPU µs ÷ Valkey's +\| 2.00 \| 2.1 \| +met")
         self.assertRegex(table, r"disk bytes ÷ Kvrocks's +\| 2.00 \| 0.6 \| missed")
+
+    def test_a_table_can_leave_out_the_other_program(self) -> None:
+        with tempfile.NamedTemporaryFile() as file:
+            results = Results(file.name)
+            subjects = {store: {"cpu_us": 1} for store in (tables.MOIM, tables.OTHER)}
+            results.add(kind="round", stage="sorted-set", test="ZADD", subjects=subjects)
+        self.assertIn(tables.OTHER, tables.details(results, "sorted-set"))
+        table = tables.details(results, "sorted-set", without=tables.OTHER)
+        self.assertIn("ZADD: Moim", table)
+        self.assertNotIn(tables.OTHER, table)

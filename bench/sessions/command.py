@@ -149,7 +149,7 @@ def main(arguments: list[str]) -> None:
         if options.document:
             method = document.method('make bench ARGS="--sessions --document"', saved.machine()["facts"])
             markers = f"<!-- {name}: begin -->", f"<!-- {name}: end -->"
-            document.write_section(saved_run.PAGE, markers, f"{table}\n{method}")
+            document.write_section(saved_run.BENCHMARKS_PAGE, markers, f"{table}\n{method}")
 
     if options.only != "check":
         runs = measure(FITTED if options.refit else list(WRITES.values()), options, saved)

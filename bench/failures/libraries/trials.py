@@ -117,4 +117,4 @@ def write_document(results: Results) -> None:
     peers = ", ".join(f"{name} {version}" for name, version in programs.VERSIONS.items())
     command = 'make bench ARGS="--failures --libraries --document"'
     method = document.method(command, {**results.machine()["facts"], "peers": peers})
-    document.write_section(saved_run.PAGE, MARKERS, f"{table(results)}\n{method}")
+    document.write_section(saved_run.BENCHMARKS_PAGE, MARKERS, f"{table(results)}\n{method}")
