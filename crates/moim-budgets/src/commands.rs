@@ -38,7 +38,7 @@ impl Command {
     }
 }
 
-fn command(line: &str, reply: &str) -> Command {
+pub(crate) fn command(line: &str, reply: &str) -> Command {
     let words: Vec<_> = line.split(' ').collect();
     Command { words: OwnedArguments::of(&words), reply: reply.to_owned() }
 }
@@ -54,7 +54,7 @@ fn bulk(text: &str) -> String {
     format!("${} {text}", text.len())
 }
 
-fn joined<T>(items: impl IntoIterator<Item = T>, text: impl Fn(T) -> String) -> String {
+pub(crate) fn joined<T>(items: impl IntoIterator<Item = T>, text: impl Fn(T) -> String) -> String {
     items.into_iter().map(text).collect::<Vec<_>>().join(" ")
 }
 
@@ -74,7 +74,7 @@ impl Inputs<'_> {
     }
 
     /// The elements that this request adds while the collection is filled.
-    fn filled(&self) -> std::ops::Range<u64> {
+    pub(crate) fn filled(&self) -> std::ops::Range<u64> {
         self.number * FILL_ELEMENTS..self.elements.min((self.number + 1) * FILL_ELEMENTS)
     }
 }

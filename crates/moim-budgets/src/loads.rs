@@ -3,6 +3,7 @@
 //! An aim is what a request should cost by its design. Never raise an aim to meet a measurement. `guard` checks that the
 //! costs do not rise while an aim is still missed.
 
+use crate::bulk;
 #[allow(clippy::wildcard_imports, reason = "the table names every script")]
 use crate::commands::*;
 use crate::counts::Count::{
@@ -51,6 +52,12 @@ const fn refresh(name: &'static str, request: Script) -> Load {
 
 const fn zadd(name: &'static str, members: u64) -> Load {
     Load::new(name, zadd_large).collection(fill_large_set, members)
+}
+
+/// Requests of 2,000 members, in a collection of about this size.
+const fn in_bulk(name: &'static str, fill: Script, request: Script, members: u64) -> Load {
+    let requests = if members < 100_000 { 5 } else { 25 };
+    Load::new(name, request).collection(fill, members).alone().requests(requests)
 }
 
 pub(crate) const LOADS: &[Load] = &[
@@ -213,6 +220,14 @@ pub(crate) const LOADS: &[Load] = &[
         .alone()
         .requests(1_028)
         .aims(&[(LoggedBytes, 1_400.0 * REPLICAS)]),
+    in_bulk("bulk-zadd-50k", bulk::fill_sorted_set, bulk::add_scores, 40_000),
+    in_bulk("bulk-zadd-1m", bulk::fill_sorted_set, bulk::add_scores, 900_000),
+    in_bulk("bulk-hset-50k", bulk::fill_hash, bulk::add_fields, 40_000),
+    in_bulk("bulk-hset-1m", bulk::fill_hash, bulk::add_fields, 900_000),
+    in_bulk("bulk-sadd-50k", bulk::fill_set, bulk::add_members, 40_000),
+    in_bulk("bulk-sadd-1m", bulk::fill_set, bulk::add_members, 900_000),
+    in_bulk("bulk-zrem-50k", bulk::fill_sorted_set, bulk::remove_scores, 60_000),
+    in_bulk("bulk-zrem-1m", bulk::fill_sorted_set, bulk::remove_scores, 1_000_000),
     Load::new("zrange-100k", zrange)
         .collection(fill_large_set, 100_000)
         .aims(&[(Instructions, 35_000.0)]),

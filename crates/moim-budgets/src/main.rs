@@ -13,6 +13,7 @@
 //! | `guard` | the recorded counts, and the test that compares with them |
 #![expect(clippy::print_stdout, reason = "the result")]
 
+mod bulk;
 mod callgrind;
 mod cluster;
 mod commands;

@@ -291,6 +291,7 @@ fn draw_pages(random: &Random) -> PageShape {
         width: *random.pick(&[3, 4]),
         turn_bytes: *random.pick(&[200, 1_000, 50_000]),
         tail_pages: *random.pick(&[6, 24, 200]),
+        edit_bytes: *random.pick(&[60, 200, 1_000]),
     }
 }
 

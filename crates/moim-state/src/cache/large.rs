@@ -295,7 +295,15 @@ impl LargeCollections {
             if self.entries.contains_key(key) {
                 self.change(key, |_| {});
             }
-            return attempt(|| whole.indexed());
+            // A step that went on from the last step's result would keep an old version in memory,
+            // and its write could not follow the stored pages.
+            let is_newer = |it: &&Collection| {
+                let versions = it.base_version().zip(whole.base_version());
+                it.digest() == whole.digest()
+                    && versions.is_some_and(|(new, old)| new.is_stored_as(it) && !new.is_same(old))
+            };
+            let stored = self.entries.get(key).and_then(|it| it.stored.as_ref()).filter(is_newer);
+            return attempt(|| stored.unwrap_or(whole).indexed());
         }
         let indexed = if whole.is_indexed() { whole.clone() } else { whole.indexed() };
         if !whole.is_indexed() {

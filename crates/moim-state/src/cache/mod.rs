@@ -360,8 +360,12 @@ impl Cache {
             }
             for (number, entry) in (first..).zip(&entries[..count]) {
                 let Some((at, entry)) = *entry else { continue };
-                if let Some(CachedObject::Encoded(shared)) = entry.separate() {
-                    loaded ^= u8::from(shared.is_unique());
+                match entry.separate() {
+                    Some(CachedObject::Encoded(shared)) => loaded ^= u8::from(shared.is_unique()),
+                    Some(CachedObject::Decoded(stored)) => {
+                        loaded ^= stored.header.written().as_u64() as u8;
+                    }
+                    _ => {}
                 }
                 let bytes = entry.encoded();
                 loaded ^= bytes.get(HEADER_END).copied().unwrap_or_default();

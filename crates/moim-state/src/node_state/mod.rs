@@ -544,6 +544,9 @@ impl NodeState {
     pub fn end_batch(&mut self) {
         self.store.end_expiring_loans(self.now.wall_ms);
         self.store.pages.set_disk_room(self.disk_room);
+        if self.feature_level() >= FeatureLevel::SIX {
+            self.store.pages.pager.allow_edits();
+        }
         self.store.commit(self.now.mono_ms, &mut self.effects, &mut self.stats);
     }
 

@@ -14,7 +14,7 @@ use super::paged::Paged;
 use super::receipt::{self, Receipts};
 use super::restart::{KEPT_BYTES_MAX, Restarts};
 use super::sum::{self, MISSING, Moment, moment};
-use super::tree::{is_many, keeps_few};
+use super::tree::{Role, is_many, keeps_few};
 use super::{Collection, Contents, Element, Kind, Outline, bitmap};
 use crate::clock::{Actor, Dot, Hlc};
 use crate::object::{Object, Stamp};
@@ -420,8 +420,17 @@ impl Revision {
         }
         let removed = self.remove_ranks(&self.ranks_of(&delta.touched, contents.is_paged()));
         self.add_receipts(&removed, contents);
+        // The old elements of each key are gone, unless a restart hides them.
+        let is_batch = contents.is_paged()
+            && self.elements.prefers_batch(delta.touched.len())
+            && self.restarts.latest.is_none();
         for touched in delta.touched.iter().filter(|touched| touched.is_pending()) {
-            if let (_, Some(element)) = find(&contents.elements, touched.key()) {
+            if is_batch && touched.is_scanned() && touched.sum.is_none() && !delta.removes_elements
+            {
+                let element = self.written(touched, self.inherited_change(touched, &removed));
+                self.head.writers[self.holder].elements += 1;
+                self.elements.add_later(Arc::new(element), Role::Elements);
+            } else if let (_, Some(element)) = find(&contents.elements, touched.key()) {
                 self.add(element, self.inherited_change(element, &removed));
             }
         }
@@ -510,7 +519,18 @@ impl Revision {
     fn ranks_of(&self, touched: &Elements, is_paged: bool) -> Vec<usize> {
         if is_paged || !is_many(touched.len(), self.elements.len()) {
             let mut finger = self.elements.finger();
-            return touched.iter().flat_map(|it| finger.ranks_with(it.key())).collect();
+            let is_batch = is_paged && self.elements.prefers_batch(touched.len());
+            let may_exist = |it: &&Arc<Element>| {
+                !is_batch
+                    || !it.is_pending()
+                    || !it.is_scanned()
+                    || self.elements.may_contain(it.key(), it.name())
+            };
+            return touched
+                .iter()
+                .filter(may_exist)
+                .flat_map(|it| finger.ranks_with(it.key()))
+                .collect();
         }
         let (mut touched, mut ranks) = (touched.iter().peekable(), Vec::new());
         for (rank, element) in self.elements.iter().enumerate() {
@@ -568,6 +588,11 @@ impl Revision {
 
     /// Adds an element. `changed` is set if the write only refreshes it.
     fn add(&mut self, element: &Element, changed: Option<Moment>) {
+        self.insert(self.written(element, changed));
+    }
+
+    /// Returns a pending element as this write stores it.
+    fn written(&self, element: &Element, changed: Option<Moment>) -> Element {
         let writer = self.writer;
         let mut element = Element { id: self.id, ..element.clone() };
         element.inherit_change(changed);
@@ -593,7 +618,7 @@ impl Revision {
             );
             element.sum = Some(sum);
         }
-        self.insert(element);
+        element
     }
 
     fn insert(&mut self, element: Element) {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::super::stream::owner_key;
 
 use super::super::paged::scan_index;
+use super::super::tree::{Edit, Role};
 use super::{Contents, Element, Elements, Kind, find};
 
 /// The bits of a scan's cursor. Some clients parse a cursor as a double, which holds 53 bits.
@@ -96,9 +97,19 @@ impl Contents {
             return index.insert(scan_rank(index, new), Arc::clone(new));
         }
         let entry = scan_index::entry(new);
-        if let (rank, None) = find(index, entry.key()) {
-            index.insert(rank, entry);
+        // Without such names, the index cannot have the new one, and need not be read.
+        if index.len() < self.elements.len() || find(index, entry.key()).1.is_none() {
+            add_entry(index, entry, self.changes);
         }
+    }
+}
+
+/// Adds a new entry to an index of paged contents that have this many changes.
+pub(super) fn add_entry(index: &mut Elements, entry: Arc<Element>, changes: u64) {
+    if index.prefers_batch(changes as usize) {
+        index.add_later(entry, Role::Index);
+    } else {
+        index.edit_index(&Edit::adding(entry), 1);
     }
 }
 

@@ -12,8 +12,8 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use self::indexes::score_rank;
 pub(super) use self::indexes::{CURSOR_BITS, scan_hash, sort_key};
+use self::indexes::{add_entry, score_rank};
 pub use self::patch::Diverged;
 pub(super) use self::trim::Trim;
 use super::Size;
@@ -21,7 +21,7 @@ use super::element::{Body, Element, Float, Key, Kind};
 use super::paged::{Lineage, Trees};
 use super::place::Place;
 use super::sum::{Amount, Sum};
-use super::tree::Tree;
+use super::tree::{Edit, Role, Tree};
 
 pub(super) type Elements = Tree;
 
@@ -88,6 +88,8 @@ pub(super) struct Delta {
     /// The first and the last element of each range that was removed without reading it.
     pub(super) cuts: Option<Elements>,
     adds_elements: bool,
+    /// Whether a pending element in `touched` may have been removed again.
+    pub(super) removes_elements: bool,
     pub(super) sets_deadline: bool,
 }
 
@@ -99,6 +101,7 @@ impl Delta {
             touched: Elements::default(),
             cuts: None,
             adds_elements: false,
+            removes_elements: false,
             sets_deadline: false,
         }
     }
@@ -295,7 +298,23 @@ impl Contents {
 
     /// Returns the field or member with this name.
     pub fn get(&self, name: &[u8]) -> Option<&Element> {
+        if self.lacks_in_batch(name) {
+            return None;
+        }
         self.at(self.rank_from(name)).filter(|element| element.name() == name)
+    }
+
+    /// Whether a name is missing from a paged collection that already has many changes.
+    fn lacks_in_batch(&self, name: &[u8]) -> bool {
+        let key = match self.kind {
+            Kind::Hash => Key::Field(name),
+            Kind::Set => Key::Member(name),
+            Kind::SortedSet => Key::Scored(name),
+            _ => return false,
+        };
+        self.is_paged()
+            && self.elements.prefers_batch(self.changes as usize)
+            && !self.elements.may_contain(key, name)
     }
 
     /// Returns the rank of the first field or member whose name is not less than `name`.
@@ -418,6 +437,13 @@ impl Contents {
     ) -> Option<Arc<Element>> {
         let mut new = Element::pending(body);
         assert_eq!(new.kind(), Some(self.kind), "the element is of another kind");
+        if self.lacks_in_batch(new.name()) {
+            new.sum = sum(None);
+            let new = Arc::new(new);
+            self.elements.add_later(Arc::clone(&new), Role::Elements);
+            self.record(None, Some(&new));
+            return None;
+        }
         let (rank, old) = find(&self.elements, new.key());
         new.sum = sum(old.map(Arc::as_ref));
         let new = Arc::new(new);
@@ -460,6 +486,7 @@ impl Contents {
         }
         if let (Some(delta), Some(element)) = (&mut self.delta, new.or(old)) {
             delta.adds_elements |= new.is_some();
+            delta.removes_elements |= new.is_none();
             match find(&delta.touched, element.key()) {
                 (rank, None) => delta.touched.insert(rank, Arc::clone(element)),
                 (rank, Some(_)) if new.is_some() => {
@@ -480,6 +507,18 @@ impl Contents {
         if old.or(new).is_some()
             && let Some(index) = Arc::make_mut(&mut self.by_score).get_mut()
         {
+            if self.origin.is_some() {
+                if let Some(old) = old {
+                    index.edit_index(
+                        &Edit::removing(Arc::new(old.separator())),
+                        self.changes as usize,
+                    );
+                }
+                if let Some(new) = new {
+                    add_entry(index, Arc::new(new.separator()), self.changes);
+                }
+                return;
+            }
             if let Some(old) = old {
                 index.remove(score_rank(index, old));
             }

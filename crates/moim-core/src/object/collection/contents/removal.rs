@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::super::tree::{is_many, keeps_few};
+use super::super::tree::{Edit, is_many, keeps_few};
 use super::indexes::score_rank;
 use super::trim::Selection;
 use super::{Contents, Element, Elements, Kind, find};
@@ -35,6 +35,7 @@ impl Contents {
     /// Removes a range of a paged collection without reading it. The caller updates the index of scores.
     pub(super) fn cut(&mut self, ranks: Range<usize>) {
         let Some(delta) = self.delta.as_mut().filter(|_| !ranks.is_empty()) else { return };
+        delta.removes_elements = true;
         let cuts = delta.cuts.get_or_insert_default();
         for end in
             [ranks.start, ranks.end - 1].into_iter().filter_map(|rank| self.elements.get(rank))
@@ -106,6 +107,10 @@ impl Contents {
             let indexed: Vec<_> = removed.iter().filter(|it| it.is_indexed()).collect();
             if self.origin.is_none() && is_many(indexed.len(), index.len()) {
                 self.by_score = Arc::default();
+            } else if self.origin.is_some() {
+                for element in &indexed {
+                    index.edit_index(&Edit::removing(Arc::new(element.separator())), indexed.len());
+                }
             } else {
                 let mut ranks: Vec<_> = indexed.iter().map(|it| score_rank(index, it)).collect();
                 ranks.sort_unstable();
@@ -182,6 +187,7 @@ impl Contents {
             }
         }
         let Some(delta) = &mut self.delta else { return };
+        delta.removes_elements = true;
         if is_many(removed.len(), delta.touched.len()) {
             delta.touched = union(&delta.touched, removed);
             return;

@@ -6,14 +6,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::super::contents::{Elements, find};
-use super::super::element::WriteId;
+use super::super::element::{Key, WriteId};
 use super::super::head::Head;
 use super::super::paged::{Lineage, Paged};
-use super::super::tree::keeps_few;
+use super::super::tree::{Role, keeps_few};
 use super::super::{Collection, Element, Outline, encoding, rename};
 use super::Size;
 use crate::NodeId;
 use crate::codec::{DecodeError, Put, Reader};
+
+const INVALID_ELEMENT: DecodeError = DecodeError::Invalid("element of a large collection");
 
 /// A large collection whose elements are being restored.
 #[derive(Clone, Debug)]
@@ -109,18 +111,42 @@ impl Assembly {
         merged.can_be_large().then(|| merged.with_size(size, node))
     }
 
+    /// Adds the elements of a write, after its removals. Many fields or members are added without
+    /// reading their pages.
+    pub(super) fn insert_written(&mut self, added: Vec<Element>) -> Result<(), DecodeError> {
+        let is_batch = self.lineage.is_some()
+            && self.elements.prefers_batch(added.len())
+            && has_new_keys(&self.elements, &added);
+        for element in added {
+            if is_batch {
+                self.count(&element)?;
+                self.elements.add_later(Arc::new(element), Role::Elements);
+            } else {
+                self.insert(element)?;
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn insert(&mut self, element: impl Into<Arc<Element>>) -> Result<(), DecodeError> {
         let element = element.into();
         let rank = self.elements.partition_point(|other| other.storage_order(&element).is_lt());
-        let is_new = self.elements.get(rank).is_none_or(|it| it.storage_order(&element).is_ne());
-        let writer = self.head.position(element.id.actor).ok();
-        let Some(writer) = writer.filter(|_| is_new && allows(&self.head, &element)) else {
-            return Err(DecodeError::Invalid("element of a large collection"));
-        };
+        if self.elements.get(rank).is_some_and(|it| it.storage_order(&element).is_eq()) {
+            return Err(INVALID_ELEMENT);
+        }
+        self.count(&element)?;
+        self.elements.insert(rank, element);
+        Ok(())
+    }
+
+    fn count(&mut self, element: &Element) -> Result<(), DecodeError> {
+        let writer = self.head.position(element.id.actor).or(Err(INVALID_ELEMENT))?;
+        if !allows(&self.head, element) {
+            return Err(INVALID_ELEMENT);
+        }
         self.head.writers[writer].elements += 1;
         self.bytes += element.bytes();
         self.added_bytes += element.bytes();
-        self.elements.insert(rank, element);
         Ok(())
     }
 
@@ -180,6 +206,14 @@ impl Assembly {
             self.head.uncount(element.id.actor);
         });
     }
+}
+
+/// Whether the elements that a write adds have keys that are new to those which it has left. A write
+/// removes the old elements of each key, unless a restart hides them.
+fn has_new_keys(left: &Elements, added: &[Element]) -> bool {
+    added.is_sorted_by(|a, b| a.key() < b.key())
+        && added.iter().all(|it| it.is_scanned() && it.id.time > left.summary().newest)
+        && find(left, Key::Restart).1.is_none()
 }
 
 /// Returns the stub's head with the element counts of an `earlier` head. Also returns whether it allows every element of

@@ -166,7 +166,7 @@ impl Assembly {
             return self.rename(ranks, added);
         }
         self.remove_ranges(ranks);
-        added.into_iter().try_for_each(|element| self.insert(element))
+        self.insert_written(added)
     }
 }
 

@@ -101,6 +101,13 @@ impl RowCodec {
         encoding::element(reader, &self.head).map(|(_, element)| element)
     }
 
+    /// Reads an element that an encoder has written as its first.
+    pub(crate) fn take_alone(&mut self, reader: &mut Reader) -> Result<Element, DecodeError> {
+        let (WriteId { time, actor }, previous) = (WriteId::pending(), &mut self.head.writers[0]);
+        (previous.newest, previous.actor) = (time, actor);
+        self.take_next(reader)
+    }
+
     fn set_write(&mut self, WriteId { time, actor }: WriteId) {
         let (base, complete) = (Stamp { written: Hlc::ZERO, dot: Dot::LAST }, Hlc::ZERO);
         self.head.writers.clear();

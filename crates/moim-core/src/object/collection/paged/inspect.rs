@@ -50,7 +50,10 @@ impl VolumeRows {
                 });
             }
             for_each_page(&pages.elements, &mut |page| {
-                is_summarised &= Summary::of_node(page.node()) == *page.summary();
+                is_summarised &= page.has_valid_fingerprints();
+                let exact = Summary::of_node(page.node());
+                is_summarised &= exact == *page.summary()
+                    || (!page.edits().is_empty() && page.summary().covers(&exact));
             });
             let is_accounted = |name: &Name| match *name {
                 Name::Root | Name::Label => true,
@@ -63,10 +66,11 @@ impl VolumeRows {
             let resident = whole.resident();
             let elements = resident.elements();
             let checks = [
+                (pages.all().iter().all(|it| it.edits().is_empty()), "a root has edits"),
                 (are_distinct, "a page in use is listed as garbage"),
                 (names.iter().all(is_accounted), "a row is neither in use nor listed as garbage"),
                 (
-                    is_summarised && elements.summary() == trees.elements.summary(),
+                    is_summarised && trees.elements.summary().covers(elements.summary()),
                     "an entry does not match its page",
                 ),
                 (
@@ -113,7 +117,7 @@ pub(super) fn rows_of(tree: &Tree) -> impl Iterator<Item = u64> {
 
 fn for_each_page(tree: &Tree, visit: &mut impl FnMut(&Tree)) {
     visit(tree);
-    if let Node::Branch(children) = tree.node() {
+    if let Node::Branch(children) = tree.stored_node() {
         for child in children {
             for_each_page(child, visit);
         }
@@ -159,7 +163,7 @@ pub fn is_intact<E>(
     let mut unread = Vec::from(root.trees.all().map(Tree::unloaded));
     while let Some(tree) = unread.pop() {
         rows_of(&tree).try_for_each(|id| supply(Name::Page(id)))?;
-        match attempt(|| tree.node()) {
+        match attempt(|| tree.stored_node()) {
             Ok(Node::Branch(children)) => unread.extend(children.iter().rev().cloned()),
             Ok(Node::Leaf(_)) => {}
             Err(_) => return Ok(false),

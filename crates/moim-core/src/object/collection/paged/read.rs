@@ -59,8 +59,24 @@ impl Paged {
             start = ranks.end;
             outline.note(first);
             if current.summary().has_several_kinds() {
-                let newest = current.summary_of(ranks.clone()).newest;
-                current.search(ranks, |it| it.newest < newest, |_, element| outline.note(element));
+                let mut note_from = |time| {
+                    let mut newest = first.id.time;
+                    current.search(
+                        ranks.clone(),
+                        |it| it.newest < time,
+                        |_, element| {
+                            newest = newest.max(element.id.time);
+                            outline.note(element);
+                        },
+                    );
+                    newest
+                };
+                let limit = current.summary_of(ranks.clone()).newest;
+                let found = note_from(limit);
+                // An edit may have removed the element that set the limit.
+                if found < limit {
+                    note_from(found);
+                }
             }
         }
         current.range(start..current.len()).for_each(|element| outline.note(element));

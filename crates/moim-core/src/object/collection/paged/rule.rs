@@ -26,6 +26,14 @@ pub(crate) enum Rule {
     SalvageReadsTail,
     /// A copy that has lost a row of its tail may have lost any element that is later than its pages.
     LostTailIsNoRemoval,
+    /// A change of a key that has several elements is no edit.
+    EditsHaveOwnKeys,
+    /// A rename gives its write to the elements of edits too.
+    LabelCoversEdits,
+    /// The rows that a write drops follow from the pages, and not from their views.
+    GarbageIgnoresViews,
+    /// A salvage applies the edits in the branches below a lost page.
+    SalvageReadsEdits,
     /// A period does not cover the writes of its node before its first time.
     PeriodHasStart,
 }

@@ -26,7 +26,7 @@ use crate::codec::{DecodeError, Put};
 /// The most rows of a tail.
 pub(super) const ROWS_MAX: u16 = 256;
 /// The most elements that one row removes and adds.
-const ROW_ELEMENTS_MAX: usize = 512;
+pub(super) const ROW_ELEMENTS_MAX: usize = 512;
 /// The limit on the memory of the elements that a tail removes and adds. A small collection may have twice its own memory.
 const BYTES_MAX: u64 = 512 << 10;
 /// A larger element goes to its page at once, because storing it twice would cost more than that page.

@@ -1,12 +1,11 @@
 //! The elements of a paged collection, with the indexes and counts that follow from them.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::super::contents::{ranks_with, sort_key};
 use super::super::head::Head;
-use super::super::tree::{Finger, Tree, keeps_few, writer_hash};
+use super::super::tree::{Edit, Tree, keeps_few, writer_hash};
 use super::super::{Element, sum};
 use super::{Rule, scan_index};
 
@@ -29,7 +28,7 @@ impl Trees {
         if keeps_few(self.elements.len(), new.len()) && new.summary().has_scanned() {
             return Self::default().with_elements(new);
         }
-        let (old, mut next) = (&self.elements, Self { elements: new.clone(), ..self.clone() });
+        let (old, mut next) = (&self.elements, Self { elements: new.completed(), ..self.clone() });
         let (changes, mut removed) = (old.changes_to(new), Vec::new());
         for ranks in changes.removed {
             let mut uncount = |writer, count| {
@@ -46,21 +45,25 @@ impl Trees {
             *next.writers.entry(writer_hash(run[0].id.actor)).or_default() += run.len();
         }
         next.writers.retain(|_, count| *count > 0);
+        next.update_indexes(changed_keys((old, removed), (new, changes.added)));
+        next
+    }
+
+    /// Takes the resolved element before and after the change, for each changed key.
+    fn update_indexes(&mut self, keys: impl Iterator<Item = Change>) {
         let (mut by_score, mut by_hash) = (IndexChanges::default(), IndexChanges::default());
-        for (before, after) in changed_keys((old, removed), (new, changes.added)) {
+        for (before, after) in keys {
             if before.is_some() != after.is_some() {
                 let entry = |it: &Arc<Element>| it.is_scanned().then(|| scan_index::entry(it));
                 by_hash.removed.extend(before.as_ref().and_then(entry));
                 by_hash.added.extend(after.as_ref().and_then(entry));
             }
-            by_score.removed.extend(before.filter(|it| it.is_indexed()));
-            by_score
-                .added
-                .extend(after.filter(|it| it.is_indexed()).map(|it| Arc::new(it.separator())));
+            let entry = |it: Arc<Element>| it.is_indexed().then(|| Arc::new(it.separator()));
+            by_score.removed.extend(before.and_then(entry));
+            by_score.added.extend(after.and_then(entry));
         }
-        by_score.apply(&mut next.by_score, sort_key, Element::score_order);
-        by_hash.apply(&mut next.by_hash, scan_index::prefix, |a, b| a.name().cmp(b.name()));
-        next
+        by_score.apply(&mut self.by_score, sort_key);
+        by_hash.apply(&mut self.by_hash, scan_index::prefix);
     }
 
     /// Returns the trees for the same elements with the write of a rename. The indexes do not depend on writes.
@@ -87,14 +90,14 @@ impl Trees {
     }
 }
 
+/// The element of a key before and after a change.
+type Change = (Option<Arc<Element>>, Option<Arc<Element>>);
+
 /// A tree, and its elements that the other tree lacks.
 type Side<'a> = (&'a Tree, Vec<&'a Arc<Element>>);
 
 /// Iterates over the changed keys that may be in an index. Yields the resolved element before and after the change.
-fn changed_keys<'a>(
-    old: Side<'a>,
-    new: Side<'a>,
-) -> impl Iterator<Item = (Option<Arc<Element>>, Option<Arc<Element>>)> {
+fn changed_keys<'a>(old: Side<'a>, new: Side<'a>) -> impl Iterator<Item = Change> {
     let mut sides = [old, new].map(|(tree, changed)| {
         (tree, changed.into_iter().filter(|it| it.is_indexed() || it.is_scanned()).peekable())
     });
@@ -124,30 +127,18 @@ struct IndexChanges {
 }
 
 impl IndexChanges {
-    /// The index is ordered by kind, then by `number`, then by `order`.
-    fn apply(
-        mut self,
-        index: &mut Tree,
-        number: impl Fn(&Element) -> u64,
-        order: impl Fn(&Element, &Element) -> Ordering,
-    ) {
-        let rank_in = |index: &mut Finger<'_>, element: &Element| {
-            let own = (element.kind(), number(element));
-            index.partition_point(|it| {
-                (it.kind(), number(it)).cmp(&own).then_with(|| order(it, element)).is_lt()
-            })
-        };
-
+    /// Sorting by `number` brings the changes of each page together.
+    fn apply(mut self, index: &mut Tree, number: impl Fn(&Element) -> u64) {
         self.removed.sort_by_cached_key(|it| number(it));
         self.added.sort_by_cached_key(|it| number(it));
-        let mut finger = index.finger();
-        let mut ranks: Vec<_> = self.removed.iter().map(|it| rank_in(&mut finger, it)).collect();
-        ranks.sort_unstable();
+        let changes = self.removed.len() + self.added.len();
         if Rule::IndexFollowsRemovals.holds() {
-            index.remove_ranks(&ranks, |_| {});
+            for entry in self.removed {
+                index.edit_index(&Edit::removing(entry), changes);
+            }
         }
-        for element in self.added {
-            index.insert(rank_in(&mut index.finger(), &element), element);
+        for entry in self.added {
+            index.edit_index(&Edit::adding(entry), changes);
         }
     }
 }

@@ -10,7 +10,7 @@ use bytes::{BufMut, Bytes};
 use super::super::Collection;
 use super::super::large::ROW_FORMAT;
 use super::super::tree::{Label, Labeller, PageReader, PageWriter, Role, Tree};
-use super::tail::Tail;
+use super::tail::{ROW_ELEMENTS_MAX, Tail};
 use super::volume::Pin;
 use super::{
     Garbage, Miss, Name, PageWrites, Paged, Position, Rule, Shape, Trees, Volume, garbage,
@@ -129,9 +129,13 @@ impl PagedVersion {
             rows.push((volume.key(Name::Label), Some(row.into())));
         }
         let [elements, by_score, by_hash] = self.replaced_by(new);
+        // A bulk load would fill the cache with leaves that nobody reads.
+        let is_bulk = new.elements.allows_edits()
+            && new.elements.summary().has_scanned()
+            && new.elements.len() > self.trees.elements.len() + ROW_ELEMENTS_MAX;
         let mut write = |replaced, new, role| {
             let source = PageReader::new(volume, role, label.as_ref());
-            PageWriter::new(source, role, &mut next_id, &mut rows).write(
+            PageWriter::new(source, &mut next_id, &mut rows, !is_bulk).write(
                 new,
                 replaced,
                 &mut dropped,
@@ -210,9 +214,8 @@ impl PagedVersion {
             );
         }
         let label = Label::take(&mut reader)?;
-        let mut take = |role| {
-            Tree::take_root(&mut reader, role, &PageReader::new(volume, role, label.as_ref()))
-        };
+        let mut take =
+            |role| Tree::take_root(&mut reader, &PageReader::new(volume, role, label.as_ref()));
         let trees = Arc::new(Trees {
             elements: take(Role::Elements)?,
             by_score: take(Role::Index)?,

@@ -41,6 +41,8 @@ pub struct Shape {
     pub turn_bytes: u64,
     /// The most pages that the writes of a tail may change. It bounds the work of writing those pages, and of a replay.
     pub tail_pages: u16,
+    /// A page is written again once its edits exceed this many bytes.
+    pub edit_bytes: u64,
 }
 
 impl Shape {
@@ -51,11 +53,18 @@ impl Shape {
         width: 32,
         turn_bytes: 2 << 20,
         tail_pages: 2_048,
+        edit_bytes: 1 << 10,
     };
 
     /// Sizes with which tests reach deep trees and long transfers with a few elements.
-    pub const TINY: Self =
-        Self { paged_bytes: 600, page_bytes: 300, width: 3, turn_bytes: 3_000, tail_pages: 32 };
+    pub const TINY: Self = Self {
+        paged_bytes: 600,
+        page_bytes: 300,
+        width: 3,
+        turn_bytes: 3_000,
+        tail_pages: 32,
+        edit_bytes: 200,
+    };
 
     /// Whether a collection of this size belongs in pages.
     pub fn is_paged(self, size: Size, was_paged: bool) -> bool {
@@ -75,13 +84,24 @@ pub struct Pager {
     pub(crate) shape: Shape,
     pub(crate) loaded_bytes: AtomicU64,
     pub(super) jobs: Option<Arc<Jobs>>,
+    has_edits: AtomicBool,
 }
 
 impl Pager {
     /// Returns a pager without any page in memory.
     pub fn new(source: Arc<dyn PageSource>, shape: Shape) -> Arc<Self> {
         let jobs = source.background().map(Jobs::new);
-        Arc::new(Self { source, shape, loaded_bytes: 0.into(), jobs })
+        Arc::new(Self { source, shape, loaded_bytes: 0.into(), jobs, has_edits: false.into() })
+    }
+
+    /// Lets later changes be stored as edits, which needs feature level 6.
+    pub fn allow_edits(&self) {
+        self.has_edits.store(true, Relaxed);
+    }
+
+    /// Returns the bytes of edits that a change may leave beside a page.
+    pub(crate) fn edit_bytes(&self) -> u64 {
+        if self.has_edits.load(Relaxed) { self.shape.edit_bytes } else { 0 }
     }
 
     /// Whether a background computation is running or queued.
@@ -216,6 +236,11 @@ impl Volume {
     /// Lets its collection stay paged below [`Shape::paged_bytes`].
     pub fn allow_any_size(&self) {
         self.has_any_size.store(true, Relaxed);
+    }
+
+    /// Whether it belongs to an available namespace that pages every large collection.
+    pub(crate) fn has_tails(&self) -> bool {
+        self.has_any_size.load(Relaxed)
     }
 
     /// Raises [`Miss::Later`] while the disk is slow to read the root. The root can change meanwhile, so this only gets it

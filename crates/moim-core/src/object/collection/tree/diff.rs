@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{Element, Node, Tree};
+use crate::sort::CompactSort as _;
 
 /// The elements in which two trees differ, in order.
 pub(crate) struct Changes<'tree> {
@@ -153,6 +154,14 @@ fn compare<'tree>(
 impl Tree {
     /// Compares this tree with `new`.
     pub(crate) fn changes_to<'tree>(&'tree self, new: &'tree Self) -> Changes<'tree> {
+        if let Some(batch) = new.batch()
+            && batch.added.summary().oldest > self.summary().newest
+        {
+            let mut changes = self.changes_to(&batch.base);
+            changes.added.extend(batch.added.iter());
+            changes.added.compact_sort_by(|a, b| a.storage_order(b));
+            return changes;
+        }
         let mut changes = Changes { removed: Vec::new(), added: Vec::new() };
         let (mut diff, mut start) = (Diff::new(self, new, (0, 0)), 0);
         while let Some(difference) = diff.next() {

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use bytes::BufMut;
 
 use super::super::element::WriteId;
-use super::{Element, Node, Page, PageReader, Tree};
+use super::super::paged::Miss;
+use super::{Element, Node, PageReader, Reference, Tree, edits};
 use crate::clock::Hlc;
 use crate::codec::{DecodeError, Put, Reader};
 use crate::object::encoding::{actor, put_actor};
@@ -57,15 +58,25 @@ impl Labeller {
         Self { label: Arc::new(Label { write, end_id }), shared: BTreeMap::new() }
     }
 
-    fn source(&self, page: &Page) -> PageReader {
-        PageReader { label: Some(Arc::clone(&self.label)), ..page.source.clone() }
+    /// Returns the page in a new cell. `node` is the page's own.
+    fn label_page(&self, tree: &Tree, old: &Reference, node: Option<Node>) -> Tree {
+        let write = self.label.write;
+        let source = PageReader { label: Some(Arc::clone(&self.label)), ..old.page.source.clone() };
+        let edits = edits::labelled(&old.edits, write).unwrap_or_else(|_| Miss::Unreadable.raise());
+        let summary = tree.summary().with_write(Some(write));
+        let page = old.page.with_node(&source, node);
+        Tree::of_page(
+            tree.len,
+            Reference { page, bound: Arc::clone(&old.bound), edits },
+            Some(summary),
+        )
     }
 
     /// Visits only the nodes that are not pages. No two elements may have the same key.
     pub(crate) fn label_changed(&mut self, tree: &Tree) -> Tree {
-        if let Some(page) = tree.page() {
-            let labelled = tree.with_node(page, &self.source(page), None);
-            self.shared.insert(page.ids.own, labelled.clone());
+        if let Some(reference) = tree.reference() {
+            let labelled = self.label_page(tree, reference, None);
+            self.shared.insert(tree.page_id, labelled.clone());
             return labelled;
         }
         let id = self.label.write;
@@ -84,14 +95,14 @@ impl Labeller {
         if let Some(shared) = tree.page().and_then(|page| self.shared.get(&page.ids.own)) {
             return shared.clone();
         }
-        let node = match tree.cell.node.get() {
+        let node = match tree.loaded_stored_node() {
             Some(Node::Branch(children)) => {
                 Some(Node::Branch(children.iter().map(|it| self.label_stored(it)).collect()))
             }
             Some(Node::Leaf(_)) | None => None,
         };
-        match tree.page() {
-            Some(page) => tree.with_node(page, &self.source(page), node),
+        match tree.reference() {
+            Some(reference) => self.label_page(tree, reference, node),
             None => node.map_or_else(|| tree.clone(), Tree::of),
         }
     }

@@ -8,7 +8,10 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `edit` | inserting and removing |
+//! | `change` | inserting and removing by rank |
+//! | `edits` | keeping small changes beside a page |
+//! | `batch` | adding many elements together |
+//! | `names` | telling whether a name is new |
 //! | `diff` | comparing two trees |
 //! | `summary` | facts about a subtree that are known without reading it |
 //! | `page` | reading and evicting pages |
@@ -17,9 +20,12 @@
 //! | `label` | giving all elements the write of a rename |
 //! | `prefetch` | overlapping the cache misses of a node's items |
 
+mod batch;
+mod change;
 mod diff;
-mod edit;
+mod edits;
 mod label;
+mod names;
 mod page;
 mod patch;
 mod prefetch;
@@ -30,10 +36,14 @@ mod write;
 
 use std::fmt;
 use std::ops::Range;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
+
+use self::batch::Batch;
 pub(super) use self::diff::{Changes, Diff, Difference};
+pub(super) use self::edits::Edit;
 pub(super) use self::label::{Label, Labeller};
 use self::page::Page;
 pub(super) use self::page::{PageIds, PageReader, Role};
@@ -66,18 +76,39 @@ struct Cell {
     height: u8,
     /// The result of [`Tree::changed_nodes`], or 0 if it is unknown.
     changed_nodes: AtomicU32,
+    /// The memory of its edits and their view.
+    memory_bytes: AtomicU64,
+    /// It stays empty for a page without edits.
     node: OnceLock<Node>,
     summary: OnceLock<Summary>,
+}
+
+impl Cell {
+    fn new(origin: Origin, height: u8, node: OnceLock<Node>, summary: Option<Summary>) -> Self {
+        let summary = summary.map_or_else(OnceLock::new, OnceLock::from);
+        Self { origin, height, changed_nodes: 0.into(), memory_bytes: 0.into(), node, summary }
+    }
+}
+
+/// A page, and the changes that it does not include.
+#[derive(Clone)]
+struct Reference {
+    page: Arc<Page>,
+    /// The separator of its last element.
+    bound: Arc<Element>,
+    edits: Bytes,
 }
 
 /// The source of a cell's node.
 enum Origin {
     /// The node exists only in memory. If it is a changed copy of a page, it has the base for its patch.
     Memory(Option<Arc<Base>>),
-    /// The node is this page. The element is the separator of its last element.
-    Page(Box<Page>, Arc<Element>),
+    /// The node is this page with its edits.
+    Page(Reference),
     /// The node is that of this tree, with one element in place of all that have the same key.
     Resolved(Tree),
+    /// The node is that of another tree, with more elements.
+    Batch(Batch),
 }
 
 /// All leaves are at the same depth, and only the root may be empty.
@@ -117,20 +148,44 @@ impl Tree {
 
     #[inline]
     fn of_cell(len: usize, cell: Cell) -> Self {
-        let page_id = if let Origin::Page(page, _) = &cell.origin { page.ids.own } else { NO_PAGE };
+        let page_id = if let Origin::Page(it) = &cell.origin { it.page.ids.own } else { NO_PAGE };
         Self { len, page_id, cell: Arc::new(cell) }
     }
 
     fn with_base(node: Node, base: Option<Arc<Base>>) -> Self {
         let (len, height) = (node.len(), node.height());
-        let cell = Cell {
-            height,
-            changed_nodes: 0.into(),
-            node: node.into(),
-            summary: OnceLock::new(),
-            origin: Origin::Memory(base),
-        };
-        Self::of_cell(len, cell)
+        Self::of_cell(len, Cell::new(Origin::Memory(base), height, node.into(), None))
+    }
+
+    fn of_page(len: usize, reference: Reference, summary: Option<Summary>) -> Self {
+        let height = reference.page.height;
+        Self::of_cell(len, Cell::new(Origin::Page(reference), height, OnceLock::new(), summary))
+    }
+
+    /// Like [`Self::node`], for a search. Later edits then keep this node up to date.
+    fn searched_node(&self) -> &Node {
+        if let Some(page) = self.page() {
+            page.is_searched.store(true, Relaxed);
+        }
+        self.node()
+    }
+
+    /// Returns the root node if it is in memory.
+    fn loaded_node(&self) -> Option<&Node> {
+        match self.reference() {
+            Some(it) if it.edits.is_empty() => it.page.node.get(),
+            _ => self.cell.node.get(),
+        }
+    }
+
+    /// Like [`Self::node`], but without the edits of a page.
+    pub(super) fn stored_node(&self) -> &Node {
+        self.page().map_or_else(|| self.node(), Page::node)
+    }
+
+    /// Returns that node if it is in memory.
+    fn loaded_stored_node(&self) -> Option<&Node> {
+        self.page().map_or(&self.cell.node, |page| &page.node).get()
     }
 
     /// Returns the root node, and reads it first if necessary.
@@ -138,10 +193,12 @@ impl Tree {
         let Cell { node, origin, .. } = &*self.cell;
         match origin {
             Origin::Memory(_) => node.get().expect("the cell was made with its node"),
-            Origin::Page(page, _) => {
-                page.note_use();
-                node.get_or_init(|| page.read(self))
+            Origin::Page(reference) if reference.edits.is_empty() => reference.page.node(),
+            Origin::Page(reference) => {
+                reference.page.note_use();
+                node.get_or_init(|| self.view(reference))
             }
+            Origin::Batch(batch) => node.get_or_init(|| batch.root()),
             Origin::Resolved(tree) => node.get_or_init(|| match tree.node() {
                 Node::Leaf(items) => {
                     Node::Leaf(items.chunk_by(is_same_key).map(super::sum::resolve).collect())
@@ -160,14 +217,7 @@ impl Tree {
             return self.clone();
         }
         let (height, origin) = (self.cell.height, Origin::Resolved(self.clone()));
-        let cell = Cell {
-            height,
-            changed_nodes: 0.into(),
-            node: OnceLock::new(),
-            summary: summary.into(),
-            origin,
-        };
-        Self::of_cell(summary.keys, cell)
+        Self::of_cell(summary.keys, Cell::new(origin, height, OnceLock::new(), Some(summary)))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -184,8 +234,9 @@ impl Tree {
     /// Returns the last element or its [separator](Element::separator). This reads no page.
     pub(super) fn bound(&self) -> Option<&Arc<Element>> {
         match &self.cell.origin {
-            Origin::Page(_, bound) => Some(bound),
+            Origin::Page(reference) => Some(&reference.bound),
             Origin::Resolved(tree) => tree.bound(),
+            Origin::Batch(batch) => batch.bound(),
             Origin::Memory(_) => match self.node() {
                 Node::Leaf(items) => items.last(),
                 Node::Branch(children) => children.last()?.bound(),
@@ -211,7 +262,7 @@ impl Tree {
     ) -> (usize, &[Arc<Element>]) {
         let (mut tree, mut rank) = (self, 0);
         loop {
-            let node = tree.node();
+            let node = tree.searched_node();
             // The upper levels are in the CPU's cache, because many searches pass them.
             if self.cell.height > tree.cell.height + 1 && tree.is_page() {
                 node.prefetch_counts();
@@ -265,7 +316,7 @@ impl Tree {
 
     /// Returns the leaf that holds a rank, and the position in that leaf.
     fn leaf_of(&self, rank: usize) -> (&[Arc<Element>], usize) {
-        match self.node() {
+        match self.searched_node() {
             Node::Leaf(items) => (items, rank),
             Node::Branch(children) => {
                 let (at, rank) = child_of(children, rank);
@@ -274,18 +325,22 @@ impl Tree {
         }
     }
 
-    /// Whether both are the same node or the same page.
+    /// Whether both are the same node, or the same page with the same edits.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.cell, &other.cell)
             || (self.page_id == other.page_id
-                && self.page().zip(other.page()).is_some_and(|(a, b)| a.is_same(b)))
+                && self
+                    .reference()
+                    .zip(other.reference())
+                    .is_some_and(|(a, b)| a.page.is_same(&b.page) && a.edits == b.edits))
     }
 
     fn base(&self) -> Option<&Arc<Base>> {
         match &self.cell.origin {
             Origin::Memory(base) => base.as_ref(),
-            Origin::Page(page, _) => page.base.get(),
+            Origin::Page(reference) => reference.page.base.get(),
             Origin::Resolved(_) => None,
+            Origin::Batch(batch) => batch.base.base(),
         }
     }
 
@@ -294,7 +349,11 @@ impl Tree {
     }
 
     fn page(&self) -> Option<&Page> {
-        if let Origin::Page(page, _) = &self.cell.origin { Some(page) } else { None }
+        self.reference().map(|it| &*it.page)
+    }
+
+    fn reference(&self) -> Option<&Reference> {
+        if let Origin::Page(reference) = &self.cell.origin { Some(reference) } else { None }
     }
 }
 
@@ -383,7 +442,7 @@ impl Eq for Tree {}
 
 impl fmt::Debug for Tree {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.cell.node.get() {
+        match self.loaded_node() {
             Some(Node::Leaf(items)) => items.fmt(f),
             Some(Node::Branch(children)) => children.fmt(f),
             None => write!(f, "{} unread elements", self.len),

@@ -12,12 +12,12 @@ use super::super::element::WriteId;
 use super::super::large::{ROW_FORMAT, RowCodec, SequenceEncoder};
 use super::super::paged::{Miss, Name, Rule, Volume, count_loaded};
 use super::patch::{Base, PAGE_HEADER_BYTES, base_of};
-use super::{Cell, Label, NO_PAGE, Node, Origin, Summary, Tree};
+use super::{Element, Label, NO_PAGE, Node, Origin, Reference, Summary, Tree, edits};
 use crate::codec::{DecodeError, Put, Reader};
 
 /// The memory that a decoded element and a decoded child take in addition to their encoding, in bytes.
 const ELEMENT_BYTES: usize = 170;
-const CHILD_BYTES: usize = 520;
+const CHILD_BYTES: usize = 660;
 
 /// Limits for decoding, which no real tree reaches.
 const HEIGHT_MAX: u8 = 64;
@@ -35,6 +35,7 @@ pub(crate) enum Role {
 #[derive(Clone)]
 pub(crate) struct PageReader {
     pub(super) volume: Arc<Volume>,
+    pub(super) role: Role,
     pub(super) label: Option<Arc<Label>>,
 }
 
@@ -46,26 +47,33 @@ pub(crate) struct PageIds {
     pub(crate) base: Option<u64>,
 }
 
-/// The reference to a page.
+/// A page as it is on disk. The cells that add edits to it share it.
 pub(super) struct Page {
     pub(super) source: PageReader,
     pub(super) ids: PageIds,
     checksum: u32,
-    /// The encoded reference, which the parent stores.
+    len: usize,
+    pub(super) height: u8,
+    /// Its entry in the parent, up to the edits. It is valid only for a cell without edits.
     pub(super) entry: Bytes,
+    pub(super) node: OnceLock<Node>,
     /// Its own row. It is kept because the read of the base may be deferred.
     row: OnceLock<Bytes>,
-    /// The base for a patch that replaces this page. It is set together with the node.
+    /// The base for a patch that replaces this page. It is set together with the node, if at all.
     pub(super) base: OnceLock<Arc<Base>>,
     /// The memory that the node takes. It is 0 until the node is read.
     memory_bytes: AtomicU64,
     is_used: AtomicBool,
+    pub(super) is_searched: AtomicBool,
+    /// See the module `names`.
+    pub(super) fingerprints: OnceLock<Option<Bytes>>,
 }
 
 impl PageReader {
     pub(crate) fn new(volume: &Arc<Volume>, role: Role, label: Option<&Arc<Label>>) -> Self {
         Self {
             volume: Arc::clone(volume),
+            role,
             label: label.filter(|_| role == Role::Elements).cloned(),
         }
     }
@@ -107,7 +115,14 @@ impl PageReader {
                 }
                 Node::Branch(children) => {
                     let entry = reader.slice("entry of a page")?;
-                    children.push(Tree::of_entry(entry, role, height - 1, self, &mut codec)?);
+                    children.push(Tree::of_entry(
+                        entry,
+                        role,
+                        height - 1,
+                        self,
+                        write,
+                        &mut codec,
+                    )?);
                 }
             }
         }
@@ -116,17 +131,47 @@ impl PageReader {
 }
 
 impl Page {
-    fn new(source: &PageReader, ids: PageIds, checksum: u32, entry: Bytes) -> Self {
+    fn new(
+        source: &PageReader,
+        ids: PageIds,
+        checksum: u32,
+        (len, height): (usize, u8),
+        entry: Bytes,
+    ) -> Self {
         Self {
             source: source.clone(),
             ids,
             checksum,
+            len,
+            height,
             entry,
+            node: OnceLock::new(),
             row: OnceLock::new(),
             base: OnceLock::new(),
             memory_bytes: 0.into(),
             is_used: false.into(),
+            is_searched: false.into(),
+            fingerprints: OnceLock::new(),
         }
+    }
+
+    /// Returns its node, and reads it first if necessary.
+    pub(super) fn node(&self) -> &Node {
+        self.note_use();
+        self.node.get_or_init(|| self.read())
+    }
+
+    /// Returns a copy that has this node in memory.
+    pub(super) fn with_node(&self, source: &PageReader, node: Option<Node>) -> Arc<Self> {
+        let mut copy =
+            Self::new(source, self.ids, self.checksum, (self.len, self.height), self.entry.clone());
+        copy.fingerprints.clone_from(&self.fingerprints);
+        if let Some(node) = node {
+            copy.charge(self.memory_bytes.load(Relaxed));
+            copy.base.clone_from(&self.base);
+            copy.node = node.into();
+        }
+        Arc::new(copy)
     }
 
     pub(super) fn note_use(&self) {
@@ -140,8 +185,8 @@ impl Page {
             && self.source.write_of(id) == other.source.write_of(id)
     }
 
-    /// Reads the node of `tree`, or raises a [`Miss`].
-    pub(super) fn read(&self, tree: &Tree) -> Node {
+    /// Reads the node, or raises a [`Miss`].
+    fn read(&self) -> Node {
         let (source, id) = (&self.source, self.ids.own);
         let row = self.row.get_or_init(|| {
             source.volume.read(Name::Page(id)).unwrap_or_else(|| Miss::Unreadable.raise())
@@ -151,15 +196,41 @@ impl Page {
             .filter(|(page, _)| checksum(page) == self.checksum || !Rule::PageChecksum.holds());
         let Some((encoded, base)) = page else { Miss::Unreadable.raise() };
         let node = match source.decode(id, encoded.clone()) {
-            Ok((_, node)) if (node.len(), node.height()) == (tree.len, tree.cell.height) => node,
+            Ok((_, node)) if (node.len(), node.height()) == (self.len, self.height) => node,
             _ => Miss::Unreadable.raise(),
         };
-        let row_bytes = self.ids.base.map_or(0, |_| row.len() + base.page.len());
-        let bytes = memory_bytes(&node, encoded.len() + row_bytes);
-        count_loaded(bytes);
+        let edit_bytes = node.edit_bytes();
+        let mut bytes = memory_bytes(&node, encoded.len());
+        if self.ids.base.is_some() {
+            bytes += row.len() as u64;
+        }
+        // A second copy of many edits is not worth its memory. The page is then written whole.
+        if self.ids.base.is_none() || edit_bytes < source.volume.pager.shape.page_bytes / 2 {
+            bytes += self.ids.base.map_or(0, |_| base.page.len() as u64);
+            self.base.get_or_init(|| Arc::new(base));
+        }
+        // Edits do not count, so that they do not lower the number of elements that work may visit.
+        count_loaded(bytes.saturating_sub(edit_bytes));
         self.charge(bytes);
-        self.base.get_or_init(|| Arc::new(base));
         node
+    }
+
+    /// Writes an entry up to its edits. The length and the summary include the edits.
+    fn put_entry(&self, out: &mut Vec<u8>, len: usize, summary: Option<&Summary>, bound: &Element) {
+        let PageIds { own, base } = self.ids;
+        out.put_varint(own);
+        out.put_varint(own - base.unwrap_or(own));
+        out.put_u32(self.checksum);
+        out.put_varint(len as u64);
+        if let Some(summary) = summary {
+            summary.put(out, len);
+        }
+        SequenceEncoder::new().put_next(out, bound);
+    }
+
+    fn put_fingerprints(&self, out: &mut Vec<u8>) {
+        let known = self.fingerprints.get().and_then(Option::as_deref);
+        out.put_length_prefixed(if self.height == 0 { known.unwrap_or_default() } else { &[] });
     }
 
     fn charge(&self, bytes: u64) {
@@ -170,6 +241,9 @@ impl Page {
 
 impl Drop for Page {
     fn drop(&mut self) {
+        if let Some(node) = self.node.get() {
+            node.prefetch_counts();
+        }
         if let bytes @ 1.. = *self.memory_bytes.get_mut() {
             self.source.volume.pager.loaded_bytes.fetch_sub(bytes, Relaxed);
         }
@@ -219,9 +293,7 @@ impl Node {
             }
             Self::Branch(children) => {
                 for child in children {
-                    out.put_length_prefixed(
-                        &child.page().expect("children are written first").entry,
-                    );
+                    child.put_entry(out);
                 }
             }
         }
@@ -235,8 +307,8 @@ impl Tree {
         known: Option<&Summary>,
         encoded: &[u8],
         source: &PageReader,
-        role: Role,
         (id, base): (u64, Base),
+        has_fingerprints: bool,
         out: &mut Vec<u8>,
     ) -> Self {
         let last = match &node {
@@ -245,43 +317,36 @@ impl Tree {
         };
         let bound = Arc::new(last.expect("a page is not empty").separator());
         let (len, height) = (node.len(), node.height());
-        let (checksum, summary) = (checksum(encoded), OnceLock::new());
+        debug_assert!(
+            known.is_none_or(|it| *it == Summary::of_node(&node)),
+            "a summary is outdated"
+        );
+        let summary = (source.role == Role::Elements)
+            .then(|| known.copied().unwrap_or_else(|| Summary::of_node(&node)));
+        let ids = PageIds { own: id, base: Some(base.id).filter(|base| *base != id) };
+        let mut page = Page::new(source, ids, checksum(encoded), (len, height), Bytes::new());
         out.clear();
         out.reserve(256);
-        out.put_varint(id);
-        out.put_varint(id - base.id);
-        out.put_u32(checksum);
-        out.put_varint(len as u64);
-        if role == Role::Elements {
-            debug_assert!(
-                known.is_none_or(|it| *it == Summary::of_node(&node)),
-                "a summary is outdated"
-            );
-            summary
-                .get_or_init(|| known.copied().unwrap_or_else(|| Summary::of_node(&node)))
-                .put(out, len);
+        page.put_entry(out, len, summary.as_ref(), &bound);
+        if has_fingerprints && height == 0 {
+            page.fingerprints = node.fingerprints().into();
+            page.put_fingerprints(out);
         }
-        SequenceEncoder::new().put_next(out, &bound);
-        let ids = PageIds { own: id, base: Some(base.id).filter(|base| *base != id) };
-        let mut page = Page::new(source, ids, checksum, Bytes::copy_from_slice(out));
+        page.entry = Bytes::copy_from_slice(out);
         page.charge(memory_bytes(&node, encoded.len() + base.page.len()));
         page.note_use();
         page.base = Arc::new(base).into();
-        let cell = Cell {
-            height,
-            changed_nodes: 0.into(),
-            node: node.into(),
-            summary,
-            origin: Origin::Page(Box::new(page), bound),
-        };
-        Self::of_cell(len, cell)
+        page.node = node.into();
+        Self::of_page(len, Reference { page: Arc::new(page), bound, edits: Bytes::new() }, summary)
     }
 
+    /// `write` is that which a rename has given to the elements of the page with this entry.
     fn of_entry(
         entry: Bytes,
         role: Role,
         height: u8,
         source: &PageReader,
+        write: Option<WriteId>,
         codec: &mut RowCodec,
     ) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(entry.clone());
@@ -292,40 +357,69 @@ impl Tree {
             return Err(DecodeError::Invalid("entry of a page"));
         }
         let summary = match role {
-            Role::Elements => {
-                Summary::take(&mut reader, len)?.with_write(source.write_of(id)).into()
-            }
-            Role::Index => OnceLock::new(),
+            Role::Elements => Some(Summary::take(&mut reader, len)?),
+            Role::Index => None,
         };
         let ids = PageIds { own: id, base: (distance > 0).then_some(id - distance) };
         let bound = Arc::new(codec.take_next(&mut reader)?);
-        let page = Page::new(source, ids, checksum, entry);
-        let cell = Cell {
-            height,
-            changed_nodes: 0.into(),
-            node: OnceLock::new(),
-            summary,
-            origin: Origin::Page(Box::new(page), bound),
-        };
-        reader.finish().map(|()| Self::of_cell(len, cell))
+        let mut page = Page::new(source, ids, checksum, (len, height), entry);
+        if reader.remaining() > 0 {
+            let fingerprints = reader.slice("fingerprints of a page")?;
+            if !fingerprints.is_empty() {
+                page.fingerprints = Some(fingerprints).into();
+            }
+        }
+        let mut edits = Bytes::new();
+        let mut own_write = source.write_of(id);
+        if reader.remaining() > 0 {
+            page.entry.truncate(page.entry.len() - reader.remaining());
+            page.len = reader.count("length of a page without its edits", LEN_MAX)?;
+            edits = reader.rest();
+            if edits.is_empty() {
+                return Err(DecodeError::Invalid("edits of a page"));
+            }
+            // The edits and the summary are as old as the page that stores them.
+            own_write = write;
+            if let Some(write) = write {
+                edits = edits::labelled(&edits, write)?;
+            }
+        }
+        let summary = summary.map(|it| it.with_write(own_write));
+        Ok(Self::of_page(len, Reference { page: Arc::new(page), bound, edits }, summary))
+    }
+
+    /// Writes the entry of a page, after its length.
+    fn put_entry(&self, out: &mut Vec<u8>) {
+        let Reference { page, bound, edits } =
+            self.reference().expect("children are written first");
+        if edits.is_empty() {
+            return out.put_length_prefixed(&page.entry);
+        }
+        put_with_length(out, |out| {
+            page.put_entry(
+                out,
+                self.len,
+                self.cell.summary.get().filter(|_| page.source.role == Role::Elements),
+                bound,
+            );
+            page.put_fingerprints(out);
+            out.put_varint(page.len as u64);
+            out.put_slice(edits);
+        });
     }
 
     /// Writes the reference to a tree that is a page or is empty.
     pub(crate) fn put_root(&self, out: &mut Vec<u8>) {
         out.push(self.cell.height);
-        out.put_length_prefixed(self.page().map_or(&[], |page| &page.entry));
+        if self.is_page() { self.put_entry(out) } else { out.put_length_prefixed(&[]) }
     }
 
-    pub(crate) fn take_root(
-        reader: &mut Reader,
-        role: Role,
-        source: &PageReader,
-    ) -> Result<Self, DecodeError> {
+    pub(crate) fn take_root(reader: &mut Reader, source: &PageReader) -> Result<Self, DecodeError> {
         let (height, entry) = (reader.u8("height of a tree")?, reader.slice("root of a tree")?);
         if entry.is_empty() {
             return Ok(Self::default());
         }
-        Self::of_entry(entry, role, height, source, &mut RowCodec::new())
+        Self::of_entry(entry, source.role, height, source, None, &mut RowCodec::new())
     }
 
     /// Returns the rows of the root's page.
@@ -340,7 +434,8 @@ impl Tree {
     /// Returns an equal tree in which no page has been read.
     pub(crate) fn unloaded(&self) -> Self {
         match (&self.cell.origin, self.cell.node.get()) {
-            (Origin::Page(page, _), _) => self.with_node(page, &page.source, None),
+            (Origin::Page(it), _) => self.with_node(it, None),
+            (Origin::Batch(batch), None) => batch.unloaded(),
             (Origin::Resolved(tree), _) => tree.unloaded().resolved(),
             (_, Some(Node::Branch(children))) => {
                 Self::of(Node::Branch(children.iter().map(Self::unloaded).collect()))
@@ -351,7 +446,7 @@ impl Tree {
 
     /// Whether one of its pages is in memory.
     pub(crate) fn has_loaded_page(&self) -> bool {
-        match (self.page(), self.cell.node.get()) {
+        match (self.page(), self.loaded_stored_node()) {
             (Some(_), node) => node.is_some(),
             (None, Some(Node::Branch(children))) => children.iter().any(Self::has_loaded_page),
             (None, _) => false,
@@ -361,46 +456,38 @@ impl Tree {
     /// Evicts pages that have not been used since the last call passed them, and subtracts their memory from `bytes`.
     /// `round` varies the child at which the search starts.
     pub(crate) fn evict(&mut self, bytes: &mut u64, round: usize) {
-        let (Some(node), before @ 1..) = (self.cell.node.get(), *bytes) else { return };
+        let (Some(node), before @ 1..) = (self.loaded_stored_node(), *bytes) else { return };
         let mut children =
             if let Node::Branch(children) = node { children.clone() } else { Vec::new() };
         let width = children.len();
         for at in 0..width {
             children[(round + at) % width].evict(bytes, round / width);
         }
-        let Some(page) = self.page() else {
+        let Some(reference) = self.reference() else {
             if *bytes < before {
                 *self = Self::with_base(Node::Branch(children), self.base().cloned());
             }
             return;
         };
+        let page = &reference.page;
         let was_used = page.is_used.swap(false, Relaxed);
-        if !was_used && children.iter().all(|child| child.cell.node.get().is_none()) {
+        let node = if !was_used && children.iter().all(|it| it.loaded_stored_node().is_none()) {
             *bytes = bytes.saturating_sub(page.memory_bytes.load(Relaxed));
-            *self = self.with_node(page, &page.source, None);
+            None
         } else if *bytes < before {
-            *self = self.with_node(page, &page.source, Some(Node::Branch(children)));
-        }
+            Some(Node::Branch(children))
+        } else {
+            return;
+        };
+        *bytes = bytes.saturating_sub(self.cell.memory_bytes.load(Relaxed));
+        *self = self.with_node(reference, node);
     }
 
-    /// Returns the same page in a new cell.
-    pub(super) fn with_node(&self, page: &Page, source: &PageReader, node: Option<Node>) -> Self {
-        let bound = Arc::clone(self.bound().expect("a page is not empty"));
-        let mut copy = Page::new(source, page.ids, page.checksum, page.entry.clone());
-        if node.is_some() {
-            copy.charge(page.memory_bytes.load(Relaxed));
-            copy.base.clone_from(&page.base);
-        }
-        let summary =
-            self.cell.summary.get().map(|it| it.with_write(source.write_of(page.ids.own)));
-        let cell = Cell {
-            height: self.cell.height,
-            changed_nodes: 0.into(),
-            node: node.map_or_else(OnceLock::new, OnceLock::from),
-            summary: summary.map_or_else(OnceLock::new, OnceLock::from),
-            origin: Origin::Page(Box::new(copy), bound),
-        };
-        Self::of_cell(self.len, cell)
+    /// Returns the same page and edits in a new cell. `node` is the page's own.
+    fn with_node(&self, old: &Reference, node: Option<Node>) -> Self {
+        let page = old.page.with_node(&old.page.source, node);
+        let reference = Reference { page, bound: Arc::clone(&old.bound), edits: old.edits.clone() };
+        Self::of_page(self.len, reference, self.cell.summary.get().copied())
     }
 }
 

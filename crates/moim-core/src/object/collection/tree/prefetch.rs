@@ -73,15 +73,10 @@ impl Cell {
 
 impl Drop for Cell {
     fn drop(&mut self) {
+        self.discharge();
         if self.needs_prefetch()
             && let Some(node) = self.node.get()
         {
-            if let Origin::Page(page, bound) = &self.origin {
-                let base_count = page.base.get().map_or(0, Arc::strong_count);
-                black_box(
-                    Arc::strong_count(bound) ^ ends(bound.name()) ^ ends(&page.entry) ^ base_count,
-                );
-            }
             node.prefetch_counts();
         }
     }

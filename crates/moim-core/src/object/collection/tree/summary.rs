@@ -14,6 +14,7 @@ use crate::codec::{DecodeError, Put, Reader};
 /// The bit of [`Summary::types`] for elements that are also in an index. The lower bits are the kinds.
 const INDEXED: u8 = 1 << 7;
 
+/// The times, the writer and the ordinal may still include elements that edits have removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Summary {
     /// The number of distinct keys.
@@ -129,6 +130,35 @@ impl Summary {
         }
     }
 
+    /// Returns the summary after an edit, or `None` if the subtree has other kinds than the element.
+    pub(super) fn edited(self, element: &Arc<Element>, is_removal: bool) -> Option<Self> {
+        let own = Self::of_items(std::slice::from_ref(element));
+        if own.types != self.types {
+            return None;
+        }
+        if !is_removal {
+            return Some(self.and(own));
+        }
+        Some(Self {
+            keys: self.keys.checked_sub(1).filter(|keys| *keys > 0)?,
+            bytes: self.bytes.checked_sub(own.bytes)?,
+            sum: self.sum.wrapping_sub(own.sum),
+            key_sum: self.key_sum.wrapping_sub(own.key_sum),
+            ones: self.ones.checked_sub(own.ones)?,
+            ..self
+        })
+    }
+
+    /// Whether it equals `exact`, apart from limits that removed elements have left wider.
+    pub(crate) fn covers(&self, exact: &Self) -> bool {
+        let Self { oldest, newest, writer, ordinal, .. } = *self;
+        *self == Self { oldest, newest, writer, ordinal, ..*exact }
+            && oldest <= exact.oldest
+            && newest >= exact.newest
+            && (writer == 0 || writer == exact.writer)
+            && ordinal >= exact.ordinal
+    }
+
     /// Returns the summary that results if all elements get this write.
     pub(super) fn with_write(self, write: Option<WriteId>) -> Self {
         let Some(WriteId { time, actor }) = write else { return self };
@@ -211,6 +241,9 @@ impl Tree {
     /// Returns the summary. It is computed once for each changed node. The pages of an index do not store one.
     pub(crate) fn summary(&self) -> &Summary {
         self.cell.summary.get_or_init(|| {
+            if let Some(batch) = self.batch() {
+                return batch.base.summary().and(*batch.added.summary());
+            }
             let node = self.node();
             if !self.is_branch() && self.cell.needs_prefetch() {
                 node.prefetch_items();

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::super::paged::{Garbage, Name, PageWrites, Rule, Shape};
 use super::patch::PatchBuffers;
 use super::prefetch::prefetch_bytes;
-use super::{Base, Element, Node, PageReader, Role, Summary, Tree, is_same_key, pack};
+use super::{Base, Element, Node, PageReader, Role, Summary, Tree, WIDTH_MAX, is_same_key, pack};
 
 /// A page has room for this many items, however long their names are. Its parent stores a copy of its last name.
 const ITEMS_MIN: u64 = 8;
@@ -21,7 +21,6 @@ const SPARSE_PART: u64 = 3;
 /// Writes one tree of a version.
 pub(crate) struct PageWriter<'a> {
     source: PageReader,
-    role: Role,
     shape: Shape,
     writes: &'a mut PageWrites,
     next_id: &'a mut u64,
@@ -31,19 +30,21 @@ pub(crate) struct PageWriter<'a> {
     page: Vec<u8>,
     entry: Vec<u8>,
     patch_buffers: PatchBuffers,
+    has_fingerprints: bool,
+    /// Whether the new leaves stay in memory.
+    keeps_leaves: bool,
 }
 
 impl<'a> PageWriter<'a> {
     pub(crate) fn new(
         source: PageReader,
-        role: Role,
         next_id: &'a mut u64,
         writes: &'a mut PageWrites,
+        keeps_leaves: bool,
     ) -> Self {
         let (shape, garbage) = (source.volume.pager.shape, BTreeMap::new());
         Self {
             source,
-            role,
             shape,
             writes,
             next_id,
@@ -51,6 +52,8 @@ impl<'a> PageWriter<'a> {
             page: Vec::new(),
             entry: Vec::new(),
             patch_buffers: PatchBuffers::default(),
+            has_fingerprints: false,
+            keeps_leaves,
         }
     }
 
@@ -63,6 +66,12 @@ impl<'a> PageWriter<'a> {
         dropped: &mut Vec<Garbage>,
     ) -> Tree {
         self.garbage = replaced.into_iter().map(|row| (row.id, row)).collect();
+        // Like edits, fingerprints would only enlarge the small writes of a volume without tails.
+        self.has_fingerprints = self.source.role == Role::Elements
+            && self.source.volume.pager.edit_bytes() > 0
+            && (self.source.volume.has_tails() || self.garbage.len() > WIDTH_MAX)
+            && new.allows_edits()
+            && new.summary().has_scanned();
         let mut level = self.write_level(&[new]);
         while level.len() > 1 {
             let nodes = branches(std::mem::take(&mut level), self.shape);
@@ -129,11 +138,12 @@ impl<'a> PageWriter<'a> {
         let mut nodes = nodes.enumerate().peekable();
         while let Some((at, node)) = nodes.next() {
             let is_last = nodes.peek().is_none();
-            node.encode(self.role, &mut self.page);
+            node.encode(self.source.role, &mut self.page);
             let rows = self.store(if at == 0 || is_last { base } else { None });
             let summary = if at == 0 && is_last { summary } else { None };
-            let Self { page, source, role, entry, .. } = self;
-            level.push(Tree::new_page(node, summary, page, source, *role, rows, entry));
+            let Self { page, source, entry, has_fingerprints, .. } = self;
+            let page = Tree::new_page(node, summary, page, source, rows, *has_fingerprints, entry);
+            level.push(if self.keeps_leaves || page.is_branch() { page } else { page.unloaded() });
         }
     }
 
@@ -181,7 +191,11 @@ impl Tree {
         if kept.binary_search(&self.page_id).is_ok() {
             return;
         }
-        let node = self.cell.node.get();
+        let node = if Rule::GarbageIgnoresViews.holds() {
+            self.loaded_stored_node()
+        } else {
+            self.loaded_node()
+        };
         if let Some(ids) = self.page_ids() {
             // The new tree cannot refer to a child of a branch that was never read.
             let has_children = self.is_branch() && node.is_none() && Rule::SubtreeIsGarbage.holds();

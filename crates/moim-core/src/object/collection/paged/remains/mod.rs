@@ -1,12 +1,12 @@
 //! Reads the elements that are left in a damaged volume, in order and a page at a time.
 //!
 //! A first walk over the tree finds the *gaps*, which are the keys of its unreadable pages. A second walk returns the
-//! elements. For the keys of the gaps, it uses leaves that the tree no longer reaches.
+//! elements. For the keys of the gaps, it uses pages that the tree no longer reaches.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `fetched` | getting the rows |
-//! | `orphans` | finding and reading the leaves for the gaps |
+//! | `orphans` | finding and reading the pages for the gaps |
 //! | `tail` | the writes that the pages do not include |
 
 mod fetched;
@@ -22,7 +22,7 @@ pub use self::fetched::FetchedRows;
 use self::orphans::Orphans;
 use self::tail::TailChanges;
 pub(crate) use self::tail::TailScan;
-use super::super::tree::{Node, Tree};
+use super::super::tree::{Edit, Node, Role, Tree};
 use super::super::{Collection, Element};
 use super::{Miss, Pager, Shape, Volume, attempt};
 
@@ -44,8 +44,8 @@ fn if_readable<R>(work: impl FnOnce() -> R) -> Option<R> {
 /// A position in a damaged tree.
 #[derive(Debug)]
 struct Walk {
-    /// The subtrees that are left, from the last to the next.
-    unread: Vec<Tree>,
+    /// The subtrees that are left, from the last to the next. Each has the edits of its ancestors.
+    unread: Vec<(Tree, Vec<Edit>)>,
     /// The end of the keys that were passed.
     passed: Option<Arc<Element>>,
     gaps: Vec<Gap>,
@@ -54,22 +54,33 @@ struct Walk {
 impl Walk {
     fn new(root: Option<&Tree>) -> Self {
         let gaps = root.is_none().then_some((None, None)).into_iter().collect();
-        Self { unread: root.map(Tree::unloaded).into_iter().collect(), passed: None, gaps }
+        let unread = root.map(|it| (it.unloaded(), Vec::new())).into_iter().collect();
+        Self { unread, passed: None, gaps }
     }
 
-    /// Reads the next page, and returns its elements if it is a leaf.
+    /// Reads the next page. Returns its elements if it is a leaf.
     fn step(&mut self) -> Queue {
-        let Some(tree) = self.unread.last().cloned() else { return Queue::new() };
-        let node = if_readable(|| tree.node());
-        self.unread.pop();
+        let Some((tree, _)) = self.unread.last().cloned() else { return Queue::new() };
+        // A view is not used, because it fails with any lost page that it needs.
+        let node = if_readable(|| tree.stored_node());
+        let mut edits = if_readable(|| tree.edits()).unwrap_or_default();
+        edits.extend(self.unread.pop().into_iter().flat_map(|(_, later)| later));
         if let Some(Node::Branch(children)) = node {
-            self.unread.extend(children.iter().rev().cloned());
+            let mut parts: Vec<_> = children.iter().map(|it| (it.clone(), Vec::new())).collect();
+            for edit in edits {
+                parts[edit.child_among(children, Role::Elements)].1.push(edit);
+            }
+            self.unread.extend(parts.into_iter().rev());
             return Queue::new();
         }
         let last = tree.bound().map(|it| Arc::new(it.separator()));
         let after = std::mem::replace(&mut self.passed, last.clone());
         if let Some(Node::Leaf(items)) = node {
-            return items.clone().into();
+            let mut items = items.clone();
+            for edit in edits {
+                edit.apply_to(&mut items, Role::Elements);
+            }
+            return items.into();
         }
         match self.gaps.last_mut() {
             Some((_, end)) if *end == after => *end = last,
@@ -117,7 +128,7 @@ impl Remains {
     /// Does a little work to fill an empty queue. Returns true instead if each queue has its next element or has ended.
     pub(crate) fn fill(&mut self, [of_tree, of_orphans, of_tail]: &mut [Queue; 3]) -> bool {
         of_tail.append(&mut self.tail.added);
-        if let Some(tree) = self.survey.unread.last() {
+        if let Some((tree, _)) = self.survey.unread.last() {
             self.orphans.outdated.extend(tree.page_ids().and_then(|ids| ids.base));
             self.survey.step();
             return false;

@@ -1,18 +1,18 @@
-//! Finds the *orphans* of a damaged volume: leaves that have keys of its gaps, and are not known to be outdated.
+//! Finds the *orphans* of a damaged volume: pages that have elements or edits for its gaps, and are not known to be outdated.
 //!
 //! Only a scan of all rows finds them. It keeps the first key of as many orphans as its memory allows, and another scan
-//! follows when those are used up. Where orphans overlap, the newest counts.
+//! follows when those are used up. Where leaves overlap, the newest counts. The edits of later branches apply to it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::super::super::Element;
 use super::super::super::element::Key;
-use super::super::super::tree::{Label, Node, PageReader, Role, base_of};
+use super::super::super::tree::{Edit, Label, Node, PageReader, Role, Tree, base_of};
 use super::super::rebuild::work_of;
-use super::super::{Garbage, Name, PagedVersion, Volume};
+use super::super::{Garbage, Name, PagedVersion, Rule, Volume};
 use super::{FetchedRows, Queue, Walk, if_readable};
 use crate::codec::Reader;
 use crate::sort::CompactSort as _;
@@ -30,6 +30,13 @@ impl Orphan {
     fn order(&self) -> (Key<'_>, u64) {
         (self.first.key(), self.id)
     }
+}
+
+/// The remaining changes of an orphan, by key. A leaf adds its elements.
+#[derive(Debug)]
+struct Changes {
+    is_leaf: bool,
+    edits: VecDeque<Edit>,
 }
 
 #[derive(Debug)]
@@ -51,8 +58,8 @@ pub(super) struct Orphans {
     listed_bytes: u64,
     /// The first orphan of this scan and that of the next one, if there are several scans.
     window: [Option<Orphan>; 2],
-    /// The remaining elements of the orphans that are being read, by id.
-    open: BTreeMap<u64, Queue>,
+    /// The orphans that are being read, by id.
+    open: BTreeMap<u64, Changes>,
 }
 
 impl Orphans {
@@ -86,7 +93,8 @@ impl Orphans {
         if !queue.is_empty() {
             return true;
         }
-        let next = self.open.values().filter_map(Queue::front).min_by_key(|it| it.key()).cloned();
+        let fronts = self.open.values().filter_map(|it| Some(&it.edits.front()?.element));
+        let next = fronts.min_by_key(|it| it.key()).cloned();
         let is_due = |it: &&Orphan| next.as_ref().is_none_or(|next| it.first.key() <= next.key());
         if let Some(&page) = self.dropped.last() {
             let children = self.volume.children_of(page);
@@ -104,10 +112,20 @@ impl Orphans {
             (self.scan, self.listed_bytes) = (Some(self.volume.key(Name::Page(0))), 0);
         } else if let Some(next) = next {
             // Each open orphan covers this key, and the newest is visited last.
-            self.open.retain(|_, items| {
-                *queue = std::iter::from_fn(|| items.pop_front_if(|it| it.key() == next.key()))
-                    .collect();
-                !items.is_empty()
+            self.open.retain(|_, Changes { is_leaf, edits }| {
+                if *is_leaf {
+                    queue.clear();
+                }
+                while let Some(edit) = edits.pop_front_if(|it| it.element.key() == next.key()) {
+                    // A key with an edit has only one element.
+                    if !*is_leaf {
+                        queue.clear();
+                    }
+                    if !edit.is_removal {
+                        queue.push_back(edit.element);
+                    }
+                }
+                !edits.is_empty()
             });
         } else {
             return true;
@@ -127,8 +145,8 @@ impl Orphans {
                 self.dropped = self.volume.read_garbage(list);
             }
             Some(Name::Page(id)) => {
-                if let Some(items) = self.read(id, survey) {
-                    self.list(Orphan { first: items[0].separator(), id });
+                if let Some(Changes { edits, .. }) = self.read(id, survey) {
+                    self.list(Orphan { first: edits[0].element.separator(), id });
                 }
             }
             _ => {}
@@ -136,22 +154,29 @@ impl Orphans {
         self.scan = Some(rest);
     }
 
-    /// Returns the elements of a page that are in gaps, if it is an orphan.
-    fn read(&mut self, id: u64, survey: &Walk) -> Option<Queue> {
+    /// Returns the changes of a page that are in gaps, if it is an orphan.
+    fn read(&mut self, id: u64, survey: &Walk) -> Option<Changes> {
         if self.outdated.contains(&id) {
             return None;
         }
         let row = self.volume.read(Name::Page(id))?;
         self.outdated.extend(base_of(&row));
         let source = PageReader::new(&self.volume, Role::Elements, self.label.as_ref());
-        let (Role::Elements, Node::Leaf(mut items)) = if_readable(|| source.decode_row(id, &row))??
-        else {
+        let (Role::Elements, node) = if_readable(|| source.decode_row(id, &row))?? else {
             return None;
         };
-        items.retain(|it| survey.has_gap_at(it));
-        // No checksum protects the order.
-        items.compact_sort_by(|a, b| a.storage_order(b));
-        (!items.is_empty()).then(|| items.into())
+        let is_leaf = matches!(node, Node::Leaf(_));
+        let mut edits: Vec<_> = match node {
+            Node::Leaf(items) => items.into_iter().map(Edit::adding).collect(),
+            Node::Branch(_) if !Rule::SalvageReadsEdits.holds() => return None,
+            Node::Branch(children) => {
+                if_readable(|| children.iter().flat_map(Tree::edits).collect())?
+            }
+        };
+        edits.retain(|it| survey.has_gap_at(&it.element));
+        // No checksum protects the order. The sort is stable, so the edits of one key keep theirs.
+        edits.compact_sort_by(|a, b| a.element.key().cmp(&b.element.key()));
+        (!edits.is_empty()).then(|| Changes { is_leaf, edits: edits.into() })
     }
 
     fn list(&mut self, orphan: Orphan) {

@@ -4,6 +4,7 @@ mod background;
 mod costs;
 mod damage;
 mod deltas;
+mod edits;
 mod renames;
 mod rules;
 mod tails;
@@ -24,9 +25,15 @@ use crate::object::{Header, JoinResult, Object};
 
 const NODE: NodeId = NodeId(1);
 
-/// One element in each leaf.
-const SMALLEST: Shape =
-    Shape { paged_bytes: 0, page_bytes: 3, width: 3, turn_bytes: 100, tail_pages: 200 };
+/// One element in each leaf, and no edits, as below feature level 6.
+const SMALLEST: Shape = Shape {
+    paged_bytes: 0,
+    page_bytes: 3,
+    width: 3,
+    turn_bytes: 100,
+    tail_pages: 200,
+    edit_bytes: 0,
+};
 
 /// Defers every third read.
 #[derive(Debug, Default)]
@@ -62,8 +69,13 @@ struct Disk {
 
 impl Disk {
     fn with(state: &Collection, shape: Shape) -> Self {
+        Self::prepared(state, shape, |volume| volume.pager.allow_edits())
+    }
+
+    fn prepared(state: &Collection, shape: Shape, prepare: fn(&Volume)) -> Self {
         let rows = Arc::<Rows>::default();
         let volume = Volume::new(&Pager::new(Arc::<Rows>::clone(&rows), shape), Bytes::new());
+        prepare(&volume);
         let mut disk = Self { rows, volume: Arc::clone(&volume), stub: stub_of(state) };
         disk.store(
             &attempt(|| Rebuild::copy(PagedVersion::empty(volume), state).finish_within(u64::MAX))

@@ -7,13 +7,13 @@ const SHAPE: Shape = Shape { paged_bytes: 0, tail_pages: 100, ..Shape::TINY };
 
 impl Disk {
     /// Stores a state as a node at feature level 4 does.
-    fn append(&mut self, state: &Collection) -> Collection {
+    pub(super) fn append(&mut self, state: &Collection) -> Collection {
         run(|| state.update_indexes());
         self.stub = stub_of(state);
         self.write(|rows| state.write_tail(0, rows).unwrap_or_else(|| state.write_pages(0, rows)))
     }
 
-    fn without(&self, lost: Name) -> BTreeMap<Bytes, Bytes> {
+    pub(super) fn without(&self, lost: Name) -> BTreeMap<Bytes, Bytes> {
         let mut rows = self.rows.0.lock().unwrap().clone();
         assert!(rows.remove(&self.volume.key(lost)).is_some());
         rows

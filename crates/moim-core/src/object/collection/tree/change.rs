@@ -1,17 +1,23 @@
-//! Inserts and removes elements. A change reads only the pages that it changes.
+//! Inserts and removes elements by rank. A change reads only the pages that it changes.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{Element, Node, Origin, Tree, WIDTH_MAX, child_of, is_same_key};
+use super::super::paged::Rule;
+use super::edits::{Edited, Purpose};
+use super::{Edit, Element, NO_PAGE, Node, Origin, Tree, WIDTH_MAX, child_of, is_same_key};
 
 /// A node that gets narrower than this is merged with its neighbour, unless one of them is a page.
 const WIDTH_MIN: usize = WIDTH_MAX / 4;
 
 impl Tree {
     pub(crate) fn insert(&mut self, rank: usize, item: Arc<Element>) {
-        self.insert_below(rank, item);
+        self.insert_below(rank, &Edit::adding(item), self.purpose_of(1));
+        self.raise_root();
+    }
+
+    pub(super) fn raise_root(&mut self) {
         if let Some(right) = self.split() {
             *self = Self::of(Node::Branch(vec![self.clone(), right]));
         }
@@ -37,7 +43,11 @@ impl Tree {
     pub(crate) fn remove_ranks(&mut self, ranks: &[usize], mut visit: impl FnMut(&Arc<Element>)) {
         debug_assert!(ranks.is_sorted_by(|a, b| a < b), "the ranks must ascend");
         if !ranks.is_empty() {
-            self.remove_below(ranks, 0, &mut visit);
+            let mut removed = Vec::with_capacity(ranks.len());
+            self.remove_below(ranks, 0, self.purpose_of(ranks.len()), &mut removed);
+            for edit in removed {
+                visit(&edit.element);
+            }
             self.lower_root();
         }
     }
@@ -110,19 +120,30 @@ impl Tree {
     }
 
     /// Returns the root node for a change. It is copied first if it is shared or is a page.
-    fn node_mut(&mut self) -> &mut Node {
-        if !self.is_in_memory() || Arc::strong_count(&self.cell) > 1 {
+    pub(super) fn node_mut(&mut self) -> &mut Node {
+        if self.cell.node.get().is_none() || Arc::strong_count(&self.cell) > 1 {
             *self = self.copy_root();
         }
+        let base = (!self.is_in_memory()).then(|| self.base().cloned());
         let cell = Arc::get_mut(&mut self.cell).expect("the cell is not shared");
+        if let Some(base) = base {
+            cell.discharge();
+            cell.origin = Origin::Memory(base);
+            self.page_id = NO_PAGE;
+        }
         cell.summary.take();
         *cell.changed_nodes.get_mut() = 0;
         cell.node.get_mut().expect("the cell was made with its node")
     }
 
-    fn insert_below(&mut self, rank: usize, item: Arc<Element>) {
-        match self.node_mut() {
-            Node::Leaf(items) => items.insert(rank, item),
+    /// Returns whether the element is the only one with its key.
+    fn insert_below(&mut self, rank: usize, edit: &Edit, purpose: Purpose) -> bool {
+        let item = &edit.element;
+        let is_alone = match self.node_mut() {
+            Node::Leaf(items) => {
+                items.insert(rank, Arc::clone(item));
+                purpose != Purpose::LowTree && is_alone(items, rank)
+            }
             Node::Branch(children) => {
                 let (mut at, mut rank) = child_of(children, rank);
                 if rank == 0
@@ -131,26 +152,56 @@ impl Tree {
                 {
                     (at, rank) = (at - 1, children[at - 1].len);
                 }
-                children[at].insert_below(rank, item);
-                if let Some(right) = children[at].split() {
+                let child = &mut children[at];
+                let before = child.edited(purpose);
+                let is_alone = child.insert_below(rank, edit, purpose);
+                child.keep_page(before, std::slice::from_ref(edit), is_alone, purpose);
+                if let Some(right) = child.split() {
                     children.insert(at + 1, right);
                 }
+                is_alone
             }
-        }
+        };
         self.len += 1;
+        is_alone
     }
 
-    /// `start` is the rank of this subtree's first element.
+    /// Keeps the page that a changed node was `before`, if that page can take these edits.
+    fn keep_page(
+        &mut self,
+        before: Option<Edited>,
+        edits: &[Edit],
+        are_alone: bool,
+        purpose: Purpose,
+    ) {
+        let Some(before) = before else { return };
+        let edited = if are_alone || !Rule::EditsHaveOwnKeys.holds() {
+            before.with(edits, purpose)
+        } else {
+            None
+        };
+        if edited.is_none() {
+            self.settle();
+        }
+        self.end_change(edited);
+    }
+
+    /// `start` is the rank of this subtree's first element. Returns whether each removed element
+    /// was the only one with its key.
     fn remove_below(
         &mut self,
         ranks: &[usize],
         mut start: usize,
-        visit: &mut impl FnMut(&Arc<Element>),
-    ) {
+        purpose: Purpose,
+        removed: &mut Vec<Edit>,
+    ) -> bool {
+        let mut are_alone = purpose != Purpose::LowTree;
         match self.node_mut() {
             Node::Leaf(items) => {
                 for (earlier, rank) in ranks.iter().enumerate() {
-                    visit(&items.remove(rank - start - earlier));
+                    let at = rank - start - earlier;
+                    are_alone = are_alone && is_alone(items, at);
+                    removed.push(Edit::removing(items.remove(at)));
                 }
             }
             Node::Branch(children) => {
@@ -160,8 +211,16 @@ impl Tree {
                     if rest.first().is_some_and(|&rank| rank < end) {
                         let own;
                         (own, rest) = rest.split_at(rest.partition_point(|&rank| rank < end));
-                        child.remove_below(own, start, visit);
-                        has_narrow |= child.node().width() < WIDTH_MIN;
+                        let before = child.edited(purpose);
+                        let is_plain = child.remove_below(own, start, purpose, removed);
+                        child.keep_page(
+                            before,
+                            &removed[removed.len() - own.len()..],
+                            is_plain,
+                            purpose,
+                        );
+                        are_alone &= is_plain;
+                        has_narrow |= child.is_narrow();
                     }
                     start = end;
                 }
@@ -171,6 +230,12 @@ impl Tree {
             }
         }
         self.len -= ranks.len();
+        are_alone
+    }
+
+    /// Whether it is a changed node that should be merged with a neighbour.
+    pub(super) fn is_narrow(&self) -> bool {
+        self.is_in_memory() && self.node().width() < WIDTH_MIN
     }
 
     fn cut_below(&mut self, ranks: Range<usize>) {
@@ -195,19 +260,27 @@ impl Tree {
         self.len -= ranks.len();
     }
 
-    fn lower_root(&mut self) {
+    pub(super) fn lower_root(&mut self) {
         if self.len == 0 {
             *self = Self::default();
         }
-        while let Some(Node::Branch(children)) = self.cell.node.get()
+        while let Some(Node::Branch(children)) = self.loaded_node()
             && let [only] = &children[..]
         {
             *self = only.clone();
         }
+        // A salvage finds edits only in pages, so the root's own entry must have none.
+        if self.reference().is_some_and(|it| !it.edits.is_empty()) {
+            self.node_mut();
+            self.lower_root();
+        }
     }
 
-    /// Splits off the second half of a node that is too wide.
-    fn split(&mut self) -> Option<Self> {
+    /// Splits off the second half of a changed node that is too wide.
+    pub(super) fn split(&mut self) -> Option<Self> {
+        if self.is_page() {
+            return None;
+        }
         let half = Some(self.node().width()).filter(|&width| width > WIDTH_MAX)? / 2;
         let right = Self::of(match self.node_mut() {
             Node::Leaf(items) => {
@@ -231,8 +304,14 @@ impl Tree {
     }
 }
 
+/// Whether no neighbour has the key of the item at this position.
+fn is_alone(items: &[Arc<Element>], at: usize) -> bool {
+    let neighbours = [at.checked_sub(1), Some(at + 1)].into_iter().flatten();
+    neighbours.filter_map(|it| items.get(it)).all(|it| !is_same_key(it, &items[at]))
+}
+
 /// Drops the empty children, and merges the narrow ones with their neighbours.
-fn merge_narrow(children: &mut Vec<Tree>) {
+pub(super) fn merge_narrow(children: &mut Vec<Tree>) {
     children.retain(|child| child.len > 0);
     let mut at = 1;
     while let Some(pair) = children.get(at - 1..=at) {
