@@ -113,8 +113,10 @@ impl NodeState {
         // A replica may hold as many pages as the step that has made the write.
         let options = &self.options;
         let loaded_bytes = crate::wanted::used_page_bytes(&self.store.pages.pager, options);
-        let bytes_max = (options.cache_bytes + options.program_page_bytes())
-            .max(loaded_bytes + options.page_bytes_min());
+        // The leader still holds that step's pages, and needs room for those of the indexes.
+        let index_bytes = options.page_bytes_min().max(options.program_page_bytes() / 3);
+        let bytes_max =
+            (options.cache_bytes + options.program_page_bytes()).max(loaded_bytes + index_bytes);
         let is_converting =
             held.and_then(Header::large).is_some_and(|it| self.needs_conversion(it));
         let (mut allowance, may_convert) = (
