@@ -229,3 +229,18 @@ fn a_small_collection_leaves_the_cache_after_its_pages() {
     assert!(rig.store.large.latest(&key("b")).is_none());
     assert!(rig.store.large.latest(&key("a")).is_some());
 }
+
+#[test]
+fn a_step_goes_on_from_the_stored_form_of_the_last_result() {
+    let mut rig = Rig::new(None);
+    let write = rig.change();
+    let result = write.header.large().unwrap().clone();
+    rig.write_group(vec![("a", write)]);
+    let next = rig.store.large.indexed(&key("a"), &result).unwrap();
+    let stub = rig.stub("a");
+    let can_follow = |it: &Collection| {
+        rig.store.pages.can_follow(&key("a"), stub.as_ref(), it.base_version().unwrap())
+    };
+    assert!(!can_follow(&result));
+    assert!(can_follow(&next));
+}
