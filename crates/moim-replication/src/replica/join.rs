@@ -29,6 +29,11 @@ impl Replica {
         mut incoming: StoredObject,
         state: &mut NodeState,
     ) -> (WriteResult, BatchId) {
+        // A join can have waited since before a recovery excluded this node. Its hint would carry
+        // a write of the old members into the recovered cluster.
+        if self.is_excluded(state) {
+            return (WriteResult::Refused(ReplicaError::NotReady), NOTHING);
+        }
         state.clock.observe(incoming.header.written());
         let Ok(paged) = state.join_paged(&target.data_key, held, &incoming.header) else {
             return (WriteResult::Refused(ReplicaError::CatchUp), NOTHING);

@@ -315,6 +315,11 @@ impl Replica {
         let (removal, now) = (self.removal.as_ref()?, state.record().filter(|_| state.has_left())?);
         Some(RemovalView { is_excluded: removal.is_excluded_by(now), ..removal.view.clone() })
     }
+
+    /// Whether this node has learnt that a recovery has excluded it.
+    pub(super) fn is_excluded(&self, state: &NodeState) -> bool {
+        self.removal(state).is_some_and(|removal| removal.is_excluded)
+    }
 }
 
 impl Removal {

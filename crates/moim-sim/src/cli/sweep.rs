@@ -274,6 +274,11 @@ mod tests {
     }
 
     #[test]
+    fn an_excluded_node_makes_no_hint_of_a_join_that_has_waited() {
+        assert!(sweep_passes("--from 9200249 --seeds 1 --operations 300"));
+    }
+
+    #[test]
     fn only_a_long_sweep_must_take_every_route() {
         let routes = Route::ALL.map(|it| (it.to_string(), u64::from(it != Route::Parts))).into();
         let mut sums = Sums { passed: ALL_ROUTES_SEEDS - 1, routes, ..Sums::default() };

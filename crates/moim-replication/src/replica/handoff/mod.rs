@@ -143,7 +143,7 @@ impl Replica {
         self.leave(dropped, state);
         // The writes that the old members accepted among themselves must not reach a recovered
         // cluster.
-        let is_excluded = self.removal(state).is_some_and(|removal| removal.is_excluded);
+        let is_excluded = self.is_excluded(state);
         self.write_retries.keep_for(|target, owner| {
             !is_excluded && state.placement.owners_to_have(target).contains(&owner)
         });
