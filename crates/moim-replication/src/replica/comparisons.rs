@@ -65,9 +65,6 @@ fn misses_lock(target: &Target, voting: Voting, read_locks: &[&[u8]], state: &No
 
 impl Replica {
     pub(super) fn begin_comparison(&mut self, it: Comparison, state: &mut NodeState) {
-        if it.targets.len() > 1 {
-            state.store.prefetch_keys(it.targets.iter().map(|target| &target.data_key));
-        }
         let is_absent = |target: &&Target| {
             !state.store.knows(&target.data_key) || self.loads.has(&target.data_key)
         };

@@ -360,12 +360,8 @@ impl Cache {
             }
             for (number, entry) in (first..).zip(&entries[..count]) {
                 let Some((at, entry)) = *entry else { continue };
-                match entry.separate() {
-                    Some(CachedObject::Encoded(shared)) => loaded ^= u8::from(shared.is_unique()),
-                    Some(CachedObject::Decoded(stored)) => {
-                        loaded ^= stored.header.written().as_u64() as u8;
-                    }
-                    _ => {}
+                if let Some(CachedObject::Encoded(shared)) = entry.separate() {
+                    loaded ^= u8::from(shared.is_unique());
                 }
                 let bytes = entry.encoded();
                 loaded ^= bytes.get(HEADER_END).copied().unwrap_or_default();
