@@ -88,6 +88,7 @@ impl Contents {
         if self.is_paged() && (old.is_some() || !new.is_some_and(|it| it.is_scanned())) {
             return;
         }
+        let changes = self.change_count();
         let Some(index) = Arc::make_mut(&mut self.by_hash).get_mut() else { return };
         if let Some(old) = old {
             index.remove(scan_rank(index, old));
@@ -99,14 +100,14 @@ impl Contents {
         let entry = scan_index::entry(new);
         // Without such names, the index cannot have the new one, and need not be read.
         if index.len() < self.elements.len() || find(index, entry.key()).1.is_none() {
-            add_entry(index, entry, self.changes);
+            add_entry(index, entry, changes);
         }
     }
 }
 
 /// Adds a new entry to an index of paged contents that have this many changes.
-pub(super) fn add_entry(index: &mut Elements, entry: Arc<Element>, changes: u64) {
-    if index.prefers_batch(changes as usize) {
+pub(super) fn add_entry(index: &mut Elements, entry: Arc<Element>, changes: usize) {
+    if index.prefers_batch(changes) {
         index.add_later(entry, Role::Index);
     } else {
         index.edit_index(&Edit::adding(entry), 1);

@@ -304,6 +304,10 @@ impl Contents {
         self.at(self.rank_from(name)).filter(|element| element.name() == name)
     }
 
+    fn change_count(&self) -> usize {
+        self.changes.try_into().unwrap_or(usize::MAX)
+    }
+
     /// Whether a name is missing from a paged collection that already has many changes.
     fn lacks_in_batch(&self, name: &[u8]) -> bool {
         let key = match self.kind {
@@ -313,7 +317,7 @@ impl Contents {
             _ => return false,
         };
         self.is_paged()
-            && self.elements.prefers_batch(self.changes as usize)
+            && self.elements.prefers_batch(self.change_count())
             && !self.elements.may_contain(key, name)
     }
 
@@ -504,18 +508,16 @@ impl Contents {
             }
             self.expiring = self.expiring + usize::from(new.is_some()) - usize::from(old.is_some());
         }
+        let changes = self.change_count();
         if old.or(new).is_some()
             && let Some(index) = Arc::make_mut(&mut self.by_score).get_mut()
         {
             if self.origin.is_some() {
                 if let Some(old) = old {
-                    index.edit_index(
-                        &Edit::removing(Arc::new(old.separator())),
-                        self.changes as usize,
-                    );
+                    index.edit_index(&Edit::removing(Arc::new(old.separator())), changes);
                 }
                 if let Some(new) = new {
-                    add_entry(index, Arc::new(new.separator()), self.changes);
+                    add_entry(index, Arc::new(new.separator()), changes);
                 }
                 return;
             }

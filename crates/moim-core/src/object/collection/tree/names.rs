@@ -12,7 +12,8 @@ use super::{Batch, Node, Page, Tree};
 type Fingerprint = [u8; 2];
 
 fn fingerprint(name: &[u8]) -> Fingerprint {
-    (crate::fingerprint(name) as u16).to_be_bytes()
+    let [.., high, low] = crate::fingerprint(name).to_be_bytes();
+    [high, low]
 }
 
 impl Node {
@@ -43,8 +44,9 @@ impl Page {
         };
         let wanted = fingerprint(name);
         // The comparison has no early exit, so that the compiler can use vector instructions.
-        let is_among =
-            |all: &Bytes| all.as_chunks().0.iter().fold(false, |found, it| found | (*it == wanted));
+        let is_among = |all: &Bytes| {
+            all.as_chunks().0.iter().fold(0, |found, it| found | u8::from(*it == wanted)) > 0
+        };
         known.and_then(Option::as_ref).is_some_and(|all| !is_among(all))
     }
 }
