@@ -38,7 +38,7 @@ IS_DIST = $(filter dist,$(PROFILE))
 PROGRAM = $(or $(MOIM),$(BINARIES)/$(if $(IS_DIST),$(STATIC_TARGET)/)$(PROFILE)/moim)
 BUILD_DIST = scripts/bootstrap --dist && CARGO="$(CARGO)" scripts/build-static
 BUILD_PROGRAM = $(if $(MOIM),,$(if $(IS_DIST),$(BUILD_DIST),$(CARGO) build --profile $(PROFILE) -p moim))
-AVAILABILITY = PYTHONPATH=bench python3 -B -m availability --binary "$(PROGRAM)"
+AVAILABILITY = PYTHONPATH=bench python3 -B -m availability --binary "$(PROGRAM)" $(if $(RELEASE_6),--previous "$(RELEASE_6)")
 CHECK_SYSTEMD = scripts/bootstrap --dist && scripts/check-systemd "$(PROGRAM)" "$(RELEASE_6)"
 TEST_STAGES = test-build test-fast test-redis
 TEST_ALL_STAGES = test-style test-clippy test-docs test-slow test-full
@@ -56,7 +56,7 @@ help:
 	@echo 'make test-all      the rest of CI: linters, type checkers, licences, rustdoc, slow tests, mutations and the feature full'
 	@echo 'make e2e           every feature and kind of fault on real processes, at small sizes; ARGS=crashes selects by name'
 	@echo 'make release-check the scenarios of e2e, and also their full sizes, applications, Kubernetes, systemd, a fresh clone and availability'
-	@echo 'make availability  rehearse a session store in two regions through an hour of faults and planned changes; needs root'
+	@echo 'make availability  rehearse a session store in two regions through faults, and an upgrade from RELEASE_6 if it is set; needs root'
 	@echo 'make lint          checks that need the internet or extra tools: advisories, unused dependencies, spelling'
 	@echo 'make reference     regenerate docs/reference and the API schemas from the code'
 	@echo 'make sim           long tests, measurements and a long sweep of the simulator; SEEDS=20000 OPERATIONS=2000'

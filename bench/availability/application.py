@@ -1,4 +1,4 @@
-"""Sends the users' requests at a fixed rate. A user waits for each reply, and new users arrive meanwhile."""
+"""Sends the users' requests and the listings at a fixed rate. A user waits for each reply, and new users arrive meanwhile."""
 import collections
 import contextlib
 import dataclasses
@@ -17,12 +17,15 @@ from typing import Any
 from processes import Trouble
 
 from .cluster import REDIS_PORT, Cluster
-from .history import Command, Request, Session
+from .history import LISTED_DATABASE, Action, Command, Request, Session
 from .ledger import Ledger
+from .listing import PAGES_MAX, Listing
 from .network import REGIONS, Host, other
 from .users import Step, Users, Visit
 
 REPLY_TIMEOUT_S = 120
+# One request in this many starts a listing.
+REQUESTS_PER_LISTING = 300
 
 
 class Relay:
@@ -39,12 +42,13 @@ class Relay:
         cluster.processes.children.append(self.child)
         assert self.child.stdout
         self.outcomes = map(json.loads, self.child.stdout)
-        self.send(0, [["PING"]])
-        if error := next(self.outcomes, {"error": "it has exited; see clients.log"}).get("error"):
-            raise Trouble(f"{self.name} cannot connect: {error}")
+        for database in (0, LISTED_DATABASE):
+            self.send(0, database, [["PING"]])
+            if error := next(self.outcomes, {"error": "it has exited; see clients.log"}).get("error"):
+                raise Trouble(f"{self.name} cannot connect: {error}")
 
-    def send(self, number: int, commands: list[Command]) -> None:
-        print(json.dumps({"id": number, "commands": commands}), file=self.child.stdin, flush=True)
+    def send(self, number: int, database: int, commands: list[Command]) -> None:
+        print(json.dumps({"id": number, "database": database, "commands": commands}), file=self.child.stdin, flush=True)
 
     def forward(self, outcomes: queue.Queue[dict[str, Any]]) -> None:
         for outcome in self.outcomes:
@@ -74,6 +78,14 @@ class Awaited:
     spent_s: float
 
 
+@dataclasses.dataclass(frozen=True)
+class AwaitedPage:
+    listing: Listing
+    relay: Relay
+    description: str
+    spent_s: float
+
+
 class Application:
     def __init__(self, cluster: Cluster, libraries: dict[str, list[str]], users: Users, ledger: Ledger, rate: int) -> None:
         self.users = users
@@ -86,7 +98,7 @@ class Application:
         self.outcomes: queue.Queue[dict[str, Any]] = queue.Queue()
         for relay in itertools.chain(*self.relays.values()):
             threading.Thread(target=relay.forward, args=[self.outcomes], daemon=True).start()
-        self.awaited: dict[int, Awaited] = {}
+        self.awaited: dict[int, Awaited | AwaitedPage] = {}
         # A heap of the visits that pause, by the time of their next step.
         self.pausing: list[tuple[float, int, Visit, Step]] = []
         self.stopping = threading.Event()
@@ -111,9 +123,13 @@ class Application:
         while self.awaited and self.receive(REPLY_TIMEOUT_S):
             pass
         for it in self.awaited.values():
-            self.ledger.count(it.request.action, it.description, time.monotonic() - it.request.sent_s, "no reply")
+            request = it.request if isinstance(it, Awaited) else it.listing.request
+            self.ledger.count(request.action, it.description, time.monotonic() - request.sent_s, "no reply")
 
     def send(self, number: int) -> None:
+        if number % REQUESTS_PER_LISTING == 0:
+            self.start_listing(number, random.choice(REGIONS), uses_scan=random.random() < 0.5)
+            return
         if self.pausing and self.pausing[0][0] <= time.monotonic():
             _, _, visit, step = heapq.heappop(self.pausing)
         else:
@@ -121,14 +137,25 @@ class Application:
             step = next(visit)
         self.send_step(number, visit, step)
 
+    def choose_relay(self, region: str) -> Relay:
+        return random.choice(self.relays[other(region) if region == self.closed_region else region])
+
     def send_step(self, number: int, visit: Visit, step: Step, spent_s: float = 0) -> None:
-        region = other(step.region) if step.region == self.closed_region else step.region
-        relay = random.choice(self.relays[region])
-        request = self.ledger.begin(step.session, step.action, region)
+        relay = self.choose_relay(step.region)
+        request = self.ledger.begin(step.session, step.action, relay.host.region)
         commands = step.session.commands(step.action, request.version)
         description = f"{commands[0][0]} {step.session.key} of {relay.name}"
         self.awaited[number] = Awaited(visit, step.session, request, description, spent_s)
-        relay.send(number, commands)
+        relay.send(number, step.session.database, commands)
+
+    def start_listing(self, number: int, region: str, uses_scan: bool, spent_s: float = 0) -> None:
+        relay = self.choose_relay(region)
+        self.send_page(number, Listing(self.ledger.new_request(Action.LIST, relay.host.region), uses_scan), relay, spent_s)
+
+    def send_page(self, number: int, listing: Listing, relay: Relay, spent_s: float = 0) -> None:
+        command = listing.command()
+        self.awaited[number] = AwaitedPage(listing, relay, f"{' '.join(command)} of {relay.name}", spent_s)
+        relay.send(number, LISTED_DATABASE, [command])
 
     def receive(self, timeout_s: float) -> bool:
         try:
@@ -136,15 +163,38 @@ class Application:
         except queue.Empty:
             return False
         awaited = self.awaited.pop(outcome["id"])
+        if isinstance(awaited, Awaited):
+            self.receive_step(awaited, outcome)
+        else:
+            self.receive_page(awaited, outcome)
+        return True
+
+    def receive_page(self, awaited: AwaitedPage, outcome: dict[str, Any]) -> None:
+        """Each page counts as a request. A failed page ends its listing."""
+        listing = awaited.listing
+        waited_s = awaited.spent_s + outcome["seconds"]
+        error = "the scan does not end" if listing.pages == PAGES_MAX else outcome.get("error")
+        if error is not None and listing.request.region == self.closed_region:
+            self.start_listing(outcome["id"], listing.request.region, listing.uses_scan, waited_s)
+            return
+        self.ledger.count(Action.LIST, awaited.description, waited_s, error)
+        if error is not None:
+            return
+        listing.add_page(outcome["reply"])
+        if listing.is_complete():
+            self.ledger.acknowledge_listing(listing.request, listing.keys)
+        else:
+            self.send_page(outcome["id"], listing, awaited.relay)
+
+    def receive_step(self, awaited: Awaited, outcome: dict[str, Any]) -> None:
         awaited.request.ended_s = time.monotonic()
         waited_s = awaited.spent_s + outcome["seconds"]
         if "error" in outcome and awaited.request.region == self.closed_region:
             step = Step(awaited.session, awaited.request.action, awaited.request.region)
             self.send_step(outcome["id"], awaited.visit, step, waited_s)
-            return True
+            return
         self.ledger.count(awaited.request.action, awaited.description, waited_s, outcome.get("error"))
         is_found = "error" not in outcome and self.ledger.acknowledge(awaited.session, awaited.request, outcome["reply"])
         with contextlib.suppress(StopIteration):
             step = awaited.visit.send(is_found)
             heapq.heappush(self.pausing, (time.monotonic() + step.pause_s, outcome["id"], awaited.visit, step))
-        return True

@@ -21,11 +21,14 @@ class Auditor:
         self.ledger = ledger
 
     def fill(self, sessions: list[Session]) -> None:
-        """Saves half of the sessions twice, and reads a tenth. A store in use has old versions on disk, and full caches."""
+        """Saves half of the sessions twice, because a store in use has old versions on disk."""
         for saved in (sessions, [session for session in sessions if not session.is_updated]):
             for region in REGIONS:
                 self.send([session for session in saved if session.home == region], Action.SAVE, region)
         self.ledger.take_unaudited()
+        self.warm_caches(sessions)
+
+    def warm_caches(self, sessions: list[Session]) -> None:
         self.audit(sessions[::10])
 
     def audit(self, sessions: Collection[Session]) -> None:
@@ -40,8 +43,14 @@ class Auditor:
         self.ledger.replicated_s = now_s
 
     def send(self, sessions: list[Session], action: Action, region: str) -> None:
+        for database in {session.database for session in sessions}:
+            self.send_batches([session for session in sessions if session.database == database], action, region)
+
+    def send_batches(self, sessions: list[Session], action: Action, region: str) -> None:
+        """The sessions must be in one database."""
         with contextlib.ExitStack() as stack:
-            clients = [stack.enter_context(self.cluster.client(host)) for host in self.cluster.members_in(region)]
+            clients = [stack.enter_context(self.cluster.client(host, sessions[0].database))
+                       for host in self.cluster.members_in(region)]
             for number, first in enumerate(range(0, len(sessions), BATCH_SESSIONS)):
                 batch = sessions[first:first + BATCH_SESSIONS]
                 wait_until(f"a {action.name} of {batch[0].key} succeeds in {region}",
@@ -68,14 +77,14 @@ class Auditor:
             self.ledger.acknowledge(session, request, replies[at], replies[at + 1] if action is Action.READ else None)
         return True
 
-    def damage(self, host: Host, is_hash: bool) -> None:
+    def damage(self, host: Host, is_hash: bool, database: int) -> None:
         """Undoes a save, undoes a logout and deletes a session, without telling the ledger. The audit must find all three."""
-        lost, returned, early = (Session(f"{name}:{clock()}", is_hash, MEMBER_TTL_S, host.region)
+        lost, returned, early = (Session(f"{name}:{clock()}", is_hash, MEMBER_TTL_S, host.region, database=database)
                                  for name in ("lost", "returned", "early"))
         self.send([lost, returned, early], Action.SAVE, host.region)
         self.send([lost], Action.SAVE, host.region)
         self.send([returned], Action.END, host.region)
-        with self.cluster.client(host) as client:
+        with self.cluster.client(host, database) as client:
             for session, action in ((lost, Action.SAVE), (returned, Action.SAVE), (early, Action.END)):
                 for command in session.commands(action, version=1):
                     client.execute_command(*command)

@@ -7,10 +7,14 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 
+from processes import Trouble
+
 from . import network
 from .application import Application
 from .audit import Auditor
 from .cluster import PEER_PORT, Cluster, wait_until
+from .history import LISTED_DATABASE
+from .ledger import clock
 from .network import Host
 
 # The servers can miss a snapshot from the last three seconds.
@@ -59,9 +63,8 @@ def slow_down(target: Target) -> None:
 
 
 def cut_from(target: Target, others: list[Host]) -> None:
-    network.cut(target.host, others)
-    time.sleep(target.fault_s)
-    network.heal(target.host, others)
+    with network.cut(target.host, others):
+        time.sleep(target.fault_s)
 
 
 def unplug(target: Target) -> None:
@@ -84,12 +87,13 @@ def delay_disk(target: Target, delay_ms: int) -> None:
 
 def lose_disk(target: Target) -> None:
     data = target.cluster.data(target.host)
-    identity = (data / "identity.toml").read_bytes()
+    identities = {file: file.read_bytes() for file in [data / "server.toml", *data.glob("shard-*/identity.toml")]}
     target.cluster.stop(target.host, signal.SIGKILL)
     shutil.rmtree(data)
     time.sleep(target.fault_s)
-    data.mkdir()
-    (data / "identity.toml").write_bytes(identity)
+    for file, identity in identities.items():
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_bytes(identity)
     target.cluster.start(target.host)
 
 
@@ -114,11 +118,11 @@ def back_up(target: Target) -> None:
     shutil.rmtree(target.cluster.directory / "backups")
 
 
-def shift_clock(target: Target) -> None:
-    for direction in ("ahead", "behind"):
-        target.cluster.post(target.host, f"/v1/dev/clock?{direction}=3600s")
+def shift_clock(target: Target, error_s: int) -> None:
+    for sign in (1, -1):
+        target.cluster.shift_clock(target.host, sign * 1000 * error_s)
         time.sleep(target.fault_s / 2)
-    target.cluster.post(target.host, "/v1/dev/clock?ahead=0s")
+    target.cluster.shift_clock(target.host, 0)
 
 
 def restore_old_disk(target: Target) -> None:
@@ -142,6 +146,23 @@ def restart_all(target: Target) -> None:
         restart(dataclasses.replace(target, host=host))
         wait_until("all servers are ready",
                    lambda: all(cluster.request(it, "GET", "/readyz") is not None for it in cluster.members))
+
+
+def upgrade(target: Target) -> None:
+    """Upgrades all servers, returns them to the previous program, upgrades them again, and raises the feature level."""
+    cluster = target.cluster
+    for binary in (cluster.binary, cluster.server_binary, cluster.binary):
+        cluster.server_binary = binary
+        restart_all(target)
+        cluster.wait_until_healthy()
+        print(f"{clock()}   all servers run {cluster.status(target.host).get('version')}", flush=True)
+    if not cluster.status(target.host).get("upgrade", {}).get("can_finish"):
+        raise Trouble("the cluster reports no upgrade to finish")
+    cluster.run(target.host, "upgrade", "finish")
+    wait_until("all servers run at their highest feature level", lambda: all(
+        (it := cluster.status(host).get("upgrade")) and it["level"] == it["latest_level"] for host in cluster.members))
+    print(f"{clock()}   the feature level is raised", flush=True)
+    target.auditor.warm_caches(target.application.users.idle)
 
 
 def cut_long_link(target: Target) -> None:
@@ -171,8 +192,8 @@ def lose_region(target: Target) -> None:
 
 
 def damage(target: Target) -> None:
-    for is_hash in (False, True):
-        target.auditor.damage(target.host, is_hash)
+    target.auditor.damage(target.host, is_hash=False, database=0)
+    target.auditor.damage(target.host, is_hash=True, database=LISTED_DATABASE)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -181,9 +202,11 @@ class Event:
     run: Callable[[Target], None]
 
 
+UPGRADE = "upgrade"
 LONG_OUTAGE = "long-outage"
 DELIBERATE_LOSS = "deliberate-loss"
 EVENTS = {
+    UPGRADE: Event("All servers are upgraded, go back, and are upgraded again", upgrade),
     "kill": Event("A server is killed", kill),
     "pause": Event("A server is paused", pause),
     "slow": Event("A server runs for 10 ms in every 100", slow_down),
@@ -196,7 +219,8 @@ EVENTS = {
     "restart": Event("A server is restarted", restart),
     "replace": Event("A server leaves after a new server has joined", replace),
     "backup": Event("A server serves a backup", back_up),
-    "clock": Event("A clock is an hour ahead, and then behind", shift_clock),
+    "clock": Event("A clock is an hour ahead, and then behind", lambda target: shift_clock(target, 3600)),
+    "small-clock": Event("A clock is 3 s ahead, and then behind", lambda target: shift_clock(target, 3)),
     "old-disk": Event("A server returns with an old disk", restore_old_disk),
     "rolling-restart": Event("All servers restart in turn", restart_all),
     "cut-regions": Event("The long link is cut", cut_long_link),

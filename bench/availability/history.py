@@ -11,6 +11,8 @@ import math
 
 SESSION_BYTES = 2000
 FIELDS = 10
+# Clients list the keys of this small database. The other sessions are in database 0.
+LISTED_DATABASE = 1
 # A server with a corrected clock may misplace a deadline by this much.
 CLOCK_MARGIN_S = 1
 # An attempt that the client has abandoned after its timeout can still run for `LATE_S`.
@@ -28,6 +30,7 @@ class Action(enum.Enum):
     SAVE = enum.auto()
     REFRESH = enum.auto()
     END = enum.auto()
+    LIST = enum.auto()
 
 
 class Finding(enum.Enum):
@@ -36,6 +39,7 @@ class Finding(enum.Enum):
     LOST = "lost"
     RETURNED = "returned"
     EARLY = "early"
+    MISLISTED = "mislisted"
     STALE = "stale"
 
 
@@ -72,6 +76,7 @@ class Session:
     # Later saves change one field of the hash, or set the string with `XX`. Both regions must have the first save by then.
     is_updated: bool = False
     uses_getex: bool = False
+    database: int = 0
 
     def text(self, version: int) -> str:
         seed = self.key if self.is_updated else f"{self.key} {version}"

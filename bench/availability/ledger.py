@@ -5,11 +5,12 @@ import time
 from dataclasses import dataclass, field
 from typing import Any
 
-from .history import DAMAGED, MISSING, PRESENT, Action, Finding, Request, Session
+from .history import DAMAGED, LISTED_DATABASE, MISSING, PRESENT, Action, Finding, Request, Session
 
 SLOW_S = 1.0
 # For each event, this many failed or slow requests are described, and as many wrong sessions.
 DETAILS_MAX = 200
+KINDS = {Action.READ: "reads", Action.LIST: "listings"}
 
 
 @dataclass
@@ -23,11 +24,15 @@ class Tally:
     lost: int = 0
     returned: int = 0
     early: int = 0
+    mislisted: int = 0
     stale: int = 0
+    listings: int = 0
     longest_s: float = 0
     begun_s: float = field(default_factory=time.monotonic, compare=False)
     details: list[str] = field(default_factory=list)
     wrong_sessions: list[str] = field(default_factory=list)
+    # The wrong reads before the cluster had healed from overlapping faults.
+    excused: list[str] = field(default_factory=list)
     # Why the event did not end with a healthy cluster.
     problem: str = ""
 
@@ -42,20 +47,39 @@ class Ledger:
         self.replicated_s = -math.inf
         self.sessions: set[Session] = set()
         self.unaudited: set[Session] = set()
+        # All sessions of the listed database by their keys, and the keys of those without a logout.
+        self.listable: dict[str, Session] = {}
+        self.unended_keys: set[str] = set()
+        # Overlapping faults excuse a wrong read that was sent before this time.
+        self.healed_s = -math.inf
         self.counted: set[tuple[Session, Finding, int]] = set()
         self.waits_s: dict[str, list[float]] = {}
         # Whether the cluster has recovered from the last event.
         self.is_quiet = False
         self.quiet_reads_s: list[float] = []
 
+    def begin_overlap(self) -> None:
+        self.healed_s = math.inf
+
+    def end_overlap(self) -> None:
+        self.healed_s = time.monotonic()
+
+    def new_request(self, action: Action, region: str) -> Request:
+        horizon_s = max(self.horizons_s.get(region, -math.inf), self.replicated_s)
+        return Request(action, region, time.monotonic(), horizon_s)
+
     def begin(self, session: Session, action: Action, region: str) -> Request:
         with self.lock:
-            horizon_s = max(self.horizons_s.get(region, -math.inf), self.replicated_s)
-            request = Request(action, region, time.monotonic(), horizon_s)
+            request = self.new_request(action, region)
             session.begin(request)
             if action is not Action.READ:
                 self.sessions.add(session)
                 self.unaudited.add(session)
+            if session.database == LISTED_DATABASE and action is Action.SAVE:
+                self.listable[session.key] = session
+                self.unended_keys.add(session.key)
+            if action is Action.END:
+                self.unended_keys.discard(session.key)
         return request
 
     def acknowledge(self, session: Session, request: Request, reply: Any, left_ms: int | None = None) -> bool:
@@ -63,15 +87,42 @@ class Ledger:
         found = session.version_in(reply) if request.action in (Action.READ, Action.REFRESH) else PRESENT
         with self.lock:
             request.ended_s = time.monotonic()
+            is_rejected_save = request.action is Action.SAVE and not session.is_hash and reply is None
+            if is_rejected_save and request.sent_s < self.healed_s:
+                # A `SET … XX` has missed its session, and has told the client so.
+                return False
             finding = session.acknowledge(request, found)
             if finding is None and left_ms is not None:
                 finding = session.deadline_violation(request, left_ms)
-            if finding and (session, finding, request.version) not in self.counted:
-                setattr(self.tally, finding.value, getattr(self.tally, finding.value) + 1)
-                if finding is not Finding.STALE:
-                    self.counted.add((session, finding, request.version))
-                    append(self.tally.wrong_sessions, f"{finding.value}: {explain(session, request, found, left_ms)}")
+            if finding:
+                self.report(finding, session, request, found, left_ms)
         return found != MISSING
+
+    def acknowledge_listing(self, request: Request, keys: set[str]) -> None:
+        """Checks a complete listing. It is a read of each session that lasts from the first page to the last."""
+        with self.lock:
+            request.ended_s = time.monotonic()
+            self.tally.listings += 1
+            for key in keys | self.unended_keys:
+                found = PRESENT if key in keys else MISSING
+                if key not in self.listable:
+                    self.tally.mislisted += 1
+                    append(self.tally.wrong_sessions, f"mislisted: a LIST in {request.region} found the unknown key {key}")
+                elif self.listable[key].violation(request, found):
+                    self.report(Finding.MISLISTED, self.listable[key], request, found, None)
+
+    def report(self, finding: Finding, session: Session, request: Request, found: int, left_ms: int | None) -> None:
+        if finding is Finding.STALE:
+            self.tally.stale += 1
+        elif request.sent_s < self.healed_s and found != DAMAGED:
+            # The audit after the overlap must find this session right.
+            self.tally.stale += 1
+            self.unaudited.add(session)
+            append(self.tally.excused, f"{finding.value}: {explain(session, request, found, left_ms)}")
+        elif (session, finding, request.version) not in self.counted:
+            self.counted.add((session, finding, request.version))
+            setattr(self.tally, finding.value, getattr(self.tally, finding.value) + 1)
+            append(self.tally.wrong_sessions, f"{finding.value}: {explain(session, request, found, left_ms)}")
 
     def count(self, action: Action, description: str, waited_s: float, error: str | None) -> None:
         with self.lock:
@@ -79,7 +130,7 @@ class Ledger:
             self.tally.failed += error is not None
             self.tally.slow += waited_s > SLOW_S
             self.tally.longest_s = max(self.tally.longest_s, waited_s)
-            self.waits_s.setdefault("reads" if action is Action.READ else "writes", []).append(waited_s)
+            self.waits_s.setdefault(KINDS.get(action, "writes"), []).append(waited_s)
             if self.is_quiet and action is Action.READ:
                 self.quiet_reads_s.append(waited_s)
             if error is not None or waited_s > SLOW_S:

@@ -1,4 +1,5 @@
 """Samples the clients' latency, and the servers' lag, memory and disk use."""
+import collections
 import contextlib
 import dataclasses
 import re
@@ -53,8 +54,10 @@ class Monitor:
                 pages = {host: page for host in hosts if (page := self.cluster.request(host, "GET", "/metrics", INTERVAL_S / 2))}
                 self.sample_lag(region, asked_s, list(pages.values()), sample)
                 for host, page in pages.items():
-                    parts = [*MEMORY_PART.findall(page), ("resident", self.resident_bytes(host))]
-                    sample.parts_mib[host.address] = {part: round(float(size) / 2**20, 1) for part, size in parts}
+                    parts = collections.defaultdict(float, resident=float(self.resident_bytes(host)))
+                    for part, size in MEMORY_PART.findall(page):
+                        parts[part] += float(size)
+                    sample.parts_mib[host.address] = {part: round(size / 2**20, 1) for part, size in parts.items()}
                 sample.memory_mib[region] = max(map(self.resident_bytes, hosts)) / 2**20
                 sample.disk_mib[region] = max(meter.disk_bytes(self.cluster.data(host)) for host in hosts) / 2**20
             # The clients do not run during the fill and the last audit.

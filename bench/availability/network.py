@@ -1,7 +1,10 @@
 """Machines as network namespaces on a private bridge for each region. No packet leaves these namespaces."""
+import contextlib
 import ctypes
+import itertools
 import os
 import subprocess
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from processes import Trouble
@@ -14,6 +17,10 @@ DEAD_ROUTER = 253
 CLONE_NEWNET = 0x40000000
 # No interface has this address, so frames that are sent to it vanish without an error.
 UNUSED_MAC = "02:00:00:00:ff:ff"
+# The long link loses this share of its packets, in each direction.
+LOSS_SHARE = 0.005
+# Each cut has routes with a metric of its own, so that two cuts can cover the same pair of machines.
+CUT_METRICS = itertools.count(1)
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 
@@ -37,6 +44,9 @@ class Host:
     def batch(self, program: str, *commands: str) -> None:
         subprocess.run(self.command(program, "-batch", "-"), input="\n".join(commands) + "\n", text=True, check=True)
 
+    def iptables(self, arguments: str) -> str:
+        return subprocess.run(self.command("iptables", *arguments.split()), stdout=subprocess.PIPE, text=True, check=True).stdout
+
     def enter(self) -> None:
         """Moves the calling thread to this machine."""
         if LIBC.setns(self.descriptor, CLONE_NEWNET):
@@ -57,7 +67,8 @@ class Network:
                       for region, subnet in SUBNETS.items()}
         self.router = enter_new_host("", "")
         for region, subnet in SUBNETS.items():
-            self.router.ip(f"link add name {region} address 02:00:00:00:00:fe type bridge",
+            # Without segmentation offload on the bridge, a machine receives single packets from the other region.
+            self.router.ip(f"link add name {region} address 02:00:00:00:00:fe gso_max_segs 1 type bridge",
                            f"addr add {subnet}.{ROUTER}/24 dev {region}", f"link set dev {region} up")
             for number, host in enumerate(self.hosts[region]):
                 self.router.ip(f"link add name {region}{number} type veth peer name eth0 netns {host.path()}",
@@ -88,15 +99,29 @@ def other(region: str) -> str:
     return REGIONS[1 - REGIONS.index(region)]
 
 
-def cut(host: Host, others: list[Host]) -> None:
+def lose_packets(host: Host) -> None:
+    """Drops random packets from the other region before TCP sees them. The second rule counts the remaining packets."""
+    rule = f"--append INPUT --source {SUBNETS[other(host.region)]}.0/24"
+    host.iptables(f"{rule} --match statistic --mode random --probability {LOSS_SHARE} --jump DROP")
+    host.iptables(f"{rule} --jump ACCEPT")
+
+
+def take_packet_counts(host: Host) -> tuple[int, int]:
+    """Returns the dropped and the delivered packets from the other region since the last call."""
+    rows = map(str.split, host.iptables("--list INPUT --zero --verbose --exact --numeric").splitlines())
+    packets = {row[2]: int(row[0]) for row in rows if row and row[0].isdecimal()}
+    return packets["DROP"], packets["ACCEPT"]
+
+
+@contextlib.contextmanager
+def cut(host: Host, others: list[Host]) -> Iterator[None]:
     """Silently drops all packets between a machine and the others."""
-    change_dead_routes(host, others, "add")
+    metric = next(CUT_METRICS)
+    change_dead_routes(host, others, "add", metric)
+    yield
+    change_dead_routes(host, others, "del", metric)
 
 
-def heal(host: Host, others: list[Host]) -> None:
-    change_dead_routes(host, others, "del")
-
-
-def change_dead_routes(host: Host, others: list[Host], verb: str) -> None:
+def change_dead_routes(host: Host, others: list[Host], verb: str, metric: int) -> None:
     for source, targets in [(host, others), *((it, [host]) for it in others)]:
-        source.ip(*(f"route {verb} {it.address} via {SUBNETS[source.region]}.{DEAD_ROUTER}" for it in targets))
+        source.ip(*(f"route {verb} {it.address} via {SUBNETS[source.region]}.{DEAD_ROUTER} metric {metric}" for it in targets))

@@ -14,6 +14,11 @@ class Record:
     # The number and the p99.9 of the reads outside the events.
     quiet_reads: int = 0
     quiet_p999_ms: float = 0
+    # The packets of the long link.
+    dropped_packets: int = 0
+    delivered_packets: int = 0
+    # The seed of the overlapping faults.
+    seed: int = 0
     facts: dict[str, str] = dataclasses.field(default_factory=dict)
 
     def save(self, file: Path) -> None:

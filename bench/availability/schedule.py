@@ -10,15 +10,16 @@ from pathlib import Path
 
 from processes import Processes, Trouble
 
-from . import summary
+from . import network, overlap, summary
 from .application import Application
 from .audit import Auditor
 from .cluster import Cluster
-from .events import EVENTS, LONG_OUTAGE, Target
+from .events import EVENTS, LONG_OUTAGE, UPGRADE, Target
 from .history import SESSION_BYTES
 from .ledger import Ledger, clock, quantile
 from .monitor import Monitor
 from .network import Network
+from .overlap import OVERLAP
 from .record import Record
 from .users import Users
 
@@ -31,15 +32,20 @@ ANSWERED_SHARE_MIN = 0.9
 RESULTS = "events.json"
 
 
-def plan(names: list[str], rounds: int) -> list[tuple[str, int]]:
+def plan(options: argparse.Namespace) -> list[tuple[str, int]]:
     """Returns the events with the numbers of their servers. Each round moves an event to the other region.
 
-    The long outage happens once, in the middle, so that the halves of the run are alike.
+    The long outage happens once, in the middle, so that the halves of the run are alike. The upgrade comes first. The
+    overlaps come last, and their numbers choose their faults.
     """
-    repeated = [name for name in names if name != LONG_OUTAGE]
-    events = [(name, at + number) for number in range(rounds) for at, name in enumerate(repeated)]
-    if LONG_OUTAGE in names:
+    repeated = [name for name in options.events if name not in (UPGRADE, LONG_OUTAGE, OVERLAP)]
+    events = [(name, at + number) for number in range(options.rounds) for at, name in enumerate(repeated)]
+    if LONG_OUTAGE in options.events:
         events.insert(len(events) // 2, (LONG_OUTAGE, 0))
+    if options.previous:
+        events.insert(0, (UPGRADE, 0))
+    if OVERLAP in options.events:
+        events += [(OVERLAP, number) for number in range(options.overlaps)]
     return events
 
 
@@ -51,7 +57,7 @@ class Schedule:
     def __init__(self, options: argparse.Namespace, libraries: dict[str, list[str]], directory: Path, record: Record) -> None:
         self.options = options
         self.libraries = libraries
-        self.events = plan(options.events, options.rounds)
+        self.events = plan(options)
         self.directory = directory
         self.record = record
 
@@ -74,7 +80,10 @@ class Schedule:
             cluster = Cluster(binary, Network(HOSTS_PER_REGION), processes, self.directory, self.options.memory_mib)
             cluster.mount_disks(stack)
             stack.callback(processes.stop, processes.children)
-            cluster.found()
+            for host in cluster.all_machines:
+                network.lose_packets(host)
+            remaining = self.events[len(self.record.tallies):]
+            cluster.found(self.options.previous if remaining[0][0] == UPGRADE else binary)
             ledger = Ledger()
             monitor = Monitor(cluster, ledger, self.record.samples)
             stack.callback(monitor.stop)
@@ -82,28 +91,33 @@ class Schedule:
             users = Users(stored_sessions(self.options))
             auditor = Auditor(cluster, ledger)
             print(f"{clock()} storing {len(users.idle):,} sessions", flush=True)
-            auditor.fill(users.idle)
+            auditor.fill(users.idle + users.listed)
             application = Application(cluster, self.libraries, users, ledger, self.options.rate)
             stack.callback(application.stop)
             time.sleep(QUIET_SHARE_MIN * self.options.seconds)
-            for name, server in self.events[len(self.record.tallies):]:
+            for name, server in remaining:
                 host = cluster.members[server % len(cluster.members)]
                 fault_s = self.options.outage_seconds if name == LONG_OUTAGE else self.options.fault_seconds
-                problem = self.run_event(name, Target(cluster, host, application, auditor, fault_s), ledger)
+                problem = self.run_event(name, server, Target(cluster, host, application, auditor, fault_s), ledger)
                 for thread in (application.thread, monitor.thread):
                     if thread.done():
                         thread.result()
+                self.count_packets(cluster)
                 self.save(ledger, problem)
                 if problem:
                     return
 
-    def run_event(self, name: str, target: Target, ledger: Ledger) -> str:
+    def run_event(self, name: str, server: int, target: Target, ledger: Ledger) -> str:
         """Returns why the event did not finish, or an empty string."""
         number = len(self.record.tallies) + 1
-        print(f"{clock()} [{number}/{len(self.events)}] {name}, at {target.host.address} in {target.host.region}", flush=True)
+        place = f"with --seed {self.record.seed}" if name == OVERLAP else f"at {target.host.address} in {target.host.region}"
+        print(f"{clock()} [{number}/{len(self.events)}] {name}, {place}", flush=True)
         ledger.tally.begun_s = time.monotonic()
         try:
-            EVENTS[name].run(target)
+            if name == OVERLAP:
+                overlap.run(target, overlap.choose(self.record.seed, server))
+            else:
+                EVENTS[name].run(target)
             target.cluster.wait_until_healthy()
             target.auditor.audit(ledger.take_unaudited())
             ledger.is_quiet = True
@@ -119,6 +133,11 @@ class Schedule:
             target.application.stop()
             return f"{error}; its saves were not audited"
         return ""
+
+    def count_packets(self, cluster: Cluster) -> None:
+        for dropped, delivered in map(network.take_packet_counts, cluster.all_machines):
+            self.record.dropped_packets += dropped
+            self.record.delivered_packets += delivered
 
     def save_unfinished_loss(self, ledger: Ledger) -> None:
         if ledger.tally.wrong_sessions:

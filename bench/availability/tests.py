@@ -1,10 +1,13 @@
 """Tests of the checker and the accounting."""
+import argparse
 import math
 import unittest
 
-from .history import MISSING, PRESENT, Action, Finding, Request, Session
+from .history import LISTED_DATABASE, MISSING, PRESENT, Action, Finding, Request, Session
 from .ledger import Ledger, Tally
+from .listing import Listing
 from .monitor import Sample
+from .overlap import DISK_LOSSES, FAULTS, choose
 from .record import Record
 from .schedule import plan
 from .summary import table, violations
@@ -67,6 +70,82 @@ class Checker(unittest.TestCase):
         self.assertEqual(findings, [Finding.EARLY, None, Finding.RETURNED, Finding.RETURNED])
 
 
+def write(ledger: Ledger, session: Session, action: Action) -> None:
+    ledger.acknowledge(session, ledger.begin(session, action, "east"), "OK")
+
+
+class Listings(unittest.TestCase):
+    def setUp(self) -> None:
+        self.ledger = Ledger()
+        self.old, self.new = (Session(key, False, 100, "east", database=LISTED_DATABASE) for key in ("old", "new"))
+        write(self.ledger, self.old, Action.SAVE)
+
+    def wrong_keys(self, keys: set[str], request: Request | None = None) -> int:
+        self.ledger.acknowledge_listing(request or self.ledger.new_request(Action.LIST, "east"), keys)
+        return self.ledger.take_tally().mislisted
+
+    def test_a_listing_must_have_a_key_that_existed_throughout(self) -> None:
+        self.assertEqual(self.wrong_keys({"old"}), 0)
+        self.assertEqual(self.wrong_keys(set()), 1)
+
+    def test_a_listing_must_have_no_ended_or_unknown_key(self) -> None:
+        write(self.ledger, self.old, Action.END)
+        self.assertEqual([self.wrong_keys(keys) for keys in (set(), {"old"}, {"unknown"})], [0, 1, 1])
+
+    def test_a_key_that_changes_during_a_listing_may_be_listed_or_not(self) -> None:
+        request = self.ledger.new_request(Action.LIST, "east")
+        write(self.ledger, self.old, Action.END)
+        write(self.ledger, self.new, Action.SAVE)
+        self.assertEqual([self.wrong_keys(keys, request) for keys in (set(), {"old", "new"})], [0, 0])
+
+    def test_a_scan_collects_pages_until_the_cursor_is_zero(self) -> None:
+        listing = Listing(self.ledger.new_request(Action.LIST, "east"), uses_scan=True)
+        listing.add_page([17, ["a"]])
+        self.assertEqual((listing.is_complete(), listing.command()[:2]), (False, ["SCAN", "17"]))
+        listing.add_page(["0", ["a", "b"]])
+        self.assertEqual((listing.is_complete(), listing.keys), (True, {"a", "b"}))
+
+
+class Overlaps(unittest.TestCase):
+    def test_the_faults_follow_from_the_seed_and_destroy_at_most_one_copy_in_a_region(self) -> None:
+        overlaps = [choose(seed, 0) for seed in range(1000)]
+        self.assertEqual(overlaps[7], choose(7, 0))
+        self.assertNotEqual(overlaps[7], choose(7, 1))
+        self.assertEqual({len(faults) for faults in overlaps}, {2, 3})
+        self.assertEqual({fault.name for faults in overlaps for fault in faults}, set(FAULTS))
+        for faults in overlaps:
+            self.assertEqual(len({(fault.region, fault.server) for fault in faults}), len(faults))
+            self.assertLess(max(it.delay for it in faults), min(it.delay + it.length for it in faults))
+            self.assertLess(sum(it.name in DISK_LOSSES and it.region == faults[0].region for it in faults), 2)
+
+    def test_a_wrong_read_is_excused_only_until_the_cluster_has_healed(self) -> None:
+        ledger = Ledger()
+        session = Session("a", False, 100, "east")
+        for _ in range(2):
+            write(ledger, session, Action.SAVE)
+        ledger.take_unaudited()
+        ledger.begin_overlap()
+        ledger.acknowledge(session, ledger.begin(session, Action.READ, "east"), session.text(1))
+        self.assertEqual((ledger.tally.lost, ledger.tally.stale, ledger.take_unaudited()), (0, 1, {session}))
+        ledger.end_overlap()
+        ledger.acknowledge(session, ledger.begin(session, Action.READ, "east"), session.text(1))
+        self.assertEqual(ledger.tally.lost, 1)
+
+    def test_a_damaged_value_is_never_excused(self) -> None:
+        ledger = Ledger()
+        session = Session("a", False, 100, "east")
+        ledger.begin_overlap()
+        write(ledger, session, Action.SAVE)
+        ledger.acknowledge(session, ledger.begin(session, Action.READ, "east"), "text")
+        self.assertEqual(ledger.tally.lost, 1)
+
+    def test_the_requests_of_an_overlap_stay_out_of_the_total_but_its_losses_fail_the_run(self) -> None:
+        self.assertEqual(violations(Record([Tally("kill", 10), Tally("overlap", 10, 10)])), [])
+        self.assertEqual(len(violations(Record([Tally("kill", 10, 1), Tally("overlap", 1_000_000)]))), 1)
+        self.assertEqual(len(violations(Record([Tally("overlap", lost=1)]))), 1)
+        self.assertIn("| **Total** | 1 | 10 | 0 |", table([Tally("kill", 10), Tally("overlap", 10, 10)]))
+
+
 class Accounting(unittest.TestCase):
     def test_an_older_missing_or_damaged_session_counts_once(self) -> None:
         text = Session("a", False, 100, "east").text
@@ -88,7 +167,7 @@ class Accounting(unittest.TestCase):
     def test_a_run_fails_for_a_wrong_session_a_stuck_event_or_too_many_failures(self) -> None:
         passed = Tally(requests=100_000, failed=1, stale=1)
         self.assertEqual(violations(Record([passed])), [])
-        for tally in (Tally(lost=1), Tally(returned=1), Tally(early=1), Tally(problem="stuck"),
+        for tally in (Tally(lost=1), Tally(returned=1), Tally(early=1), Tally(mislisted=1), Tally(problem="stuck"),
                       Tally(requests=99_999, failed=1)):
             self.assertEqual(len(violations(Record([passed, tally]))), 1)
 
@@ -97,10 +176,16 @@ class Accounting(unittest.TestCase):
                    for minute in range(60)]
         self.assertEqual(violations(Record(samples=samples)), ["Disk use grew from the first half to the second."])
 
-    def test_the_long_outage_happens_once_between_the_halves(self) -> None:
-        self.assertEqual(plan(["kill", "long-outage"], 2), [("kill", 0), ("long-outage", 0), ("kill", 1)])
+    def test_a_run_fails_if_the_long_link_loses_no_packets(self) -> None:
+        self.assertEqual(violations(Record(dropped_packets=500, delivered_packets=99_500)), [])
+        self.assertEqual(len(violations(Record(delivered_packets=100_000))), 1)
+
+    def test_the_upgrade_is_first_the_long_outage_is_between_the_halves_and_the_overlaps_are_last(self) -> None:
+        options = argparse.Namespace(events=["overlap", "kill", "long-outage"], rounds=2, overlaps=2, previous="moim")
+        self.assertEqual(plan(options),
+                         [("upgrade", 0), ("kill", 0), ("long-outage", 0), ("kill", 1), ("overlap", 0), ("overlap", 1)])
 
     def test_the_table_adds_up_the_events_of_each_kind(self) -> None:
         rows = table([Tally("kill", 900, 1, 2, longest_s=1.5), Tally("pause", 5), Tally("kill", 200, 0, 1, 1, longest_s=1.25)])
-        self.assertIn("| A server is killed | 2 | 1,100 | 1 | 3 | 1 | 0 | 0 | 0 | 1,500 ms |", rows)
+        self.assertIn("| A server is killed | 2 | 1,100 | 1 | 3 | 1 | 0 | 0 | 0 | 0 | 1,500 ms |", rows)
         self.assertIn("| **Total** | 3 | 1,105 |", rows)

@@ -4,7 +4,7 @@ import itertools
 import random
 from collections.abc import Generator
 
-from .history import CLOCK_MARGIN_S, Action, Session
+from .history import CLOCK_MARGIN_S, LISTED_DATABASE, Action, Session
 from .network import REGIONS, other
 
 MEMBER_TTL_S = 7 * 86_400
@@ -16,6 +16,9 @@ THINK_S = 0.2
 GUEST_SHARE = 0.6
 MOVING_SHARE = 0.1
 LOGOUT_SHARE = 0.2
+# The listed database has this many sessions. This share of the visits replaces one of them.
+LISTED_SESSIONS = 100
+LISTED_SHARE = 0.05
 
 
 @dataclasses.dataclass(frozen=True)
@@ -40,17 +43,26 @@ class Users:
         self.idle = [self.new_session(MEMBER_TTL_S) for _ in range(members)]
         for session in self.idle[::2]:
             session.is_updated = True
+        self.listed = [self.new_session(MEMBER_TTL_S, LISTED_DATABASE) for _ in range(LISTED_SESSIONS)]
 
-    def new_session(self, ttl_s: int) -> Session:
+    def new_session(self, ttl_s: int, database: int = 0) -> Session:
         kind = self.random.choice(["string", "hash"])
         return Session(f"{kind}:{next(self.numbers)}", kind == "hash", ttl_s, self.random.choice(REGIONS),
-                       uses_getex=kind == "string" and self.random.random() < 0.5)
+                       uses_getex=kind == "string" and self.random.random() < 0.5, database=database)
 
     def visit(self) -> Visit:
+        if self.listed and self.random.random() < LISTED_SHARE:
+            return self.replace_listed(self.listed.pop(self.random.randrange(len(self.listed))))
         moves = self.random.random() < MOVING_SHARE
         if not self.idle or self.random.random() < GUEST_SHARE:
             return self.guest(self.new_session(GUEST_TTL_S), moves)
         return self.member(self.idle.pop(self.random.randrange(len(self.idle))), moves)
+
+    def replace_listed(self, session: Session) -> Visit:
+        yield Step(session, Action.END, session.home)
+        session = self.new_session(MEMBER_TTL_S, LISTED_DATABASE)
+        yield Step(session, Action.SAVE, session.home)
+        self.listed.append(session)
 
     def guest(self, session: Session, moves: bool) -> Visit:
         """Creates a session and refreshes it. Reads it shortly before and after its deadline."""

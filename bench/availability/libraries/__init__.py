@@ -1,8 +1,9 @@
 """Three Sentinel clients with the settings of docs/failover.md, each in a program of its own.
 
 A program gets the Sentinels' addresses as arguments, and the variables PASSWORD and AUTHORITY. Each line of its input is
-a request in JSON, with an `id` and `commands`. Several commands form a transaction. The program runs the requests
-concurrently. For each one it prints the `id`, the `seconds` including all retries, and the `reply` or an `error`.
+a request in JSON, with an `id`, a `database` of 0 or 1, and `commands`. Several commands form a transaction. The program
+runs the requests concurrently. For each one it prints the `id`, the `seconds` including all retries, and the `reply` or an
+`error`.
 """
 import sys
 from pathlib import Path

@@ -20,6 +20,7 @@ const retryWait = 10 * time.Millisecond
 
 type request struct {
 	ID       int
+	Database int
 	Commands [][]any
 }
 
@@ -74,17 +75,20 @@ func main() {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(authority)
 	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: 200 * time.Millisecond}, Config: &tls.Config{RootCAs: roots}}
-	client := redis.NewFailoverClient(&redis.FailoverOptions{
-		MasterName: "mymaster", SentinelAddrs: os.Args[1:], ReadTimeout: 500 * time.Millisecond,
-		Password: os.Getenv("PASSWORD"), SentinelPassword: os.Getenv("PASSWORD"),
-		Dialer: dialer.DialContext, DialerRetries: 1,
-	})
+	var clients [2]*redis.Client
+	for database := range clients {
+		clients[database] = redis.NewFailoverClient(&redis.FailoverOptions{
+			MasterName: "mymaster", SentinelAddrs: os.Args[1:], DB: database, ReadTimeout: 500 * time.Millisecond,
+			Password: os.Getenv("PASSWORD"), SentinelPassword: os.Getenv("PASSWORD"),
+			Dialer: dialer.DialContext, DialerRetries: 1,
+		})
+	}
 	input := json.NewDecoder(os.Stdin)
 	for {
 		var next request
 		if input.Decode(&next) != nil {
 			return
 		}
-		go serve(client, next, time.Now())
+		go serve(clients[next.Database], next, time.Now())
 	}
 }

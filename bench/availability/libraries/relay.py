@@ -45,10 +45,12 @@ def serve(client: redis.Redis, request: dict[str, Any], begun_s: float) -> None:
 def main() -> None:
     addresses = [(host, int(port)) for host, port in (address.split(":") for address in sys.argv[1:])]
     sentinel = redis.Sentinel(addresses, sentinel_kwargs=options(0.2))
-    client = sentinel.master_for("mymaster", decode_responses=True, encoding_errors="replace", **options(0.5))
+    clients = [sentinel.master_for("mymaster", db=database, decode_responses=True, encoding_errors="replace", **options(0.5))
+               for database in (0, 1)]
     with ThreadPoolExecutor(THREADS) as pool:
         for line in sys.stdin:
-            pool.submit(serve, client, json.loads(line), time.monotonic())
+            request = json.loads(line)
+            pool.submit(serve, clients[request["database"]], request, time.monotonic())
 
 
 if __name__ == "__main__":
