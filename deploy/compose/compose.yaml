@@ -9,7 +9,7 @@ x-container: &container
   pull_policy: never
   read_only: true
   cap_drop: [ALL]
-  security_opt: ["no-new-privileges:true"]
+  security_opt: ["no-new-privileges=true"]
 
 x-server: &server
   <<: *container
@@ -20,12 +20,12 @@ x-server: &server
     MOIM_NODE_PEER_SECRET_FILE: /secret/peer-secret
     MOIM_NODE_DISCONNECT_WHEN_CUT_OFF_MS: 3s
     MOIM_NODE_FOUND: moim-1:8379,moim-2:8379,moim-3:8379
+  # The image from `make dist` has no health check, and `up --wait` needs one.
+  healthcheck: {test: [CMD, moim, ready], interval: 10s, start_period: 1m}
   # A server that has left the cluster exits with 0, and Docker does not restart it.
   restart: on-failure
   stop_grace_period: 30s
   mem_limit: 1g
-  ulimits:
-    nofile: 65536
 
 services:
   # Generates the secret between the servers at the first start, and exits.
