@@ -161,7 +161,7 @@ spec:
             - {name: MOIM_NODE_DISCONNECT_WHEN_CUT_OFF_MS, value: "3000"}
             - {name: MOIM_LOG, value: "info"}
             # With these, `kubectl exec moim-0 -- moim status` works.
-            - {name: MOIM_ADDR, value: "$(POD_NAME).moim.$(POD_NAMESPACE).svc:7379"}
+            - {name: MOIM_ADDR, value: "127.0.0.1:7379"}
             - {name: MOIM_PASSWORD_FILE, value: /secret/password}
           ports:
             - {name: redis, containerPort: 6379}

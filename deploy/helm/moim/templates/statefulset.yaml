@@ -119,7 +119,12 @@ spec:
             {{- end }}
             - {name: MOIM_LOG, value: {{ .Values.logLevel | quote }}}
             # With these, `kubectl exec {{ include "moim.name" $ }}-0 -- moim status` works.
+            {{- if .Values.tls.secret }}
             - {name: MOIM_ADDR, value: "$(POD_NAME).{{ include "moim.name" $ }}.$(POD_NAMESPACE).svc:7379"}
+            {{- else }}
+            {{- /* After a restart, DNS caches still have the pod's old address. Only TLS needs the name. */}}
+            - {name: MOIM_ADDR, value: "127.0.0.1:7379"}
+            {{- end }}
             {{- include "moim.clientVariables" . | nindent 12 }}
           ports:
             - {name: redis, containerPort: 6379}
