@@ -1,11 +1,9 @@
-//! The systemd timer and the `CronJob` that make backups.
+//! The systemd timer that makes backups.
 
 use anyhow::{Result, ensure};
-use moim_e2e::{Cluster, eventually, moim_binary, needs};
-use serde_json::Value;
+use moim_e2e::{Cluster, moim_binary, needs};
 
-use crate::deployment::host::Host;
-use crate::deployment::{control_plane, items, read, text};
+use crate::deployment::read;
 
 /// Starts one server with a password and a key.
 fn start_server() -> Result<Cluster> {
@@ -50,39 +48,4 @@ fn the_backup_timer_is_valid_and_its_commands_work() -> Result<()> {
     let commands: Vec<_> =
         unit.lines().filter_map(|line| line.strip_prefix("ExecStart=")).collect();
     ensure_backs_up(&cluster, &format!("set -a\n{variables}\n{}", commands.join("\n")))
-}
-
-#[test]
-#[ignore = "release, alone"]
-fn the_backup_cron_job_is_accepted_and_its_commands_work() -> Result<()> {
-    let host = Host::enter()?;
-    control_plane::start(&host)?;
-    host.step(
-        "helm template moim deploy/helm/moim --set backup.place=/backups,backup.claim=backups \\
-           --set backup.fileSecret=google,'backup.podLabels.azure\\.workload\\.identity/use=true' \\
-           --show-only templates/backup.yaml | kubectl apply -f -
-         kubectl apply --dry-run=server -f deploy/kubernetes/backup.yaml",
-    )?;
-    let pod = host
-        .shell("kubectl get cronjob moim-backup -o jsonpath={.spec.jobTemplate.spec.template}")?;
-    let mut pod: Value = serde_json::from_str(&pod)?;
-    pod["metadata"]["name"] = "backup".into();
-    ensure!(pod["metadata"]["labels"]["azure.workload.identity/use"] == "true", "{pod}");
-    let spec = &pod["spec"];
-    ensure!(
-        items(&spec["volumes"]).iter().any(|it| it["secret"]["secretName"] == "google"),
-        "{spec}"
-    );
-    let pods = control_plane::path("pods?dryRun=All");
-    eventually("the pod meets the restricted standard", || {
-        control_plane::call("POST", &pods, &pod)
-    })?;
-
-    let containers = items(&spec["initContainers"]).iter().chain(items(&spec["containers"]));
-    let has_credentials =
-        |it: &Value| items(&it["volumeMounts"]).iter().any(|it| it["mountPath"] == "/credentials");
-    ensure!(containers.clone().all(has_credentials), "{spec}");
-    let line = |it: &Value| items(&it["command"]).iter().map(text).collect::<Vec<_>>().join(" ");
-    let script = containers.map(line).collect::<Vec<_>>().join("\n");
-    ensure_backs_up(&start_server()?, &script.replace("/backups", "backups"))
 }

@@ -12,18 +12,6 @@ use moim_e2e::process::run;
 use moim_e2e::{Cluster, TIMEOUT, checkout, needs, step};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-const PROGRAMS: [&str; 7] = [
-    "docker-compose",
-    "etcd",
-    "helm",
-    "kube-apiserver",
-    "kube-controller-manager",
-    "kube-scheduler",
-    "kubectl",
-];
-const PACKAGES: &str =
-    "docker-compose etcd kubernetes-helm=4 kubernetes-server=1.34 kubernetes-client=1.34";
-
 /// A directory, and a network that has only loopback. The thread that creates the host is inside
 /// that network until it drops the host, and so are the threads and processes that it starts.
 pub(crate) struct Host {
@@ -34,13 +22,12 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    pub(crate) fn enter() -> Result<Self> {
+    /// Installs packages of conda-forge under a name, and then enters the network.
+    pub(crate) fn enter(name: &str, packages: &str) -> Result<Self> {
         needs::root()?;
-        let (scenario, mut path) = (Cluster::new(0)?, OsString::new());
-        if !PROGRAMS.iter().all(|name| needs::program(name).is_ok()) {
-            let script = format!("micromamba create -y -q -p ./tools -c conda-forge {PACKAGES}");
-            path.push(needs::install("kubernetes", &[], &script)?.join("tools/bin:"));
-        }
+        let script = format!("micromamba create -y -q -p ./tools -c conda-forge {packages}");
+        let mut path = needs::install(name, &[], &script)?.join("tools/bin:").into_os_string();
+        let scenario = Cluster::new(0)?;
         path.push(scenario.root().join("bin:"));
         path.push(env::var_os("PATH").unwrap_or_default());
         let outer_network = File::open("/proc/thread-self/ns/net")?;
@@ -53,10 +40,12 @@ impl Host {
         move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
         fs::create_dir(host.file("logs"))?;
         std::os::unix::fs::symlink(checkout().join("deploy"), host.file("deploy"))?;
+        let scripts = checkout().join("crates/moim-e2e/tests/deployment");
+        std::os::unix::fs::symlink(scripts, host.file("scripts"))?;
         Ok(host)
     }
 
-    /// A path in the scenario's directory, which also has a link to `deploy`.
+    /// A path in the scenario's directory, which has links to `deploy` and to this module's `scripts`.
     pub(crate) fn file(&self, name: &str) -> PathBuf {
         self.scenario.root().join(name)
     }
@@ -80,11 +69,13 @@ impl Host {
         self.shell(script)
     }
 
-    /// Sends a command's output to a log, whose end is shown if the scenario fails.
-    pub(crate) fn log_to(&self, name: &str, command: &mut Command) -> Result<()> {
+    /// Starts a script that runs until the scenario ends. Its output goes to the log with this name.
+    pub(crate) fn spawn(&self, name: &str, script: &str) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.file("logs").join(name))?;
-        command.stdout(log.try_clone()?).stderr(log);
-        Ok(())
+        let mut command = self.command("sh");
+        command.args(["-ec", script]).stdout(log.try_clone()?).stderr(log);
+        // The scenario kills its process group at the end.
+        Ok(command.spawn().map(drop)?)
     }
 
     pub(crate) fn log(&self, name: &str) -> String {

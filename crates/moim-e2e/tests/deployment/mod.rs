@@ -2,25 +2,27 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `image` | the image and the Compose file |
-//! | `systemd` | the unit, and the server's notifications |
-//! | `backups` | the timer and the `CronJob` |
-//! | `monitoring` | the alerts and the dashboard |
-//! | `kubernetes` | the chart and the generated manifests |
+//! | `docker` | the image and the Compose file, under a Docker engine |
+//! | `kubernetes` | the chart and the generated manifests, under real kubelets |
 //! | `chart` | the chart's output, without Kubernetes |
-//! | `control_plane` | a real Kubernetes control plane |
-//! | `kubelet` | a stand-in for the kubelet, which runs pods as processes |
+//! | `systemd` | the unit, and the server's notifications |
+//! | `backups` | the timer |
+//! | `monitoring` | the alerts and the dashboard |
 //! | `host` | a private network, and the tools of these scenarios |
+//! | `machines` | simulated machines that run containers |
+//! | `image` | the image of a compiled program |
+//! | `load` | clients that write during a scenario |
 
 #![cfg(target_os = "linux")]
 
 mod backups;
 mod chart;
-mod control_plane;
+mod docker;
 mod host;
 mod image;
-mod kubelet;
 mod kubernetes;
+mod load;
+mod machines;
 mod monitoring;
 mod systemd;
 
@@ -40,4 +42,11 @@ fn items(value: &Value) -> &[Value] {
 /// The text of a JSON string. Any other value has an empty one.
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
+}
+
+/// The first `sh` block of a page that contains these words.
+fn documented(page: &str, words: &str) -> Result<String> {
+    let blocks = moim_e2e::code_blocks(&read(page)?, "sh");
+    let block = blocks.into_iter().find(|block| block.contains(words));
+    block.with_context(|| format!("{page} has no command with '{words}'"))
 }
