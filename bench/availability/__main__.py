@@ -53,7 +53,7 @@ def parse() -> argparse.Namespace:
     add("--rounds", type=positive, default=2, help="how often each short event happens (%(default)s)")
     add("--overlaps", type=positive, default=4, help="how often two or three faults overlap (%(default)s)")
     add("--seed", type=positive, help="chooses the overlapping faults (random)")
-    add("--seconds", type=positive, default=30, help="the least time between the starts of events (%(default)s)")
+    add("--seconds", type=positive, default=20, help="the least time between the starts of events (%(default)s)")
     add("--fault-seconds", type=positive, default=15, help="the length of a fault (%(default)s)")
     add("--outage-seconds", type=positive, default=600, help="the length of the long outage (%(default)s)")
     add("--rate", type=positive, default=330, help="requests a second (%(default)s)")

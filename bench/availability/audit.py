@@ -4,6 +4,7 @@ import functools
 import math
 import time
 from collections.abc import Collection
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from .cluster import Cluster, wait_until
@@ -13,6 +14,8 @@ from .network import REGIONS, Host
 from .users import MEMBER_TTL_S
 
 BATCH_SESSIONS = 50
+# Both regions are filled at once, in parts of this size. An interrupt waits for the current part.
+FILL_SESSIONS = 5000
 
 
 class Auditor:
@@ -22,11 +25,15 @@ class Auditor:
 
     def fill(self, sessions: list[Session]) -> None:
         """Saves half of the sessions twice, because a store in use has old versions on disk."""
-        for saved in (sessions, [session for session in sessions if not session.is_updated]):
-            for region in REGIONS:
-                self.send([session for session in saved if session.home == region], Action.SAVE, region)
+        with ThreadPoolExecutor(len(REGIONS)) as pool:
+            for saved in (sessions, [session for session in sessions if not session.is_updated]):
+                for first in range(0, len(saved), FILL_SESSIONS):
+                    list(pool.map(functools.partial(self.save_at_home, saved[first:first + FILL_SESSIONS]), REGIONS))
         self.ledger.take_unaudited()
         self.warm_caches(sessions)
+
+    def save_at_home(self, sessions: list[Session], region: str) -> None:
+        self.send([session for session in sessions if session.home == region], Action.SAVE, region)
 
     def warm_caches(self, sessions: list[Session]) -> None:
         self.audit(sessions[::10])
