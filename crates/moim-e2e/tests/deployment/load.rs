@@ -1,11 +1,10 @@
 //! Clients that write during a scenario, and reconnect after errors.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use moim_e2e::{Workload, Writer, Written, step, wait_until};
+use moim_e2e::{RequestError, Workload, Writer, Written, step, wait_until};
 
 use crate::deployment::host::Host;
 use crate::deployment::machines::Container;
@@ -89,11 +88,7 @@ impl<'a> Load<'a> {
 
     pub(crate) fn stop(self) -> Result<Stopped<'a>> {
         let written = self.writer.stop()?;
-        let mut errors = BTreeMap::<String, usize>::new();
-        for error in written.errors() {
-            *errors.entry(error.message.split(' ').take(1).collect()).or_default() += 1;
-        }
-        step!("errors: {errors:?}");
+        print_errors(&written.errors());
         ensure!(written.keys().len() as u64 == written.writes(), "a key was written twice");
         Ok(Stopped { host: self.host, servers: self.servers, written })
     }
@@ -102,6 +97,15 @@ impl<'a> Load<'a> {
     pub(crate) fn verify(self) -> Result<()> {
         self.await_writes()?;
         self.stop()?.verify()
+    }
+}
+
+/// Prints one line for each burst of errors, so that a reader can match it with an event.
+fn print_errors(errors: &[RequestError]) {
+    for burst in errors.chunk_by(|one, next| next.at - one.at < Duration::from_secs(3)) {
+        let (first, last) = (&burst[0], &burst[burst.len() - 1]);
+        let (ago, length) = (first.at.elapsed(), last.at - first.at);
+        step!("{ago:.0?} ago, {} errors in {length:.1?}, the last: {}", burst.len(), last.message);
     }
 }
 

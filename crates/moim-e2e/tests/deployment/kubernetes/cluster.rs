@@ -155,7 +155,8 @@ pub(super) fn service(name: &str, port: u16) -> Result<SocketAddr> {
 /// Waits until a pod's log contains these words.
 pub(super) fn await_log(pod: &str, words: &str) -> Result<()> {
     wait(&format!("{pod} logs '{words}'"), || {
-        ensure!(request(&format!("/api/v1/namespaces/shop/pods/{pod}/log"))?.contains(words));
+        let log = request(&format!("/api/v1/namespaces/shop/pods/{pod}/log"))?;
+        ensure!(log.contains(words), "the log lacks these words");
         Ok(())
     })
 }

@@ -1,4 +1,4 @@
-//! Faults of pods and nodes, in a cluster with zones and shards.
+//! The backup's job, and faults of pods and nodes, in a cluster with zones and shards.
 
 use std::fs;
 
@@ -41,6 +41,7 @@ fn no_write_is_lost_when_pods_and_nodes_fail() -> Result<()> {
         ensure!(zones.iter().eq(["zone-0", "zone-1", "zone-2"]), "{zones:?}");
         let load = servers.start_load("key")?;
         let faults = Faults { kubernetes, servers, members, load };
+        faults.back_up()?;
         faults.kill_a_server()?;
         faults.reach_the_memory_limit()?;
         faults.hang_a_server()?;
@@ -48,7 +49,6 @@ fn no_write_is_lost_when_pods_and_nodes_fail() -> Result<()> {
         faults.kill_a_node()?;
         faults.kill_all_nodes()?;
         faults.replace_a_volume()?;
-        faults.back_up()?;
         faults.load.verify()
     })
 }
@@ -63,6 +63,33 @@ struct Faults<'a> {
 impl Faults<'_> {
     fn step(&self, script: &str) -> Result<String> {
         self.kubernetes.host.step(script)
+    }
+
+    /// Runs the job of the `CronJob`, and verifies its backup from outside.
+    fn back_up(&self) -> Result<()> {
+        let writes = self.load.writer.writes();
+        self.step(&format!(
+            "echo '{BACKUP_CLAIM}' | kubectl create -f -
+             kubectl create secret generic google --from-literal=key.json={{}}
+             kubectl create job backup --from cronjob/moim-backup"
+        ))?;
+        wait("the job has succeeded", || {
+            let job = get("/apis/batch/v1/namespaces/shop/jobs/backup")?;
+            ensure!(job["status"]["succeeded"] == 1, "its status is {}", job["status"]);
+            Ok(())
+        })?;
+        let pod = object("pods?labelSelector=job-name%3Dbackup")?["items"][0].take();
+        ensure!(pod["metadata"]["labels"]["azure.workload.identity/use"] == "true", "{pod}");
+        for container in [&pod["spec"]["initContainers"][0], &pod["spec"]["containers"][0]] {
+            let mounts = items(&container["volumeMounts"]);
+            ensure!(mounts.iter().any(|it| it["mountPath"] == "/credentials"), "{container}");
+        }
+        let claim = object("persistentvolumeclaims/backups")?;
+        let volume = text(&claim["spec"]["volumeName"]).replace("volume-", "volumes/");
+        let backup = self.step(&format!("moim backup verify --from {volume} --json"))?;
+        let backup: Value = serde_json::from_str(&backup)?;
+        ensure!(backup["keys"].as_u64() >= Some(writes), "{writes} keys were written: {backup}");
+        Ok(())
     }
 
     /// Runs a script that ends a pod's first container, and returns how the kubelet saw it end.
@@ -161,29 +188,6 @@ impl Faults<'_> {
         await_log("moim-1", "restarting this server to join")?;
         let members = self.servers.await_size(3)?;
         ensure!(members.difference(&self.members).count() == self.servers.shards, "{members:?}");
-        Ok(())
-    }
-
-    /// Runs the job of the `CronJob`, and verifies its backup from outside.
-    fn back_up(&self) -> Result<()> {
-        let writes = self.load.writer.writes();
-        self.step(&format!(
-            "echo '{BACKUP_CLAIM}' | kubectl create -f -
-             kubectl create secret generic google --from-literal=key.json={{}}
-             kubectl create job backup --from cronjob/moim-backup
-             kubectl wait job/backup --for condition=Complete --timeout 170s"
-        ))?;
-        let pod = object("pods?labelSelector=job-name%3Dbackup")?["items"][0].take();
-        ensure!(pod["metadata"]["labels"]["azure.workload.identity/use"] == "true", "{pod}");
-        for container in [&pod["spec"]["initContainers"][0], &pod["spec"]["containers"][0]] {
-            let mounts = items(&container["volumeMounts"]);
-            ensure!(mounts.iter().any(|it| it["mountPath"] == "/credentials"), "{container}");
-        }
-        let claim = object("persistentvolumeclaims/backups")?;
-        let volume = text(&claim["spec"]["volumeName"]).replace("volume-", "volumes/");
-        let backup = self.step(&format!("moim backup verify --from {volume} --json"))?;
-        let backup: Value = serde_json::from_str(&backup)?;
-        ensure!(backup["keys"].as_u64() >= Some(writes), "{writes} keys were written: {backup}");
         Ok(())
     }
 }

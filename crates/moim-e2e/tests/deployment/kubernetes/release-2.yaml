@@ -1,4 +1,4 @@
-# deploy/kubernetes/moim.yaml as release 2 shipped it. Only the name of the image differs.
+# deploy/kubernetes/moim.yaml as release 2 shipped it. Only the name of the image and the securityContext differ.
 apiVersion: v1
 kind: Service
 metadata:
@@ -34,6 +34,8 @@ spec:
     spec:
       serviceAccountName: moim
       enableServiceLinks: false
+      # This manifest needs an image that runs as root.
+      securityContext: {runAsUser: 0, runAsGroup: 0}
       # How long a server may take to hand over what it has. If it is killed before, tell the others: `moim node remove`.
       terminationGracePeriodSeconds: 21600
       topologySpreadConstraints:

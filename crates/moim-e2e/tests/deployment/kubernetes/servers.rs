@@ -46,7 +46,8 @@ impl<'a> Servers<'a> {
     pub(super) fn await_size(&self, size: usize) -> Result<Members> {
         wait(&format!("the cluster has {size} servers"), || {
             let set = get("/apis/apps/v1/namespaces/shop/statefulsets/moim")?;
-            ensure!(set["status"]["observedGeneration"] == set["metadata"]["generation"]);
+            let is_current = set["status"]["observedGeneration"] == set["metadata"]["generation"];
+            ensure!(is_current, "the controller has not seen the last change");
             ensure!(set["spec"]["replicas"] == size, "the set wants {}", set["spec"]["replicas"]);
             for name in ["replicas", "updatedReplicas", "readyReplicas"] {
                 ensure!(set["status"][name] == size, "{name} is {}", set["status"][name]);
@@ -81,7 +82,8 @@ impl<'a> Servers<'a> {
     pub(super) fn stop_all(&self, command: &str) -> Result<()> {
         self.host.step(command)?;
         wait("all servers have stopped", || {
-            ensure!(pods()?.is_empty());
+            let count = pods()?.len();
+            ensure!(count == 0, "{count} pods are left");
             Ok(())
         })
     }
