@@ -210,9 +210,9 @@ impl Node {
     }
 
     /// The time that [`moim_protocol::keyspace::reclaim`] should use to expire data on this node's disk, in
-    /// Unix milliseconds. It is the time that most clocks have reached, or 0 while that is unknown.
+    /// Unix milliseconds. Most clocks have reached it. It is 0 while that is unknown.
     pub fn passed_ms(&self) -> u64 {
-        self.state.passed_ms()
+        self.state.reclaim_time_ms()
     }
 
     /// The node's counters and gauges.

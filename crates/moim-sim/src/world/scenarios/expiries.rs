@@ -5,7 +5,7 @@ use moim_commands::events::Classes;
 use moim_core::NamespaceId;
 use moim_protocol::Input;
 use moim_protocol::membership::Change;
-use moim_protocol::namespace::{Namespace, Slots};
+use moim_protocol::namespace::{Conflict, Namespace, Slots};
 use moim_protocol::pubsub::{ChannelEvent, SubscriberId};
 use moim_protocol::rule::Safeguard;
 
@@ -193,6 +193,30 @@ fn keys_that_expire_while_all_servers_are_down_are_announced() {
         }
         assert_eq!(it.heard(), [1; KEYS], "{servers} servers with {shards} shards");
     }
+}
+
+#[test]
+fn compaction_leaves_expired_siblings_until_their_expiry_is_announced() {
+    let play = |without: Option<Safeguard>| {
+        let mut world = three(without);
+        let policy = Namespace { conflict: Conflict::Siblings, made: 2, ..Namespace::new("bags") };
+        world.hand(0, Input::ChangeRing(Change::Define(Box::new(policy.clone()))));
+        wait(&mut world, 2 * SECOND_US);
+        let mut it = Stage::of(world, policy.id());
+        it.write(2_000, 0);
+        it.stop_all();
+        it.wait_ms(900_000);
+        for node in it.world.members() {
+            it.world.start(node);
+        }
+        // The nodes compact while they wait for subscribers.
+        it.wait_ms(3_000);
+        (0..10).for_each(|_| it.world.compact());
+        let heard = it.heard();
+        (heard, it.world.tally["values given back"])
+    };
+    assert_eq!(play(None), ([1; KEYS], 3 * KEYS as u64));
+    assert_eq!(play(Some(Safeguard::KeptExpiries)).0, [0; KEYS]);
 }
 
 #[test]

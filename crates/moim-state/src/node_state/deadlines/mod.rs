@@ -25,6 +25,7 @@ use moim_protocol::api::{BatchId, Effect, ListedPage, Now, ReadId};
 use moim_protocol::keyspace::{self, StoredTrees};
 use moim_protocol::membership::ClusterRecord;
 use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::Conflict;
 use moim_protocol::options::Options;
 use moim_protocol::rule::Safeguard;
 use moim_protocol::summary::{Summary, SummaryRead};
@@ -59,6 +60,9 @@ const ARRIVAL_DELAY_MS_MAX: u64 = 1_000;
 /// Expiries from before a node's start wait for this many milliseconds, so that subscribers can
 /// connect again.
 const SUBSCRIBERS_MS: u64 = 5_000;
+
+/// The longest time for which a due row delays the reclaiming of expired values, in milliseconds.
+const RECLAIM_DELAY_MS_MAX: u64 = 600_000;
 
 /// The result of reading the key of a due row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -238,6 +242,29 @@ impl NodeState {
         self.announces_expiry_in(target.namespace)
             && key_deadline_ms(held).is_some_and(has_row)
             && self.keeps(Safeguard::KeptExpiries)
+    }
+
+    /// The time up to which the engine may reclaim expired values, in Unix milliseconds.
+    ///
+    /// A reclaimed sibling leaves no header with its deadline, so its expiry could not be announced.
+    /// If any namespace announces such expiries, the time therefore stops at the first row.
+    pub fn reclaim_time_ms(&self) -> u64 {
+        let passed_ms = self.passed_ms();
+        let Deadlines { window, serving_since, .. } = &self.deadlines;
+        let Some(first) = window.start() else { return passed_ms };
+        let has_siblings =
+            |id| self.placement.policy(id).is_some_and(|it| it.conflict == Conflict::Siblings);
+        let mut entries = self.record().into_iter().flat_map(|record| &record.events);
+        if !entries.any(|(&id, &classes)| announces_expiry(classes) && has_siblings(id))
+            || !self.keeps(Safeguard::KeptExpiries)
+        {
+            return passed_ms;
+        }
+        let mut first_ms = keyspace::split_deadline_row(first).0;
+        if serving_since.is_some_and(|it| it.mono_ms + RECLAIM_DELAY_MS_MAX <= self.now.mono_ms) {
+            first_ms = first_ms.max(passed_ms.saturating_sub(RECLAIM_DELAY_MS_MAX));
+        }
+        passed_ms.min(first_ms)
     }
 
     /// Whether an expiry from before this node's start must wait for subscribers to connect again.
