@@ -121,6 +121,7 @@ pub fn mutation_name(mutation: moim_protocol::mutations::Mutation) -> &'static s
         Mutation::OverwriteHidesExpiry => "overwrite-hides-expiry",
         Mutation::DeadlinesLost => "deadlines-lost",
         Mutation::ExpiredFieldsKept => "expired-fields-kept",
+        Mutation::MergeUnawaited => "merge-unawaited",
         Mutation::SerialiseAtOnce => "serialise-at-once",
         Mutation::RevisionsAsWrites => "revisions-as-writes",
         Mutation::RevisionsOfNothingFirst => "revisions-of-nothing-first",

@@ -66,7 +66,8 @@ pub struct AdmittedRequest {
     pub counts_misses: bool,
     /// Whether the request runs in a fenced step.
     pub is_fenced: bool,
-    /// How often the read has started again because its result was replaced during the write-back.
+    /// How often the read has started again because its result was replaced during the write-back, or
+    /// because its copies had to be merged.
     pub rereads: u8,
     pub lock: LockState,
     /// Set for the reads of a step that latches its keys, and for the reads that repair a dropped

@@ -70,6 +70,8 @@ pub enum Mutation {
     DeadlinesLost,
     /// Steps do not remove the expired fields of a hash.
     ExpiredFieldsKept,
+    /// A read that needs every copy fails at once if merging them takes more than one turn.
+    MergeUnawaited,
     /// A restarted node serialises updates at once, although another node may still be serialising
     /// the same keys.
     SerialiseAtOnce,
@@ -200,7 +202,7 @@ impl Mutation {
 }
 
 /// The mutations that affect available namespaces.
-pub const MUTATIONS: [Mutation; 67] = [
+pub const MUTATIONS: [Mutation; 68] = [
     Mutation::AckBeforeSync,
     Mutation::ReuseEpoch,
     Mutation::WriteQuorumShort,
@@ -225,6 +227,7 @@ pub const MUTATIONS: [Mutation; 67] = [
     Mutation::OverwriteHidesExpiry,
     Mutation::DeadlinesLost,
     Mutation::ExpiredFieldsKept,
+    Mutation::MergeUnawaited,
     Mutation::SerialiseAtOnce,
     Mutation::RevisionsAsWrites,
     Mutation::RevisionsOfNothingFirst,

@@ -12,6 +12,7 @@ use moim_core::object::{Collection, Header, JoinError, JoinResult, Object};
 use moim_protocol::api::{Intent, ReplicaError};
 use moim_protocol::found::COPIED_BYTES_MAX;
 use moim_protocol::message::{OpId, ReadPart};
+use moim_protocol::mutations::Mutation;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::{NodeState, Task, Timer};
@@ -20,7 +21,7 @@ use super::holders::{DigestedObject, Holder, HolderReply, ReadOp};
 use super::write::WriteOp;
 use super::{Job, Operation, Origin, Quorums, StepKeyId};
 
-/// How often a read starts again because the owners could not get the elements of its write-back.
+/// How often a read starts again because the owners had not fetched or merged the elements yet.
 const REREADS_MAX: u8 = 4;
 
 /// The next step of a read whose paged copies cannot be read or merged.
@@ -29,6 +30,8 @@ pub(super) enum Unreadable {
     LeftOut,
     AskMore,
     Wait,
+    /// The read needs every copy. It starts again, because the owners merge their copies meanwhile.
+    ReadAgain,
 }
 
 impl ReadOp {
@@ -58,7 +61,7 @@ impl ReadOp {
 
     /// Reads the pages that the answer needs. If that fails, or a merge is too long for one turn, one holder counts as
     /// failed. Repair then merges the copies. Returns `None` if the read can be answered.
-    pub(super) fn leave_out_unreadable(&mut self) -> Option<Unreadable> {
+    pub(super) fn leave_out_unreadable(&mut self, state: &NodeState) -> Option<Unreadable> {
         if !self.holders.iter().filter_map(large_copy).any(Collection::is_paged) {
             return None;
         }
@@ -83,11 +86,11 @@ impl ReadOp {
                 break;
             }
         }
-        joined.is_none().then(|| self.leave_out_diverged())
+        joined.is_none().then(|| self.leave_out_diverged(state))
     }
 
     /// Leaves out the copy with which the fewest holders agree. Unless R holders agree, the other owners must answer first.
-    fn leave_out_diverged(&mut self) -> Unreadable {
+    fn leave_out_diverged(&mut self, state: &NodeState) -> Unreadable {
         let copies =
             self.holders.iter().filter(|it| matches!(it.reply, HolderReply::Object(Some(_))));
         let counts: Vec<(NodeId, usize)> =
@@ -99,6 +102,13 @@ impl ReadOp {
             }
             if self.late().next().is_some() {
                 return Unreadable::Wait;
+            }
+            if usize::from(self.answered()) <= needed
+                && self.admitted().rereads < REREADS_MAX
+                && !state.has_bug(Mutation::MergeUnawaited)
+            {
+                self.job.admitted.rereads += 1;
+                return Unreadable::ReadAgain;
             }
         }
         let rarest = counts.into_iter().rev().min_by_key(|&(_, count)| count);

@@ -72,7 +72,7 @@ impl ReadOp {
 }
 
 impl Quorums {
-    /// Lets a read that does not trust its fallbacks start again, unless an owner answers first.
+    /// Lets a read start again after a pause, unless an owner answers first.
     pub(super) fn read_again_soon(id: OpId, state: &mut NodeState) {
         state
             .timers

@@ -383,13 +383,14 @@ impl Quorums {
                 }
                 ReadStep::Done if read.leave_out_early(state) => {}
                 ReadStep::Done if read.fetch_elements(id, state) => return,
-                ReadStep::Done => match read.leave_out_unreadable() {
+                ReadStep::Done => match read.leave_out_unreadable(state) {
                     None => return self.read_done(id, state),
                     Some(Unreadable::LeftOut) => {}
                     Some(Unreadable::AskMore) => {
                         self.ask_more(id, ReadPart::Object, state);
                     }
                     Some(Unreadable::Wait) => return,
+                    Some(Unreadable::ReadAgain) => return Self::read_again_soon(id, state),
                 },
                 ReadStep::Impossible if read.waits_for_ring(state) => {
                     return Self::retry_for_ring(id, state);
