@@ -97,6 +97,9 @@ pub(crate) struct CommitLog<F: Files> {
     is_sealed: bool,
     /// The segments that can be reused.
     free: Vec<Segment<F::File>>,
+    /// The newest segment, if it is released but cannot be reused. It stays until the next segment begins, because
+    /// its records reveal a control file that is older than the log.
+    retired: Option<Segment<F::File>>,
     /// Whether a segment was started since the last [`Self::take_has_begun`].
     has_begun: bool,
     /// The last life during which the log tried to prepare a segment.
@@ -512,6 +515,9 @@ impl<F: Files> CommitLog<F> {
 
     /// A free file of this size, or a new one.
     fn take_segment(&mut self, bytes: u64) -> Result<Segment<F::File>, StorageError> {
+        if let Some(retired) = self.retired.take() {
+            self.files.remove(&retired.name).map_err(|error| self.fail(error))?;
+        }
         let fitting = self.free.iter().enumerate().filter(|(_, segment)| segment.bytes >= bytes);
         if let Some((at, _)) = fitting.min_by_key(|(_, segment)| !segment.is_filled) {
             return Ok(self.free.swap_remove(at));
@@ -528,6 +534,10 @@ impl<F: Files> CommitLog<F> {
         if segment.bytes == self.options.segment_bytes {
             segment.is_filled |= segment.position >= segment.bytes / 8 * 7;
             self.free.push(segment);
+            return Ok(());
+        }
+        if segment.life == self.control.state.newest && segment.life > 0 {
+            self.retired = Some(segment);
             return Ok(());
         }
         self.files.remove(&segment.name).map_err(|error| self.fail(error))

@@ -77,7 +77,7 @@ impl<F: Files> CommitLog<F> {
         let bytes = self.options.segment_bytes;
         let segment = self.free.iter().position(|segment| !segment.is_filled);
         let segment = segment.map(|at| self.free.swap_remove(at));
-        let unused = self.free.iter().chain(&self.void);
+        let unused = self.free.iter().chain(&self.void).chain(&self.retired);
         let unused_bytes: u64 = unused.map(|segment| segment.bytes).sum();
         let all_bytes = self.in_use_bytes() + unused_bytes + bytes;
         if segment.is_none() && all_bytes > self.options.log_bytes_max {

@@ -59,6 +59,7 @@ pub(super) fn open<F: Files>(
         segments,
         is_sealed: true,
         free: Vec::new(),
+        retired: None,
         has_begun: false,
         prepared_in: 0,
         preparing_bytes: 0,

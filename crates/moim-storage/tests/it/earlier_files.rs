@@ -23,7 +23,7 @@ fn options() -> LsmOptions {
 
 fn read(engine: &DiskLsm) -> Data {
     let entry = |key| Some((key, engine.get(Family::Data, &[key]).unwrap()?.to_vec()));
-    (0..20).filter_map(entry).collect()
+    (0..24).filter_map(entry).collect()
 }
 
 /// Returns copies of a running engine's directory, oldest first, each with its data.
@@ -31,16 +31,18 @@ fn history() -> Vec<(TempDir, Data)> {
     let home = tempfile::tempdir().unwrap();
     let engine = disk::open_with(home.path(), options(), None).unwrap();
     let mut copies = Vec::new();
-    for round in 0..9_u8 {
+    for round in 0..13_u8 {
         let write = |write| engine.apply(&[vec![write]], Durability::Synced).unwrap();
         match round {
-            2 | 4 | 7 => engine.flush().unwrap(),
+            2 | 4 | 7 | 9 | 11 => engine.flush().unwrap(),
             // The flush of this round alone adds no table.
             3 => {
                 let (from, to) = (vec![0].into(), vec![3].into());
                 write(Write::DeleteRange { family: Family::Data, from, to });
             }
             5 => engine.compact().unwrap(),
+            // This write needs a larger segment.
+            10 => write(disk::put(Family::Data, [round], vec![round; 40_000])),
             _ => (round..round + 10)
                 .for_each(|key| write(disk::put(Family::Data, [key], vec![round; 2_000]))),
         }
