@@ -35,8 +35,8 @@ class Aim:
 
 
 AIMS = [
-    Aim("cpu", "strings, saturated", "cpu_us", 2.1, VALKEY),
-    Aim("cpu", "hashes, saturated", "cpu_us", 2.0, VALKEY),
+    Aim("cpu", "strings, saturated", "cpu_us", 1.8, VALKEY),
+    Aim("cpu", "hashes, saturated", "cpu_us", 1.8, VALKEY),
     Aim("cpu", "strings, moderate", "cpu_us", 1.3, KVROCKS),
     Aim("cpu", "hashes, moderate", "cpu_us", 1.0, KVROCKS),
     Aim("latency", "strings, moderate", "p999_ms", 10),
@@ -50,8 +50,8 @@ AIMS = [
     Aim("counts", "EXPIRE of a hash", "log_bytes", 2900),
     Aim("latency", "EXPIRE", "p50_ms", 6),
     Aim("latency", "HSET of all fields", "p50_ms", 6),
-    Aim("sorted-set", "ZADD", "cpu_us", 6, VALKEY),
-    Aim("sorted-set", "bulk ZADD", "cpu_us", 8, VALKEY),
+    Aim("sorted-set", "ZADD", "cpu_us", 4, VALKEY),
+    Aim("sorted-set", "bulk ZADD", "cpu_us", 4, VALKEY),
 ]
 
 

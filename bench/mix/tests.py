@@ -28,12 +28,12 @@ class MixAccounting(unittest.TestCase):
     def test_a_flush_in_one_round_counts_and_a_slow_round_does_not(self) -> None:
         with tempfile.NamedTemporaryFile() as file:
             results = Results(file.name)
-            for cost in (2, 2, 8):
+            for cost in (1.5, 1.5, 9):
                 subjects = {store: {"cpu_us": it, "disk_bytes": it}
                             for store, it in (("Moim", cost), ("Valkey", 1), ("Kvrocks", 2))}
                 results.add(kind="round", stage="cpu", test="strings, saturated", subjects=subjects)
         table = tables.aims(results, ["Moim"])
-        self.assertRegex(table, r"CPU µs ÷ Valkey's +\| 2.00 \| 2.1 \| +met")
+        self.assertRegex(table, r"CPU µs ÷ Valkey's +\| 1.50 \| 1.8 \| +met")
         self.assertRegex(table, r"disk bytes ÷ Kvrocks's +\| 2.00 \| 0.6 \| missed")
 
     def test_a_table_can_leave_out_the_other_program(self) -> None:
