@@ -108,6 +108,7 @@ impl ReadOp {
                 && !state.has_bug(Mutation::MergeUnawaited)
             {
                 self.job.admitted.rereads += 1;
+                self.awaits_merge = true;
                 return Unreadable::ReadAgain;
             }
         }

@@ -122,6 +122,8 @@ pub(crate) struct ReadOp {
     pub(super) alone: bool,
     /// Whether the read waits for the elements of a large collection.
     pub(super) is_fetching: bool,
+    /// Whether the read has paused until the owners have merged their copies. It then starts again.
+    pub(super) awaits_merge: bool,
     /// This node, if its own copy must be part of the result whenever it is available.
     own: Option<NodeId>,
 }
@@ -209,6 +211,7 @@ impl ReadOp {
             late_mono_ms: None,
             alone,
             is_fetching: false,
+            awaits_merge: false,
             own,
         }
     }

@@ -361,7 +361,7 @@ impl Quorums {
         loop {
             let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return };
             match read.step() {
-                _ if read.is_fetching => return,
+                _ if read.is_fetching || read.awaits_merge => return,
                 ReadStep::Wait => {
                     let asked = || read.count(|reply| matches!(reply, HolderReply::Asked(..)));
                     debug_assert!(asked() > 0, "the read is waiting but has asked no replica");
