@@ -33,14 +33,14 @@ pub(super) fn copies(survey: &Survey) -> Vec<Finding> {
     let has_refills = survey.answers().any(|(_, answer)| super::servers::is_refilling(answer));
     let of_group = |counts| {
         [
-            missing_copies(counts, has_refills).map(Finding::into_consequence),
+            missing_copies(counts, has_refills, survey).map(Finding::into_consequence),
             too_few_machines(counts, survey),
         ]
     };
     status.redundancy.iter().flat_map(of_group).flatten().collect()
 }
 
-fn missing_copies(counts: &CopyCounts, has_refills: bool) -> Option<Finding> {
+fn missing_copies(counts: &CopyCounts, has_refills: bool, survey: &Survey) -> Option<Finding> {
     let CopyCounts { partitions, without_copy, copies_possible, .. } = *counts;
     let scope = format!("of {partitions} partitions of {}", namespaces_of(&counts.namespaces));
     if without_copy > 0 && has_refills {
@@ -62,8 +62,10 @@ fn missing_copies(counts: &CopyCounts, has_refills: bool) -> Option<Finding> {
         ));
     }
     let short: u32 = counts.by_copies.iter().take(copies_possible.into()).sum();
-    let remedy = "Bring back the servers that are down, or remove those that are gone for good. Do not \
-         stop another server until all copies are back.";
+    let remedy = wait_for_copies(survey).unwrap_or(
+        "Bring back the servers that are down, or remove those that are gone for good. Do not \
+         stop another server until all copies are back.",
+    );
     match counts.by_copies.get(1) {
         _ if short == 0 => None,
         Some(&last) if last > 0 => Some(Finding::critical(
@@ -73,6 +75,17 @@ fn missing_copies(counts: &CopyCounts, has_refills: bool) -> Option<Finding> {
         )),
         _ => Some(Finding::warning(Check::Copies, format!("{short} {scope} lack a copy."), remedy)),
     }
+}
+
+/// The remedy for missing copies if every server runs and is connected.
+pub(super) fn wait_for_copies(survey: &Survey) -> Option<&'static str> {
+    let status = &survey.best.status;
+    let are_all_up =
+        survey.answers().count() == survey.servers.len() && status.nodes_up == status.nodes;
+    are_all_up.then_some(
+        "A server has just started, or is refilling. Run `moim doctor` again in a minute. Do not stop \
+         another server until all copies are back.",
+    )
 }
 
 fn too_few_machines(counts: &CopyCounts, survey: &Survey) -> Option<Finding> {

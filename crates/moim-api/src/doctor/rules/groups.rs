@@ -107,7 +107,8 @@ pub(super) fn tolerance(survey: &Survey) -> Vec<Finding> {
                 "One more failure would leave {} of consistent {namespaces} without a majority.",
                 counted(u64::from(*bare), "partition")
             ),
-            "Bring back the servers that are down. Do not stop another server until then.",
+            super::data::wait_for_copies(survey)
+                .unwrap_or("Bring back the servers that are down. Do not stop another server until then."),
         ).into_consequence())
     };
     status.redundancy.iter().filter_map(finding).collect()

@@ -31,6 +31,17 @@ fn a_dead_server_is_reported_with_the_copies_that_it_holds() {
 }
 
 #[test]
+fn missing_copies_blame_no_absent_server_while_all_servers_run() {
+    let mut survey = healthy(3);
+    survey.best.status.redundancy = vec![counts([0, 0, 256, 0])];
+    assert_findings(&survey, &[(Warning, Check::Copies, "A server has just started")]);
+    kill(&mut survey, 2);
+    let findings = check(&survey);
+    let copies = findings.iter().find(|it| it.check == Check::Copies).unwrap();
+    assert!(words(copies).contains("Bring back the servers that are down"), "{copies:?}");
+}
+
+#[test]
 fn last_and_missing_copies_are_critical() {
     let mut survey = healthy(7);
     survey.best.status.redundancy = vec![counts([0, 30, 100, 126])];

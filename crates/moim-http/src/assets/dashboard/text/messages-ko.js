@@ -86,6 +86,8 @@ export const SENTENCES = {
     "복제본이 그 서버에만 있으므로 클러스터에서 제거하면 이 키를 잃습니다.",
   "Bring back the servers that are down, or remove those that are gone for good.":
     "내려간 서버를 다시 시작하고, 되살릴 수 없는 서버는 제거하세요.",
+  "A server has just started, or is refilling.": "서버가 방금 시작했거나 데이터를 다시 채우는 중입니다.",
+  "Run {} again in a minute.": "1분 뒤에 {0} 명령을 다시 실행하세요.",
   "Do not stop another server until all copies are back.": "복제본이 모두 돌아올 때까지 다른 서버를 멈추지 마세요.",
   "{} of {} partitions of {} have only one live copy left.":
     "{2}의 파티션 {1}개 중 {0}개는 살아 있는 복제본이 하나뿐입니다.",
