@@ -85,7 +85,7 @@ pub(super) fn check_databases(
     for (name, number) in &request.databases {
         if !exported.contains_key(name) {
             return Err(Error::usage(format!(
-                "the export has no namespace '{name}'; check its name in --database, or add --all-namespaces"
+                "the export has no namespace '{name}'; check the name in --database with `moim namespace list`, and that the export includes it"
             )));
         }
         let shares = |(other, found): &(&String, &Fingerprint)| match request.databases.get(*other)

@@ -105,7 +105,7 @@ impl Copier<'_> {
         if changes.has_gap {
             if self.writer.is_updating {
                 self.job.progress.note(
-                    "Moim may have changed keys without naming them, so all keys are copied again",
+                    "the export may have missed changes, for example because a server failed or returned, so all keys are copied again",
                 );
             }
             self.job.interrupt.sleep(GAP_PAUSE)?;
