@@ -66,9 +66,8 @@ fn many_different_lifetimes_stay_near_the_budget_or_the_doctor_names_them() -> R
     Ok(())
 }
 
-/// It runs alone, because a replica queues up to 80 MiB of replies for a coordinator that gets no CPU time.
 #[test]
-#[ignore = "long, alone"]
+#[ignore = "long"]
 fn reads_of_more_than_the_budget_stay_near_it() -> Result<()> {
     const BUDGET_BYTES: u64 = 128 << 20;
     let cluster = Cluster::new(3)?;
