@@ -120,7 +120,7 @@ def main() -> int:
     if results.samples:
         (directory / CHART).write_text(chart.draw(results))
     if options.document:
-        if options.events != USUAL_EVENTS or not summary.halves(results):
+        if options.events != USUAL_EVENTS or len(results.tallies) < len(plan(options)) or not summary.halves(results):
             raise Trouble("--document needs a run of all events that lasts at least 30 minutes")
         shutil.copy(directory / CHART, Path(saved_run.SESSIONS_PAGE).parent)
         image = f"![The latency, lag, memory and disk use through the events]({CHART})"

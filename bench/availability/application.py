@@ -23,6 +23,7 @@ from .listing import PAGES_MAX, Listing
 from .network import REGIONS, Host, other
 from .users import Step, Users, Visit
 
+# The clients' own timeouts and retries end much sooner, so a request without a reply stops the run.
 REPLY_TIMEOUT_S = 120
 # One request in this many starts a listing.
 REQUESTS_PER_LISTING = 300
@@ -85,6 +86,10 @@ class AwaitedPage:
     description: str
     spent_s: float
 
+    @property
+    def request(self) -> Request:
+        return self.listing.request
+
 
 class Application:
     def __init__(self, cluster: Cluster, libraries: dict[str, list[str]], users: Users, ledger: Ledger, rate: int) -> None:
@@ -102,6 +107,7 @@ class Application:
         # A heap of the visits that pause, by the time of their next step.
         self.pausing: list[tuple[float, int, Visit, Step]] = []
         self.stopping = threading.Event()
+        self.is_aborted = False
         self.thread = ThreadPoolExecutor(1).submit(self.run)
 
     def machines(self, region: str) -> list[Host]:
@@ -112,6 +118,14 @@ class Application:
         self.stopping.set()
         self.thread.result()
 
+    def abort(self) -> None:
+        """Ends the clients without waiting for their requests."""
+        self.is_aborted = True
+        self.stopping.set()
+        for relay in itertools.chain(*self.relays.values()):
+            relay.child.kill()
+        self.thread.exception()
+
     def run(self) -> None:
         begun_s = time.monotonic()
         for number in itertools.count():
@@ -119,12 +133,16 @@ class Application:
                 pass
             if self.stopping.is_set():
                 break
+            self.check_oldest()
             self.send(number)
-        while self.awaited and self.receive(REPLY_TIMEOUT_S):
-            pass
-        for it in self.awaited.values():
-            request = it.request if isinstance(it, Awaited) else it.listing.request
-            self.ledger.count(request.action, it.description, time.monotonic() - request.sent_s, "no reply")
+        while self.awaited and not self.is_aborted:
+            self.check_oldest()
+            self.receive(1)
+
+    def check_oldest(self) -> None:
+        oldest = next(iter(self.awaited.values()), None)
+        if oldest and time.monotonic() - oldest.request.sent_s > REPLY_TIMEOUT_S:
+            raise Trouble(f"{oldest.description} got no reply in {REPLY_TIMEOUT_S} s")
 
     def send(self, number: int) -> None:
         if number % REQUESTS_PER_LISTING == 0:
@@ -142,8 +160,8 @@ class Application:
 
     def send_step(self, number: int, visit: Visit, step: Step, spent_s: float = 0) -> None:
         relay = self.choose_relay(step.region)
-        request = self.ledger.begin(step.session, step.action, relay.host.region)
-        commands = step.session.commands(step.action, request.version)
+        request = self.ledger.begin(step.session, self.ledger.allowed(step.session, step.action), relay.host.region)
+        commands = step.session.commands(request.action, request.version)
         description = f"{commands[0][0]} {step.session.key} of {relay.name}"
         self.awaited[number] = Awaited(visit, step.session, request, description, spent_s)
         relay.send(number, step.session.database, commands)
@@ -177,7 +195,7 @@ class Application:
         if error is not None and listing.request.region == self.closed_region:
             self.start_listing(outcome["id"], listing.request.region, listing.uses_scan, waited_s)
             return
-        self.ledger.count(Action.LIST, awaited.description, waited_s, error)
+        self.ledger.count(awaited.request, awaited.description, waited_s, error)
         if error is not None:
             return
         listing.add_page(outcome["reply"])
@@ -193,7 +211,7 @@ class Application:
             step = Step(awaited.session, awaited.request.action, awaited.request.region)
             self.send_step(outcome["id"], awaited.visit, step, waited_s)
             return
-        self.ledger.count(awaited.request.action, awaited.description, waited_s, outcome.get("error"))
+        self.ledger.count(awaited.request, awaited.description, waited_s, outcome.get("error"))
         is_found = "error" not in outcome and self.ledger.acknowledge(awaited.session, awaited.request, outcome["reply"])
         with contextlib.suppress(StopIteration):
             step = awaited.visit.send(is_found)

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from .cluster import Cluster, wait_until
-from .history import Action, Session
+from .history import Action, Request, Session
 from .ledger import Ledger, clock
 from .network import REGIONS, Host
 from .users import MEMBER_TTL_S
@@ -60,12 +60,13 @@ class Auditor:
                        for host in self.cluster.members_in(region)]
             for number, first in enumerate(range(0, len(sessions), BATCH_SESSIONS)):
                 batch = sessions[first:first + BATCH_SESSIONS]
+                # A retry must repeat the same versions, because a later save may need the first one.
+                requests = {session: self.ledger.begin(session, action, region) for session in batch}
                 wait_until(f"a {action.name} of {batch[0].key} succeeds in {region}",
-                           functools.partial(self.attempt, clients[number % len(clients)], batch, action, region))
+                           functools.partial(self.attempt, clients[number % len(clients)], requests, action, region))
 
-    def attempt(self, client: Any, sessions: list[Session], action: Action, region: str) -> bool:
+    def attempt(self, client: Any, requests: dict[Session, Request], action: Action, region: str) -> bool:
         from redis import RedisError
-        requests = {session: self.ledger.begin(session, action, region) for session in sessions}
         pipeline = client.pipeline(transaction=False)
         positions = {}
         for session, request in requests.items():

@@ -1,6 +1,7 @@
 """Plots the latency, lag, memory and disk use of a run, below the names of its events."""
 import itertools
 import math
+from collections.abc import Iterator
 
 import plot
 
@@ -14,6 +15,7 @@ TOP = 130
 HEIGHT = 100
 GAP = 35
 TIME_TICKS = 6
+LABEL_PX = 9
 
 
 def position(record: Record, time_s: float) -> int:
@@ -50,9 +52,18 @@ def panel(record: Record, figure: str, top: int) -> list[str]:
     return parts
 
 
+def labels(record: Record) -> Iterator[str]:
+    """The labels of short events move to the right, and a line leads from each to its event."""
+    places = [position(record, it.begun_s) for it in record.tallies]
+    shifted = list(itertools.accumulate(places, lambda last, x: max(x, last + LABEL_PX)))
+    for tally, x, label_x, later in zip(record.tallies, places, shifted, range(len(places), 0, -1)):
+        label_x = min(label_x, plot.WIDTH - later * LABEL_PX)
+        yield f'<text transform="translate({label_x + 3},{TOP - 36}) rotate(-90)" font-size="{LABEL_PX}">{tally.event}</text>'
+        yield f'<path d="M{label_x} {TOP - 34}L{x} {TOP - 20}" stroke="#ddd"/>'
+
+
 def draw(record: Record) -> str:
-    parts = [f'<text transform="translate({position(record, it.begun_s) + 4},{TOP - 24}) rotate(-90)" font-size="9">'
-             f"{it.event}</text>" for it in record.tallies]
+    parts = list(labels(record))
     for number, figure in enumerate(PANELS):
         parts += panel(record, figure, TOP + number * (HEIGHT + GAP))
     bottom = TOP + len(PANELS) * (HEIGHT + GAP)

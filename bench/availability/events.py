@@ -7,8 +7,6 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 
-from processes import Trouble
-
 from . import network
 from .application import Application
 from .audit import Auditor
@@ -156,8 +154,7 @@ def upgrade(target: Target) -> None:
         restart_all(target)
         cluster.wait_until_healthy()
         print(f"{clock()}   all servers run {cluster.status(target.host).get('version')}", flush=True)
-    if not cluster.status(target.host).get("upgrade", {}).get("can_finish"):
-        raise Trouble("the cluster reports no upgrade to finish")
+    wait_until("the upgrade can be finished", lambda: cluster.status(target.host).get("upgrade", {}).get("can_finish"))
     cluster.run(target.host, "upgrade", "finish")
     wait_until("all servers run at their highest feature level", lambda: all(
         (it := cluster.status(host).get("upgrade")) and it["level"] == it["latest_level"] for host in cluster.members))

@@ -115,15 +115,15 @@ class Session:
         if request.action is not Action.READ:
             self.writes.append(request)
 
-    def acknowledge(self, request: Request, found: int) -> Finding | None:
-        """Records the success of a request that has ended. Checks the version that a read or refresh has found."""
-        if request.action in (Action.SAVE, Action.END):
+    def acknowledge(self, request: Request, found: int, may_be_outdated: bool = False) -> Finding | None:
+        """Records the reply to a request. Checks the version that a read, a refresh or a rejected save has found."""
+        if request.action in (Action.SAVE, Action.END) and found != MISSING:
             request.is_certain = True
             return None
         if request.action is Action.REFRESH and found != MISSING:
             # A save that arrives later keeps its own deadline.
             last_save = [it for it in self.writes if it.action is Action.SAVE][-1]
-            request.is_certain = request.must_see(last_save) or request.version in (1, found)
+            request.is_certain = (request.must_see(last_save) and not may_be_outdated) or request.version in (1, found)
         elif request.action is Action.REFRESH and request.ended_s - request.sent_s < CLIENT_TIMEOUT_S:
             self.writes.remove(request)
         if finding := self.violation(request, found):

@@ -20,6 +20,8 @@ class Tally:
     event: str = ""
     requests: int = 0
     failed: int = 0
+    # The failed requests that began before the cluster had healed from overlapping faults.
+    excused_failures: int = 0
     slow: int = 0
     lost: int = 0
     returned: int = 0
@@ -52,6 +54,8 @@ class Ledger:
         self.unended_keys: set[str] = set()
         # Overlapping faults excuse a wrong read that was sent before this time.
         self.healed_s = -math.inf
+        # The sessions with such a read, until the audit.
+        self.doubted: set[Session] = set()
         self.counted: set[tuple[Session, Finding, int]] = set()
         self.waits_s: dict[str, list[float]] = {}
         # Whether the cluster has recovered from the last event.
@@ -67,6 +71,10 @@ class Ledger:
     def new_request(self, action: Action, region: str) -> Request:
         horizon_s = max(self.horizons_s.get(region, -math.inf), self.replicated_s)
         return Request(action, region, time.monotonic(), horizon_s)
+
+    def allowed(self, session: Session, action: Action) -> Action:
+        """Replaces a save or a logout with a read if it could hide a loss from the audit."""
+        return Action.READ if action in (Action.SAVE, Action.END) and session in self.doubted else action
 
     def begin(self, session: Session, action: Action, region: str) -> Request:
         with self.lock:
@@ -87,11 +95,10 @@ class Ledger:
         found = session.version_in(reply) if request.action in (Action.READ, Action.REFRESH) else PRESENT
         with self.lock:
             request.ended_s = time.monotonic()
-            is_rejected_save = request.action is Action.SAVE and not session.is_hash and reply is None
-            if is_rejected_save and request.sent_s < self.healed_s:
+            if request.action is Action.SAVE and not session.is_hash and reply is None:
                 # A `SET … XX` has missed its session, and has told the client so.
-                return False
-            finding = session.acknowledge(request, found)
+                found = MISSING
+            finding = session.acknowledge(request, found, may_be_outdated=request.sent_s < self.healed_s)
             if finding is None and left_ms is not None:
                 finding = session.deadline_violation(request, left_ms)
             if finding:
@@ -118,20 +125,22 @@ class Ledger:
             # The audit after the overlap must find this session right.
             self.tally.stale += 1
             self.unaudited.add(session)
+            self.doubted.add(session)
             append(self.tally.excused, f"{finding.value}: {explain(session, request, found, left_ms)}")
         elif (session, finding, request.version) not in self.counted:
             self.counted.add((session, finding, request.version))
             setattr(self.tally, finding.value, getattr(self.tally, finding.value) + 1)
             append(self.tally.wrong_sessions, f"{finding.value}: {explain(session, request, found, left_ms)}")
 
-    def count(self, action: Action, description: str, waited_s: float, error: str | None) -> None:
+    def count(self, request: Request, description: str, waited_s: float, error: str | None) -> None:
         with self.lock:
             self.tally.requests += 1
             self.tally.failed += error is not None
+            self.tally.excused_failures += error is not None and request.sent_s < self.healed_s
             self.tally.slow += waited_s > SLOW_S
             self.tally.longest_s = max(self.tally.longest_s, waited_s)
-            self.waits_s.setdefault(KINDS.get(action, "writes"), []).append(waited_s)
-            if self.is_quiet and action is Action.READ:
+            self.waits_s.setdefault(KINDS.get(request.action, "writes"), []).append(waited_s)
+            if self.is_quiet and request.action is Action.READ:
                 self.quiet_reads_s.append(waited_s)
             if error is not None or waited_s > SLOW_S:
                 append(self.tally.details, f"{description} took {waited_s:.2f} s: {error or 'OK'}")

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import meter
 
-from .cluster import SERVERS_PER_REGION, Cluster
+from .cluster import Cluster
 from .ledger import Ledger, quantile
 from .network import REGIONS, Host
 
@@ -68,7 +68,7 @@ class Monitor:
         """A report needs most of the region's servers, and a lag from each one that answers. Otherwise the last one holds."""
         found = [re.search(r"\nmoim_replication_lag_seconds\S* (\S+)", page) for page in pages]
         lags_s = [float(it[1]) if it else UNKNOWN_LAG_S for it in found]
-        if len(lags_s) > SERVERS_PER_REGION / 2 and max(lags_s) < UNKNOWN_LAG_S:
+        if len(lags_s) > len(self.cluster.members_in(region)) / 2 and max(lags_s) < UNKNOWN_LAG_S:
             sample.lag_s[region] = max(lags_s)
             self.ledger.horizons_s[region] = asked_s - max(lags_s)
 

@@ -93,15 +93,14 @@ class Schedule:
             print(f"{clock()} storing {len(users.idle):,} sessions", flush=True)
             auditor.fill(users.idle + users.listed)
             application = Application(cluster, self.libraries, users, ledger, self.options.rate)
-            stack.callback(application.stop)
+            stack.callback(application.abort)
             time.sleep(QUIET_SHARE_MIN * self.options.seconds)
             for name, server in remaining:
                 host = cluster.members[server % len(cluster.members)]
                 fault_s = self.options.outage_seconds if name == LONG_OUTAGE else self.options.fault_seconds
                 problem = self.run_event(name, server, Target(cluster, host, application, auditor, fault_s), ledger)
-                for thread in (application.thread, monitor.thread):
-                    if thread.done():
-                        thread.result()
+                if monitor.thread.done():
+                    monitor.thread.result()
                 self.count_packets(cluster)
                 self.save(ledger, problem)
                 if problem:
@@ -120,17 +119,20 @@ class Schedule:
                 EVENTS[name].run(target)
             target.cluster.wait_until_healthy()
             target.auditor.audit(ledger.take_unaudited())
+            ledger.doubted.clear()
             ledger.is_quiet = True
             left_s = ledger.tally.begun_s + self.options.seconds - time.monotonic()
             time.sleep(max(left_s, QUIET_SHARE_MIN * self.options.seconds))
             ledger.is_quiet = False
+            if target.application.thread.done():
+                target.application.thread.result()
             if ledger.tally.requests < ANSWERED_SHARE_MIN * self.options.rate * (time.monotonic() - ledger.tally.begun_s):
                 raise Trouble(f"the clients have completed only {ledger.tally.requests} requests")
             if number == len(self.events):
                 target.application.stop()
                 target.auditor.audit(ledger.sessions)
         except (Trouble, OSError, subprocess.SubprocessError) as error:
-            target.application.stop()
+            target.application.abort()
             return f"{error}; its saves were not audited"
         return ""
 

@@ -73,7 +73,7 @@ def violations(record: Record) -> list[str]:
              for number, tally in enumerate(tallies, 1) if tally.problem]
     found += [text for name, text in FORBIDDEN.items() if any(getattr(tally, name) for tally in tallies)]
     single, _ = split(tallies)
-    if sum(tally.failed for tally in single) * REQUESTS_PER_FAILURE > sum(tally.requests for tally in single):
+    if sum(tally.failed - tally.excused_failures for tally in tallies) * REQUESTS_PER_FAILURE > sum(tally.requests for tally in single):
         found.append(f"More than one request in {REQUESTS_PER_FAILURE:,} failed outside the overlaps.")
     packets = record.dropped_packets + record.delivered_packets
     if packets >= PACKETS_MIN and not 0.5 < record.dropped_packets / packets / LOSS_SHARE < 1.5:

@@ -59,6 +59,13 @@ class Checker(unittest.TestCase):
         self.send(Action.REFRESH, 50, PRESENT, "west")
         self.assertEqual(self.send(Action.READ, 140, MISSING, "west", lag_s=1), Finding.EARLY)
 
+    def test_an_outdated_refresh_in_an_overlap_may_leave_the_deadline_of_the_save(self) -> None:
+        self.send(Action.SAVE, 10)
+        refresh = Request(Action.REFRESH, "east", 50, ended_s=50)
+        self.session.begin(refresh)
+        self.session.acknowledge(refresh, 1, may_be_outdated=True)
+        self.assertIsNone(self.send(Action.READ, 112, MISSING))
+
     def test_a_refresh_that_found_nothing_extends_no_session(self) -> None:
         self.send(Action.REFRESH, 50, MISSING, "west")
         self.assertEqual(self.send(Action.READ, 140, 1), Finding.RETURNED)
@@ -127,9 +134,18 @@ class Overlaps(unittest.TestCase):
         ledger.begin_overlap()
         ledger.acknowledge(session, ledger.begin(session, Action.READ, "east"), session.text(1))
         self.assertEqual((ledger.tally.lost, ledger.tally.stale, ledger.take_unaudited()), (0, 1, {session}))
+        self.assertEqual({ledger.allowed(session, action) for action in (Action.SAVE, Action.END)}, {Action.READ})
         ledger.end_overlap()
         ledger.acknowledge(session, ledger.begin(session, Action.READ, "east"), session.text(1))
         self.assertEqual(ledger.tally.lost, 1)
+
+    def test_a_failure_is_excused_only_until_the_cluster_has_healed(self) -> None:
+        ledger = Ledger()
+        for change, count in ((ledger.begin_overlap, 0), (ledger.end_overlap, 1)):
+            change()
+            ledger.count(ledger.new_request(Action.READ, "east"), "GET", 0, "timeout")
+            ledger.tally.event = "overlap"
+            self.assertEqual(len(violations(Record([ledger.take_tally()]))), count)
 
     def test_a_damaged_value_is_never_excused(self) -> None:
         ledger = Ledger()
@@ -140,7 +156,7 @@ class Overlaps(unittest.TestCase):
         self.assertEqual(ledger.tally.lost, 1)
 
     def test_the_requests_of_an_overlap_stay_out_of_the_total_but_its_losses_fail_the_run(self) -> None:
-        self.assertEqual(violations(Record([Tally("kill", 10), Tally("overlap", 10, 10)])), [])
+        self.assertEqual(violations(Record([Tally("kill", 10), Tally("overlap", 10, 10, 10)])), [])
         self.assertEqual(len(violations(Record([Tally("kill", 10, 1), Tally("overlap", 1_000_000)]))), 1)
         self.assertEqual(len(violations(Record([Tally("overlap", lost=1)]))), 1)
         self.assertIn("| **Total** | 1 | 10 | 0 |", table([Tally("kill", 10), Tally("overlap", 10, 10)]))
@@ -152,14 +168,21 @@ class Accounting(unittest.TestCase):
         for value in (text(1), None, Session("b", False, 100, "east").text(2), text(2)[:-1], "text", {"f0": text(2)[:200]}):
             ledger = Ledger()
             session = Session("a", False, 86_400, "east")
-            for action in (Action.SAVE, Action.SAVE, Action.READ, Action.READ):
-                ledger.acknowledge(session, ledger.begin(session, action, "east"), value)
+            for action, reply in 2 * [(Action.SAVE, "OK")] + 2 * [(Action.READ, value)]:
+                ledger.acknowledge(session, ledger.begin(session, action, "east"), reply)
             self.assertEqual((ledger.tally.lost, ledger.tally.early), (1, 0) if value else (0, 1))
+
+    def test_a_save_that_misses_its_session_shows_that_the_session_ended_early(self) -> None:
+        ledger = Ledger()
+        session = Session("a", False, 100, "east", is_updated=True)
+        write(ledger, session, Action.SAVE)
+        self.assertFalse(ledger.acknowledge(session, ledger.begin(session, Action.SAVE, "east"), None))
+        self.assertEqual(ledger.tally.early, 1)
 
     def test_a_request_can_be_both_failed_and_slow(self) -> None:
         ledger = Ledger()
         for waited_s, error in ((1, None), (1.5, None), (2, "timeout"), (0, "")):
-            ledger.count(Action.READ, "GET", waited_s, error)
+            ledger.count(ledger.new_request(Action.READ, "east"), "GET", waited_s, error)
         tally = ledger.take_tally()
         self.assertEqual((tally.requests, tally.failed, tally.slow, tally.longest_s), (4, 2, 2, 2))
         self.assertEqual(ledger.take_tally(), Tally())
@@ -186,6 +209,7 @@ class Accounting(unittest.TestCase):
                          [("upgrade", 0), ("kill", 0), ("long-outage", 0), ("kill", 1), ("overlap", 0), ("overlap", 1)])
 
     def test_the_table_adds_up_the_events_of_each_kind(self) -> None:
-        rows = table([Tally("kill", 900, 1, 2, longest_s=1.5), Tally("pause", 5), Tally("kill", 200, 0, 1, 1, longest_s=1.25)])
+        rows = table([Tally("kill", 900, 1, slow=2, longest_s=1.5), Tally("pause", 5),
+                      Tally("kill", 200, slow=1, lost=1, longest_s=1.25)])
         self.assertIn("| A server is killed | 2 | 1,100 | 1 | 3 | 1 | 0 | 0 | 0 | 0 | 1,500 ms |", rows)
         self.assertIn("| **Total** | 3 | 1,105 |", rows)
