@@ -42,6 +42,7 @@ mod dial;
 mod duplicates;
 mod encryption;
 mod far;
+mod floods;
 mod frames;
 mod guesses;
 mod hello;
@@ -127,6 +128,8 @@ pub struct Links {
     local: OnceCell<Local>,
     /// Links with something to write at the end of this pass.
     dirty: RefCell<Vec<Rc<Link>>>,
+    /// The links that this pass has flooded with replies.
+    flooded: RefCell<Vec<Rc<Link>>>,
     last_write: RefCell<LastWrite>,
     /// Wakes dialers: a link is gone.
     lost: Notify,
@@ -228,6 +231,7 @@ impl Links {
             peers: RefCell::default(),
             local: OnceCell::new(),
             dirty: RefCell::default(),
+            flooded: RefCell::default(),
             last_write: RefCell::default(),
             lost: Notify::new(),
             established: Notify::new(),
@@ -289,7 +293,13 @@ impl Links {
         if matches!(message, Message::Ping) {
             link.note_ping();
         }
-        match link.push(message, &mut self.last_write.borrow_mut()) {
+        let is_reply = matches!(message, Message::ReadReply { .. } | Message::ForwardReply { .. });
+        let before_bytes = is_reply.then(|| link.waiting_bytes());
+        let pushed = link.push(message, &mut self.last_write.borrow_mut());
+        if let Some(before_bytes) = before_bytes {
+            self.note_reply(&link, before_bytes);
+        }
+        match pushed {
             Ok(true) => self.dirty.borrow_mut().push(link),
             Ok(false) => {}
             Err(why) => self.close(&link, &why),
