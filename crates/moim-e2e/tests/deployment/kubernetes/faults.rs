@@ -188,6 +188,16 @@ impl Faults<'_> {
         await_log("moim-1", "restarting this server to join")?;
         let members = self.servers.await_size(3)?;
         ensure!(members.difference(&self.members).count() == self.servers.shards, "{members:?}");
-        Ok(())
+        wait("the new server has as many keys as the others", || {
+            let least = self.keys_of("moim-0")?;
+            ensure!(least > 0 && self.keys_of("moim-1")? >= least);
+            Ok(())
+        })
+    }
+
+    fn keys_of(&self, pod: &str) -> Result<u64> {
+        let status = self.servers.moim(pod, "status")?;
+        let shards = items(&status["status"]["shards"]).iter();
+        Ok(shards.filter_map(|it| it["local"]["keys"].as_u64()).sum())
     }
 }

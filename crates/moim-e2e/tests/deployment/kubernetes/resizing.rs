@@ -13,6 +13,9 @@ use crate::deployment::load::Load;
 
 const UPGRADE: &str = "helm upgrade moim deploy/helm/moim --reuse-values";
 
+/// The options with which `socat` verifies the servers.
+const TRUST: &str = "cafile=tls/ca.pem,commonname=moim-client.shop.svc";
+
 /// The clients' load exceeds this policy's rate, so the autoscaler asks for the most servers.
 const AUTOSCALING: &str = "
 autoscaling:
@@ -41,8 +44,10 @@ fn a_cluster_with_tls_grows_shrinks_and_follows_the_autoscaler() -> Result<()> {
         let load = Load::start(host, "key", &[tunnel])?;
 
         // The new pods reject the clients in the old pods, which have no certificates.
+        ensure!(answers_without_certificate(host)?, "a client needs a certificate already");
         host.step(&format!("{UPGRADE} --set tls.clientCerts=required"))?;
         servers.await_same(&three)?;
+        ensure!(!answers_without_certificate(host)?, "a client needs no certificate");
 
         let five = servers.scale(5)?;
         servers.stop_all("kubectl scale statefulset moim --replicas 0")?;
@@ -79,11 +84,16 @@ fn install_with_tls(host: &Host) -> Result<()> {
 /// Returns an address that leads to the Service with TLS, which the harness's clients do not have.
 fn start_tunnel(host: &Host) -> Result<SocketAddr> {
     let service = service("moim-client", 6_379)?;
-    let tls =
-        "cafile=tls/ca.pem,commonname=moim-client.shop.svc,cert=tls/node.pem,key=tls/node.key";
+    let tls = format!("{TRUST},cert=tls/node.pem,key=tls/node.key");
     let listener = "TCP-LISTEN:6379,bind=127.0.0.1,fork,nodelay";
     host.spawn("tunnel", &format!("exec socat {listener} OPENSSL:{service},nodelay,{tls}"))?;
     Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, 6_379)))
+}
+
+fn answers_without_certificate(host: &Host) -> Result<bool> {
+    let service = service("moim-client", 6_379)?;
+    let ping = format!("(echo PING; sleep 2) | socat - OPENSSL:{service},{TRUST} || true");
+    Ok(host.shell(&ping)?.contains("NOAUTH"))
 }
 
 /// The servers that are scaled away get no answer from the API at first.

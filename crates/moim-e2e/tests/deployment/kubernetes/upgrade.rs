@@ -46,14 +46,17 @@ fn a_cluster_of_release_6_upgrades_goes_back_and_upgrades_again() -> Result<()> 
         host.step("kubectl exec moim-0 -- moim upgrade finish")?;
         ensure_runs(&servers, image::VERSION, LATEST_LEVEL)?;
         ensure!(kubernetes.peer_secret()? == secret, "an upgrade changed the peer secret");
-        load.verify()?;
+        load.await_writes()?;
+        let written = load.stop()?;
+        written.verify()?;
 
         // Stopping the cluster waits for no server, and a new release finds the old secret.
         servers.stop_all("helm uninstall moim")?;
         host.step("helm install moim deploy/helm/moim")?;
         servers.await_same(&members)?;
         ensure!(kubernetes.peer_secret()? == secret, "the new release changed the peer secret");
-        Ok(())
+        servers.start_load("later")?.verify()?;
+        written.verify()
     })
 }
 
