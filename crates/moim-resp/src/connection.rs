@@ -112,7 +112,7 @@ impl Connection {
             routing: Routing::new(&server.router),
             session: RefCell::new(session),
             redirects: RefCell::new(Redirects::new(server.table_version())),
-            flow: RefCell::default(),
+            flow: RefCell::new(Flow::new(server.throttle.reply_sizes.clone())),
             seen: Seen {
                 active: Cell::new(now),
                 command: Cell::new("NULL"),

@@ -10,7 +10,7 @@ use super::command::Command;
 use super::encode::Reply;
 use super::logged_names::{NameQueue, Names};
 use super::memcached::binary::Frame;
-use super::reply_sizes::ReplySizes;
+use super::reply_sizes::{ReplySizes, SharedReplySizes};
 
 /// The node's resources that a running command uses.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,11 +57,16 @@ pub(crate) struct Flow {
     cost: usize,
     expected_bytes: usize,
     reply_sizes: ReplySizes,
+    shared_reply_sizes: SharedReplySizes,
     /// The latest command whose reply was suppressed.
     last_muted: Option<CommandNumber>,
 }
 
 impl Flow {
+    pub(crate) fn new(shared_reply_sizes: SharedReplySizes) -> Self {
+        Self { shared_reply_sizes, ..Self::default() }
+    }
+
     /// Commands whose replies have not been sent.
     pub(crate) fn len(&self) -> usize {
         self.replies.len()
@@ -198,7 +203,7 @@ impl Flow {
     pub(crate) fn fill(&mut self, number: CommandNumber, reply: Reply) -> bool {
         let Some(pending) = self.pending(number) else { return false };
         assert!(pending.reply.is_none(), "a command ends once");
-        let weight = reply.weight();
+        let (weight, is_error) = (reply.weight(), reply.is_error());
         pending.reply = Some(reply);
         let (command, load) = (pending.command, pending.load);
         self.unanswered -= 1;
@@ -207,6 +212,9 @@ impl Flow {
         self.expected_bytes -= load.reply_bytes;
         if load.keys > 0 {
             self.reply_sizes.note(command, load.keys, weight);
+        }
+        if load.keys > 1 && !is_error {
+            self.shared_reply_sizes.note(command, load.keys, weight);
         }
         number == self.first
     }

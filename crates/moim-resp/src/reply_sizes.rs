@@ -2,6 +2,9 @@
 //!
 //! Each command has its own prediction, because many short replies to `SET` say nothing about the next `GET`.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+
 /// What is known about the replies to one command.
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
@@ -58,9 +61,50 @@ impl ReplySizes {
     }
 }
 
+/// The replies to commands with several keys, on all connections of a node.
+///
+/// A new connection could expect the largest value for each key. But that would slow down the clients that open a
+/// connection for each request.
+#[derive(Clone, Debug)]
+pub(crate) struct SharedReplySizes(Rc<RefCell<ReplySizes>>);
+
+/// The guess for each key, before the node has answered a command.
+const KEY_BYTES_FIRST: usize = 1 << 20;
+
+impl Default for SharedReplySizes {
+    fn default() -> Self {
+        Self(Rc::new(RefCell::new(ReplySizes { first_guess: KEY_BYTES_FIRST, seen: Vec::new() })))
+    }
+}
+
+impl SharedReplySizes {
+    /// Scales a connection's guess for one key to this many keys, as far as the node's recent replies were that large.
+    pub(crate) fn scale(&self, guess: usize, command: usize, keys: usize) -> usize {
+        let sizes = self.0.borrow();
+        let usual = sizes.likely(command, keys).max(sizes.guess(command).saturating_mul(keys));
+        usual.min(guess.saturating_mul(keys)).max(guess)
+    }
+
+    pub(crate) fn note(&self, command: usize, keys: usize, bytes: usize) {
+        self.0.borrow_mut().note(command, keys, bytes);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_connection_expects_a_large_value_for_each_key_unless_recent_replies_were_small() {
+        let sizes = SharedReplySizes::default();
+        assert_eq!(sizes.scale(500_000, 0, 16), 8_000_000);
+        for _ in 0..10 {
+            sizes.note(0, 16, 1_000);
+        }
+        assert_eq!(sizes.scale(500_000, 0, 16), 500_000);
+        sizes.note(0, 16, 15_000_000);
+        assert_eq!(sizes.scale(500_000, 0, 16), 8_000_000);
+    }
 
     #[test]
     fn replies_to_one_command_do_not_lower_the_guess_for_another() {

@@ -10,6 +10,7 @@ use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
 use super::connection::Connection;
+use super::reply_sizes::SharedReplySizes;
 
 /// Keys that fit into the budget if their values are tiny.
 const KEYS_MAX: usize = 8_192;
@@ -39,6 +40,7 @@ pub(crate) struct Throttle {
     /// The size of the largest value that was recently written or read, in bytes.
     largest_value: Cell<usize>,
     commands: Cell<u32>,
+    pub(crate) reply_sizes: SharedReplySizes,
     /// Bytes that connections hold for commands, beyond their shares. Replies are not included.
     pub(crate) command_bytes: Cell<usize>,
     /// The one connection that may go on receiving a large command while the memory for commands is used up.
@@ -61,6 +63,7 @@ impl Throttle {
             busy_at: Cell::default(),
             largest_value: Cell::default(),
             commands: Cell::default(),
+            reply_sizes: SharedReplySizes::default(),
             command_bytes: Cell::default(),
             receiver: RefCell::default(),
             is_receiver_held: Cell::default(),

@@ -139,7 +139,11 @@ impl Worker {
             return None;
         }
         let guess = guess.saturating_mul((largest / GUESSED_BYTES_MAX).max(1));
-        let reply_bytes = likely.max(guess.min(largest));
+        let mut guessed_bytes = guess.min(largest);
+        if keys > 1 {
+            guessed_bytes = throttle.reply_sizes.scale(guessed_bytes, index, keys);
+        }
+        let reply_bytes = likely.max(guessed_bytes);
         server.router.largest_value_bytes.set(throttle.largest_value());
         let cost = throttle.cost(bytes, keys, reply_bytes);
         // A client that waits for each `+QUEUED` fills the buffers slowly, so only its `EXEC` has to wait.

@@ -6,6 +6,10 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use moim_protocol::consensus::ConsensusMessage;
+use moim_protocol::message::Message;
+use moim_protocol::message::fence::{CallBody, FenceMessage};
+use moim_protocol::message::wide::WideMessage;
 use tokio::time::Instant;
 
 use super::Links;
@@ -17,6 +21,24 @@ const QUEUE_BYTES_MAX: usize = 8 << 20;
 
 /// The longest wait after a pass. It is below the delay at which the node sheds load.
 const WAIT_MAX: Duration = Duration::from_millis(50);
+
+/// Whether a message can return values that a client has asked for.
+pub(super) fn is_reply(message: &Message) -> bool {
+    match message {
+        Message::ReadReply { .. } | Message::ForwardReply { .. } => true,
+        Message::Consensus(it) => matches!(**it, ConsensusMessage::Answer(..)),
+        Message::Fence(it) => match &**it {
+            FenceMessage::Call(call) => matches!(call.body, CallBody::Answer(..)),
+            FenceMessage::Wide(WideMessage::Done(..) | WideMessage::Pages(..)) => true,
+            FenceMessage::Unsettled(inner)
+            | FenceMessage::Wide(WideMessage::Locked(inner) | WideMessage::Prepared(inner)) => {
+                is_reply(inner)
+            }
+            _ => false,
+        },
+        _ => false,
+    }
+}
 
 impl Links {
     /// Notes a reply that was added to a send queue of this length.

@@ -293,8 +293,7 @@ impl Links {
         if matches!(message, Message::Ping) {
             link.note_ping();
         }
-        let is_reply = matches!(message, Message::ReadReply { .. } | Message::ForwardReply { .. });
-        let before_bytes = is_reply.then(|| link.waiting_bytes());
+        let before_bytes = floods::is_reply(&message).then(|| link.waiting_bytes());
         let pushed = link.push(message, &mut self.last_write.borrow_mut());
         if let Some(before_bytes) = before_bytes {
             self.note_reply(&link, before_bytes);
