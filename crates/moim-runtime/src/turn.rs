@@ -178,7 +178,6 @@ impl TurnTask {
                 if has_pinged || inbox.has_more() {
                     tokio::task::yield_now().await;
                 }
-                self.links.drain_flooded().await;
             }
         })
     }

@@ -91,6 +91,7 @@ fn demand(verb: Verb, keys: usize) -> Demand {
     Demand {
         index: verb as usize,
         keys,
+        reads_many: verb.returns_values() && keys > 1,
         is_read: verb.returns_values(),
         is_write: verb.writes(),
         is_exec: false,

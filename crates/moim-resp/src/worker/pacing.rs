@@ -60,6 +60,8 @@ pub(super) struct Demand {
     pub(super) index: usize,
     /// About how many keys it has.
     pub(super) keys: usize,
+    /// Whether its reply may have a whole value for each of several keys.
+    pub(super) reads_many: bool,
     pub(super) is_read: bool,
     pub(super) is_write: bool,
     pub(super) is_exec: bool,
@@ -74,6 +76,7 @@ impl Demand {
         Self {
             index: found.index,
             keys,
+            reads_many: is_read && keys > 1 && found.command.keys.1 < 0,
             is_read,
             is_write: may_write(found),
             is_exec: found.command.name == "exec",
@@ -123,7 +126,7 @@ impl Worker {
 
     /// Returns the load of the parsed command if it may start now, and chooses its timeout.
     pub(super) fn admit(&mut self, demand: Demand) -> Option<Load> {
-        let Demand { index, keys, is_read, is_write, is_exec } = demand;
+        let Demand { index, keys, reads_many, is_read, is_write, is_exec } = demand;
         let input = &self.input[self.begin..];
         let (bytes, is_last) = (self.parser.command_bytes(), self.parser.is_last(input));
         let server = &self.connection.server;
@@ -140,7 +143,7 @@ impl Worker {
         }
         let guess = guess.saturating_mul((largest / GUESSED_BYTES_MAX).max(1));
         let mut guessed_bytes = guess.min(largest);
-        if keys > 1 {
+        if reads_many {
             guessed_bytes = throttle.reply_sizes.scale(guessed_bytes, index, keys);
         }
         let reply_bytes = likely.max(guessed_bytes);

@@ -42,7 +42,6 @@ mod dial;
 mod duplicates;
 mod encryption;
 mod far;
-mod floods;
 mod frames;
 mod guesses;
 mod hello;
@@ -128,8 +127,6 @@ pub struct Links {
     local: OnceCell<Local>,
     /// Links with something to write at the end of this pass.
     dirty: RefCell<Vec<Rc<Link>>>,
-    /// The links that this pass has flooded with replies.
-    flooded: RefCell<Vec<Rc<Link>>>,
     last_write: RefCell<LastWrite>,
     /// Wakes dialers: a link is gone.
     lost: Notify,
@@ -231,7 +228,6 @@ impl Links {
             peers: RefCell::default(),
             local: OnceCell::new(),
             dirty: RefCell::default(),
-            flooded: RefCell::default(),
             last_write: RefCell::default(),
             lost: Notify::new(),
             established: Notify::new(),
@@ -293,12 +289,7 @@ impl Links {
         if matches!(message, Message::Ping) {
             link.note_ping();
         }
-        let before_bytes = floods::is_reply(&message).then(|| link.waiting_bytes());
-        let pushed = link.push(message, &mut self.last_write.borrow_mut());
-        if let Some(before_bytes) = before_bytes {
-            self.note_reply(&link, before_bytes);
-        }
-        match pushed {
+        match link.push(message, &mut self.last_write.borrow_mut()) {
             Ok(true) => self.dirty.borrow_mut().push(link),
             Ok(false) => {}
             Err(why) => self.close(&link, &why),

@@ -455,22 +455,6 @@ fn the_send_queue_is_bounded_however_fast_a_peer_reads() {
 }
 
 #[test]
-fn the_node_waits_for_a_long_send_queue_only_after_a_large_reply() {
-    run(async {
-        let a = End::new(1).await;
-        let _stream = visit(&a).await;
-        for (bytes, must_wait) in [(4 << 20, false), (20 << 20, true), (1, false), (2 << 20, true)]
-        {
-            a.say(2, &object(1, bytes));
-            a.links.flush();
-            assert_eq!(!a.links.flooded.borrow().is_empty(), must_wait, "after {bytes} bytes");
-            a.links.drain_flooded().await;
-        }
-        assert_eq!(a.count(2), (1, 0, 0));
-    });
-}
-
-#[test]
 fn a_small_node_has_a_shorter_send_queue() {
     run(async {
         let a = End::new(1).await;
