@@ -63,11 +63,12 @@ fn a_switch_to_reject_succeeds_only_when_all_members_have_taken_part() -> Result
         run(&mut connect(&cluster, 1)?, "CONFIG SET maxmemory-policy noeviction")
     })?;
     ensure!(is_shown("reject")?);
-    for when_full in ["evict", "reject"] {
+    // The first switch may have stopped eviction above the limit, and only `--force` then starts it again.
+    for (when_full, flags) in [("evict", &["--force"][..]), ("reject", &[])] {
         step!("switching to {when_full}");
         let setting = format!("when_full={when_full}");
         eventually("the command succeeds", || {
-            cluster.moim(&["namespace", "set", BOUNDED, &setting])?.successful()
+            cluster.moim(&[&["namespace", "set", BOUNDED, &setting], flags].concat())?.successful()
         })?;
         ensure!(is_shown(when_full)?);
     }
