@@ -55,6 +55,7 @@ enum Place {
 
 /// The properties of a command that decide when it may start.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(super) struct Demand {
     /// Its place in the table of commands of the connection's protocol.
     pub(super) index: usize,
