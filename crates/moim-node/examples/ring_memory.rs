@@ -46,7 +46,7 @@ fn main() {
     let now = Now { mono_ms: 1_000, wall_ms: 1_700_000_000_000 };
     println!("| members | memory of a node for them | record on disk |");
     println!("|---|---|---|");
-    let mut kept = Vec::new();
+    let (mut kept, mut excesses) = (Vec::new(), Vec::new());
     for members in [3, 30, 100, 1_000] {
         let infos: Vec<_> = (1..=members).map(info).collect();
         let placed = infos.iter().map(|info| info.member.clone()).collect();
@@ -69,6 +69,9 @@ fn main() {
         let each = (resident_kib() - before) / BOOTED;
         println!("| {members} | {each} KiB | {} KiB |", record.len() / 1_024);
         let most = OWN_KIB_MAX + MEMBER_KIB_MAX * members;
-        assert!(each <= most, "{members} members take {each} KiB of each, {most} are allowed");
+        if each > most {
+            excesses.push(format!("{members} members take {each} KiB, but {most} are allowed"));
+        }
     }
+    assert!(excesses.is_empty(), "{}", excesses.join("; "));
 }
