@@ -56,7 +56,8 @@ class Ledger:
         self.healed_s = -math.inf
         # The sessions with such a read, until the audit.
         self.doubted: set[Session] = set()
-        self.counted: set[tuple[Session, Finding, int]] = set()
+        # The audit counts a finding again, which tells a lasting fault from a brief one.
+        self.counted: set[tuple[Session, Finding, int, bool]] = set()
         self.waits_s: dict[str, list[float]] = {}
         # Whether the cluster has recovered from the last event.
         self.is_quiet = False
@@ -127,8 +128,8 @@ class Ledger:
             self.unaudited.add(session)
             self.doubted.add(session)
             append(self.tally.excused, f"{finding.value}: {explain(session, request, found, left_ms)}")
-        elif (session, finding, request.version) not in self.counted:
-            self.counted.add((session, finding, request.version))
+        elif (key := (session, finding, request.version, left_ms is not None)) not in self.counted:
+            self.counted.add(key)
             setattr(self.tally, finding.value, getattr(self.tally, finding.value) + 1)
             append(self.tally.wrong_sessions, f"{finding.value}: {explain(session, request, found, left_ms)}")
 

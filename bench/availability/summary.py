@@ -1,7 +1,8 @@
 """The table and the verdict of a run."""
+import math
 import statistics
 
-from .events import EVENTS, UPGRADE
+from .events import EVENTS, LONG_OUTAGE, UPGRADE
 from .ledger import Tally
 from .network import LOSS_SHARE
 from .overlap import OVERLAP, TITLE
@@ -46,9 +47,10 @@ def table(tallies: list[Tally]) -> str:
 
 def halves(record: Record) -> dict[str, tuple[float, float]]:
     """Returns the median of the largest server's use of each resource, in each half of a run that is long enough."""
-    # The samples of an upgrade are partly those of another program.
-    begun_s = next((it.begun_s for it in record.tallies if it.event != UPGRADE), 0)
-    samples = [sample for sample in record.samples if sample.time_s >= begun_s]
+    # The figures depend on the event, so only the events that both halves have are compared.
+    ends_s = [*(it.begun_s for it in record.tallies[1:]), math.inf]
+    skipped = [(it.begun_s, end_s) for it, end_s in zip(record.tallies, ends_s) if it.event in (UPGRADE, LONG_OUTAGE, OVERLAP)]
+    samples = [it for it in record.samples if not any(begun_s <= it.time_s < end_s for begun_s, end_s in skipped)]
     if not samples or samples[-1].time_s - samples[0].time_s < GROWTH_RUN_S_MIN:
         return {}
     middle = len(samples) // 2

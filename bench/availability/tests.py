@@ -199,6 +199,11 @@ class Accounting(unittest.TestCase):
                    for minute in range(60)]
         self.assertEqual(violations(Record(samples=samples)), ["Disk use grew from the first half to the second."])
 
+    def test_the_cold_caches_of_the_long_outage_are_no_sign_of_growth(self) -> None:
+        samples = [Sample(60 * minute, {}, {}, {"east": 50 if 10 <= minute < 30 else 100}, {"east": 1}) for minute in range(60)]
+        tallies = [Tally(event, begun_s=60 * minute) for event, minute in (("kill", 0), ("long-outage", 10), ("kill", 30))]
+        self.assertEqual(violations(Record(tallies, samples=samples)), [])
+
     def test_a_run_fails_if_the_long_link_loses_no_packets(self) -> None:
         self.assertEqual(violations(Record(dropped_packets=500, delivered_packets=99_500)), [])
         self.assertEqual(len(violations(Record(delivered_packets=100_000))), 1)
