@@ -176,18 +176,18 @@ reference: bootstrap
 	$(CARGO) test -p moim-tools --lib reference
 	$(CARGO) test -p moim $(LEAN) --bin moim reference
 
-# The measurements fail if they exceed the bounds in docs/internals. The ring's memory does, so it comes last.
+# The measurements fail if they exceed the bounds in docs/internals. The sweep comes last, because it is the longest.
 sim: SUMS = $(BINARIES)/simulation-$(shell git rev-parse --short HEAD)
 sim: SIMULATOR = "$(BINARIES)/simulate/moim-sim"
 sim:
 	$(CARGO) test --profile simulate -p moim-sim -- --ignored
+	$(CARGO) run --profile simulate -p moim-node --example ring_memory
 	$(CARGO) build --profile simulate -p moim-sim
 	$(SIMULATOR) twice --seed 7
 	$(SIMULATOR) levels
 	$(SIMULATOR) sessions
 	$(SIMULATOR) gossip --nodes 3,100,1000
 	$(or $(SIMULATION),$(SIMULATOR) $(SWEEP)) --keep-going --resume "$(SUMS)"
-	$(CARGO) run --profile simulate -p moim-node --example ring_memory
 
 differential:
 	@scripts/bootstrap --test

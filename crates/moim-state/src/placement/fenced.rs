@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use moim_core::maps::VecMap;
+use moim_core::maps::{VecMap, VecSet};
 use moim_core::merkle::Place;
 use moim_core::ring::{Partition, PartitionCount, Slot};
 use moim_core::sort::CompactSort as _;
@@ -28,12 +28,24 @@ pub(super) struct FencedGroups {
     /// Each partition's index into `groups`.
     by_partition: Vec<u16>,
     groups: Vec<Group>,
+    /// The owners of each group in the order in which they lead, as indexes into `nodes`. The current owners come first.
+    /// A large cluster has thousands of groups, so they share this list.
+    leaders: Vec<u16>,
+    nodes: Vec<NodeId>,
 }
 
 #[derive(Clone, Debug)]
 struct Group {
     scope: Scope,
-    /// The owners in the order in which they lead. The current owners come first.
+    /// The position of its owners in [`FencedGroups::leaders`].
+    start: u32,
+    owners: u8,
+    in_force: u8,
+}
+
+/// A group whose leaders are not yet in order.
+struct Draft {
+    scope: Scope,
     leaders: Owners,
     in_force: u8,
 }
@@ -54,9 +66,15 @@ impl FencedGroups {
     pub(super) fn leaders_of(&self, place: Place) -> Option<Owners> {
         let group = self.of(place.partition).filter(|it| it.in_force > 1)?;
         let in_force = usize::from(group.in_force);
-        let mut leaders = group.leaders.clone();
+        let mut leaders = self.leaders(group);
         leaders[..in_force].rotate_left(place.namespace.0 as usize % in_force);
         Some(leaders)
+    }
+
+    #[inline]
+    fn leaders(&self, group: &Group) -> Owners {
+        let indexes = &self.leaders[group.start as usize..][..group.owners.into()];
+        indexes.iter().map(|&at| self.nodes[usize::from(at)]).collect()
     }
 
     /// `lists` has the distinct lists of owners, and `list_of` has each partition's index into it.
@@ -91,11 +109,28 @@ impl FencedGroups {
             let middle = partitions[partitions.len() / 2];
             let (owners, sets) = &lists[usize::from(list_of[usize::from(middle.get())])];
             let (scope, in_force) = (Scope::new(partitions), sets.in_force);
-            Group { scope, leaders: owners.clone(), in_force }
+            Draft { scope, leaders: owners.clone(), in_force }
         };
-        let mut groups: Vec<Group> = members.iter().map(group).collect();
-        balance(&mut groups, machines);
-        Self { by_partition, groups }
+        let mut drafts: Vec<Draft> = members.iter().map(group).collect();
+        balance(&mut drafts, machines);
+        let all = drafts.iter().flat_map(|it| &it.leaders).copied();
+        let nodes: Vec<NodeId> = all.clone().collect::<VecSet<_>>().into_iter().collect();
+        let index = |node| u16::try_from(nodes.partition_point(|&it| it < node));
+        let mut leaders: Vec<u16> =
+            all.map(|it| index(it).expect("two rings have at most twice MEMBERS_MAX")).collect();
+        leaders.shrink_to_fit();
+        let mut end = 0;
+        let group = |Draft { scope, leaders, in_force }: &Draft| {
+            let owners = u8::try_from(leaders.len()).expect("owners are at most twice COPIES_MAX");
+            end += u32::from(owners);
+            Group {
+                scope: scope.clone(),
+                start: end - u32::from(owners),
+                owners,
+                in_force: *in_force,
+            }
+        };
+        Self { by_partition, groups: drafts.iter().map(group).collect(), leaders, nodes }
     }
 
     #[inline]
@@ -106,14 +141,14 @@ impl FencedGroups {
 
 /// Orders the current owners of each group, so that all nodes have about the same number of partitions in each position.
 /// Teams share no nodes, so the loads of the machines decide between their members.
-fn balance(groups: &mut [Group], machines: &VecMap<NodeId, MachineId>) {
-    let mut largest_first: Vec<&mut Group> = groups.iter_mut().collect();
+fn balance(groups: &mut [Draft], machines: &VecMap<NodeId, MachineId>) {
+    let mut largest_first: Vec<&mut Draft> = groups.iter_mut().collect();
     largest_first.compact_sort_by_key(|group| Reverse(group.scope.partitions().len()));
     for position in 0..largest_first.iter().map(|group| group.in_force.into()).max().unwrap_or(0) {
         let mut loads = VecMap::<NodeId, usize>::new();
         let mut machine_loads = VecMap::<Option<MachineId>, usize>::new();
         let machine_of = |node| machines.get(&node).copied();
-        for Group { scope, leaders, in_force } in largest_first.iter_mut().map(|it| &mut **it) {
+        for Draft { scope, leaders, in_force } in largest_first.iter_mut().map(|it| &mut **it) {
             let load_of = |&at: &usize| {
                 (
                     loads.get(&leaders[at]).copied(),
@@ -260,6 +295,10 @@ mod tests {
         FencedGroups::new(count, &list_of, &lists.iter().map(list).collect::<Vec<_>>(), &machines)
     }
 
+    fn first_leaders(all: &FencedGroups) -> Vec<u64> {
+        all.groups.iter().map(|it| all.leaders(it)[0].0).collect()
+    }
+
     #[test]
     fn the_order_of_the_owners_does_not_divide_a_group() {
         let all = groups(&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]]).groups;
@@ -268,14 +307,13 @@ mod tests {
 
     #[test]
     fn the_teams_of_shards_have_their_leaders_on_different_machines() {
-        let all = groups(&[&[1, 2, 3], &[11, 12, 13], &[21, 22, 23]]).groups;
-        assert_eq!(all.iter().map(|it| it.leaders[0].0).collect::<Vec<_>>(), [1, 12, 23]);
+        let all = groups(&[&[1, 2, 3], &[11, 12, 13], &[21, 22, 23]]);
+        assert_eq!(first_leaders(&all), [1, 12, 23]);
     }
 
     #[test]
     fn each_node_leads_an_equal_share() {
-        let all = groups(&[&[1, 2, 3], &[1, 2, 4], &[1, 3, 4], &[4, 3, 2]]).groups;
-        let mut leaders: Vec<u64> = all.iter().map(|it| it.leaders[0].0).collect();
+        let mut leaders = first_leaders(&groups(&[&[1, 2, 3], &[1, 2, 4], &[1, 3, 4], &[4, 3, 2]]));
         leaders.sort_unstable();
         assert_eq!(leaders, [1, 2, 3, 4]);
     }

@@ -12,6 +12,7 @@
 mod coordinators;
 mod fenced;
 mod groups;
+mod history;
 mod moved;
 mod owner_table;
 mod regional;
@@ -33,6 +34,7 @@ use moim_protocol::route::REGION_COPIES_MIN;
 use moim_protocol::target::Target;
 use smallvec::SmallVec;
 
+use self::history::{History, Since};
 use self::moved::{Move, Ownership, moved, moves};
 use self::owner_table::OwnerTable;
 use crate::owners::{Centres, OwnerSets, Owners, nearest_first};
@@ -50,11 +52,7 @@ pub struct Placement {
     /// One table for each distinct pair of N and next N. Most namespaces share a pair and therefore
     /// a table. Empty until there is a record.
     tables: Vec<OwnerTable>,
-    /// For each partition, the record version in which its owners last changed, as far as this run
-    /// knows.
-    since: Vec<u64>,
-    /// The same for the owners in force alone. A skipped record counts as a change.
-    in_force_since: Vec<u64>,
+    history: History,
     /// The only partition of each namespace with one slot.
     homes: VecMap<NamespaceId, Partition>,
     /// The consistent namespaces, sorted.
@@ -70,7 +68,7 @@ pub struct Placement {
 
 impl Placement {
     pub fn new(own: NodeId, record: Option<ClusterRecord>, namespaces: Namespaces) -> Self {
-        let (tables, since, homes) = (Vec::new(), Vec::new(), VecMap::new());
+        let (tables, homes) = (Vec::new(), VecMap::new());
         let configured = namespaces.clone();
         let mut placement = Self {
             own,
@@ -78,8 +76,7 @@ impl Placement {
             configured,
             namespaces,
             tables,
-            since,
-            in_force_since: Vec::new(),
+            history: History::default(),
             homes,
             consistent: Vec::new(),
             co_owners: Vec::new(),
@@ -144,20 +141,25 @@ impl Placement {
         let now = Ownership { namespaces: &self.namespaces, tables: &self.tables };
         debug_assert!(now.is_whole(), "a namespace has no owners");
         let all = || record.ring.partitions().all();
-        self.since.resize(all().len(), version);
-        self.in_force_since.resize(all().len(), version);
-        if let Some(before) = before {
-            let moves = moves(self.own, &before, &held, &now);
-            for (index, found) in all().map(moves).enumerate() {
-                if found != Move::None {
-                    self.since[index] = version;
-                }
-                if found == Move::InForce || version > before.version + 1 {
-                    self.in_force_since[index] = version;
-                }
+        let first = Since { any: version, in_force: version };
+        self.history = match before {
+            None => all().map(|_| first).collect(),
+            Some(before) => {
+                let moves = moves(self.own, &before, &held, &now);
+                let since = |(partition, found): (Partition, Move)| {
+                    let mut since = self.history.of(partition).unwrap_or(first);
+                    if found != Move::None {
+                        since.any = version;
+                    }
+                    if found == Move::InForce || version > before.version + 1 {
+                        since.in_force = version;
+                    }
+                    since
+                };
+                all().zip(all().map(moves)).map(since).collect()
             }
-        }
-        let has_moved = |at: &Partition| self.since[usize::from(at.get())] == version;
+        };
+        let has_moved = |at: &Partition| self.history.of(*at).is_some_and(|it| it.any == version);
         let are_named_alike = held.namespaces.every().eq(now.namespaces.every());
         let mut moved =
             moved(self.own, &held, &now, all().filter(|at| !are_named_alike || has_moved(at)));
@@ -171,14 +173,14 @@ impl Placement {
 
     /// Whether a node with this version of the record knows the partition's current owners.
     pub fn is_known_at(&self, version: u64, partition: Partition) -> bool {
-        self.since.get(usize::from(partition.get())).is_none_or(|&since| since <= version)
+        self.history.of(partition).is_none_or(|since| since.any <= version)
     }
 
     /// Whether a majority of the partition's voters overlaps each majority since that record. That
     /// holds for two consecutive records, and for all records with the same owners in force.
     pub fn majorities_overlap_since(&self, version: u64, partition: Partition) -> bool {
         self.is_known_at(version.saturating_add(1), partition)
-            || self.in_force_since[usize::from(partition.get())] <= version
+            || self.history.of(partition).is_some_and(|since| since.in_force <= version)
     }
 
     /// A hash of everything that determines this node's partitions, used to validate persisted
