@@ -26,9 +26,6 @@ const EXCESS_PART: u64 = 8;
 /// The fastest growth of the process that the thread expects.
 const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
 
-/// The interval between the checks of a smaller budget. The allocator then returns freed memory by itself.
-const SMALL_BUDGET_PAUSE: Duration = Duration::from_secs(1);
-
 /// How long the caches stay smaller, so that they leave room for the next large request.
 const EXCESS_KEPT: Duration = Duration::from_secs(100);
 
@@ -64,6 +61,9 @@ pub(super) fn limit(server: &NodeConfig) {
 }
 
 /// Returns freed memory to the system whenever the process is too large, and publishes the remaining excess.
+///
+/// A short delay in the allocator is not enough. The allocator checks it only when it frees a page, and a step that loads
+/// large values frees none.
 fn watch(budget_bytes: u64) -> ! {
     let mut excess = Excess { budget_bytes, bytes: 0, until: Instant::now() };
     let is_small = budget_bytes < FREED_KEPT_LONG_FROM_BYTES;
@@ -77,7 +77,7 @@ fn watch(budget_bytes: u64) -> ! {
         }
         EXCESS_BYTES.store(excess.update(size_bytes, Instant::now()), Ordering::Relaxed);
         let room_bytes = size_bytes_max(budget_bytes).saturating_sub(size_bytes);
-        std::thread::sleep(if is_small { SMALL_BUDGET_PAUSE } else { pause(room_bytes) });
+        std::thread::sleep(pause(room_bytes));
     }
 }
 
