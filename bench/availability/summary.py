@@ -47,7 +47,7 @@ def table(tallies: list[Tally]) -> str:
 
 def halves(record: Record) -> dict[str, tuple[float, float]]:
     """Returns the median of the largest server's use of each resource, in each half of a run that is long enough."""
-    # The figures depend on the event, so only the events that both halves have are compared.
+    # The figures depend on the event, so the events that occur in only one half are left out.
     ends_s = [*(it.begun_s for it in record.tallies[1:]), math.inf]
     skipped = [(it.begun_s, end_s) for it, end_s in zip(record.tallies, ends_s) if it.event in (UPGRADE, LONG_OUTAGE, OVERLAP)]
     samples = [it for it in record.samples if not any(begun_s <= it.time_s < end_s for begun_s, end_s in skipped)]
