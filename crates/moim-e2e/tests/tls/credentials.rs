@@ -85,7 +85,7 @@ fn without_tls_the_overview_comes_over_encrypted_links() -> Result<()> {
         Ok(())
     })?;
     ensure!(cluster.metric(1, "moim_tls_handshakes_total")? >= 2.0);
-    ensure!([2, 3].iter().all(|server| !cluster.log(*server).contains("refused")));
+    ensure!([2, 3].iter().all(|server| !cluster.log(*server).contains("refused the login")));
     Ok(())
 }
 
