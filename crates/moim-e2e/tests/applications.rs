@@ -4,6 +4,8 @@
 //! `MOIM_E2E_SERVERS` selects one size of cluster. `MOIM_E2E_KILLS` sets the number of runs with a killed server.
 
 use std::process::Command;
+use std::thread;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use moim_e2e::process::{Finished, run};
@@ -24,6 +26,7 @@ fn run_on_clusters(make: impl Fn(&Cluster) -> Command) -> Result<()> {
         run_once(&cluster, &make)?;
         let kills = variable("MOIM_E2E_KILLS")?.unwrap_or(if servers == 3 { 3 } else { 1 });
         for killed in 1..=kills {
+            await_old_messages(&cluster, killed)?;
             cluster.kill(&[killed])?;
             run_once(&cluster, &make)?;
             cluster.restart(&[killed])?;
@@ -31,6 +34,16 @@ fn run_on_clusters(make: impl Fn(&Cluster) -> Command) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Waits until the peers know that a server has sent the messages of the last run.
+///
+/// They would otherwise repeat those messages after its crash. A server that has just restarted
+/// cannot recognise them as duplicates, and would disconnect the subscribers of the next run.
+fn await_old_messages(cluster: &Cluster, server: u16) -> Result<()> {
+    // The peers must hear the server more than 250 ms after its last step.
+    thread::sleep(Duration::from_millis(500));
+    cluster.call(server, &["PUBLISH", "nobody", ""]).map(drop)
 }
 
 /// Runs the command, and then removes its keys and its setting for notifications.
