@@ -1,7 +1,10 @@
 //! The servers must agree on the slot table, because they divide `SCAN` and `FLUSHDB` by it.
 
+use std::thread;
+use std::time::{Duration, Instant};
+
 use anyhow::{Result, ensure};
-use moim_e2e::{Cluster, wait_until};
+use moim_e2e::{Cluster, Connection, wait_until};
 
 #[test]
 #[ignore = "long"]
@@ -17,4 +20,35 @@ fn the_slot_tables_agree_while_one_link_is_cut() -> Result<()> {
         })?;
     }
     wait_until("the tables are equal", || Ok(table(1)? == table(2)? && table(3)? == table(2)?))
+}
+
+/// A node returns to the table if a heartbeat arrives more than two seconds after the cut. Heartbeats
+/// come once a second, so each later cut is timed to put one just before that limit.
+#[test]
+#[ignore = "long, timed"]
+fn a_node_behind_a_cut_link_does_not_flicker_in_the_slot_table() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    let (peer, mut client) = (cluster.node_id(3)?, Connection::open(cluster.addresses(1).cluster)?);
+    let address = cluster.addresses(3).cluster.to_string();
+    for _ in 0..6 {
+        ensure!(cluster.post(1, &format!("/v1/dev/cut?peer={peer}"))?.status == 204);
+        let (end, mut was_listed) = (Instant::now() + Duration::from_millis(3_300), true);
+        let mut returns = Vec::new();
+        while Instant::now() < end {
+            let table = client.expect(&["CLUSTER", "NODES"])?.text().unwrap_or_default();
+            let is_listed = table.contains(&address);
+            returns.extend((is_listed && !was_listed).then(Instant::now));
+            was_listed = is_listed;
+        }
+        // On a busy machine server 2 can fall silent. Server 1 then counts as cut off, and lists all members.
+        ensure!(returns.len() <= 3, "server 3 has returned to the table {} times", returns.len());
+        ensure!(cluster.post(1, "/v1/dev/heal")?.status == 204);
+        cluster.await_all_up(&[1, 2, 3])?;
+        if let Some(heartbeat) = returns.first() {
+            let phase_ms = heartbeat.elapsed().subsec_millis();
+            thread::sleep(Duration::from_millis((1_010 - phase_ms).into()));
+        }
+    }
+    Ok(())
 }

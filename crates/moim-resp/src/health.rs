@@ -45,10 +45,10 @@ impl RedisServer {
         let Some(link) = local.peers().into_iter().find(|it| it.info.member.node == peer) else {
             return false;
         };
-        let failed_for_ms = local.now().mono_ms.saturating_sub(link.since_mono_ms);
-        let age_max_ms = failed_for_ms.saturating_sub(LATE_HEARTBEAT_MS);
+        // The answer must not depend on the current time. The node's views date from its last turn, so the table would flicker.
+        let late_until_ms = link.since_mono_ms + LATE_HEARTBEAT_MS;
         let members = local.handle().view(NodeApi::members);
-        members.iter().any(|it| it.info.member.node == peer && it.heartbeat_age_ms < age_max_ms)
+        members.iter().any(|it| it.info.member.node == peer && it.heartbeat_mono_ms > late_until_ms)
     }
 
     /// Whether this node has lost a peer that other members still reach, and therefore list.
