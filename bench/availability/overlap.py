@@ -54,16 +54,25 @@ def inject(target: Target, fault: Fault) -> None:
     EVENTS[fault.name].run(dataclasses.replace(target, host=host, fault_s=fault_s))
 
 
-def send_clients_home(target: Target) -> None:
-    """A region without a healthy server sends its clients to the other one. Some stay there until they are disconnected."""
+def send_clients_home(target: Target) -> bool:
+    """A region without a healthy server sends its clients to the other one. Some stay there until they are disconnected.
+
+    Returns whether the server has answered.
+    """
+    from redis import RedisError
     regions = {host.address: region for region in REGIONS
                for host in target.application.machines(region) + target.cluster.members_in(region)}
-    # `CLIENT LIST` and `CLIENT KILL` cover the whole cluster.
-    with target.cluster.client(target.host) as operator:
-        for client in operator.client_list():
-            source, server = (client[field].split(":")[0] for field in ("addr", "laddr"))
-            if source in regions and regions[source] != regions[server] and operator.client_kill_filter(addr=client["addr"]):
-                print(f"{clock()}   closed a connection from {source} to {server}", flush=True)
+    try:
+        # `CLIENT LIST` and `CLIENT KILL` cover the whole cluster.
+        with target.cluster.client(target.host) as operator:
+            for client in operator.client_list():
+                source, server = (client[field].split(":")[0] for field in ("addr", "laddr"))
+                if source in regions and regions[source] != regions[server] and operator.client_kill_filter(addr=client["addr"]):
+                    print(f"{clock()}   closed a connection from {source} to {server}", flush=True)
+    except RedisError as error:
+        print(f"{clock()} the operator retries: {error}", flush=True)
+        return False
+    return True
 
 
 def run(target: Target, faults: list[Fault]) -> None:
@@ -75,7 +84,7 @@ def run(target: Target, faults: list[Fault]) -> None:
             injected.result()
     cluster.wait_until_healthy()
     wait_until("all hints are delivered", lambda: all(map(cluster.has_delivered_hints, cluster.members)))
-    send_clients_home(target)
+    wait_until("a server lists the clients", lambda: send_clients_home(target))
     target.auditor.wait_until_replicated()
     target.auditor.ledger.end_overlap()
     print(f"{clock()}   the cluster has healed", flush=True)
