@@ -31,6 +31,7 @@ fn a_node_behind_a_cut_link_does_not_flicker_in_the_slot_table() -> Result<()> {
     cluster.await_all_up(&[1, 2, 3])?;
     let (peer, mut client) = (cluster.node_id(3)?, Connection::open(cluster.addresses(1).cluster)?);
     let address = cluster.addresses(3).cluster.to_string();
+    let mut has_returned = false;
     for _ in 0..6 {
         ensure!(cluster.post(1, &format!("/v1/dev/cut?peer={peer}"))?.status == 204);
         let (end, mut was_listed) = (Instant::now() + Duration::from_millis(3_300), true);
@@ -46,9 +47,32 @@ fn a_node_behind_a_cut_link_does_not_flicker_in_the_slot_table() -> Result<()> {
         ensure!(cluster.post(1, "/v1/dev/heal")?.status == 204);
         cluster.await_all_up(&[1, 2, 3])?;
         if let Some(heartbeat) = returns.first() {
+            has_returned = true;
             let phase_ms = heartbeat.elapsed().subsec_millis();
             thread::sleep(Duration::from_millis((1_010 - phase_ms).into()));
         }
     }
+    ensure!(has_returned, "server 3 has never returned to the table");
+    Ok(())
+}
+
+/// Gossip takes seconds to mark a server as down. The tables would differ for that long.
+#[test]
+#[ignore = "long, timed"]
+fn a_server_that_dies_behind_a_cut_link_leaves_the_table_before_it_is_marked_down() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    let (peer, address) = (cluster.node_id(3)?, cluster.addresses(3).cluster.to_string());
+    let is_listed = || -> Result<bool> {
+        Ok(cluster.call(1, &["CLUSTER", "NODES"])?.text().unwrap_or_default().contains(&address))
+    };
+    ensure!(cluster.post(1, &format!("/v1/dev/cut?peer={peer}"))?.status == 204);
+    wait_until("server 3 has left the table", || Ok(!is_listed()?))?;
+    wait_until("server 3 has returned to the table", is_listed)?;
+    cluster.kill(&[3])?;
+    wait_until("server 3 has left the table again", || Ok(!is_listed()?))?;
+    let members = cluster.members(1)?;
+    let state = members.iter().find(|it| it["node"] == peer).and_then(|it| it["agreed"].as_str());
+    ensure!(matches!(state, Some("alive" | "suspect")), "server 3 is already {state:?}");
     Ok(())
 }

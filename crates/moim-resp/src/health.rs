@@ -35,11 +35,11 @@ impl RedisServer {
         self.node.is_up(node) && !self.node.is_stuck(node)
     }
 
-    /// Whether the link to a peer has failed, but its heartbeats have continued to arrive.
+    /// Whether the link to a peer has failed, but other members reach it and its heartbeats have continued to arrive.
     pub(crate) fn is_alive_without_link(&self, peer: NodeId) -> bool {
         let local = &self.node;
         let may_be_alive = matches!(local.agreed(peer), MemberState::Alive | MemberState::Suspect);
-        if local.is_up(peer) || !may_be_alive {
+        if local.is_up(peer) || !may_be_alive || !self.is_reached_only_by_others(peer) {
             return false;
         }
         let Some(link) = local.peers().into_iter().find(|it| it.info.member.node == peer) else {

@@ -131,7 +131,8 @@ pub struct MemberView {
     pub heartbeat: u64,
     /// The time since this node saw that counter increase, in milliseconds.
     pub heartbeat_age_ms: u64,
-    /// When this node saw that increase, on the same clock as `since_mono_ms`. It is 0 for this node.
+    /// When this node saw that increase, on the same clock as `since_mono_ms`. A pause of this node moves it
+    /// forward. It is 0 for this node.
     pub heartbeat_mono_ms: u64,
     /// The number of requests that the member was coordinating at its latest heartbeat.
     pub load: u32,
