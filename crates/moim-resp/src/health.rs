@@ -45,7 +45,7 @@ impl RedisServer {
         let Some(link) = local.peers().into_iter().find(|it| it.info.member.node == peer) else {
             return false;
         };
-        // The answer must not depend on the current time. The node's views date from its last turn, so the table would flicker.
+        // Compare recorded times. A heartbeat's age dates from the last turn, and comparing it with the clock makes the table flicker.
         let late_until_ms = link.since_mono_ms + LATE_HEARTBEAT_MS;
         let members = local.handle().view(NodeApi::members);
         members.iter().any(|it| it.info.member.node == peer && it.heartbeat_mono_ms > late_until_ms)
