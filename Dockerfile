@@ -1,6 +1,6 @@
 # The image of Moim: the program, its libraries, root certificates and licence notices. It has no shell, and does not run as root.
 #
-#   docker build -t moim:0.7.0 .
+#   docker build -t moim:0.8.0 .
 #
 # The image of `make dist` is faster, because its program is built with profile-guided optimisation.
 #

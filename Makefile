@@ -38,8 +38,8 @@ IS_DIST = $(filter dist,$(PROFILE))
 PROGRAM = $(or $(MOIM),$(BINARIES)/$(if $(IS_DIST),$(STATIC_TARGET)/)$(PROFILE)/moim)
 BUILD_DIST = scripts/bootstrap --dist && CARGO="$(CARGO)" scripts/build-static
 BUILD_PROGRAM = $(if $(MOIM),,$(if $(IS_DIST),$(BUILD_DIST),$(CARGO) build --profile $(PROFILE) -p moim))
-AVAILABILITY = PYTHONPATH=bench python3 -B -m availability --binary "$(PROGRAM)" $(if $(RELEASE_6),--previous "$(RELEASE_6)")
-CHECK_SYSTEMD = scripts/bootstrap --dist && scripts/check-systemd "$(PROGRAM)" "$(RELEASE_6)"
+AVAILABILITY = PYTHONPATH=bench python3 -B -m availability --binary "$(PROGRAM)" $(if $(RELEASE_7),--previous "$(RELEASE_7)")
+CHECK_SYSTEMD = scripts/bootstrap --dist && scripts/check-systemd "$(PROGRAM)" "$(RELEASE_7)"
 TEST_STAGES = test-build test-fast test-redis
 TEST_ALL_STAGES = test-style test-clippy test-docs test-slow test-full
 
@@ -56,7 +56,7 @@ help:
 	@echo 'make test-all      the rest of CI: linters, type checkers, licences, rustdoc, slow tests, mutations and the feature full'
 	@echo 'make e2e           every feature and kind of fault on real processes, at small sizes; ARGS=crashes selects by name'
 	@echo 'make release-check the scenarios of e2e, and also their full sizes, applications, Kubernetes, systemd, a fresh clone and availability'
-	@echo 'make availability  rehearse a session store in two regions through faults, and an upgrade from RELEASE_6 if it is set; needs root'
+	@echo 'make availability  rehearse a session store in two regions through faults, and an upgrade from RELEASE_7 if it is set; needs root'
 	@echo 'make lint          checks that need the internet or extra tools: advisories, unused dependencies, spelling'
 	@echo 'make reference     regenerate docs/reference and the API schemas from the code'
 	@echo 'make sim           long tests, measurements and a long sweep of the simulator; SEEDS=20000 OPERATIONS=2000'
@@ -149,8 +149,8 @@ release-check: AFTER_SCENARIOS = $(if $(filter-out --again,$(ARGS)),,$(CHECK_SYS
 release-check: export MOIM_E2E_DYNAMIC ?= $(if $(MOIM),,$(BINARIES)/tune/moim)
 release-check: BUILD_DYNAMIC = $(if $(MOIM),,$(CARGO) build --profile tune -p moim)
 # The check under systemd comes hours later, so its needs are checked first.
-release-check: CHECK_NEEDS = $(if $(AFTER_SCENARIOS),[ -x "$(RELEASE_6)" ] && [ $$(id -u) = 0 ] || \
-  { echo 'Run this as root with the program of release 6 in RELEASE_6.' >&2; exit 1; },echo 'With these ARGS only scenarios run.')
+release-check: CHECK_NEEDS = $(if $(AFTER_SCENARIOS),[ -x "$(RELEASE_7)" ] && [ $$(id -u) = 0 ] || \
+  { echo 'Run this as root with the program of release 7 in RELEASE_7.' >&2; exit 1; },echo 'With these ARGS only scenarios run.')
 e2e release-check:
 	@$(CHECK_NEEDS)
 	@scripts/bootstrap --$(TIER)

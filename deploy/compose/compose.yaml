@@ -4,7 +4,7 @@
 name: moim
 
 x-container: &container
-  image: moim:0.7.0
+  image: moim:0.8.0
   # Only the first service builds the image.
   pull_policy: never
   read_only: true

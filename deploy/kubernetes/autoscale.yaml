@@ -68,7 +68,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: autoscale
-          image: "moim:0.7.0"
+          image: "moim:0.8.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

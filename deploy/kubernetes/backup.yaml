@@ -40,7 +40,7 @@ spec:
           initContainers:
             - name: create
               command: ["moim","backup","create","--verify","--save-incomplete","--to","s3://YOUR_BUCKET/moim","--bytes-per-second=50MB"]
-              image: "moim:0.7.0"
+              image: "moim:0.8.0"
               imagePullPolicy: IfNotPresent
               securityContext:
                 allowPrivilegeEscalation: false
@@ -64,7 +64,7 @@ spec:
           containers:
             - name: prune
               command: ["moim","backup","prune","--from","s3://YOUR_BUCKET/moim","--yes","--keep-daily=7","--keep-last=3","--keep-weekly=4"]
-              image: "moim:0.7.0"
+              image: "moim:0.8.0"
               imagePullPolicy: IfNotPresent
               securityContext:
                 allowPrivilegeEscalation: false

@@ -131,7 +131,7 @@ spec:
                 matchLabels: {app: moim}
       containers:
         - name: moim
-          image: "moim:0.7.0"
+          image: "moim:0.8.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

@@ -36,7 +36,10 @@ const IDENTITY_FORMAT: i64 = 1;
 
 /// The format version of the engine's files, keys and values (`docs/internals/disk-format.md`).
 /// Raise it if a program that knows only the previous version cannot read the new data.
-pub const DISK_FORMAT: u32 = 7;
+pub const DISK_FORMAT: u32 = 8;
+
+/// The version of what a node writes at feature level 6.
+const LEVEL_SIX_DISK_FORMAT: u32 = 7;
 
 /// The version of what a node writes at feature level 5.
 const LEVEL_FIVE_DISK_FORMAT: u32 = 6;
@@ -57,7 +60,8 @@ pub(super) const CONVERTED_DISK_FORMAT: u32 = 2;
 fn disk_format_of(level: FeatureLevel) -> u32 {
     match level {
         FeatureLevel::BASE => BASE_DISK_FORMAT,
-        FeatureLevel::SIX => DISK_FORMAT,
+        FeatureLevel::SIX => LEVEL_SIX_DISK_FORMAT,
+        FeatureLevel::SEVEN => DISK_FORMAT,
         _ => LEVEL_FIVE_DISK_FORMAT,
     }
 }
@@ -526,8 +530,8 @@ mod tests {
         assert!(text.ends_with("disk_format = 5\n"), "{text}");
         for (text, error) in [
             (
-                "disk_format = 8",
-                "the data has disk format 8, and this version of Moim reads 1 to 7",
+                "disk_format = 9",
+                "the data has disk format 9, and this version of Moim reads 1 to 8",
             ),
             ("disk_format = 0", "the data has disk format 0"),
             ("", "has no disk_format"),
@@ -549,7 +553,7 @@ mod tests {
 
     #[test]
     fn the_disk_format_follows_the_feature_level_and_never_goes_down() {
-        for (level, format) in [(2, 6), (3, 6), (4, 5), (5, 6), (6, 7)] {
+        for (level, format) in [(2, 6), (3, 6), (4, 5), (5, 6), (6, 7), (7, 8)] {
             let level = FeatureLevel::new(level).unwrap();
             let parent = tempfile::tempdir().unwrap();
             let directory = Directory::open(parent.path()).unwrap();

@@ -130,7 +130,7 @@ impl LevelPlan {
     pub fn name(self) -> &'static str {
         match self {
             Self::Four => "4",
-            Self::Latest => "6",
+            Self::Latest => "7",
             Self::Upgrade => "upgrade",
         }
     }
@@ -141,7 +141,7 @@ impl FromStr for LevelPlan {
 
     fn from_str(name: &str) -> Result<Self, String> {
         let found = LEVELS.into_iter().map(|(_, level)| level).find(|it| it.name() == name);
-        found.ok_or_else(|| format!("unknown level '{name}': use 4, 6 or upgrade"))
+        found.ok_or_else(|| format!("unknown level '{name}': use 4, 7 or upgrade"))
     }
 }
 

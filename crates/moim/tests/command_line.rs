@@ -298,7 +298,7 @@ fn mistakes_are_explained() {
     assert!(done(&["completions", "bash"]).contains("--base-port"));
     assert!(done(&["version"]).starts_with("moim "));
     let versions: serde_json::Value = serde_json::from_str(&done(&["version", "--json"])).unwrap();
-    assert_eq!(versions["disk_format"], 7);
+    assert_eq!(versions["disk_format"], 8);
     let printed = done(&["server", "--zone", "here", "--print-config"]);
     assert!(printed.contains("zone = \"here\"") && printed.contains("[cluster]"), "{printed}");
 }

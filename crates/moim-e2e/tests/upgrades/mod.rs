@@ -1,8 +1,8 @@
-//! Upgrades from earlier releases. The variables `RELEASE_1` to `RELEASE_6` name the binaries of those releases.
+//! Upgrades from earlier releases. The variables `RELEASE_1` to `RELEASE_7` name the binaries of those releases.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `previous_release` | clusters that this version shares with releases 5 and 6 |
+//! | `previous_release` | clusters that this version shares with releases 5 to 7 |
 //! | `stopped_clusters` | the stopped cluster of each release up to 5 |
 //! | `killed_cluster` | a cluster of release 4 that was killed under load |
 //! | `old_tables` | the sorted tables of release 5 |
@@ -25,8 +25,8 @@ use moim_e2e::{Cluster, eventually};
 const ALL: [u16; 3] = [1, 2, 3];
 
 /// This version's highest feature level, and the disk format of that level.
-const LATEST_LEVEL: u8 = 6;
-const LATEST_FORMAT: u32 = 7;
+const LATEST_LEVEL: u8 = 7;
+const LATEST_FORMAT: u32 = 8;
 
 /// The disk format of level 5, and of a node that runs under a record of a retired level.
 const FORMAT_OF_RELEASE_6: u32 = 6;

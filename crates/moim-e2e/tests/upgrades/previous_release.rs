@@ -1,5 +1,5 @@
-//! This version shares a cluster with release 6 at feature level 5. It shares one with release 5 at
-//! level 4, and rejects that release at level 3.
+//! This version shares a cluster with release 7 at feature level 6, and with release 6 at level 5.
+//! It shares one with release 5 at level 4, and rejects that release at level 3.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -57,7 +57,18 @@ fn a_cluster_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<
 #[test]
 #[ignore = "long"]
 fn a_cluster_of_release_6_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<()> {
-    let (old, new) = (needs::release(6)?, moim_binary()?);
+    upgrade_go_back_and_upgrade_again(6, 5, FORMAT_OF_RELEASE_6)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_cluster_of_release_7_is_upgraded_under_load_goes_back_and_is_upgraded_again() -> Result<()> {
+    upgrade_go_back_and_upgrade_again(7, 6, 7)
+}
+
+/// The cluster must keep the release's level and disk format until the upgrade is finished.
+fn upgrade_go_back_and_upgrade_again(release: u32, level: u8, format: u32) -> Result<()> {
+    let (old, new) = (needs::release(release)?, moim_binary()?);
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();
         server.program.clone_from(&old);
@@ -69,9 +80,9 @@ fn a_cluster_of_release_6_is_upgraded_under_load_goes_back_and_is_upgraded_again
                 replace(&cluster, server, program)?;
                 load.await_progress()?;
             }
-            ensure_disk_format(&cluster, &ALL, FORMAT_OF_RELEASE_6)?;
+            ensure_disk_format(&cluster, &ALL, format)?;
         }
-        finish_from(&cluster, 5)?;
+        finish_from(&cluster, level)?;
         load.await_progress()
     })
 }
@@ -165,7 +176,7 @@ fn a_cluster_at_the_latest_level_rejects_a_new_server() -> Result<()> {
     })?;
     ensure_level(&cluster, LATEST_LEVEL)?;
     ensure_disk_format(&cluster, &ALL, LATEST_FORMAT)?;
-    set_program(&cluster, &[4], &needs::release(6)?);
+    set_program(&cluster, &[4], &needs::release(7)?);
     cluster.launch(4)?;
     let names_remedy = |server| cluster.log(server).contains("upgrade that node");
     wait_until("a member's log names the remedy", || Ok(ALL.into_iter().any(names_remedy)))?;

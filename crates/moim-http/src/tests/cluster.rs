@@ -125,12 +125,12 @@ fn namespaces_are_shown() {
 #[test]
 fn a_new_cluster_is_at_the_latest_feature_level() {
     with_server(|server| async move {
-        let latest = document::Upgrade { level: 6, latest_level: 6, ..Default::default() };
+        let latest = document::Upgrade { level: 7, latest_level: 7, ..Default::default() };
         assert_eq!(read::<document::Upgrade>(server.get("/v1/upgrade").await.json()), latest);
         let finished = server.ask("POST /v1/upgrade/finish", "", "").await;
         assert_eq!(read::<document::Upgrade>(finished.json()), latest);
-        assert_eq!(server.get("/v1/status").await.json()["upgrade"]["level"], 6);
-        assert!(server.get("/metrics").await.text().contains("\nmoim_feature_level 6\n"));
+        assert_eq!(server.get("/v1/status").await.json()["upgrade"]["level"], 7);
+        assert!(server.get("/metrics").await.text().contains("\nmoim_feature_level 7\n"));
     });
 }
 

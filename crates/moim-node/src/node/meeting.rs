@@ -468,6 +468,8 @@ mod tests {
             (5, 0x0108, false),
             (5, 0x0109, true),
             (6, 0x0109, false),
+            (6, 0x010a, true),
+            (7, 0x010a, false),
             (3, 0x0107, false),
             (4, 0x0107, false),
             (1, PROTOCOL, true),

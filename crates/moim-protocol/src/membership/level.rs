@@ -18,7 +18,7 @@ pub struct FeatureLevel(u8);
 /// The oldest peer protocol that a member may speak under a record of each level, starting with
 /// level 1. Version 0.5.0 (0x0108) runs at level 3 under a retired level, so it must not meet nodes
 /// that run at level 4 under the same record.
-const PROTOCOLS: [u16; 6] = [0x0109, 0x0109, 0x0109, PROTOCOL_MIN, 0x0109, 0x010a];
+const PROTOCOLS: [u16; 7] = [0x0109, 0x0109, 0x0109, PROTOCOL_MIN, 0x0109, 0x010a, 0x010b];
 
 const _: () =
     assert!(FeatureLevel::LATEST.protocol() <= PROTOCOL, "the latest level needs a newer protocol");
@@ -39,8 +39,11 @@ impl FeatureLevel {
     /// The level of the messages that version 0.6.0 does not know.
     pub const SIX: Self = Self(6);
 
+    /// The level of the formats and messages that version 0.7.0 does not know.
+    pub const SEVEN: Self = Self(7);
+
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::SIX;
+    pub const LATEST: Self = Self::SEVEN;
 
     /// The level with this number, if this version can read a record that has it.
     pub fn new(number: u8) -> Option<Self> {

@@ -71,7 +71,7 @@ use crate::namespace::{Namespace, NamespaceEntry, only_slot};
 pub const SMALL_CLUSTER_NODES_MAX: usize = 8;
 
 /// The version of the peer protocol. Peers with another major version (the upper byte) are refused.
-pub const PROTOCOL: u16 = 0x010a;
+pub const PROTOCOL: u16 = 0x010b;
 
 /// The oldest version that a peer may speak, which is that of Moim 0.5.0.
 pub const PROTOCOL_MIN: u16 = 0x0108;

@@ -49,7 +49,7 @@ fn an_old_cluster_starts_at_level_4_and_marks_its_directory() {
         call(at, "GET", "/v1/namespaces/7").text().contains(r#""slots":"one""#)
     });
     let finished = call(at, "POST", "/v1/upgrade/finish");
-    assert!(finished.status == 200 && finished.text().contains(r#""level":6"#));
+    assert!(finished.status == 200 && finished.text().contains(r#""level":7"#));
     running.stop(Stop::Gently).unwrap();
 }
 

@@ -46,7 +46,7 @@ Options:
                     --regions, for half of the seeds].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
-  --level LEVEL     The feature level: 4, 6 or upgrade (raised from 4 to 6 during the faults)
+  --level LEVEL     The feature level: 4, 7 or upgrade (raised from 4 to 7 during the faults)
                     [default: chosen by the seed; 6 in seven runs of ten].
   --layout SxS      The servers and the shards of each, such as 1x4, 2x1 or Nx2. N is the profile's
                     number, which is three or more [default: chosen by the seed].

@@ -8,12 +8,13 @@ use super::documents::{headings, prose};
 use super::tree::Tree;
 
 /// The pages below `docs` that released programs and their deployment files name. Each alert also names its own heading.
-const RELEASED: [&str; 24] = [
+const RELEASED: [&str; 26] = [
     "internals/large-clusters",
     "large-clusters",
     "memcached",
     "operations/backups",
     "operations/deployment",
+    "operations/install",
     "operations/kubernetes",
     "operations/monitoring",
     "operations/passwords",
@@ -31,6 +32,7 @@ const RELEASED: [&str; 24] = [
     "runbooks/lost-disk",
     "runbooks/majority-lost",
     "runbooks/old-disk",
+    "runbooks/slow-server",
     "runbooks/stuck-change",
     "runbooks/wrong-clock",
 ];

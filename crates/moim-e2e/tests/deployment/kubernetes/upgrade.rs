@@ -8,14 +8,14 @@ use crate::deployment::kubernetes::cluster::{Kubernetes, await_log, node_of, obj
 use crate::deployment::kubernetes::servers::Servers;
 use crate::deployment::{image, items};
 
-const PREVIOUS: &str = "0.6.0";
-const PREVIOUS_LEVEL: u8 = 5;
-const LATEST_LEVEL: u8 = 6;
+const PREVIOUS: &str = "0.7.0";
+const PREVIOUS_LEVEL: u8 = 6;
+const LATEST_LEVEL: u8 = 7;
 
 #[test]
 #[ignore = "release, timed"]
-fn a_cluster_of_release_6_upgrades_goes_back_and_upgrades_again() -> Result<()> {
-    let previous = needs::release(6)?;
+fn a_cluster_of_release_7_upgrades_goes_back_and_upgrades_again() -> Result<()> {
+    let previous = needs::release(7)?;
     let kubernetes = Kubernetes::new()?;
     image::build(&kubernetes.host, &previous, PREVIOUS, &[])?;
     kubernetes.run(3, |kubernetes| {
