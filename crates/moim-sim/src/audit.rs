@@ -26,6 +26,7 @@ const DEADLINES_US_MAX: u64 = 15_000_000;
 
 /// The number of retries, and the delay between them, for limits so tight that two concurrent
 /// requests reach them.
+/// `docs/errors.md` says: "A queue is full."
 const OVERLOADS_MAX: usize = 5;
 
 /// The timeout of a read that may have to copy a collection in tiny pages.

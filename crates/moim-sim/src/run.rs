@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use moim_protocol::route::RouteCounts;
 
 use crate::check::{Conditions, Findings, Levels, Property, Violation, judge};
-use crate::history::{Answer, Key, Operation};
+use crate::history::{Key, Operation};
 use crate::nemesis::Fault;
 use crate::plan::{Settings, Workload};
 use crate::profile::Profile;
@@ -31,6 +31,8 @@ const ASKED_US: u64 = 11_000_000;
 pub(crate) const NOTICE_US: u64 = 1_500_000;
 /// The same after a clock was far off, in microseconds. Future timestamps are rejected until their
 /// time comes.
+/// `docs/runbooks/wrong-clock.md` says: "A replica rejects timestamps that are too far ahead of its
+/// time"
 const NOTICE_FAR_OFF_US: u64 = 12_000_000;
 
 /// Runs of a thousand that end with pub/sub, among those without a forced recovery.
@@ -435,12 +437,7 @@ impl Stage {
             self.fail(Property::RequestsSucceed, "the clients did not finish".to_owned());
         }
         if self.world.plan.profile == Profile::Calm {
-            // A node that starts with a wrong clock rejects the writes that it has held meanwhile.
-            let has_wrong_clocks = self.world.plan.has_unequal_clocks();
-            let is_excused = |it: &&Operation| {
-                has_wrong_clocks
-                    && matches!(&it.answer, Answer::Refused(why) if why.contains("ClockCorrected"))
-            };
+            let is_excused = |it: &Operation| self.world.held_writes.contains(&it.id);
             let mut failed = self.world.history.iter().filter(|it| it.has_failed());
             let failed = failed.find(|it| !is_excused(it)).cloned();
             if let Some(operation) = failed {

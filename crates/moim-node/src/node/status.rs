@@ -176,6 +176,12 @@ impl Node {
         self.ring_change.has_vote(&self.state)
     }
 
+    /// Whether this node counts in the majority of a fenced step. After a lost disk, that needs an
+    /// answer from every co-owner.
+    pub fn has_step_vote(&self) -> bool {
+        !self.fence.has_lost_votes()
+    }
+
     /// The feature level, and whether it can be raised.
     pub fn level_view(&self) -> LevelView {
         level_view(&self.state)

@@ -14,8 +14,11 @@ pub enum Isolation {
     /// All steps are fenced.
     Always,
     /// Steps merge, but all nodes agree on who runs them. A step with an unknown outcome may be on too few replicas.
+    /// `docs/guarantees.md` says: "A failed command can take effect late or in part."
     UntilUnknownOutcome,
     /// Two nodes may run steps at once.
+    /// `docs/reference/merge-rules.md` says: "Such a command is not isolated from plain reads and
+    /// writes, and a failure can leave a part of it."
     Unpromised,
 }
 

@@ -41,6 +41,7 @@ pub fn check(
         }
         let missing: Vec<&Write> = writes.iter().filter(|write| write.is_missing).collect();
         if !is_refused && (is_shown || is_acknowledged) && !missing.is_empty() {
+            // `docs/runbooks/lost-disk.md` says: "With `n=1`, the lost keys had no other copy."
             let may_be_lost = !is_acknowledged || operation.w.all <= levels.disks_lost;
             let is_excused = may_be_lost && missing.iter().all(|write| write.was_lost);
             let parts: Vec<&str> = missing.iter().map(|write| write.part).collect();

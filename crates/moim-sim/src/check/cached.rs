@@ -1,6 +1,7 @@
 //! Checks the history of one key that an eviction may delete at any moment.
 //!
 //! Each write has a bit of its own, and every value shows the set of writes that made it. A miss shows the empty set.
+//! `docs/cache.md` says: "An eviction acts like a `DEL` that can happen at any moment."
 
 /// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

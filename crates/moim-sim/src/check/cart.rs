@@ -283,6 +283,7 @@ pub(crate) fn without_pruned(
 /// whole clock until it is pruned. A pair is at least as old as the first request that returned it.
 /// A pair whose version was overwritten later must stay longer. The checks of values cover that
 /// case, because pruning too early brings a value back.
+/// `docs/reference/metrics.md` says: "Pairs pruned from vector clocks that exceeded their size limit."
 pub(crate) fn are_old<'a>(
     operations: impl Iterator<Item = &'a Operation> + Clone,
     now_us: u64,

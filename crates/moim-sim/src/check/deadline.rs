@@ -47,6 +47,8 @@ pub(super) fn is_past(write: &Operation, read: &Operation) -> bool {
 }
 
 /// Whether the deadline of `write` may have passed before `read` ended.
+/// `docs/reference/known-limitations.md` says: "A server cannot correct its time, for example because
+/// most clocks are wrong." "Keys can expire at the wrong time."
 pub(super) fn may_be_past(write: &Operation, read: &Operation) -> bool {
     let Clocks { own, any, usual, .. } = write.clocks;
     let taken_by = if write.key.usage == Use::Cart { any } else { usual };

@@ -43,6 +43,7 @@ pub struct Subscriber {
 
 /// Describes the first broken promise. `is_running` says whether a run lasted to the end. The last
 /// messages of other runs may be lost.
+/// `docs/reference/messages.md` says: "A crash can lose its last messages."
 pub fn judge(
     sent: &[Sent],
     subscriber: &Subscriber,

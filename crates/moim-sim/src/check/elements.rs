@@ -171,6 +171,7 @@ impl<'a> Writes<'a> {
         };
         let deleted = addition.elements().filter(|_| !may_be_popped)?.iter().find(is_deleted)?;
         // An element of a failed write may disappear without a deletion, for example with a disk.
+        // `docs/guarantees.md` says: "A failed command can take effect late or in part."
         let older = *self.additions.get(deleted)?;
         let is_durable = !older.has_failed() && older.w.all > self.levels.disks_lost;
         let what = format!("{deleted} is gone, but {element} is there, which was added beside it");

@@ -8,6 +8,8 @@ use super::{Findings, Levels, Property};
 use crate::history::{Answer, Call, Operation};
 
 /// Judges one key.
+/// `docs/guarantees.md` says: "A lock can be granted twice, a job can be popped twice, and `INCR` can
+/// repeat a number."
 pub fn check(
     operations: &[&Operation],
     levels: Levels,

@@ -60,13 +60,21 @@ impl Levels {
     /// Whether a request like `later`, which asks `asked` replicas, reaches one of the `copies`
     /// replicas that held `earlier`. They may overlap among all owners or within a data centre.
     fn meet(self, later: &Operation, asked: Needed, earlier: &Operation, copies: Needed) -> bool {
+        // `docs/guarantees.md` says: "If most copies of a key are destroyed, any namespace can lose
+        // acknowledged writes."
         let left = copies.all > self.disks_lost;
+        // `docs/reference/namespaces.md` says: "A server that is cut off serves requests at `ONE` from
+        // its own copy, even if that is an old copy of its disk."
         let may_be_old = later.may_meet_old_disk && asked.all <= 1;
         let meet_in = |centre: usize| {
             let (asked, copies) = (self.share(asked, centre), self.share(copies, centre));
             asked + copies > self.by_centre[centre]
         };
+        // `docs/reference/namespaces.md` says: "A request below a majority can miss other requests, and
+        // they can miss it."
         let meet = asked.all + copies.all > self.n || (0..CENTRES).any(meet_in);
+        // `docs/reference/known-limitations.md` says: "Fallbacks acknowledge a plain `SET`, because
+        // several owners have failed or stalled." "Updates can miss it until the owners have it."
         let among_owners = !self.sloppy || !(later.by_fallbacks || earlier.by_fallbacks);
         let has_spread = later.id >= self.healed_from && !self.may_be_dropped(earlier);
         left && ((among_owners && meet && !may_be_old) || has_spread)
@@ -78,6 +86,8 @@ impl Levels {
     /// a write that failed and is stored on one owner only. If that owner gives the partition away
     /// before anti-entropy reaches it, the write disappears, as a failed write may. Acknowledged
     /// writes are not excused, because each is checked against later reads by itself.
+    /// `docs/reference/known-limitations.md` says: "The write may disappear when its key moves to other
+    /// owners."
     fn may_be_dropped(self, request: &Operation) -> bool {
         self.ring_changes && request.by_fallbacks && matches!(request.answer, Answer::Read { .. })
     }
@@ -91,6 +101,8 @@ impl Levels {
     /// Whether every read like `read` asks owners in each data centre that the write counts.
     /// Otherwise such a data centre may have acknowledged a later version, which the write must
     /// outrank even if it was already read.
+    /// `docs/reference/namespaces.md` says: "A read at `QUORUM` can see an unfinished write at a local
+    /// level both before and after a concurrent write."
     pub fn asks_all_of(self, read: &Operation, write: &Operation) -> bool {
         let counts = |centre: &usize| write.w.by_centre[*centre] > 0;
         (0..CENTRES).filter(counts).all(|centre| self.share(read.r, centre) > 0)
@@ -111,6 +123,8 @@ impl Levels {
     /// Returns how many owners a write asks before its order is fixed. With strong reads, that
     /// happens once a read may have returned it, even if its level needs more owners. An older
     /// write at a lower level on another owner may then outrank it.
+    /// `docs/reference/namespaces.md` says: "If the clocks differ, a write at `ONE` or `LOCAL_ONE` can
+    /// outrank a later write, even one at `ALL`."
     fn settled_by(self, write: &Operation) -> Needed {
         if self.r + self.w <= self.n {
             return write.w;
@@ -132,6 +146,8 @@ impl Levels {
     /// Returns how many replicas certainly hold a read's result: those that agreed, or else those
     /// of its write-back. If the levels promise strong reads, every later read reaches one of them.
     /// A level that counts data centres has a number for each.
+    /// `docs/reference/namespaces.md` says: "If the namespace has R + W ≤ N, a read can return an older
+    /// value than an earlier read"
     fn left_by(self, read: &Operation) -> Needed {
         if read.r.by_centre != [0; CENTRES] {
             return read.r;

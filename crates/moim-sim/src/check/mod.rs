@@ -290,6 +290,8 @@ impl Conditions {
     /// Whether the answers to these requests on one key must have an order. That requires
     /// overlapping quorums, and reads that return only values which a quorum holds. In a sloppy
     /// namespace, no request may be slow enough to use a fallback.
+    /// `docs/reference/merge-rules.md` says: "Such a command is not isolated from plain reads and
+    /// writes, and a failure can leave a part of it."
     fn orders_answers(self, operations: &[&Operation]) -> bool {
         let Levels { n, r, w, sloppy, .. } = self.levels;
         // Nodes count whole milliseconds, so a wait can be up to one millisecond shorter than configured.

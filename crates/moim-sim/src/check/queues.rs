@@ -42,6 +42,8 @@ pub struct Ledger {
     /// The items of the list.
     pub items: Numbers,
     /// Each of these pops may have taken one item.
+    /// `docs/collections.md` says: "A pop can lose its element if the client disconnects during the
+    /// pop"
     pub unanswered_pops: usize,
     /// The increments of the counter. Each adds another power of two, so one that counts twice clears its bit.
     pub increments: Numbers,

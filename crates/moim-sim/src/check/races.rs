@@ -17,8 +17,8 @@ pub const NIL: &str = "nil";
 /// Nodes count whole milliseconds, so a key may outlive its deadline by this many microseconds.
 const ROUNDING_US: u64 = 1_000;
 
-/// A plain write that takes this many microseconds has waited for an owner that stopped answering.
-const SILENCE_US: u64 = 400_000;
+/// The earliest and the latest true time of a race's deadline, in microseconds.
+pub type DeadlineUs = (u64, u64);
 
 /// A command, with the numbers of its keys. It writes the [`value`] of its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +76,8 @@ pub enum Form {
 /// How a request has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The request may take effect at any later time, or never.
+    /// The request may take effect at any later time, or never. `docs/guarantees.md` says: "A request
+    /// that failed or got no reply can still take effect, even after a newer write."
     Unknown,
     /// The request has failed without effect.
     Refused,
@@ -124,10 +125,15 @@ pub enum Faults {
     Overlapping,
 }
 
-/// Judges a race. Its last request has read all keys after healing. `deadline_us` is the true time of its deadline.
-pub fn check(requests: &[Request], deadline_us: Option<u64>, faults: Faults) -> Result<(), String> {
+/// Judges a race. Its last request has read all keys after healing.
+pub fn check(
+    requests: &[Request],
+    deadline_us: Option<DeadlineUs>,
+    faults: Faults,
+) -> Result<(), String> {
     let is_failed_step =
         |it: &Request| it.form != Form::Plain && !it.is_read() && it.end == End::Unknown;
+    // `docs/reference/known-limitations.md` says: "Plain reads can see a failed update late or in part."
     let excuses_reads = faults == Faults::Overlapping && requests.iter().any(is_failed_step);
     let is_judged = |&id: &usize| match requests[id].end {
         End::Refused => false,
@@ -135,16 +141,9 @@ pub fn check(requests: &[Request], deadline_us: Option<u64>, faults: Faults) -> 
         End::Unknown => false,
         End::Replied(..) => !excuses_reads || id + 1 == requests.len(),
     };
-    // Such a write can appear twice before its reply, as `docs/guarantees.md` says.
-    let may_repeat = |&id: &usize| {
-        let Request { form, commands, start, end, .. } = &requests[id];
-        matches!((form, &commands[..], end), (Form::Plain, [Command::Set(_)], End::Replied(end, _))
-            if end.at_us >= start.at_us + SILENCE_US)
-    };
-    let all = 0..requests.len();
-    let ids: Vec<usize> = all.clone().filter(is_judged).chain(all.filter(may_repeat)).collect();
+    let ids: Vec<usize> = (0..requests.len()).filter(is_judged).collect();
     // The expiry is one more event, after the requests. It takes effect at some time after the deadline.
-    let expiry = |at_us| Span { start: Moment { at_us, step: 0 }, end: None, is_read: false };
+    let expiry = |(at_us, _)| Span { start: Moment { at_us, step: 0 }, end: None, is_read: false };
     let spans: Vec<Span> =
         ids.iter().map(|&id| requests[id].span()).chain(deadline_us.map(expiry)).collect();
     let step = |keys: &Keys, at: usize| match ids.get(at) {
@@ -156,8 +155,9 @@ pub fn check(requests: &[Request], deadline_us: Option<u64>, faults: Faults) -> 
         Verdict::TooMany => "there are too many orders to search".to_owned(),
         Verdict::Unexplained(at) => format!("no order explains the reply to #{}", ids[at]),
     };
-    if let Some(deadline_us) = deadline_us {
-        write!(what, "; the deadline is at {deadline_us} us").expect("a string takes any text");
+    if let Some((from_us, to_us)) = deadline_us {
+        write!(what, "; the deadline is from {from_us} to {to_us} us")
+            .expect("a string takes any text");
     }
     for (id, Request { node, form, commands, start, end }) in requests.iter().enumerate() {
         let end = match end {
@@ -185,8 +185,8 @@ struct Keys {
 
 impl Keys {
     /// The keys after a request, or `None` if the request would have had another reply.
-    fn after(&self, id: usize, request: &Request, deadline_us: Option<u64>) -> Option<Self> {
-        let is_late = deadline_us.is_some_and(|it| request.start.at_us >= it + ROUNDING_US);
+    fn after(&self, id: usize, request: &Request, deadline_us: Option<DeadlineUs>) -> Option<Self> {
+        let is_late = deadline_us.is_some_and(|it| request.start.at_us >= it.1 + ROUNDING_US);
         let has_deadline = |key: usize| self.values[key].as_ref().is_some_and(|it| it.has_deadline);
         if is_late && request.commands.iter().flat_map(|it| it.keys()).any(has_deadline) {
             return None;
@@ -260,7 +260,7 @@ mod tests {
     }
 
     fn passes(requests: &[Request]) -> bool {
-        check(requests, Some(1_000 * DEADLINE_MS), Faults::Tolerated).is_ok()
+        check(requests, Some((1_000 * DEADLINE_MS, 1_000 * DEADLINE_MS)), Faults::Tolerated).is_ok()
     }
 
     #[test]
@@ -315,6 +315,29 @@ mod tests {
         };
         assert!(history("1", "v0") && history("0", "nil"));
         assert!(!history("1", "nil"));
+    }
+
+    #[test]
+    fn a_wrong_clock_moves_an_expiry_only_within_its_range() {
+        let sees = |ms, value| {
+            let requests =
+                [at((0, 1), &[SetExpiring(0)], "OK"), at((ms, ms + 1), &[Get(0)], value)];
+            check(&requests, Some((10_000, 20_000)), Faults::Tolerated).is_ok()
+        };
+        assert!(sees(15, "v0") && sees(15, "nil"));
+        assert!(!sees(5, "nil") && !sees(22, "v0"));
+    }
+
+    #[test]
+    fn a_slow_write_does_not_return_after_a_deletion() {
+        let ends_with = |value| {
+            passes(&[
+                Request { form: Form::Plain, ..at((0, 900), &[Set(0)], "OK") },
+                at((1, 2), &[Delete(0)], "1"),
+                at((950, 951), &[Get(0)], value),
+            ])
+        };
+        assert!(ends_with("nil") && !ends_with("v0"));
     }
 
     #[test]

@@ -14,6 +14,8 @@
 //! overwritten if another acknowledged write started after the value's write was acknowledged, and
 //! ended before the read started. A request with an unknown outcome may take effect at any time
 //! after it began, or never.
+//! `docs/guarantees.md` says: "A request that failed or got no reply can still take effect, even after
+//! a newer write."
 
 use moim_core::clock::Hlc;
 

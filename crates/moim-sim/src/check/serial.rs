@@ -59,6 +59,8 @@ pub fn check(requests: &[Request], order: &[u64], is_one_fault: bool) -> Result<
     }
     for &(later, count) in &counted {
         let seen = count - usize::from(later.call == Call::Write);
+        // `docs/reference/known-limitations.md` says: "Plain reads can see a failed update late or in
+        // part."
         let is_excused = |earlier: &Request| {
             let is_of_other_key = earlier.is_plain() && earlier.call != later.call;
             !is_one_fault && later.is_plain() && (is_of_other_key || earlier.end == End::Unknown)

@@ -17,8 +17,11 @@ use crate::history::{AUDITOR, Answer, CENTRES, Operation};
 use crate::nemesis::Fault;
 
 /// How long the cluster must have been undisturbed before a request begins, in microseconds.
+/// `docs/reference/failures.md` says: "They skip a paused, overloaded or unreachable one after
+/// `node.silence_ms`"
 const STILL_US: u64 = 2_000_000;
-/// The same if clocks are set far off. Future timestamps are rejected until their time comes.
+/// The same if clocks are set far off. `docs/runbooks/wrong-clock.md` says: "A replica rejects
+/// timestamps that are too far ahead of its time".
 const STILL_FAR_OFF_US: u64 = 12_000_000;
 
 impl World {
@@ -27,11 +30,33 @@ impl World {
         let far_off = self.plan.nemesis.has_any(&[Fault::ClockFarOff]);
         let still_us = if far_off { STILL_FAR_OFF_US } else { STILL_US };
         let is_still = entry.start.at_us >= self.stirred_us + still_us;
-        let had_time = entry.timeout_ms.is_none() && !self.plan.tight;
-        let is_judged = entry.client != AUDITOR && entry.has_failed() && !is_own_fault(entry);
+        let had_time = entry.timeout_ms.is_none();
+        let is_judged = entry.client != AUDITOR && entry.has_failed() && !self.is_at_limit(entry);
         if is_judged && is_still && had_time && self.has_enough_owners(entry) == Some(true) {
             self.unserved.push(entry.id);
         }
+        if matches!(&entry.answer, Answer::Refused(why) if why.contains("ClockCorrected"))
+            && self.may_reject_held((entry.coordinator, entry.start.at_us))
+        {
+            self.held_writes.push(entry.id);
+        }
+    }
+
+    /// Whether a node may reject a write that began at this time, because its own time has jumped
+    /// since. One wrong clock causes no such jump, so the clocks must differ from the start.
+    /// `docs/internals/time.md` says: "If the time was wrong, the node rejects the held writes".
+    pub(super) fn may_reject_held(&self, (node, start_us): (usize, u64)) -> bool {
+        self.plan.has_unequal_clocks()
+            && self.servers[node].time_moved_us.is_some_and(|it| it >= start_us)
+    }
+
+    /// Whether a request has met siblings or a limit. Only a tight run has queues that its clients
+    /// can fill. `docs/errors.md` says: "A queue is full." "The key has siblings." "A value, command
+    /// or pipeline exceeds the limit that the error names."
+    fn is_at_limit(&self, entry: &Operation) -> bool {
+        let (Answer::Refused(why) | Answer::Unknown(why)) = &entry.answer else { return false };
+        (self.plan.tight && entry.met_overload())
+            || ["Conflict", "TooLarge"].iter().any(|kind| why.contains(kind))
     }
 
     /// Whether the owners that a request needs can be reached; `None` if that is not certain.
@@ -40,7 +65,9 @@ impl World {
         let node = self.servers[entry.coordinator].node.as_ref()?;
         let record = node.record().filter(|record| record.next.is_none())?;
         let policy = node.namespaces().get(namespace(&entry.key))?;
-        // A node rejects writes until it learns how a switch to one slot has ended, which it cannot while it is cut off.
+        // A node that is cut off cannot learn how a switch to one slot has ended.
+        // `docs/internals/edge-cases.md` says: "A server that has not heard the result still reads the
+        // database as empty, and rejects writes."
         if record.switching.contains(&policy.id()) {
             return None;
         }
@@ -50,6 +77,15 @@ impl World {
         let owners: Vec<usize> = owners.collect();
         let is_reached = |owner: &&usize| side.contains(owner);
         let reached: Vec<usize> = owners.iter().filter(is_reached).copied().collect();
+        // The owners that remain cannot settle a step if one of them has no vote.
+        // `docs/reference/known-limitations.md` says: "A second owner fails before a server with a new
+        // disk has its vote back." "Updates fail until that owner returns."
+        let has_vote =
+            |at: &&usize| self.servers[**at].node.as_ref().is_some_and(Node::has_step_vote);
+        let (votes, majority) = (reached.iter().filter(has_vote).count(), owners.len() / 2 + 1);
+        if votes < majority && (majority..owners.len()).contains(&reached.len()) {
+            return None;
+        }
         // Only one shard of each server can hold a key, as an owner or as a fallback.
         let fallbacks = record.ring.fallbacks_for(partition, &policy.n);
         let fallbacks =
@@ -108,7 +144,8 @@ impl World {
         let server = &self.servers[at];
         let reach_ms = self.plan.shape.clock_reach_ms;
         let is_at_rest = |node: &Node| node.ring_change().is_none() && !node.has_left();
-        // A timestamp from a clock that was an hour ahead counts only when that hour has passed.
+        // A clock may have been an hour ahead. `docs/runbooks/wrong-clock.md` says: "A replica rejects
+        // timestamps that are too far ahead of its time".
         self.hour_off != Some(at)
             && server.doom.is_none()
             && (server.disk_slow_us, server.page_slow_us, server.read_errors) == (0, 0, 0)
@@ -120,10 +157,4 @@ impl World {
             && server.node.as_ref().is_some_and(is_at_rest)
             && !self.has_unnoticed_disk(at)
     }
-}
-
-/// Whether a request failed because of its own content or because of overload.
-fn is_own_fault(entry: &Operation) -> bool {
-    let (Answer::Refused(why) | Answer::Unknown(why)) = &entry.answer else { return false };
-    entry.met_overload() || ["Conflict", "TooLarge"].iter().any(|kind| why.contains(kind))
 }

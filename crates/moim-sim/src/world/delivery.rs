@@ -154,7 +154,12 @@ impl World {
                 moim_protocol::pubsub::ChannelEvent::WakeUp(keys) => {
                     self.wake_blocked_clients(node, keys);
                 }
-                other => self.channel_events.push(other),
+                other => {
+                    if matches!(other, moim_protocol::pubsub::ChannelEvent::Lost(_)) {
+                        self.subscribe_to_expiries(node);
+                    }
+                    self.channel_events.push(other);
+                }
             },
             Effect::Disconnect(peer, _) => self.disconnect(node, peer),
             // All simulated nodes already dial each other.

@@ -104,7 +104,8 @@ impl World {
         act.play().map_err(|what| (Property::ExpiriesAreAnnounced, what))
     }
 
-    /// Gives a running node its subscriber for expiries, if the run uses them.
+    /// Gives a running node its subscriber for expiries, if the run uses them. A disconnected
+    /// subscriber returns at once, because it would miss the next events.
     pub(super) fn subscribe_to_expiries(&mut self, node: usize) {
         if self.has_expiry_subscribers
             && let Some(running) = &mut self.servers[node].node
@@ -224,9 +225,10 @@ impl Act<'_> {
             world.servers[node].is_up().then(|| world.look_at(node, key, action, (None, None)))?
         };
         let mut outcome = send(self.world, action.clone());
-        // Some runs allow so few unsynced bytes that writing the cluster record overloads a node for a moment.
-        if !self.has_faults && matches!(outcome, Some(Outcome::Failed(Failure::Overloaded { .. })))
-        {
+        // A tight run allows so few unsynced bytes that writing the cluster record overloads a node for
+        // a moment. `docs/errors.md` says: "A queue is full."
+        let is_overloaded = matches!(outcome, Some(Outcome::Failed(Failure::Overloaded { .. })));
+        if is_overloaded && self.world.plan.tight && !self.has_faults {
             self.wait(RETRY_US);
             outcome = send(self.world, action);
         }
@@ -390,6 +392,7 @@ impl Act<'_> {
 
     /// Waits until some node has delivered the expiry of each key that has certainly expired.
     fn await_certain_expiries(&mut self) -> Result<(), String> {
+        // `docs/reference/messages.md` says: "Each expiry is published at least once, from feature level 5."
         if self.world.nodes().any(|node| node.feature_level() < FeatureLevel::FIVE) {
             return Ok(());
         }
@@ -410,6 +413,8 @@ impl Act<'_> {
     }
 
     fn is_right(&self, deadlines_ms: &[u64], arrivals: &[&Arrival]) -> bool {
+        // `docs/messaging.md` says: "It normally comes once and within a second, but a failure can
+        // lose, repeat or reorder events."
         if self.has_faults {
             let is_due =
                 |it: &&Arrival| deadlines_ms.first().is_some_and(|&ms| ms <= it.fastest_ms);

@@ -243,7 +243,9 @@ pub(crate) struct World {
     pub(crate) unheld: Vec<(u64, u8, u8)>,
     /// Requests that failed although enough owners could be reached.
     pub(crate) unserved: Vec<u64>,
-    /// The time of the last fault, healing, connection or disconnection, in microseconds.
+    /// Writes that a node has held, and then rejected because its time has jumped.
+    pub(crate) held_writes: Vec<u64>,
+    /// The time of the last fault, healing, connection, disconnection or jump of a node's time, in microseconds.
     stirred_us: u64,
     /// The machine whose clock is an hour off now and then, if one was.
     pub(crate) hour_off: Option<usize>,
@@ -367,6 +369,7 @@ impl World {
             warnings: Vec::new(),
             unheld: Vec::new(),
             unserved: Vec::new(),
+            held_writes: Vec::new(),
             stirred_us: 0,
             hour_off: None,
             wrong_clock: None,

@@ -6,6 +6,8 @@
 //!
 //! One excuse remains. A node that reaches no peer serves its own copies after a second, so a
 //! request that asks only one replica may miss an acknowledged write.
+//! `docs/reference/namespaces.md` says: "A server that is cut off serves requests at `ONE` from its own
+//! copy"
 
 use std::collections::BTreeMap;
 

@@ -29,6 +29,10 @@ pub(crate) struct Server {
     pub(crate) info: MemberInfo,
     pub(crate) clock: Clock,
     pub(crate) corrected: Option<Corrected>,
+    /// How far the node's time was ahead of true time in its last turn, in milliseconds.
+    pub(crate) time_offset_ms: Option<i64>,
+    /// When the node's time last jumped, in microseconds of true time.
+    pub(crate) time_moved_us: Option<u64>,
     pub(crate) disk: Disk,
     /// `None` while it is down.
     pub(crate) node: Option<Node>,
@@ -187,6 +191,8 @@ impl Server {
             part,
             clock,
             corrected: None,
+            time_offset_ms: None,
+            time_moved_us: None,
             disk: Disk::default(),
             node: None,
             starts: 0,
@@ -352,6 +358,7 @@ impl Server {
     /// Crashes the node, which loses unsynced batches. Returns their number.
     pub(crate) fn crash(&mut self) -> usize {
         self.node = None;
+        self.time_offset_ms = None;
         self.inbox.clear();
         self.turn_planned = false;
         self.wake_us = None;

@@ -26,6 +26,11 @@ pub(super) fn can_settle_loss(state: &NodeState) -> bool {
 }
 
 impl Fence {
+    /// Whether this node has lost its votes with its disk, and does not have them back.
+    pub fn has_lost_votes(&self) -> bool {
+        self.shared.ownership.is_unnamed || self.shared.ownership.lost_before > SETTLED
+    }
+
     /// Whether this node has lost its votes, and is about to count like any other again.
     pub fn awaits_vote(&self, state: &NodeState) -> bool {
         let ownership = &self.shared.ownership;

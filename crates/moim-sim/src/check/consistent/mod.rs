@@ -112,6 +112,8 @@ pub enum Reply {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
     /// The request may take effect at any time, or never.
+    /// `docs/guarantees.md` says: "A request that failed or got no reply can still take effect, even
+    /// after a newer write."
     Unknown,
     /// The node said that the request was not done.
     Refused,

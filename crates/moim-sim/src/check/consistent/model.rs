@@ -30,6 +30,8 @@ impl Model {
     pub(super) fn after(&self, step: Step<'_>) -> Option<Self> {
         let mut next = self.clone();
         // A transaction may abort although nothing has changed, for example if the log is too short to tell.
+        // `docs/internals/edge-cases.md` says: "The transaction aborts, because the key may have come
+        // and gone."
         if let (Call::Exec { .. }, Some(Reply::NotDone)) = (step.call, step.reply) {
             return Some(next);
         }
@@ -47,6 +49,8 @@ impl Model {
     }
 
     /// The state without the lock, if its lease may have ended by this time.
+    /// `docs/consistent-namespaces.md` says: "a change of leader can move the lease by the difference
+    /// between two clocks."
     pub(super) fn expired(&self, by_us: u64) -> Option<Self> {
         self.values.strings[LOCK].filter(|_| self.lease_end_us <= by_us)?;
         let mut next = self.clone();

@@ -94,7 +94,9 @@ impl<'world> Act<'world> {
         let (namespace, ordered) = match plan.spaces[0] {
             _ if plan.groups.is_some() => (super::consistent::namespace(), Ordered::All),
             true if plan.profile == Profile::Calm => (sloppy, Ordered::All),
+            // `docs/guarantees.md` says: "Both sides serve, and their writes merge later."
             true => (sloppy, Ordered::None),
+            // `docs/guarantees.md` says: "Only a majority serves. Updates stay linearizable."
             false => (NamespaceId(0), Ordered::Writes),
         };
         let (namespace, ordered) =

@@ -193,9 +193,9 @@ impl Act<'_> {
     }
 
     pub(super) fn record(&mut self, look: u64, sent: &Sent, outcome: &Outcome) {
-        let must_serve = self
-            .must_serve(sent.node, self.rounds[sent.round].history[sent.id].start_us)
-            && !self.world.may_fail(look, outcome);
+        let start_us = self.rounds[sent.round].history[sent.id].start_us;
+        let must_serve = self.must_serve(sent.node, start_us)
+            && !self.world.may_fail(look, (sent.node, start_us), outcome);
         let round = &mut self.rounds[sent.round];
         let transaction = &mut round.history[sent.id];
         transaction.end_us = Some(self.world.now_us);

@@ -195,6 +195,7 @@ impl<'world> Act<'world> {
 
     fn promise(&self, key: &Key) -> Promise {
         // A lost disk can leave too few intact copies.
+        // `docs/cache.md` says: "Moim empties the parts that have too few intact copies."
         let keeps_disks = !self.world.plan.nemesis.has_any(&[
             Fault::LostDisk,
             Fault::Remove,

@@ -18,6 +18,7 @@ use crate::world::clients::namespace;
 const BRIEF_MS: u64 = 1_000;
 
 /// How often a final read is tried, because tight limits may refuse it.
+/// `docs/errors.md` says: "A queue is full."
 const READS_MAX: usize = 5;
 
 /// Returns the keys of the client.
@@ -130,6 +131,9 @@ impl Disaster<'_> {
             outcome = self.world.look_at(node, key, Action::Get, (Some(Level::All), None));
             if let Some(Outcome::Found(found)) = &outcome {
                 return Ok(found.versions.iter().map(|it| (value_of(it), it.written)).collect());
+            }
+            if !self.world.plan.tight {
+                break;
             }
             self.wait(SECOND_US / 10);
         }

@@ -16,6 +16,8 @@ pub(super) enum Fate {
     /// It failed or timed out, and may still take effect.
     Unknown,
     /// It was acknowledged with this version, but the recovery may lose it.
+    /// `docs/runbooks/majority-lost.md` says: "Writes and deletions that only the lost owners had are
+    /// gone, in every kind of namespace."
     Acknowledged(Hlc),
     /// It was acknowledged with this version, and must survive.
     Protected(Hlc),

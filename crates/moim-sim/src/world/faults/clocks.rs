@@ -16,6 +16,10 @@ const ERRORS_MS: [i64; 6] = [300, 1_000, 4_000, 60_000, HOUR_MS, 365 * 24 * HOUR
 /// The runs per thousand, of those with a wrong clock, whose cluster is founded with it.
 const WRONG_FROM_START: u32 = 300;
 
+/// A node's time has jumped if it moves by more milliseconds in one turn. The node's own limit is
+/// [`SHIFT_MS_MAX`], and the margin is for rounding and drift.
+const TIME_JUMP_MS: u64 = SHIFT_MS_MAX - 10;
+
 impl World {
     pub(super) fn set_clock(&mut self, node: usize, reach_ms: i64) {
         self.count_fault("clocks set");
@@ -57,18 +61,26 @@ impl World {
         node
     }
 
-    /// Records the time of a node whose clock is wrong or corrected. While one clock is wrong,
-    /// only a time near the right clocks counts. The checkers then report the effects of any other.
+    /// Records a jump of a node's time, and the time of a node whose clock is wrong or corrected.
+    /// While one clock is wrong, only a time near the right clocks counts. The checkers then report
+    /// the effects of any other.
     pub(in crate::world) fn watch_time(&mut self, node: usize) {
         let server = &mut self.servers[node];
         let Some(correction) = server.node.as_ref().map(moim_node::Node::correction) else {
             return;
         };
+        let used_ms = correction.apply(server.now(self.now_us)).wall_ms.cast_signed();
+        let offset_ms = used_ms - server.clock.true_ms(self.now_us);
+        let former_ms = server.time_offset_ms.replace(offset_ms);
+        if former_ms.is_some_and(|it| it.abs_diff(offset_ms) > TIME_JUMP_MS) {
+            server.time_moved_us = Some(self.now_us);
+            // Restarted nodes that disagree serve only from now on. `docs/internals/time.md` says:
+            // "After three seconds without a further machine, the earlier time."
+            self.stirred_us = self.now_us;
+        }
         if correction.offset_ms == 0 && server.clock.error_ms == 0 {
             return;
         }
-        let used_ms = correction.apply(server.now(self.now_us)).wall_ms.cast_signed();
-        let offset_ms = used_ms - server.clock.true_ms(self.now_us);
         let is_right =
             offset_ms.abs() <= self.plan.shape.clock_reach_ms + SHIFT_MS_MAX.cast_signed();
         if is_right || self.wrong_clock.is_none() {

@@ -162,7 +162,15 @@ impl World {
         let server = &self.servers[node];
         let was_handing_over =
             || server.is_startable() && server.disk.get(Family::Meta, META_FORMER_RECORD).is_some();
-        if server.node.as_ref().map_or_else(was_handing_over, is_needed) {
+        // A leaver's lost disk counts as a lost vote until every member knows of the leave.
+        let counts_it = |member: &Server| {
+            let record = member.node.as_ref().and_then(Node::record);
+            member.is_member() && record.is_none_or(|it| it.member(server.id()).is_some())
+        };
+        let is_lost_voter = server.part == Part::Leaver
+            && self.failed_copies.contains(&node)
+            && self.servers.iter().any(counts_it);
+        if is_lost_voter || server.node.as_ref().map_or_else(was_handing_over, is_needed) {
             return self.plan_sequel(ENDS_US, Sequel::Left(node));
         }
         if self.servers[node].is_up() {

@@ -234,6 +234,8 @@ impl<'world> Act<'world> {
     }
 
     /// With one fault at a time, only the clients of the faulty node may get an error.
+    /// `docs/errors.md` says: "The node is waiting for others or is stopping, its disk failed, or
+    /// the request was abandoned."
     fn judge_error(&mut self, Failed { node, start_us, what }: Failed) {
         if self.is_one_fault
             && !self.world.was_faulty(node, start_us)
@@ -271,8 +273,9 @@ impl<'world> Act<'world> {
                     .collect(),
             ),
         };
-        if !matches!(request.end, End::Saw(_)) && !self.world.may_fail(look, &outcome) {
-            let Request { node, start_us, .. } = *request;
+        let Request { node, start_us, .. } = *request;
+        let has_failed = !matches!(request.end, End::Saw(_));
+        if has_failed && !self.world.may_fail(look, (node, start_us), &outcome) {
             let what = format!("{request:?}: {outcome:?}");
             self.judge_error(Failed { node, start_us, what });
         }
@@ -314,7 +317,8 @@ impl<'world> Act<'world> {
         Ok(())
     }
 
-    /// Whether a step has merged, although the faults did not allow that.
+    /// Whether a step has merged, although the faults did not allow that. `docs/guarantees.md`
+    /// says: "A change of level keeps the order of updates only while nothing fails."
     fn has_merged_needlessly(&self) -> bool {
         let may_merge = self.world.plan.regional.is_some_and(|it| it.has_faulty_switch);
         let mut nodes = (0..self.world.servers.len())

@@ -100,6 +100,7 @@ impl Act<'_> {
         }
         for line in lines {
             self.world.run_until(REPLY_US_MAX, |_| connection.is_readable());
+            // `docs/errors.md` says: "Too few copies answered."
             let may_fail = self.world.plan.regional.is_none()
                 || self.world.was_faulty(connection.node, start_us);
             match connection.receive() {

@@ -246,6 +246,7 @@ impl Act<'_> {
             }
             self.wait_until_idle()?;
             // A failed push can arrive through repair, which sends no wake-up.
+            // `docs/collections.md` says: "It may then get its element up to a second late."
             if self.world.routers.failures > 0 {
                 break;
             }

@@ -21,6 +21,7 @@ use moim_core::object::Draft;
 use moim_protocol::Outcome;
 use moim_protocol::api::{Action, Expiry};
 use moim_protocol::program::Program;
+use moim_state::time::SHIFT_MS_MAX;
 
 use self::listings::Listings;
 use self::racers::{Call, EXPIRING, Racer};
@@ -271,7 +272,8 @@ impl Races {
             Outcome::Failed(_) => End::Unknown,
             _ => End::Replied(end, texts(&outcome)),
         };
-        let is_error = matches!(outcome, Outcome::Failed(_)) && !world.may_fail(look, &outcome);
+        let is_error = matches!(outcome, Outcome::Failed(_))
+            && !world.may_fail(look, (request.node, request.start.at_us), &outcome);
         let failed = is_error.then(|| Failed {
             node: request.node,
             start_us: request.start.at_us,
@@ -286,10 +288,10 @@ impl Races {
         for race in 0..self.all.len() {
             self.read_last(world, race)?;
             let Race { requests, deadline, has_wrong_clock, .. } = &self.all[race];
-            if deadline.is_some() && *has_wrong_clock {
-                continue;
-            }
-            races::check(requests, deadline.map(|it| it.1), self.faults)
+            // `docs/guarantees.md` says: "A wrong clock can move an expiry by a quarter of a second."
+            let shift_us = if *has_wrong_clock { SHIFT_MS_MAX * MS } else { 0 };
+            let deadline_us = deadline.map(|(_, us)| (us.saturating_sub(shift_us), us + shift_us));
+            races::check(requests, deadline_us, self.faults)
                 .map_err(|what| (Property::AnswersHaveAnOrder, format!("race {race}: {what}")))?;
         }
         self.listings.violation.take().map_or(Ok(()), |it| Err((Property::ListingsAreRight, it)))

@@ -173,16 +173,19 @@ impl World {
     }
 
     /// Whether a regional run's faults allow an error for a request that began at this time.
+    /// `docs/errors.md` says: "The node is waiting for others or is stopping, its disk failed, or
+    /// the request was abandoned."
     pub(super) fn was_faulty(&self, node: usize, start_us: u64) -> bool {
         self.regional.faulty_until_us.get(&node).is_some_and(|&it| it >= start_us)
     }
 
-    /// Whether a request may fail because its levels need the long link, or because the clocks differ from the start.
-    /// Their difference is a second fault, and a node rejects the writes that it has held if its time then moves.
-    pub(super) fn may_fail(&self, look: u64, outcome: &Outcome) -> bool {
+    /// Whether a request that began at this node and time may fail with this outcome. Its levels may
+    /// need the long link. `docs/guarantees.md` says: "With `r` and `w` at `LOCAL_QUORUM`, keys that
+    /// one data centre writes at a time behave there like one Redis."
+    pub(super) fn may_fail(&self, look: u64, start: (usize, u64), outcome: &Outcome) -> bool {
         let is_corrected =
             matches!(outcome, Outcome::Failed(Failure::NotReady(NotReady::ClockCorrected)));
-        self.regional.distant.contains(&look) || (is_corrected && self.plan.has_unequal_clocks())
+        self.regional.distant.contains(&look) || (is_corrected && self.may_reject_held(start))
     }
 
     /// Heals all faults, and waits until all regions have the same data and no work is left.
