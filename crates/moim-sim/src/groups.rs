@@ -3,15 +3,12 @@
 use moim_protocol::options::Options;
 
 use crate::nemesis::{Fault, Pace};
-use crate::plan::Plan;
+use crate::plan::{Plan, RIGHT_CLOCKS};
 use crate::profile::Profile;
 use crate::random::Random;
 
 /// The runs in a thousand whose namespace has one slot. A ring change then moves one group instead of 256.
 const ONE_SLOT: u32 = 900;
-
-/// The runs in a thousand whose clocks are right unless a fault sets them. Only these can show that a lease ends early.
-const EXACT_CLOCKS: u32 = 300;
 
 /// The runs in a thousand that end with a forced recovery. It takes five times as long as the rest of a run.
 pub(crate) const RECOVERIES: u32 = 30;
@@ -80,7 +77,7 @@ impl Groups {
         if let Some(groups) = plan.groups.as_mut().filter(|_| is_calm) {
             (groups.log_keep_ms, groups.log_bytes_max) = (300_000, 1 << 20);
         }
-        if random.chance(EXACT_CLOCKS) {
+        if random.chance(RIGHT_CLOCKS) {
             plan.clocks.fill((0, 0));
         }
         let faults = &mut plan.nemesis.faults;

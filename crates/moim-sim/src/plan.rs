@@ -24,6 +24,10 @@ const LOGGED: u32 = 250;
 /// The runs per thousand in which the nodes' times differ by seconds.
 const SKEWED: u32 = 300;
 
+/// The runs per thousand whose clocks are right unless a fault sets them. Only these can show that
+/// a key or a lease expires early.
+pub(crate) const RIGHT_CLOCKS: u32 = 500;
+
 /// The runs per thousand in which one namespace has more copies than the others, if there are
 /// enough nodes.
 const WIDE: u32 = 500;
@@ -321,7 +325,7 @@ impl Plan {
         }
         let of_groups = &mut random.fork("groups");
         let drawn = Groups::draw_profile(of_groups);
-        let is_one_fault = is_fenced && of_groups.chance(ONE_FAULT);
+        let is_one_fault = is_fenced && (of_groups.chance(ONE_FAULT) || settings.one_fault);
         let drawn = match () {
             () if is_one_fault => Profile::Calm,
             () if !is_fenced && of_groups.chance(DAMAGED_GROUPS) => Profile::DamagedDisks,
@@ -356,7 +360,8 @@ impl Plan {
     /// Draws a plan for a consistent, a strict or a sloppy namespace with many slots.
     fn draw_across(settings: &Settings, random: &mut Random) -> Self {
         let mut of_kind = random.fork("across");
-        let workload = if of_kind.chance(300) { Workload::Consistent } else { Workload::Fenced };
+        let is_consistent = of_kind.chance(300) && !settings.one_fault;
+        let workload = if is_consistent { Workload::Consistent } else { Workload::Fenced };
         let is_sloppy = of_kind.chance(400);
         let mut plan = Self::draw(
             &Settings { workload: Some(workload), recovery: Some(false), ..*settings },
@@ -434,7 +439,7 @@ impl Plan {
         let clock = |random: &mut Random| {
             (random.around_zero(shape.clock_reach_ms), random.around_zero(200))
         };
-        Self {
+        let mut plan = Self {
             profile,
             nodes: servers * shards,
             spares: spares * shards,
@@ -471,8 +476,10 @@ impl Plan {
             clock_pairs_max: *random.fork("clocks").pick(&[4, 8, 32, 32]),
             logged: random.fork("logged").chance(LOGGED),
             tight: profile != Profile::Calm && random.chance(150),
-            // A fixed scenario has no layout. The checkers allow for no error of a corrected clock.
+            // A fixed scenario has no layout. No server has this mode, so a run must not use it if
+            // it allows no error or expects a wrong clock to be corrected.
             tolerates_skew: settings.layout.is_some()
+                && profile != Profile::Calm
                 && !nemesis.has_any(&[Fault::ClockHourOff])
                 && random.fork("skew").chance(SKEWED),
             by_centre: settings.regions.draw_copies(&shape, settings.seed, random),
@@ -485,7 +492,16 @@ impl Plan {
             regional: None,
             shape,
             nemesis,
+        };
+        // `tolerates_skew` has the same draw, so a skewed run keeps its wrong clocks.
+        let has_right_clocks = !random.fork("skew").chance(1_000 - RIGHT_CLOCKS);
+        // `Groups::add_to` chooses the clocks of these workloads.
+        let has_groups =
+            matches!(workload, Workload::Consistent | Workload::Fenced | Workload::Cache);
+        if has_right_clocks && !has_groups && settings.layout.is_some() {
+            plan.clocks.fill((0, 0));
         }
+        plan
     }
 
     /// The number of servers that found the cluster.
@@ -653,13 +669,14 @@ impl Plan {
         if let Some(bytes) = self.large_collection_bytes {
             (options.large_collection_bytes, options.catch_up_chunk_bytes) = (bytes, PAGE_BYTES);
         }
-        let shares_collections =
-            self.workload == Workload::Collections && self.profile == Profile::Centres;
-        if (shares_collections || self.regional.is_some()) && self.large_collection_bytes.is_some()
-        {
-            // A fetch takes a round trip for each chunk. With the tiny chunks of a local network, no
-            // distant owner could fetch even a small stream within a request.
-            options.catch_up_chunk_bytes *= (self.distance.trip_us / 5_000).max(1);
+        options.pages = self.pages.unwrap_or(options.pages);
+        if self.regions() > 1 && self.large_collection_bytes.is_some() {
+            // A fetch takes a round trip for each chunk, and for each level of a tree of pages. With
+            // the tiny sizes of a local network, no distant owner could fetch a collection in time.
+            let scale = (self.distance.trip_us / 5_000).max(1);
+            options.catch_up_chunk_bytes *= scale;
+            options.pages.width = options.pages.width.max(u16::try_from(scale).unwrap_or(u16::MAX));
+            options.pages.page_bytes = options.pages.page_bytes.max(scale * PAGE_BYTES);
         }
         if self.regional.is_some() {
             // The run is short, and repair must cross the long link during its faults.
@@ -669,7 +686,6 @@ impl Plan {
             (options.eviction_margin_bytes, options.sweep_page_keys) = (0, 8);
             (options.exchange_interval_ms, options.sweep_period_ms) = (1_500, 2_000);
         }
-        options.pages = self.pages.unwrap_or(options.pages);
         if self.pages.is_some() {
             options.collection_writers_max = 1;
         }

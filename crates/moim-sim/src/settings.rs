@@ -147,6 +147,7 @@ impl FromStr for LevelPlan {
 
 /// Which run to make. The same settings make the same run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct Settings {
     /// The seed of all random choices.
     pub seed: u64,
@@ -174,6 +175,8 @@ pub struct Settings {
     pub pages: bool,
     /// Whether the `lww` namespaces have read leases, whatever the workload.
     pub leases: bool,
+    /// Whether a run of [`Workload::Fenced`] or [`Workload::Across`] must have one fault at a time.
+    pub one_fault: bool,
     /// A rule of the node that is switched off.
     pub mutation: Option<Mutation>,
     /// Whether to keep the trace.
@@ -235,6 +238,7 @@ impl Settings {
             self.keeps_rows.map(form),
             flag(self.pages, "--paged"),
             flag(self.leases, "--leases"),
+            flag(self.one_fault, "--one-fault"),
             self.mutation.map(|mutation| format!("--mutation {}", mutation_name(mutation))),
         ];
         options.into_iter().flatten().collect::<Vec<_>>().join(" ")
@@ -255,6 +259,7 @@ impl Settings {
             keeps_rows: None,
             pages: false,
             leases: false,
+            one_fault: false,
             mutation: None,
             trace: false,
         }

@@ -33,7 +33,7 @@ Options:
                     digests: 100; levels and freshness: 40 each].
   --from S          The first seed of a sweep [default: 1].
   --nodes N,N,…     The cluster sizes that gossip measures [default: 3,30,100].
-  --operations N    The number of client requests in a run [default: 2000].
+  --operations N    The number of client requests in a run [default: 2250].
   --profile NAME    The mix of faults and the cluster's shape [default: chosen by the seed].
   --workload NAME   What clients do: usual, rivals (all change the same key at once), steps
                     (programs on several keys), collections (hashes, sets, sorted sets and lists),
@@ -56,6 +56,8 @@ Options:
   --paged           Store collections of a few elements in tiny pages [default: in a sweep, every third seed of
                     the workloads that have collections].
   --leases          Turn read leases on [default: in a sweep, every seventh seed].
+  --one-fault       Let one server or link fail at a time. It needs the workload fenced or across, and a
+                    sweep alternates between them [default: in a sweep, every eleventh seed and some others].
   --mutation NAME   A deliberate bug to enable in the nodes.
   --record          With mutations: write the seeds that had to be searched for into mutations.txt.
   --keep-going      Continue a sweep after a failure.
@@ -108,6 +110,7 @@ pub(crate) struct Arguments {
     pub(crate) keeps_rows: Option<bool>,
     pub(crate) pages: bool,
     pub(crate) leases: bool,
+    pub(crate) one_fault: bool,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) records: bool,
     pub(crate) keep_going: bool,
@@ -124,7 +127,7 @@ impl Arguments {
             seed: None,
             seeds: None,
             from: 1,
-            operations: 2_000,
+            operations: 2_250,
             nodes: vec![3, 30, 100],
             profile: None,
             workload: None,
@@ -136,6 +139,7 @@ impl Arguments {
             keeps_rows: None,
             pages: false,
             leases: false,
+            one_fault: false,
             mutation: None,
             records: false,
             keep_going: false,
@@ -182,6 +186,7 @@ impl Arguments {
             "--regions" => self.regions = Regions::Always,
             "--paged" => self.pages = true,
             "--leases" => self.leases = true,
+            "--one-fault" => self.one_fault = true,
             "--ring" => self.ring_changes = Some(ring(&value()?)?),
             "--mutation" => self.mutation = Some(mutation(&value()?)?),
             "--jobs" => self.jobs = number::<usize>(word, &value()?)?.max(1),
@@ -211,16 +216,21 @@ impl Arguments {
             keeps_rows: self.keeps_rows,
             pages: self.pages,
             leases: self.leases,
+            one_fault: self.one_fault,
             mutation,
             trace,
         }
     }
 
-    /// The run of one seed in a sweep. Unless the options say otherwise, any sixteen consecutive seeds have every workload.
-    /// The exception is `regional`, which takes half of the seeds of `--regions`.
+    /// The run of one seed in a sweep. Unless the options say otherwise, the workloads repeat every sixteen seeds.
+    /// Every eleventh seed has one fault at a time instead, and `regional` takes half of the seeds of `--regions`.
     /// A quarter of the seeds with collections or a consistent namespace have slow loads and long turns.
     pub(crate) fn settings_in_sweep(&self, seed: u64) -> Settings {
+        let is_free = self.workload.is_none() && self.profile.is_none();
+        let one_fault = self.one_fault || (is_free && seed.is_multiple_of(11));
         let workload = match seed % 16 {
+            _ if one_fault && seed.is_multiple_of(2) => Some(Workload::Fenced),
+            _ if one_fault => Some(Workload::Across),
             _ if self.regions == Regions::Always && seed % 32 >= 16 => Some(Workload::Regional),
             0 | 8 => Some(Workload::Collections),
             3 | 11 => Some(Workload::Across),
@@ -230,13 +240,14 @@ impl Arguments {
             15 => Some(Workload::Leases),
             _ => None,
         };
-        let is_slow = self.workload.is_none() && matches!(seed % 32, 8 | 12);
+        let is_slow = self.workload.is_none() && !one_fault && matches!(seed % 32, 8 | 12);
         let profile = is_slow.then_some(Profile::SlowLoads);
         Settings {
             workload: self.workload.or(workload),
             profile: self.profile.or(profile),
             pages: self.pages || (workload.is_some() && seed.is_multiple_of(3)),
             leases: self.leases || seed % 7 == 3,
+            one_fault,
             ..self.settings(seed)
         }
     }
