@@ -498,7 +498,10 @@ impl Plan {
         // `Groups::add_to` chooses the clocks of these workloads.
         let has_groups =
             matches!(workload, Workload::Consistent | Workload::Fenced | Workload::Cache);
-        if has_right_clocks && !has_groups && settings.layout.is_some() {
+        // A calm run allows no error. Below level 5, `docs/reference/failures.md` says: "A server with
+        // a wrong clock then becomes unready, and updates that it leads can fail".
+        let needs_right_clocks = profile == Profile::Calm && plan.level != LevelPlan::Latest;
+        if settings.layout.is_some() && (needs_right_clocks || (has_right_clocks && !has_groups)) {
             plan.clocks.fill((0, 0));
         }
         plan
