@@ -6,21 +6,15 @@ That matches Moim's N=3 and W=2. Reads differ: these stores ask the primary alon
 import os
 from typing import ClassVar
 
-import report
 from processes import Processes, until
-from results import Results
 from servers import Server, ask
 
-STAGE = "alternatives"
 REPLICAS = 2
-# The subjects of the stage, with Moim first.
-SUBJECTS = ["moim", "valkey", "kvrocks"]
 
 
 class Replicated(Server):
     """A primary and its replicas. Clients use only the primary."""
 
-    copies = 1 + REPLICAS
     programs: ClassVar[dict[str, str]]
 
     def command(self, port: int, directory: str) -> list[str]:
@@ -51,7 +45,6 @@ class Valkey(Replicated):
     """Valkey with `appendfsync always`. Its log is never rewritten, because a rewrite would slow down only some rounds."""
 
     programs: ClassVar = {"valkey-server": "conda-forge::valkey-server"}
-    log = "always"
 
     def command(self, port: int, directory: str) -> list[str]:
         return ["valkey-server", "--port", str(port), "--bind", "127.0.0.1", "--dir", directory, "--save", "",
@@ -67,19 +60,3 @@ class Kvrocks(Replicated):
     def command(self, port: int, directory: str) -> list[str]:
         return ["kvrocks", "--port", str(port), "--bind", "127.0.0.1", "--dir", directory,
                 "--rocksdb.write_options.sync", "yes", "--replication-group-sync", "yes"]
-
-
-def table(results: Results) -> str:
-    """Returns one row for each test and store, with Moim's CPU time as a multiple of that store's."""
-    rows = []
-    for test in results.tests(STAGE):
-        kind = "reads" if test.startswith("GET") else "writes"
-        for subject in results.subjects(STAGE, test):
-            ratio = None if subject == "moim" else results.ratio(STAGE, test, "moim", subject, "cpu_us")
-            rows.append([f"{test}: {results.label(STAGE, subject)}",
-                         report.number(results.median(STAGE, test, subject, "cpu_us")),
-                         "" if ratio is None else f"{ratio:.2f}",
-                         report.number(results.median(STAGE, test, subject, "ops_s"), 0),
-                         report.number(results.median(STAGE, test, subject, kind, "p99_ms")),
-                         report.failures(results, STAGE, test, subject)])
-    return report.table(["load and store", "CPU µs/request", "Moim's CPU / this", "requests/s", "p99 ms", "failed"], rows)

@@ -6,6 +6,7 @@ import contextlib
 import dataclasses
 import functools
 import math
+import os
 import statistics
 import subprocess
 import sys
@@ -15,7 +16,6 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Any
 
-import data_types
 import document
 import machine
 import meter
@@ -32,6 +32,10 @@ from workloads import KINDS, LOADS, NODES, Load
 MARKERS = "<!-- costs: begin -->", "<!-- costs: end -->"
 MOIM, LEASES, VALKEY, KVROCKS = STORES = ("Moim", "with leases", "Valkey", "Kvrocks")
 JOBS = "BullMQ job"
+NPM_PACKAGES = ["bullmq@6.9.0", "ioredis@6.2.0"]
+JOBS_PROGRAM = os.path.join(os.path.dirname(os.path.abspath(__file__)), "jobs.js")
+# BullMQ needs a database whose keys share a slot.
+JOBS_DATABASE = 1
 # The default length of one run.
 SECONDS = 0.6
 # The loads use this many of the keys.
@@ -129,11 +133,11 @@ def run_jobs(servers: list[Moim | Replicated], options: Namespace, modules: str)
     seconds = math.ceil(2 * options.seconds)
 
     def run_on(server: Server) -> Run:
-        url = f"redis://{server.addresses[0]}/{data_types.JOBS_DATABASE}"
-        command = ["node", data_types.JOBS_PROGRAM, url, str(seconds), "0" if isinstance(server, Moim) else "1"]
+        url = f"redis://{server.addresses[0]}/{JOBS_DATABASE}"
+        command = ["node", JOBS_PROGRAM, url, str(seconds), "0" if isinstance(server, Moim) else "1"]
 
         def send(timeout_s: float) -> tuple[int, float]:
-            return int(data_types.run(command, modules=modules, timeout_s=timeout_s)), seconds
+            return int(workloads.run(command, modules=modules, timeout_s=timeout_s)), seconds
 
         return timed_without_stall(server, send, writes=True, seconds=seconds)
 
@@ -162,7 +166,7 @@ def cpu_table(runs: Runs) -> str:
 def servers_of(options: Namespace) -> list[Moim | Replicated]:
     moim, leases = (Moim(key, label, options.binary, settings={"NODE_ENGINE": options.engine})
                     for key, label in (("moim", MOIM), ("leases", LEASES)))
-    jobs = f"{data_types.JOBS_DATABASE}:slots=one"
+    jobs = f"{JOBS_DATABASE}:slots=one"
     moim.flags = ["--namespace", jobs]
     leases.flags = ["--namespace", f"{jobs},read_leases=true", "--namespace", "0:read_leases=true"]
     servers: list[Moim | Replicated] = [moim, leases, Valkey("valkey", VALKEY), Kvrocks("kvrocks", KVROCKS)]
@@ -181,7 +185,7 @@ def run_missing(options: Namespace, results: Results) -> None:
     servers = servers_of(options)
     peers = {program: package for server in servers for program, package in server.programs.items()}
     provide({**peers, **workloads.PROGRAMS, "npm": "npm"})
-    modules = provide_npm_packages(data_types.NPM_PACKAGES)
+    modules = provide_npm_packages(NPM_PACKAGES)
     if not results.machine():
         results.add(kind="machine", facts=machine.facts(options, peers))
     with Processes(options.directory) as processes:

@@ -1,6 +1,4 @@
 """Installs what Debian does not have below the build directory: servers from conda-forge, and PyPI and npm packages."""
-import importlib
-import importlib.util
 import os
 import shutil
 import subprocess
@@ -11,7 +9,6 @@ from processes import Trouble
 # Marks a package of conda-forge in a server's `programs`.
 CONDA_FORGE = "conda-forge::"
 CONDA_VERSIONS = {"kvrocks": "2.14.0", "valkey-server": "9.1.0"}
-GRPCIO = "grpcio==1.86.1"
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 DIRECTORY = os.path.join(os.environ.get("CARGO_TARGET_DIR") or os.path.join(ROOT, "target"), "bench")
 
@@ -35,16 +32,6 @@ def provide_from_conda_forge(wanted: dict[str, str]) -> None:
             raise Trouble(f"{program} is missing. Put it on the PATH, or install micromamba so that it can be fetched from "
                           "conda-forge, or leave it out with --without valkey,kvrocks.")
         run(["micromamba", "create", "--yes", "--prefix", prefix, "--channel", "conda-forge", f"{name}={CONDA_VERSIONS[name]}"])
-
-
-def provide_grpcio() -> None:
-    """Makes `import grpc` work."""
-    directory = os.path.join(DIRECTORY, f"python-{sys.version_info.major}.{sys.version_info.minor}")
-    if directory not in sys.path:
-        sys.path.append(directory)
-    if importlib.util.find_spec("grpc") is None:
-        run([sys.executable, "-m", "pip", "install", "--disable-pip-version-check", "--target", directory, GRPCIO])
-        importlib.invalidate_caches()
 
 
 def provide_npm_packages(packages: list[str]) -> str:

@@ -16,8 +16,7 @@ def provide(wanted):
         return
     command = ["apt-get", "install", "-y", "--no-install-recommends", *packages]
     if not shutil.which("apt-get") or os.geteuid() != 0:
-        raise Trouble(f"missing: {', '.join(packages)}. As root: {' '.join(command)}\n"
-                      "Or leave peers out, as with --without etcd,redis-cluster.")
+        raise Trouble(f"missing: {', '.join(packages)}. As root: {' '.join(command)}")
     print(f"bench: installing {', '.join(packages)} with apt-get, without starting services", file=sys.stderr)
     no_policy = not os.path.exists(POLICY)
     try:

@@ -34,27 +34,3 @@ def bars(title, groups):
             y += BAR + GAP
         y += GROUP_GAP - GAP
     return page(y, title, parts)
-
-
-def lines(title, points, series, unit):
-    """`points`: what is below the axis, at equal distances; `series`: (label, values, None where there is none)."""
-    height, bottom = 300, 250
-    values = [value for _, row in series for value in row if value is not None]
-    most = max(values) * 1.1
-    at_x = lambda index: LEFT + (WIDTH - LEFT - RIGHT) * index / max(1, len(points) - 1)
-    at_y = lambda value: bottom - (bottom - TOP) * value / most
-    parts = [f'<line x1="{LEFT}" y1="{bottom}" x2="{WIDTH - RIGHT}" y2="{bottom}" stroke="#222"/>']
-    for part in range(5):
-        value = most * part / 4
-        parts.append(f'<line x1="{LEFT}" y1="{at_y(value):.1f}" x2="{WIDTH - RIGHT}" y2="{at_y(value):.1f}" '
-                     f'stroke="#dddddd"/>')
-        parts.append(text(LEFT - 6, at_y(value) + 4, f"{value:.0f} {unit}", "end"))
-    parts += [text(at_x(index), bottom + 16, point, "middle") for index, point in enumerate(points)]
-    for number, (label, row) in enumerate(series):
-        colour = COLOURS[number % len(COLOURS)]
-        seen = [(at_x(index), at_y(value)) for index, value in enumerate(row) if value is not None]
-        corners = " ".join(f"{x:.1f},{y:.1f}" for x, y in seen)
-        parts.append(f'<polyline points="{corners}" fill="none" stroke="{colour}" stroke-width="2"/>')
-        parts += [f'<circle cx="{x:.1f}" cy="{y:.1f}" r="3" fill="{colour}"/>' for x, y in seen]
-        parts.append(text(10, TOP + 14 + 16 * number, label, colour=colour))
-    return page(height, title, parts)

@@ -61,12 +61,6 @@ class Processes:
         self.children.append(child)
         return child
 
-    def restart(self, child):
-        """Waits until a server has ended, and starts it again with the same data. Returns the new process."""
-        child.wait()
-        self.children.remove(child)
-        return self.start(child.args[len(self.prefix):], child.log, child.environment)
-
     def stop(self, children):
         """Asks them to end, and kills those that do not; all that are left at once, should this be interrupted."""
         children = list(children)

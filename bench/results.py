@@ -29,16 +29,6 @@ class Results:
         return sum(1 for record in self.records
                    if record["kind"] == "round" and record["stage"] == stage and record["test"] == test)
 
-    def storage(self, stage, server=None):
-        """What data takes: of one server or of all."""
-        found = {record["server"]: record for record in self.records
-                 if record["kind"] == "storage" and record["stage"] == stage}
-        return found.get(server) if server else found
-
-    def disk(self, figure):
-        """What the disk did alone, in every round in which it was looked at."""
-        return [record[figure] for record in self.records if record["kind"] == "disk"]
-
     def machine(self):
         return next((record for record in self.records if record["kind"] == "machine"), None)
 
@@ -58,12 +48,6 @@ class Results:
                 seen.update(dict.fromkeys(record["subjects"]))
         return list(seen)
 
-    def label(self, stage, subject):
-        for record in self.records:
-            if record["kind"] == "round" and record["stage"] == stage and subject in record["subjects"]:
-                return record["subjects"][subject]["label"]
-        return subject
-
     def values(self, stage, test, subject, *path):
         """The figure at `path` in every round that has it."""
         return [value for value in self.by_round(stage, test, subject, *path) if value is not None]
@@ -78,15 +62,3 @@ class Results:
                     value = value.get(step) if isinstance(value, dict) else None
                 found.append(value)
         return found
-
-    def median(self, stage, test, subject, *path):
-        """The median over rounds, or None."""
-        values = self.values(stage, test, subject, *path)
-        return statistics.median(values) if values else None
-
-    def ratio(self, stage, test, upper, lower, *path):
-        """The median over rounds of one subject's figure in parts of another's, or None. What else the machine does changes
-        from round to round, and hits both."""
-        both = zip(self.by_round(stage, test, upper, *path), self.by_round(stage, test, lower, *path))
-        ratios = [above / below for above, below in both if above is not None and below]
-        return statistics.median(ratios) if ratios else None

@@ -6,16 +6,21 @@ import csv
 import dataclasses
 import hashlib
 import itertools
+import os
 import random
+import subprocess
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from alternatives import Kvrocks
-from data_types import RANDOM, run
+from processes import Trouble
 from servers import Moim, Server
 
 PROGRAMS = {"valkey-benchmark": "conda-forge::valkey-server", "valkey-cli": "conda-forge::valkey-server"}
 NODES = 3
+RUN_SECONDS_MAX = 1_800
+# valkey-benchmark replaces this with a random number of twelve digits.
+RANDOM = "__rand_int__"
 PIPELINE = 16
 SMALL_SET = 100
 ITEMS_PER_FILL_COMMAND = 100
@@ -73,6 +78,15 @@ KINDS: dict[str, Callable[[int], Command]] = {
     "a hash of ten small fields": lambda number: ["HSET", f"hash:{number:012}", *FIELDS],
     "a counter": lambda number: ["INCR", f"counter:{number:012}"],
 }
+
+
+def run(command: list[str], text: str = "", modules: str = "", timeout_s: float = RUN_SECONDS_MAX) -> str:
+    """Runs a client with this input, and returns its output. Each client fails if a request gets an error."""
+    ended = subprocess.run(command, input=text, capture_output=True, text=True, timeout=timeout_s, check=False,
+                           env={**os.environ, "NODE_PATH": modules})
+    if ended.returncode:
+        raise Trouble(f"{' '.join(command)[:200]} failed:\n{(ended.stdout + ended.stderr)[-2000:]}")
+    return ended.stdout
 
 
 def address_flags(address: str) -> list[str]:

@@ -1,8 +1,8 @@
 """Measures ten reads, one save and one refresh of 2 KB sessions, beside Valkey and Kvrocks. Needs root.
 
-    make bench ARGS="--mix"                        all four parts
-    make bench ARGS="--mix --beside PROGRAM"       also another program of Moim, such as the last release
-    make bench ARGS="--mix --only counts --without valkey kvrocks --seconds 2"
+    make bench                                     all four parts
+    make bench ARGS="--beside PROGRAM"             also another program of Moim, such as the last release
+    make bench ARGS="--only counts --without valkey kvrocks --seconds 2"
 
 An interrupted run resumes. docs/internals/session-benchmarks.md describes the parts and their figures.
 """

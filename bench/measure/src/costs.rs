@@ -54,7 +54,7 @@ const CHECKED: [Load; 2] = [(5, 1, 2_000, 8), (5, 1, 2_000, 3)];
 pub(crate) fn measure(options: &Options) -> Result<()> {
     let (noise, scratch) = (vec![1; 1 << 20], tempfile::tempdir()?);
     let lasts = Duration::from_secs(options.seconds);
-    let syncs = plain_disk::sync_often(scratch.path(), &noise, 4_096, Duration::ZERO, lasts)?;
+    let syncs = plain_disk::sync_often(scratch.path(), &noise, 4_096, lasts)?;
     let waits = syncs.quantiles_ms([0, 500, 900, 990, 999]).map(|ms| format!("{:.0}", ms * 1e3));
     let mut text =
         format!("cores {}\nsync_waits_us {}\n", thread::available_parallelism()?, waits.join(" "));

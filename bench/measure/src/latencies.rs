@@ -6,9 +6,6 @@ use std::time::Instant;
 use anyhow::Result;
 use moim_e2e::{Connection, Reply};
 
-/// A request that takes longer than this counts as a pause.
-const PAUSE_MS: f64 = 100.0;
-
 /// Latencies in milliseconds.
 #[derive(Default)]
 pub(crate) struct Latencies(Vec<f64>);
@@ -25,16 +22,6 @@ impl Latencies {
         self.0.extend(others.0);
     }
 
-    /// How many requests in a thousand were pauses.
-    #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
-    pub(crate) fn pauses_per_mille(&self) -> f64 {
-        self.pauses() as f64 * 1e3 / self.0.len().max(1) as f64
-    }
-
-    fn pauses(&self) -> usize {
-        self.0.iter().filter(|took| **took > PAUSE_MS).count()
-    }
-
     /// Quantiles, given in thousandths.
     pub(crate) fn quantiles_ms<const N: usize>(&self, thousandths: [usize; N]) -> [f64; N] {
         let mut sorted = self.0.clone();
@@ -43,15 +30,6 @@ impl Latencies {
             let at = (sorted.len() * thousandth / 1_000).min(sorted.len().saturating_sub(1));
             sorted.get(at).copied().unwrap_or_default()
         })
-    }
-
-    pub(crate) fn summary(&self) -> String {
-        let [p50, p99, p999, max] = self.quantiles_ms([500, 990, 999, 1_000]);
-        format!(
-            "{} samples, p50 {p50:.1} ms, p99 {p99:.1} ms, p99.9 {p999:.1} ms, max {max:.0} ms, {} above {PAUSE_MS} ms",
-            self.0.len(),
-            self.pauses()
-        )
     }
 }
 

@@ -1,4 +1,4 @@
-//! Measures real clusters in particular situations: idle, during faults, and with much data.
+//! Measures real clusters in particular situations: idle, growing, and with much data.
 //!
 //! Run `make measure ARGS=NAME` on an idle machine. Each measurement prints its figures, and exits
 //! with an error if they miss its bound. The figures depend on the machine, so these are not tests.
@@ -6,25 +6,18 @@
 
 #![expect(clippy::print_stdout, reason = "a command line tool")]
 
-mod backup;
 mod costs;
 mod cpu;
 mod eviction;
 mod full_disks;
 mod full_size;
 mod growth;
-mod import;
 mod large_node;
 mod latencies;
-mod many_sessions;
-mod more_than_memory;
-mod outages;
 mod pages;
 mod plain_disk;
-mod refill;
 mod report;
 mod sessions;
-mod slow_disk;
 mod steady_load;
 mod usage;
 mod verdict;
@@ -39,32 +32,6 @@ enum Measurement {
     IdleCpu,
     /// CPU time for each request, with one shard and with two shards in a server
     Shards,
-    /// How long clients see errors after a fault, and how long a graceful stop takes
-    Failover,
-    /// Write latency at local and global quorums, with two data centres 40 ms apart
-    DataCentres,
-    /// Request latency while servers join and leave
-    Resize,
-    /// Request latency while a wiped server is refilled, and the speed of the refill
-    Refill,
-    /// Speed of `moim import` and of `redis-cli --pipe`, for the same keys
-    Import {
-        /// The number of keys
-        #[arg(long, default_value_t = 500_000)]
-        keys: u32,
-        /// The size of each value, in bytes
-        #[arg(long, default_value_t = 200)]
-        value_bytes: u32,
-    },
-    /// Request latency during a backup, and the memory of the backup commands at two data sizes
-    Backup {
-        /// Keys of 2 KB
-        #[arg(long, default_value_t = 500_000)]
-        keys: u64,
-        /// Pairs of windows with and without a backup
-        #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
-        pairs: u32,
-    },
     /// CPU time at several rates and cluster sizes, as input for `moim-sim large --fit`
     Costs(costs::Options),
     /// Memory, disk writes and restart time of three nodes that each hold and serve the share of a planned one
@@ -87,29 +54,6 @@ enum Measurement {
         #[arg(long, default_value_t = 300_000, value_parser = clap::value_parser!(u32).range(1..))]
         reads: u32,
     },
-    /// Latency of reads from memory while all disks are slow
-    SlowDisk,
-    /// Latency and memory with eight times as much data as memory
-    MoreThanMemory {
-        /// Keys of 2 KB
-        #[arg(long, default_value_t = 1_000_000)]
-        keys: u64,
-        /// Memory of all three servers together, in bytes
-        #[arg(long, default_value_t = 768 << 20)]
-        memory: u64,
-    },
-    /// Pauses, disk use and write amplification while sessions begin and expire
-    ManySessions {
-        /// Live sessions of 2 KB
-        #[arg(long, default_value_t = 10_000_000)]
-        sessions: u64,
-        /// The lifetime of a session, which is also the length of the measurement
-        #[arg(long, default_value_t = 30)]
-        minutes: u64,
-        /// Memory of the server, in bytes
-        #[arg(long, default_value_t = 2 << 30)]
-        memory: u64,
-    },
 }
 
 fn main() -> Result<()> {
@@ -118,12 +62,6 @@ fn main() -> Result<()> {
     match measurement {
         Measurement::IdleCpu => cpu::idle(),
         Measurement::Shards => cpu::shards(),
-        Measurement::Failover => outages::failover(),
-        Measurement::DataCentres => outages::data_centres(),
-        Measurement::Resize => outages::resize(),
-        Measurement::Refill => refill::measure(),
-        Measurement::Import { keys, value_bytes } => import::measure(keys, value_bytes),
-        Measurement::Backup { keys, pairs } => backup::measure(keys, pairs),
         Measurement::Costs(options) => costs::measure(&options),
         Measurement::FullSize(options) => full_size::measure(&options),
         Measurement::Growth(options) => growth::measure(&options),
@@ -131,11 +69,6 @@ fn main() -> Result<()> {
         Measurement::LargeNode(options) => large_node::measure(&options),
         Measurement::HitRatio { entries } => eviction::hit_ratio(entries),
         Measurement::EvictionCpu { reads } => eviction::read_cpu(reads),
-        Measurement::SlowDisk => slow_disk::measure(),
-        Measurement::MoreThanMemory { keys, memory } => more_than_memory::measure(keys, memory),
-        Measurement::ManySessions { sessions, minutes, memory } => {
-            many_sessions::measure(sessions, minutes, memory)
-        }
     }
 }
 

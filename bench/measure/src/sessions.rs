@@ -20,29 +20,26 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const SCATTER: u64 = 0x9e37_79b9_7f4a_7c15;
 const SCATTER_INVERSE: u64 = 0xf1de_83e1_9937_733d;
 
-pub(crate) fn since_1970() -> Result<Duration> {
+fn since_1970() -> Result<Duration> {
     SystemTime::now().duration_since(UNIX_EPOCH).context("the clock is before 1970")
 }
 
 /// Each session expires a moment after the previous one. `count` of them expire within `life`.
 pub(crate) struct Sessions {
     pub(crate) count: u64,
-    pub(crate) life: Duration,
+    life: Duration,
     first_expires: Duration,
-    pub(crate) noise: Vec<u8>,
+    noise: Vec<u8>,
 }
 
 impl Sessions {
-    pub(crate) fn new(count: u64, life: Duration, first_expires: Duration) -> Self {
-        let mut noise = vec![0; 1 << 20];
-        fastrand::fill(&mut noise);
-        Self { count, life, first_expires, noise }
-    }
-
     /// Sessions of `bytes` in total that begin to expire in a day, so they outlive a measurement.
     pub(crate) fn expiring_tomorrow(bytes: u64) -> Result<Self> {
         let day = Duration::from_hours(24);
-        Ok(Self::new(bytes / VALUE_BYTES as u64, day, since_1970()? + day))
+        let mut noise = vec![0; 1 << 20];
+        fastrand::fill(&mut noise);
+        let count = bytes / VALUE_BYTES as u64;
+        Ok(Self { count, life: day, first_expires: since_1970()? + day, noise })
     }
 
     /// The number of the session with this key, or `None` for any other key.
@@ -67,12 +64,6 @@ impl Sessions {
     fn due(&self, number: u64) -> Duration {
         let nanos = self.life.as_nanos() * u128::from(number) / u128::from(self.count);
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
-    }
-
-    /// How many sessions have expired after this time.
-    pub(crate) fn expired(&self, after: Duration) -> u64 {
-        let number = after.as_nanos() * u128::from(self.count) / self.life.as_nanos();
-        u64::try_from(number).unwrap_or(u64::MAX)
     }
 
     /// Writes sessions in one pipeline. Returns the numbers of the failed writes.
