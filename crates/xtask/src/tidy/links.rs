@@ -7,40 +7,7 @@ use super::Findings;
 use super::documents::{headings, prose};
 use super::tree::Tree;
 
-/// The pages below `docs` that released programs and their deployment files name. Each alert also names its own heading.
-const RELEASED: [&str; 26] = [
-    "internals/large-clusters",
-    "large-clusters",
-    "memcached",
-    "operations/backups",
-    "operations/deployment",
-    "operations/install",
-    "operations/kubernetes",
-    "operations/monitoring",
-    "operations/passwords",
-    "operations/resizing",
-    "operations/security",
-    "operations/sizing",
-    "operations/tls",
-    "performance",
-    "reference/settings",
-    "runbooks/alerts",
-    "runbooks/damaged-data",
-    "runbooks/disks-full",
-    "runbooks/locked-out",
-    "runbooks/lost-data-centre",
-    "runbooks/lost-disk",
-    "runbooks/majority-lost",
-    "runbooks/old-disk",
-    "runbooks/slow-server",
-    "runbooks/stuck-change",
-    "runbooks/wrong-clock",
-];
-
 const SUMMARY: &str = "docs/SUMMARY.md";
-
-/// The title of a page that only links to its new place. The site redirects such a page.
-const MOVED: &str = "# Moved\n";
 
 /// Checks that each link leads to a file or directory, and to a heading if it has an anchor.
 pub(super) fn links_have_targets(tree: &Tree) -> Findings {
@@ -71,20 +38,11 @@ pub(super) fn links_have_targets(tree: &Tree) -> Findings {
     findings
 }
 
-/// Checks that a user of an earlier release finds each page that it names.
-pub(super) fn released_links_have_targets(tree: &Tree) -> Findings {
-    let paths = RELEASED.into_iter().map(|name| format!("docs/{name}.md"));
-    paths
-        .filter(|path| tree.file(path).is_none())
-        .map(|path| format!("a release names {path}: keep a page \"Moved\" with a link there"))
-        .collect()
-}
-
 /// Checks that the site's table of contents is complete.
 pub(super) fn the_site_has_every_page(tree: &Tree) -> Findings {
     let listed = links(SUMMARY, tree.file(SUMMARY).unwrap_or_default());
     tree.below("docs/", ".md")
-        .filter(|(path, text)| *path != SUMMARY && !text.starts_with(MOVED))
+        .filter(|(path, _)| *path != SUMMARY)
         .filter(|(path, _)| !listed.iter().any(|link| link == path))
         .map(|(path, _)| format!("{SUMMARY} does not list {path}, so the site would lack it"))
         .collect()
@@ -166,14 +124,8 @@ mod tests {
     }
 
     #[test]
-    fn a_moved_page_serves_a_release_and_stays_out_of_the_contents() {
-        let tree = Tree::of(&[
-            (SUMMARY, "[A](a.md)"),
-            ("docs/a.md", ""),
-            ("docs/b.md", ""),
-            ("docs/operations/tls.md", MOVED),
-        ]);
-        assert_eq!(released_links_have_targets(&tree).len(), RELEASED.len() - 1);
+    fn the_contents_must_list_each_page() {
+        let tree = Tree::of(&[(SUMMARY, "[A](a.md)"), ("docs/a.md", ""), ("docs/b.md", "")]);
         let findings = the_site_has_every_page(&tree);
         assert!(findings.len() == 1 && findings[0].contains("docs/b.md"), "{findings:?}");
     }

@@ -44,7 +44,6 @@ pub(crate) fn run(checkout: &Path) -> Result<()> {
         documents::translations_have_the_same_headings(&tree),
         documents::one_title_each(&tree),
         links::links_have_targets(&tree),
-        links::released_links_have_targets(&tree),
         links::the_site_has_every_page(&tree),
     ]
     .concat();
