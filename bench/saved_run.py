@@ -11,7 +11,6 @@ from results import Results
 
 PAGE = os.path.join(ROOT, "docs/performance.md")
 BENCHMARKS_PAGE = os.path.join(ROOT, "docs/internals/benchmarks.md")
-SESSIONS_PAGE = os.path.join(ROOT, "docs/internals/session-benchmarks.md")
 
 
 def parser(name: str, description: str | None) -> argparse.ArgumentParser:

@@ -66,8 +66,7 @@ class Tests(unittest.TestCase):
 
     def test_each_page_has_the_markers_of_its_tables(self) -> None:
         pages = {saved_run.PAGE: ["failures", "regions", "ycsb", "ycsb-large", "costs"],
-                 saved_run.BENCHMARKS_PAGE: ["libraries", "sessions", "planner"],
-                 saved_run.SESSIONS_PAGE: ["mix", "availability"]}
+                 saved_run.BENCHMARKS_PAGE: ["libraries", "sessions", "planner", "mix", "availability"]}
         for path, names in pages.items():
             with open(path) as page:
                 text = page.read()

@@ -5,7 +5,7 @@
     make availability ARGS="--events deliberate-loss --rounds 1 --data-times 0.02 --rate 50 --seconds 20"
 
 The exit code is 0 if the run passed, 1 if it failed, and 2 if it could not run. A complete or failed run keeps its result
-until --again. docs/internals/session-benchmarks.md describes the load and the checks.
+until --again. docs/internals/benchmarks.md describes the load and the checks.
 """
 import argparse
 import hashlib
@@ -122,9 +122,9 @@ def main() -> int:
     if options.document:
         if options.events != USUAL_EVENTS or len(results.tallies) < len(plan(options)) or not summary.halves(results):
             raise Trouble("--document needs a run of all events that lasts at least 30 minutes")
-        shutil.copy(directory / CHART, Path(saved_run.SESSIONS_PAGE).parent)
+        shutil.copy(directory / CHART, Path(saved_run.BENCHMARKS_PAGE).parent)
         image = f"![The latency, lag, memory and disk use through the events]({CHART})"
-        document.write_section(saved_run.SESSIONS_PAGE, MARKERS, f"{image}\n\n{report}")
+        document.write_section(saved_run.BENCHMARKS_PAGE, MARKERS, f"{image}\n\n{report}")
     return 1 if violations else 0
 
 

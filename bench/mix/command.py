@@ -4,7 +4,7 @@
     make bench ARGS="--beside PROGRAM"             also another program of Moim, such as the last release
     make bench ARGS="--only counts --without valkey kvrocks --seconds 2"
 
-An interrupted run resumes. docs/internals/session-benchmarks.md describes the parts and their figures.
+An interrupted run resumes. docs/internals/benchmarks.md describes the parts and their figures.
 """
 import argparse
 import os
@@ -117,4 +117,4 @@ def main(arguments: list[str]) -> None:
     if options.document:
         # The manual shows only one program of Moim.
         published = [tables.details(results, name, without=OTHER) for name in measured if not parts[name].counts_calls]
-        document.write_section(saved_run.SESSIONS_PAGE, MARKERS, "\n".join([*published, method]))
+        document.write_section(saved_run.BENCHMARKS_PAGE, MARKERS, "\n".join([*published, method]))
