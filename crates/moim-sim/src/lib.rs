@@ -35,6 +35,7 @@
 //! - Checkers look only at the history, and never ask a node what it meant to do. Two of them also
 //!   look at the disks: `world/holders.rs` and `world/bundles.rs`.
 //! - Every guarantee is judged by the levels of the requests involved.
+//! - An excuse for an error or a wrong result quotes the manual (`tests/excuses.rs`).
 //! - Every checker has a test in which it reports a violation.
 
 mod audit;

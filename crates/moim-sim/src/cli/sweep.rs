@@ -256,9 +256,12 @@ fn seeds_of(text: &str) -> Option<BTreeSet<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plan::{Plan, Workload};
+    use crate::profile::Profile;
+    use crate::random::Random;
 
     fn sweep_passes(options: &str) -> bool {
-        let line = format!("sweep --operations 2000 --jobs 1 {options}");
+        let line = format!("sweep --jobs 1 {options}");
         sweep(&Arguments::parse(line.split(' ').map(str::to_owned)).unwrap())
     }
 
@@ -270,7 +273,30 @@ mod tests {
     #[test]
     #[ignore = "slow"]
     fn the_next_seeds_pass() {
-        assert!(sweep_passes("--from 9 --seeds 24"));
+        assert!(sweep_passes("--from 9 --seeds 92"));
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn seeds_with_one_fault_at_a_time_pass() {
+        assert!(sweep_passes("--from 101 --seeds 100 --one-fault"));
+    }
+
+    #[test]
+    fn half_of_the_runs_have_right_clocks_and_a_sixth_have_one_fault_at_a_time() {
+        let arguments = Arguments::parse(["sweep".to_owned()].into_iter()).unwrap();
+        let (mut right, mut one_fault) = (0, 0);
+        for seed in 1..=2_000 {
+            let settings = arguments.settings_in_sweep(seed).with_all_drawn();
+            let plan = Plan::draw(&settings, &mut Random::new(seed).fork("plan"));
+            let is_calm = plan.profile == Profile::Calm;
+            assert!(!(is_calm && plan.tolerates_skew), "seed {seed}");
+            let has_steps = matches!(plan.workload, Workload::Fenced | Workload::Across);
+            one_fault += u32::from(is_calm && has_steps && plan.groups.is_none());
+            right += u32::from(!plan.has_unequal_clocks());
+        }
+        assert!((950..1_150).contains(&right), "{right}");
+        assert!((300..380).contains(&one_fault), "{one_fault}");
     }
 
     #[test]

@@ -2,5 +2,6 @@
 
 mod consensus;
 mod damage;
+mod excuses;
 mod freshness;
 mod promises;

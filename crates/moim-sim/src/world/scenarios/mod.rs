@@ -8,6 +8,7 @@ mod commands;
 mod competing_pipelines;
 mod configurations;
 mod damage;
+mod excuses;
 mod expiries;
 mod failed_links;
 mod histories;
