@@ -8,6 +8,7 @@
 #   LOAD=incr        the loads that `make budgets` counts; by default all
 #   PROFILE=dist     the Cargo profile of bench, budgets and measure; by default tune, or dist with ARGS=--document
 #   CROSS=TARGET     a second target for `make dist`, such as aarch64-unknown-linux-musl
+#   FROM=1           the first seed of the simulator's sweep; by default a number that the commit determines
 #   SIMULATION="…"   a command to run instead of the simulator's sweep
 
 ARGS ?=
@@ -18,11 +19,13 @@ BINARIES = $(CARGO_TARGET_DIR)
 # `make dev` uses a profile that compiles quickly, and leaves out the feature `full`. Cargo.toml explains the other profiles.
 PROFILE = dev-release
 ENGINE_ARGS = $(addprefix --engine ,$(ENGINE))
-# The sweep of `make sim` resumes where it was stopped.
-SEEDS ?= 20000
-OPERATIONS ?= 2000
+SEEDS ?= 5000
+# Each commit sweeps other seeds.
+FROM ?= $(shell echo $$((0x0$$(git rev-parse HEAD 2>/dev/null | cut -c1-8) + 1)))
+OPERATIONS ?= 2250
 CASES ?= 20000
-SWEEP = sweep --seeds $(SEEDS) --operations $(OPERATIONS)
+SIMULATOR = "$(BINARIES)/simulate/moim-sim"
+SWEEP = sweep --from $(FROM) --seeds $(SEEDS) --operations $(OPERATIONS)
 CHANGED_FILES = $(shell git diff --name-only $$(git merge-base HEAD main 2>/dev/null || echo HEAD); git ls-files --others --exclude-standard)
 CHANGED_CRATES = $(foreach crate,$(wildcard crates/*),$(if $(filter $(crate)/%,$(CHANGED_FILES)),$(notdir $(crate))))
 # The integration tests of the tools are in moim.
@@ -44,7 +47,7 @@ TEST_STAGES = test-build test-fast test-redis
 TEST_ALL_STAGES = test-style test-clippy test-docs test-slow test-full
 
 .PHONY: $(TEST_STAGES) $(TEST_ALL_STAGES)
-.PHONY: help dev dist site check test test-all e2e release-check availability lint reference sim differential soak bench budgets measure bootstrap
+.PHONY: help dev dist site check test test-all e2e release-check availability lint reference sim sweep differential soak bench budgets measure bootstrap
 .NOTPARALLEL:
 
 help:
@@ -53,13 +56,14 @@ help:
 	@echo 'make site          build the manual as a site with search in target/site; make dist packs it too'
 	@echo 'make check         quick check: format, tidy, and Clippy and the fast tests for the crates you changed; CRATES="moim-node"'
 	@echo 'make test          all fast tests, with real servers and a short simulation, and a comparison with Redis'
-	@echo 'make test-all      the rest of CI: linters, type checkers, licences, rustdoc, slow tests, mutations and the feature full'
+	@echo 'make test-all      the rest of CI: linters, type checkers, licences, rustdoc, slow tests, 200 seeds, mutations and the feature full'
 	@echo 'make e2e           every feature and kind of fault on real processes, at small sizes; ARGS=crashes selects by name'
-	@echo 'make release-check the scenarios of e2e, and also their full sizes, applications, Kubernetes, systemd, a fresh clone and availability'
+	@echo 'make release-check the scenarios of e2e, and also their full sizes, applications, Kubernetes, systemd, a fresh clone, the sweep and availability'
 	@echo 'make availability  rehearse a session store in two regions through faults, and an upgrade from RELEASE_7 if it is set; needs root'
 	@echo 'make lint          checks that need the internet or extra tools: advisories, unused dependencies, spelling'
 	@echo 'make reference     regenerate docs/reference and the API schemas from the code'
-	@echo 'make sim           long tests, measurements and a long sweep of the simulator; SEEDS=20000 OPERATIONS=2000'
+	@echo 'make sim           long tests, measurements and a long sweep of the simulator'
+	@echo 'make sweep         only that sweep; SEEDS=5000 OPERATIONS=2250 FROM=1'
 	@echo 'make differential  compare replies with Redis and check linearizability; ARGS="--duration 1h"'
 	@echo 'make soak          property tests with a new seed and many cases; CASES=20000'
 	@echo 'make bench         compare CPU, latency, memory and disk use with other servers; ARGS="--full"'
@@ -143,8 +147,8 @@ e2e: PROFILE = tune
 e2e: TIER = e2e
 release-check: PROFILE = dist
 release-check: TIER = release
-# Arguments that select scenarios leave out the check under systemd and the availability run.
-release-check: AFTER_SCENARIOS = $(if $(filter-out --again,$(ARGS)),,$(CHECK_SYSTEMD) && $(AVAILABILITY) $(ARGS))
+# Arguments that select scenarios leave out the sweep, the check under systemd and the availability run.
+release-check: AFTER_SCENARIOS = $(if $(filter-out --again,$(ARGS)),,$(MAKE) sweep && $(CHECK_SYSTEMD) && $(AVAILABILITY) $(ARGS))
 # A static program ignores LD_PRELOAD, so the scenarios that need it use a second program.
 release-check: export MOIM_E2E_DYNAMIC ?= $(if $(MOIM),,$(BINARIES)/tune/moim)
 release-check: BUILD_DYNAMIC = $(if $(MOIM),,$(CARGO) build --profile tune -p moim)
@@ -177,8 +181,6 @@ reference: bootstrap
 	$(CARGO) test -p moim $(LEAN) --bin moim reference
 
 # The measurements fail if they exceed the bounds in docs/internals. The sweep comes last, because it is the longest.
-sim: SUMS = $(BINARIES)/simulation-$(shell git rev-parse --short HEAD)
-sim: SIMULATOR = "$(BINARIES)/simulate/moim-sim"
 sim:
 	$(CARGO) test --profile simulate -p moim-sim -- --ignored
 	$(CARGO) run --profile simulate -p moim-node --example ring_memory
@@ -187,6 +189,12 @@ sim:
 	$(SIMULATOR) levels
 	$(SIMULATOR) sessions
 	$(SIMULATOR) gossip --nodes 3,100,1000
+	$(MAKE) sweep
+
+# A sweep resumes where it was stopped, unless the simulator or its options have changed.
+sweep: SUMS = $(BINARIES)/simulation-$(FROM)-$(OPERATIONS)-$$(cksum < $(SIMULATOR) | cut -d' ' -f1)
+sweep:
+	$(CARGO) build --profile simulate -p moim-sim
 	$(or $(SIMULATION),$(SIMULATOR) $(SWEEP)) --keep-going --resume "$(SUMS)"
 
 differential:
