@@ -66,9 +66,9 @@ help:
 	@echo 'make sweep         only that sweep; SEEDS=5000 OPERATIONS=2250 FROM=1'
 	@echo 'make differential  compare replies with Redis and check linearizability; ARGS="--duration 1h"'
 	@echo 'make soak          property tests with a new seed and many cases; CASES=20000'
-	@echo 'make bench         compare CPU, latency, memory and disk use with other servers; ARGS="--full"'
+	@echo 'make bench         compare the cost and latency of sessions with other stores; ARGS=--help lists more'
 	@echo 'make budgets       count the messages, syncs and instructions of requests; LOAD=incr selects one; needs valgrind'
-	@echo 'make measure       measure Moim when idle, during faults and with much data; ARGS=--help lists the measurements'
+	@echo 'make measure       measure Moim when idle, while it grows and with much data; ARGS=--help lists the measurements'
 
 dev: bootstrap
 	$(CARGO) build --profile $(PROFILE) -p moim $(LEAN)
