@@ -17,6 +17,8 @@ FAULTS = ["kill", "pause", "slow", "unplug", "isolate", "link", "slow-disk", "hu
           "cut-regions", "narrow-link", *DISK_LOSSES]
 # Faults in one region affect the same quorums, so most faults go there.
 SAME_REGION_SHARE = 0.75
+# The manual promises that Sentinel clients are back in their region after this time.
+RETURN_S = 10
 
 
 @dataclasses.dataclass(frozen=True)
@@ -54,27 +56,6 @@ def inject(target: Target, fault: Fault) -> None:
     EVENTS[fault.name].run(dataclasses.replace(target, host=host, fault_s=fault_s))
 
 
-def send_clients_home(target: Target) -> bool:
-    """A region without a healthy server sends its clients to the other one. Some stay there until they are disconnected.
-
-    Returns whether the server has answered.
-    """
-    from redis import RedisError
-    regions = {host.address: region for region in REGIONS
-               for host in target.application.machines(region) + target.cluster.members_in(region)}
-    try:
-        # `CLIENT LIST` and `CLIENT KILL` cover the whole cluster.
-        with target.cluster.client(target.host) as operator:
-            for client in operator.client_list():
-                source, server = (client[field].split(":")[0] for field in ("addr", "laddr"))
-                if source in regions and regions[source] != regions[server] and operator.client_kill_filter(addr=client["addr"]):
-                    print(f"{clock()}   closed a connection from {source} to {server}", flush=True)
-    except RedisError as error:
-        print(f"{clock()} the operator retries: {error}", flush=True)
-        return False
-    return True
-
-
 def run(target: Target, faults: list[Fault]) -> None:
     """Returns when the cluster has healed. From then on, every read must be right again."""
     cluster = target.cluster
@@ -84,7 +65,7 @@ def run(target: Target, faults: list[Fault]) -> None:
             injected.result()
     cluster.wait_until_healthy()
     wait_until("all hints are delivered", lambda: all(map(cluster.has_delivered_hints, cluster.members)))
-    wait_until("a server lists the clients", lambda: send_clients_home(target))
+    time.sleep(RETURN_S)
     target.auditor.wait_until_replicated()
     target.auditor.ledger.end_overlap()
     print(f"{clock()}   the cluster has healed", flush=True)

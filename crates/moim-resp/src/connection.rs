@@ -36,6 +36,15 @@ pub(crate) enum Closing {
     Now,
 }
 
+/// When a connection closes so that its client asks a Sentinel again. An open transaction ends first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Leaving {
+    /// It closes together with a reply, if no other command has arrived.
+    AfterReply,
+    /// It runs the commands that have arrived, and accepts no more.
+    Now,
+}
+
 /// One connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -62,6 +71,7 @@ pub(crate) struct Connection {
     pub(crate) has_new_rules: Cell<bool>,
     /// Whether a Sentinel has sent the client to this server.
     pub(crate) is_referred: Cell<bool>,
+    pub(crate) leaving: Cell<Option<Leaving>>,
     closing: Cell<Closing>,
     waker: RefCell<Option<Waker>>,
     /// Whether the task was woken since its last poll. A turn answers many commands, and one
@@ -127,6 +137,7 @@ impl Connection {
             tracker: RefCell::default(),
             has_new_rules: Cell::default(),
             is_referred: Cell::default(),
+            leaving: Cell::default(),
             closing: Cell::new(Closing::Open),
             waker: RefCell::default(),
             awake: Cell::new(false),
@@ -169,9 +180,27 @@ impl Connection {
 
     /// Whether no command is in progress, and no continuation of earlier commands is expected.
     pub(crate) fn is_between_commands(&self) -> bool {
+        self.flow.borrow().len() == 0 && !self.has_open_transaction()
+    }
+
+    pub(crate) fn has_open_transaction(&self) -> bool {
         let session = self.routing.session.borrow();
-        let is_open = session.transaction.is_some() || session.is_watching();
-        self.flow.borrow().len() == 0 && !is_open
+        session.transaction.is_some() || session.is_watching()
+    }
+
+    /// Moves the client to another server.
+    pub(crate) fn leave(&self, when: Leaving) {
+        self.leaving.set(Some(when));
+        self.wake();
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.leaving.get().is_some()
+    }
+
+    /// Whether the connection closes after a reply, because the server stops or the client must move.
+    pub(crate) fn ends_after_replies(&self) -> bool {
+        self.server.ends_after_replies() || self.is_leaving()
     }
 
     /// Closes the connection. An earlier decision stands unless this one is more urgent.

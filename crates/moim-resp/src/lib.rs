@@ -17,7 +17,7 @@
 //! | `redis_server` | state that all connections share |
 //! | `connection`, `worker` | one connection's shared state, and its task |
 //! | `router_client` | the services that the router needs from a connection |
-//! | `referrals` | recognising the connections of Sentinel clients |
+//! | `referrals`, `remote_clients` | recognising the connections of Sentinel clients; sending those of other data centres back |
 //! | `flow`, `retry_codes` | the order of replies; the codes that make clients retry |
 //! | `window`, `throttle`, `reply_sizes` | limits on the work in progress, for one connection and for all |
 //! | `client_ids` | the ids of connections, which are unique in the cluster |
@@ -54,6 +54,7 @@ mod rate;
 mod redirect;
 mod redis_server;
 mod referrals;
+mod remote_clients;
 mod remote_figures;
 mod reply_sizes;
 mod retry_codes;

@@ -110,8 +110,11 @@ impl RedisServer {
     fn handle_relayed(&self, peer: NodeId, mut reader: Reader) -> Result<(), DecodeError> {
         match (reader.u8("kind")?, reader.varint("call")?) {
             (CALL, id) => {
-                let reply =
-                    command::run_for_peer(self, OwnedArguments::decode(&mut reader)?.borrow());
+                let reply = command::run_for_peer(
+                    self,
+                    peer,
+                    OwnedArguments::decode(&mut reader)?.borrow(),
+                );
                 let reply = if reply.weight() > BYTES_MAX { too_large() } else { reply };
                 self.relay(peer, REPLY, id, EncodedReply::of(&reply, Protocol::Resp3).as_bytes());
             }

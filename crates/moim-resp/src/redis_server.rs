@@ -29,6 +29,7 @@ use super::node::ServerNode;
 use super::peer_calls::PeerCalls;
 use super::pubsub::PubSub;
 use super::rate::Rate;
+use super::remote_clients::RemoteClients;
 use super::remote_figures::RemoteFigures;
 use super::retry_codes::known_word;
 use super::settings::{Port, RespSettings};
@@ -118,6 +119,7 @@ pub struct RedisServer {
     pub(crate) pause: command::ClientPause,
     pub(crate) peer_calls: PeerCalls,
     pub(crate) sentinel: Sentinel,
+    pub(crate) remote_clients: RemoteClients,
     /// The time of the last attempt to reclaim buffers, and whether it succeeded.
     reclaimed: Cell<Option<(Instant, bool)>>,
 }
@@ -171,6 +173,7 @@ impl RedisServer {
             pause: command::ClientPause::default(),
             peer_calls: PeerCalls::default(),
             sentinel: Sentinel::default(),
+            remote_clients: RemoteClients::default(),
             reclaimed: Cell::default(),
         });
         let listener = Rc::downgrade(&server);

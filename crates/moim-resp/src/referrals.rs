@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const WINDOW: Duration = Duration::from_secs(1);
 
 /// The most addresses that are expected at once. Further referrals are ignored.
-const ADDRESSES_MAX: usize = 10_000;
+pub(crate) const ADDRESSES_MAX: usize = 10_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Referrals {

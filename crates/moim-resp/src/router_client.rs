@@ -177,7 +177,7 @@ impl Client for Connection {
     }
 
     fn interruption(&self, command: Arguments<'_>, has_timeout: bool) -> Option<Reply> {
-        let is_stopping = self.server.ends_after_replies() || self.server.is_draining();
+        let is_stopping = self.ends_after_replies() || self.server.is_draining();
         match self.routing.blocked.get() {
             _ if self.closing() != Closing::Open => Some(Reply::Silence),
             Blocked::UnblockedByTimeout => Some(Reply::NullArray),

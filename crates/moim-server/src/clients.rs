@@ -135,6 +135,7 @@ impl Clients {
         }
         spawn_local(receive(inbox.clients, shared));
         spawn_local(watch_peers(Rc::downgrade(&server)));
+        spawn_local(watch_remote_clients(Rc::downgrade(&server)));
         let cut_off_ms = session.config.node.disconnect_when_cut_off_ms;
         spawn_local(watch_outage(Rc::downgrade(&server), session.handle.clone(), cut_off_ms));
         let close_http = Rc::<Notify>::default();
@@ -282,6 +283,15 @@ async fn watch_peers(server: Weak<RedisServer>) {
         server.look_at_peers();
         drop(server);
         tokio::time::sleep(LOOK_AT_PEERS).await;
+    }
+}
+
+/// Sends the clients of other data centres back, for as long as the server exists.
+async fn watch_remote_clients(server: Weak<RedisServer>) {
+    while let Some(server) = server.upgrade() {
+        server.return_remote_clients().await;
+        drop(server);
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 

@@ -3,6 +3,7 @@
 mod commands;
 mod faults;
 mod logs;
+mod remote_clients;
 mod sentinel;
 
 use anyhow::{Context as _, Result, ensure};

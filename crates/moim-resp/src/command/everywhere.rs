@@ -16,7 +16,7 @@ use super::super::redis_server::RedisServer;
 use super::{Call, Route, client, command_log, config, info, pause, scripting, sentinel, table};
 
 /// Runs this node's part of a command that a client has sent to a peer.
-pub(crate) fn run_for_peer(server: &RedisServer, arguments: Arguments<'_>) -> Reply {
+pub(crate) fn run_for_peer(server: &RedisServer, peer: NodeId, arguments: Arguments<'_>) -> Reply {
     let result = table::find(arguments).and_then(|(_, command)| match command.name {
         "client|list" => client::list_here(server, arguments, None),
         "client|kill" => client::kill_here(server, arguments, None),
@@ -28,7 +28,9 @@ pub(crate) fn run_for_peer(server: &RedisServer, arguments: Arguments<'_>) -> Re
         "config|resetstat" => Ok(config::resetstat_here(server)),
         "script|flush" => Ok(scripting::flush_here(server)),
         "info" => Ok(info::summed_fields(server)),
-        "sentinel|master" => Ok(sentinel::expect_client(server, arguments)),
+        "sentinel|master" => Ok(sentinel::expect_client(server, peer, arguments)),
+        "sentinel|primary" => Ok(sentinel::recall_client(server, peer, arguments)),
+        "sentinel|ckquorum" => sentinel::own_health(server),
         "sentinel|myid" => Ok(Reply::Integer(server.settings.sentinel_port.into())),
         "monitor" => Ok(server.command_feed.read(arguments.integer(1).ok())),
         _ if matches!(command.parent(), Some("slowlog" | "commandlog")) => {

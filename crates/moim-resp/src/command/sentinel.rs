@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use moim_core::NodeId;
 use moim_core::maps::SlabMap;
 use moim_protocol::membership::MemberInfo;
 use moim_protocol::pubsub::{Audience, Publication};
@@ -19,7 +20,7 @@ use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
-use super::super::referrals::Referrals;
+use super::super::referrals::{ADDRESSES_MAX, Referrals};
 use super::super::settings::Port;
 use super::super::topology::host_and_port;
 use super::{Call, Command, Decided, Route};
@@ -66,6 +67,8 @@ pub(crate) struct Sentinel {
     announced: RefCell<Candidates>,
     /// The master that each subscriber was last told to use, by connection id.
     announced_masters: RefCell<SlabMap<u64, String>>,
+    /// The clients that must hear of their return, each with its master in another data centre.
+    returning: RefCell<BTreeMap<IpAddr, String>>,
     /// The clients that Sentinels have just sent to this server.
     referrals: RefCell<Referrals>,
     /// The last result of [`RedisServer::has_lost_most_servers`].
@@ -78,6 +81,8 @@ struct Candidates {
     addresses: BTreeSet<String>,
     /// Whether this node is cut off. It then names the servers that it cannot reach, which are probably the majority.
     is_guess: bool,
+    /// Whether none of them is in this node's data centre.
+    is_remote: bool,
 }
 
 impl Candidates {
@@ -94,10 +99,15 @@ impl Candidates {
             }
             node => server.is_healthy(node),
         });
-        if members.iter().any(|info| info.member.dc == own.member.dc) {
+        let is_remote = members.iter().all(|info| info.member.dc != own.member.dc);
+        if !is_remote {
             members.retain(|info| info.member.dc == own.member.dc);
         }
-        Self { addresses: members.into_iter().map(|info| info.redis_address).collect(), is_guess }
+        Self {
+            addresses: members.into_iter().map(|info| info.redis_address).collect(),
+            is_guess,
+            is_remote,
+        }
     }
 
     fn master_for(&self, client: IpAddr) -> Option<&str> {
@@ -156,9 +166,13 @@ pub(super) fn check_command(command: &Command) -> Result<(), Reply> {
 
 /// Returns the client's master, and tells that server's nodes to expect the client.
 fn refer<'a>(call: &Call<'_>, candidates: &'a Candidates) -> Option<&'a str> {
-    let server = call.server();
     let client = call.connection.peer.ip();
     let address = candidates.master_for(client)?;
+    notify_master(call.server(), address, client);
+    Some(address)
+}
+
+fn notify_master(server: &RedisServer, address: &str, client: IpAddr) {
     let notice = OwnedArguments::of(&["sentinel", "master", &client.to_string()]);
     for info in members(server).iter().filter(|info| info.redis_address == address) {
         if info.member.node == server.node.own().member.node {
@@ -167,15 +181,41 @@ fn refer<'a>(call: &Call<'_>, candidates: &'a Candidates) -> Option<&'a str> {
             server.notify_peer(info.member.node, &notice);
         }
     }
-    Some(address)
 }
 
 /// Handles a peer's notice that it has sent a client to this server.
-pub(super) fn expect_client(server: &RedisServer, notice: Arguments<'_>) -> Reply {
+pub(super) fn expect_client(server: &RedisServer, peer: NodeId, notice: Arguments<'_>) -> Reply {
     if let Ok(client) = String::from_utf8_lossy(notice.get(2)).parse() {
         server.sentinel.referrals.borrow_mut().add(client, Instant::now());
+        let centre = |node| server.node.record(|it| Some(it?.member(node)?.member.dc.clone()));
+        if let (Some(home), Some(own)) = (centre(peer), centre(server.node.own_id()))
+            && home != own
+        {
+            server.remote_clients.add(home, client);
+        }
     }
     Reply::OK
+}
+
+/// Handles the notice of a master in another data centre that it is sending a client back.
+pub(super) fn recall_client(server: &RedisServer, peer: NodeId, notice: Arguments<'_>) -> Reply {
+    let mut returning = server.sentinel.returning.borrow_mut();
+    let master = server.node.record(|it| Some(it?.member(peer)?.redis_address.clone()));
+    if let (Ok(client), Some(master)) = (String::from_utf8_lossy(notice.get(2)).parse(), master)
+        && returning.len() < ADDRESSES_MAX
+    {
+        returning.insert(client, master);
+    }
+    Reply::OK
+}
+
+/// Tells a peer whether this node can be a master. Fails if this node would send clients to another data centre.
+pub(super) fn own_health(server: &RedisServer) -> Result<Reply, Reply> {
+    let Candidates { is_guess, is_remote, .. } = Candidates::of(server);
+    if is_remote {
+        return Err(Reply::error("NOQUORUM this data centre has no healthy server"));
+    }
+    Ok(Reply::Integer((!is_guess && server.is_healthy(server.node.own_id())).into()))
 }
 
 pub(super) fn master_address(call: &Call<'_>) -> Decided {
@@ -262,7 +302,7 @@ pub(super) fn myid(call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn ckquorum(call: &Call<'_>) -> Decided {
-    let Candidates { addresses, is_guess } = Candidates::of(call.server());
+    let Candidates { addresses, is_guess, .. } = Candidates::of(call.server());
     if is_guess || addresses.is_empty() {
         return Err(Reply::error("NOQUORUM this node reaches too few servers; see `moim status`"));
     }
@@ -333,14 +373,16 @@ impl RedisServer {
         referrals.expire(Instant::now());
     }
 
-    /// Tells each subscriber on this node if its master has failed since the last call.
+    /// Tells each subscriber on this node if its master has failed since the last call, or if the
+    /// subscriber must return from another data centre.
     ///
-    /// A server's return is not announced. go-redis would close its busy connections to a healthy
-    /// server, and repeat their commands.
+    /// Within a data centre, a server's return is not announced. go-redis would close its busy
+    /// connections to a healthy server, and repeat their commands.
     pub(crate) fn announce_new_masters(&self) {
         let new = Candidates::of(self);
         let mut old = self.sentinel.announced.borrow_mut();
-        if new == *old || new.addresses.is_empty() {
+        let returning = self.sentinel.returning.take();
+        if (new == *old && returning.is_empty()) || new.addresses.is_empty() {
             return;
         }
         let asked = self.sentinel.asked_names.borrow();
@@ -350,9 +392,10 @@ impl RedisServer {
         let switch_of = |id: u64| {
             let client = self.connection(id)?.peer.ip();
             // The client still uses the announced master, unless it has asked again.
-            let possible = [masters.get(&id).map(String::as_str), old.master_for(client)];
+            let told = masters.get(&id).or_else(|| returning.get(&client.to_canonical()));
+            let possible = [told.map(String::as_str), old.master_for(client)];
             let failed = possible.into_iter().flatten().find(|it| !new.addresses.contains(*it));
-            failed.zip(new.master_for(client))
+            Some((client, failed?, new.master_for(client)?))
         };
         let mut switched = Vec::new();
         for channel in [DOWN_CHANNEL, SWITCH_CHANNEL] {
@@ -363,7 +406,11 @@ impl RedisServer {
             audiences.retain(|audience| audience.pattern.is_none() || !asked.is_empty());
             for Audience { pattern, subscribers } in audiences {
                 for id in subscribers {
-                    let Some((from, to)) = switch_of(id.0) else { continue };
+                    let Some((client, from, to)) = switch_of(id.0) else { continue };
+                    // Jedis takes the new address from the announcement, and does not ask.
+                    if new.is_remote {
+                        notify_master(self, to, client);
+                    }
                     switched.push((id.0, to.to_owned()));
                     for name in &names {
                         message.payload = announcement(channel, name, from, to).into();
@@ -396,7 +443,7 @@ mod tests {
     fn clients_spread_over_the_servers_and_only_those_of_a_lost_server_move() {
         let servers = |count| Candidates {
             addresses: (1..=count).map(|number| format!("10.0.0.{number}:6379")).collect(),
-            is_guess: false,
+            ..Candidates::default()
         };
         let (before, after, mut clients) = (servers(3), servers(2), BTreeMap::new());
         for client in (0..=255).map(|number| IpAddr::from([10, 1, 0, number])) {

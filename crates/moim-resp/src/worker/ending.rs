@@ -1,5 +1,5 @@
-//! Closes a connection: after all replies are sent, after the next reply if the node is stopping, or with a final
-//! error.
+//! Closes a connection: after all replies are sent, after the next reply if the client must move to another server,
+//! or with a final error.
 //!
 //! A client that is still writing when the server closes the socket gets a reset and loses the error. So the server
 //! reads and discards its input until the client closes, up to a time limit.
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use super::Worker;
 use crate::command;
-use crate::connection::Closing;
+use crate::connection::{Closing, Leaving};
 use crate::encode::Reply;
 use crate::parse::Parser;
 
@@ -47,7 +47,13 @@ impl Worker {
             && !self.backlog.has_replies();
         match self.connection.closing() {
             Closing::Now => true,
-            Closing::AfterReplies => answered && self.say_end(),
+            Closing::AfterReplies => {
+                // A reset could destroy the last replies, and the client would repeat their commands.
+                if answered && self.connection.is_leaving() && self.lingering.is_none() {
+                    self.linger();
+                }
+                answered && self.say_end()
+            }
             Closing::Open if self.connection.server.is_draining() => {
                 answered && (self.ended || self.leave(context))
             }
@@ -60,7 +66,7 @@ impl Worker {
     /// After a reply, the pool would hand out the closed connection, and the next command would
     /// fail.
     pub(super) fn may_leave_unanswered(&self) -> bool {
-        self.connection.server.ends_after_replies()
+        self.connection.ends_after_replies()
             && self.connection.is_between_commands()
             && self.output.is_empty()
             && self.parser.is_last(&self.input[self.begin..])
@@ -82,10 +88,19 @@ impl Worker {
             && !self.backlog.has_commands();
         is_last
             && !self.corked
-            && (self.connection.server.ends_after_replies()
+            && (self.connection.ends_after_replies()
                 || self.connection.redirects.borrow().wants_close())
             && self.connection.is_between_commands()
             && !self.is_inattentive()
+    }
+
+    /// Whether a leaving connection must stop accepting commands, although it is idle or still has some in progress.
+    pub(super) fn must_end_here(&self) -> bool {
+        self.connection.leaving.get() == Some(Leaving::Now)
+            && self.connection.closing() == Closing::Open
+            && self.needs_input()
+            && !self.backlog.has_commands()
+            && !self.connection.has_open_transaction()
     }
 
     /// Sends the last reply and the FIN in one packet, so that a client cannot send a command in

@@ -170,7 +170,7 @@ impl Worker {
         }
         for _ in 0..ROUNDS_MAX {
             self.advance(context);
-            if self.may_end_here() {
+            if self.may_end_here() || self.must_end_here() {
                 // Answer the commands that have already arrived first.
                 if self.read(context) || self.backlog.has_commands() {
                     continue;
