@@ -408,6 +408,14 @@ rules! {
     Safeguard:
     /// A superseded write gets more time while it waits for a reachable owner.
     SlowTieBreaker "guard-slow-tie-breaker",
+    /// A superseded write keeps its timestamp while a silent owner may have returned it to a reader.
+    SilentOwners "guard-silent-owners",
+    /// Such a write goes to that owner through a peer, if their link has failed.
+    Detours "guard-detours",
+    /// A retry that has run on too few owners for its level gets its reply after its keys have been repaired.
+    CompletedRetries "guard-completed-retries",
+    /// A leader is bypassed only if a node on another machine finds it late too.
+    OtherMachine "guard-other-machine",
     /// `max_ttl_ms` bounds tombstones only as far as the record's lifetime allows.
     ConfirmedLimit "guard-confirmed-limit",
     /// A member confirms `max_ttl_ms` only if it stores no value that outlives the limit.

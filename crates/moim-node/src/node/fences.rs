@@ -17,8 +17,8 @@ impl Node {
     pub(super) fn on_fence(&mut self, from: NodeId, message: FenceMessage) {
         let state = &mut self.state;
         match message {
-            FenceMessage::Pulse(clock, lost) => {
-                if state.on_clock_report(from, clock, &lost) {
+            FenceMessage::Pulse(clock, lost, silent_ms) => {
+                if state.on_clock_report(from, clock, &lost, silent_ms) {
                     self.follow_clock_report();
                 }
             }
@@ -39,6 +39,11 @@ impl Node {
                 self.fence.on_message(from, group, round, message, state);
             }
             FenceMessage::Passing(pass, request) => self.on_passing(from, pass, *request),
+            FenceMessage::Detour(detour) => {
+                if let Some((sender, message)) = state.on_detour(from, detour) {
+                    self.on_message(sender, message);
+                }
+            }
             FenceMessage::Unsettled(reply) => self.on_unsettled(from, *reply),
             FenceMessage::Wide(WideMessage::Locked(reply)) => {
                 self.coordinator.quorums_mut().note_locked(&reply, false);

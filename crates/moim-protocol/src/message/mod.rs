@@ -331,9 +331,20 @@ impl Message {
             Self::Fence(message) => match &mut **message {
                 FenceMessage::Group(_, _, GroupMessage::Accept(it)) => it.budget_ms.as_mut(),
                 FenceMessage::Passing(_, request) => request.write_budget_ms_mut(),
+                FenceMessage::Detour(it) => it.message.write_budget_ms_mut(),
                 _ => None,
             },
             _ => None,
+        }
+    }
+
+    /// Whether this is the reply to a plain write, perhaps with the mark of a lock.
+    pub fn is_write_reply(&self) -> bool {
+        match self {
+            Self::Fence(it) if let FenceMessage::Wide(wide::WideMessage::Locked(reply)) = &**it => {
+                reply.is_write_reply()
+            }
+            _ => matches!(self, Self::WriteReply { .. }),
         }
     }
 
@@ -369,6 +380,10 @@ pub const LONG_HELD: u32 = u32::MAX;
 
 /// The `held_ms` of a later version that is an eviction, or that has replaced one. An eviction has no time of arrival.
 pub const HELD_SINCE_EVICTION: u32 = LONG_HELD - 1;
+
+/// The `held_ms` of a later version whose step has read the key and missed the write. The step's latches have kept the
+/// write from a majority, so no read has returned it.
+pub const MISSED_BY_STEP: u32 = LONG_HELD - 2;
 
 /// The result of a write on one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use super::{kind, outcome, request};
 use crate::consensus::RequestKey;
 use crate::fields::{flag, list, option, put_list, put_option, time};
 use crate::message::fence::{
-    Accept, Answer, Attempt, CALLS_MAX, Call, CallBody, Check, CheckedRead, ClockReading,
+    Accept, Answer, Attempt, CALLS_MAX, Call, CallBody, Check, CheckedRead, ClockReading, Detour,
     DiskReport, Doubt, Entry, FenceMessage, GroupMessage, GroupRef, LateMessage, Omissions, Pass,
     Previous, Promise, Recollection, RoundId, VoteLoss,
 };
@@ -24,14 +24,7 @@ const REGIONAL: u8 = 58;
 pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
     out.put_u8(kind::FENCE);
     match message {
-        FenceMessage::Pulse(clock, lost) => {
-            out.put_u8(0);
-            put_clock(out, *clock);
-            out.put_varint(lost.len() as u64);
-            for node in lost {
-                out.put_u64(node.0);
-            }
-        }
+        FenceMessage::Pulse(clock, lost, silent_ms) => put_pulse(out, *clock, lost, *silent_ms),
         FenceMessage::Call(call) => {
             out.put_u8(1);
             put_call(out, call);
@@ -74,6 +67,21 @@ pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
         }
         FenceMessage::Late(message) => put_late(out, *message),
         FenceMessage::Finished(rounds) => put_finished(out, rounds),
+        FenceMessage::Detour(detour) => {
+            put_version(out, 63, detour.record);
+            out.put_u64(detour.from.0);
+            out.put_u64(detour.to.0);
+            super::message::put_message(out, &detour.message);
+        }
+    }
+}
+
+fn put_pulse(out: &mut Vec<u8>, clock: ClockReading, lost: &[NodeId], silent_ms: Option<u32>) {
+    out.put_u8(if silent_ms.is_some() { 62 } else { 0 });
+    put_clock(out, clock);
+    put_list(out, lost, |out, node| out.put_u64(node.0));
+    if let Some(silent_ms) = silent_ms {
+        out.put_u32(silent_ms);
     }
 }
 
@@ -150,7 +158,7 @@ fn former_group(reader: &mut Reader) -> Result<GroupRef, DecodeError> {
 fn enclosed(reader: &mut Reader, kinds: &[u8]) -> Result<Box<Message>, DecodeError> {
     let said = reader.take("enclosed message", reader.remaining())?;
     // A reply may also be marked as locked. That wrapper encloses only replies, so the nesting ends there.
-    let is_locked = kinds.contains(&kind::READ_REPLY) && said.starts_with(&[kind::FENCE, 48, 0]);
+    let is_locked = kinds.contains(&kind::WRITE_REPLY) && said.starts_with(&[kind::FENCE, 48, 0]);
     if !is_locked && !said.first().is_some_and(|first| kinds.contains(first)) {
         return Err(DecodeError::Invalid("enclosed message"));
     }
@@ -186,7 +194,7 @@ pub(super) fn take(reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
 fn take_tagged(tag: u8, reader: &mut Reader) -> Result<FenceMessage, DecodeError> {
     let single = |reader: &mut Reader| place(reader).map(GroupId::of_one);
     Ok(match tag {
-        0 => FenceMessage::Pulse(clock(reader)?, list(reader, node)?),
+        0 => FenceMessage::Pulse(clock(reader)?, list(reader, node)?, None),
         1 => FenceMessage::Call(call(reader)?),
         2 => FenceMessage::Group(single(reader)?.into(), round(reader)?, group(reader)?),
         3 => FenceMessage::Finished(list(reader, |it| Ok((single(it)?, round(it)?)))?),
@@ -215,6 +223,15 @@ fn take_tagged(tag: u8, reader: &mut Reader) -> Result<FenceMessage, DecodeError
         57 => FenceMessage::NoEarlierVotes(loss(reader)?),
         60 => FenceMessage::Regroups(reader.varint("record version")?),
         61 => FenceMessage::Regrouped(reader.varint("record version")?),
+        62 => {
+            FenceMessage::Pulse(clock(reader)?, list(reader, node)?, Some(reader.u32("duration")?))
+        }
+        63 => FenceMessage::Detour(Box::new(Detour {
+            record: reader.varint("record version")?,
+            from: node(reader)?,
+            to: node(reader)?,
+            message: *enclosed(reader, &[kind::WRITE, kind::WRITE_REPLY])?,
+        })),
         _ => return Err(DecodeError::Invalid("fence message")),
     })
 }

@@ -10,8 +10,8 @@ use crate::api::{Action, Failure, Outcome, ReplicaError, Request};
 use crate::consensus::{Ballot, RequestKey};
 use crate::keyspace;
 use crate::message::fence::{
-    Accept, Answer, Attempt, Call, CallBody, Check, CheckedRead, ClockReading, DiskReport, Doubt,
-    Entry, EntryWrite, FenceMessage, GroupMessage, GroupRef, LateMessage, Omissions, Pass,
+    Accept, Answer, Attempt, Call, CallBody, Check, CheckedRead, ClockReading, Detour, DiskReport,
+    Doubt, Entry, EntryWrite, FenceMessage, GroupMessage, GroupRef, LateMessage, Omissions, Pass,
     Previous, Promise, Recollection, RoundId, VoteLoss,
 };
 use crate::message::wide::marked;
@@ -67,8 +67,25 @@ pub(super) fn messages() -> Vec<Message> {
     let single = GroupId::of_one(place);
     let with_body = |body| Call { from: NodeId(1), to: NodeId(2), op: OpId(3), body };
     let call = |body| FenceMessage::Call(with_body(body));
+    let detour = |message| {
+        FenceMessage::Detour(Box::new(Detour {
+            from: NodeId(1),
+            to: NodeId(2),
+            record: 4,
+            message,
+        }))
+    };
     let others = [
-        FenceMessage::Pulse(CLOCK, vec![NodeId(1), NodeId(8)]),
+        FenceMessage::Pulse(CLOCK, vec![NodeId(1), NodeId(8)], None),
+        FenceMessage::Pulse(CLOCK, vec![NodeId(8)], Some(450)),
+        detour(Message::Write {
+            op: OpId(3),
+            namespace: place.namespace,
+            key: "key".into(),
+            object: "object".into(),
+            budget_ms: 900,
+        }),
+        detour(marked(Message::WriteReply { op: OpId(3), result: WriteResult::Stored }, true)),
         FenceMessage::Busy(700),
         FenceMessage::Calls(vec![with_body(CallBody::Undeliverable); 2]),
         FenceMessage::Late(LateMessage::Suspect(NodeId(2))),

@@ -16,6 +16,7 @@
 //! | `write` | sending a write to all owners and acknowledging it at W |
 //! | `atomic_write` | sending all writes of a step to each replica in one message |
 //! | `restamp` | resending a write that was superseded or whose owners changed |
+//! | `silent_owners` | whether a silent owner may have returned a superseded write to a reader |
 //! | `failed_writes` | keeping a write that has failed from taking effect much later |
 //! | `spare_copies` | letting this node's copy of a write share a later sync |
 //! | `votes` | counting the votes on a write |
@@ -72,6 +73,7 @@ mod restamp;
 mod ring_retries;
 mod sharing;
 mod sibling_write;
+mod silent_owners;
 mod spare_copies;
 mod staleness;
 mod unsettled;

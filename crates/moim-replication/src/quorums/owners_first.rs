@@ -29,6 +29,8 @@ pub(super) struct Repeats {
     was_silent: bool,
     /// How often a superseded write has been repeated.
     pub(super) superseded: u32,
+    /// No detour of the write begins before this time.
+    pub(super) next_detour_mono_ms: u64,
 }
 
 /// The reachable peers on other machines.
@@ -142,8 +144,5 @@ impl Quorums {
 /// Whether a peer is reachable, and would not be cut off together with this node. A request with
 /// a narrow list of owners must not depend on another region.
 pub fn is_witness(peer: NodeId, admitted: &AdmittedRequest, state: &NodeState) -> bool {
-    let machine = state.peers.info_of(peer).map(|info| info.member.machine);
-    machine.is_some_and(|it| it != state.info.member.machine)
-        && state.is_linked(peer)
-        && (!admitted.placing.is_narrow || state.is_near(peer))
+    state.is_witness(peer) && (!admitted.placing.is_narrow || state.is_near(peer))
 }

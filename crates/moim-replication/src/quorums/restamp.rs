@@ -2,7 +2,7 @@
 //!
 //! A superseded write gets a timestamp above the versions that it met, and is sent again before it
 //! is acknowledged. That is safe only if no read has returned the write yet, so the coordinator
-//! first waits for all reachable owners. If a read may have returned it, the write keeps its
+//! first waits for the other owners (`silent_owners`). If a read may have returned it, the write keeps its
 //! timestamp, and owners with a later version count as if they had stored the write first
 //! (`votes`).
 //!
@@ -26,14 +26,16 @@ use moim_core::object::{Header, Object, Version};
 use moim_protocol::RequestId;
 use moim_protocol::api::{Intent, ReplicaError};
 use moim_protocol::limits::tombstone;
-use moim_protocol::message::{HELD_SINCE_EVICTION, OpId};
+use moim_protocol::message::{HELD_SINCE_EVICTION, LONG_HELD, MISSED_BY_STEP, OpId};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::rule::Safeguard;
 use moim_protocol::stored::StoredObject;
 use moim_state::node_state::{NodeState, Timer};
 
+use super::failed_writes::OwnCopy;
 use super::remote_owners::fewest_readers;
+use super::silent_owners::Exposure;
 use super::votes::Vote;
 use super::write::{WriteOp, votes_of};
 use super::{Job, Operation, Origin, Quorums, StepEvent};
@@ -55,6 +57,10 @@ impl Quorums {
         state.clock.observe(by);
         if let Some(Operation::Write(op)) = self.operations.get_mut(id) {
             op.meets_eviction |= held_ms == HELD_SINCE_EVICTION;
+            op.exposure.is_missed |= held_ms == MISSED_BY_STEP;
+            if held_ms == LONG_HELD && op.may_be_forgotten_by(node, state) {
+                return self.write_refused(id, node, ReplicaError::NotReady, state);
+            }
         }
         // The objects of a finished entry keep their timestamps. An owner has ordered them before its later version.
         if let Some(Operation::Write(op)) = self.operations.get(id)
@@ -72,7 +78,7 @@ impl Quorums {
             Some(_) => op.intent == Intent::Read && state.has_bug(Mutation::ReadsContent),
         };
         let is_content = matches!(self.operations.get(id), Some(Operation::Write(op))
-            if is_content(op) || op.is_final_refresh() || op.came_first(held_ms, state));
+            if is_content(op) || op.is_final_refresh() || op.came_first(node, held_ms, state));
         self.write_vote(id, node, if is_content { Vote::Stored } else { Vote::Superseded }, state);
         if state.has_bug(Mutation::RestampAtOnce) && !is_content {
             self.begin_anew(id, state);
@@ -101,16 +107,23 @@ impl Quorums {
         state.timers.set(retry_at, Timer::Restamp(id));
     }
 
-    /// Handles the timer of a superseded write. The write keeps waiting for reachable owners,
-    /// because they may have served it to a read. It does not wait for unreachable ones.
+    /// Handles the timer of a superseded write. The write keeps waiting for the owners that may
+    /// have served it to a read.
     pub fn on_restamp(&mut self, id: OpId, state: &mut NodeState) {
-        let Some(Operation::Write(op)) = self.operations.get_mut(id) else { return };
-        if op.is_open() && op.votes.awaited().any(|owner| state.can_ask(owner)) {
+        let is_reachable = |op: &WriteOp| op.votes.awaited().any(|owner| state.can_ask(owner));
+        if !matches!(self.operations.get(id), Some(Operation::Write(op)) if is_reachable(op)) {
+            self.begin_anew(id, state);
+        }
+        if let Some(Operation::Write(op)) = self.operations.get_mut(id)
+            && op.is_open()
+        {
             op.wait_for_slow_owner(state);
             op.repeat_after_outage(id, state);
-            return Self::restamp_later(id, state);
+            if op.depends_on_silent_owner(state) {
+                op.send_on_detours(id, state);
+            }
+            Self::restamp_later(id, state);
         }
-        self.begin_anew(id, state);
     }
 
     /// Restamps a superseded write, unless it has already been answered.
@@ -137,10 +150,17 @@ impl Quorums {
     pub(super) fn outranked(&mut self, id: OpId, state: &mut NodeState) {
         let Some(Operation::Write(mut op)) = self.operations.remove(id) else { return };
         debug_assert!(op.is_open(), "an answered write must not be restamped");
-        if op.has_more_to_hear(state) {
+        let may_have_been_read =
+            op.depends_on_silent_owner(state) && !state.has_bug(Mutation::RestampAtOnce);
+        if op.has_more_to_hear(may_have_been_read, state) {
             op.asked_again = true;
             op.votes = op.votes.again(&op.admitted.owners);
             return self.send_round(op, None, state);
+        }
+        if may_have_been_read && !op.may_have_been_read_and_evicted(state) {
+            op.votes.await_returned(|_| true);
+            op.send_on_detours(id, state);
+            return self.operations.insert(id, Operation::Write(op));
         }
         match op.origin.take() {
             Some(origin) if op.intent == Intent::Read => {
@@ -175,6 +195,7 @@ impl Quorums {
         op.stored = StoredObject::new(object);
         op.votes = op.votes.again(&op.admitted.owners);
         (op.asked_again, op.meets_eviction) = (false, false);
+        op.exposure = Exposure::since(state.now.mono_ms);
         self.send_round(op, None, state);
     }
 
@@ -241,12 +262,18 @@ impl WriteOp {
 
     /// Whether a later version that an owner has held for `held_ms` arrived after this write began.
     /// If so, the write counts as stored there before that version.
-    fn came_first(&self, held_ms: u32, state: &NodeState) -> bool {
-        let asked_after_ms = self.asked_mono_ms - self.admitted.started_mono_ms;
+    fn came_first(&self, owner: NodeId, held_ms: u32, state: &NodeState) -> bool {
+        let (asked_ms, apart_ms) = match self.own_copy {
+            _ if owner != state.own() => (self.asked_mono_ms, CLOCKS_APART_MS),
+            // The write's timestamp is above every version that this node had stored by then.
+            OwnCopy::Released(released_ms) => (released_ms.max(self.asked_mono_ms), 0),
+            _ => (self.asked_mono_ms, 0),
+        };
+        let asked_after_ms = asked_ms - self.admitted.started_mono_ms;
         let has_leases = state.has_leases(self.admitted.target.namespace);
         let drift_ms = if has_leases { u64::from(held_ms) / LEASE_DRIFT_PART } else { 0 };
         self.is_independent()
-            && u64::from(held_ms) + drift_ms + CLOCKS_APART_MS <= asked_after_ms
+            && u64::from(held_ms) + drift_ms + apart_ms <= asked_after_ms
             && !state.has_bug(Mutation::LaterUndated)
     }
 
@@ -254,8 +281,10 @@ impl WriteOp {
     /// have received the write from a read, which then returned it. An owner with a later version
     /// may report that this version arrived after the write began. Neither matters if so many
     /// owners hold a later version that no read can have returned the write.
-    fn has_more_to_hear(&self, state: &NodeState) -> bool {
-        let may_have_come_first = self.is_independent() && !self.asked_again;
+    fn has_more_to_hear(&self, may_have_been_read: bool, state: &NodeState) -> bool {
+        let may_have_come_first = self.is_independent()
+            && !self.asked_again
+            && (may_have_been_read || matches!(self.origin, Some(Origin::Step(_))));
         !self.votes.standing().outranked
             && !state.has_bug(Mutation::RestampAtOnce)
             && (may_have_come_first || self.votes.have_returned(|owner| state.can_ask(owner)))
@@ -273,14 +302,15 @@ impl WriteOp {
                 .is_some_and(Namespace::is_cache)
     }
 
-    /// Whether this is a blind write in a namespace with strict quorums, where every acknowledged
-    /// write is on the key's owners.
+    /// Whether this is a blind write. A merging step in a sloppy namespace does not count, because
+    /// the later version may be one that it has missed on a fallback.
     fn is_independent(&self) -> bool {
         let is_revision = match &self.stored.header {
             Header::Lww(version) => version.is_revision(),
             Header::Collection(_) => true,
             Header::Siblings(_) => false,
         };
-        self.intent == Intent::Write && !is_revision && !self.admitted.sloppy
+        let is_step = matches!(self.origin, Some(Origin::Step(_)));
+        self.intent == Intent::Write && !is_revision && !(self.admitted.sloppy && is_step)
     }
 }

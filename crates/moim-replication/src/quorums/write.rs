@@ -28,6 +28,7 @@ use super::failed_writes::OwnCopy;
 use super::owners_first::Repeats;
 use super::read::repeat_mono_ms;
 use super::remote_owners::uncounted_owners;
+use super::silent_owners::Exposure;
 use super::votes::{Quota, Vote, VoteSummary, Votes};
 use super::{Job, Operation, Origin, Quorums};
 
@@ -45,6 +46,7 @@ pub(crate) struct WriteOp {
     pub(super) context: Context,
     pub(super) votes: Votes,
     pub(super) intent: Intent,
+    pub(super) exposure: Exposure,
     /// When the latest round was sent, on the monotonic clock.
     pub(super) asked_mono_ms: u64,
     /// Whether the owners were asked a second time with the same timestamp.
@@ -79,6 +81,7 @@ impl WriteOp {
         let (asked_again, uses_margin) = (false, admitted.frees_room);
         Self {
             origin,
+            exposure: Exposure::since(admitted.started_mono_ms),
             admitted,
             stored,
             context,
@@ -124,13 +127,18 @@ impl WriteOp {
             + (self.stored.encoded.len() / REPEAT_BYTES_PER_MS) as u64
     }
 
-    /// Sends the object to an owner once more in the same round.
-    pub(super) fn send_again(&self, op: OpId, owner: NodeId, state: &mut NodeState) {
+    /// The message that repeats the write in the round `op`.
+    pub(super) fn message(&self, op: OpId, state: &NodeState) -> Message {
         let AdmittedRequest { target, deadline_mono_ms, .. } = &self.admitted;
         let (namespace, budget_ms) = (target.namespace, state.budget_ms(*deadline_mono_ms));
         let (key, object) = (target.shared_key(), self.stored.encoded.clone());
-        let message = Message::Write { op, namespace, key, object, budget_ms };
-        state.send(owner, self.reveals(state), passing(self.admitted.pass.as_deref(), message));
+        Message::Write { op, namespace, key, object, budget_ms }
+    }
+
+    /// Sends the object to an owner once more in the same round.
+    pub(super) fn send_again(&self, op: OpId, owner: NodeId, state: &mut NodeState) {
+        let message = passing(self.admitted.pass.as_deref(), self.message(op, state));
+        state.send(owner, self.reveals(state), message);
     }
 
     /// Whether the write has not been answered yet.
@@ -499,6 +507,12 @@ impl Quorums {
             && matches!(self.operations.get(id), Some(Operation::Write(op)) if op.repeats.superseded > 0)
         {
             return;
+        }
+        if why == ReplicaError::Unreachable
+            && let Some(Operation::Write(op)) = self.operations.get_mut(id)
+            && op.votes.of_owner(node) == Some(&Vote::Waiting)
+        {
+            op.exposure.disconnected = Some(node);
         }
         self.write_vote(id, node, Vote::Failed(why), state);
     }

@@ -103,7 +103,7 @@ impl Replica {
             if let Some((read, base)) =
                 write.read.and_then(|it| Some((it, write.stored.header.base()?)))
             {
-                self.recent.note_step(base, read);
+                self.recent.note_step(base, read, true);
             }
         }
     }

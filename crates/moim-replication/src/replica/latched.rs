@@ -97,7 +97,7 @@ impl Replica {
         let read = held.and_then(Header::base);
         if may_be_of_step && read < Some(base) && state.keeps(FenceRule::Missed) {
             let read = read.map_or((Hlc::ZERO, author), |it| (it.written, it.dot.actor.node));
-            self.recent.note_step(base, read);
+            self.recent.note_step(base, read, false);
         }
     }
 

@@ -16,8 +16,8 @@ use foldhash::fast::FixedState;
 use moim_core::NodeId;
 use moim_core::clock::Dot;
 use moim_core::object::{Stamp, Version};
-use moim_protocol::message::HELD_SINCE_EVICTION;
 use moim_protocol::message::fence::ReadRank;
+use moim_protocol::message::{HELD_SINCE_EVICTION, LONG_HELD, MISSED_BY_STEP};
 
 /// The maximum number of remembered versions. They take about 4 MB and cover about a second of
 /// writes on a busy node. A version evicted early is reported as superseded by a long-held version,
@@ -110,15 +110,17 @@ impl RecentVersions {
     }
 
     /// Records that a step has written the version `stamp`, after it has read the version `read`.
-    pub(crate) fn note_step(&mut self, stamp: Stamp, (written, node): ReadRank) {
-        let read = ShortStamp { written: written.as_u64(), node: node.0, rest: 0 };
+    /// Unless `is_certain`, the step may have read a later version on other owners.
+    pub(crate) fn note_step(&mut self, stamp: Stamp, (written, node): ReadRank, is_certain: bool) {
+        let read = ShortStamp { written: written.as_u64(), node: node.0, rest: is_certain.into() };
         self.push(ShortStamp::of(stamp).of_step(), read, 0);
     }
 
-    /// Whether a step has written `later`, and has read neither `version` nor a later one.
-    fn has_missed(&self, later: ShortStamp, version: ShortStamp) -> bool {
-        let step = self.find(later.of_step(), u64::MAX);
-        step.is_some_and(|(_, it)| version.is_later_than(it.replaced) == Some(true))
+    /// The `held_ms` of `later` if a step has written it, and may have read neither `version` nor a later one.
+    fn missed(&self, later: ShortStamp, version: ShortStamp) -> Option<u32> {
+        let read = self.find(later.of_step(), u64::MAX)?.1.replaced;
+        let held_ms = if read.rest == 0 { LONG_HELD } else { MISSED_BY_STEP };
+        version.is_later_than(read)?.then_some(held_ms)
     }
 
     fn push(&mut self, stamp: ShortStamp, replaced: ShortStamp, taken_mono_ms: u64) {
@@ -146,8 +148,8 @@ impl RecentVersions {
     }
 
     /// An upper bound on how long this replica has held a version later than `version`, given that
-    /// it now holds `held`. Returns `None` if that is unknown or a step has missed `version`, and [`HELD_SINCE_EVICTION`] if one
-    /// of the later versions is an eviction.
+    /// it now holds `held`. Returns `None` if that is unknown, [`MISSED_BY_STEP`] if a step has missed
+    /// `version`, and [`HELD_SINCE_EVICTION`] if one of the later versions is an eviction.
     pub(crate) fn outranked_ms(
         &self,
         (version, held): (Stamp, Stamp),
@@ -159,8 +161,10 @@ impl RecentVersions {
             if NodeId(later.node) == Dot::LAST.actor.node {
                 return Some(HELD_SINCE_EVICTION);
             }
-            let (found, entry) =
-                self.find(later, number).filter(|_| !self.has_missed(later, version))?;
+            if let Some(held_ms) = self.missed(later, version) {
+                return Some(held_ms);
+            }
+            let (found, entry) = self.find(later, number)?;
             if !entry.replaced.is_later_than(version)? {
                 return u32::try_from(now_mono_ms - entry.taken_mono_ms).ok();
             }
@@ -254,10 +258,12 @@ mod tests {
     #[test]
     fn a_write_cannot_come_before_a_step_that_has_missed_it() {
         let mut recent = RecentVersions::default();
-        recent.note_step(stamp(9), (Hlc::from_millis(5), NodeId(1)));
+        recent.note_step(stamp(9), (Hlc::from_millis(5), NodeId(1)), true);
         recent.note(stamps(&version(9)), Some(stamp(1)), 30);
         let held_ms = [3, 5, 7].map(|it| recent.outranked_ms((stamp(it), stamp(9)), 100));
-        assert_eq!(held_ms, [Some(70), Some(70), None]);
+        assert_eq!(held_ms, [Some(70), Some(70), Some(MISSED_BY_STEP)]);
+        recent.note_step(stamp(9), (Hlc::from_millis(5), NodeId(1)), false);
+        assert_eq!(recent.outranked_ms((stamp(7), stamp(9)), 100), Some(LONG_HELD));
     }
 
     #[test]

@@ -118,7 +118,7 @@ impl Kind {
                 FenceMessage::Pulse(..) | FenceMessage::Busy(_) | FenceMessage::Late(_) => {
                     return false;
                 }
-                FenceMessage::Passing(..) => Self::Plain,
+                FenceMessage::Passing(..) | FenceMessage::Detour(_) => Self::Plain,
                 FenceMessage::Unsettled(_)
                 | FenceMessage::VotesLost(_)
                 | FenceMessage::Regroups(_)

@@ -6,6 +6,7 @@
 
 use moim_core::NodeId;
 use moim_core::maps::VecMap;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::Message;
 use moim_protocol::message::fence::{ClockReading, FenceMessage};
 use moim_protocol::rule::{FenceRule, Safeguard};
@@ -61,6 +62,8 @@ struct PeerReport {
     lost: Vec<NodeId>,
     /// The peer's time in the clock report that listed `lost`.
     lost_mono_ms: u64,
+    /// The peer has heard from none of `lost` since this time on this node's clock.
+    unheard_since_mono_ms: u64,
     /// When the peer has connected, or has last reported that it lost or found this node.
     link_mono_ms: u64,
 }
@@ -96,8 +99,9 @@ impl NodeState {
             if is_changed || !self.peers.is_large() {
                 self.clock_reports.peers.retain(|&peer, _| self.peers.get(peer).is_some());
             }
+            let report = self.clock_report(lost.clone());
             for peer in peers {
-                self.send_fence(peer, FenceMessage::Pulse(self.clock_reading(), lost.clone()));
+                self.send_fence(peer, report.clone());
             }
             self.update_absences(&lost);
             let reports = &mut self.clock_reports;
@@ -135,9 +139,16 @@ impl NodeState {
     /// Sends a clock report to a peer that this node has just found.
     pub fn send_clock_report_to(&mut self, peer: NodeId) {
         if self.adopted {
-            let lost = self.peers.unreachable().collect();
-            self.send_fence(peer, FenceMessage::Pulse(self.clock_reading(), lost));
+            self.send_fence(peer, self.clock_report(self.peers.unreachable().collect()));
         }
+    }
+
+    fn clock_report(&self, lost: Vec<NodeId>) -> FenceMessage {
+        let has_silence = !lost.is_empty() && self.feature_level() >= FeatureLevel::SEVEN;
+        let silent_ms = has_silence.then(|| {
+            u32::try_from(self.now.mono_ms - self.peers.lost_heard_mono_ms()).unwrap_or(u32::MAX)
+        });
+        FenceMessage::Pulse(self.clock_reading(), lost, silent_ms)
     }
 
     /// Forgets the clock reports of a peer that has connected again.
@@ -146,7 +157,13 @@ impl NodeState {
     }
 
     /// Handles a peer's clock report. Returns whether the peer has lost or found a member.
-    pub fn on_clock_report(&mut self, from: NodeId, clock: ClockReading, lost: &[NodeId]) -> bool {
+    pub fn on_clock_report(
+        &mut self,
+        from: NodeId,
+        clock: ClockReading,
+        lost: &[NodeId],
+        silent_ms: Option<u32>,
+    ) -> bool {
         self.hear_clock(from, clock);
         let own = self.own();
         let is_news = |known: &&mut PeerReport| known.lost_mono_ms <= clock.mono_ms;
@@ -161,6 +178,10 @@ impl NodeState {
             self.peers.watch(node, self.now.mono_ms);
         }
         let is_changed = known.lost != lost;
+        if is_changed || silent_ms.is_some() {
+            known.unheard_since_mono_ms =
+                self.now.mono_ms.saturating_sub(silent_ms.unwrap_or(0).into());
+        }
         lost.clone_into(&mut known.lost);
         self.end_absences_except(lost);
         if is_changed && !self.peers.is_large() {
@@ -212,6 +233,17 @@ impl NodeState {
         self.clock_reports.peers.get(&peer).is_none_or(|it| it.lost.binary_search(&other).is_err())
     }
 
+    /// Whether `node` cannot reach `other`, and has heard from no member that it cannot reach since this time. `node` is
+    /// this node or a peer.
+    pub fn has_lost_since(&self, node: NodeId, other: NodeId, mono_ms: u64) -> bool {
+        if node == self.own() {
+            return !self.can_ask(other) && self.peers.lost_heard_mono_ms() < mono_ms;
+        }
+        let report = self.clock_reports.peers.get(&node);
+        !self.peer_reaches(node, other)
+            && report.is_some_and(|it| it.unheard_since_mono_ms < mono_ms)
+    }
+
     /// Whether this node or a peer has lost a member, as of this node's last clock report.
     pub fn has_failed_link(&self) -> bool {
         self.clock_reports.has_failed_link
@@ -245,6 +277,13 @@ impl NodeState {
     /// Whether messages seem to pass between this node and another, in both directions.
     pub fn is_linked(&self, node: NodeId) -> bool {
         self.can_ask(node) && (self.peer_reaches(node, self.own()) || self.is_stopping())
+    }
+
+    /// Whether a peer is linked to this node, and would not lose a link together with it. The shards of one machine share
+    /// their links.
+    pub fn is_witness(&self, peer: NodeId) -> bool {
+        let machine = self.peers.info_of(peer).map(|info| info.member.machine);
+        machine.is_some_and(|it| it != self.info.member.machine) && self.is_linked(peer)
     }
 
     /// Whether this node of a large cluster and a co-owner have both lost a member. The peers that do not watch the

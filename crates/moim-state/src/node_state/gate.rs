@@ -168,6 +168,7 @@ impl NodeState {
         if to == self.own() {
             self.local.push_back(message);
         } else {
+            self.copy_to_detour(to, &message);
             self.addressed.note(to);
             self.watch_if_working(to, &message);
             self.date_deadline(to, &mut message);

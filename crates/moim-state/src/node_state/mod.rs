@@ -32,6 +32,7 @@
 //! | `prefetch` | loading a turn's data into the CPU cache early |
 //! | `fetches` | the large collections that this node is fetching |
 //! | `clock_reports` | the peers' monotonic clocks, and the members that they cannot reach |
+//! | `detours` | taking a plain write round a failed link |
 //! | `absences` | since when no peer has reached a member |
 //! | `splits` | whether the other side of a split may have unseen writes |
 //! | `voting` | the voters of a request |
@@ -48,6 +49,7 @@ mod calls;
 mod clock_bound;
 mod clock_reports;
 mod deadlines;
+mod detours;
 mod disk_room;
 mod fetches;
 #[cfg(any(test, debug_assertions))]
@@ -154,6 +156,7 @@ pub struct NodeState {
     pub is_in_wrong_cluster: bool,
     pub peers: Peers,
     clock_reports: ClockReports,
+    detours: detours::Detours,
     absences: absences::Absences,
     /// When a member was last absent, or when this node began to watch for that.
     absence_seen: Option<Hlc>,
@@ -309,6 +312,7 @@ impl NodeState {
             routes: RouteCounts::default(),
             peers: Peers::default(),
             clock_reports: ClockReports::default(),
+            detours: detours::Detours::default(),
             absences: absences::Absences::default(),
             absence_seen: None,
             regions: regions::Regions::default(),

@@ -368,6 +368,17 @@ impl Peers {
         lost.map(|(node, _)| node)
     }
 
+    /// When this node last heard from a peer that has failed. Zero if there is none.
+    pub(crate) fn lost_heard_mono_ms(&self) -> u64 {
+        let failed = self.by_id.values().filter(|it| it.state != PeerState::Up && !it.leaving);
+        failed.map(|it| it.heard_mono_ms).max().unwrap_or(0)
+    }
+
+    /// Whether a peer has announced on its latest connection that it is draining.
+    pub fn is_leaving(&self, node: NodeId) -> bool {
+        self.by_id.get(&node).is_some_and(|peer| peer.leaving)
+    }
+
     /// All known peers.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
         self.by_id.iter().map(|(&node, peer)| (node, peer))

@@ -29,8 +29,9 @@ const SHORT_CALL_BYTES: usize = 4 << 10;
 /// A message about fenced steps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FenceMessage {
-    /// A clock report: the sender's clock, and the members that it cannot reach, in order.
-    Pulse(ClockReading, Vec<NodeId>),
+    /// A clock report: the sender's clock, and the members that it cannot reach, in order. From feature level 7, it also
+    /// says for how many milliseconds all of those have been silent.
+    Pulse(ClockReading, Vec<NodeId>, Option<u32>),
     /// The sender may be silent for this many milliseconds, because it has begun a large step.
     Busy(u32),
     /// A message about a node that has stalled.
@@ -58,6 +59,21 @@ pub enum FenceMessage {
     Regroups(u64),
     /// Answers [`Self::Regroups`] once the sender has finished its work with the former voters.
     Regrouped(u64),
+    /// A message on its way round a failed link. Only from feature level 7.
+    Detour(Box<Detour>),
+}
+
+/// A plain write or its reply, which a peer passes on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Detour {
+    /// The first sender.
+    pub from: NodeId,
+    /// The last receiver.
+    pub to: NodeId,
+    /// The version of the first sender's cluster record.
+    pub record: u64,
+    /// The write or the reply.
+    pub message: Message,
 }
 
 /// The votes that a node has lost with its disk.

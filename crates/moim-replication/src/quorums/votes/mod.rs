@@ -415,6 +415,13 @@ impl Votes {
         owners.map(|entry| entry.owner)
     }
 
+    /// The owners that have not answered yet, or were unreachable.
+    pub(crate) fn silent(&self) -> impl Iterator<Item = NodeId> {
+        let owners =
+            self.by_owner.iter().filter(|it| it.vote == Vote::Waiting || it.vote.is_away());
+        owners.map(|entry| entry.owner)
+    }
+
     /// Fallbacks that have not answered yet, each with the owner that it stands in for.
     pub(crate) fn awaited_fallbacks(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
         self.by_owner.iter().filter_map(|entry| match entry.fallback {

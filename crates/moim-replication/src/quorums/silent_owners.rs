@@ -1,0 +1,110 @@
+//! Finds out whether a read may have returned a superseded write, when an owner has not answered.
+//!
+//! Suppose that A has stored a write, B holds a later version, and C is silent. If C has the write too, a read may have
+//! returned it, and it must keep its timestamp. If C has had the later version all along, the write must get a new one.
+//! So the coordinator needs an answer from C, or proof that C has taken no part:
+//!
+//! - If a peer reaches C, the write goes there through that peer (`node_state/detours`).
+//! - If no node has heard from C since the write got its timestamp, C has returned it to no reader. Nor has it if a step
+//!   has missed the write.
+//! - Otherwise the write waits for C. At its deadline it fails with an unknown outcome, and keeps its timestamp. So it does
+//!   if C may have restarted, and no longer knows whether it has had the write.
+
+use moim_core::NodeId;
+use moim_protocol::api::{Intent, ReplicaError};
+use moim_protocol::membership::FeatureLevel;
+use moim_protocol::message::OpId;
+use moim_protocol::rule::Safeguard;
+use moim_state::node_state::NodeState;
+
+use super::Origin;
+use super::votes::Vote;
+use super::write::{REPEAT_BYTES_PER_MS, WriteOp};
+
+/// The coordinator's knowledge of the reads that may have returned a write with its current timestamp.
+#[derive(Debug)]
+pub(super) struct Exposure {
+    /// When the write got that timestamp.
+    stamped_mono_ms: u64,
+    /// Whether a step has missed the write, which proves that no read has returned it.
+    pub(super) is_missed: bool,
+    /// An owner whose connection has closed before it answered.
+    pub(super) disconnected: Option<NodeId>,
+}
+
+impl Exposure {
+    pub(super) fn since(stamped_mono_ms: u64) -> Self {
+        Self { stamped_mono_ms, is_missed: false, disconnected: None }
+    }
+}
+
+impl WriteOp {
+    /// Whether the write must not be restamped yet, because a silent owner may have returned it to a reader.
+    pub(super) fn depends_on_silent_owner(&self, state: &NodeState) -> bool {
+        let has_forgotten = |owner| {
+            matches!(self.votes.of_owner(owner), Some(Vote::Failed(ReplicaError::NotReady)))
+        };
+        self.may_be_exposed(state)
+            && !self.votes.standing().outranked
+            && (self.votes.silent().any(|owner| self.may_have_served(owner, state))
+                || self.exposure.disconnected.is_some_and(has_forgotten))
+    }
+
+    /// Whether an owner may have had the write before a restart.
+    pub(super) fn may_be_forgotten_by(&self, owner: NodeId, state: &NodeState) -> bool {
+        self.exposure.disconnected == Some(owner) && self.may_be_exposed(state)
+    }
+
+    fn may_be_exposed(&self, state: &NodeState) -> bool {
+        self.intent == Intent::Write
+            && !matches!(self.origin, Some(Origin::Step(_)))
+            && !self.exposure.is_missed
+            && state.keeps(Safeguard::SilentOwners)
+    }
+
+    fn may_have_served(&self, owner: NodeId, state: &NodeState) -> bool {
+        // A draining node answers all that it has received, and then gets no more requests.
+        if state.peers.is_leaving(owner) {
+            return self.votes.of_owner(owner) == Some(&Vote::Waiting);
+        }
+        let has_lost = |node| state.has_lost_since(node, owner, self.exposure.stamped_mono_ms);
+        !(has_lost(state.own())
+            && self.observers(state).all(has_lost)
+            && self.observers(state).any(|peer| state.is_witness(peer)))
+    }
+
+    /// The peers that soon report the loss of an owner. In a large cluster, only the other owners do.
+    fn observers(&self, state: &NodeState) -> impl Iterator<Item = NodeId> {
+        let (admitted, peers) = (&self.admitted, &state.peers);
+        peers.iter().map(|(peer, _)| peer).filter(move |&peer| {
+            state.is_linked(peer)
+                // A joining node without a record reports nothing.
+                && peers.record_of(peer) > 0
+                && (!peers.is_large() || admitted.owners.contains(&peer))
+                && (!admitted.placing.is_narrow || state.is_near(peer))
+        })
+    }
+
+    /// Sends the write through a peer to each awaited owner behind a failed link, unless it may still be on its way.
+    pub(super) fn send_on_detours(&mut self, id: OpId, state: &mut NodeState) {
+        let now_ms = state.now.mono_ms;
+        if now_ms < self.repeats.next_detour_mono_ms
+            || state.feature_level() < FeatureLevel::SEVEN
+            || !state.keeps(Safeguard::Detours)
+        {
+            return;
+        }
+        for owner in self.votes.awaited().collect::<Vec<_>>() {
+            let reaches = |&peer: &NodeId| state.is_witness(peer) && state.are_linked(peer, owner);
+            let via = self.observers(state).find(reaches);
+            if let Some(via) = via
+                && !state.is_linked(owner)
+            {
+                state.send(via, self.reveals(state), state.detour(owner, self.message(id, state)));
+                self.repeats.next_detour_mono_ms = now_ms
+                    + u64::from(state.options.silence_ms)
+                    + (self.stored.encoded.len() / REPEAT_BYTES_PER_MS) as u64;
+            }
+        }
+    }
+}
