@@ -3,8 +3,8 @@
 //! 1. A request that waits for a quiet peer *probes* it with a ping. A slow disk does not delay the answer.
 //! 2. The peer is *late* if it sends nothing for `late_ms`. On a busy machine or network the limit is longer. Reads then
 //!    ask other replicas first.
-//! 3. A late leader is *bypassed* only if a *witness*, which is another owner, finds it late too. So a slow link or a stall
-//!    of this node moves no leader.
+//! 3. A late leader is *bypassed* only if a *witness*, which is an owner on another machine, finds it late too. So a slow
+//!    link or a stall of this node moves no leader.
 //! 4. The bypassed node is told so. When it runs again, it *yields* for a few seconds and tells all peers. All nodes then
 //!    choose the same leader, even if the node goes on stalling. A node with a slow disk yields too (`slow_disk`).
 //!
@@ -110,7 +110,11 @@ impl NodeState {
         let may_bypass = self.may_bypass_in(namespace, owners)
             && !owners.iter().any(|&it| self.is_bypassed(it))
             && sets.voters().is_reached(Level::Quorum, owners, is_other);
-        owners.iter().copied().find(|&it| may_bypass && is_other(it) && self.is_near(it))
+        let is_apart = |it| self.is_witness(it) || !self.keeps(Safeguard::OtherMachine);
+        owners
+            .iter()
+            .copied()
+            .find(|&it| may_bypass && is_other(it) && self.is_near(it) && is_apart(it))
     }
 
     #[inline]
