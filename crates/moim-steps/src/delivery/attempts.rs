@@ -512,9 +512,7 @@ impl Delivery {
             {
                 return self.go_wide(*op, Reason::Owners, state);
             }
-            Answer::Done(outcome)
-                if op.doubted.is_some() && op.job.admitted.placing.wider_levels.is_some() =>
-            {
+            Answer::Done(outcome) if op.doubted.is_some() => {
                 return self.complete_retry(op.job, op.request, outcome, state);
             }
             Answer::Done(outcome) => return self.quorums.finish(op.job.origin, outcome, state),

@@ -5,6 +5,8 @@
 //!   of the local owners, where the step finds it.
 //! - For a write level, the leader waits for the remote copies. But a retry may get the reply of an
 //!   earlier leader. The keys are then read afterwards, which writes them back to all regions.
+//!
+//! A retry in any other group is completed in the same way, if its write level is above a majority.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +20,7 @@ use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::route::Voting;
 use moim_protocol::voting::needs_other_regions;
 use moim_replication::quorums::{Job, Origin, Quorums};
+use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::NodeState;
 use moim_state::owners::majority;
 
@@ -71,16 +74,23 @@ impl Delivery {
         outcome: Outcome,
         state: &mut NodeState,
     ) {
-        let copies = job.admitted.sets.in_force;
-        let w = job.admitted.placing.wider_levels.map_or(job.admitted.w, |(_, w)| w);
-        if !needs_other_regions(w, copies) {
+        let AdmittedRequest { sets, centres, placing, .. } = &job.admitted;
+        let (w, is_reached) = match placing.wider_levels {
+            Some((_, w)) => (w, !needs_other_regions(w, sets.in_force)),
+            None => (job.admitted.w, sets.majority_reaches(job.admitted.w, centres)),
+        };
+        if is_reached || matches!(outcome, Outcome::Failed(_)) {
             return self.quorums.finish(job.origin, outcome, state);
         }
         let named = request.action.programs().iter().flat_map(|it| &it.keys).chain([&request.key]);
         let unread = named.filter(|key| Region::of_key(key).is_none()).cloned().collect();
         // Both levels include a majority of the group, which has the writes.
         let all = job.admitted.replication().copies;
-        let r = if w.resolve(all) > majority(all) { Level::All } else { Level::EachQuorum };
+        let r = match w {
+            Level::Count(_) if job.admitted.placing.wider_levels.is_none() => w,
+            _ if w.resolve(all) > majority(all) => Level::All,
+            _ => Level::EachQuorum,
+        };
         if request.has_grace() {
             job.admitted.deadline_mono_ms = job.admitted.deadline(state).for_retry();
         }
@@ -120,8 +130,14 @@ impl Delivery {
             admitted.counts_misses = op.awaited == 0;
             if op.outcome.is_some() {
                 // A write-back serves the usual readers, so these levels make it reach the level of the read.
-                admitted.usual =
-                    (if admitted.r == Level::All { Level::ONE } else { Level::Quorum }, Level::All);
+                let readers = match admitted.r {
+                    Level::All => Level::ONE,
+                    Level::Count(count) => {
+                        Level::Count(admitted.sets.in_force.saturating_sub(count) + 1)
+                    }
+                    _ => Level::Quorum,
+                };
+                admitted.usual = (readers, Level::All);
                 admitted.sloppy = false;
             }
             op.awaited += 1;

@@ -10,10 +10,11 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_protocol::api::Failure;
 use moim_protocol::consensus::RequestKey;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::fence::{
     Answer, Attempt, Doubt, Entry, GroupMessage, Recollection, RoundId,
 };
-use moim_protocol::rule::{FenceRule, RegionRule};
+use moim_protocol::rule::{FenceRule, RegionRule, Safeguard};
 use moim_protocol::voting::needs_other_regions;
 use moim_protocol::wire::submission::decode_outcome;
 use moim_state::node_state::{NOTHING, NodeState};
@@ -178,7 +179,8 @@ impl FencedGroup {
         let is_new = question.stored.0.is_empty()
             && voters.is_majority(|it| question.unaware.contains(&it))
             && (question.unaware.contains(&state.own()) || !question.had_unfinished);
-        let is_stored = question.is_stored_at_its_level(voters, state);
+        let is_stored = question.is_stored_at_its_level(voters, state)
+            || (is_complete && question.is_completed_by_sender(state));
         // No later question would learn more.
         let is_forgotten =
             question.stored.0.is_empty() && voters.all().all(|it| question.answered.contains(&it));
@@ -224,6 +226,16 @@ impl Question {
     /// An upper bound of the time since the first attempt that may have run.
     fn age_ms(&self, state: &NodeState) -> u64 {
         state.now.mono_ms.saturating_sub(self.attempt.sent_mono_ms) + u64::from(self.doubt.age_ms)
+    }
+
+    /// Whether the request has run, and the client's node will bring its keys to its level (`delivery/remote_reads`).
+    /// No later question would find more holders, because an owner that has missed an entry never learns its replies.
+    fn is_completed_by_sender(&self, state: &NodeState) -> bool {
+        !self.stored.0.is_empty()
+            && !self.attempt.is_regional
+            && names_all_keys(&self.attempt.request)
+            && state.feature_level() >= FeatureLevel::SEVEN
+            && state.keeps(Safeguard::CompletedRetries)
     }
 
     /// Whether the request has run, and as many owners have its writes as its client has asked for.
