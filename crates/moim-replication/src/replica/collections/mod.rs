@@ -440,6 +440,10 @@ impl Replica {
             match state.store.large.merge_or_complete(key, copy, stub, &mut base) {
                 Ok(Some(whole)) => return Some(Exit::Ended(Ok(Some(whole)))),
                 Err(Miss::Later) => {
+                    // A backlog of changes holds up a step as a fetch does.
+                    if catch_up.jobs.len() > 1 {
+                        catch_up.note_fetch(state);
+                    }
                     self.collection_transfers.first_job(queue)?.base = base;
                     self.collection_transfers.defer(queue, state);
                     return None;
