@@ -3,6 +3,7 @@
 //!
 //! A, B and C own the slot, in this order. D and E do not. A leads the slot's group when a scenario begins.
 
+mod failed_links;
 mod fetches;
 mod five_owners;
 mod omitted_values;

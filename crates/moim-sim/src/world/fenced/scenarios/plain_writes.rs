@@ -27,10 +27,15 @@ impl Act<'_> {
     fn copies_at_reply(&mut self, (look, key): (u64, String)) -> Option<usize> {
         self.world.run_until(PATIENCE_US, |world| world.looked.contains_key(&look));
         let Outcome::Written { .. } = self.world.looked.remove(&look)? else { return None };
-        let partition = self.world.latest_record()?.partition_of(self.namespace, key.as_bytes());
+        Some(self.owners().into_iter().filter(|&owner| self.has_copy(owner, &key)).count())
+    }
+
+    /// Whether a node's disk has any version of a key.
+    pub(super) fn has_copy(&self, node: usize, key: &str) -> bool {
+        let record = self.world.latest_record().unwrap();
+        let partition = record.partition_of(self.namespace, key.as_bytes());
         let key = keyspace::data_key(partition, self.namespace, key.as_bytes());
-        let has_copy = |&owner: &usize| self.world.servers[owner].disk.object(&key).is_some();
-        Some(self.owners().into_iter().filter(has_copy).count())
+        self.world.servers[node].disk.object(&key).is_some()
     }
 
     /// Whether a write is acknowledged within this time.
