@@ -40,7 +40,7 @@ const BUDGET_USUAL: f64 = 0.5;
 const BUDGET_MAX: f64 = 0.8;
 
 /// Each pair has a share of reads that miss the cache, and the cost of a GET relative to one from memory. The first three
-/// were measured with uniform keys, at 1, 1.25 and 4 times as much data as memory (`--misses` of `make bench`). The last pair is
+/// were measured with uniform keys, at 1, 1.25 and 4 times as much data as memory. The last pair is
 /// extrapolated.
 const READ_COST_BY_MISSES: [(f64, f64); 4] =
     [(0.0, 1.0), (0.2, 45.0 / 36.0), (0.75, 58.0 / 36.0), (1.0, 64.0 / 36.0)];
