@@ -277,17 +277,18 @@ impl WriteOp {
             && !state.has_bug(Mutation::LaterUndated)
     }
 
-    /// Whether to ask the owners again before restamping. An owner that was away and is back may
-    /// have received the write from a read, which then returned it. An owner with a later version
+    /// Whether to ask the owners again before restamping. An owner that was away or has rejected the
+    /// write may have received it from a read, which then returned it. An owner with a later version
     /// may report that this version arrived after the write began. Neither matters if so many
     /// owners hold a later version that no read can have returned the write.
     fn has_more_to_hear(&self, may_have_been_read: bool, state: &NodeState) -> bool {
-        let may_have_come_first = self.is_independent()
-            && !self.asked_again
-            && (may_have_been_read || matches!(self.origin, Some(Origin::Step(_))));
+        let is_open_question = may_have_been_read
+            || matches!(self.origin, Some(Origin::Step(_)))
+            || self.votes.has_rejection();
+        let asks_again = is_open_question && self.is_independent() && !self.asked_again;
         !self.votes.standing().outranked
             && !state.has_bug(Mutation::RestampAtOnce)
-            && (may_have_come_first || self.votes.have_returned(|owner| state.can_ask(owner)))
+            && (asks_again || self.votes.have_returned(|owner| state.can_ask(owner)))
     }
 
     /// Whether an eviction outranks this write, although a strong read may have returned it.

@@ -389,6 +389,11 @@ impl Votes {
         self.by_owner.iter().any(|entry| entry.vote.is_away() && can_ask(entry.owner))
     }
 
+    /// Whether an owner has answered with an error.
+    pub(crate) fn has_rejection(&self) -> bool {
+        self.by_owner.iter().any(|it| matches!(it.vote, Vote::Failed(_)) && !it.vote.is_away())
+    }
+
     /// Waits again for the owners that were away and can be asked now, and returns them.
     pub(crate) fn await_returned(&mut self, can_ask: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let mut returned = Vec::new();
