@@ -414,6 +414,8 @@ rules! {
     Detours "guard-detours",
     /// A retry that has run on too few owners for its level gets its reply after its keys have been repaired.
     CompletedRetries "guard-completed-retries",
+    /// An owner with a backlog of changes to a collection leaves the group to the next owner.
+    Backlogs "guard-backlogs",
     /// A leader is bypassed only if a node on another machine finds it late too.
     OtherMachine "guard-other-machine",
     /// `max_ttl_ms` bounds tombstones only as far as the record's lifetime allows.

@@ -53,9 +53,12 @@ impl World {
     /// Whether a request has met siblings or a limit. Only a tight run has queues that its clients
     /// can fill. `docs/errors.md` says: "A queue is full." "The key has siblings." "A value, command
     /// or pipeline exceeds the limit that the error names."
+    ///
+    /// A full store of hints counts too. `docs/reference/settings.md` says: "Above it, new hints are
+    /// rejected as overload."
     fn is_at_limit(&self, entry: &Operation) -> bool {
         let (Answer::Refused(why) | Answer::Unknown(why)) = &entry.answer else { return false };
-        (self.plan.tight && entry.met_overload())
+        (self.plan.tight && (entry.met_overload() || why.contains("HintsFull")))
             || ["Conflict", "TooLarge"].iter().any(|kind| why.contains(kind))
     }
 

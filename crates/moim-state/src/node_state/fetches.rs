@@ -1,7 +1,7 @@
 //! The large collections that this node is fetching from other owners.
 //!
 //! A leader cannot run a step on such a collection. While a fetch is slow, this node therefore leaves the collection's group
-//! to the next owner, which usually has the collection.
+//! to the next owner, which usually has the collection. A backlog of changes counts as a fetch.
 
 use bytes::Bytes;
 use moim_core::maps::SlabMap;

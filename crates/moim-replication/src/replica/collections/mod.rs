@@ -49,6 +49,7 @@ use moim_core::object::paged::Miss;
 use moim_core::object::{Collection, Header, Object};
 use moim_protocol::api::{ReadId, ReplicaError};
 use moim_protocol::message::{CatchUpMessage, OpId};
+use moim_protocol::rule::Safeguard;
 use moim_protocol::status::TransferView;
 use moim_protocol::target::{Asker, Target};
 use moim_state::node_state::{NodeState, Timer};
@@ -112,7 +113,7 @@ struct CatchUp {
 }
 
 impl CatchUp {
-    /// Records that the first job begins a fetch, if a step may be waiting for it.
+    /// Records that the queue begins a fetch or has a backlog, if a step may be waiting for it.
     fn note_fetch(&self, state: &mut NodeState) {
         if self.is_awaited() {
             state.fetches.begin(&self.target, state.now.mono_ms);
@@ -440,10 +441,6 @@ impl Replica {
             match state.store.large.merge_or_complete(key, copy, stub, &mut base) {
                 Ok(Some(whole)) => return Some(Exit::Ended(Ok(Some(whole)))),
                 Err(Miss::Later) => {
-                    // A backlog of changes holds up a step as a fetch does.
-                    if catch_up.jobs.len() > 1 {
-                        catch_up.note_fetch(state);
-                    }
                     self.collection_transfers.first_job(queue)?.base = base;
                     self.collection_transfers.defer(queue, state);
                     return None;
@@ -511,6 +508,10 @@ impl Replica {
     fn end_job(&mut self, queue: &QueueId, result: JobResult, state: &mut NodeState) {
         let Some((job, catch_up)) = self.collection_transfers.pop(queue) else { return };
         catch_up.is_advancing = true;
+        // A backlog of changes holds up a step as a fetch does.
+        if state.keeps(Safeguard::Backlogs) {
+            catch_up.note_fetch(state);
+        }
         let target = catch_up.target.clone();
         self.resume_job(&target, job, result, state);
         if let Some(catch_up) = self.collection_transfers.keys.get_mut(queue) {
