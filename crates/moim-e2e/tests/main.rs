@@ -30,6 +30,7 @@ mod earlier_files;
 mod environment;
 mod expired_space;
 mod export;
+mod failed_links;
 mod fenced;
 mod first_change;
 mod first_run;

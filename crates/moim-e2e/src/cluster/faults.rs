@@ -62,7 +62,12 @@ impl Cluster {
     /// Like [`Self::new`], but the first `servers` servers each get a network namespace, so that
     /// [`Self::network`] can drop the packets of single links. Needs root.
     pub fn in_namespaces(founders: u16, servers: u16) -> Result<Self> {
-        let mut cluster = Self::new(founders)?;
+        Self::new(founders)?.into_namespaces(servers)
+    }
+
+    /// The same for a cluster that has not started yet.
+    pub fn into_namespaces(self, servers: u16) -> Result<Self> {
+        let (founders, mut cluster) = (self.founders, self);
         let network = Network::create(&cluster.cleanup, cluster.base_port(), servers)?;
         let peers: Vec<_> = (1..=founders).map(|it| network.addresses(it).peer).collect();
         for number in 1..=servers {

@@ -83,6 +83,12 @@ impl Network {
         ip(&format!("-n {namespace} rule add pref {from} from {sender} blackhole")).map(drop)
     }
 
+    /// Ends a cut of [`Self::cut_one_way`].
+    pub fn heal_one_way(&self, from: u16, to: u16) -> Result<()> {
+        step!("pass packets from server {from} to server {to}");
+        ip(&format!("-n {} rule del pref {from}", self.namespace(to))).map(drop)
+    }
+
     /// Drops all traffic between two groups of servers.
     pub fn cut(&self, one: &[u16], other: &[u16]) -> Result<()> {
         for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (*a, *b))) {
