@@ -162,10 +162,11 @@ impl ChunkRead {
         state: &NodeState,
     ) -> NextAction {
         let owners = &admitted.owners[..usize::from(admitted.sets.in_force)];
-        let coverage = match silence.coverage(admitted, owners, &[], state) {
-            Ok(coverage) => coverage,
-            Err(failure) => return NextAction::Finish(failure),
-        };
+        let coverage =
+            match silence.coverage(admitted, (&admitted.owners, admitted.sets), &[], state) {
+                Ok(coverage) => coverage,
+                Err(failure) => return NextAction::Finish(failure),
+            };
         if let Some((&round, rest)) = self.rounds_left.split_first() {
             (self.round, self.rounds_left) = (Some(round), rest);
             return NextAction::Ask(self.questions(round, owners, silence, state));

@@ -8,7 +8,8 @@
 //!    after an older copy was read and before the deletion is read, and the deleted value would return.
 //! 3. One owner sends objects and the others send digests. The coordinator fetches the copies that differ and joins them,
 //!    including the deletions. It returns only the live values.
-//! 4. Fewer than W of the machines that may hold a write may fail to answer. Otherwise the chunk fails.
+//! 4. Fewer than W of the machines that may hold a write may fail to answer. Otherwise the chunk fails. While a
+//!    partition moves, that holds for its next owners too.
 //!
 //! A chunk repairs nothing. A *survey* asks the same two rounds for the roots of the Merkle trees. It finds the partitions
 //! that are empty, or unchanged since an earlier backup.

@@ -10,6 +10,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::objects::Coverage;
 use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::node_state::NodeState;
+use moim_state::owners::{OwnerSets, Owners};
 
 /// The nodes that have failed in an operation, and the number that it tolerates.
 #[derive(Debug)]
@@ -65,21 +66,43 @@ impl Silence {
     pub(super) fn coverage(
         &self,
         admitted: &AdmittedRequest,
-        owners: &[NodeId],
+        (owners, sets): (&[NodeId], OwnerSets),
+        unready: &[NodeId],
+        state: &NodeState,
+    ) -> Result<Coverage, Outcome> {
+        let among = |owners: &[NodeId], acknowledgements| {
+            self.coverage_among(admitted, (owners, acknowledgements), unready, state)
+        };
+        let current = among(&owners[..usize::from(sets.in_force)], self.acknowledgements)?;
+        if !sets.is_moving() {
+            return Ok(current);
+        }
+        // The move may have ended without this node's knowledge. Only the next owners then get the writes.
+        let next = owners.iter().enumerate().filter(|(at, _)| sets.next >> at & 1 == 1);
+        let next: Owners = next.map(|(_, owner)| *owner).collect();
+        let needed = admitted.w.resolve(sets.voters().count_next());
+        let is_incomplete = among(&next, needed.min(self.acknowledgements))?.is_incomplete;
+        Ok(Coverage { is_incomplete: current.is_incomplete || is_incomplete, ..current })
+    }
+
+    fn coverage_among(
+        &self,
+        admitted: &AdmittedRequest,
+        (owners, acknowledgements): (&[NodeId], u8),
         unready: &[NodeId],
         state: &NodeState,
     ) -> Result<Coverage, Outcome> {
         let failed = self.failed.iter().filter(|(node, _)| self.may_hold(*node, owners)).cloned();
-        let unready = unready.iter().filter(|node| !self.has(**node));
+        let unready = unready.iter().filter(|node| owners.contains(node) && !self.has(**node));
         let missing = failed.chain(unready.map(|node| (*node, ReplicaError::NotReady)));
         let silent = machines(missing.clone().map(|(node, _)| node), state);
-        let is_incomplete = silent >= self.acknowledgements;
+        let is_incomplete = silent >= acknowledgements;
         if !is_incomplete || self.allow_incomplete {
             return Ok(Coverage { silent, is_incomplete });
         }
         let all =
             machines(super::members(state).filter(|&node| self.may_hold(node, owners)), state);
-        let counts = (all.saturating_sub(self.acknowledgements - 1), all.saturating_sub(silent));
+        let counts = (all.saturating_sub(acknowledgements - 1), all.saturating_sub(silent));
         Err(unavailable(Intent::Read, admitted.w, counts, missing))
     }
 

@@ -71,16 +71,15 @@ impl SurveyRead {
         let policy = state.placement.policy(admitted.target.namespace);
         let policy = policy.ok_or(Outcome::Failed(Failure::NoSuchNamespace))?;
         let (owners, sets) = state.placement.owners_for(partition, policy);
-        let owners = &owners[..usize::from(sets.in_force)];
         let (mut roots, mut unready) = (Vec::new(), Vec::new());
-        for &owner in owners {
+        for &owner in &owners[..usize::from(sets.in_force)] {
             let of_owner = self.roots.get(&owner).map(Vec::as_slice).unwrap_or_default();
             match of_owner.binary_search_by_key(&partition, |(at, _)| *at) {
                 Ok(at) => roots.push(of_owner[at].1),
                 Err(_) => unready.push(owner),
             }
         }
-        let coverage = silence.coverage(admitted, owners, &unready, state)?;
+        let coverage = silence.coverage(admitted, (&owners, sets), &unready, state)?;
         let is_agreed =
             !self.hinted.contains(&partition) && roots.windows(2).all(|pair| pair[0] == pair[1]);
         let root = roots.first().copied().unwrap_or_default();

@@ -2,11 +2,12 @@
 //! off.
 
 use bytes::Bytes;
-use moim_protocol::Outcome;
 use moim_protocol::api::{Action, Expiry};
+use moim_protocol::membership::Change;
 use moim_protocol::message::{Message, OverviewMessage};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::objects::{Objects, Part, Query};
+use moim_protocol::{Input, Outcome};
 
 use super::{SECOND_US, founded_with, wait};
 use crate::history::{Key, Use};
@@ -226,6 +227,28 @@ fn a_chunk_ignores_a_forgotten_hint_on_an_old_disk() {
     };
     assert_eq!(play(None), "missing");
     assert_eq!(play(Some(Mutation::BackupKeepsForgottenHints)), "hinted");
+}
+
+/// The silent next owners could have ended the move, and acknowledged a write that no other node has.
+#[test]
+fn a_chunk_of_a_moving_partition_needs_its_next_owners() {
+    let play = |mutation| {
+        let mut scene = Scene::new(false, mutation);
+        scene.write(scene.owners[0], Some("old"));
+        // The move cannot end without exchanges.
+        scene.restart_without_repair(&[]);
+        let leaver = scene.world.servers[scene.owners[1]].id();
+        scene.world.hand(scene.owners[0], Input::ChangeRing(Change::Leave(leaver)));
+        wait(&mut scene.world, 5 * SECOND_US);
+        assert!(scene.world.latest_record().unwrap().next.is_some());
+        assert_eq!(scene.chunk(), "old");
+        for &node in scene.others.iter().chain([&scene.owners[2]]) {
+            scene.world.crash_now(node, false);
+        }
+        (scene.chunk(), scene.has_fingerprint().is_some())
+    };
+    assert_eq!(play(None), ("failed".to_owned(), false));
+    assert_eq!(play(Some(Mutation::NextOwnersIgnored)), ("old".to_owned(), false));
 }
 
 /// The act passes, and its checks notice a chunk that misses writes or returns deleted values.
