@@ -230,3 +230,37 @@ impl Quorums {
         self.drive_read(id, state);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use moim_core::NamespaceId;
+    use moim_core::clock::Hlc;
+    use moim_core::quorum::Level;
+    use moim_protocol::api::{Action, Request};
+    use moim_protocol::limits::tombstone;
+
+    use super::*;
+
+    /// Counts how often a read of all copies starts again, while it cannot merge them.
+    fn rereads(mutation: Option<Mutation>) -> u8 {
+        let mut state = NodeState::first_of_three();
+        state.options.mutation = mutation;
+        let (namespace, key, r) = (NamespaceId(0), "key".into(), Some(Level::All));
+        let request = Request { namespace, key, action: Action::Get, r, w: None, timeout_ms: None };
+        let admitted = Quorums::new(1).admit(&request, 0, 0, &mut state).unwrap();
+        let (owners, job) = (admitted.owners.clone(), Job { origin: Origin::Nobody, admitted });
+        let mut read = ReadOp::new(job, owners.iter().copied(), None, None);
+        for owner in owners {
+            let copy = StoredObject::new(Object::Lww(tombstone(Hlc::from_millis(owner.0))));
+            read.set(owner, HolderReply::Object(Some(Box::new(DigestedObject::new(copy)))));
+        }
+        while matches!(read.leave_out_diverged(&state), Unreadable::ReadAgain) {}
+        read.admitted().rereads
+    }
+
+    #[test]
+    fn a_read_that_needs_every_copy_waits_for_their_merge() {
+        assert_eq!(rereads(None), REREADS_MAX);
+        assert_eq!(rereads(Some(Mutation::MergeUnawaited)), 0);
+    }
+}

@@ -75,7 +75,7 @@ fn take_place(held: &Held, of: &Operation) -> Option<Held> {
             return (!is_miscounted || !of.orders_plain_writes).then(Held::default);
         }
         Call::Edit(update) => edit(held, update),
-        // A transaction with `WATCH` may always abort.
+        // `docs/internals/edge-cases.md` says: "The transaction can abort although the value is the same."
         Call::Exec { .. } if of.is_void() => return Some(held.clone()),
         Call::Exec { value, read, .. } => {
             let (text, expires_ms) = read.clone().unzip();

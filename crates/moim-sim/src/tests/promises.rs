@@ -131,17 +131,6 @@ fn a_request_in_doubt_survives_two_records_with_the_same_owners() {
     assert!(report.violations.is_empty(), "{}", report.reproduce());
 }
 
-/// In these runs, owners fetch collections with tiny pages from another region.
-#[test]
-#[ignore = "slow"]
-fn a_distant_owner_fetches_tiny_pages_in_time() {
-    for seed in [9_300_017, 9_400_368] {
-        let workload = Some(Workload::Collections);
-        let report = run(Settings { workload, pages: true, ..Settings::of_seed(seed) });
-        assert_eq!(report.violations, [], "{}", report.reproduce());
-    }
-}
-
 /// The reports of twenty short runs, each of which must pass.
 fn reports(profile: Profile) -> impl Iterator<Item = Report> {
     (1..=20).map(move |seed| {

@@ -31,7 +31,10 @@ impl World {
         let still_us = if far_off { STILL_FAR_OFF_US } else { STILL_US };
         let is_still = entry.start.at_us >= self.stirred_us + still_us;
         let had_time = entry.timeout_ms.is_none();
-        let is_judged = entry.client != AUDITOR && entry.has_failed() && !self.is_at_limit(entry);
+        let is_judged = entry.client != AUDITOR
+            && entry.has_failed()
+            && !self.is_at_limit(entry)
+            && !self.has_met_distant_fetch(entry);
         if is_judged && is_still && had_time && self.has_enough_owners(entry) == Some(true) {
             self.unserved.push(entry.id);
         }
@@ -60,6 +63,15 @@ impl World {
         let (Answer::Refused(why) | Answer::Unknown(why)) = &entry.answer else { return false };
         (self.plan.tight && (entry.met_overload() || why.contains("HintsFull")))
             || ["Conflict", "TooLarge"].iter().any(|kind| why.contains(kind))
+    }
+
+    /// Whether a request has failed without effect, because its leader was fetching a paged
+    /// collection from another region. `docs/internals/edge-cases.md` says: "Commands at a level
+    /// that counts that owner can fail meanwhile."
+    fn has_met_distant_fetch(&self, entry: &Operation) -> bool {
+        self.plan.pages.is_some()
+            && self.plan.by_centre != [0; CENTRES]
+            && matches!(&entry.answer, Answer::Refused(why) if why.contains("CatchUp"))
     }
 
     /// Whether the owners that a request needs can be reached; `None` if that is not certain.

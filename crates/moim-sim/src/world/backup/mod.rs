@@ -63,7 +63,7 @@ struct Act<'world> {
     retries: usize,
     /// The latest time that any clock has shown, in Unix milliseconds. Clocks can be set back.
     latest_ms: u64,
-    /// How long before its deadline a value may be missing. A ring change does not move values that are about to expire.
+    /// How long before its deadline a value may be missing. `docs/internals/edge-cases.md` says: "The key can vanish early"
     margin_ms: u64,
 }
 

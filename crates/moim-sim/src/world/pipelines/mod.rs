@@ -198,7 +198,7 @@ impl Act<'_> {
         let pushes = [format!("rpush urgent{round} u u"), format!("rpush normal{round} n")];
         let is_pushed = self.call(writer, &pushes)?.len() == pushes.len();
         let replies = self.successes(observer, &pop)?;
-        // A pop skips a key that is unavailable.
+        // `docs/reference/known-limitations.md` says: "The pop skips that key"
         if let [Reply::Array(popped)] = &replies[..]
             && is_pushed
             && self.world.routers.failures == failures

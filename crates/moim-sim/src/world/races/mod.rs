@@ -59,8 +59,8 @@ const CLOCK_FAULTS: [Fault; 4] =
 type Verdict = Result<(), (Property, String)>;
 
 impl World {
-    /// Whether all nodes see a key expire at the same moment. Each compares the deadline with its own clock, and a ring
-    /// change does not move a value that is about to expire.
+    /// Whether all nodes see a key expire at the same moment. Each compares the deadline with its own clock. Of a ring
+    /// change, `docs/internals/edge-cases.md` says: "The key can vanish early, because it is not moved."
     fn has_exact_deadlines(&self) -> bool {
         !self.plan.has_unequal_clocks()
             && !self.plan.nemesis.has_any(&CLOCK_FAULTS)
