@@ -26,7 +26,7 @@ use moim_core::object::{Header, Object, Version};
 use moim_protocol::RequestId;
 use moim_protocol::api::{Intent, ReplicaError};
 use moim_protocol::limits::tombstone;
-use moim_protocol::message::{HELD_SINCE_EVICTION, LONG_HELD, MISSED_BY_STEP, OpId};
+use moim_protocol::message::{HELD_BEFORE_START, HELD_SINCE_EVICTION, MISSED_BY_STEP, OpId};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::rule::Safeguard;
@@ -58,7 +58,7 @@ impl Quorums {
         if let Some(Operation::Write(op)) = self.operations.get_mut(id) {
             op.meets_eviction |= held_ms == HELD_SINCE_EVICTION;
             op.exposure.is_missed |= held_ms == MISSED_BY_STEP;
-            if held_ms == LONG_HELD && op.may_be_forgotten_by(node, state) {
+            if held_ms == HELD_BEFORE_START && op.may_be_forgotten_by(node, state) {
                 return self.write_refused(id, node, ReplicaError::NotReady, state);
             }
         }
@@ -303,8 +303,8 @@ impl WriteOp {
                 .is_some_and(Namespace::is_cache)
     }
 
-    /// Whether this is a blind write. A merging step in a sloppy namespace does not count, because
-    /// the later version may be one that it has missed on a fallback.
+    /// Whether this is a blind write. The write of a step in a sloppy namespace does not count,
+    /// because the step may have missed the later version on a fallback.
     fn is_independent(&self) -> bool {
         let is_revision = match &self.stored.header {
             Header::Lww(version) => version.is_revision(),

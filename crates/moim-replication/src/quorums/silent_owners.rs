@@ -5,10 +5,10 @@
 //! So the coordinator needs an answer from C, or proof that C has taken no part:
 //!
 //! - If a peer reaches C, the write goes there through that peer (`node_state/detours`).
-//! - If no node has heard from C since the write got its timestamp, C has returned it to no reader. Nor has it if a step
+//! - If no node has heard from C since the write got its timestamp, C has returned it to no reader. The same holds if a step
 //!   has missed the write.
-//! - Otherwise the write waits for C. At its deadline it fails with an unknown outcome, and keeps its timestamp. So it does
-//!   if C may have restarted, and no longer knows whether it has had the write.
+//! - Otherwise the write waits for C. At its deadline it fails with an unknown outcome, and keeps its timestamp. The write
+//!   also fails if C has restarted, and no longer knows whether it has had the write.
 
 use moim_core::NodeId;
 use moim_protocol::api::{Intent, ReplicaError};
@@ -63,8 +63,11 @@ impl WriteOp {
     }
 
     fn may_have_served(&self, owner: NodeId, state: &NodeState) -> bool {
-        // A draining node answers all that it has received, and then gets no more requests.
-        if state.peers.is_leaving(owner) {
+        // A draining node answers all that it has received. It gets no more requests until it
+        // restarts, which this node may learn only from its peers.
+        if state.peers.is_leaving(owner)
+            && !self.observers(state).any(|peer| state.peer_reaches(peer, owner))
+        {
             return self.votes.of_owner(owner) == Some(&Vote::Waiting);
         }
         let has_lost = |node| state.has_lost_since(node, owner, self.exposure.stamped_mono_ms);

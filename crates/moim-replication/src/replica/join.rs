@@ -7,7 +7,7 @@ use moim_core::NodeId;
 use moim_core::object::{Header, JoinError, JoinResult, Object, Stamp, Version};
 use moim_protocol::api::{BatchId, ReplicaError};
 use moim_protocol::limits::tombstone;
-use moim_protocol::message::{LONG_HELD, WriteResult};
+use moim_protocol::message::{HELD_BEFORE_START, LONG_HELD, WriteResult};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::{EvictionRule, Safeguard};
 use moim_protocol::stored::StoredObject;
@@ -150,7 +150,10 @@ impl Replica {
             {
                 let by = held.written.max(held.base().written);
                 let (stamps, now) = ((new.base(), held.stamp()), state.now.mono_ms);
-                let held_ms = self.recent.outranked_ms(stamps, now).unwrap_or(LONG_HELD);
+                // A write can wait three timeouts for its last owner.
+                let is_new = state.uptime_ms() <= 3 * u64::from(state.options.request_timeout_ms);
+                let unknown = if is_new { HELD_BEFORE_START } else { LONG_HELD };
+                let held_ms = self.recent.outranked_ms(stamps, now).unwrap_or(unknown);
                 WriteResult::Superseded { by, held_ms }
             }
             _ => WriteResult::Stored,

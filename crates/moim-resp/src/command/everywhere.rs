@@ -28,6 +28,7 @@ pub(crate) fn run_for_peer(server: &RedisServer, peer: NodeId, arguments: Argume
         "config|resetstat" => Ok(config::resetstat_here(server)),
         "script|flush" => Ok(scripting::flush_here(server)),
         "info" => Ok(info::summed_fields(server)),
+        // A call between peers must have the name of a command, so these three borrow one.
         "sentinel|master" => Ok(sentinel::expect_client(server, peer, arguments)),
         "sentinel|primary" => Ok(sentinel::recall_client(server, peer, arguments)),
         "sentinel|ckquorum" => sentinel::own_health(server),

@@ -5,7 +5,7 @@ use moim_core::quorum::Level;
 use moim_protocol::api::{Action, Expiry};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::Safeguard;
-use moim_protocol::{Outcome, Request};
+use moim_protocol::{Input, Outcome, Request};
 
 use super::{
     Act, Cut, Kind, MOMENT_US, MS, NOTICE_US, PATIENCE_US, Scenario, between, check,
@@ -102,6 +102,22 @@ fn a_replaced_write_does_not_return_if_an_owner_that_has_served_it_restarts() {
             act.wait(3 * NOTICE_US);
             !act.is_old(a, name)
         })
+    };
+    check_mutations(scenario, &[Mutation::Unguarded(Safeguard::SilentOwners)]);
+}
+
+/// D has last heard that C is draining, although C serves again.
+#[test]
+fn a_replaced_write_does_not_return_if_an_owner_has_restarted_behind_a_failed_link() {
+    let scenario: Scenario = |act, nodes @ [a, b, c, d, _]| {
+        act.world.hand(c, Input::Stop);
+        act.wait(MOMENT_US);
+        act.cut(&between(&[c], &[d]), Cut::Lose);
+        act.restart(c);
+        act.wait(PATIENCE_US);
+        let look = act.replace_unfinished_write(nodes, "replaced");
+        act.heal(&[(d, b)]);
+        act.is_written(look) && !act.is_old(a, "replaced")
     };
     check_mutations(scenario, &[Mutation::Unguarded(Safeguard::SilentOwners)]);
 }
