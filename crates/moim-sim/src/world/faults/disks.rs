@@ -6,7 +6,7 @@ use moim_node::Node;
 use moim_protocol::Input;
 
 use super::Sequel;
-use crate::plan::LevelPlan;
+use crate::plan::{LevelPlan, Workload};
 use crate::world::World;
 use crate::world::server::{Doom, Server};
 
@@ -238,7 +238,7 @@ impl World {
         is_borne
     }
 
-    /// A majority of the members must keep its votes if the ring or the level changes. The same holds before the final disaster,
+    /// A majority of the members must keep its votes if the ring, the level or a cache's policy changes. The same holds before the final disaster,
     /// which starts from a cluster that can still decide. Below level 5, only an operator can return the votes of a majority.
     fn disks_lost_max(&self) -> usize {
         let tolerated = usize::from(self.plan.disks_lost_max());
@@ -248,7 +248,8 @@ impl World {
             || self.plan.ends_in_recovery
             || self.plan.groups.is_some()
             || self.plan.level.is_upgrade()
-            || (self.plan.level != LevelPlan::Latest && self.plan.servers() > 2);
+            || (self.plan.level != LevelPlan::Latest
+                && (self.plan.servers() > 2 || self.plan.workload == Workload::Cache));
         if needs_votes { tolerated.min((self.plan.servers() - 1) / 2) } else { tolerated }
     }
 
