@@ -123,6 +123,14 @@ fn another_shard_of_a_paused_owner_is_no_fallback() {
     assert!(report.violations.is_empty(), "{}", report.reproduce());
 }
 
+/// In this run, a listing arrives in the turn that finishes a part.
+#[test]
+fn a_listing_waits_for_the_batch_that_ends_its_part() {
+    let workload = Some(Workload::Across);
+    let report = run(Settings { workload, pages: true, ..Settings::of_seed(300_024) });
+    assert!(report.violations.is_empty(), "{}", report.reproduce());
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_request_in_doubt_survives_two_records_with_the_same_owners() {

@@ -156,11 +156,13 @@ impl Fence {
         let unsynced =
             barrier.unsynced.iter().filter(|(_, id, entry)| extent.meets(*id, entry, state));
         let batch = unsynced.map(|it| it.0).max().unwrap_or(NOTHING);
-        if votes.is_empty() && !state.holds_back(batch) && extent.parts(state).is_empty() {
+        // A part can end before the next review, and the question must then wait for its batch.
+        let parts = votes.is_empty().then(|| extent.parts(state));
+        if parts.as_ref().is_some_and(Vec::is_empty) && !state.holds_back(batch) {
             return Some(message);
         }
         if barrier.questions.len() < QUESTIONS_MAX {
-            barrier.questions.push(Question { from, message, votes, parts: None, batch });
+            barrier.questions.push(Question { from, message, votes, parts, batch });
         }
         None
     }
