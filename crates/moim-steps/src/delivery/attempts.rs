@@ -252,11 +252,14 @@ impl AttemptOp {
 
     /// A takeover needs disk space, and reads must go on without any. In a strict namespace, a read of several keys must
     /// not miss an entry that a later takeover could finish.
+    ///
+    /// A wait for a locked key always needs a vote. A merging step would ignore the part that holds an acknowledged write.
     fn may_read_without_vote(&self) -> bool {
         let AdmittedRequest { sloppy, owners, .. } = &self.job.admitted;
-        *sloppy
-            || self.request.action.programs().iter().all(|program| program.keys.len() <= 1)
-            || owners.iter().all(|owner| self.settled.contains(owner))
+        !matches!(self.job.origin, Origin::Wide(_))
+            && (*sloppy
+                || self.request.action.programs().iter().all(|program| program.keys.len() <= 1)
+                || owners.iter().all(|owner| self.settled.contains(owner)))
     }
 
     /// Whether a read without a vote needs a wide step, which reads its keys twice. The disks can get room during the read,

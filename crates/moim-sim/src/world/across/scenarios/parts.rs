@@ -1,7 +1,7 @@
 //! Steps that commit in parts. The leader of `HOME` is A, and that of `SECOND` is D.
 
 use moim_core::object::Draft;
-use moim_protocol::api::{Action, Expiry};
+use moim_protocol::api::{Action, DiskRoom, Expiry};
 use moim_protocol::membership::Change;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::rule::WideRule;
@@ -68,6 +68,26 @@ fn requests_after_the_reply_wait_for_the_writes() {
         |it, _| it.expect_after_commit(|it| it.begin(it.nodes[0], "mget HOME SECOND"), "1 1"),
         &[],
     );
+}
+
+#[test]
+fn a_read_does_not_miss_a_part_that_full_disks_keep_open() {
+    let scenario: Scenario = |it, nodes @ [a, ..]| {
+        let filter = it.commit(BOTH)?;
+        let set_room = |it: &mut Scene<'_>, room| {
+            for node in nodes {
+                it.act.world.hand(node, Input::DiskRoom(room));
+            }
+            it.wait(MOMENT_US);
+        };
+        set_room(it, DiskRoom::Exhausted);
+        let look = it.plain(a, "SECOND", Action::Get);
+        let reply = it.reply(look);
+        set_room(it, DiskRoom::Enough);
+        it.restore(filter);
+        ensure(reply == "1" || reply.contains("Failed"))
+    };
+    check(scenario, &[WideRule::GetWaits]);
 }
 
 #[test]
