@@ -193,7 +193,7 @@ impl AttemptOp {
 
     /// Whether the request may run without a leader.
     fn may_merge(&self, state: &NodeState) -> bool {
-        if let Origin::Recovery(_) = self.job.origin {
+        if matches!(self.job.origin, Origin::Recovery(_)) || self.awaits_lock_on_full_disks(state) {
             return false;
         }
         let (admitted, is_read) = (&self.job.admitted, self.request.action.is_read());
@@ -252,14 +252,21 @@ impl AttemptOp {
 
     /// A takeover needs disk space, and reads must go on without any. In a strict namespace, a read of several keys must
     /// not miss an entry that a later takeover could finish.
-    ///
-    /// A wait for a locked key always needs a vote. A merging step would ignore the part that holds an acknowledged write.
     fn may_read_without_vote(&self) -> bool {
         let AdmittedRequest { sloppy, owners, .. } = &self.job.admitted;
-        !matches!(self.job.origin, Origin::Wide(_))
-            && (*sloppy
-                || self.request.action.programs().iter().all(|program| program.keys.len() <= 1)
-                || owners.iter().all(|owner| self.settled.contains(owner)))
+        *sloppy
+            || self.request.action.programs().iter().all(|program| program.keys.len() <= 1)
+            || owners.iter().all(|owner| self.settled.contains(owner))
+    }
+
+    /// Whether a read waits for a locked key, and only full disks keep its group from voting. A merging step would ignore
+    /// the part that holds an acknowledged write.
+    fn awaits_lock_on_full_disks(&self, state: &NodeState) -> bool {
+        let AdmittedRequest { sets, owners, .. } = &self.job.admitted;
+        matches!(self.job.origin, Origin::Wide(_))
+            && self.request.action.is_read()
+            && state.is_any_full()
+            && sets.voters().is_reached(Level::Quorum, owners, |it| state.is_linked(it))
     }
 
     /// Whether a read without a vote needs a wide step, which reads its keys twice. The disks can get room during the read,

@@ -85,7 +85,7 @@ fn a_read_does_not_miss_a_part_that_full_disks_keep_open() {
         let reply = it.reply(look);
         set_room(it, DiskRoom::Enough);
         it.restore(filter);
-        ensure(reply == "1" || reply.contains("Failed"))
+        if reply == "1" || reply.contains("Failed") { Ok(()) } else { Err(format!("got {reply}")) }
     };
     check(scenario, &[WideRule::GetWaits]);
 }
