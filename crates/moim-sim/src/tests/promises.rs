@@ -131,6 +131,14 @@ fn a_listing_waits_for_the_batch_that_ends_its_part() {
     assert!(report.violations.is_empty(), "{}", report.reproduce());
 }
 
+/// In this run, a split suspends the part that holds the receipt of a delegated request.
+#[test]
+fn a_delegated_request_does_not_run_again_in_a_split() {
+    let workload = Some(Workload::Across);
+    let report = run(Settings { workload, pages: true, ..Settings::of_seed(400_092) });
+    assert!(report.violations.is_empty(), "{}", report.reproduce());
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_request_in_doubt_survives_two_records_with_the_same_owners() {

@@ -133,6 +133,9 @@ impl Step {
                 decode_outcome(receipt.bytes.clone()).unwrap_or_else(|_| work.timeout(state)),
             );
         }
+        if work.may_miss_receipt(state) {
+            return Some(work.timeout(state));
+        }
         trial.keys.limit_pairs(work.pair_bytes_max);
         let mut results = Vec::new();
         while let Some(program) =

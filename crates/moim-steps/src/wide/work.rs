@@ -234,6 +234,17 @@ impl Work {
         matches!(self.sender, Sender::Client(_)) && self.receipt.is_some()
     }
 
+    /// Whether such a request may have run although it finds no receipt. In a split of a sloppy namespace, the lock that
+    /// holds the receipt can be suspended. A split cuts off at least two machines.
+    pub(super) fn may_miss_receipt(&self, state: &NodeState) -> bool {
+        let is_voter = |node| self.facts.voting() != Voting::Regional || state.is_near(node);
+        let lost = state.peers.iter().filter(|&(node, _)| is_voter(node) && !state.is_linked(node));
+        let mut machines = lost.map(|(_, peer)| peer.info.member.machine);
+        self.is_in_doubt()
+            && state.placement.policy(self.request.namespace).is_some_and(|it| it.sloppy)
+            && machines.next().is_some_and(|first| machines.any(|it| it != first))
+    }
+
     pub(super) fn timeout(&self, state: &NodeState) -> Outcome {
         let waited_ms = u32::try_from(state.now.mono_ms - self.started_mono_ms).unwrap_or(u32::MAX);
         Outcome::Failed(Failure::Timeout { node: state.own(), waited_ms })
