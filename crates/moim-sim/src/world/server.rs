@@ -73,7 +73,7 @@ pub(crate) struct Server {
     pub(crate) peers: BTreeMap<usize, Connection>,
     /// The monotonic clock at the start of this run.
     mono_zero_ms: u64,
-    started_us: u64,
+    pub(crate) started_us: u64,
     /// The speed of the monotonic clock, in percent.
     mono_percent: u64,
     run: u64,

@@ -19,7 +19,7 @@ use moim_commands::{OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_core::object::Draft;
 use moim_protocol::Outcome;
-use moim_protocol::api::{Action, Expiry};
+use moim_protocol::api::{Action, Expiry, Failure, Intent};
 use moim_protocol::program::Program;
 use moim_state::time::SHIFT_MS_MAX;
 
@@ -65,6 +65,23 @@ impl World {
         !self.plan.has_unequal_clocks()
             && !self.plan.nemesis.has_any(&CLOCK_FAULTS)
             && self.plan.spares == 0
+    }
+
+    /// Whether a plain `SET` has failed because one owner is down, or has restarted since it began.
+    /// `docs/reference/failures.md` says: "If the server stays away or has restarted, the `SET` can get
+    /// `-UNAVAILABLE`, and may have taken effect."
+    fn has_lost_tie_breaker(&self, request: &Request, outcome: &Outcome) -> bool {
+        let Outcome::Failed(Failure::Unavailable { intent: Intent::Write, missing, .. }) = outcome
+        else {
+            return false;
+        };
+        let has_stopped = |at: usize| {
+            !self.servers[at].is_up() || self.servers[at].started_us > request.start.at_us
+        };
+        request.form == Form::Plain
+            && self.now_us
+                >= request.start.at_us + MS * u64::from(self.options().request_timeout_ms)
+            && matches!(&missing[..], [(owner, _)] if self.index_of(*owner).is_some_and(has_stopped))
     }
 
     fn has_wrong_clock(&self) -> bool {
@@ -273,6 +290,7 @@ impl Races {
             _ => End::Replied(end, texts(&outcome)),
         };
         let is_error = matches!(outcome, Outcome::Failed(_))
+            && !world.has_lost_tie_breaker(request, &outcome)
             && !world.may_fail(look, (request.node, request.start.at_us), &outcome);
         let failed = is_error.then(|| Failed {
             node: request.node,
