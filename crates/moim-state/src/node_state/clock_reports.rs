@@ -184,6 +184,9 @@ impl NodeState {
         }
         lost.clone_into(&mut known.lost);
         self.end_absences_except(lost);
+        for &node in lost.iter().filter(|_| is_changed) {
+            self.relay_end_of_yield(node, from);
+        }
         if is_changed && !self.peers.is_large() {
             self.update_absences(&self.peers.unreachable().collect::<Vec<_>>());
         }

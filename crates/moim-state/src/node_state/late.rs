@@ -239,7 +239,12 @@ impl NodeState {
                 }
             }
             LateMessage::Bypassed => self.begin_to_yield(),
-            LateMessage::Yields(ms) => self.note_yield(from, ms),
+            LateMessage::Yields(ms) => {
+                self.note_yield(from, ms);
+                for peer in self.peers.connected() {
+                    self.relay_end_of_yield(from, peer);
+                }
+            }
             LateMessage::OtherYields(node, ms) => self.note_yield(node, ms),
             LateMessage::Disk(report) => self.on_disk_report(from, report),
         }
@@ -263,6 +268,18 @@ impl NodeState {
         let left_ms = self.budget_ms(until_ms).max(least_ms);
         if left_ms > 0 && self.keeps(Safeguard::RelayYield) {
             self.send_fence(peer, FenceMessage::Late(LateMessage::OtherYields(leader, left_ms)));
+        }
+    }
+
+    /// Tells a peer that has no link to `leader` that a yield of that node has just ended. The peer may have heard of its
+    /// beginning seconds late, and would then keep another owner leading.
+    pub(super) fn relay_end_of_yield(&mut self, leader: NodeId, peer: NodeId) {
+        let ended_ms = self.peers.get(leader).map_or(0, |it| it.lateness.yields_until_mono_ms);
+        let has_just_ended = ended_ms > 0
+            && (ended_ms..ended_ms + u64::from(YIELD_MS)).contains(&self.now.mono_ms)
+            && !self.yields_for_disk(leader);
+        if has_just_ended && !self.peer_reaches(peer, leader) {
+            self.send_fence(peer, FenceMessage::Late(LateMessage::OtherYields(leader, 0)));
         }
     }
 
