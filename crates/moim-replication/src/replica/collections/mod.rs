@@ -120,6 +120,10 @@ impl CatchUp {
         }
     }
 
+    fn has_vote(&self) -> bool {
+        self.jobs.iter().any(|job| matches!(job.waiter, Waiter::Atomic(..)))
+    }
+
     fn is_awaited(&self) -> bool {
         self.jobs.iter().any(|job| job.background.is_none())
     }
@@ -556,6 +560,11 @@ impl Replica {
             self.collection_transfers.keys.keys().map(|it| it.key.clone()).collect();
         keys.dedup();
         self.collection_transfers.room.reopen(&mut keys, now_ms);
+        // A step must not wait for all the collections that a repair or a ring change has queued.
+        keys.sort_by_cached_key(|key| {
+            let catch_up = self.collection_transfers.keys.get(&QueueId::local(key));
+            !catch_up.is_some_and(CatchUp::has_vote)
+        });
         for queue in keys.iter().flat_map(QueueId::both) {
             if self.blocks_other_source(&queue, state) {
                 self.interrupt_fetch(&queue, state);

@@ -1,7 +1,7 @@
 //! Decides which transfers may start, so that they fit into memory together.
 //!
-//! Transfers start in the order in which their keys first asked. A key keeps its place for a while after its requests
-//! have expired, so a client that retries does not go to the back of the line.
+//! Transfers start in the order in which their keys first asked, but a key with a waiting vote goes first. A key keeps its place
+//! for a while after its requests have expired, so a client that retries does not go to the back of the line.
 
 use bytes::Bytes;
 use moim_core::maps::SlabMap;
