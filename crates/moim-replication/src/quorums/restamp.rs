@@ -38,7 +38,7 @@ use super::remote_owners::fewest_readers;
 use super::silent_owners::Exposure;
 use super::votes::Vote;
 use super::write::{WriteOp, votes_of};
-use super::{Job, Operation, Origin, Quorums, StepEvent};
+use super::{Job, Operation, Origin, Quorums, Referral, StepEvent};
 
 impl Quorums {
     /// Handles an owner's reply that it holds a later version.
@@ -220,12 +220,27 @@ impl Quorums {
     /// Starts a read again because the version that it was about to return has been replaced.
     fn read_again(&mut self, origin: Origin, op: WriteOp, state: &mut NodeState) {
         debug_assert!(op.intent == Intent::Read, "only a write-back can read again");
+        // Repair cannot bring the later version to full owners, so asking them again would never find it.
+        let later = op.votes.later_than_full();
+        self.begin_read_at(Self::read_of(origin, op, state), later, state);
+    }
+
+    /// Lets a read wait for the lock that its write-back has met.
+    pub(super) fn read_after_lock(&mut self, id: OpId, state: &mut NodeState) {
+        if let Some(Operation::Write(mut op)) = self.operations.remove(id)
+            && let Some(origin) = op.origin.take()
+        {
+            self.refer(Referral::LockedRead(Self::read_of(origin, *op, state)), state);
+        }
+    }
+
+    /// The read that has started a write-back, with all its owners.
+    fn read_of(origin: Origin, op: WriteOp, state: &mut NodeState) -> Job {
         let mut admitted = op.admitted;
         Self::place_anew(&mut admitted, state);
         let policy = state.placement.policy(admitted.target.namespace);
         admitted.sloppy = policy.is_some_and(|policy| policy.sloppy);
-        // Repair cannot bring the later version to full owners, so asking them again would never find it.
-        self.begin_read_at(Job { origin, admitted }, op.votes.later_than_full(), state);
+        Job { origin, admitted }
     }
 }
 

@@ -548,6 +548,7 @@ impl Quorums {
                 debug_assert!(!complete, "all votes are in but the verdict is pending");
                 None
             }
+            Verdict::Reached if op.is_locked_read(state) => return self.read_after_lock(id, state),
             Verdict::Reached => op.take_answer(WriteOp::outcome),
             Verdict::Impossible if op.is_open() && (outranked || complete && contested) => {
                 if self.is_in_doubt(id) {

@@ -139,6 +139,33 @@ fn a_delegated_request_does_not_run_again_in_a_split() {
     assert!(report.violations.is_empty(), "{}", report.reproduce());
 }
 
+/// In this run, only the write-back of a `GET` meets the lock of an `MSET` that has missed the value.
+#[test]
+#[ignore = "slow"]
+fn a_read_waits_for_the_lock_that_its_write_back_meets() {
+    let (workload, settings) = (Some(Workload::Across), Settings::of_seed(1_002_441));
+    let report = run(Settings { workload, pages: true, one_fault: true, ..settings });
+    assert!(report.violations.is_empty(), "{}", report.reproduce());
+}
+
+/// In this run, a new owner has queued the fetches of eight other collections when a step needs its vote.
+#[test]
+#[ignore = "slow"]
+fn a_vote_does_not_wait_for_the_fetches_of_a_ring_change() {
+    let workload = Some(Workload::Fenced);
+    let report = run(Settings { workload, pages: true, ..Settings::of_seed(500_796) });
+    assert!(report.violations.is_empty(), "{}", report.reproduce());
+}
+
+/// In this run, a node hears of a yield three seconds late, and its link fails before the yield ends.
+#[test]
+#[ignore = "slow"]
+fn the_end_of_a_yield_reaches_a_node_behind_a_failed_link() {
+    let workload = Some(Workload::Fenced);
+    let report = run(Settings { workload, ..Settings::of_seed(500_614) });
+    assert!(report.violations.is_empty(), "{}", report.reproduce());
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_request_in_doubt_survives_two_records_with_the_same_owners() {

@@ -7,10 +7,12 @@ use moim_core::object::Collection;
 use moim_core::ring::Slot;
 use moim_protocol::api::{Intent, Outcome, ReplicaError};
 use moim_protocol::message::Message;
+use moim_protocol::rule::WideRule;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::LockState;
 use moim_state::locks::Verb;
 use moim_state::locks::parts::PartVerb;
+use moim_state::node_state::NodeState;
 
 use super::{Job, Origin};
 use crate::quorums::write::WriteOp;
@@ -118,6 +120,15 @@ impl Job {
 }
 
 impl WriteOp {
+    /// Whether this is the write-back of a plain read, and an owner has stored it under a lock. The step may have missed
+    /// the version, which then takes effect only after the step.
+    #[inline]
+    pub(crate) fn is_locked_read(&self, state: &NodeState) -> bool {
+        matches!(self.admitted.lock, LockState::Met(..))
+            && self.intent == Intent::Read
+            && self.origin.as_ref().is_some_and(|it| it.waits_for_locks(WideRule::GetWaits, state))
+    }
+
     /// Returns the receiver of the write's outcome, which is not the client yet if the key is locked.
     #[inline]
     pub(crate) fn after_lock(&self, origin: Origin, outcome: &Outcome) -> Origin {
