@@ -79,15 +79,18 @@ impl WriteOp {
         witnesses(&self.admitted, state).next().is_some()
     }
 
-    /// Sends a superseded write again if a short outage may have lost it: when its awaited owners return, or after a timeout.
+    /// Sends a superseded write again if a short outage may have lost it: when its awaited owners return, and after each timeout.
     pub(super) fn repeat_after_outage(&mut self, id: OpId, state: &mut NodeState) {
         let own = state.own();
         let peers = || self.votes.awaited().filter(move |&owner| owner != own);
         let since_ms =
             state.now.mono_ms.saturating_sub(2 * u64::from(state.options.ping_interval_ms));
         let is_silent = peers().any(|owner| state.peers.is_silent_since(owner, since_ms));
-        let is_overdue = self.repeats.superseded == 0
-            && self.asked_mono_ms + u64::from(state.options.request_timeout_ms) < state.now.mono_ms;
+        // An owner that can send but not receive is never silent.
+        let timeouts = u64::from(self.repeats.superseded) + 1;
+        let is_overdue = self.asked_mono_ms
+            + timeouts * u64::from(state.options.request_timeout_ms)
+            < state.now.mono_ms;
         if (self.repeats.was_silent || is_overdue)
             && !is_silent
             && !self.uses_margin

@@ -166,6 +166,15 @@ fn the_end_of_a_yield_reaches_a_node_behind_a_failed_link() {
     assert!(report.violations.is_empty(), "{}", report.reproduce());
 }
 
+/// In this run, the last owner of a superseded write can send but not receive for two seconds.
+#[test]
+#[ignore = "slow"]
+fn a_superseded_write_is_repeated_after_each_timeout() {
+    let workload = Some(Workload::Fenced);
+    let report = run(Settings { workload, ..Settings::of_seed(1_002_686) });
+    assert!(report.violations.is_empty(), "{}", report.reproduce());
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_request_in_doubt_survives_two_records_with_the_same_owners() {
