@@ -125,7 +125,8 @@ fn every_connection_returns(shards: u16) -> Result<()> {
             wait_until("the busy connection is closed", || Ok(counter.is_finished()))
         });
         gives_up.store(true, SeqCst);
-        returned.and(counter.join().expect("the counter does not panic"))
+        let count = counter.join().expect("the counter does not panic");
+        returned.and(count)
     })?;
     let stored = eventually("the count is read", || cluster.call(away, &["GET", "count"]))?;
     ensure!(stored == Reply::from(count.to_string().as_str()), "{count} replies, but {stored}");
