@@ -37,9 +37,9 @@ impl Act<'_> {
         found.versions.iter().any(|it| it.value().is_some_and(|it| it == "old"))
     }
 
-    /// Lets A and C store a write of D, which a client reads. E then replaces the value, or A deletes it. D does not hear
+    /// Lets A and C store a write of D, which a client reads. The rival then replaces the value, or A deletes it. D does not hear
     /// C, and its write has not reached B yet. Returns that write.
-    fn replace_unfinished_write(&mut self, [a, b, c, d, e]: [usize; 5], name: &str) -> u64 {
+    fn replace_unfinished_write(&mut self, [a, b, c, d, rival]: [usize; 5], name: &str) -> u64 {
         self.cut(&[(c, d), (d, b)], Cut::Hold);
         let look = self.begin_put(d, name, "old");
         self.wait(MS);
@@ -50,9 +50,9 @@ impl Act<'_> {
             return look;
         }
         // B gets the new value so early that it could have been acknowledged before D's write began.
-        let links = [(e, a), (e, c), (b, a), (b, c)];
+        let links = [(rival, a), (rival, c), (b, a), (b, c)];
         self.cut(&links, Cut::Hold);
-        let new = self.begin_put(e, name, "new");
+        let new = self.begin_put(rival, name, "new");
         assert!(self.is_old(a, name));
         self.heal(&links);
         assert!(self.is_written(new) && !self.is_old(a, name));
@@ -62,12 +62,12 @@ impl Act<'_> {
 
 /// Whether `play` returns true for each order of the owners, and for each way to replace a value.
 fn in_all_orders(
-    [a, b, c, d, e]: [usize; 5],
+    [a, b, c, d, rival]: [usize; 5],
     mut play: impl FnMut([usize; 5], &str) -> bool,
 ) -> bool {
     let orders = [[a, b, c], [a, c, b], [b, a, c], [b, c, a], [c, a, b], [c, b, a]];
     orders.into_iter().all(|[a, b, c]| {
-        ["deleted", "replaced"].iter().all(|how| play([a, b, c, d, e], &format!("{how}{a}{b}")))
+        ["deleted", "replaced"].iter().all(|how| play([a, b, c, d, rival], &format!("{how}{a}{b}")))
     })
 }
 
