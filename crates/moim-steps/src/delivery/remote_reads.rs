@@ -74,10 +74,12 @@ impl Delivery {
         outcome: Outcome,
         state: &mut NodeState,
     ) {
-        let AdmittedRequest { sets, centres, placing, .. } = &job.admitted;
+        let AdmittedRequest { sets, centres, placing, usual, w, .. } = &job.admitted;
+        // A change of the namespace may have lowered its level together with its copies.
+        let w = if request.w.is_some() { *w } else { usual.1 };
         let (w, is_reached) = match placing.wider_levels {
             Some((_, w)) => (w, !needs_other_regions(w, sets.in_force)),
-            None => (job.admitted.w, sets.majority_reaches(job.admitted.w, centres)),
+            None => (w, sets.majority_reaches(w, centres)),
         };
         if is_reached || matches!(outcome, Outcome::Failed(_)) {
             return self.quorums.finish(job.origin, outcome, state);
