@@ -106,28 +106,30 @@ fn a_forwarded_pop_gets_its_wake_up_from_a_group() {
 #[test]
 #[ignore = "slow"]
 fn a_node_that_was_muted_recognises_the_messages_of_a_takeover() {
-    let report = run(Settings { operations: 600, ..Settings::of_seed(302_274) });
-    assert!(report.violations.is_empty(), "{}", report.reproduce());
+    assert_passes(Settings { operations: 600, ..Settings::of_seed(302_274) });
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_joining_node_takes_no_data_from_excluded_members() {
-    let report = run(Settings { operations: 600, leases: true, ..Settings::of_seed(302_305) });
-    assert!(report.violations.is_empty(), "{}", report.reproduce());
+    assert_passes(Settings { operations: 600, leases: true, ..Settings::of_seed(302_305) });
 }
 
 #[test]
 fn another_shard_of_a_paused_owner_is_no_fallback() {
-    let report = run(Settings { operations: 600, ..Settings::of_seed(302_682) });
-    assert!(report.violations.is_empty(), "{}", report.reproduce());
+    assert_passes(Settings { operations: 600, ..Settings::of_seed(302_682) });
 }
 
 /// In this run, a listing arrives in the turn that finishes a part.
 #[test]
 fn a_listing_waits_for_the_batch_that_ends_its_part() {
     let workload = Some(Workload::Across);
-    let report = run(Settings { workload, pages: true, ..Settings::of_seed(300_024) });
+    assert_passes(Settings { workload, pages: true, ..Settings::of_seed(300_024) });
+}
+
+#[track_caller]
+fn assert_passes(settings: Settings) {
+    let report = run(settings);
     assert!(report.violations.is_empty(), "{}", report.reproduce());
 }
 
@@ -135,8 +137,7 @@ fn a_listing_waits_for_the_batch_that_ends_its_part() {
 #[test]
 fn a_delegated_request_does_not_run_again_in_a_split() {
     let workload = Some(Workload::Across);
-    let report = run(Settings { workload, pages: true, ..Settings::of_seed(400_092) });
-    assert!(report.violations.is_empty(), "{}", report.reproduce());
+    assert_passes(Settings { workload, pages: true, ..Settings::of_seed(400_092) });
 }
 
 /// In this run, only the write-back of a `GET` meets the lock of an `MSET` that has missed the value.
@@ -144,8 +145,7 @@ fn a_delegated_request_does_not_run_again_in_a_split() {
 #[ignore = "slow"]
 fn a_read_waits_for_the_lock_that_its_write_back_meets() {
     let (workload, settings) = (Some(Workload::Across), Settings::of_seed(1_002_441));
-    let report = run(Settings { workload, pages: true, one_fault: true, ..settings });
-    assert!(report.violations.is_empty(), "{}", report.reproduce());
+    assert_passes(Settings { workload, pages: true, one_fault: true, ..settings });
 }
 
 /// In this run, a new owner has queued the fetches of eight other collections when a step needs its vote.
@@ -153,8 +153,7 @@ fn a_read_waits_for_the_lock_that_its_write_back_meets() {
 #[ignore = "slow"]
 fn a_vote_does_not_wait_for_the_fetches_of_a_ring_change() {
     let workload = Some(Workload::Fenced);
-    let report = run(Settings { workload, pages: true, ..Settings::of_seed(500_796) });
-    assert!(report.violations.is_empty(), "{}", report.reproduce());
+    assert_passes(Settings { workload, pages: true, ..Settings::of_seed(500_796) });
 }
 
 /// In this run, a node hears of a yield three seconds late, and its link fails before the yield ends.
@@ -162,8 +161,7 @@ fn a_vote_does_not_wait_for_the_fetches_of_a_ring_change() {
 #[ignore = "slow"]
 fn the_end_of_a_yield_reaches_a_node_behind_a_failed_link() {
     let workload = Some(Workload::Fenced);
-    let report = run(Settings { workload, ..Settings::of_seed(500_614) });
-    assert!(report.violations.is_empty(), "{}", report.reproduce());
+    assert_passes(Settings { workload, ..Settings::of_seed(500_614) });
 }
 
 /// In this run, the last owner of a superseded write can send but not receive for two seconds.
@@ -171,16 +169,14 @@ fn the_end_of_a_yield_reaches_a_node_behind_a_failed_link() {
 #[ignore = "slow"]
 fn a_superseded_write_is_repeated_after_each_timeout() {
     let workload = Some(Workload::Fenced);
-    let report = run(Settings { workload, ..Settings::of_seed(1_002_686) });
-    assert!(report.violations.is_empty(), "{}", report.reproduce());
+    assert_passes(Settings { workload, ..Settings::of_seed(1_002_686) });
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_request_in_doubt_survives_two_records_with_the_same_owners() {
     let workload = Some(Workload::Fenced);
-    let report = run(Settings { operations: 600, workload, ..Settings::of_seed(302_750) });
-    assert!(report.violations.is_empty(), "{}", report.reproduce());
+    assert_passes(Settings { operations: 600, workload, ..Settings::of_seed(302_750) });
 }
 
 /// The reports of twenty short runs, each of which must pass.
