@@ -106,6 +106,8 @@ impl Replica {
             return self.refuse(work, ReplicaError::Overloaded, state);
         }
         state.stats.requests_held += 1;
+        // If the work had to load its key again, the next step could latch that key first.
+        state.store.pin(work.data_key());
         self.latched.0.push((state.clock.last(), work));
         state.read_latches.waiting = self.latched.0.len();
     }
@@ -125,8 +127,9 @@ impl Replica {
                 self.latched.0.push((arrived, work));
                 continue;
             }
-            let before = self.latched.0.len();
+            let (before, key) = (self.latched.0.len(), work.data_key().clone());
             self.work(work, state);
+            state.store.unpin(&key);
             self.latched.0[before..].iter_mut().for_each(|again| again.0 = arrived);
         }
         (state.read_latches.waiting, state.stats.requests_held) = (self.latched.0.len(), held);
