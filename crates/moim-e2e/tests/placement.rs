@@ -1,10 +1,14 @@
-//! Replicas are placed by namespace, data centre and machine, and stay correct when those change.
+//! Replicas are placed by namespace, data centre, host and machine, and stay correct when those change.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
 use moim_e2e::process::Background;
 use moim_e2e::{
     Cluster, Connection, Reply, Server, TIMEOUT, Workload, Writer, eventually, eventually_within,
-    needs, wait_until,
+    moim_binary, needs, step, wait_until,
 };
 
 #[test]
@@ -210,4 +214,145 @@ fn the_slots_of_a_dead_server_spread_over_their_other_owners() -> Result<()> {
         ensure!(slots.iter().all(|&count| count <= 16_384 / 4 + 2 * 64), "{slots:?}");
         Ok(())
     })
+}
+
+/// Prepares a server on each of these hosts, which are network namespaces. The first `founders` found the cluster.
+fn on_hosts(founders: u16, hosts: &[u16]) -> Result<Cluster> {
+    let cluster = Cluster::in_namespaces(founders, u16::try_from(hosts.len())?)?;
+    let places: Vec<_> = hosts.iter().map(|&host| cluster.server(host)).collect();
+    for (server, place) in (1..).zip(places) {
+        cluster.configure(server, |it| {
+            it.long_timeouts();
+            it.set("cluster.partitions", 256);
+            (it.wrapper, it.addresses) = (place.wrapper, place.addresses);
+            let ports = &mut it.addresses;
+            for address in [&mut ports.redis, &mut ports.cluster, &mut ports.http, &mut ports.peer]
+            {
+                address.set_port(address.port() + server);
+            }
+        });
+    }
+    let peers: Vec<_> = (1..=founders).map(|it| cluster.addresses(it).peer).collect();
+    cluster.configure_all(|it| {
+        let seeds = if it.number <= founders { &mut it.found } else { &mut it.join };
+        seeds.clone_from(&peers);
+    });
+    Ok(cluster)
+}
+
+/// Checks that each of 100 keys has three copies, which are on this many hosts.
+fn ensure_copies_on_hosts(cluster: &Cluster, expected: usize) -> Result<()> {
+    let members = cluster.members(1)?;
+    for key in 0..100 {
+        let replicas = cluster.replicas(1, &format!("key:{key}"))?;
+        let mut hosts = BTreeSet::new();
+        for owner in
+            members.iter().filter(|it| replicas.iter().any(|copy| copy["node"] == it["node"]))
+        {
+            let peer = owner["addresses"]["peer"].as_str().context("no peer address")?;
+            hosts.insert(peer.parse::<SocketAddr>()?.ip());
+        }
+        ensure!(replicas.len() == 3 && hosts.len() == expected, "key:{key} is on {hosts:?}");
+    }
+    Ok(())
+}
+
+/// Returns the output of the doctor if it reports hosts with several copies. It must then fail.
+fn shared_hosts(cluster: &Cluster) -> Result<Option<String>> {
+    let doctor = cluster.moim(&["doctor", "--json"])?;
+    let is_reported = doctor.stdout.contains("can hold copies of the same key");
+    ensure!(!(is_reported && doctor.status.success()), "{}", doctor.output());
+    Ok(is_reported.then_some(doctor.stdout))
+}
+
+#[test]
+#[ignore = "long"]
+fn six_founders_on_three_hosts_keep_one_copy_on_each_host() -> Result<()> {
+    let cluster = on_hosts(6, &[1, 1, 2, 2, 3, 3])?;
+    // One server names a zone, which then holds for its host.
+    cluster.configure(6, |it| it.set("node.zone", "rack"));
+    cluster.start_founders()?;
+    ensure_copies_on_hosts(&cluster, 3)?;
+    ensure!(shared_hosts(&cluster)?.is_none());
+    let written = Writer::fill(&cluster, &[1], Workload { keys: 200, ..Workload::default() })?;
+    cluster.kill(&[3, 4])?;
+    written.verify(&cluster, &[1])?;
+    cluster.restart(&[3, 4])?;
+
+    step!("a server that moves to another host keeps its zone, and the doctor reports the host");
+    let (version, place) = (cluster.ring_change(1)?["version"].clone(), cluster.server(1));
+    cluster.stop(3)?;
+    cluster.configure(3, |it| {
+        it.wrapper = place.wrapper;
+        let ports = &mut it.addresses;
+        for address in [&mut ports.redis, &mut ports.cluster, &mut ports.http, &mut ports.peer] {
+            address.set_ip(place.addresses.peer.ip());
+        }
+    });
+    cluster.restart(&[3])?;
+    cluster.await_all_up(&cluster.founders())?;
+    ensure!(cluster.ring_change(1)?["version"] == version);
+    wait_until("the doctor reports the host", || Ok(shared_hosts(&cluster)?.is_some()))
+}
+
+#[test]
+#[ignore = "long"]
+fn servers_that_join_two_hosts_keep_three_copies_and_spread_to_a_third_host() -> Result<()> {
+    let cluster = on_hosts(1, &[1, 1, 2, 2, 3, 3])?;
+    cluster.start_founders()?;
+    cluster.join(&[2, 3])?;
+    ensure_copies_on_hosts(&cluster, 2)?;
+    let report = shared_hosts(&cluster)?.context("the doctor does not report the host")?;
+    ensure!(report.contains("until there are 3 hosts"), "{report}");
+    cluster.join(&[4, 5, 6])?;
+    ensure!(shared_hosts(&cluster)?.is_none());
+    ensure_copies_on_hosts(&cluster, 3)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_cluster_of_release_7_keeps_its_ring_until_the_doctors_remedy_separates_the_copies()
+-> Result<()> {
+    let (old, new) = (needs::release(7)?, moim_binary()?);
+    let cluster = on_hosts(6, &[1, 1, 2, 2, 3, 3, 4])?;
+    let founders = cluster.founders();
+    founders.iter().for_each(|&server| cluster.configure(server, |it| it.program.clone_from(&old)));
+    cluster.start_founders()?;
+    let written = Writer::fill(&cluster, &[1], Workload { keys: 200, ..Workload::default() })?;
+    let owners = cluster.json(1, "/v1/ring")?["owner_runs"].clone();
+    for &server in &founders {
+        cluster.stop(server)?;
+        cluster.configure(server, |it| it.program.clone_from(&new));
+        cluster.restart(&[server])?;
+        cluster.await_all_up(&founders)?;
+        written.verify(&cluster, &[server])?;
+    }
+    cluster.moim(&["upgrade", "finish"])?.successful()?;
+    ensure!(cluster.json(1, "/v1/ring")?["owner_runs"] == owners);
+    let report = shared_hosts(&cluster)?.context("the doctor does not report the hosts")?;
+    ensure!(report.contains("moim node leave"), "{report}");
+
+    step!("a server on a new host receives only its share");
+    cluster.join(&[7])?;
+    for member in cluster.members(1)? {
+        let is_even = member["share"].as_f64().is_some_and(|share| share < 0.2);
+        ensure!(member["zone"] == "default" && is_even, "{member}");
+    }
+    cluster.leave(7)?;
+
+    step!("two hosts get zones, and the third keeps the old one");
+    for (server, zone) in [(3, "b"), (4, "b"), (5, "c"), (6, "c")] {
+        cluster.await_stable_ring(&[1], 6)?;
+        cluster.leave(server)?;
+        cluster.await_stable_ring(&[1], 5)?;
+        fs::remove_dir_all(cluster.directory(server))?;
+        cluster.configure(server, |it| {
+            (it.found, it.join) = (Vec::new(), vec![cluster.addresses(1).peer]);
+            it.set("node.zone", zone);
+        });
+        cluster.join(&[server])?;
+    }
+    ensure!(shared_hosts(&cluster)?.is_none());
+    ensure_copies_on_hosts(&cluster, 3)?;
+    written.verify(&cluster, &founders)
 }

@@ -63,9 +63,11 @@ pub(super) async fn plan_join(site: &Site, request: &Parts) -> HttpResult {
         let unused = |id: &u64| record.members.iter().all(|info| info.member.node.0 != *id);
         let id = (0..=u64::MAX).find(unused).expect("members are fewer than numbers");
         let (node, machine) = (NodeId(id), MachineId(id));
-        let (zone, dc) = (own.zone.clone(), own.dc.clone());
+        let (zone, dc) = (moim_core::ring::configured_zone(&own.zone).to_owned(), own.dc.clone());
         let member = Member { node, machine, zone, dc, weight };
-        Change::Join(Box::new(MemberInfo { member, ..record.members[0].clone() }))
+        // The plan is for a server on a new host.
+        let peer_address = "new.invalid:0".to_owned();
+        Change::Join(Box::new(MemberInfo { member, peer_address, ..record.members[0].clone() }))
     })?;
     let plan = check(site, &[change], query.flag("force")?, Kind::RingRefused).await?;
     let credentials = Some(site.context.settings.credentials.clone());

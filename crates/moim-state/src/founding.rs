@@ -23,7 +23,7 @@ use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{BatchId, NotReady};
 use moim_protocol::keyspace::META_FOUNDING;
 use moim_protocol::membership::{
-    ClusterRecord, FeatureLevel, Hello, MemberInfo, SMALL_CLUSTER_NODES_MAX,
+    ClusterRecord, FeatureLevel, Hello, MemberInfo, SMALL_CLUSTER_NODES_MAX, assign_zones,
 };
 use moim_protocol::namespace::Namespaces;
 use moim_storage::{Family, Write};
@@ -309,10 +309,14 @@ impl Founding {
     }
 
     fn compute_record(&self) -> Result<ClusterRecord, RingError> {
-        let members: Vec<_> = self.met.values().cloned().collect();
-        let placed = members.iter().map(|info| info.member.clone()).collect();
+        let mut members: Vec<_> = self.met.values().cloned().collect();
         let levels = self.terms.values().map(|terms| terms.level);
         let level = levels.min().unwrap_or(FeatureLevel::LATEST);
+        // An older founder assigns no zones, and all founders must compute the same record.
+        if level >= FeatureLevel::SEVEN {
+            assign_zones(&mut members, 0, &self.namespaces);
+        }
+        let placed = members.iter().map(|info| info.member.clone()).collect();
         let ring = Ring::found_in(Layout::Teams, self.partitions, placed, self.copies)?;
         let one_slot: BTreeSet<NamespaceId> =
             self.terms.values().flat_map(|terms| &terms.one_slot).copied().collect();
@@ -366,6 +370,23 @@ mod tests {
             seen: moim_protocol::membership::SeenRuns::default(),
             one_slot: BTreeSet::new(),
         }
+    }
+
+    #[test]
+    fn founders_get_the_zones_of_their_hosts_unless_one_is_older() {
+        let unnamed = |node, address| {
+            let mut hello = hello(node, address);
+            hello.info.member.zone = moim_core::ring::UNNAMED_ZONE.to_owned();
+            hello
+        };
+        let mut founding = Founding::new(unnamed(1, "a:1").info, 2, PartitionCount::DEFAULT, 3);
+        let mut zones = |level: FeatureLevel| {
+            founding.meet(&Hello { protocol: level.protocol(), ..unnamed(2, "b:1") });
+            let ring = founding.compute_record().unwrap().ring;
+            ring.members().iter().map(|it| it.zone.clone()).collect::<Vec<_>>()
+        };
+        assert_eq!(zones(FeatureLevel::SEVEN), ["host:a", "host:b"]);
+        assert_eq!(zones(FeatureLevel::SIX), ["default", "default"]);
     }
 
     #[test]

@@ -488,6 +488,13 @@ pub struct Node {
     pub addresses: Addresses,
 }
 
+impl Node {
+    /// The zone to configure for another server like this one. The cluster assigns the zone of a host by itself.
+    pub fn configured_zone(&self) -> &str {
+        moim_core::ring::configured_zone(&self.zone)
+    }
+}
+
 /// The addresses of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

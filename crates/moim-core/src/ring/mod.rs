@@ -27,11 +27,13 @@ mod shards;
 mod slot;
 mod teams;
 mod voters;
+mod zones;
 
 pub use claim::claim;
 pub use copies::{Copies, CopiesError};
 pub use slot::{Partition, PartitionCount, PartitionCountError, SLOTS, Slot, hash_tag};
 pub use voters::without_dominance;
+pub use zones::{UNNAMED_ZONE, configured_zone, host_of, host_zone};
 
 use crate::quorum::COPIES_MAX;
 use crate::sort::CompactSort as _;

@@ -17,6 +17,7 @@
 //! | `servers` | the shards of one server, and their weights |
 //! | `succession` | spreading the slots of a failed node over two successors |
 //! | `users` | the users that may log in |
+//! | `zones` | the zone of a new member that names none |
 //! | `libraries` | the function libraries |
 //!
 //! `gossip` and `peers` track which members are alive and reachable, and `ring_change` changes the
@@ -37,6 +38,7 @@ mod servers;
 mod settings;
 mod succession;
 mod users;
+mod zones;
 
 pub use self::servers::SHARED_WEIGHT;
 pub use backups::{BACKUP_ID_BYTES_MAX, BackupChange, Backups, RestoreMark};
@@ -58,6 +60,7 @@ pub use loss::{LOSS_WAIT_MS, Loss};
 pub use runs::{RUNS_MAX, RunMark, SEEN_RUNS_MAX, SeenRuns, StoredRun, StoredRuns};
 pub use settings::{Difference, Settings};
 pub use users::{USERS_BYTES_MAX, USERS_MAX, UserChange, UserEntry, Users};
+pub use zones::assign_zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -217,7 +217,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.found,
-        "The peer addresses (host:port) of all servers that found the cluster, including this one. Use the same list on each. Every server is assumed to have as many shards as this one; otherwise give its port range (host:8379-8382). If empty, this server founds a cluster alone. Keep the setting afterwards: a node that has lost its data needs it to find the others, and would otherwise found a new cluster. If all nodes move to new addresses at once, put the new addresses here."
+        "The peer addresses (host:port) of all servers that found the cluster, including this one. Use the same list on each. Every server is assumed to have as many shards as this one; otherwise give its port range (host:8379-8382). If empty, this server founds a cluster alone. Keep the setting afterwards: a node that has lost its data needs it to find the others, and would otherwise found a new cluster unless a member dials it first. If all nodes move to new addresses at once, put the new addresses here."
     ),
     key!(
         node.join,
@@ -225,7 +225,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.zone,
-        "The rack or availability zone. Replicas are placed in different zones if there are enough. It is fixed when the server founds or joins a cluster."
+        "The rack or availability zone. Replicas are placed in different zones if there are enough. With the default, the cluster makes the advertised peer host the zone, unless that is loopback. The zone is fixed when the server founds or joins a cluster."
     ),
     key!(node.dc, "The data centre. It is fixed when the server founds or joins a cluster."),
     key!(

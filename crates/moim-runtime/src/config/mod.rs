@@ -235,7 +235,7 @@ impl Default for NodeConfig {
             advertise_sentinel_port: 0,
             found: Vec::new(),
             join: Vec::new(),
-            zone: "default".to_owned(),
+            zone: moim_core::ring::UNNAMED_ZONE.to_owned(),
             dc: "default".to_owned(),
             weight: 100,
             machine_id: String::new(),

@@ -78,10 +78,10 @@ impl Observer {
     pub(super) fn emptiest_zone(&self) -> Option<(String, String)> {
         let mut zones = BTreeMap::<_, usize>::new();
         for node in &self.nodes.nodes {
-            *zones.entry((&node.dc, &node.zone)).or_default() += 1;
+            *zones.entry((&node.dc, node.configured_zone())).or_default() += 1;
         }
         let ((dc, zone), _) = zones.into_iter().min_by_key(|(_, nodes)| *nodes)?;
-        Some((dc.clone(), zone.clone()))
+        Some((dc.clone(), zone.to_owned()))
     }
 
     /// Returns peer addresses for a joining server.

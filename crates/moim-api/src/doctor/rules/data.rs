@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use moim_core::maps::VecMap;
+use moim_core::ring::host_of;
 
-use crate::document::{Copies, CopyCounts, Loss, Namespace};
+use crate::document::{Copies, CopyCounts, Loss, Namespace, Node};
 use crate::duration::print_ms;
 
 use super::list;
@@ -191,7 +192,7 @@ pub(super) fn single_data_centre(survey: &Survey) -> Vec<Finding> {
     )]
 }
 
-/// Reports where the failure of one zone would take the majority of a key's copies in namespace 0.
+/// Reports where the failure of one host or zone would take several of a key's copies in namespace 0.
 pub(super) fn zones(survey: &Survey) -> Vec<Finding> {
     let Some(namespace) = survey.default_namespace() else { return Vec::new() };
     let groups: Vec<(Option<&String>, u8)> = match &namespace.n {
@@ -200,13 +201,18 @@ pub(super) fn zones(survey: &Survey) -> Vec<Finding> {
     };
     let finding = |(dc, n): (Option<&String>, u8)| {
         let mut zones = VecMap::<_, BTreeSet<_>>::new();
-        for node in survey.best.nodes.iter().filter(|node| dc.is_none_or(|dc| *dc == node.dc)) {
+        let nodes = survey.best.nodes.iter().filter(|node| dc.is_none_or(|dc| *dc == node.dc));
+        for node in nodes.clone() {
             zones.entry((&node.dc, &node.zone)).or_default().insert(&node.machine);
         }
         let machines: usize = zones.values().map(BTreeSet::len).sum();
+        let copies = usize::from(n).min(machines);
+        if let Some(finding) = shared_hosts(nodes, copies, zones.len()) {
+            return Some(finding);
+        }
         // With fewer than three copies, no placement keeps a majority. With three zones, none holds
         // a majority.
-        if usize::from(n).min(machines) < 3 || zones.len() >= 3 {
+        if copies < 3 || zones.len() >= 3 {
             return None;
         }
         let servers = dc.map_or_else(
@@ -229,6 +235,42 @@ pub(super) fn zones(survey: &Survey) -> Vec<Finding> {
         Some(Finding::warning(Check::Zones, problem, remedy))
     };
     groups.into_iter().filter_map(finding).collect()
+}
+
+/// Reports the hosts whose servers can hold two copies of a key. The ring prevents that only if those servers share a zone, and
+/// there is a zone for each copy.
+fn shared_hosts<'a>(
+    nodes: impl Iterator<Item = &'a Node>,
+    copies: usize,
+    zones: usize,
+) -> Option<Finding> {
+    let mut hosts = VecMap::<_, VecMap<_, _>>::new();
+    for node in nodes {
+        if let Some(host) = host_of(&node.addresses.peer) {
+            hosts.entry((host, &node.dc)).or_default().insert(&node.machine, &node.zone);
+        }
+    }
+    let shared = hosts.iter().filter(|(_, machines)| {
+        let has_one_zone = machines.values().min() == machines.values().max();
+        machines.len() > 1 && (zones < copies || !has_one_zone)
+    });
+    let shared: Vec<_> = shared.map(|((host, _), _)| host).collect();
+    if copies < 2 || shared.is_empty() {
+        return None;
+    }
+    let problem = format!(
+        "These hosts run several servers that can hold copies of the same key: {}. The failure of one host \
+         can take several copies.",
+        list(shared)
+    );
+    let remedy = if hosts.len() < copies {
+        format!("Add servers on other hosts, until there are {copies} hosts.")
+    } else {
+        "Give the servers of each host a zone of their own. For one server at a time, run `moim node leave`, empty \
+         its data directory, and start it with node.join and the new node.zone."
+            .to_owned()
+    };
+    Some(Finding::warning(Check::Zones, problem, remedy))
 }
 
 /// Reports long jobs that make no progress.

@@ -11,7 +11,7 @@ use moim_core::maps::VecMap;
 use moim_core::ring::{Copies, Layout, Member, Ring, RingError};
 use moim_core::sort::CompactSort as _;
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::membership::{BackupChange, Change, ClusterRecord};
+use moim_protocol::membership::{BackupChange, Change, ClusterRecord, assign_zones};
 use moim_protocol::namespace::{
     ENDING_ROUNDS, Factors, Namespace, NamespaceEntry, Namespaces, Slots, WhenFull, forget_deleted,
 };
@@ -155,9 +155,11 @@ pub(super) fn begun(
     for change in changes.iter().filter(|change| is_wanted(record, configured, change)) {
         match change {
             Change::Join(info) => {
-                members.push(info.member.clone());
                 next.members.retain(|known| known.member.node != info.member.node);
+                let old = next.members.len();
                 next.members.push((**info).clone());
+                assign_zones(&mut next.members, old, &configured.in_record(record));
+                members.push(next.members[old].member.clone());
                 next.share_weight(&info.member, &mut members);
             }
             Change::Leave(node) => members.retain(|member| member.node != *node),

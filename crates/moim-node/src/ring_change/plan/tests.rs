@@ -56,6 +56,15 @@ fn a_node_joins_in_two_versions() {
     assert_eq!(ended(&last, &moved), None);
 }
 
+#[test]
+fn a_joiner_without_a_zone_gets_that_of_its_host() {
+    let mut joiner = MemberInfo { peer_address: "db4:8379".to_owned(), ..info(4) };
+    joiner.member.zone = moim_core::ring::UNNAMED_ZONE.to_owned();
+    let moving = begun(&record(1..=3), &[Change::Join(Box::new(joiner))]).unwrap();
+    assert_eq!(moving.member(NodeId(4)).unwrap().member.zone, "host:db4");
+    assert_eq!(moving.next.unwrap().member(NodeId(4)).unwrap().zone, "host:db4");
+}
+
 /// All four nodes hold all of one namespace, but the other namespaces still move.
 #[test]
 fn moves_are_counted_in_each_namespace() {

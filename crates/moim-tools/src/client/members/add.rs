@@ -182,7 +182,7 @@ fn tls_flags(tls: Option<document::Tls>) -> String {
 fn place(nodes: &Nodes) -> String {
     let is_said = |of: fn(&document::Node) -> &str| nodes.nodes.iter().any(|it| of(it) != UNNAMED);
     let dc = if is_said(|it| &it.dc) { " --dc DC" } else { "" };
-    let zone = if is_said(|it| &it.zone) { " --zone ZONE" } else { "" };
+    let zone = if is_said(document::Node::configured_zone) { " --zone ZONE" } else { "" };
     format!("{dc}{zone}")
 }
 
@@ -277,6 +277,8 @@ mod tests {
         // The namespace was created at run time, so the new server learns it from the members.
         namespaces.configured = Some(Vec::new());
         assert!(command(&nodes, &namespaces, None).ends_with("--listen-peer 127.0.0.1:9004"));
+        nodes.nodes[1].zone = "host:db2".to_owned();
+        assert_eq!(place(&nodes), "");
         nodes.nodes[1].zone = "b".to_owned();
         assert_eq!(place(&nodes), " --zone ZONE");
         nodes.nodes[1].addresses.peer = "db2:8379".to_owned();

@@ -156,6 +156,32 @@ fn zones_are_checked_in_each_data_centre() {
 }
 
 #[test]
+fn a_host_that_can_hold_two_copies_of_a_key_is_a_warning() {
+    let on_hosts = |hosts: &str, zones: &str| {
+        let mut survey = healthy(hosts.len());
+        for (node, (host, zone)) in
+            survey.best.nodes.iter_mut().zip(hosts.chars().zip(zones.chars()))
+        {
+            (node.addresses.peer, node.zone) = (format!("{host}:8379"), zone.to_string());
+        }
+        survey
+    };
+    assert_findings(&on_hosts("aabbcc", "112233"), &[]);
+    for (hosts, zones, shared, remedy) in [
+        ("aabbcc", "111111", "key: a, b, c.", "moim node leave"),
+        ("aabbcc", "112234", "key: c.", "moim node leave"),
+        ("aab", "112", "key: a.", "until there are 3 hosts"),
+    ] {
+        let survey = on_hosts(hosts, zones);
+        assert_findings(&survey, &[(Warning, Check::Zones, shared)]);
+        assert!(check(&survey)[0].remedy.contains(remedy));
+    }
+    let mut shards = on_hosts("aabc", "1123");
+    shards.best.nodes[1].machine = shards.best.nodes[0].machine.clone();
+    assert_findings(&shards, &[]);
+}
+
+#[test]
 fn a_ring_change_is_a_warning_only_while_it_waits() {
     let mut survey = healthy(3);
     let change = RingChange {

@@ -113,6 +113,13 @@ export const SENTENCES = {
     "{0}가 모두 한 존에 있어, 그 존에 장애가 나면 모든 복제본을 쓸 수 없게 됩니다.",
   "{} are in only two zones ({}), so the failure of one zone can take the majority of a key's {} copies.":
     "{0}가 두 존({1})에만 있어, 존 하나의 장애로 복제본 {2}개 중 과반수를 쓰지 못할 수 있습니다.",
+  "These hosts run several servers that can hold copies of the same key: {}.":
+    "다음 호스트에서는 같은 키의 복제본을 가질 수 있는 서버가 여럿 실행됩니다: {0}.",
+  "The failure of one host can take several copies.": "호스트 하나의 장애로 복제본 여러 개를 잃을 수 있습니다.",
+  "Add servers on other hosts, until there are {} hosts.": "호스트가 {0}대가 될 때까지 다른 호스트에 서버를 추가하세요.",
+  "Give the servers of each host a zone of their own.": "호스트마다 그 서버들에 별도의 존을 지정하세요.",
+  "For one server at a time, run `moim node leave`, empty its data directory, and start it with node.join and the new node.zone.":
+    "서버를 한 대씩 `moim node leave`로 내보내고, 데이터 디렉터리를 비운 뒤, node.join과 새 node.zone으로 시작하세요.",
   "Place the servers in three or more zones, and name each server's zone with node.zone.":
     "서버를 세 개 이상의 존에 배치하고 node.zone으로 각 서버의 존을 지정하세요.",
   "The {} has made no progress for {}, with {} left.": "{0} 작업이 {1} 동안 진행되지 않았고, {2}가 남았습니다.",
@@ -348,10 +355,11 @@ export const PHRASES = {
   "check that its data volume is mounted, or replace node.found with node.join":
     "데이터 볼륨이 마운트되었는지 확인하거나 node.found 대신 node.join을 쓰세요",
   "to found a new cluster, stop the servers of the old one": "새 클러스터를 만들려면 기존 클러스터의 서버를 멈추세요",
-  "this server has founded a cluster alone, and node.join or node.found names servers of another cluster":
-    "이 서버는 혼자 클러스터를 만들었는데, node.join이나 node.found에는 다른 클러스터의 서버가 적혀 있습니다",
-  "to join them, start it with an empty data directory": "그 클러스터에 합류하려면 빈 데이터 디렉터리로 시작하세요",
-  "to keep its data, remove that setting": "이 서버의 데이터를 유지하려면 그 설정을 지우세요",
+  "this server has founded a cluster alone, but is meant to be in another one":
+    "이 서버는 혼자 클러스터를 만들었지만, 다른 클러스터에 속해야 합니다",
+  "mount its data volume, or start it with node.join and an empty data directory":
+    "데이터 볼륨을 마운트하거나, node.join과 빈 데이터 디렉터리로 시작하세요",
+  "to keep its data instead, see its log": "이 서버의 데이터를 유지하려면 로그를 보세요",
   "refilling from other replicas after data loss: {#} of {#} partitions done":
     "잃은 데이터를 다른 복제본에서 채우는 중입니다(파티션 {1}개 중 {0}개 완료)",
   "starting: waiting for {#} {} to confirm that this node's data is current":
