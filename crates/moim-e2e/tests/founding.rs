@@ -114,7 +114,10 @@ fn a_first_server_serves_while_it_names_the_servers_that_will_join_it() -> Resul
     cluster.restart(&[1])?;
 
     step!("it stops serving while one of them is a cluster of its own");
+    // Server 2 founds no cluster while server 1 dials it.
+    cluster.stop(1)?;
     run_alone(&cluster, 2)?;
+    cluster.restart(&[1])?;
     cluster.launch(2)?;
     ensure_unready(&cluster, 1, "has founded a cluster alone")?;
     // Server 1 may remember the earlier run, so this one may not handle SIGTERM yet.
@@ -158,19 +161,81 @@ fn founders_without_their_volumes_do_not_found_a_second_cluster() -> Result<()> 
     start_without_volumes(&cluster, &FOUNDERS)
 }
 
-#[test]
-#[ignore = "long, timed"]
-fn a_first_server_without_its_volume_does_not_found_a_second_cluster() -> Result<()> {
-    let cluster = Cluster::new(1)?;
-    let secret = cluster.write_file("secret", "the secret of the peers")?;
+/// Starts server 1 without `found`, `join` and a peer secret, and lets two servers join it.
+fn grow_from_one_server(shards: u16) -> Result<Cluster> {
+    let cluster = Cluster::with_shards(1, shards)?;
     cluster.configure_all(|server| {
         small(server);
         server.found.clear();
-        server.set("node.peer_secret_file", secret.display());
     });
     cluster.start_founders()?;
     cluster.join(&[2, 3])?;
-    start_without_volumes(&cluster, &[1])
+    Ok(cluster)
+}
+
+#[test]
+#[ignore = "long, timed"]
+fn a_first_server_without_its_volume_does_not_found_a_second_cluster() -> Result<()> {
+    start_without_volumes(&grow_from_one_server(1)?, &[1])
+}
+
+/// The first server starts on an empty disk while the others are down, so it founds a cluster.
+fn a_first_server_stops_serving_when_its_members_return(shards: u16) -> Result<()> {
+    let cluster = grow_from_one_server(shards)?;
+    let written = Writer::fill(&cluster, &[1], workload())?;
+    cluster.kill(&[1, 2, 3])?;
+    fs::remove_dir_all(cluster.directory(1))?;
+    let lost = cluster.addresses(1).peer.to_string();
+    cluster.restart(&[1])?;
+    [2, 3].into_iter().try_for_each(|server| cluster.launch(server))?;
+    ensure_unready(&cluster, 1, "has founded a cluster alone")?;
+    ensure_doctor_says(&cluster, 1, "has founded a cluster alone")?;
+
+    step!("it does not serve after a restart, although the members are down");
+    cluster.kill(&[1, 2, 3])?;
+    cluster.launch(1)?;
+    ensure_rejects(&cluster, 1)?;
+    cluster.kill(&[1])?;
+
+    step!("it joins with an empty directory");
+    cluster.restart(&[2, 3])?;
+    eventually("the lost node is removed", || {
+        cluster.moim_at(2, &["node", "remove", &lost])?.successful()
+    })?;
+    fs::remove_dir_all(cluster.directory(1))?;
+    cluster.configure(1, |it| it.join = vec![cluster.addresses(2).peer]);
+    cluster.restart(&[1])?;
+    cluster.await_stable_ring(&[1, 2, 3], 3 * u64::from(shards))?;
+    written.verify(&cluster, &[1])
+}
+
+#[test]
+#[ignore = "long"]
+fn a_first_server_on_an_empty_disk_stops_serving_when_a_member_dials_it() -> Result<()> {
+    a_first_server_stops_serving_when_its_members_return(1)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_first_server_with_shards_on_an_empty_disk_stops_serving_when_a_member_dials_it() -> Result<()>
+{
+    a_first_server_stops_serving_when_its_members_return(2)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_lone_server_keeps_serving_when_another_cluster_only_names_it() -> Result<()> {
+    let cluster = Cluster::start_with(3, small)?;
+    Writer::fill(&cluster, &[1], workload())?;
+    cluster.configure(4, |it| it.join.clear());
+    cluster.restart(&[4])?;
+    let lone = cluster.addresses(4).peer;
+    cluster.stop(1)?;
+    cluster.configure(1, |it| (it.found, it.join) = (Vec::new(), vec![lone]));
+    cluster.restart(&[1])?;
+    ensure_doctor_says(&cluster, 4, "belong to another cluster")?;
+    ensure!(cluster.call(4, &["SET", "k", "v"])?.error().is_none());
+    Ok(())
 }
 
 #[test]

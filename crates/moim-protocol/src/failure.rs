@@ -259,7 +259,7 @@ pub enum NotReady {
     Joining,
     /// All founders have connected, but so has a member of an existing cluster.
     ClusterExists,
-    /// This server has founded a cluster alone, and its configuration names servers of another one.
+    /// This server has founded a cluster alone, but is meant to be in another one.
     OtherCluster,
     /// The namespace is being converted or switched to one slot, and briefly rejects writes.
     Switching,

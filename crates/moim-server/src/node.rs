@@ -263,10 +263,8 @@ fn options(config: &Config) -> Options {
         (memory.owed_bytes, Options::default().exchange_interval_ms)
     };
     let collection_bytes_max = Options::large_cache_bytes(memory.working_bytes);
-    // A lone server that has a peer secret expects others to join it.
-    let may_have_peers = node.has_others() || node.has_own_peer_secret();
     Options {
-        founding_wait_ms: if may_have_peers { FOUNDING_WAIT_MS } else { 0 },
+        founding_wait_ms: FOUNDING_WAIT_MS,
         late_ms: Options::late_ms_for(node.options.silence_ms),
         log_bytes_max: Some(memory.working_bytes / 4),
         cache_bytes: memory.objects_bytes,

@@ -86,8 +86,7 @@ pub enum Input {
     /// The server no longer accepts client connections and will stop soon. Peers remove this node
     /// from their slot tables, but it still serves requests.
     ClosedToClients,
-    /// Whether the configuration of this lone server names servers of another cluster. If it does,
-    /// the node rejects requests.
+    /// Whether this lone server is meant to be in another cluster. If it is, the node rejects requests.
     OtherCluster(bool),
     /// Evicts a key of an evicting namespace, unless it was written in this many last milliseconds. Only the simulator
     /// chooses victims in this way.

@@ -246,9 +246,9 @@ fn not_ready(reason: NotReady) -> String {
                                     one; check that its data volume is mounted, or replace node.found with node.join; \
                                     to found a new cluster, stop the servers of the old one"
             .to_owned(),
-        NotReady::OtherCluster => "this server has founded a cluster alone, and node.join or node.found names servers of \
-                                   another cluster; to join them, start it with an empty data directory; to keep its \
-                                   data, remove that setting"
+        NotReady::OtherCluster => "this server has founded a cluster alone, but is meant to be in another one; \
+                                   mount its data volume, or start it with node.join and an empty data directory; to \
+                                   keep its data instead, see its log"
             .to_owned(),
         NotReady::Switching => {
             "the namespace is changing its settings and briefly rejects writes".to_owned()

@@ -36,7 +36,9 @@ impl Links {
         let is_asked = theirs.hello.challenge.is_some();
         let method = self.trust.method(&theirs.hello)?;
         let challenge = self.trust.challenge()?;
-        let own = SentHello::new(Hello { challenge, ..(self.hello)() });
+        let mut own = Hello { challenge, ..(self.hello)() };
+        self.hide_marks_from_outsider(&mut own, &theirs.hello);
+        let own = SentHello::new(own);
         let binding = stream.channel_binding().map_err(HelloError::Io)?;
         let hellos = Hellos { accepting: &theirs.frame, dialing: &own.frame, binding: &binding };
         let (proof, pending) = match method {

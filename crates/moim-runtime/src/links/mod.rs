@@ -177,6 +177,8 @@ pub struct Links {
     duplicate: RefCell<Option<Duplicate>>,
     guesses: RefCell<Guesses>,
     outsiders: RefCell<Outsiders>,
+    /// See [`Self::until_expected_elsewhere`].
+    expected_by: Cell<Option<String>>,
     reports: RefCell<Reports>,
     ping_waits: RefCell<VecMap<NodeId, RecentWaits>>,
 }
@@ -258,6 +260,7 @@ impl Links {
             duplicate: RefCell::default(),
             guesses: RefCell::default(),
             outsiders: RefCell::default(),
+            expected_by: Cell::default(),
             reports: RefCell::default(),
             ping_waits: RefCell::default(),
         })
@@ -563,6 +566,7 @@ impl Links {
         self.distrust.replace(None);
         self.runs.borrow_mut().note(link.peer, link.run);
         self.note_peer(link);
+        self.note_expectation(link, &hello);
         self.log_connected(link);
         self.inbox.push(Input::PeerUp(Box::new(hello)));
         self.established.notify_waiters();
