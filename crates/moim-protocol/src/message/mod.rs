@@ -385,7 +385,7 @@ pub const HELD_SINCE_EVICTION: u32 = LONG_HELD - 1;
 /// write from a majority, so no read has returned it.
 pub const MISSED_BY_STEP: u32 = LONG_HELD - 2;
 
-/// Replaces [`LONG_HELD`] on a replica that has just started, and may have had the write before that.
+/// Replaces [`LONG_HELD`] on a replica that may have had the write, but has restarted or forgotten it since.
 pub const HELD_BEFORE_START: u32 = LONG_HELD - 3;
 
 /// The result of a write on one replica.

@@ -88,9 +88,9 @@ impl WriteOp {
         let is_silent = peers().any(|owner| state.peers.is_silent_since(owner, since_ms));
         // An owner that can send but not receive is never silent.
         let timeouts = u64::from(self.repeats.superseded) + 1;
-        let is_overdue = self.asked_mono_ms
-            + timeouts * u64::from(state.options.request_timeout_ms)
-            < state.now.mono_ms;
+        let interval_ms = u64::from(state.options.request_timeout_ms)
+            + (self.stored.encoded.len() / REPEAT_BYTES_PER_MS) as u64;
+        let is_overdue = self.asked_mono_ms + timeouts * interval_ms < state.now.mono_ms;
         if (self.repeats.was_silent || is_overdue)
             && !is_silent
             && !self.uses_margin

@@ -50,7 +50,7 @@ impl WriteOp {
                 || self.exposure.disconnected.is_some_and(has_forgotten))
     }
 
-    /// Whether an owner may have had the write before a restart.
+    /// Whether an owner may have had the write before its connection closed.
     pub(super) fn may_be_forgotten_by(&self, owner: NodeId, state: &NodeState) -> bool {
         self.exposure.disconnected == Some(owner) && self.may_be_exposed(state)
     }

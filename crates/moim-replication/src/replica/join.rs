@@ -150,14 +150,23 @@ impl Replica {
             {
                 let by = held.written.max(held.base().written);
                 let (stamps, now) = ((new.base(), held.stamp()), state.now.mono_ms);
-                // A write can wait three timeouts for its last owner.
-                let is_new = state.uptime_ms() <= 3 * u64::from(state.options.request_timeout_ms);
-                let unknown = if is_new { HELD_BEFORE_START } else { LONG_HELD };
+                let unknown =
+                    if self.may_have_forgotten(new, state) { HELD_BEFORE_START } else { LONG_HELD };
                 let held_ms = self.recent.outranked_ms(stamps, now).unwrap_or(unknown);
                 WriteResult::Superseded { by, held_ms }
             }
             _ => WriteResult::Stored,
         }
+    }
+
+    /// Whether the write may be older than the record of recent versions.
+    fn may_have_forgotten(&self, new: &Version<()>, state: &NodeState) -> bool {
+        let since_ms = self.recent.complete_since_mono_ms();
+        let known_ms =
+            since_ms.map_or(state.uptime_ms(), |it| state.now.mono_ms.saturating_sub(it));
+        let age_ms = state.now.wall_ms.saturating_sub(new.written.millis());
+        // The coordinator's clock can be ahead. A write normally waits at most three timeouts for its last owner.
+        known_ms <= age_ms + 3 * u64::from(state.options.request_timeout_ms)
     }
 
     /// Whether a write counts as stored although the replica's copy did not change. That is so if
@@ -169,7 +178,8 @@ impl Replica {
         held.stamp() == new.stamp()
             || (new.is_revision() && held.base() > new.base() && !is_told)
             || held.base().is_based_on(new.stamp())
-            || (self.recent.has(new) && !state.has_bug(Mutation::DisplacedForgotten))
+            || ((self.recent.has(new) || self.recent.has_replaced(new.stamp(), held.stamp()))
+                && !state.has_bug(Mutation::DisplacedForgotten))
     }
 
     /// Remembers an accepted version, because its coordinator may still be counting votes after it

@@ -20,8 +20,7 @@ use moim_protocol::message::fence::ReadRank;
 use moim_protocol::message::{HELD_SINCE_EVICTION, LONG_HELD, MISSED_BY_STEP};
 
 /// The maximum number of remembered versions. They take about 4 MB and cover about a second of
-/// writes on a busy node. A version evicted early is reported as superseded by a long-held version,
-/// as if this replica had never stored it.
+/// writes on a busy node. The replica tells a coordinator if it may have forgotten its write.
 const VERSIONS_MAX: usize = 65_536;
 
 /// At this length the list is allocated in full, because repeated doubling would leave as much
@@ -113,7 +112,8 @@ impl RecentVersions {
     /// Unless `is_certain`, the step may have read a later version on other owners.
     pub(crate) fn note_step(&mut self, stamp: Stamp, (written, node): ReadRank, is_certain: bool) {
         let read = ShortStamp { written: written.as_u64(), node: node.0, rest: is_certain.into() };
-        self.push(ShortStamp::of(stamp).of_step(), read, 0);
+        let latest = self.noted.checked_sub(1).map(|it| &self.entries[place(it)]);
+        self.push(ShortStamp::of(stamp).of_step(), read, latest.map_or(0, |it| it.taken_mono_ms));
     }
 
     /// The `held_ms` of `later` if a step has written it, and may have read neither `version` nor a later one.
@@ -145,6 +145,26 @@ impl RecentVersions {
     /// Whether this replica accepted the version recently.
     pub(crate) fn has<V>(&self, version: &Version<V>) -> bool {
         self.find(ShortStamp::of(version.stamp()), u64::MAX).is_some()
+    }
+
+    /// Whether this replica has recently replaced the version, which it may have accepted before its start.
+    pub(crate) fn has_replaced(&self, version: Stamp, held: Stamp) -> bool {
+        let (version, mut later, mut number) =
+            (ShortStamp::of(version), ShortStamp::of(held), u64::MAX);
+        for _ in 0..STEPS_MAX {
+            let Some((found, entry)) = self.find(later, number) else { return false };
+            if entry.replaced.is_later_than(version) != Some(true) {
+                return entry.replaced == version;
+            }
+            (later, number) = (entry.replaced, found);
+        }
+        false
+    }
+
+    /// When the oldest entry arrived, if earlier ones have been overwritten.
+    pub(crate) fn complete_since_mono_ms(&self) -> Option<u64> {
+        let oldest = self.entries.get(place(self.noted))?;
+        Some(oldest.taken_mono_ms)
     }
 
     /// An upper bound on how long this replica has held a version later than `version`, given that
