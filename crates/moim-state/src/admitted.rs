@@ -113,8 +113,6 @@ pub enum LockState {
     Unseen,
     /// So many replies were marked. The flag says whether a reply has reported a prepared part.
     Met(u8, bool),
-    /// The key has been unlocked since the request began, so later locks do not matter.
-    Passed,
 }
 
 /// Identifies the writes of one step.

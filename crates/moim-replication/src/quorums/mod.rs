@@ -85,8 +85,8 @@ pub use admission::check_limit;
 pub use batched_reads::CachedCopy;
 pub use notifying::{Notifying, messages_of};
 pub use origin::{
-    Job, KeyRead, Lane, LockedWrite, Origin, QueueId, Referral, StepEvent, StepKeyId, WideCall,
-    WideEvent, WideReceiver,
+    Job, KeyRead, Lane, LockedRead, LockedWrite, Origin, QueueId, Referral, StepEvent, StepKeyId,
+    WideCall, WideEvent, WideReceiver,
 };
 pub use owner_loads::SLOW_MS;
 pub use owners_first::is_witness;

@@ -82,10 +82,7 @@ impl Quorums {
         let mut read =
             Box::write(Box::new_uninit(), ReadOp::new(job, owners, own, sampled_wall_ms));
         let id = state.next_op();
-        if read.job.origin.is_asked()
-            && read.job.admitted.is_use
-            && read.job.admitted.lock != LockState::Passed
-        {
+        if read.job.origin.is_asked() && read.job.admitted.is_use {
             self.sharing.note(&read.job.admitted.target, id);
         }
         let is_asked = Self::ask_first(id, &mut read, state);
@@ -546,6 +543,10 @@ impl Quorums {
             _ if !job.admitted.is_use => return,
             Origin::Nobody => return,
             Origin::Readers(readers) => readers.len(),
+            Origin::Wide(receiver) => {
+                matches!(&**receiver, super::WideReceiver::Read(read) if read.found.is_none())
+                    .into()
+            }
             origin => origin.is_asked().into(),
         };
         let live = found.filter(|it| it.is_live(state.now.wall_ms));

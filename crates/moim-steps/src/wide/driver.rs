@@ -73,9 +73,7 @@ impl Wide {
             (WideReceiver::Work(number), WideEvent::Ended(waited)) => {
                 self.resume_work(number, waited, cx);
             }
-            (WideReceiver::Read(job), WideEvent::Ended(waited)) => {
-                Self::resume_read(job, waited, cx);
-            }
+            (WideReceiver::Read(read), event) => Self::advance_locked_read(read, event, cx),
             (WideReceiver::Write(write), event) => {
                 Self::advance_locked_write(write, event, cx);
             }

@@ -2,16 +2,17 @@
 //!
 //! They do not go through a step queue, so a replica marks its reply if the key is locked. The
 //! coordinator then waits in that queue until the key has been unlocked once. A read starts again
-//! afterwards. A write is stored already, and only its acknowledgement waits. The wide step's own
+//! afterwards. If it then finds a plain write under another lock, it waits once more, because that write takes effect only
+//! after the step. A write is stored already, and only its acknowledgement waits. The wide step's own
 //! write of that key does not replace it (`locks/writes`). If the step has missed the write and
 //! outranks it, the write is repeated (`locks/overwrite`).
 
 use moim_commands::KeySet;
-use moim_core::object::{Object, Version};
+use moim_core::object::{Header, Object, Version};
 use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::rule::WideRule;
 use moim_protocol::stored::StoredObject;
-use moim_replication::quorums::{Job, LockedWrite, Origin, WideEvent, WideReceiver};
+use moim_replication::quorums::{Job, LockedRead, LockedWrite, Origin, WideEvent, WideReceiver};
 use moim_state::admitted::{AdmittedRequest, LockState};
 use moim_state::locks::overwrite;
 use moim_state::node_state::NodeState;
@@ -21,17 +22,47 @@ use super::state::Wide;
 
 impl Wide {
     pub(crate) fn read_after_lock(job: Job, cx: &mut Cx<'_>) {
-        Self::await_key(&job.admitted.clone(), WideReceiver::Read(job), cx);
+        let read = Box::new(LockedRead { job, is_locked_again: false, found: None });
+        Self::await_key(&read.job.admitted.clone(), WideReceiver::Read(read), cx);
     }
 
-    pub(super) fn resume_read(mut job: Job, waited: Outcome, cx: &mut Cx<'_>) {
-        if let Outcome::Failed(_) = waited {
-            return cx.delivery.quorums_mut().finish(job.origin, waited, cx.state);
+    /// Continues a read that has met a lock. It waits at most twice, so that a busy key does not starve it.
+    pub(super) fn advance_locked_read(
+        mut read: Box<LockedRead>,
+        event: WideEvent,
+        cx: &mut Cx<'_>,
+    ) {
+        let is_plain =
+            |it: &StoredObject| matches!(&it.header, Header::Lww(it) if it.base.is_none());
+        let quorums = cx.delivery.quorums_mut();
+        match event {
+            WideEvent::Ended(failed @ Outcome::Failed(_)) => {
+                quorums.finish(read.job.origin, failed, cx.state)
+            }
+            WideEvent::Read(current)
+                if read.found.is_none()
+                    && read.is_locked_again
+                    && current.as_ref().is_some_and(is_plain) =>
+            {
+                read.found = current;
+                Self::await_key(&read.job.admitted.clone(), WideReceiver::Read(read), cx);
+            }
+            WideEvent::Read(current) => {
+                // A step may have hidden the write that was found. A later plain write may be under a third lock.
+                let is_of_step = current.as_ref().is_some_and(|it| !is_plain(it));
+                let object = if is_of_step { current } else { read.found.or(current) };
+                let reader = (read.job.origin, read.job.admitted.admitted_wall_ms);
+                quorums.finish_read(reader, object.as_ref(), false, cx.state);
+            }
+            _ => {
+                let admitted = &mut read.job.admitted;
+                admitted.deadline_mono_ms = admitted.deadline(cx.state).for_second_read();
+                (admitted.lock, admitted.begun) = (LockState::Unseen, cx.state.clock.last());
+                let admitted = admitted.clone();
+                let origin = Origin::Wide(Box::new(WideReceiver::Read(read)));
+                quorums.begin_read(Job { origin, admitted }, cx.state);
+            }
         }
-        let admitted = &mut job.admitted;
-        admitted.deadline_mono_ms = admitted.deadline(cx.state).for_second_read();
-        (admitted.lock, admitted.begun) = (LockState::Passed, cx.state.clock.last());
-        cx.delivery.quorums_mut().begin_read(job, cx.state);
     }
 
     /// Continues a write that has met a lock. It waits for the lock, and then reads its key.

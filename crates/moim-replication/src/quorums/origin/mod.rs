@@ -10,7 +10,7 @@ use moim_core::NodeId;
 use moim_protocol::route::Reason;
 
 pub use self::step::{Lane, QueueId, StepEvent, StepKeyId};
-pub use self::wide::{KeyRead, LockedWrite, WideCall, WideEvent, WideReceiver};
+pub use self::wide::{KeyRead, LockedRead, LockedWrite, WideCall, WideEvent, WideReceiver};
 use moim_protocol::api::{Effect, Failure, Found, Outcome, Request, RequestId};
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::rule::WideRule;

@@ -25,8 +25,8 @@ pub enum WideReceiver {
     Step(u64, WideCall),
     /// The number of a request across slots that has waited for an older step.
     Work(u64),
-    /// A plain read that has waited for a lock.
-    Read(Job),
+    /// A plain read that has met a lock.
+    Read(Box<LockedRead>),
     /// A plain write that has met a lock.
     Write(Box<LockedWrite>),
 }
@@ -77,6 +77,16 @@ pub struct KeyRead {
     pub is_guarded: bool,
 }
 
+/// A plain read that has met a lock.
+#[derive(Debug)]
+pub struct LockedRead {
+    pub job: Job,
+    /// Whether the read after the wait has met another lock.
+    pub is_locked_again: bool,
+    /// The plain write that the read has found under that lock.
+    pub found: Option<StoredObject>,
+}
+
 /// A plain write that is stored, and has met a lock.
 #[derive(Debug)]
 pub struct LockedWrite {
@@ -87,6 +97,15 @@ pub struct LockedWrite {
 }
 
 impl Origin {
+    /// Tells a plain read that has waited for one lock about another.
+    pub(crate) fn note_lock(&mut self, lock: LockState) {
+        if let (LockState::Met(..), Self::Wide(receiver)) = (lock, self)
+            && let WideReceiver::Read(read) = &mut **receiver
+        {
+            read.is_locked_again = true;
+        }
+    }
+
     /// The node whose copy a wide step's read must include.
     #[inline]
     pub(crate) fn grantor(&self) -> Option<NodeId> {
@@ -103,6 +122,7 @@ impl Job {
     /// Tells a step how complete its read is, and whether the key is locked.
     pub(crate) fn note_read(&mut self, complete: Hlc) {
         let marks = if let LockState::Met(marks, _) = self.admitted.lock { marks } else { 0 };
+        self.origin.note_lock(self.admitted.lock);
         match &mut self.origin {
             Origin::Step(key_id) => {
                 (key_id.complete, key_id.is_locked) = (complete, marks > 0);
@@ -131,7 +151,8 @@ impl WriteOp {
 
     /// Returns the receiver of the write's outcome, which is not the client yet if the key is locked.
     #[inline]
-    pub(crate) fn after_lock(&self, origin: Origin, outcome: &Outcome) -> Origin {
+    pub(crate) fn after_lock(&self, mut origin: Origin, outcome: &Outcome) -> Origin {
+        origin.note_lock(self.admitted.lock);
         let waits = matches!(self.admitted.lock, LockState::Met(..))
             && self.intent == Intent::Write
             && matches!(outcome, Outcome::Written { .. })
@@ -163,7 +184,6 @@ impl Quorums {
             LockState::Met(replies, was_prepared) => {
                 LockState::Met(replies.saturating_add(1), was_prepared || is_prepared)
             }
-            LockState::Passed => LockState::Passed,
         };
     }
 
