@@ -278,7 +278,7 @@ impl NodeState {
         let has_just_ended = ended_ms > 0
             && (ended_ms..ended_ms + u64::from(YIELD_MS)).contains(&self.now.mono_ms)
             && !self.yields_for_disk(leader);
-        if has_just_ended && !self.peer_reaches(peer, leader) {
+        if has_just_ended && self.is_linked(leader) && !self.peer_reaches(peer, leader) {
             self.send_fence(peer, FenceMessage::Late(LateMessage::OtherYields(leader, 0)));
         }
     }

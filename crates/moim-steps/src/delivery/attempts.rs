@@ -119,9 +119,8 @@ impl AttemptOp {
     /// A peer that reaches an owner which this node does not reach.
     fn relay_to(&self, owner: NodeId, state: &NodeState) -> Option<NodeId> {
         let owners = &self.job.admitted.owners;
-        // In a large cluster, only the other owners notice soon that an owner has failed.
-        let owners_know = state.peers.is_large()
-            && owners.iter().any(|&it| is_witness(it, &self.job.admitted, state));
+        // The other owners are the first to notice that an owner has failed, and it cannot lead without them.
+        let owners_know = owners.iter().any(|&it| is_witness(it, &self.job.admitted, state));
         let others = state.peers.iter().map(|(peer, _)| peer).take_while(|_| !owners_know);
         let others = others.filter(|peer| !owners.contains(peer));
         // A joining node without a record relays nothing, and reports no lost peer.
@@ -265,7 +264,8 @@ impl AttemptOp {
         let AdmittedRequest { sets, owners, .. } = &self.job.admitted;
         matches!(self.job.origin, Origin::Wide(_))
             && self.request.action.is_read()
-            && state.is_any_full()
+            && (state.is_any_full()
+                || self.failure.as_ref().is_some_and(Failure::is_for_want_of_room))
             && sets.voters().is_reached(Level::Quorum, owners, |it| state.is_linked(it))
     }
 

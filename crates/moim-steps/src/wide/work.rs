@@ -238,7 +238,11 @@ impl Work {
     /// holds the receipt can be suspended. A split cuts off at least two machines.
     pub(super) fn may_miss_receipt(&self, state: &NodeState) -> bool {
         let is_voter = |node| self.facts.voting() != Voting::Regional || state.is_near(node);
-        let lost = state.peers.iter().filter(|&(node, _)| is_voter(node) && !state.is_linked(node));
+        // A suspended lock outlasts its split.
+        let was_lost = |node| {
+            !state.is_linked(node) || state.link_changed_mono_ms(node) >= Some(self.started_mono_ms)
+        };
+        let lost = state.peers.iter().filter(|&(node, _)| is_voter(node) && was_lost(node));
         let mut machines = lost.map(|(_, peer)| peer.info.member.machine);
         self.is_in_doubt()
             && state.placement.policy(self.request.namespace).is_some_and(|it| it.sloppy)

@@ -562,8 +562,8 @@ impl Replica {
         self.collection_transfers.room.reopen(&mut keys, now_ms);
         // A step must not wait for all the collections that a repair or a ring change has queued.
         keys.sort_by_cached_key(|key| {
-            let catch_up = self.collection_transfers.keys.get(&QueueId::local(key));
-            !catch_up.is_some_and(CatchUp::has_vote)
+            let catch_ups = &self.collection_transfers.keys;
+            !QueueId::both(key).iter().filter_map(|it| catch_ups.get(it)).any(CatchUp::has_vote)
         });
         for queue in keys.iter().flat_map(QueueId::both) {
             if self.blocks_other_source(&queue, state) {
