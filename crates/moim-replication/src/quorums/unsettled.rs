@@ -1,7 +1,8 @@
 //! Judges the reply of a replica that cannot get a step settled.
 //!
 //! Such a replica may lack an acknowledged write, or may have stored a write that the step has missed. So its reply must not
-//! help a request to a majority. In a split, steps merge and promise no order, and the reply counts like any other.
+//! help a request to a majority. In a split of a sloppy namespace, steps merge and promise no order, and the reply counts
+//! like any other.
 
 use moim_core::NodeId;
 use moim_core::quorum::Level;
@@ -30,8 +31,14 @@ impl Quorums {
         let voting = admitted.voting;
         let (owners, sets) = state.placement.voters_of(admitted.target.partition, policy, voting);
         // The latches belong to the usual group of the replica. Other voters do not depend on that group.
-        voting == admitted.replication().voting(false) && voting != Voting::Merging && (voting == Voting::Global || owners.contains(&from))
-&& level.resolve(sets.in_force) >= majority(sets.in_force) && sets.voters().is_reached(Level::Quorum, &owners, |owner| state.can_ask(owner))
+        let is_of_group = voting == admitted.replication().voting(false)
+            && voting != Voting::Merging
+            && (voting == Voting::Global || owners.contains(&from));
+        let may_merge = policy.sloppy
+            && !sets.voters().is_reached(Level::Quorum, &owners, |owner| state.can_ask(owner));
+        is_of_group
+            && level.resolve(sets.in_force) >= majority(sets.in_force)
+            && !may_merge
             // A takeover needs disk space, and reads must go on without any.
             && !state.has_full_disk(owners.iter().copied())
             && state.keeps(FenceRule::HoldOn)

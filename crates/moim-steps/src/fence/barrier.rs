@@ -193,7 +193,7 @@ impl Fence {
     }
 
     /// Stops a question from waiting for the votes that have ended or are overdue. Returns whether its answer would be
-    /// incomplete, although a majority is reachable.
+    /// incomplete. That is allowed only in a split of a sloppy namespace, and beside a full disk.
     ///
     /// A refill goes on even then. It may be the only way to get a majority that can settle the vote.
     fn review_votes(&self, question: &mut Question, state: &NodeState) -> bool {
@@ -203,9 +203,9 @@ impl Fence {
                 return false;
             };
             let is_overdue = state.read_latches.is_overdue(id);
-            is_incomplete |= is_overdue
-                && !state.has_full_disk(group.voters.all())
-                && group.voters.is_majority(|it| state.can_ask(it));
+            let may_merge = state.placement.policy(id.namespace).is_some_and(|it| it.sloppy)
+                && !group.voters.is_majority(|it| state.can_ask(it));
+            is_incomplete |= is_overdue && !may_merge && !state.has_full_disk(group.voters.all());
             !is_overdue
         });
         if question.votes.len() < before {
