@@ -32,9 +32,13 @@ impl Reply {
         matches!(self, Self::Status(text) if text == "OK")
     }
 
-    /// The first word of an error, such as `UNAVAILABLE`.
+    /// The first word of an error, such as `UNAVAILABLE`. It skips the prefix of an error about a missing majority.
     pub fn error_code(&self) -> Option<&str> {
-        self.error()?.split(' ').next()
+        let mut words = self.error()?.split(' ');
+        match (words.next()?, words.next()) {
+            ("LOADING" | "CLUSTERDOWN", Some(code @ ("UNAVAILABLE" | "NOQUORUM"))) => Some(code),
+            (code, _) => Some(code),
+        }
     }
 
     /// A bulk string as text.

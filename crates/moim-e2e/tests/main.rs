@@ -94,6 +94,7 @@ mod split;
 mod status;
 mod stopping;
 mod streams;
+mod strict_databases;
 mod tls;
 mod unchanged_settings;
 mod upgrades;

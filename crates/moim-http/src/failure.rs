@@ -168,7 +168,7 @@ mod tests {
         };
         assert_eq!(
             of(&failure, Intent::Read).detail,
-            "read at LOCAL_QUORUM needs 2 replicas, got 2, but not in the data centres that the level \
+            "request at LOCAL_QUORUM needs 2 replicas, got 2, but not in the data centres that the level \
              requires: 0000000000000002 (10.0.0.2:8379) unreachable; nothing was changed"
         );
     }
@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(problem.maybe_applied, Some(false));
         assert_eq!(
             problem.detail,
-            "write at 4 needs 4 replicas, but the namespace has fewer; nothing was changed. Use a lower \
+            "write at 4 needs 4 replicas, but the namespace has fewer; the request was not executed. Use a lower \
              level, or raise the namespace's n"
         );
     }

@@ -8,7 +8,6 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, header};
 use moim_commands::database_number;
-use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
 use moim_protocol::api::Intent;
@@ -248,9 +247,11 @@ async fn define(
     let has_preset = settings.contains_key("preset");
     let (known, wanted) = policies(site, name, mode, &mut settings)?;
     if let Some(before) = &known
-        && before.origin().0 < NamespaceId::NUMBERED
+        && before.is_numbered()
         && *before != wanted
-        && (has_preset || !before.stores_like(&wanted))
+        && (!before.stores_like(&wanted)
+            || (has_preset
+                && (before.slots != wanted.slots || before.is_cache() || wanted.is_cache())))
     {
         return convert(site, Conversion { before: before.clone(), after: wanted }, mode).await;
     }

@@ -7,7 +7,7 @@ use moim_protocol::membership::{Change, FeatureLevel};
 use moim_protocol::status::LevelBlocker;
 
 use super::document::{Blocker, Upgrade};
-use super::problem::Kind;
+use super::problem::{Kind, Refusal};
 use super::query::Query;
 use super::reply::{self, HttpResult};
 use super::ring_change::agree_on;
@@ -16,22 +16,23 @@ use super::site::Site;
 /// Answers a request for the level.
 pub(super) fn show(site: &Site, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
-    answer(site)
+    Ok(reply::json(&current(site)?))
 }
 
 /// Answers a request to raise the level to the highest that this version supports.
 pub(super) async fn finish(site: &Site, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
-    if site.context.handle.view(NodeApi::feature_level) < FeatureLevel::LATEST {
+    let Upgrade { level, latest_level, strict_databases, .. } = current(site)?;
+    if level < latest_level {
         agree_on(site, Change::Raise(FeatureLevel::LATEST), Kind::UpgradeRefused).await?;
     }
-    answer(site)
+    Ok(reply::json(&Upgrade { strict_databases, ..current(site)? }))
 }
 
-fn answer(site: &Site) -> HttpResult {
+fn current(site: &Site) -> Result<Upgrade, Refusal> {
     let handle = &site.context.handle;
     match (handle.view(describe), handle.readiness()) {
-        (Some(upgrade), _) => Ok(reply::json(&upgrade)),
+        (Some(upgrade), _) => Ok(upgrade),
         (None, Err(failure)) => Err(site.refuse(&failure, Intent::Read)),
         (None, Ok(())) => Err(Kind::NotReady.because("this node is not in a cluster yet")),
     }
@@ -47,7 +48,10 @@ pub(super) fn describe(node: &dyn NodeApi) -> Option<Upgrade> {
         protocol: blocker.protocol.map(|protocol| format!("{protocol:#06x}")),
         reason: blocker.reason(),
     };
+    let sloppy = node.namespaces().all();
+    let sloppy = sloppy.filter(|it| view.level < FeatureLevel::SEVEN && it.is_sloppy_database());
     Some(Upgrade {
+        strict_databases: sloppy.map(|it| it.name.clone()).collect(),
         level: view.level.get(),
         latest_level: view.latest.get(),
         can_finish: view.can_be_raised(),

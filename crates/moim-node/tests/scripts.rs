@@ -161,6 +161,11 @@ fn info(node: u64, machine: u64, address: u64) -> MemberInfo {
     }
 }
 
+/// The databases are sloppy, because the scripts have the namespace `strict` for the other case.
+fn numbered() -> Namespace {
+    Namespace { sloppy: true, ..Namespace::new("0") }
+}
+
 fn namespaces() -> Namespaces {
     let carts = Namespace {
         conflict: Conflict::Siblings,
@@ -169,7 +174,7 @@ fn namespaces() -> Namespaces {
         ..Namespace::new("carts")
     };
     let pairs = Namespace { name: "pairs".to_owned(), n: 2.into(), ..carts.clone() };
-    Namespaces::new(&Namespace::new("0"), vec![carts, pairs, Namespace::new("strict")])
+    Namespaces::new(&numbered(), vec![carts, pairs, Namespace::new("strict")])
         .expect("names that can be told apart")
 }
 
@@ -240,6 +245,7 @@ impl World {
         );
         let object = |key: &[u8]| machine.disk.engine().get(Family::Data, key);
         let boot = Boot {
+            strict_databases: [].into(),
             info: info(id, (id - 1) / self.shards + 1, machine.address),
             run: id * 0x10 + machine.starts,
             seed: id,
@@ -425,7 +431,11 @@ impl World {
     /// Starts a node with an empty disk. It joins if `founders` is 0. An unconfigured node has only
     /// the default namespaces.
     fn add(&mut self, id: u64, founders: usize, is_unconfigured: bool) {
-        let namespaces = if is_unconfigured { Namespaces::default() } else { namespaces() };
+        let namespaces = if is_unconfigured {
+            Namespaces::new(&numbered(), Vec::new()).unwrap()
+        } else {
+            namespaces()
+        };
         self.founders = founders;
         self.machines.insert(id, Machine { namespaces, ..Machine::new(id) });
         self.start(id);

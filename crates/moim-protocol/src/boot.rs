@@ -1,8 +1,10 @@
 //! The inputs with which a node starts: its identity, random numbers, settings and persisted state.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use moim_core::NamespaceId;
 use moim_core::object::paged::{PageSource, VolumeRows};
 use moim_core::ring::PartitionCount;
 
@@ -61,6 +63,8 @@ pub struct Boot {
     pub partitions: PartitionCount,
     /// The configured namespace policies.
     pub namespaces: Namespaces,
+    /// The configured databases that are strict if this node founds a cluster ([`ClusterRecord::strict`]).
+    pub strict_databases: BTreeSet<NamespaceId>,
     /// The node's settings.
     pub options: Options,
 }
@@ -97,6 +101,7 @@ impl Boot {
             founding_members: 1,
             partitions: PartitionCount::DEFAULT,
             namespaces: Namespaces::default(),
+            strict_databases: BTreeSet::new(),
             options: Options::default(),
         }
     }

@@ -79,7 +79,7 @@ impl fmt::Display for ReplicaError {
 /// Whether a failed request was a read or a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Intent {
-    /// A read. Nothing was changed.
+    /// A read, or a write that was not sent. Nothing was changed.
     Read,
     /// A write. It may have been stored although it was not acknowledged.
     Write,

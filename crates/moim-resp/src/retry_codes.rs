@@ -1,6 +1,7 @@
 //! The error codes that make Redis clients retry a command.
 
 use moim_protocol::api::{Failure, NotReady};
+use moim_router::failure::lacks_majority;
 
 use super::node::ServerNode;
 use super::settings::Port;
@@ -22,7 +23,8 @@ pub(crate) fn known_word(text: &[u8], port: Port, node: &ServerNode) -> Option<&
         )
     };
     match (port, text.split(|byte| *byte == b' ').next()?) {
-        (Port::Cluster, b"NOTREADY" | b"NOQUORUM") => Some("CLUSTERDOWN"),
+        (Port::Plain, _) if lacks_majority(text) => Some("LOADING"),
+        (Port::Cluster, code) if code == b"NOTREADY" || lacks_majority(text) => Some("CLUSTERDOWN"),
         (Port::Cluster, b"OVERLOADED") => Some("TRYAGAIN"),
         (Port::Plain, b"NOTREADY") if starts() => Some("LOADING"),
         _ => None,

@@ -212,6 +212,7 @@ fn boot(
         stored_former_record: engine.get(Family::Meta, keyspace::META_FORMER_RECORD)?,
         founding_members: if may_found { config.node.founding_members() } else { 0 },
         partitions,
+        strict_databases: config.cluster.strict_databases(&namespaces),
         namespaces,
         options: Options { max_clock_skew_ms, ..options(config) },
     })

@@ -317,8 +317,8 @@ impl Stage {
     /// Plays a whole run on the slots of an available namespace.
     fn play_fenced(&mut self, settings: &Settings) {
         if self.found().is_some() {
-            let mut act =
-                FencedAct::new(&mut self.world, Random::new(settings.seed).fork("requests"));
+            let random = Random::new(settings.seed).fork("requests");
+            let mut act = FencedAct::new(&mut self.world, random, is_sloppy(settings));
             let played = act.play();
             self.requests_in_groups = act.requests();
             self.note_end(played);
@@ -349,10 +349,9 @@ impl Stage {
     /// Plays a whole run with programs across slots.
     fn play_across(&mut self, settings: &Settings) {
         if self.found().is_some() {
-            let mut act = crate::world::AcrossAct::new(
-                &mut self.world,
-                Random::new(settings.seed).fork("requests"),
-            );
+            let random = Random::new(settings.seed).fork("requests");
+            let mut act =
+                crate::world::AcrossAct::new(&mut self.world, random, is_sloppy(settings));
             let played = act.play();
             self.requests_in_groups = act.requests();
             self.note_end(played);
@@ -532,4 +531,9 @@ impl Stage {
             trace: world.trace.into_text(),
         }
     }
+}
+
+/// Whether a run with one fault at a time uses a sloppy namespace instead of a default database.
+fn is_sloppy(settings: &Settings) -> bool {
+    Random::new(settings.seed).fork("namespace").chance(400)
 }

@@ -106,6 +106,8 @@ pub struct Founding {
     reminders: Rotation,
     /// The configured namespaces. Their limits are the same on all founders.
     namespaces: Namespaces,
+    /// The databases that this node's configuration leaves strict.
+    strict: BTreeSet<NamespaceId>,
     /// The uptime until which members of an existing cluster may still connect, or 0 once it has
     /// passed.
     wait_ms: u32,
@@ -161,6 +163,7 @@ impl Founding {
             told,
             reminders,
             namespaces: Namespaces::default(),
+            strict: BTreeSet::new(),
             wait_ms: 0,
             existing_members: VecMap::new(),
         }
@@ -173,10 +176,14 @@ impl Founding {
         self
     }
 
-    /// Sets the configured namespaces.
+    /// Sets the configured namespaces, and the databases among them that start strict.
     #[must_use]
-    pub(crate) fn with_namespaces(self, namespaces: Namespaces) -> Self {
-        Self { namespaces, ..self }
+    pub(crate) fn with_namespaces(
+        self,
+        namespaces: Namespaces,
+        strict: BTreeSet<NamespaceId>,
+    ) -> Self {
+        Self { namespaces, strict, ..self }
     }
 
     /// Delays the founding until the node has run for `wait_ms`.
@@ -320,12 +327,15 @@ impl Founding {
         let ring = Ring::found_in(Layout::Teams, self.partitions, placed, self.copies)?;
         let one_slot: BTreeSet<NamespaceId> =
             self.terms.values().flat_map(|terms| &terms.one_slot).copied().collect();
+        let strict =
+            if level >= FeatureLevel::SEVEN { self.strict.clone() } else { BTreeSet::new() };
         let ids: Vec<u32> = one_slot.iter().map(|id| id.0).collect();
         // The terms are part of the digest, so all founders agree on them.
-        let text = format!("{:?} {members:?} {level} {ids:?}", self.partitions);
+        let mut text = format!("{:?} {members:?} {level} {ids:?}", self.partitions);
+        text.extend(strict.iter().map(|id| format!(" {}", id.0)));
         let cluster = moim_core::fingerprint(text.as_bytes());
         let mut record =
-            ClusterRecord { level, one_slot, ..ClusterRecord::new(cluster, ring, members) };
+            ClusterRecord { level, one_slot, strict, ..ClusterRecord::new(cluster, ring, members) };
         record.follow_limits(&self.namespaces, |_| true);
         debug_assert!(record.is_in_force(self.own), "the founder is missing from its own ring");
         Ok(record)

@@ -15,6 +15,8 @@ pub struct Upgrade {
     pub can_finish: bool,
     /// The nodes that block raising the level.
     pub blockers: Vec<Blocker>,
+    /// The sloppy databases that raising the level makes strict, or that this request has made strict.
+    pub strict_databases: Vec<String>,
 }
 
 /// A node that blocks raising the feature level.

@@ -7,6 +7,7 @@
 //! | `killed_cluster` | a cluster of release 4 that was killed under load |
 //! | `old_tables` | the sorted tables of release 5 |
 //! | `scripts_and_scans` | the texts that scripts store, and scans, on release 6 and on this version |
+//! | `sloppy_databases` | the databases that the upgrade makes strict |
 //! | `load` | clients that write during an upgrade |
 
 mod killed_cluster;
@@ -14,6 +15,7 @@ mod load;
 mod old_tables;
 mod previous_release;
 mod scripts_and_scans;
+mod sloppy_databases;
 mod stopped_clusters;
 
 use std::fs;

@@ -589,7 +589,7 @@ fn moves_members(change: &Change) -> bool {
 
 fn applies(definition: &Definition, record: &ClusterRecord, state: &NodeState) -> bool {
     let origin = definition.after.origin();
-    definition.applies_to(plan::namespace(record, state.placement.configured(), origin))
+    definition.applies_to(plan::namespace(record, state.placement.configured(), origin).as_ref())
 }
 
 /// Whether the reason for a queued change still holds.

@@ -140,6 +140,9 @@ pub struct ClusterRecord {
     /// Namespaces whose keys share one slot. A configuration can ask for one slot, but cannot undo
     /// it.
     pub one_slot: BTreeSet<NamespaceId>,
+    /// The databases whose configured policy is overridden to be strict. A configuration that omits `sloppy` is compared
+    /// between nodes as if it said `true`, because that was the default of version 0.7.0. It needs feature level 7.
+    pub strict: BTreeSet<NamespaceId>,
     /// The namespaces that get one slot or are converted if all members find them empty. They
     /// reject writes meanwhile.
     pub switching: BTreeSet<NamespaceId>,
@@ -181,6 +184,7 @@ impl ClusterRecord {
             namespaces: BTreeMap::new(),
             level: FeatureLevel::BASE,
             one_slot: BTreeSet::new(),
+            strict: BTreeSet::new(),
             switching: BTreeSet::new(),
             conversions: BTreeMap::new(),
             losses: Vec::new(),

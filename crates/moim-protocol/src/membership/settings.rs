@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use moim_core::NamespaceId;
 use moim_core::ring::PartitionCount;
 
-use super::ClusterRecord;
-use crate::namespace::{Namespace, Namespaces, Slots};
+use super::{ClusterRecord, FeatureLevel};
+use crate::namespace::{Namespace, NamespaceEntry, Namespaces, Slots};
 
 /// The `[cluster]` settings of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,11 +144,34 @@ impl Namespaces {
     #[must_use]
     pub fn in_record(&self, record: &ClusterRecord) -> Self {
         self.with(&record.namespaces)
+            .with_strict(&record.strict_databases())
             .with_generations(
                 |origin| record.replacements.current.of(origin).id,
                 record.replacements.spares(),
             )
             .with_one_slot(&record.one_slot)
+    }
+}
+
+impl ClusterRecord {
+    /// The databases that are strict although their configured policy is sloppy.
+    pub fn strict_databases(&self) -> BTreeSet<NamespaceId> {
+        self.strict.iter().copied().filter(|id| !self.namespaces.contains_key(id)).collect()
+    }
+
+    /// Raises the feature level. Level 7 makes the sloppy databases strict, because they do not say whether their owner
+    /// has chosen that.
+    pub fn raise(&mut self, level: FeatureLevel, configured: &Namespaces) {
+        if self.level < FeatureLevel::SEVEN && level >= FeatureLevel::SEVEN {
+            let sloppy = configured.all().filter(|it| it.is_sloppy_database());
+            self.strict = sloppy.map(Namespace::origin).collect();
+            for entry in self.namespaces.values_mut() {
+                if let NamespaceEntry::Defined(policy) = entry {
+                    policy.sloppy &= !policy.is_sloppy_database();
+                }
+            }
+        }
+        self.level = self.level.max(level);
     }
 }
 

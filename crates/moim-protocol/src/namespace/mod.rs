@@ -227,14 +227,11 @@ const USUAL_VALUE_BYTES_DEFAULT: u64 = 1 << 20;
 pub const SCRIPTS: NamespaceId = NamespaceId(u32::MAX);
 
 impl Namespace {
-    /// A namespace with the default policy: last writer wins, three replicas, and quorum reads and
-    /// writes. A named namespace is strict. A numbered one is sloppy, because a session store
-    /// prefers availability.
+    /// A namespace with the default policy: last writer wins, three replicas, and strict quorums.
     pub fn new(name: impl Into<String>) -> Self {
-        let name = name.into();
         Self {
-            sloppy: NamespaceId::of_name(&name).0 < NamespaceId::NUMBERED,
-            name,
+            name: name.into(),
+            sloppy: false,
             mode: Mode::Available,
             conflict: Conflict::Lww,
             slots: Slots::ByKey,
@@ -263,6 +260,23 @@ impl Namespace {
     pub fn consistent(self) -> Self {
         let (mode, conflict, level) = (Mode::Consistent, Conflict::Lww, Level::Quorum);
         Self { mode, conflict, r: level, w: level, sloppy: false, ..self }
+    }
+
+    /// Whether this is one of the databases 0 to 15.
+    pub fn is_numbered(&self) -> bool {
+        self.origin().0 < NamespaceId::NUMBERED
+    }
+
+    /// Whether this is a numbered database that merges only because it is sloppy. Those with siblings, or with local or low
+    /// levels, merge anyway.
+    pub fn is_sloppy_database(&self) -> bool {
+        let copies = self.n.total();
+        let is_majority = |level: Level| !level.is_local() && level.resolve(copies) > copies / 2;
+        self.sloppy
+            && self.is_numbered()
+            && self.conflict == Conflict::Lww
+            && is_majority(self.r)
+            && is_majority(self.w)
     }
 
     /// Rejects read leases in a namespace that cannot have them.
@@ -494,15 +508,34 @@ mod tests {
     fn fingerprints_match_those_of_earlier_releases() {
         assert_eq!(Namespace::new("carts").said(), "lww 3 QUORUM QUORUM false 0 0 10240 carts\n");
         // If this value changes, this version can no longer connect to older ones.
-        assert_eq!(Namespaces::default().fingerprint(), 1_717_153_410_624_191_702);
-        let level = |r| Namespace { r, ..Namespace::new("0") };
         let set = |namespace| Namespaces::new(&namespace, Vec::new()).unwrap().fingerprint();
+        assert_eq!(
+            set(Namespace { sloppy: true, ..Namespace::new("0") }),
+            1_717_153_410_624_191_702
+        );
+        let level = |r| Namespace { r, ..Namespace::new("0") };
         assert_ne!(set(level(Level::Count(1))), set(level(Level::Quorum)));
         // Release 1 has a different default limit, and includes a configured limit in its
         // fingerprint.
         let limit = |max_pair_bytes| Namespace { max_pair_bytes, ..Namespace::new("0") };
         assert_eq!(set(limit(Some(10_240))), Namespaces::default().fingerprint());
         assert_ne!(set(limit(Some(PAIR_BYTES_DEFAULT))), Namespaces::default().fingerprint());
+    }
+
+    #[test]
+    fn a_database_that_merges_anyway_is_no_sloppy_database() {
+        let sloppy = |name| Namespace { sloppy: true, ..Namespace::new(name) };
+        assert!(sloppy("15").is_sloppy_database());
+        assert!(Namespace { n: 1.into(), w: Level::Count(1), ..sloppy("0") }.is_sloppy_database());
+        for other in [
+            Namespace::new("0"),
+            sloppy("sessions"),
+            Namespace { conflict: Conflict::Siblings, ..sloppy("0") },
+            Namespace { r: Level::Count(1), ..sloppy("0") },
+            Namespace { w: Level::LocalQuorum, ..sloppy("0") },
+        ] {
+            assert!(!other.is_sloppy_database(), "{other:?}");
+        }
     }
 
     #[test]

@@ -117,8 +117,15 @@ impl Namespaces {
     /// numbered namespaces.
     pub fn made(&self, name: &str, version: u64) -> Namespace {
         assert!(version > 0, "version 0 is reserved for configured namespaces");
-        let Namespace { sloppy, name, .. } = Namespace::new(name);
-        Namespace { name, sloppy, made: version, ..self.usual.clone() }
+        Namespace { name: name.to_owned(), sloppy: false, made: version, ..self.usual.clone() }
+    }
+
+    /// The same namespaces, of which those with these origins are strict. The fingerprints stay the same.
+    pub(crate) fn with_strict(mut self, strict: &BTreeSet<NamespaceId>) -> Self {
+        for (_, policy) in (&mut self.by_origin).into_iter().filter(|(id, _)| strict.contains(id)) {
+            policy.sloppy = false;
+        }
+        self.indexed()
     }
 
     /// Applies the changes in the cluster record. If the configuration later defines a name that a

@@ -153,6 +153,9 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {
         ByNamespace::put(out, &record.lifetimes);
         namespace::put_conversions(out, &record.conversions);
     }
+    if record.level >= FeatureLevel::SEVEN {
+        ByNamespace::put(out, &record.strict);
+    }
 }
 
 fn put_users(out: &mut Vec<u8>, users: &Users) {
@@ -242,6 +245,9 @@ pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> 
     if level >= FeatureLevel::FIVE {
         record.lifetimes = ByNamespace::take(reader, "lifetimes")?;
         record.conversions = namespace::conversions(reader)?;
+    }
+    if level >= FeatureLevel::SEVEN {
+        record.strict = ByNamespace::take(reader, "strict databases")?;
     }
     Ok(record)
 }

@@ -186,7 +186,11 @@ fn settings() -> Message {
     Message::Membership(MembershipMessage::Settings(Box::new(crate::membership::Settings {
         partitions: PartitionCount::DEFAULT,
         max_clock_skew_ms: 9,
-        namespaces: Namespaces::new(&Namespace::new("0"), vec![carts]).unwrap(),
+        namespaces: Namespaces::new(
+            &Namespace { sloppy: true, ..Namespace::new("0") },
+            vec![carts],
+        )
+        .unwrap(),
     })))
 }
 
@@ -242,7 +246,7 @@ fn changed(founded: &ClusterRecord) -> ClusterRecord {
 }
 
 /// A cluster's first record and a later one, in each format.
-pub(super) fn records() -> [Message; 4] {
+pub(super) fn records() -> [Message; 5] {
     let partitions = PartitionCount::new(256).unwrap();
     let ring = moim_core::ring::Ring::found(partitions, vec![info(1).member], 3).unwrap();
     let level = FeatureLevel::new(3).expect("level 3 can be read");
@@ -278,7 +282,9 @@ pub(super) fn records() -> [Message; 4] {
         ..later.clone()
     };
     let first = ClusterRecord { level: FeatureLevel::FIRST, ..(*record).clone() };
-    [later, first, raised, *record]
+    let strict = [NamespaceId(0), NamespaceId(15)].into();
+    let seventh = ClusterRecord { level: FeatureLevel::SEVEN, strict, ..(*record).clone() };
+    [later, first, raised, *record, seventh]
         .map(|record| Message::Membership(MembershipMessage::Record(Box::new(record))))
 }
 

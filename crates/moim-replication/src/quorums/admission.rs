@@ -61,7 +61,8 @@ impl Quorums {
             forwarded => forwarded.min(PAIR_BYTES_MAX),
         };
         check_size(pair_bytes_max, request)?;
-        let (started_mono_ms, deadline_mono_ms) = time_span(request, state)?;
+        let (r, w) = levels_of(request, policy);
+        let (started_mono_ms, deadline_mono_ms) = time_span(request, (r, w), state)?;
         if !request.action.is_read() {
             if state.placement.is_switching(namespace) {
                 return Err(Failure::NotReady(NotReady::Switching));
@@ -73,7 +74,6 @@ impl Quorums {
         }
         let unfounded = Failure::NotReady(NotReady::Stopping);
         let target = target.ok_or(unfounded)?;
-        let (r, w) = levels_of(request, policy);
         let placing = placing_of(request, policy, state);
         check_levels(&request.action, r, w, placing.replication.copies)?;
         let mut admitted = AdmittedRequest {
@@ -287,12 +287,22 @@ fn check_levels(action: &Action, r: Level, w: Level, copies: u8) -> Result<(), F
     Ok(())
 }
 
+/// A request that may wait for another data centre gets this many timeouts. It can take ten round trips.
+const FAR_TIMEOUTS: u32 = 3;
+
 /// Returns when a request arrived and when it times out. Fails if it has spent its time waiting for the turn.
-fn time_span(request: &Request, state: &NodeState) -> Result<(u64, u64), Failure> {
+fn time_span(
+    request: &Request,
+    (r, w): (Level, Level),
+    state: &NodeState,
+) -> Result<(u64, u64), Failure> {
     let started_mono_ms = state.now.mono_ms.saturating_sub(u64::from(state.queued_ms));
     let timeout_ms = request.timeout_ms.unwrap_or_else(|| {
         let extra = request.action.programs().iter().map(Program::extra_time_ms);
-        extra.fold(state.options.request_timeout_ms, u32::saturating_add)
+        let has_centres = state.placement.ring().is_some_and(|it| !it.centres().is_empty());
+        let timeouts =
+            if has_centres && !(r.is_local() && w.is_local()) { FAR_TIMEOUTS } else { 1 };
+        extra.fold(state.options.request_timeout_ms.saturating_mul(timeouts), u32::saturating_add)
     });
     let timeout_ms = timeout_ms.min(state.options.request_timeout_max_ms);
     let wait_ms = request.action.watch().map_or(0, Watch::bounded_wait_ms);

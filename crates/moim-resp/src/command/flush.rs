@@ -209,7 +209,7 @@ async fn delete(server: &RedisServer, walk: &Walk, has_deleted: &mut bool) -> Re
     };
     server.keyspace_lines.clear();
     match result {
-        Err(error) if *has_deleted && walk.router.node.is_consistent(walk.template.namespace) => {
+        Err(error) if *has_deleted && failure::is_transient(&error) => {
             Err(failure::done_in_part(&error))
         }
         result => result,

@@ -13,7 +13,7 @@ use moim_commands::program::ProgramResult;
 use moim_commands::{OwnedArguments, Value};
 use moim_core::NamespaceId;
 use moim_protocol::Outcome;
-use moim_protocol::api::Failure;
+use moim_protocol::api::{Failure, Intent};
 use moim_router::answer::{CustomShape, mismatch, single};
 use moim_router::{LocalNode, failure};
 use moim_runtime::out::Out;
@@ -160,10 +160,10 @@ impl ItemShape {
             },
             Outcome::Failed(Failure::NamespaceFull(_)) => Err(Reply::error(OUT_OF_MEMORY)),
             // `gat` may have changed the expiry of its other keys.
-            Outcome::Failed(failure @ Failure::NoQuorum { .. })
-                if matches!(self.style, Style::Listed { .. })
-                    && self.operation.expiry.is_some() =>
-            {
+            Outcome::Failed(
+                failure @ (Failure::NoQuorum { .. }
+                | Failure::Unavailable { intent: Intent::Read, .. }),
+            ) if matches!(self.style, Style::Listed { .. }) && self.operation.expiry.is_some() => {
                 Err(failure::done_in_part(&failed(failure)))
             }
             Outcome::Failed(failure) => Err(failed(failure)),

@@ -98,7 +98,7 @@ fn an_unavailable_key_does_not_fail_the_other_commands_of_its_run() {
     on_loop(async {
         let ports = Ports::of_staged_anew(RespSettings::default()).await;
         let replies = at_once(&ports, &["INCR !noquorum", "INCR a", "GET a"]).await;
-        assert!(replies[0].starts_with("-NOQUORUM"), "{replies:?}");
+        assert!(replies[0].starts_with("-LOADING NOQUORUM"), "{replies:?}");
         assert_eq!(replies[1..], [":1", "\"1\""]);
         // After a timeout, the commands may have run.
         let replies = at_once(&ports, &["INCR !timeout", "INCR a"]).await;

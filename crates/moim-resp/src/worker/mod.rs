@@ -241,11 +241,6 @@ impl Worker {
             let mut reply = pending.reply.unwrap_or(Reply::Silence);
             let took = ended.saturating_duration_since(pending.started);
             self.window.note_ended(took, connection.flow.borrow().len());
-            if let Reply::Error(text) = &mut reply
-                && let Some(word) = known_word(text, connection.port, &connection.server.node)
-            {
-                *text = [word.as_bytes(), b" ", text].concat().into();
-            }
             let mut flow = connection.flow.borrow_mut();
             let names = flow.names.oldest(pending.names_bytes);
             connection.server.ended(&connection, pending.command, names, took, &reply);
@@ -253,6 +248,11 @@ impl Worker {
             drop(flow);
             if matches!(&reply, Reply::Error(text) if self.fails_over(text)) {
                 break;
+            }
+            if let Reply::Error(text) = &mut reply
+                && let Some(word) = known_word(text, connection.port, &connection.server.node)
+            {
+                *text = [word.as_bytes(), b" ", text].concat().into();
             }
             if let Some(queued) = pending.queued {
                 reply = failure::shaped_for_exec(reply, queued);

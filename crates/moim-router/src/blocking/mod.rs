@@ -4,7 +4,8 @@
 //! key's owner sends one when the key receives something, and `queues` then decides which waiters try again.
 //!
 //! A wake-up is lost if the owner changes or the element arrives through repair. So each key is also *probed* once a
-//! second, by a program that only reads. A probe that fails changes nothing, so no client hears of it.
+//! second, by a program that only reads. If it finds no majority, the clients try again and get that error. They
+//! would otherwise time out with nil, although their key has an element.
 //!
 //! The clients of one node retry oldest first.
 
@@ -146,7 +147,9 @@ pub(crate) fn probe(router: &Rc<Router>, waited: &WaitedKey) {
                 must_exist || reply.integer() != Some(0)
             }
             // The clients' own attempts then return this error.
-            Outcome::Failed(Failure::NoSuchNamespace) => true,
+            Outcome::Failed(
+                Failure::NoSuchNamespace | Failure::Unavailable { .. } | Failure::NoQuorum { .. },
+            ) => true,
             _ => false,
         };
         if let Some(router) = asker.upgrade().filter(|_| is_due) {

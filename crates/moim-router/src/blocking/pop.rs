@@ -13,7 +13,7 @@ use moim_protocol::api::Action;
 use moim_protocol::rule::Safeguard;
 
 use crate::blocking::{Finding, Wait, WaitedKey, probe};
-use crate::failure::is_transient;
+use crate::failure::is_brief;
 use crate::table::Command;
 use crate::{Call, Connection, Decided, Plan, Route, consistent, finish, route};
 
@@ -111,9 +111,9 @@ impl Pop {
             }
             if self.sources.len() > 1 && self.connection.router.node.keeps(Safeguard::KeyPriority) {
                 match self.attempt_on_all().await {
-                    // One key that has another type or is unavailable must not block the others.
-                    Some(reply) if self.is_about_one_key(&reply) => {}
-                    Some(reply) if !is_transient(&reply) => return Ok(Some(reply)),
+                    // One key that has another type must not block the others.
+                    Some(reply) if reply.has_code(&["WRONGTYPE"]) => {}
+                    Some(reply) if !is_brief(&reply) => return Ok(Some(reply)),
                     _ => {
                         for source in woken {
                             wait.end_turn(source, Finding::Empty);
@@ -126,7 +126,7 @@ impl Pop {
             let finding = match self.attempt_on(source).await {
                 None => Finding::Empty,
                 // Nothing was popped, and the next probe brings another turn.
-                Some(reply) if is_transient(&reply) => Finding::Empty,
+                Some(reply) if is_brief(&reply) => Finding::Empty,
                 // As in Redis, the client goes on waiting if its key gets a value of another type.
                 Some(reply) if reply.has_code(&["WRONGTYPE"]) && !self.has_wrong_target().await => {
                     Finding::MaybeMore
@@ -135,12 +135,6 @@ impl Pop {
             };
             wait.end_turn(source, finding);
         }
-    }
-
-    /// Whether a pop of a single key may follow this error. A consistent namespace never skips an unavailable key.
-    fn is_about_one_key(&self, reply: &Reply) -> bool {
-        let is_consistent = self.connection.router.node.is_consistent(self.template.namespace);
-        reply.has_code(&["WRONGTYPE"]) || (is_transient(reply) && !is_consistent)
     }
 
     async fn attempt_on_all(&self) -> Option<Reply> {

@@ -16,7 +16,7 @@ use moim_protocol::api::Action;
 
 use crate::blocking::pop::check_key_count;
 use crate::blocking::{Finding, Wait, WaitedKey};
-use crate::failure::is_transient;
+use crate::failure::{is_brief, is_in_doubt};
 use crate::{Call, Connection, Decided, Plan, Route, consistent, route};
 
 /// Once a reply has this many bytes, streams of further slots are left for the client's next call.
@@ -136,11 +136,11 @@ impl Reading {
     /// Whether the reply to a later attempt goes to the client.
     fn ends_wait(&self, reply: &Reply) -> bool {
         if self.group.is_some() {
-            return !is_transient(reply);
+            return !is_brief(reply);
         }
         // An `XREAD` changes nothing, so it can be repeated after a failure. As in Redis, it also goes on waiting if its
         // key gets a value of another type.
-        !is_transient(reply) && !reply.has_code(&["WRONGTYPE", "TIMEOUT", "UNAVAILABLE"])
+        !is_brief(reply) && !is_in_doubt(reply) && !reply.has_code(&["WRONGTYPE"])
     }
 
     async fn attempt_on_all(&mut self) -> Option<Reply> {

@@ -7,6 +7,7 @@ pub mod text;
 
 use moim_commands::Reply;
 use moim_core::NamespaceId;
+use moim_core::quorum::Level;
 use moim_protocol::api::{Failure, NotReady};
 use moim_protocol::namespace::Namespace;
 
@@ -22,10 +23,17 @@ pub fn reply(failure: &Failure, namespace: NamespaceId, node: &LocalNode) -> Rep
         return reply(&Failure::NotReady(NotReady::Switching), namespace, node);
     }
     let address = |id| node.record(|record| Some(record?.member(id)?.peer_address.clone()));
+    let is_strict = |it: &Namespace| !it.sloppy && !it.is_consistent() && !it.evicts();
+    let is_strict = node.namespaces(|all| all.get(namespace).is_some_and(is_strict));
     let namespace = namespace_name(namespace, node);
     let context =
         Context { protocol: Protocol::Redis, namespace: Some(&namespace), address: &address };
-    Reply::error(format!("{} {}", code(failure), describe(failure, context)))
+    let mut error = format!("{} {}", code(failure), describe(failure, context));
+    let is_usual = matches!(failure, Failure::Unavailable { level, .. } if *level != Level::All);
+    if is_strict && is_usual && lacks_majority(error.as_bytes()) {
+        error.push_str(". For data that may be merged after a split, use the preset 'sessions'");
+    }
+    Reply::error(error)
 }
 
 fn code(failure: &Failure) -> &'static str {
@@ -101,8 +109,14 @@ pub fn namespace_name(id: NamespaceId, node: &LocalNode) -> String {
 
 /// Whether a write may have been applied despite this error.
 pub fn is_in_doubt(error: &Reply) -> bool {
-    let code = error.error_text().and_then(|text| text.split(|byte| *byte == b' ').next());
-    matches!(code, Some(b"TIMEOUT" | b"UNAVAILABLE"))
+    error.has_code(&["TIMEOUT", "UNAVAILABLE"]) && !error.error_text().is_some_and(lacks_majority)
+}
+
+/// Whether this error says that too few copies were reachable, and that the command has not run.
+pub fn lacks_majority(error: &[u8]) -> bool {
+    let says = |words: &str| error.windows(words.len()).any(|it| it == words.as_bytes());
+    error.starts_with(b"NOQUORUM ")
+        || (error.starts_with(b"UNAVAILABLE ") && says(text::NOT_EXECUTED))
 }
 
 /// The error for a write of several requests, of which one has failed with `cause` while others may have been done.
@@ -119,8 +133,8 @@ pub(crate) const SCRIPT_ACROSS_SLOTS: &[u8] =
     b"CROSSSLOT Keys in request don't hash to the same slot: a script runs at one node; nothing was changed";
 
 /// The error codes which prove that a transaction has not run. `TOOLARGE` does not, because it can refer to the reply.
-const NOT_EXECUTED: [&str; 6] =
-    ["CROSSSLOT", "LOADING", "NOQUORUM", "NOTREADY", "OVERLOADED", "TRYAGAIN"];
+/// `LOADING` keeps its place, because workers survive that code and exit on `EXECABORT`.
+const NOT_EXECUTED: [&str; 4] = ["CROSSSLOT", "NOTREADY", "OVERLOADED", "TRYAGAIN"];
 
 /// Turns the failure of a whole transaction into `-EXECABORT`, if the transaction has certainly not run.
 ///
@@ -138,7 +152,12 @@ pub fn shaped_for_exec(reply: Reply, queued: u32) -> Reply {
 
 /// Whether the reply is an error that has changed nothing and may not occur again.
 pub fn is_transient(reply: &Reply) -> bool {
-    reply.has_code(&["OVERLOADED", "NOTREADY", "TRYAGAIN", "NOQUORUM"])
+    is_brief(reply) || reply.error_text().is_some_and(lacks_majority)
+}
+
+/// Whether such an error normally ends within moments, so that a blocked client goes on waiting.
+pub(crate) fn is_brief(reply: &Reply) -> bool {
+    reply.has_code(&["OVERLOADED", "NOTREADY", "TRYAGAIN"])
 }
 
 /// The error while the node has no ring yet.

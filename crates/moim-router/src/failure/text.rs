@@ -12,6 +12,9 @@ use moim_protocol::namespace::PAIR_BYTES_MAX;
 /// A suggested size limit is a multiple of this many bytes.
 const PAIR_STEP_BYTES: u64 = 1_024;
 
+/// The words of an `UNAVAILABLE` error that allow a retry. A level above the namespace's n says it in other words.
+pub(super) const NOT_EXECUTED: &str = "nothing was changed";
+
 /// The protocol of the client, which decides the remedies that it can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
@@ -46,8 +49,8 @@ pub fn describe(failure: &Failure, context: Context<'_>) -> String {
     match failure {
         Failure::Unavailable { intent, level, needed, got: 0, missing } if missing.is_empty() => {
             format!(
-                "{} at {level} needs {needed} replicas, but the namespace has fewer; nothing was \
-                 changed. Use a lower level, or raise the namespace's n",
+                "{} at {level} needs {needed} replicas, but the namespace has fewer; the request was not \
+                 executed. Use a lower level, or raise the namespace's n",
                 verb(*intent)
             )
         }
@@ -136,7 +139,7 @@ fn not_consistent(namespace: Option<&str>) -> String {
 
 fn verb(intent: Intent) -> &'static str {
     match intent {
-        Intent::Read => "read",
+        Intent::Read => "request",
         Intent::Write => "write",
     }
 }
@@ -197,7 +200,7 @@ fn unavailable(
     let missing = missing.iter().map(|(node, why)| format!("{} {why}", context.node(*node)));
     let missing = missing.collect::<Vec<_>>().join(", ");
     let outcome = match intent {
-        Intent::Read => "nothing was changed",
+        Intent::Read => NOT_EXECUTED,
         Intent::Write => "not acknowledged; it may still have been written",
     };
     let verb = verb(intent);
@@ -223,7 +226,7 @@ fn not_ready(reason: NotReady) -> String {
     match reason {
         NotReady::Founding { met, expected } if met == expected => format!(
             "{met} of {expected} founding members have met; waiting for them to agree; if this takes more than a few \
-             seconds, check that each reaches all others and has the same --found"
+             seconds, check that each reaches all others and has the same --found and [cluster] settings"
         ),
         NotReady::Founding { met, expected } => format!(
             "{met} of {expected} founding members have met; start the others, or check --found on \
@@ -319,7 +322,7 @@ mod tests {
                     context
                 ),
                 format!(
-                    "read at {level} needs 2 replicas, got 2, but it also depends on a replica that is \
+                    "request at {level} needs 2 replicas, got 2, but it also depends on a replica that is \
                      missing: 0000000000000001 no answer in 900 ms; nothing was changed"
                 )
             );

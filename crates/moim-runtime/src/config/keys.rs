@@ -365,7 +365,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
         node.script_steps_max,
         "Lua instructions that a script may execute before it is stopped and its writes are undone. The node does nothing else while a script runs. A script is also stopped after 800 ms of processor time; above 100,000,000 steps, that time grows in proportion."
     ),
-    key!(node.options.request_timeout_ms, "The timeout for a request, unless the client sets one."),
+    key!(
+        node.options.request_timeout_ms,
+        "The timeout for a request, unless the client sets one. With several data centres, a request gets three times as long unless its levels are local."
+    ),
     key!(
         node.options.stand_in_after_ms,
         "How long a request to a sloppy namespace waits for unresponsive owners before it uses fallback nodes. It must be below request_timeout_ms."
@@ -480,7 +483,7 @@ pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
     ),
     key!(
         sloppy,
-        "Whether healthy fallback nodes replace unreachable owners and count towards r and w. The default is true for namespaces 0 to 15 and false for all others."
+        "Whether healthy fallback nodes replace unreachable owners and count towards r and w. Both sides of a split then serve, and can grant the same lock. The default is true only for databases 0 to 15 with siblings, or with local or low levels. On a running cluster, change it with `moim namespace set`."
     ),
     key!(
         key_by_key,

@@ -1,5 +1,8 @@
 //! The configured namespaces, and their conversion to policies with the defaults of `[cluster]`.
 
+use std::collections::BTreeSet;
+
+use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
 pub use moim_protocol::namespace::Mode;
@@ -90,7 +93,7 @@ impl NamespaceConfig {
             max_pair_bytes: self.max_pair_bytes.or(Some(cluster.max_pair_bytes)),
             max_bytes: self.max_bytes.or(Some(SizeLimit(0))),
             when_full: Some(self.when_full.unwrap_or_default()),
-            sloppy: Some(self.sloppy.unwrap_or_else(|| Namespace::new(&self.name).sloppy)),
+            sloppy: self.sloppy.or(Some(false)),
             ..self
         }
     }
@@ -100,7 +103,7 @@ impl NamespaceConfig {
         let limit = |limit: u64| (limit > 0).then_some(limit);
         let (usual, when_full) = (Namespace::new(&self.name), self.when_full.unwrap_or_default());
         let policy = Namespace {
-            sloppy: self.sloppy.unwrap_or(usual.sloppy && when_full == WhenFull::Reject),
+            sloppy: self.sloppy.unwrap_or(usual.sloppy),
             max_bytes: self.max_bytes.and_then(|it| limit(it.0)),
             when_full,
             conflict: self.conflict.unwrap_or(usual.conflict),
@@ -208,11 +211,25 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 impl ClusterConfig {
-    /// Policies of the numbered and the named namespaces.
+    /// The policies that nodes compare when they connect. A database without the setting `sloppy` is sloppy here, as in
+    /// version 0.7.0. The cluster record makes it strict.
     pub fn namespaces(&self) -> Result<Namespaces, String> {
-        let numbered = NamespaceConfig::new("0").policy(self);
-        let named = self.namespaces.iter().map(|namespace| namespace.policy(self)).collect();
-        Namespaces::new(&numbered, named).map_err(|error| error.to_string())
+        let compared = |config: &NamespaceConfig| {
+            let policy = config.policy(self);
+            let may_be_sloppy = policy.is_numbered() && !policy.evicts() && !policy.is_consistent();
+            Namespace { sloppy: config.sloppy.unwrap_or(may_be_sloppy), ..policy }
+        };
+        let named = self.namespaces.iter().map(compared).collect();
+        Namespaces::new(&compared(&NamespaceConfig::new("0")), named)
+            .map_err(|error| error.to_string())
+    }
+
+    /// The databases among these configured namespaces that a new cluster makes strict.
+    pub fn strict_databases(&self, configured: &Namespaces) -> BTreeSet<NamespaceId> {
+        let is_chosen =
+            |name: &str| self.namespaces.iter().any(|it| it.name == name && it.sloppy.is_some());
+        let strict = configured.all().filter(|it| it.is_sloppy_database() && !is_chosen(&it.name));
+        strict.map(Namespace::origin).collect()
     }
 
     /// Returns the namespace with this name, and creates it if it is missing.

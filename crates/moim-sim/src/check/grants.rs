@@ -1,8 +1,7 @@
 //! Checks writes that apply only if the key is missing, which clients use as locks.
 //!
-//! As long as nothing fails, including during graceful restarts, two such writes may both succeed
-//! only if something between them may have removed the value: a delete, or a write that expires.
-//! The effect of failures is documented but not promised.
+//! Two such writes may both succeed only if something between them may have removed the value: a
+//! delete, or a write that expires. Where steps can merge, that holds only while nothing fails.
 
 use super::{Findings, Levels, Property};
 use crate::history::{Answer, Call, Operation};

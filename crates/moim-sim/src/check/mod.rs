@@ -300,7 +300,7 @@ impl Conditions {
             |of: &&Operation| of.end.is_some_and(|end| end.at_us - of.start.at_us < patience_us);
         let owners_alone = self.owners_stay && operations.iter().all(is_quick);
         let agreed = if sloppy { owners_alone } else { self.owners_stay || self.undisturbed };
-        agreed && r + w > n && 2 * w > n && (r > 1 || n == 1)
+        (agreed || self.fences(operations)) && r + w > n && 2 * w > n && (r > 1 || n == 1)
     }
 }
 
@@ -327,7 +327,7 @@ pub fn judge(history: &[Operation], conditions: Conditions) -> Findings {
                 grants::check(
                     &operations,
                     conditions.levels,
-                    conditions.undisturbed,
+                    conditions.undisturbed || conditions.fences(&operations),
                     &mut findings,
                 );
             }

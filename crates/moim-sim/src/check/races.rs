@@ -116,30 +116,13 @@ pub fn value(id: usize) -> String {
     format!("v{id}")
 }
 
-/// The faults during a race.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Faults {
-    /// At most one node or link fails at a time, or the namespace is consistent.
-    Tolerated,
-    /// Faults overlap in a strict namespace. A read can then see a failed step late or in part, until all faults have healed.
-    Overlapping,
-}
-
 /// Judges a race. Its last request has read all keys after healing.
-pub fn check(
-    requests: &[Request],
-    deadline_us: Option<DeadlineUs>,
-    faults: Faults,
-) -> Result<(), String> {
-    let is_failed_step =
-        |it: &Request| it.form != Form::Plain && !it.is_read() && it.end == End::Unknown;
-    // `docs/reference/known-limitations.md` says: "Plain reads can see a failed update late or in part."
-    let excuses_reads = faults == Faults::Overlapping && requests.iter().any(is_failed_step);
+pub fn check(requests: &[Request], deadline_us: Option<DeadlineUs>) -> Result<(), String> {
     let is_judged = |&id: &usize| match requests[id].end {
         End::Refused => false,
         _ if !requests[id].is_read() => true,
         End::Unknown => false,
-        End::Replied(..) => !excuses_reads || id + 1 == requests.len(),
+        End::Replied(..) => true,
     };
     let ids: Vec<usize> = (0..requests.len()).filter(is_judged).collect();
     // The expiry is one more event, after the requests. It takes effect at some time after the deadline.
@@ -260,7 +243,7 @@ mod tests {
     }
 
     fn passes(requests: &[Request]) -> bool {
-        check(requests, Some((1_000 * DEADLINE_MS, 1_000 * DEADLINE_MS)), Faults::Tolerated).is_ok()
+        check(requests, Some((1_000 * DEADLINE_MS, 1_000 * DEADLINE_MS))).is_ok()
     }
 
     #[test]
@@ -322,7 +305,7 @@ mod tests {
         let sees = |ms, value| {
             let requests =
                 [at((0, 1), &[SetExpiring(0)], "OK"), at((ms, ms + 1), &[Get(0)], value)];
-            check(&requests, Some((10_000, 20_000)), Faults::Tolerated).is_ok()
+            check(&requests, Some((10_000, 20_000))).is_ok()
         };
         assert!(sees(15, "v0") && sees(15, "nil"));
         assert!(!sees(5, "nil") && !sees(22, "v0"));
@@ -341,15 +324,12 @@ mod tests {
     }
 
     #[test]
-    fn only_overlapping_faults_excuse_a_read_of_a_part_of_a_failed_step() {
+    fn a_read_sees_all_or_nothing_of_a_failed_step() {
         let failed = Request { end: End::Unknown, ..at((0, 1), &[SetBoth(0, 1)], "") };
-        let history = |step: &Request, values, faults| {
-            let part = at((2, 3), &[GetAll], "v0 nil nil");
-            check(&[step.clone(), part, at((20, 21), &[GetAll], values)], None, faults).is_ok()
+        let sees = |values| {
+            let reads = [at((2, 3), &[GetAll], values), at((20, 21), &[GetAll], "v0 v0 nil")];
+            check(&[&[failed.clone()], &reads[..]].concat(), None).is_ok()
         };
-        assert!(history(&failed, "v0 v0 nil", Faults::Overlapping));
-        assert!(!history(&failed, "v0 nil nil", Faults::Overlapping));
-        assert!(!history(&failed, "v0 v0 nil", Faults::Tolerated));
-        assert!(!history(&at((0, 9), &[SetBoth(0, 1)], "OK"), "v0 v0 nil", Faults::Overlapping));
+        assert!(sees("v0 v0 nil") && sees("nil nil nil") && !sees("v0 nil nil"));
     }
 }

@@ -51,7 +51,7 @@ impl Request {
 }
 
 /// Judges the requests of one slot by the final list. If faults have overlapped, a plain read may miss a write that was not
-/// acknowledged, although an earlier plain read of another key has seen it or its deadline has passed.
+/// acknowledged, although its deadline has passed.
 pub fn check(requests: &[Request], order: &[u64], is_one_fault: bool) -> Result<(), String> {
     let mut counted = Vec::new();
     for request in requests {
@@ -59,12 +59,9 @@ pub fn check(requests: &[Request], order: &[u64], is_one_fault: bool) -> Result<
     }
     for &(later, count) in &counted {
         let seen = count - usize::from(later.call == Call::Write);
-        // `docs/reference/known-limitations.md` says: "Plain reads can see a failed update late or in
-        // part."
-        let is_excused = |earlier: &Request| {
-            let is_of_other_key = earlier.is_plain() && earlier.call != later.call;
-            !is_one_fault && later.is_plain() && (is_of_other_key || earlier.end == End::Unknown)
-        };
+        // `docs/guarantees.md` says: "A request that failed or got no reply can still take effect"
+        let is_excused =
+            |earlier: &Request| !is_one_fault && later.is_plain() && earlier.end == End::Unknown;
         let missed = counted.iter().find(|(earlier, count)| {
             earlier.end_us < later.start_us && *count > seen && !is_excused(earlier)
         });

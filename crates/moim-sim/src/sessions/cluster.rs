@@ -155,6 +155,7 @@ impl Cluster {
         let trees: Vec<_> = machine.disk.all(Family::Trees).collect();
         stored_trees.add(&trees).expect("trees that a node stored");
         let boot = Boot {
+            strict_databases: [].into(),
             info: info(index),
             run: machine.runs,
             seed,

@@ -324,6 +324,7 @@ impl Server {
         let trees: Vec<_> = self.disk.all(Family::Trees).collect();
         stored_trees.add(&trees).map_err(|error| BootError(format!("stored trees: {error}")))?;
         let boot = Boot {
+            strict_databases: [].into(),
             info: self.info.clone(),
             run: self.run,
             seed: self.random.bits(),

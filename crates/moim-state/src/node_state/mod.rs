@@ -259,7 +259,7 @@ impl NodeState {
             Founding::new(boot.info.clone(), members, boot.partitions, copies)
                 .with_one_slot(placement.configured().one_slot())
                 .with_wait(boot.options.founding_wait_ms)
-                .with_namespaces(placement.configured().clone())
+                .with_namespaces(placement.configured().clone(), boot.strict_databases)
         });
         let refill = Refill::stored(boot.stored_refill.as_ref());
         let had_clock_bound = bound_ms > 0 && refill.is_none();

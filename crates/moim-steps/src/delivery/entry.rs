@@ -154,6 +154,11 @@ impl Delivery {
             let outcome = unavailable(Intent::Write, w, (needed, 0), own);
             return self.quorums.finish(job.origin, outcome, state);
         }
+        if matches!(action, Action::Put { .. } | Action::Delete { .. })
+            && let Some(outcome) = lack_of_owners(&job.admitted, state)
+        {
+            return self.quorums.finish(job.origin, outcome, state);
+        }
         match action {
             Action::Get => self.quorums.read_or_share(job, state),
             Action::Peek | Action::Fetch => self.quorums.begin_read(job, state),
@@ -235,11 +240,29 @@ impl Delivery {
     }
 }
 
+/// The outcome of a plain write in a strict namespace, if this node knows that it reaches too few owners. The write is
+/// not sent, because it would appear when the split heals.
+#[inline]
+fn lack_of_owners(admitted: &AdmittedRequest, state: &NodeState) -> Option<Outcome> {
+    let AdmittedRequest { sloppy, owners, sets, centres, w, .. } = admitted;
+    let can_ask = |owner| state.can_ask(owner);
+    if *sloppy
+        || owners.iter().copied().all(can_ask)
+        || sets.is_reached(*w, centres, owners, can_ask)
+    {
+        return None;
+    }
+    let away = || owners.iter().copied().filter(|&owner| !can_ask(owner));
+    let reached = u8::try_from(owners.len() - away().count()).unwrap_or(u8::MAX);
+    let missing = away().map(|owner| (owner, state.why_not(owner)));
+    Some(unavailable(Intent::Read, *w, (admitted.needs_w(), reached), missing))
+}
+
 /// The outcome of a write on a node that has had no answer from another machine since its start.
 fn without_peers(admitted: &AdmittedRequest, state: &NodeState) -> Outcome {
     let others = admitted.owners.iter().copied().filter(|&owner| owner != state.own());
     let missing = others.map(|owner| (owner, state.why_not(owner)));
-    unavailable(Intent::Write, admitted.w, (admitted.needs_w(), 0), missing)
+    unavailable(Intent::Read, admitted.w, (admitted.needs_w(), 0), missing)
 }
 
 /// Counts the keys of a pipeline's later programs towards the hot keys.

@@ -64,9 +64,20 @@ pub(super) fn summary(upgrade: &document::Upgrade) -> String {
     }
 }
 
+/// Names the databases that the upgrade makes strict, with the command that makes one sloppy again.
+fn strict_databases(upgrade: &document::Upgrade) -> String {
+    let Some(first) = upgrade.strict_databases.first() else { return String::new() };
+    let when = if upgrade.level < upgrade.latest_level { "then become" } else { "are now" };
+    format!(
+        "These databases {when} strict: {}. In a split, only the side with most copies of a key serves it.\n\
+         To let one serve on both sides again, run `moim namespace set {first} sloppy=true` after the upgrade.\n",
+        upgrade.strict_databases.join(", ")
+    )
+}
+
 fn report(upgrade: &document::Upgrade) -> String {
     if upgrade.blockers.is_empty() {
-        return format!("feature level {}\n", summary(upgrade));
+        return format!("feature level {}\n{}", summary(upgrade), strict_databases(upgrade));
     }
     let document::Upgrade { level, latest_level, .. } = upgrade;
     let mut lines =

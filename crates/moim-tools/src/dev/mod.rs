@@ -76,9 +76,9 @@ struct Wishes {
     /// Also serve Memcached clients, on a port 900 above each node's Redis port. Use --memcached=false to turn it off again
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     memcached: Option<bool>,
-    /// Define a namespace; may be repeated. A new cluster also has these three, unless you redefine them:
-    /// carts:conflict=siblings,sloppy=false, locks:mode=consistent,slots=one,n=3 and
-    /// `cache:max_bytes=64MiB,when_full=evict`
+    /// Define a namespace; may be repeated. A new cluster also has these four, unless you redefine them:
+    /// carts:conflict=siblings,sloppy=false, locks:mode=consistent,slots=one,n=3,
+    /// `cache:preset=cache,max_bytes=64MiB` and sessions:preset=sessions
     #[arg(long, value_name = "NAME:KEY=VALUE,…")]
     namespace: Vec<String>,
     /// Where data is kept: on disk (lsm), or nowhere (memory) [default: lsm]

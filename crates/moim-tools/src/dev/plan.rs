@@ -32,10 +32,11 @@ const ENGINE_DEFAULT: &str = "lsm";
 const COPIES_EACH: u16 = 3;
 
 /// The namespaces of a new cluster, unless the user redefines them.
-const NAMESPACES_DEFAULT: [&str; 3] = [
+const NAMESPACES_DEFAULT: [&str; 4] = [
     "carts:conflict=siblings,sloppy=false",
     "locks:mode=consistent,slots=one,n=3",
-    "cache:max_bytes=64MiB,when_full=evict",
+    "cache:preset=cache,max_bytes=64MiB",
+    "sessions:preset=sessions",
 ];
 
 /// The engine that keeps data only in memory.
@@ -286,8 +287,6 @@ impl Plan {
             (1..=self.dcs).map(|dc| format!("{}:{COPIES_EACH}", self.dc(dc))).collect();
         vec![
             format!("cluster.n={}", copies.join(",")),
-            "cluster.r=LOCAL_QUORUM".to_owned(),
-            "cluster.w=LOCAL_QUORUM".to_owned(),
             format!("node.far_delay_ms={}", self.delay_ms / 2),
         ]
     }
@@ -442,7 +441,12 @@ mod tests {
         let own = vec!["locks:conflict=siblings".to_owned()];
         assert_eq!(
             namespaces(None, Wishes { namespace: own, ..Wishes::default() }),
-            [NAMESPACES_DEFAULT[0], NAMESPACES_DEFAULT[2], "locks:conflict=siblings"]
+            [
+                NAMESPACES_DEFAULT[0],
+                NAMESPACES_DEFAULT[2],
+                NAMESPACES_DEFAULT[3],
+                "locks:conflict=siblings"
+            ]
         );
     }
 

@@ -23,6 +23,8 @@ const REMOTE_SURVEYS_MAX: usize = 8;
 pub trait Database {
     /// The id of the cluster.
     fn cluster_id(&self) -> Result<String>;
+    /// The cluster's feature level.
+    fn level(&self) -> u8;
     /// The user that the requests log in as.
     fn own_user(&self) -> String;
     /// The policies of all namespaces.
@@ -97,6 +99,10 @@ impl Database for Cluster {
     fn cluster_id(&self) -> Result<String> {
         let id = self.status().cluster.clone();
         id.ok_or_else(|| Error::unavailable("the node is not in a cluster yet"))
+    }
+
+    fn level(&self) -> u8 {
+        self.status().upgrade.as_ref().map_or(0, |it| it.level)
     }
 
     fn last_swap(&self, namespace: &str) -> Result<Option<String>> {

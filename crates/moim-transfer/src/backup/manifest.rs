@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use moim_api::document::{Namespace, SavedUser};
+use moim_core::NamespaceId;
+use moim_core::quorum::Level;
 use serde::{Deserialize, Serialize};
 
 use super::contents::Reader;
@@ -59,6 +61,9 @@ pub(super) struct SavedNamespace {
     /// Whether this is a cache of which too few owners answered. The backup still counts as complete.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_partial: bool,
+    /// The cluster's feature level. Versions before 0.8.0 omit it.
+    #[serde(default)]
+    pub(super) level: u8,
     /// There is no segment if the keys were left out.
     pub(super) segments: Vec<Segment>,
 }
@@ -323,6 +328,32 @@ impl Manifest {
 }
 
 impl SavedNamespace {
+    /// The policy for a restore under this name. A database that was sloppy only by default does not make its target sloppy.
+    pub(super) fn policy_for(&self, name: &str, existing: Option<&Namespace>) -> Namespace {
+        let sloppy = if self.is_sloppy_without_choice() {
+            existing.is_some_and(|it| it.sloppy)
+        } else {
+            self.policy.sloppy
+        };
+        Namespace { name: name.to_owned(), sloppy, ..self.policy.clone() }
+    }
+
+    /// Whether an upgrade to feature level 7 would have made this database strict.
+    fn is_sloppy_without_choice(&self) -> bool {
+        let Namespace { name, n, r, w, conflict, sloppy, .. } = &self.policy;
+        let is_majority = |level: &str| {
+            level
+                .parse()
+                .is_ok_and(|it: Level| !it.is_local() && it.resolve(n.total()) > n.total() / 2)
+        };
+        self.level < 7
+            && *sloppy
+            && NamespaceId::of_name(name).0 < NamespaceId::NUMBERED
+            && conflict == "lww"
+            && is_majority(r)
+            && is_majority(w)
+    }
+
     pub(super) fn keys(&self) -> u64 {
         let records = |segment: &Segment| segment.files.iter().map(|file| file.keys).sum();
         self.segments.iter().map(|segment| segment.keys.unwrap_or_else(|| records(segment))).sum()

@@ -40,7 +40,7 @@ pub(super) fn is_wanted(record: &ClusterRecord, configured: &Namespaces, change:
                 matches!(record.namespaces.get(&policy.origin()), Some(NamespaceEntry::Deleted(_)));
             let known = namespace(record, configured, policy.origin());
             // Redefining a namespace does not change its slots.
-            let differs = |known: &Namespace| {
+            let differs = |known: Namespace| {
                 Namespace { slots: policy.slots, generation: policy.generation, ..known.wanted() }
                     != **policy
             };
@@ -123,15 +123,18 @@ fn is_current(record: &ClusterRecord, configured: &Namespaces, id: NamespaceId) 
 }
 
 /// The policy of the namespace with this origin.
-pub(super) fn namespace<'policy>(
-    record: &'policy ClusterRecord,
-    configured: &'policy Namespaces,
+pub(super) fn namespace(
+    record: &ClusterRecord,
+    configured: &Namespaces,
     id: NamespaceId,
-) -> Option<&'policy Namespace> {
+) -> Option<Namespace> {
     match record.namespaces.get(&id) {
-        Some(NamespaceEntry::Defined(policy)) => Some(policy),
+        Some(NamespaceEntry::Defined(policy)) => Some(policy.clone()),
         Some(NamespaceEntry::Deleted(_)) => None,
-        None => configured.get(id),
+        None => configured.get(id).map(|policy| Namespace {
+            sloppy: policy.sloppy && !record.strict.contains(&id),
+            ..policy.clone()
+        }),
     }
 }
 
@@ -206,7 +209,7 @@ pub(super) fn begun(
                 }
             }
             Change::Events(id, classes) => next.events.extend([(*id, *classes)]),
-            Change::Raise(level) => next.level = next.level.max(*level),
+            Change::Raise(level) => next.raise(*level, configured),
             Change::Delete(origin) => delete(&mut next, configured, *origin),
         }
     }

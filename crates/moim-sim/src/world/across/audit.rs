@@ -8,7 +8,7 @@ use moim_protocol::keyspace;
 use moim_storage::Family;
 
 use super::requests::{AUDIT, Extra, REGISTER, in_round, number};
-use super::{Act, CALM_US, MS, Ordered, Verdict, texts, transaction};
+use super::{Act, CALM_US, MS, Verdict, texts, transaction};
 use crate::check::{Property, appends};
 use crate::profile::Profile;
 use crate::run::SETTLING_US_MAX;
@@ -142,7 +142,7 @@ impl Act<'_> {
             round.register[..writers[REGISTER].first().copied().unwrap_or(0)].to_vec();
         let applied = appends::check_whole(&round.history, &writers)
             .map_err(|it| (Property::StepsAreWhole, it))?;
-        if self.ordered != Ordered::None {
+        if self.is_ordered {
             appends::check_order(&round.history, &writers)
                 .map_err(|it| (Property::AnswersHaveAnOrder, it))?;
         }
@@ -159,8 +159,9 @@ impl Act<'_> {
         let jobs: Vec<String> =
             lists.iter().flat_map(|it| it.split_whitespace()).map(str::to_owned).collect();
         // Both sides of a split can take the same job.
-        let is_exact = self.ordered != Ordered::None;
-        if pushed != jobs.iter().cloned().collect() || (is_exact && jobs.len() != pushed.len()) {
+        if pushed != jobs.iter().cloned().collect()
+            || (self.is_ordered && jobs.len() != pushed.len())
+        {
             return Err((
                 Property::ElementsAreKept,
                 format!("the jobs {pushed:?} are in {lists:?}"),

@@ -2,9 +2,8 @@
 //!
 //! | run | namespace | must hold |
 //! |---|---|---|
-//! | profile `calm`, with one fault at a time | sloppy | all requests are in one order, and healthy nodes return no error |
-//! | any faults | consistent | all requests are in one order |
-//! | any faults | strict | all programs that write are in one order |
+//! | profile `calm`, with one fault at a time | strict or sloppy | all requests are in one order, and healthy nodes return no error |
+//! | any faults | strict or consistent | all requests are in one order |
 //! | any faults | sloppy | each program takes effect once and as a whole, or not at all |
 //!
 //! Other clients run `races` on keys of one slot and of several, except where steps may merge.
@@ -37,7 +36,6 @@ use super::races::{Failed, Races, Slots};
 use super::{SLOPPY, World};
 use crate::check::Property;
 use crate::check::appends::End;
-use crate::check::races::Faults;
 use crate::profile::Profile;
 use crate::random::Random;
 
@@ -60,20 +58,13 @@ const CALM_US: u64 = 1_500 * MS;
 
 type Verdict<T = ()> = Result<T, (Property, String)>;
 
-/// The requests of a run that must be in one order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ordered {
-    All,
-    Writes,
-    None,
-}
-
 /// The clients, and all that they have seen.
 pub(crate) struct Act<'world> {
     world: &'world mut World,
     random: Random,
     namespace: NamespaceId,
-    ordered: Ordered,
+    /// Whether all requests must be in one order.
+    is_ordered: bool,
     /// The timeout of the next requests, if it is not the default.
     timeout_ms: Option<u32>,
     /// The write level of the next requests.
@@ -89,27 +80,28 @@ pub(crate) struct Act<'world> {
 }
 
 impl<'world> Act<'world> {
-    pub(crate) fn new(world: &'world mut World, random: Random) -> Self {
+    /// `is_sloppy` chooses the namespace of a run with one fault at a time.
+    pub(crate) fn new(world: &'world mut World, random: Random, is_sloppy: bool) -> Self {
         let (plan, sloppy) = (&world.plan, Namespace::new(SLOPPY).id());
-        let (namespace, ordered) = match plan.spaces[0] {
-            _ if plan.groups.is_some() => (super::consistent::namespace(), Ordered::All),
-            true if plan.profile == Profile::Calm => (sloppy, Ordered::All),
+        let (namespace, is_ordered) = match plan.spaces[0] {
+            _ if plan.groups.is_some() => (super::consistent::namespace(), true),
+            true if plan.profile == Profile::Calm => {
+                (if is_sloppy { sloppy } else { NamespaceId(0) }, true)
+            }
             // `docs/guarantees.md` says: "Both sides serve, and their writes merge later."
-            true => (sloppy, Ordered::None),
-            // `docs/guarantees.md` says: "Only a majority serves. Updates stay linearizable."
-            false => (NamespaceId(0), Ordered::Writes),
+            true => (sloppy, false),
+            false => (NamespaceId(0), true),
         };
-        let (namespace, ordered) =
-            plan.regional.map_or((namespace, ordered), |it| (it.namespace, Ordered::All));
-        let faults = if ordered == Ordered::All { Faults::Tolerated } else { Faults::Overlapping };
-        let races = Races::new(&random, namespace, faults);
+        let (namespace, is_ordered) =
+            plan.regional.map_or((namespace, is_ordered), |it| (it.namespace, true));
+        let races = Races::new(&random, namespace);
         let (rounds, open, faulty_until_us) = Default::default();
         let next_fault_us = world.now_us + CALM_US;
         Self {
             world,
             random,
             namespace,
-            ordered,
+            is_ordered,
             timeout_ms: None,
             w: None,
             rounds,
@@ -147,7 +139,7 @@ impl<'world> Act<'world> {
                 let node = *self.random.pick(&founders);
                 self.begin_any(node);
             }
-            if (made + 1) % REQUESTS_PER_RACE == 0 && self.ordered != Ordered::None {
+            if (made + 1) % REQUESTS_PER_RACE == 0 && self.is_ordered {
                 self.races.begin(self.world, Slots::Any);
             }
             // Requests come in bursts, and a fault begins while some of them are under way.

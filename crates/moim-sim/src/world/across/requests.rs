@@ -9,7 +9,7 @@ use moim_protocol::Outcome;
 use moim_protocol::api::{Action, Expiry};
 use moim_protocol::program::Watched;
 
-use super::{Act, Ordered, script, texts, transaction};
+use super::{Act, script, texts, transaction};
 use crate::check::Property;
 use crate::check::appends::{End, Transaction};
 use crate::world::clients::is_definite;
@@ -93,8 +93,8 @@ impl Act<'_> {
     pub(super) fn begin_any(&mut self, node: usize) {
         let round = self.rounds.len() - 1;
         let Round { history, register, .. } = &self.rounds[round];
-        let may_set = self.ordered == Ordered::All
-            && register.last().is_none_or(|&it| history[it].end == End::Done);
+        let may_set =
+            self.is_ordered && register.last().is_none_or(|&it| history[it].end == End::Done);
         let mut sent = Sent {
             round,
             id: history.len(),
@@ -139,7 +139,7 @@ impl Act<'_> {
 
     fn begin_program(&mut self, sent: &mut Sent, only_reads: bool) -> (u64, Vec<usize>, Extra) {
         // Only one side of a split keeps its appends to a string.
-        let writable = if self.ordered == Ordered::None { LISTS } else { REGISTER };
+        let writable = if self.is_ordered { REGISTER } else { LISTS };
         let count = if sent.is_wide { 2 + self.random.index(2) } else { 1 };
         let (mut appends, mut commands) = (Vec::new(), Vec::new());
         while sent.keys.len() < count {
@@ -225,11 +225,11 @@ impl Act<'_> {
         if let Outcome::Found(found) = outcome {
             round.watched = Some((saw[0].0, saw[0].1, Watched::new(0, found, sent.wall_ms)));
         }
-        if self.ordered == Ordered::All || !transaction.appends.is_empty() {
+        if self.is_ordered || !transaction.appends.is_empty() {
             transaction.saw = saw;
         }
         let total = || replies[sent.keys.len()..].iter().map(|it| number(it)).sum::<i64>();
-        if self.ordered == Ordered::All && round.extras[sent.id] == Extra::Audit && total() != 0 {
+        if self.is_ordered && round.extras[sent.id] == Extra::Audit && total() != 0 {
             self.violation.get_or_insert_with(|| {
                 (Property::ProgramsAreIsolated, format!("{sent:?} saw {replies:?}"))
             });

@@ -1,8 +1,9 @@
 //! Clients that use fenced steps during faults. `check/serial` judges their replies. Other clients run
 //! `races` in the same slot.
 //!
-//! A run with the profile `calm` has one faulty node or link at a time, in a sloppy namespace. No step may merge there,
-//! and the clients of the other nodes may get no error. All other runs have the faults of their profile, in a strict one.
+//! A run with the profile `calm` has one faulty node or link at a time, in a default database or a sloppy namespace. No
+//! step may merge there, and the clients of the other nodes may get no error. All other runs have the faults of their
+//! profile, in a default database.
 
 #[cfg(test)]
 mod scenarios;
@@ -17,12 +18,12 @@ use moim_protocol::Outcome;
 use moim_protocol::api::Action;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::program::Program;
+use moim_protocol::status::TransferReason;
 
 use super::clients::is_definite;
 use super::races::{Failed, Races, Slots};
 use super::{SLOPPY, World};
 use crate::check::Property;
-use crate::check::races::Faults;
 use crate::check::serial::{self, Call, End, Request};
 use crate::profile::Profile;
 use crate::random::Random;
@@ -67,12 +68,13 @@ pub(crate) struct Act<'world> {
 }
 
 impl<'world> Act<'world> {
-    pub(crate) fn new(world: &'world mut World, random: Random) -> Self {
+    /// `is_sloppy` chooses the namespace of a run with one fault at a time.
+    pub(crate) fn new(world: &'world mut World, random: Random, is_sloppy: bool) -> Self {
         let is_one_fault = world.plan.profile == Profile::Calm;
-        let namespace = if is_one_fault { Namespace::new(SLOPPY).id() } else { NamespaceId(0) };
+        let namespace =
+            if is_one_fault && is_sloppy { Namespace::new(SLOPPY).id() } else { NamespaceId(0) };
         let namespace = world.plan.regional.map_or(namespace, |it| it.namespace);
-        let faults = if is_one_fault { Faults::Tolerated } else { Faults::Overlapping };
-        let races = Races::new(&random, namespace, faults);
+        let races = Races::new(&random, namespace);
         let (slots, open, faulty_until_us) = Default::default();
         let next_fault_us = world.now_us + CALM_US;
         Self {
@@ -131,7 +133,11 @@ impl<'world> Act<'world> {
         if !self.world.is_ready() {
             self.next_fault_us = self.next_fault_us.max(now_us + CALM_US);
         }
-        if now_us < self.next_fault_us {
+        // A fault lasts until its node has fetched the collections that it has missed.
+        let transfers = || self.world.nodes().flat_map(moim_node::Node::transfers);
+        if now_us < self.next_fault_us
+            || transfers().any(|it| it.reason == TransferReason::Collections)
+        {
             return;
         }
         let owners = self.owners();

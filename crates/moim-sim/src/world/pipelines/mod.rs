@@ -189,7 +189,6 @@ impl Act<'_> {
         let Some(older) = self.connect_to(observer.node).filter(|_| self.orders_updates) else {
             return Ok(());
         };
-        let failures = self.world.routers.failures;
         let pop = [format!("blpop urgent{round} normal{round} 2")];
         self.world.send_commands(&older, &[format!("blpop urgent{round} 2")]);
         self.world.run_until(1_000, |_| false);
@@ -198,10 +197,8 @@ impl Act<'_> {
         let pushes = [format!("rpush urgent{round} u u"), format!("rpush normal{round} n")];
         let is_pushed = self.call(writer, &pushes)?.len() == pushes.len();
         let replies = self.successes(observer, &pop)?;
-        // `docs/reference/known-limitations.md` says: "The pop skips that key"
         if let [Reply::Array(popped)] = &replies[..]
             && is_pushed
-            && self.world.routers.failures == failures
         {
             if popped[1] != Reply::word("u") {
                 let what = format!("a blocked pop took {popped:?} after {pushes:?}");

@@ -28,7 +28,7 @@ use self::racers::{Call, EXPIRING, Racer};
 use super::World;
 use super::clients::is_definite;
 use crate::check::Property;
-use crate::check::races::{self, Command, End, Faults, Form, KEYS, NIL, Request};
+use crate::check::races::{self, Command, End, Form, KEYS, NIL, Request};
 use crate::history::Moment;
 use crate::nemesis::Fault;
 use crate::random::Random;
@@ -158,7 +158,6 @@ impl Sender {
 #[derive(Debug)]
 pub(super) struct Races {
     sender: Sender,
-    faults: Faults,
     all: Vec<Race>,
     open: BTreeMap<u64, Sent>,
     listings: Listings,
@@ -167,10 +166,10 @@ pub(super) struct Races {
 }
 
 impl Races {
-    pub(super) fn new(random: &Random, namespace: NamespaceId, faults: Faults) -> Self {
+    pub(super) fn new(random: &Random, namespace: NamespaceId) -> Self {
         let sender = Sender { random: random.fork("races"), namespace };
         let (all, open, listings) = Default::default();
-        Self { sender, faults, all, open, listings, events: 0 }
+        Self { sender, all, open, listings, events: 0 }
     }
 
     /// The number of requests, and of those that got a reply.
@@ -309,7 +308,7 @@ impl Races {
             // `docs/guarantees.md` says: "A wrong clock can move an expiry by a quarter of a second."
             let shift_us = if *has_wrong_clock { SHIFT_MS_MAX * MS } else { 0 };
             let deadline_us = deadline.map(|(_, us)| (us.saturating_sub(shift_us), us + shift_us));
-            races::check(requests, deadline_us, self.faults)
+            races::check(requests, deadline_us)
                 .map_err(|what| (Property::AnswersHaveAnOrder, format!("race {race}: {what}")))?;
         }
         self.listings.violation.take().map_or(Ok(()), |it| Err((Property::ListingsAreRight, it)))

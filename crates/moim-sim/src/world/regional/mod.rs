@@ -96,12 +96,12 @@ impl World {
         let (played, (sent, answered)) = match self.regional_plan().clients {
             Clients::Fenced => {
                 self.budget /= 7;
-                let mut act = FencedAct::new(self, random);
+                let mut act = FencedAct::new(self, random, false);
                 (act.play(), act.requests())
             }
             Clients::Across => {
                 self.budget /= 3;
-                let mut act = AcrossAct::new(self, random);
+                let mut act = AcrossAct::new(self, random, false);
                 (act.play(), act.requests())
             }
             Clients::Pipelines => {

@@ -35,7 +35,7 @@ enum Verb {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Create a namespace while the cluster serves, or give a preset to an empty database from 0 to 15.
+    /// Create a namespace while the cluster serves, or give a preset to a database from 0 to 15.
     Create(Change),
     /// Change a namespace while the cluster serves. A new `n` moves data in the background; `moim
     /// status` shows the progress.

@@ -8,13 +8,13 @@ use serde_json::Value;
 /// The purpose of a namespace.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(super) enum Preset {
-    /// In a split, each side with at least two servers keeps writing, and the last write wins. It also suits carts.
+    /// In a split, each side with at least two servers keeps writing, and the writes merge later. It also suits carts.
     Sessions,
     /// Evicts old keys above 1 GiB, or above `max_bytes`.
     Cache,
-    /// No job is given out twice. A script may use any keys.
+    /// A consistent namespace with one slot, so that any script or blocking pop runs in one step.
     Queue,
-    /// No lock is granted twice.
+    /// The same settings as `queue`.
     Locks,
     /// Keeps all concurrent values, for programs that merge them with MOIM.GET and MOIM.PUT. Its other name is `carts`.
     #[value(alias = "carts")]

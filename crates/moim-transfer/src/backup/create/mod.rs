@@ -138,8 +138,14 @@ pub fn create(
             };
             reject_swap(database, policy, options, &start.header.swaps)?;
             let events = events.get(name).cloned();
-            let policy = policy.clone();
-            manifest.namespaces.push(SavedNamespace { policy, events, is_partial, segments });
+            let (policy, level) = (policy.clone(), database.level());
+            manifest.namespaces.push(SavedNamespace {
+                policy,
+                events,
+                is_partial,
+                level,
+                segments,
+            });
         }
         if let Some(shared) = &mut manifest.shared {
             shared.scripts = copier.copy(SCRIPTS, false)?;

@@ -1,6 +1,5 @@
 //! Restores selected keys into a namespace that stays open to clients.
 
-use moim_api::document::Namespace;
 use moim_api::record::KeyRecord;
 
 use super::targets::find_key;
@@ -27,7 +26,7 @@ pub(super) fn restore(
     }
     let existing = database.namespaces()?.into_iter().find(|policy| policy.name == *name);
     if existing.is_none() {
-        database.define_namespace(&Namespace { name: name.clone(), ..saved.policy.clone() })?;
+        database.define_namespace(&saved.policy_for(name, None))?;
     } else if database.restore_mark(name)?.backup.is_some() {
         return Err(Error::failed(format!(
             "namespace '{name}' is being restored; finish that first"

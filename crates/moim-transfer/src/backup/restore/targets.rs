@@ -278,9 +278,10 @@ pub(super) fn plan<'a>(
     let mut targets = Vec::new();
     for saved in sources {
         let name = options.into.as_ref().unwrap_or(&saved.policy.name);
+        let existing = existing.iter().find(|policy| policy.name == *name).cloned();
         let mut target = Target {
-            policy: Namespace { name: name.clone(), ..saved.policy.clone() },
-            existing: existing.iter().find(|policy| policy.name == *name).cloned(),
+            policy: saved.policy_for(name, existing.as_ref()),
+            existing,
             // A numbered namespace always exists, so its settings are no choice of the operator.
             takes_policy: *name == saved.policy.name && name.parse::<u8>().is_ok(),
             is_chosen: options.into.is_some(),

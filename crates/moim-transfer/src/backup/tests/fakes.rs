@@ -251,6 +251,10 @@ impl Database for MemoryCluster {
         Ok(format!("cluster-{}", self.number.get()))
     }
 
+    fn level(&self) -> u8 {
+        7
+    }
+
     fn own_user(&self) -> String {
         "default".to_owned()
     }

@@ -14,7 +14,8 @@ use crate::import::live::{Access, Role, Url};
 use crate::{Cluster, Error, Interrupt, Result};
 
 /// The codes of Moim's errors after which a read is repeated.
-const TEMPORARY: [&str; 5] = ["UNAVAILABLE", "TIMEOUT", "NOQUORUM", "OVERLOADED", "NOTREADY"];
+const TEMPORARY: [&str; 6] =
+    ["LOADING", "UNAVAILABLE", "TIMEOUT", "NOQUORUM", "OVERLOADED", "NOTREADY"];
 
 const ATTEMPTS_MAX: u32 = 10;
 const RETRY_PAUSE: Duration = Duration::from_millis(300);

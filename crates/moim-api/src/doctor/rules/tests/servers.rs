@@ -274,7 +274,7 @@ fn a_growing_disk_gets_a_forecast_while_a_node_is_away() {
 fn mixed_versions_and_an_unfinished_upgrade_are_reported() {
     let mut survey = healthy(3);
     survey.best.status.upgrade =
-        Some(Upgrade { level: 1, latest_level: 2, can_finish: true, blockers: Vec::new() });
+        Some(Upgrade { level: 1, latest_level: 2, can_finish: true, ..Upgrade::default() });
     assert_findings(&survey, &[(Note, Check::Versions, "`moim upgrade finish`")]);
     // Release 2 has the same version number, and describes no server.
     answer(&mut survey, 2).status.server = None;

@@ -90,8 +90,11 @@ fn play_with(
     world.common.options.large_collection_bytes = 600;
     world.common.options.pages = Shape { paged_bytes: 8_000, width: 8, ..Shape::DEFAULT };
     assert!(world.run_until(20_000 * MS, World::is_ready));
-    let mut scene =
-        Scene { act: Act::new(&mut world, Random::new(1)), nodes: [0; 5], second: String::new() };
+    let mut scene = Scene {
+        act: Act::new(&mut world, Random::new(1), true),
+        nodes: [0; 5],
+        second: String::new(),
+    };
     let mut nodes = scene.owners("h");
     let apart = |key: &String| -> Vec<usize> {
         scene.owners(key).into_iter().filter(|it| !nodes.contains(it)).collect()

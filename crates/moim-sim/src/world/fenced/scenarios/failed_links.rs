@@ -201,7 +201,7 @@ fn keeps_leaders(shards: usize, mutation: Option<Mutation>) -> bool {
     };
     let mut world = World::with_plan(&settings, plan);
     assert!(world.run_until(20_000 * MS, World::is_ready));
-    let mut act = Act::new(&mut world, Random::new(1));
+    let mut act = Act::new(&mut world, Random::new(1), true);
     act.slots.resize(6, Vec::new());
     for (one, other) in [(0, 1), (1, 2), (2, 0)] {
         act.wait(2 * NOTICE_US);

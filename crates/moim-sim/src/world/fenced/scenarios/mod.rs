@@ -80,7 +80,7 @@ fn play_on<const NODES: usize>(
     let mut world = World::with_plan(&settings, plan);
     prepare(&mut world);
     assert!(world.run_until(20_000 * MS, World::is_ready));
-    let mut act = Act::new(&mut world, Random::new(seed));
+    let mut act = Act::new(&mut world, Random::new(seed), true);
     act.slots.push(Vec::new());
     let mut nodes = act.owners();
     nodes.extend((0..NODES).filter(|it| !act.owners().contains(it)));
