@@ -1,11 +1,11 @@
-//! Removals, deadlines, bitmaps and sketches merge after five servers were split two to three. A wrong clock removes no key.
+//! Elements, removals, deadlines, bitmaps and sketches merge after a split. A wrong clock removes no key.
 //!
-//! The split drops packets between network namespaces, so it needs root.
+//! A split drops packets between network namespaces, so it needs root.
 
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use moim_e2e::{Cluster, Reply, Server, eventually, eventually_within, wait_until_within};
 
 const ALL: [u16; 5] = [1, 2, 3, 4, 5];
@@ -94,6 +94,63 @@ fn a_split_neither_loses_writes_nor_brings_back_removed_counts() -> Result<()> {
         "1 1 1 1",
     )?;
     cluster.ensure_repair_converges(ALL.len())
+}
+
+/// The commands before a split, those of one side, and the later ones of the other side. The last two
+/// strings are reads and their replies after healing. `#` stands for the key.
+const MERGES: &[[&str; 5]] = &[
+    ["PING", "DEL #", "RPUSH # new", "LLEN #", "1"],
+    ["SET # ann PX 1", "DEL #", "SET # bob NX PX 600000", "GET #", "bob"],
+    ["RPUSH # old", "DEL #", "RPUSH # new", "LLEN #; LINDEX # 0", "1 new"],
+    ["HSET # old 1", "UNLINK #", "HSET # new 1", "HLEN #; HGET # new", "1 1"],
+    ["RPUSH # old", "RPUSH # new", "MULTI; LRANGE # 0 -1; DEL #; EXEC", "LINDEX # 0", "new"],
+    ["SADD # old", "MULTI; DEL #; SADD # own; EXEC", "SADD # new", "SCARD #", "2"],
+    ["SADD # old", "DEL # other", "SADD # new", "SCARD #; SISMEMBER # new", "1 1"],
+    ["ZADD # 2 m", "ZREM # m", "ZADD # 2 m", "ZCARD #", "1"],
+    ["SADD # m", "SREM # m", "SADD # m", "SCARD #", "1"],
+    ["HSET # f 1", "HDEL # f", "HSET # f 1", "HLEN #", "1"],
+    ["SET # ann EX 900", "DEL #", "EXPIRE # 999", "EXISTS #", "0"],
+    ["HSET # user ann; EXPIRE # 900", "DEL #", "HSET # seen 1; EXPIRE # 999", "EXISTS #", "0"],
+];
+
+#[test]
+#[ignore = "long"]
+fn a_merge_keeps_added_elements_and_logouts() -> Result<()> {
+    let cluster = Cluster::in_namespaces(4, 4)?;
+    cluster.configure_all(|server| {
+        server.long_timeouts();
+        server.set("node.silence_ms", 5_000);
+    });
+    cluster.start_founders()?;
+    cluster.moim(&["namespace", "set", "0", "--for", "sessions"])?.successful()?;
+    // One side has a majority of the owners, so each case runs in both directions.
+    let directions = [[1, 3], [3, 1]];
+    let cases = MERGES.iter().flat_map(|case| directions.map(|sides| (case, sides))).enumerate();
+    let cases: Vec<_> = cases
+        .map(|(at, (case, sides))| (case.map(|it| it.replace('#', &format!("@{at}"))), sides))
+        .collect();
+    for ([before, ..], _) in &cases {
+        run(&cluster, 1, before)?;
+    }
+    cluster.ensure_repair_converges(4)?;
+
+    cluster.network().cut(&[1, 2], &[3, 4])?;
+    cluster.await_connected(&[1, 2, 3, 4], 2)?;
+    for ([_, earlier, later, ..], sides) in &cases {
+        run(&cluster, sides[0], earlier)?;
+        thread::sleep(Duration::from_millis(10));
+        run(&cluster, sides[1], later)?;
+    }
+    cluster.network().heal()?;
+    cluster.await_all_up(&[1, 2, 3, 4])?;
+    cluster.ensure_repair_converges(4)?;
+    for ([_, earlier, later, reads, merged], _) in &cases {
+        for server in [1, 3] {
+            expect(&cluster, server, reads, merged)
+                .with_context(|| format!("after `{earlier}` and `{later}`"))?;
+        }
+    }
+    Ok(())
 }
 
 #[test]

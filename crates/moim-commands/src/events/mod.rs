@@ -117,6 +117,11 @@ impl Keys {
         }
     }
 
+    /// Drops the events of a write that has changed nothing for clients.
+    pub(crate) fn silence_write(&mut self, key: &[u8]) {
+        self.journal.writes.retain(|(written, _)| written != key);
+    }
+
     pub(crate) fn note_miss(&mut self, key: &[u8]) {
         if self.announces(Class::Miss) {
             self.journal.misses.insert(Bytes::copy_from_slice(key));

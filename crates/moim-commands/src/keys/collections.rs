@@ -117,6 +117,11 @@ impl Keys {
         self.put_collection(key, contents)
     }
 
+    /// See [`Rules::rewrites_members`](super::Rules::rewrites_members).
+    pub(crate) fn rewrites_members(&self) -> bool {
+        self.rules.rewrites_members
+    }
+
     /// Writes the key's collection without changing an element, so that `WATCH` sees a write. A missing key stays missing.
     pub(crate) fn rewrite(&mut self, key: &[u8]) -> Result<(), Reply> {
         self.collection(key)?.map_or(Ok(()), |contents| self.put_collection(key, contents))

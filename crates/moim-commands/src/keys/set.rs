@@ -44,6 +44,11 @@ impl Set {
         !self.contains(&member) && self.0.put_member(member)
     }
 
+    /// Like [`Self::insert`], but writes an existing member again.
+    pub(crate) fn put(&mut self, member: Bytes) -> bool {
+        self.0.put_member(member)
+    }
+
     /// Removes a member, and returns whether it existed.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         self.0.remove(member).is_some()

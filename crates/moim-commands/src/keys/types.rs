@@ -210,6 +210,8 @@ pub struct Rules {
     pub ttl: TtlPolicy,
     /// A refresh is skipped if it adds less than this share of its time to live. 0 skips none.
     pub refresh_slack_percent: u8,
+    /// Whether an addition writes a member that exists already. It then wins over a removal on the other side of a split.
+    pub rewrites_members: bool,
     /// The most bytes of a key together with its string, or with one element of its collection.
     pub pair_bytes_max: u64,
     /// The most bytes that the names of one program's keys may take together.
@@ -236,6 +238,7 @@ impl Default for Rules {
         Self {
             ttl,
             refresh_slack_percent: 0,
+            rewrites_members: false,
             name_bytes_max: 64 << 20,
             pair_bytes_max: 1 << 20,
             collection_bytes_max: u64::MAX,

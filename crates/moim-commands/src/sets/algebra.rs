@@ -165,7 +165,7 @@ pub(super) fn sinterstore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 
 pub(super) fn sunionstore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     if let Some(set) = large_destination(keys, arguments)? {
-        return change_in_place(keys, arguments, set, Set::insert);
+        return change_in_place(keys, arguments, set, super::insertion(keys));
     }
     let at_least = lengths(keys, arguments.skip(2))?.into_iter().max();
     keys.check_written_elements(at_least.unwrap_or(0) as u64)?;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::behaviour::{Events, Misses};
 use crate::events::Class;
+use crate::keys::Set;
 use crate::scan::{self, Scan};
 use crate::table::{Command, Function};
 use crate::work::{Work, charge_removal};
@@ -53,11 +54,30 @@ fn listed(members: impl IntoIterator<Item = Bytes>) -> Vec<Reply> {
 
 fn sadd(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let key = arguments.get(1);
-    let mut set = keys.members(key)?;
+    let set = keys.members(key)?;
     Work::Change.charge(keys, arguments.len() - 2)?;
-    let added = (2..arguments.len()).filter(|at| set.insert(arguments.bytes(*at))).count();
+    add(keys, key, set, (2..arguments.len()).map(|at| arguments.bytes(at))).map(Reply::count)
+}
+
+/// Adds members to the key's set, and returns the number of new ones.
+fn add(
+    keys: &mut Keys,
+    key: &[u8],
+    mut set: Set,
+    members: impl Iterator<Item = Bytes>,
+) -> Result<usize, Reply> {
+    let insert = insertion(keys);
+    let added = members.map(|member| usize::from(insert(&mut set, member))).sum();
     keys.save(key, set)?;
-    Ok(Reply::count(added))
+    if added == 0 {
+        keys.silence_write(key);
+    }
+    Ok(added)
+}
+
+/// Returns the method that adds a member under the namespace's rules.
+fn insertion(keys: &Keys) -> fn(&mut Set, Bytes) -> bool {
+    if keys.rewrites_members() { Set::put } else { Set::insert }
 }
 
 fn srem(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
@@ -96,14 +116,13 @@ fn smove(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     if source.is_empty() {
         return Ok(Reply::Integer(0));
     }
-    let mut target = keys.members(target_key)?;
+    let target = keys.members(target_key)?;
     let is_member = source.contains(member);
     if is_member && source_key != target_key {
         Work::Change.charge(keys, 2)?;
         source.remove(member);
-        target.insert(arguments.bytes(3));
         keys.save(source_key, source)?;
-        keys.save(target_key, target)?;
+        add(keys, target_key, target, std::iter::once(arguments.bytes(3)))?;
     }
     Ok(Reply::count(is_member))
 }

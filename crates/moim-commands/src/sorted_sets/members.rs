@@ -97,10 +97,14 @@ pub(crate) fn add(
     let mut set = keys.sorted_set(key)?;
     keys.spend(members.iter().map(|(name, _)| CHANGE_NS + lookup_ns(name)).sum())?;
     let (mut count, mut last_score, mut is_changed) = (0_usize, None, false);
+    // `XX` adds no member, so it need not win over a removal.
+    let rewrites = keys.rewrites_members() && !options.only_existing;
     for &(name, given) in members {
         let old = set.score(name);
         last_score = options.new_score(old, given)?;
-        let Some(score) = last_score.filter(|score| Some(*score) != old) else { continue };
+        let Some(score) = last_score.filter(|score| rewrites || Some(*score) != old) else {
+            continue;
+        };
         let (name, score) = (Bytes::copy_from_slice(name), without_negative_zero(score));
         // Increments from both sides of a network split add up. An infinite score is set instead, because it has no sum.
         if options.increments && score.is_finite() {
@@ -108,8 +112,10 @@ pub(crate) fn add(
         } else {
             set.insert(name, score);
         }
-        count += usize::from(old.is_none() || options.counts_changed);
-        is_changed = true;
+        if Some(score) != old {
+            count += usize::from(old.is_none() || options.counts_changed);
+            is_changed = true;
+        }
     }
     if is_changed {
         let event = if options.increments { "zincr" } else { "zadd" };

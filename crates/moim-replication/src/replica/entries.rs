@@ -12,6 +12,7 @@ use moim_state::read_latches::Reason;
 use super::Replica;
 use super::atomic_write::{Sender, Writes};
 use super::comparisons::Comparison;
+use super::join::stamps;
 
 /// The reason why a write of an entry was not stored. An object that was superseded or forgotten has had its place in the
 /// order of the key's writes.
@@ -97,13 +98,13 @@ impl Replica {
         }
     }
 
-    /// Remembers which version each overwrite has replaced. A plain write that the step has missed must not rank before it.
+    /// Remembers which version each overwrite or creation has replaced. A plain write that the step has missed must not rank before it.
     fn note_reads(&mut self, writes: &[StepWrite], state: &NodeState) {
         for write in writes.iter().filter(|_| state.keeps(FenceRule::Missed)) {
-            if let Some((read, base)) =
-                write.read.and_then(|it| Some((it, write.stored.header.base()?)))
+            if let Some(read) = write.read
+                && let Some((stamp, _)) = stamps(&write.stored.header)
             {
-                self.recent.note_step(base, read, true);
+                self.recent.note_step(stamp, read, true);
             }
         }
     }

@@ -217,7 +217,7 @@ fn is_under_repair(target: &Target, state: &NodeState) -> bool {
 }
 
 /// The stamp and the base of the version that [`ranked`] returns.
-fn stamps(object: &Header) -> Option<(Stamp, Stamp)> {
+pub(super) fn stamps(object: &Header) -> Option<(Stamp, Stamp)> {
     match object {
         Header::Lww(version) => Some((version.stamp(), version.base())),
         Header::Collection(it) => Some((it.summary_without_base().stamp(), it.base())),

@@ -3,7 +3,7 @@
 //! A write waits before it is joined. It therefore meets the step's own write of that key, and its coordinator restamps it if
 //! it ranks lower. So the write is ordered after the step, and the step's write keeps the rank that a split needs.
 
-use moim_core::clock::Hlc;
+use moim_core::clock::{Dot, Hlc};
 use moim_core::object::Header;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::Message;
@@ -13,6 +13,7 @@ use moim_protocol::target::Passage;
 use moim_state::node_state::NodeState;
 use moim_state::read_latches::Hold;
 
+use super::join::stamps;
 use super::{Replica, Work};
 
 /// The work that waits for latches, in order of arrival. Each has the time of its arrival.
@@ -81,13 +82,16 @@ impl Replica {
         else {
             return;
         };
-        let Some(base) = incoming.header.base().filter(|_| state.read_latches.may_have(target))
+        let Some((stamp, base)) =
+            stamps(&incoming.header).filter(|_| state.read_latches.may_have(target))
         else {
             return;
         };
+        // The base of a created key names no node, so any step may have written it.
+        let is_creation = base.dot == Dot::LAST && state.keeps_elements(target.namespace);
         let author = base.dot.actor.node;
-        let steps =
-            state.read_latches.steps_of(target).filter(|it| it.ballot.node == author).count();
+        let steps = state.read_latches.steps_of(target);
+        let steps = steps.filter(|it| is_creation || it.ballot.node == author).count();
         // A step's write-back never carries that step's own write.
         let may_be_of_step = if asker.node == author {
             matches!(asker.passage, Passage::Step(_)) && steps > 1
@@ -97,7 +101,7 @@ impl Replica {
         let read = held.and_then(Header::base);
         if may_be_of_step && read < Some(base) && state.keeps(FenceRule::Missed) {
             let read = read.map_or((Hlc::ZERO, author), |it| (it.written, it.dot.actor.node));
-            self.recent.note_step(base, read, false);
+            self.recent.note_step(if is_creation { stamp } else { base }, read, false);
         }
     }
 

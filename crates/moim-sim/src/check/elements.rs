@@ -7,15 +7,15 @@
 //! - A removed element stays away, and so does every element that was added before a deletion.
 //!
 //! At any level, a deletion leaves no fragment: if it removes an element, it also removes those that
-//! were added by requests that still saw that element. While all nodes agree on who serves the key,
-//! the replies are linearizable.
+//! were added by requests that still saw that element. In a namespace that merges, only a plain
+//! deletion does so. While all nodes agree on who serves the key, the replies are linearizable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::order::{Span, Verdict, explain};
 use super::{Findings, Levels, Property};
 use crate::collection::{Change, Layout, same_sum};
-use crate::history::{Call, Operation};
+use crate::history::{Answer, Call, Operation};
 
 /// The most requests that a report about linearizability shows.
 const SHOWN_MAX: usize = 16;
@@ -175,7 +175,26 @@ impl<'a> Writes<'a> {
         let older = *self.additions.get(deleted)?;
         let is_durable = !older.has_failed() && older.w.all > self.levels.disks_lost;
         let what = format!("{deleted} is gone, but {element} is there, which was added beside it");
-        Some((is_durable, Property::DeletionsLeaveNoFragment, what, vec![older, addition, read]))
+        let is_promised = is_durable && !self.may_outlive_deletion(addition, read);
+        Some((is_promised, Property::DeletionsLeaveNoFragment, what, vec![older, addition, read]))
+    }
+
+    /// Whether an addition may have missed a deletion, and then stays beside it. A plain deletion
+    /// spares it only if the key was created again without having seen that deletion.
+    /// `docs/reference/merge-rules.md` says: "They remove only the elements that their side has seen."
+    fn may_outlive_deletion(&self, addition: &Operation, read: &Operation) -> bool {
+        let may_spare = |deletion: &Operation| {
+            let creates_above = |it: &&Operation| {
+                it.elements().is_none_or(<[u64]>::is_empty)
+                    && may_precede(it, addition)
+                    && self.levels.may_create_above(it, deletion)
+            };
+            let was_seen = deletion.before(addition) && self.levels.reads(addition, deletion);
+            let is_plain = matches!(deletion.answer, Answer::Written { .. });
+            !was_seen && (!is_plain || self.additions.values().any(creates_above))
+        };
+        self.levels.merges()
+            && self.deletions.iter().any(|it| may_precede(it, read) && may_spare(it))
     }
 
     /// Checks that each item comes after the items that its push saw.
@@ -247,7 +266,6 @@ mod tests {
     use super::Change::{Add, Get, Pop, Remove, Replace};
     use super::*;
     use crate::check::tests::{Story, unknown};
-    use crate::history::Answer;
 
     /// A request: when it starts, what it does, and what it has read. It takes one microsecond. `None` is an unknown outcome.
     type Request = (u64, Change, Option<&'static [u64]>);
@@ -309,6 +327,20 @@ mod tests {
         };
         assert_eq!(after(&[3]), []);
         assert_eq!(after(&[2, 3]), [Property::DeletionsLeaveNoFragment]);
+    }
+
+    #[test]
+    fn in_a_namespace_that_merges_a_replacement_spares_a_concurrent_addition() {
+        let broken = |added_us| {
+            let (old, read) = ((0, Add(1), Some(&[][..])), (9, Get, Some(&[2, 3][..])));
+            let story =
+                story(&[old, (2, Replace(3), Some(&[])), (added_us, Add(2), Some(&[1])), read]);
+            let judged = story.judge(|operations, levels, findings| {
+                check(operations, Layout::Hash, Levels { sloppy: true, ..levels }, findings);
+            });
+            judged.0.contains(&Property::DeletionsLeaveNoFragment)
+        };
+        assert_eq!((broken(2), broken(4)), (false, true));
     }
 
     #[test]

@@ -51,6 +51,24 @@ impl Levels {
         }
     }
 
+    /// Whether the namespace may let both sides of a split update a key.
+    pub fn merges(self) -> bool {
+        self.sloppy || self.is_low() || self.by_centre != [0; CENTRES]
+    }
+
+    /// Whether the namespace's writes need no majority.
+    fn is_low(self) -> bool {
+        2 * self.w <= self.n
+    }
+
+    /// Whether a request that finds its key missing may create it above a write that it has not seen.
+    /// `docs/reference/merge-rules.md` says: "It wins over the other side's earlier `DEL` or `SET`."
+    pub fn may_create_above(self, creation: &Operation, write: &Operation) -> bool {
+        // Below a majority, no latch orders a concurrent write after the step.
+        let is_unordered = self.is_low() && !write.before(creation);
+        self.merges() && !creation.before(write) && (is_unordered || !self.reads(creation, write))
+    }
+
     /// Whether the result of `earlier` is old enough to be forgotten when `later` runs.
     pub fn may_forget(self, later: &Operation, earlier: &Operation) -> bool {
         let age_us = earlier.end.map(|end| later.start.at_us.saturating_sub(end.at_us));

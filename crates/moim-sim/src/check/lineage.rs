@@ -7,6 +7,8 @@
 //! from one that is not certainly older. A deleted value must not come back. This holds for reads
 //! whose quorum overlaps the write's, and for all reads once every fault has healed.
 //!
+//! In a namespace that merges, a command that creates a missing key ranks like a blind write.
+//!
 //! The checker traces a text to its origin by the unique mark at its start, and by the replies to
 //! the commands that changed it. If those do not reveal the origin, any origin is accepted.
 
@@ -135,13 +137,25 @@ impl<'a> Lineage<'a> {
             known.insert(maker.id)
                 && match Source::of(maker) {
                     Source::Itself => !self.is_older(maker, write),
+                    Source::Text(None) => self.creation_reaches(maker, write, known),
                     Source::Text(text) => self.reaches(text, maker, write, known),
                     Source::Unsaid if makes_of_nothing(maker) => {
-                        self.reaches(None, maker, write, known)
+                        self.creation_reaches(maker, write, known)
                     }
                     Source::Unsaid => true,
                 }
         })
+    }
+
+    /// Like [`Self::reaches`], for a request that has found the key missing.
+    fn creation_reaches(
+        &self,
+        maker: &Operation,
+        write: &Operation,
+        known: &mut BTreeSet<u64>,
+    ) -> bool {
+        (!may_delete(maker) && self.levels.may_create_above(maker, write))
+            || self.reaches(None, maker, write, known)
     }
 
     /// Whether `one` is certainly older than `write`. Either it has a lower version, or it ended before `write` began

@@ -15,7 +15,7 @@ use moim_protocol::mutations::collections::revised_wrongly;
 use moim_protocol::stored::StoredObject;
 use moim_state::node_state::NodeState;
 
-use super::ranks::{floor_of, marks_refreshes};
+use super::ranks::{floor_of, marks_refreshes, raised_for_creation};
 use super::step::StepKey;
 
 /// Returns the counter that stores the edit of a string, if the edit can merge with concurrent ones.
@@ -42,6 +42,13 @@ pub(super) fn counter(held: Option<&Header>, edit: &Edit, state: &NodeState) -> 
         counter.mark_counter_refreshed();
     }
     Some(counter)
+}
+
+/// Whether this is a hash, set, sorted set, list or stream that never expires, or an emptied collection.
+pub(super) fn is_lasting(collection: &Collection) -> bool {
+    // The latest time stands for a field without a deadline.
+    let has_lasting_element = |kind| kind <= Kind::Stream && collection.is_live(u64::MAX - 1);
+    !collection.is_remnant() && collection.kind().is_none_or(has_lasting_element)
 }
 
 /// Returns the increment of an ordinary counter that the edit makes, which needs no [`counter`].
@@ -89,6 +96,7 @@ fn author(step_key: &StepKey, independent: bool, state: &mut NodeState) -> Autho
     let (key, held, node) = (&step_key.target.data_key, step_key.held.as_ref(), state.own());
     state.clock.observe(held.map_or(Hlc::ZERO, Header::written).max(step_key.complete));
     let floor = floor_of(step_key.target.place(), step_key.target.key(), step_key.complete, state);
+    let floor = floor.map(|it| raised_for_creation(it, step_key, state));
     let own_copy = state.store.peek_header(key).filter(|_| state.placement.owns(&step_key.target));
     let kept = state.epochs.continued(key, node, held, own_copy.as_ref());
     let may_pool = state.is_clock_above_earlier_runs();

@@ -71,7 +71,8 @@ impl Queues {
         // nothing.
         let is_stored = |edit: &Edit| edit.changed || conflict == Conflict::Lww;
         let edits = std::mem::take(&mut step.keys).into_edits().filter(is_stored);
-        let edits: Vec<Edit> = edits.map(|edit| step.as_counter(edit, state)).collect();
+        let as_stored = |edit| step.as_removal(step.as_counter(edit, state), state);
+        let edits: Vec<Edit> = edits.map(as_stored).collect();
         step.enter(Phase::Stamping);
         step.failed =
             Self::rejection(step, &edits, state).or_else(|| step.revise_paged(&edits, state));

@@ -18,6 +18,7 @@ use moim_state::owners::majority;
 
 use super::kind::{Fenced, Phase, StepKind};
 use super::queues::Queues;
+use super::ranks::ranks_at_creation;
 use super::step::Step;
 use super::waiter::Waiter;
 
@@ -126,7 +127,8 @@ impl Queues {
             let step_key = step.step_key(&edit.key);
             let target =
                 step_key.map_or_else(|| step.target_of(&edit.key, state), |it| it.target.clone());
-            let read = edit.independent.then(|| {
+            let creates = step_key.is_some_and(|it| ranks_at_creation(it, state));
+            let read = (edit.independent || creates).then(|| {
                 let base = step_key.and_then(|it| it.held.as_ref()?.base());
                 base.map_or((Hlc::ZERO, NodeId(0)), |it| (it.written, it.dot.actor.node))
             });

@@ -9,6 +9,8 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::Safeguard;
 use moim_state::node_state::NodeState;
 
+use super::step::StepKey;
+
 /// Whether a change of only the deadline ranks at the last change of the value. Version 0.5.0
 /// cannot read such a write.
 pub(super) fn marks_refreshes(state: &NodeState) -> bool {
@@ -66,6 +68,32 @@ pub(super) fn floor_of(
     let lost_ms = state.record().and_then(|record| record.lost_since_ms(partition));
     let is_below = |lost_ms: u64| written.millis() <= lost_ms + state.options.max_clock_skew_ms;
     (!lost_ms.is_some_and(is_below)).then_some(Stamp { written, dot: Dot::LAST })
+}
+
+/// Whether a new value creates the key, and ranks at its own time. An earlier deletion that the step
+/// has missed then does not remove it. A replica of version 0.7.0 would order a plain write that
+/// the step has missed before such a value, so this needs feature level 7.
+pub(super) fn ranks_at_creation(step_key: &StepKey, state: &NodeState) -> bool {
+    let wall_ms = state.now.wall_ms;
+    let is_missing = match &step_key.held {
+        None => true,
+        Some(Header::Lww(version)) => !version.is_live(wall_ms),
+        // An emptied collection keeps its base, because each new base adds a writer to its head.
+        Some(Header::Collection(held)) => (1..=wall_ms).contains(&held.expires_ms()),
+        Some(Header::Siblings(_)) => false,
+    };
+    is_missing
+        && state.may_miss_writes(step_key.target.namespace)
+        && state.feature_level() >= FeatureLevel::SEVEN
+        && !moim_core::hidden::is_unlisted(step_key.target.key())
+}
+
+/// Raises the base of a new value to the present, if that value [`ranks_at_creation`].
+pub(super) fn raised_for_creation(base: Stamp, step_key: &StepKey, state: &mut NodeState) -> Stamp {
+    if !ranks_at_creation(step_key, state) {
+        return base;
+    }
+    base.max(Stamp { written: state.stamp(), dot: Dot::LAST })
 }
 
 /// A time up to which owners may have forgotten deletions that were not stable. They do so under

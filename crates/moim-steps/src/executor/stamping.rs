@@ -3,7 +3,7 @@
 use moim_commands::{Contents, Edit, NewValue};
 use moim_core::clock::Hlc;
 use moim_core::object::paged::attempt;
-use moim_core::object::{Ancestors, Content, Header, Object, Stamp};
+use moim_core::object::{Ancestors, Content, Header, Kind, Object, Stamp};
 use moim_protocol::api::Outcome;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::stored::StoredObject;
@@ -15,7 +15,7 @@ use moim_state::node_state::NodeState;
 
 use super::collection;
 use super::queues::Queues;
-use super::ranks::{base_of, marks_refreshes};
+use super::ranks::{base_of, marks_refreshes, raised_for_creation};
 use super::step::{Step, StepKey};
 use crate::runner::{adds_data, outcome_of_miss};
 
@@ -44,6 +44,36 @@ impl Step {
         }
         if let Some(counter) = collection::counter(held, &edit, state) {
             edit.value = NewValue::Collection(counter);
+        }
+        edit
+    }
+
+    /// Turns the deletion or replacement of a lasting collection into a removal of the elements
+    /// that the step has read. Concurrent additions then stay.
+    ///
+    /// The deletion of a key with a deadline still wins over them. One `HSET` on the other side of
+    /// a split would otherwise bring back an ended session.
+    pub(super) fn as_removal(&mut self, mut edit: Edit, state: &NodeState) -> Edit {
+        let drops_elements = match &edit.value {
+            NewValue::Deleted => true,
+            NewValue::Collection(new) => edit.independent && new.kind() <= Kind::Stream,
+            NewValue::String(_) => false,
+        };
+        if drops_elements
+            && let Some(&at) = self.positions.get(&edit.key)
+            && let Some(Header::Collection(held)) = &mut self.key_reads[at].held
+            && state.keeps_elements(self.queue.0)
+            && collection::is_lasting(held)
+            && !moim_core::hidden::is_unlisted(&edit.key)
+        {
+            // A stub is emptied in constant time, because the write records no removed counts.
+            if let Some(location) = held.location() {
+                *held = held.to_stub(location);
+            }
+            if edit.value == NewValue::Deleted {
+                edit.value = NewValue::Collection(Contents::new(Kind::Hash));
+            }
+            edit.independent = false;
         }
         edit
     }
@@ -141,9 +171,14 @@ impl Queues {
         }
         let complete = step_key.map_or(Hlc::ZERO, |it| it.complete);
         state.clock.observe(complete);
-        let base = base_of(target.place(), &edit.key, held, complete, state);
-        let base = Self::wide_base(step, &edit, base, quorums, state)
-            .or_else(|| base.filter(|_| !edit.independent));
+        let mut base = base_of(target.place(), &edit.key, held, complete, state);
+        if edit.independent {
+            base = Self::wide_base(step, &edit, base, quorums, state);
+        } else if let (NewValue::String(_), Some(step_key)) = (&edit.value, step_key)
+            && !edit.is_refresh()
+        {
+            base = base.map(|it| raised_for_creation(it, step_key, state));
+        }
         let is_refresh = edit.is_refresh() && marks_refreshes(state);
         let changed = if is_refresh { held.and_then(Header::changed) } else { None };
         let new = NewVersion {

@@ -259,10 +259,10 @@ fn a_marker_ends_a_session_that_a_plain_set_brings_back() {
 }
 
 #[test]
-fn a_later_field_stays_under_a_renamed_key_unless_that_key_is_deleted() {
+fn a_later_field_stays_under_a_renamed_session_unless_its_key_is_deleted() {
     let world = &mut two_regions();
     for number in 0..2 {
-        Client(0, Level::All).run(world, number, "hset K created 1 seen 1");
+        Client(0, Level::All).run(world, number, "hset K created 1 seen 1; expire K 900");
     }
     cut_regions_apart(world);
     SEOUL.run(world, 0, "rename K K2");
@@ -275,4 +275,29 @@ fn a_later_field_stays_under_a_renamed_key_unless_that_key_is_deleted() {
     heal(world);
     assert_eq!(in_both_regions(world, 0, "hkeys K"), ["*1 $4 seen "; 2]);
     assert_eq!(in_both_regions(world, 1, "exists K"), [":0 "; 2]);
+}
+
+#[test]
+fn a_region_keeps_the_elements_that_it_adds_before_a_removal_arrives() {
+    let world = &mut two_regions();
+    let cases = [
+        ["exists K", "del K", "sadd K new"],
+        ["sadd K old", "del K", "sadd K new"],
+        ["sadd K new", "srem K new", "sadd K new"],
+    ];
+    for (number, [before, ..]) in cases.into_iter().enumerate() {
+        Client(0, Level::All).run(world, number, before);
+    }
+    wait(world, 30 * SECOND_US);
+    for link in world.all_links() {
+        if world.plan.centre(link.0) != world.plan.centre(link.1) {
+            world.network.slow(link, 100_000);
+        }
+    }
+    for (number, [_, removal, addition]) in cases.into_iter().enumerate() {
+        SEOUL.run(world, number, removal);
+        OREGON.run(world, number, addition);
+        wait(world, 2 * SECOND_US);
+        assert_eq!(in_both_regions(world, number, "smembers K"), ["*1 $3 new "; 2], "{number}");
+    }
 }
