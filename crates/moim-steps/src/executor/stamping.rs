@@ -66,8 +66,12 @@ impl Step {
             && collection::is_lasting(held)
             && !moim_core::hidden::is_unlisted(&edit.key)
         {
-            // A stub is emptied in constant time, because the write records no removed counts.
             if let Some(location) = held.location() {
+                // A stub is emptied in constant time, but that records no removed counts. A concurrent
+                // increment would bring such a count back, so a blind deletion still wins over it.
+                if edit.independent && matches!(held.kind(), Some(Kind::Hash | Kind::SortedSet)) {
+                    return edit;
+                }
                 *held = held.to_stub(location);
             }
             if edit.value == NewValue::Deleted {
