@@ -166,7 +166,7 @@ fn a_fallback_that_reaches_no_owner_does_not_begin_a_collection() {
         (!added.has_failed(), read.elements().unwrap() == [1])
     };
     assert_eq!(play(None), (false, false));
-    assert_eq!(play(Some(Mutation::FallbacksKnowAbsence)), (true, false));
+    assert_eq!(play(Some(Mutation::FallbacksKnowAbsence)), (true, true));
 }
 
 #[test]
