@@ -86,8 +86,7 @@ impl Replica {
     /// Whether a copy is here only because it has not been removed yet.
     fn is_left_over(&self, key: &Bytes, state: &NodeState) -> bool {
         let may_be_any = !self.leftovers.places.is_empty()
-            || (!self.leftovers.is_complete
-                && state.placement.version() > self.leftovers.none_at.max(1));
+            || (!self.leftovers.is_complete && may_have_left(self.leftovers.none_at, state));
         // A removed node keeps its data, and supplies the large collections that it hands over.
         may_be_any
             && self.removal.is_none()
@@ -158,12 +157,21 @@ impl Replica {
     }
 }
 
-/// Returns the trees that an earlier run may have left, if the record has changed since `version`.
+/// Whether an earlier run may have left trees, although it had none at this version of the record. A damaged disk can
+/// bring back the object of a delivered hint.
+fn may_have_left(version: u64, state: &NodeState) -> bool {
+    state.placement.version() > version.max(1)
+        || (version == 0 && state.completeness.refill.is_some())
+}
+
+/// Returns the trees that an earlier run may have left since `version` of the record.
 /// Trees that look empty are included, because tombstones are not counted in them. A namespace that
 /// is only missing from the configuration keeps its data.
 fn left_since(version: u64, state: &NodeState) -> Vec<Place> {
-    let is_later = state.placement.version() > version.max(1);
-    let Some(ring) = state.placement.ring().filter(|_| is_later) else { return Vec::new() };
+    let Some(ring) = state.placement.ring() else { return Vec::new() };
+    if !may_have_left(version, state) {
+        return Vec::new();
+    }
     let deleted = state.placement.deleted().filter(|&(_, since)| since > version);
     let namespaces: Vec<_> =
         state.placement.namespaces().every().chain(deleted.map(|(id, _)| id)).collect();
