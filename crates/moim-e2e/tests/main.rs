@@ -91,6 +91,7 @@ mod slow_loads;
 mod slow_scripts;
 mod small_hashes;
 mod split;
+mod split_workers;
 mod status;
 mod stopping;
 mod streams;

@@ -316,6 +316,13 @@ impl RedisServer {
             || matches!(self.node.outage(), Some(Outage::TooFewMembers { .. }))
     }
 
+    /// Whether at least two other servers are down or silent, as in a split.
+    pub(crate) fn has_lost_several_servers(&self) -> bool {
+        let is_lost = |node| !self.node.is_up(node) || self.node.is_stuck(node);
+        let mut lost = members(self).into_iter().map(|it| it.member).filter(|it| is_lost(it.node));
+        lost.next().is_some_and(|first| lost.any(|it| it.machine != first.machine))
+    }
+
     /// Whether most servers have fallen silent, but still count as up.
     fn has_lost_most_servers(&self) -> bool {
         let is_brief = self.node.is_majority_briefly_silent();

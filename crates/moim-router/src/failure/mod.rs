@@ -8,6 +8,7 @@ pub mod text;
 use moim_commands::Reply;
 use moim_core::NamespaceId;
 use moim_core::quorum::Level;
+use moim_protocol::api::ReplicaError::{NoAnswer, Unreachable};
 use moim_protocol::api::{Failure, NotReady};
 use moim_protocol::namespace::Namespace;
 
@@ -29,7 +30,8 @@ pub fn reply(failure: &Failure, namespace: NamespaceId, node: &LocalNode) -> Rep
     let context =
         Context { protocol: Protocol::Redis, namespace: Some(&namespace), address: &address };
     let mut error = format!("{} {}", code(failure), describe(failure, context));
-    let is_usual = matches!(failure, Failure::Unavailable { level, .. } if *level != Level::All);
+    let is_usual = matches!(failure, Failure::Unavailable { level, missing, .. }
+        if *level != Level::All && missing.iter().any(|it| matches!(it.1, Unreachable | NoAnswer(_))));
     if is_strict && is_usual && lacks_majority(error.as_bytes()) {
         error.push_str(". For data that may be merged after a split, use the preset 'sessions'");
     }
