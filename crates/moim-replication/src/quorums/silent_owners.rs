@@ -63,9 +63,10 @@ impl WriteOp {
     }
 
     fn may_have_served(&self, owner: NodeId, state: &NodeState) -> bool {
-        // A draining node answers all that it has received. It gets no more requests until it
+        // A draining node answers all that it has received, unless it crashes. It gets no more requests until it
         // restarts, which this node may learn only from its peers.
         if state.peers.is_leaving(owner)
+            && self.exposure.disconnected != Some(owner)
             && !self.observers(state).any(|peer| state.peer_reaches(peer, owner))
         {
             return self.votes.of_owner(owner) == Some(&Vote::Waiting);

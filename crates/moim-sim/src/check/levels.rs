@@ -66,7 +66,9 @@ impl Levels {
     pub fn may_create_above(self, creation: &Operation, write: &Operation) -> bool {
         // Below a majority, no latch orders a concurrent write after the step.
         let is_unordered = self.is_low() && !write.before(creation);
-        self.merges() && !creation.before(write) && (is_unordered || !self.reads(creation, write))
+        // A later write that does not meet the creation is ordered by the clocks, as after a blind write.
+        let is_older = creation.before(write) && self.meets(write, creation);
+        self.merges() && !is_older && (is_unordered || !self.reads(creation, write))
     }
 
     /// Whether the result of `earlier` is old enough to be forgotten when `later` runs.
