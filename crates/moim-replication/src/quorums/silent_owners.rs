@@ -66,10 +66,10 @@ impl WriteOp {
         // A draining node answers all that it has received, unless it crashes. It gets no more requests until it
         // restarts, which this node may learn only from its peers.
         if state.peers.is_leaving(owner)
-            && self.exposure.disconnected != Some(owner)
             && !self.observers(state).any(|peer| state.peer_reaches(peer, owner))
         {
-            return self.votes.of_owner(owner) == Some(&Vote::Waiting);
+            return self.votes.of_owner(owner) == Some(&Vote::Waiting)
+                || self.exposure.disconnected == Some(owner);
         }
         let has_lost = |node| state.has_lost_since(node, owner, self.exposure.stamped_mono_ms);
         !(has_lost(state.own())

@@ -172,6 +172,21 @@ fn a_superseded_write_is_repeated_after_each_timeout() {
     assert_passes(Settings { workload, ..Settings::of_seed(1_002_686) });
 }
 
+/// In this run, an owner has served a write to a step, and crashes while it drains.
+#[test]
+#[ignore = "slow"]
+fn a_write_keeps_its_timestamp_if_a_draining_owner_crashes() {
+    let workload = Some(Workload::Fenced);
+    assert_passes(Settings { workload, ..Settings::of_seed(1_004_242) });
+}
+
+/// In this run, the only other owner of a sloppy key crashes just after it has acknowledged a step.
+#[test]
+#[ignore = "slow"]
+fn a_backup_does_not_skip_an_overdue_vote() {
+    assert_passes(Settings::of_seed(3_004_713));
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_request_in_doubt_survives_two_records_with_the_same_owners() {

@@ -193,17 +193,20 @@ impl Fence {
     }
 
     /// Stops a question from waiting for the votes that have ended or are overdue. Returns whether its answer would be
-    /// incomplete. That is allowed only in a split of a sloppy namespace, and beside a full disk.
+    /// incomplete. That is allowed only beside a full disk, and for a listing or count in a split of a sloppy namespace.
     ///
     /// A refill goes on even then. It may be the only way to get a majority that can settle the vote.
     fn review_votes(&self, question: &mut Question, state: &NodeState) -> bool {
         let (before, mut is_incomplete) = (question.votes.len(), false);
+        let is_backup =
+            matches!(question.message, Message::Overview(OverviewMessage::Objects { .. }));
         question.votes.retain(|&(id, serial)| {
             let Some(group) = self.groups.get(id).filter(|it| it.may_lack(serial)) else {
                 return false;
             };
             let is_overdue = state.read_latches.is_overdue(id);
-            let may_merge = state.placement.policy(id.namespace).is_some_and(|it| it.sloppy)
+            let may_merge = !is_backup
+                && state.placement.policy(id.namespace).is_some_and(|it| it.sloppy)
                 && !group.voters.is_majority(|it| state.can_ask(it));
             is_incomplete |= is_overdue && !may_merge && !state.has_full_disk(group.voters.all());
             !is_overdue
