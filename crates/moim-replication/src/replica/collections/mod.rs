@@ -51,7 +51,7 @@ use moim_protocol::api::{ReadId, ReplicaError};
 use moim_protocol::message::{CatchUpMessage, OpId};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::status::TransferView;
-use moim_protocol::target::{Asker, Target};
+use moim_protocol::target::{Asker, Passage, Target};
 use moim_state::node_state::{NodeState, Timer};
 
 use super::{Replica, Work};
@@ -120,8 +120,15 @@ impl CatchUp {
         }
     }
 
-    fn has_vote(&self) -> bool {
-        self.jobs.iter().any(|job| matches!(job.waiter, Waiter::Atomic(..)))
+    /// Whether a job delays the requests of other keys: a step's vote, or the repair for which an owner holds a step's keys.
+    fn delays_group(&self) -> bool {
+        self.jobs.iter().any(|job| match &job.waiter {
+            Waiter::Atomic(..) => true,
+            Waiter::Work(work) => {
+                matches!(&**work, Work::Join { asker, .. } if asker.passage != Passage::Plain)
+            }
+            Waiter::Read(..) | Waiter::Load(_) => false,
+        })
     }
 
     fn is_awaited(&self) -> bool {
@@ -563,7 +570,7 @@ impl Replica {
         // A step must not wait for all the collections that a repair or a ring change has queued.
         keys.sort_by_cached_key(|key| {
             let catch_ups = &self.collection_transfers.keys;
-            !QueueId::both(key).iter().filter_map(|it| catch_ups.get(it)).any(CatchUp::has_vote)
+            !QueueId::both(key).iter().filter_map(|it| catch_ups.get(it)).any(CatchUp::delays_group)
         });
         for queue in keys.iter().flat_map(QueueId::both) {
             if self.blocks_other_source(&queue, state) {
